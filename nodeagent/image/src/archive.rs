@@ -117,7 +117,7 @@ impl ExtractedArchive {
         for (_, image, config) in configs {
             let mut tags = Vec::new();
             for tag in image.repo_tags.unwrap_or_default() {
-                tags.push(reference::parse(&tag)?.whole());
+                tags.push(local_tag(&tag)?);
             }
             let id = digest_of(&config);
             let digest = oci_images.iter().find(|it| it.config.digest == id).map(|it| it.digest.clone());
@@ -191,7 +191,7 @@ impl ExtractedArchive {
                 diff_ids.len()
             )));
         }
-        let layer_names = ContentStore::layer_names(diff_ids)?;
+        let layer_names = ContentStore::layer_names(None, diff_ids)?;
         let mut sizes = Vec::new();
         for (index, (diff_id, path)) in diff_ids.iter().zip(layers).enumerate() {
             let file = self.open(path)?;
@@ -242,11 +242,14 @@ pub fn image_record(
     let layers = if layers.is_empty() { vec![EMPTY_LAYER.to_owned()] } else { layers };
     Ok(ImageRecord {
         id,
+        config: None,
+        owner: None,
         manifest: image_names.manifest,
         tags: image_names.tags,
         digests: image_names.digests,
         layers,
         replaced_layers: Vec::new(),
+        cached_layers: Vec::new(),
         size,
         run: configuration.config.unwrap_or_default(),
         packed_from: None,
@@ -262,6 +265,15 @@ pub fn name_with_digest(tag: &str, digest: &str) -> Option<String> {
     Some(format!("{}/{}@{digest}", parsed.registry(), parsed.repository()))
 }
 
+/// Returns the full name of an image in an archive. Only the cluster's registry can say what its names refer to.
+fn local_tag(name: &str) -> Result<String, ImageError> {
+    if registry_core::name::is_in_cluster(name) {
+        let detail = "names in the cluster's registry cannot be loaded into single nodes; load the archive without --local";
+        return Err(ImageError::InvalidName { reference: name.to_owned(), detail: detail.to_owned() });
+    }
+    Ok(reference::parse(name)?.whole())
+}
+
 fn blob_path(descriptor: &Descriptor) -> Result<PathBuf, ImageError> {
     Ok(Path::new("blobs/sha256").join(manifest::digest_hex(&descriptor.digest)?))
 }
@@ -270,7 +282,7 @@ fn image_names(annotations: &BTreeMap<String, String>) -> Result<Vec<String>, Im
     let name = annotations.get("io.containerd.image.name").or_else(|| {
         annotations.get("org.opencontainers.image.ref.name").filter(|name| name.contains(['/', ':']))
     });
-    name.map(|name| Ok(vec![reference::parse(name)?.whole()])).unwrap_or_else(|| Ok(Vec::new()))
+    name.map(|name| Ok(vec![local_tag(name)?])).unwrap_or_else(|| Ok(Vec::new()))
 }
 
 fn tree_size(dir: &Path) -> io::Result<u64> {

@@ -1,4 +1,5 @@
-//! Content store on disk: `blobs/sha256/…`, `layers/…` (unpacked), `owners/<node>/…` (image records) and `tmp/`.
+//! Content store on disk: `blobs/sha256/…`, `layers/…` (unpacked), `cache/…` (compressed public layers),
+//! `owners/<node>/…` (image records) and `tmp/`.
 //!
 //! New content is written to `tmp/`, synced, and then renamed. So everything outside `tmp/` is complete, even after a
 //! crash. Leftovers in `tmp/` are removed when the store is opened and no other process is adding content.
@@ -10,15 +11,27 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use hostfile::{Access, AtomicFile, Durability};
+use registry_core::Digest;
+use registry_core::name::HOST;
 
 use crate::manifest::{digest_hex, digest_of};
-use crate::{ImageError, ImageRecord, unpack};
+use crate::ownership::Owner;
+use crate::{ImageError, ImageRecord, disk_space, unpack};
 
 /// Maximum number of layers of an image: the limit of overlayfs.
 const MAX_LAYERS: usize = 500;
 
 /// Length of layer directory names. They are the start of the layer's chain id.
 const LAYER_NAME_LENGTH: usize = 32;
+
+/// First letter of the names of the cluster's layers. Other names are hexadecimal, so no diff id can select one.
+const NAMESPACED_PREFIX: char = 'n';
+
+/// Start of the names of incomplete downloads.
+const DOWNLOAD_PREFIX: &str = "partial-";
+
+/// Percentage of the disk that must stay available, besides the reserve, for a failed pull to keep its layers.
+const RESUME_PERCENT: u64 = 10;
 
 /// Directory name of an empty layer, for images without layers.
 pub const EMPTY_LAYER: &str = "empty";
@@ -44,6 +57,11 @@ pub struct LayerLock {
 pub struct TempPath(PathBuf);
 
 impl TempPath {
+    /// Takes over a path.
+    pub(crate) fn new(path: PathBuf) -> TempPath {
+        TempPath(path)
+    }
+
     /// Returns the path.
     pub fn path(&self) -> &Path {
         &self.0
@@ -101,6 +119,11 @@ impl ContentStore {
         self.dir.join("layers")
     }
 
+    /// Returns the directory of the compressed public layers. It may be missing.
+    pub(crate) fn cache_dir(&self) -> PathBuf {
+        self.dir.join("cache")
+    }
+
     /// Returns a new temporary path.
     pub fn temp_path(&self) -> TempPath {
         let serial = SERIAL.fetch_add(1, Ordering::Relaxed);
@@ -116,17 +139,25 @@ impl ContentStore {
         Ok(digest_hex(chain_id)?.chars().take(LAYER_NAME_LENGTH).collect())
     }
 
+    /// Fails if no container can have this number of layers.
+    pub fn check_layer_count(count: usize) -> Result<(), ImageError> {
+        if count > MAX_LAYERS {
+            return Err(ImageError::Malformed(format!(
+                "the image has {count} layers, but Linux can mount at most {MAX_LAYERS}; build it with fewer steps"
+            )));
+        }
+        Ok(())
+    }
+
     /// Returns the directory names of an image's layers, lowest first.
     ///
     /// A name also covers the lower layers ("ChainID" in the OCI image specification), because a layer inherits the
     /// modes of directories from them, and because overlayfs rejects a directory that occurs twice.
-    pub fn layer_names(diff_ids: &[String]) -> Result<Vec<String>, ImageError> {
-        if diff_ids.len() > MAX_LAYERS {
-            return Err(ImageError::Malformed(format!(
-                "the image has {} layers, but Linux can mount at most {MAX_LAYERS}; build it with fewer steps",
-                diff_ids.len()
-            )));
-        }
+    ///
+    /// An existing layer is used without a download, on the word of the image's configuration. So the names of an image
+    /// of the cluster also cover its `owner`, and no image from elsewhere can have them.
+    pub fn layer_names(owner: Option<&Owner>, diff_ids: &[String]) -> Result<Vec<String>, ImageError> {
+        Self::check_layer_count(diff_ids.len())?;
         let (mut names, mut chain_id) = (Vec::new(), String::new());
         for diff_id in diff_ids {
             digest_hex(diff_id)?;
@@ -135,9 +166,21 @@ impl ContentStore {
             } else {
                 digest_of(format!("{chain_id} {diff_id}").as_bytes())
             };
-            names.push(Self::layer_name(&chain_id)?);
+            names.push(match owner {
+                Some(owner) => {
+                    let name = Self::layer_name(&Self::image_id(owner, &chain_id))?;
+                    format!("{NAMESPACED_PREFIX}{}", &name[1..])
+                }
+                None => Self::layer_name(&chain_id)?,
+            });
         }
         Ok(names)
+    }
+
+    /// Returns the id that content with this digest has in a namespace of the cluster. No other image can have it,
+    /// because the hashed text is no valid image configuration.
+    pub(crate) fn image_id(owner: &Owner, digest: &str) -> String {
+        digest_of(format!("{HOST}/{} {} {digest}", owner.namespace, owner.uid).as_bytes())
     }
 
     /// Whether a layer exists and is unpacked.
@@ -146,8 +189,8 @@ impl ContentStore {
     }
 
     /// Returns the path for the download of a layer. It is the same for each attempt, so that downloads can be resumed.
-    pub fn download_path(&self, name: &str, digest: &str) -> Result<PathBuf, ImageError> {
-        Ok(self.dir.join("tmp").join(format!("partial-{name}-{}", digest_hex(digest)?)))
+    pub fn download_path(&self, name: &str, digest: &Digest) -> PathBuf {
+        self.dir.join("tmp").join(format!("{DOWNLOAD_PREFIX}{name}-{}", digest.hex()))
     }
 
     /// Locks a layer for downloading. Returns `None` if another pull has the lock.
@@ -172,6 +215,11 @@ impl ContentStore {
             self.write_atomically(&path, bytes)?;
         }
         Ok(digest)
+    }
+
+    /// Reads a small blob.
+    pub(crate) fn read_blob(&self, digest: &str) -> Result<Vec<u8>, ImageError> {
+        fs::read(self.blob_path(digest)?).map_err(ImageError::io(format!("read blob {digest}")))
     }
 
     /// Unpacks a layer (plain, gzip or zstd) if it does not exist. `lower` names the layers below it, lowest first.
@@ -267,16 +315,27 @@ impl ContentStore {
         Ok(())
     }
 
+    /// Collects garbage if the disk is short. Otherwise the layers of a failed pull stay for its next attempt.
+    pub(crate) fn collect_garbage_if_short(&self) -> Result<(), ImageError> {
+        let has_room = File::open(&self.dir).and_then(|dir| {
+            let (capacity, _) = disk_space::measure(&dir)?;
+            disk_space::check(&dir, capacity.bytes / 100 * RESUME_PERCENT)
+        });
+        if has_room.is_ok() { Ok(()) } else { self.collect_garbage() }
+    }
+
     fn sweep(&self) -> Result<Vec<TempPath>, ImageError> {
         let mut removed = Vec::new();
         let failed = || "remove unused image content".to_owned();
         let (mut layers, mut blobs) = (BTreeSet::from([EMPTY_LAYER.to_owned()]), BTreeSet::new());
+        let mut cached = BTreeSet::new();
         for namespace in fs::read_dir(self.dir.join("owners")).map_err(ImageError::io(failed()))? {
             let namespace = namespace.map_err(ImageError::io(failed()))?.file_name();
             for record in self.records(&namespace.to_string_lossy())? {
                 layers.extend(record.layers);
                 layers.extend(record.replaced_layers);
-                blobs.extend([Some(record.id), record.manifest].into_iter().flatten());
+                blobs.extend([record.config.or(Some(record.id)), record.manifest].into_iter().flatten());
+                cached.extend(record.cached_layers);
             }
         }
         for entry in fs::read_dir(self.layers_dir()).map_err(ImageError::io(failed()))?.flatten() {
@@ -287,12 +346,17 @@ impl ContentStore {
                 removed.push(garbage);
             }
         }
-        for entry in fs::read_dir(self.dir.join("blobs/sha256")).map_err(ImageError::io(failed()))?.flatten()
-        {
-            if !blobs.contains(&format!("sha256:{}", entry.file_name().to_string_lossy())) {
-                let _ = fs::remove_file(entry.path());
+        let remove_files = |dir: PathBuf, is_garbage: &dyn Fn(&str) -> bool| {
+            for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+                if is_garbage(&entry.file_name().to_string_lossy()) {
+                    // The next sweep tries again.
+                    let _ = fs::remove_file(entry.path());
+                }
             }
-        }
+        };
+        remove_files(self.dir.join("blobs/sha256"), &|hex| !blobs.contains(&format!("sha256:{hex}")));
+        remove_files(self.cache_dir(), &|hex| !cached.contains(&format!("sha256:{hex}")));
+        remove_files(self.dir.join("tmp"), &|name| name.starts_with(DOWNLOAD_PREFIX));
         Ok(removed)
     }
 

@@ -3,22 +3,35 @@
 //! Image configurations, manifests and unpacked layers are in a content directory that several nodes of a host can
 //! share. Each node has a record there for each of its images. Content to which no record refers is garbage. The
 //! records on disk are authoritative; the index in memory is only a copy.
+//!
+//! An image of the cluster's registry is only cached here. Its id and the names of its layers are derived from its
+//! namespace, so it shares nothing with other images. The copies that keep it available are in the [`BlobStore`].
 
 pub mod archive;
+mod blob_api;
+mod blob_file;
+mod blob_store;
+mod cluster_client;
 mod content_store;
-mod lower_layers;
+pub mod disk_space;
+mod download;
+mod layer_cache;
+pub mod lower_layers;
 mod manifest;
+mod ownership;
 mod puller;
 mod reference;
 mod registries;
 mod registry_client;
+mod remote_image;
+mod repository;
 mod self_image;
 pub mod unpack;
-mod zstd;
+pub mod zstd;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use cri::{AuthConfig, Image, RuntimeError};
 use jiff::Timestamp;
@@ -26,8 +39,15 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{OnceCell, Semaphore};
 
-pub use content_store::ContentStore;
+pub use blob_api::BlobResponse;
+pub use blob_store::{BlobError, BlobStore};
+use cluster_client::ClusterClient;
+pub use cluster_client::{ApiResponse, ApiServer};
+pub use content_store::{ContentStore, EMPTY_LAYER};
+use layer_cache::LayerCache;
 pub use manifest::ImageConfig;
+pub use ownership::Owner;
+pub use remote_image::RemoteImage;
 pub use self_image::SelfImage;
 
 /// Configuration of an image store.
@@ -39,7 +59,7 @@ pub struct ImageStoreConfig {
     pub namespace: String,
     /// Path of `registries.yaml`. It is read for each pull, and may be missing.
     pub registries_file: PathBuf,
-    /// Maximum number of parallel layer downloads of all pulls.
+    /// Maximum number of parallel layer downloads from registries. Those from the cluster have as many more.
     pub parallel_layers: usize,
     /// Address of a node that has another network namespace than this process. A registry on `localhost` is looked for
     /// there if the host has none on that port.
@@ -57,6 +77,9 @@ pub enum ImageError {
         /// Cause.
         detail: String,
     },
+    /// The image is one of the cluster, and belongs to another namespace.
+    #[error(transparent)]
+    OtherNamespace(#[from] registry_core::isolation::ForeignImage),
     /// No connection to the registry can be made.
     #[error("{0}")]
     Unreachable(String),
@@ -113,8 +136,14 @@ impl ImageError {
 /// Stored metadata of one image.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImageRecord {
-    /// Image id: digest of the image configuration.
+    /// Image id: digest of the image configuration, unless `config` is set.
     pub id: String,
+    /// Digest of the image configuration, for an image of the cluster. Its id also covers its namespace.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub config: Option<String>,
+    /// Namespace of an image of the cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owner: Option<Owner>,
     /// Digest of the manifest.
     pub manifest: Option<String>,
     /// References as `name:tag`.
@@ -126,6 +155,9 @@ pub struct ImageRecord {
     /// Layer directories that the image had before it was added again. Containers may still have them mounted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub replaced_layers: Vec<String>,
+    /// Digests of the compressed layers that are kept for other nodes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub cached_layers: Vec<String>,
     /// Size on disk in bytes.
     pub size: u64,
     /// User, environment, entrypoint and command of the image.
@@ -153,6 +185,12 @@ struct ImageIndex {
     modified_at: Option<std::time::SystemTime>,
 }
 
+/// What a node that belongs to a cluster can pull from.
+struct Cluster {
+    client: ClusterClient,
+    blobs: Arc<BlobStore>,
+}
+
 /// Image store of one node.
 pub struct ImageStore {
     config: ImageStoreConfig,
@@ -164,6 +202,10 @@ pub struct ImageStore {
     /// Names of those that this process has built. A stored one may be that of a previous executable.
     packed: Arc<tokio::sync::Mutex<BTreeSet<String>>>,
     layer_slots: Semaphore,
+    /// Slots for layers of the cluster's images, which must not wait for a slow registry.
+    cluster_slots: Semaphore,
+    layer_cache: Arc<LayerCache>,
+    cluster: OnceLock<Cluster>,
 }
 
 // === impl ImageStore ===
@@ -178,10 +220,25 @@ impl ImageStore {
             pulls: Mutex::default(),
             self_images: Mutex::default(),
             packed: Arc::default(),
+            cluster_slots: Semaphore::new(layer_slots.available_permits()),
+            layer_cache: LayerCache::new(content.cache_dir()),
+            cluster: OnceLock::new(),
             content,
             config,
             layer_slots,
         }))
+    }
+
+    /// Lets the store pull images of the cluster and layers of other nodes, and lets `blobs` serve its public layers.
+    /// Only the first call has an effect.
+    pub fn connect(&self, server: Arc<dyn ApiServer>, blobs: Arc<BlobStore>) {
+        blobs.layer_cache.get_or_init(|| Arc::clone(&self.layer_cache));
+        self.cluster.get_or_init(|| Cluster { client: ClusterClient(server), blobs });
+    }
+
+    /// Returns the whole configuration of an image as JSON. Blocks.
+    pub fn configuration(&self, record: &ImageRecord) -> Result<Vec<u8>, ImageError> {
+        self.content.read_blob(record.config.as_ref().unwrap_or(&record.id))
     }
 
     /// Returns the directory of all unpacked layers.
@@ -194,7 +251,7 @@ impl ImageStore {
         self.lock().records.values().cloned().collect()
     }
 
-    /// Finds an image by id, `name:tag` or `name@digest`.
+    /// Finds an image by id, `name:tag` or `name@digest`. One of a deleted namespace is only found by id.
     pub fn find(&self, reference_text: &str) -> Result<Option<Arc<ImageRecord>>, ImageError> {
         let index = self.lock();
         let records = &index.records;
@@ -203,14 +260,15 @@ impl ImageStore {
             return Ok(records.get(&format!("sha256:{hex}")).cloned());
         }
         let name = reference::parse(reference_text)?;
+        let mut named = records.values().filter(|record| !record.is_orphan());
         let found = match name.digest() {
             Some(_) => {
                 let canonical = reference::with_digest(&name);
-                records.values().find(|record| record.digests.contains(&canonical))
+                named.find(|record| record.digests.contains(&canonical))
             }
             None => {
                 let canonical = name.whole();
-                records.values().find(|record| record.tags.contains(&canonical))
+                named.find(|record| record.tags.contains(&canonical))
             }
         };
         Ok(found.cloned())
@@ -365,6 +423,8 @@ impl ImageStore {
             keep(&mut record.tags, &old.tags);
             keep(&mut record.digests, &old.digests);
             keep(&mut record.replaced_layers, &old.replaced_layers);
+            keep(&mut record.cached_layers, &old.cached_layers);
+            record.size = record.size.max(old.size);
             if record.layers != old.layers {
                 keep(&mut record.replaced_layers, &old.layers);
             }

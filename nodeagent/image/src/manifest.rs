@@ -243,6 +243,11 @@ pub fn digest_hex(digest: &str) -> Result<&str, ImageError> {
         .ok_or_else(|| ImageError::Malformed(format!("unsupported digest {digest:?}")))
 }
 
+/// Parses the digest in a descriptor.
+pub fn parse_digest(digest: &str) -> Result<registry_core::Digest, ImageError> {
+    digest.parse().map_err(|_| ImageError::Malformed(format!("unsupported digest {digest:?}")))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -5,16 +5,25 @@
 
 use cri::image_name;
 use oci_spec::distribution::{ParseError, Reference};
+use registry_core::{ImageName, name};
 
 use crate::ImageError;
 
 const MAX_NAME_LENGTH: usize = 255;
 const MAX_TAG_LENGTH: usize = 128;
 
-/// Parses an image name.
+/// Parses an image name. The cluster's registry has only one valid spelling, so that no other leads to a DNS lookup.
 pub fn parse(text: &str) -> Result<Reference, ImageError> {
-    parse_reference(text)
-        .map_err(|error| ImageError::InvalidName { reference: text.to_owned(), detail: error.to_string() })
+    let invalid = |detail| ImageError::InvalidName { reference: text.to_owned(), detail };
+    if name::is_in_cluster(text) {
+        text.parse::<ImageName>().map_err(|error| invalid(error.to_string()))?;
+    }
+    parse_reference(text).map_err(|error| invalid(error.to_string()))
+}
+
+/// Returns the namespace of an image in the cluster's registry.
+pub fn cluster_namespace(image: &Reference) -> Option<&str> {
+    image.repository().split('/').next().filter(|_| image.registry() == name::HOST)
 }
 
 fn parse_reference(text: &str) -> Result<Reference, ParseError> {
@@ -160,7 +169,8 @@ mod tests {
 
     #[test]
     fn invalid_names_are_rejected() {
-        for bad in ["", "UPPER/Case", "a b", "name:", "x@sha256:12"] {
+        let cluster = ["cluster.local/a", "Cluster.Local/a/b", "cluster.local:443/a/b", "cluster.local./a/b"];
+        for bad in ["", "UPPER/Case", "a b", "name:", "x@sha256:12"].into_iter().chain(cluster) {
             assert!(matches!(parse(bad), Err(ImageError::InvalidName { .. })), "{bad:?}");
         }
     }

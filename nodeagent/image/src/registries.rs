@@ -71,7 +71,7 @@ pub struct TlsConfig {
 }
 
 /// Repository in a registry or in one of its mirrors.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Endpoint {
     /// Root of the API, such as `https://quay.io/v2`. For a mirror, the query parameter `ns` names the registry.
     pub url: Url,

@@ -4,10 +4,9 @@
 //! pulls. See <https://distribution.github.io/distribution/spec/auth/token/>.
 
 use std::collections::BTreeMap;
-use std::error::Error;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use cri::AuthConfig;
 use http_auth::ChallengeRef;
@@ -16,20 +15,12 @@ use reqwest::header::{ACCEPT, LOCATION, RANGE, WWW_AUTHENTICATE};
 use reqwest::{Certificate, Client, Identity, RequestBuilder, Response, StatusCode, Url};
 use serde_json::Value;
 
-use crate::manifest::MAX_DOCUMENT_BYTES;
+use crate::download::{Download, MEDIA_TYPES, READ_TIMEOUT, root_cause};
 use crate::registries::Endpoint;
 use crate::{ImageError, reference};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
-const READ_TIMEOUT: Duration = Duration::from_secs(60);
-/// Minimum rate of a response body. Slower downloads would keep the download slots from other pulls.
-const MIN_BYTES_PER_MINUTE: usize = 64 * 1024;
 const MAX_REDIRECTS: usize = 10;
-/// Maximum number of characters of a registry's error message.
-const MAX_MESSAGE: usize = 500;
-
-const MEDIA_TYPES: &str = "application/vnd.oci.image.manifest.v1+json, application/vnd.oci.image.index.v1+json, \
-    application/vnd.docker.distribution.manifest.v2+json, application/vnd.docker.distribution.manifest.list.v2+json, */*";
 
 /// Content of an `Authorization` header.
 #[derive(Clone)]
@@ -48,12 +39,6 @@ pub struct RegistryClient {
     authorizations: Mutex<BTreeMap<String, Authorization>>,
 }
 
-/// Progress of a download since it last completed [`MIN_BYTES_PER_MINUTE`].
-pub struct Progress {
-    since: Instant,
-    bytes: usize,
-}
-
 /// Error of applying the TLS settings of an endpoint.
 #[derive(Debug, thiserror::Error)]
 enum TlsError {
@@ -65,24 +50,6 @@ enum TlsError {
     IncompleteKeyPair,
     #[error("{}", root_cause(.0))]
     Client(#[from] reqwest::Error),
-}
-
-// === impl Progress ===
-
-impl Progress {
-    /// Starts measuring at `now`.
-    pub fn new(now: Instant) -> Progress {
-        Progress { since: now, bytes: 0 }
-    }
-
-    /// Counts received bytes. Returns whether the download is fast enough.
-    fn advance(&mut self, bytes: usize, now: Instant) -> bool {
-        self.bytes += bytes;
-        if self.bytes >= MIN_BYTES_PER_MINUTE {
-            *self = Progress::new(now);
-        }
-        now.duration_since(self.since) <= Duration::from_secs(60)
-    }
 }
 
 // === impl RegistryClient ===
@@ -102,7 +69,7 @@ impl RegistryClient {
 
     /// Requests a path of the repository, such as `blobs/sha256:…`, from byte `offset` on. The registry may ignore the
     /// offset.
-    pub async fn get(&self, path: &str, offset: u64) -> Result<Response, ImageError> {
+    pub async fn get(&self, path: &str, offset: u64) -> Result<Download, ImageError> {
         let mut url = self.endpoint.url.clone();
         url.set_path(&format!("{}/{}/{path}", url.path(), self.endpoint.repository));
         let request = |url: &Url| {
@@ -190,7 +157,7 @@ impl RegistryClient {
             None => self.http.get(url.clone()),
         };
         let response = self.check_status(self.send(realm.clone(), &request).await?).await?;
-        let body: Value = serde_json::from_slice(&read_document(response).await?).unwrap_or_default();
+        let body: Value = serde_json::from_slice(&response.document().await?).unwrap_or_default();
         let token =
             ["access_token", "token"].iter().find_map(|key| body[key].as_str().filter(|it| !it.is_empty()));
         token
@@ -198,18 +165,13 @@ impl RegistryClient {
             .ok_or_else(|| ImageError::Registry(format!("{} returned no token", origin(&realm))))
     }
 
-    async fn check_status(&self, response: Response) -> Result<Response, ImageError> {
-        let status = response.status();
+    async fn check_status(&self, response: Response) -> Result<Download, ImageError> {
+        let (status, url) = (response.status(), response.url().clone());
+        let download = Download::new(origin(&url), http::Response::from(response), READ_TIMEOUT);
         if status.is_success() {
-            return Ok(response);
+            return Ok(download);
         }
-        let mut text = format!("{}{}: {status}", origin(response.url()), response.url().path());
-        // Other bodies are not shown: the image name can point to any server that the node reaches.
-        let body = read_document(response).await.unwrap_or_default();
-        let body: Value = serde_json::from_slice(&body).unwrap_or_default();
-        if let Some(message) = body["errors"][0]["message"].as_str() {
-            text.extend(": ".chars().chain(message.chars().take(MAX_MESSAGE)));
-        }
+        let mut text = format!("{}{}: {status}{}", origin(&url), url.path(), download.error_suffix().await);
         if matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
             text.push_str(match self.endpoint.auth {
                 Some(_) => "; the repository does not exist, or the credentials give no access to it",
@@ -308,51 +270,6 @@ fn http_client(endpoint: &Endpoint, node_address: Option<IpAddr>) -> Result<Clie
     Ok(client.or_else(|_| builder().tls_certs_only(roots).build())?)
 }
 
-/// Reads a response that must fit into memory.
-pub async fn read_document(mut response: Response) -> Result<Vec<u8>, ImageError> {
-    let mut bytes = Vec::new();
-    let mut progress = Progress::new(Instant::now());
-    while let Some(chunk) = next_chunk(&mut response, &mut progress).await? {
-        bytes.extend_from_slice(&chunk);
-        if bytes.len() as u64 > MAX_DOCUMENT_BYTES {
-            return Err(ImageError::Malformed(format!("{} is too large", response.url().path())));
-        }
-    }
-    Ok(bytes)
-}
-
-/// Returns the next part of a response, or `None` at its end. Fails if the response arrives too slowly.
-pub async fn next_chunk(
-    response: &mut Response,
-    progress: &mut Progress,
-) -> Result<Option<bytes::Bytes>, ImageError> {
-    let chunk = response.chunk().await;
-    if let Ok(Some(bytes)) = &chunk
-        && !progress.advance(bytes.len(), Instant::now())
-    {
-        // Unlike after a `Registry` error, the download is not resumed, so its slot is released.
-        return Err(ImageError::Io {
-            what: format!("download from {}", origin(response.url())),
-            detail: format!("less than {} KiB arrived in a minute", MIN_BYTES_PER_MINUTE / 1024),
-        });
-    }
-    chunk.map_err(|error| {
-        ImageError::Registry(format!(
-            "the download from {} failed: {}",
-            origin(response.url()),
-            root_cause(&error)
-        ))
-    })
-}
-
-fn root_cause<'a>(error: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'static) {
-    // The `source` of an I/O error skips the error that it wraps.
-    match error.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref) {
-        Some(inner) => root_cause(inner),
-        None => error.source().map_or(error, root_cause),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -368,17 +285,6 @@ mod tests {
         ] {
             let outcome = check_realm(&Url::parse(registry).unwrap(), &Url::parse(realm).unwrap());
             assert_eq!(outcome.is_ok(), expected, "{registry} {realm}");
-        }
-    }
-
-    #[test]
-    fn downloads_must_progress_in_every_minute() {
-        let start = Instant::now();
-        let mut progress = Progress::new(start);
-        for (second, bytes, expected) in
-            [(50, 9 * MIN_BYTES_PER_MINUTE, true), (100, 1, true), (111, 1, false)]
-        {
-            assert_eq!(progress.advance(bytes, start + Duration::from_secs(second)), expected);
         }
     }
 }

@@ -1,9 +1,11 @@
 //! Unpacks an image layer into a directory that can be a `lowerdir` of overlayfs.
 //!
 //! Archives are not trusted: the kernel resolves all paths with the directory as root, so symlinks and `..` cannot
-//! lead out of it.
+//! lead out of it. Unpacking ends before the disk is full: see [`crate::disk_space`].
 
-use std::cell::Cell;
+mod budget;
+pub mod headers;
+
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::io::{self, BufRead, BufReader, Read};
@@ -17,6 +19,8 @@ use rustix::fs::{
 };
 use sha2::{Digest, Sha256};
 
+use self::budget::Budget;
+use self::headers::{Recording, RecordingReader};
 use crate::lower_layers::{self, DIRECTORY, OPAQUE_ATTRIBUTE};
 use crate::zstd;
 
@@ -27,23 +31,11 @@ const OPAQUE: &str = ".wh..wh..opq";
 const DEVICE_MAJOR: Range<usize> = 329..337;
 const DEVICE_MINOR: Range<usize> = 337..345;
 
-/// Maximum size of the headers of one entry, with long names and PAX records. They are read into memory.
-const MAX_HEADER_BYTES: u64 = 1 << 20;
+/// Maximum number of bytes after the last entry.
+const MAX_PADDING_BYTES: u64 = 16 << 20;
 
-/// Reader that fails after a number of bytes. The number can be changed while the reader is borrowed.
-struct LimitedReader<'a, R> {
-    inner: R,
-    left: &'a Cell<u64>,
-}
-
-impl<R: Read> Read for LimitedReader<'_, R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let n = self.inner.read(buffer)?;
-        let left = self.left.get().checked_sub(n as u64);
-        self.left.set(left.ok_or_else(|| invalid_entry("the headers of an entry are too large"))?);
-        Ok(n)
-    }
-}
+/// Maximum number of attempts to resolve a path.
+const MAX_RESOLVE_ATTEMPTS: usize = 64;
 
 /// Reader that hashes all data it reads.
 struct DigestReader<R> {
@@ -79,21 +71,25 @@ pub fn unpack_onto(source: impl Read, root: &Path, lower: &[PathBuf]) -> io::Res
         DigestReader { inner: BufReader::with_capacity(128 * 1024, plain), hash: Sha256::new() };
     let mut writer = LayerWriter::open(root, lower)?;
     {
-        let left = Cell::new(MAX_HEADER_BYTES);
-        let mut archive = tar::Archive::new(LimitedReader { inner: &mut digest_reader, left: &left });
+        let recording = Recording::new(Some(Vec::new()));
+        let mut archive =
+            tar::Archive::new(RecordingReader { inner: &mut digest_reader, recording: &recording });
         for entry in archive.entries()? {
             let mut entry = entry?;
-            left.set(u64::MAX);
-            let path = entry.path()?.into_owned();
-            writer
-                .write_entry(&mut entry, &path)
-                .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))?;
-            left.set(MAX_HEADER_BYTES);
+            let (headers, path) = (recording.take().unwrap_or_default(), entry.path()?.into_owned());
+            let written = writer.write_entry(&mut entry, &path, &headers);
+            // Entries of any type can have content.
+            written.and_then(|()| writer.budget.copy(&mut entry, &mut io::sink())).map_err(|error| {
+                io::Error::new(error.kind(), format!("{:.500}: {error}", path.to_string_lossy()))
+            })?;
+            recording.replace(Some(Vec::new()));
         }
     }
     writer.finish()?;
     // The digest includes padding after the last entry.
-    io::copy(&mut digest_reader, &mut io::sink())?;
+    if io::copy(&mut digest_reader.by_ref().take(MAX_PADDING_BYTES), &mut io::sink())? == MAX_PADDING_BYTES {
+        return Err(invalid_entry("too much data follows the last entry"));
+    }
     Ok(format!("sha256:{}", hex::encode(digest_reader.hash.finalize())))
 }
 
@@ -110,10 +106,17 @@ struct EntryMetadata {
 impl EntryMetadata {
     fn of(header: &tar::Header) -> io::Result<EntryMetadata> {
         let fields = header.as_old();
+        // A truncated id could be that of root, and the highest one means "unchanged".
+        let id = |number: u64| {
+            u32::try_from(number)
+                .ok()
+                .filter(|id| *id != u32::MAX)
+                .ok_or_else(|| invalid_entry("invalid owner"))
+        };
         Ok(EntryMetadata {
             mode: or_zero_if_blank(&fields.mode, || header.mode())? & 0o7777,
-            uid: or_zero_if_blank(&fields.uid, || header.uid())? as u32,
-            gid: or_zero_if_blank(&fields.gid, || header.gid())? as u32,
+            uid: id(or_zero_if_blank(&fields.uid, || header.uid())?)?,
+            gid: id(or_zero_if_blank(&fields.gid, || header.gid())?)?,
             mtime: or_zero_if_blank(&fields.mtime, || header.mtime())? as i64,
         })
     }
@@ -137,6 +140,7 @@ struct LayerWriter {
     last: Option<(PathBuf, OwnedFd)>,
     /// Modification times of directories. They are set at the end, because new entries change them.
     times: BTreeMap<PathBuf, i64>,
+    budget: Budget,
 }
 
 fn invalid_entry(detail: &str) -> io::Error {
@@ -178,7 +182,13 @@ impl LayerWriter {
         let layers = [&[root.to_owned()], lower].concat();
         let root = rustix::fs::open(root, DIRECTORY, Mode::empty())?;
         inherit_metadata(&root, lower.first().map(rustix::fs::stat).transpose()?)?;
-        Ok(LayerWriter { root, layers, last: None, times: BTreeMap::new() })
+        Ok(LayerWriter {
+            budget: Budget::new(root.try_clone()?),
+            root,
+            layers,
+            last: None,
+            times: BTreeMap::new(),
+        })
     }
 
     /// Opens a directory below the root. Creates missing ones.
@@ -226,11 +236,25 @@ impl LayerWriter {
     fn resolve(&self, path: &Path, flags: OFlags) -> io::Result<OwnedFd> {
         let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
         let how = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
-        Ok(rustix::fs::openat2(&self.root, path, flags | OFlags::CLOEXEC, Mode::empty(), how)?)
+        let open = |_| rustix::fs::openat2(&self.root, path, flags | OFlags::CLOEXEC, Mode::empty(), how);
+        // The kernel gives up at `..` if anything on the host was renamed or mounted meanwhile.
+        let outcome =
+            (0..MAX_RESOLVE_ATTEMPTS).map(open).find(|it| !matches!(it, Err(rustix::io::Errno::AGAIN)));
+        Ok(outcome.unwrap_or(Err(rustix::io::Errno::AGAIN))?)
     }
 
-    fn write_entry<R: Read>(&mut self, entry: &mut tar::Entry<'_, R>, path: &Path) -> io::Result<()> {
+    fn write_entry<R: Read>(
+        &mut self,
+        entry: &mut tar::Entry<'_, R>,
+        path: &Path,
+        headers: &[u8],
+    ) -> io::Result<()> {
         use tar::EntryType::*;
+        self.budget.add_entry(headers.len())?;
+        let kind = entry.header().entry_type();
+        if kind == XGlobalHeader {
+            return Ok(());
+        }
         let Some((parent_path, name)) = split_path(path)? else {
             return self.set_root_metadata(entry);
         };
@@ -238,7 +262,6 @@ impl LayerWriter {
         if let Some(hidden) = name.as_bytes().strip_prefix(WHITEOUT.as_bytes()) {
             return create_whiteout(&parent, &name, OsStr::from_bytes(hidden));
         }
-        let kind = entry.header().entry_type();
         let metadata = EntryMetadata::of(entry.header())?;
         let replaces_whiteout = kind == Directory
             && rustix::fs::statat(&parent, &name, AtFlags::SYMLINK_NOFOLLOW)
@@ -263,14 +286,15 @@ impl LayerWriter {
                 let flags =
                     OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
                 let fd = rustix::fs::openat(&parent, &name, flags, Mode::from_raw_mode(0o600))?;
-                io::copy(entry, &mut std::fs::File::from(fd))?;
+                self.budget.copy(entry, &mut std::fs::File::from(fd))?;
             }
-            XGlobalHeader => return Ok(()),
             other => return Err(invalid_entry(&format!("unsupported entry type {other:?}"))),
         }
-        self.set_metadata(entry, &parent, &name, kind, &metadata)?;
+        self.set_metadata(headers, &parent, &name, kind, &metadata)?;
         if kind == Directory {
-            self.times.insert(parent_path.join(&name), metadata.mtime);
+            let path = parent_path.join(&name);
+            self.budget.add_directory(&path)?;
+            self.times.insert(path, metadata.mtime);
         }
         Ok(())
     }
@@ -308,9 +332,9 @@ impl LayerWriter {
         Ok(())
     }
 
-    fn set_metadata<R: Read>(
+    fn set_metadata(
         &self,
-        entry: &mut tar::Entry<'_, R>,
+        headers: &[u8],
         parent: &OwnedFd,
         name: &OsStr,
         kind: tar::EntryType,
@@ -323,11 +347,8 @@ impl LayerWriter {
             // Set the mode after the owner, because chown clears setuid bits.
             rustix::fs::chmodat(parent, name, Mode::from_raw_mode(metadata.mode), AtFlags::empty())?;
         }
-        if let Some(extensions) = entry.pax_extensions()? {
-            for extension in extensions.flatten() {
-                let Some(attribute) = extension.key_bytes().strip_prefix(b"SCHILY.xattr.") else { continue };
-                set_attribute(parent, name, OsStr::from_bytes(attribute), extension.value_bytes())?;
-            }
+        for (attribute, value) in headers::attributes(headers) {
+            set_attribute(parent, name, OsStr::from_bytes(attribute), value)?;
         }
         if kind != tar::EntryType::Directory {
             set_time(parent, name, metadata.mtime)?;
@@ -439,9 +460,9 @@ fn create_special_file<R: Read>(
     Ok(rustix::fs::mknodat(parent, name, file_type, Mode::from_raw_mode(mode), device)?)
 }
 
-/// Sets an extended attribute. Ignores `trusted.*`, because overlayfs uses these attributes itself.
+/// Sets an extended attribute. Ignores those with which overlayfs could be made to show other files.
 fn set_attribute(parent: &OwnedFd, name: &OsStr, attribute: &OsStr, value: &[u8]) -> io::Result<()> {
-    if attribute.as_bytes().starts_with(b"trusted.") {
+    if attribute.as_bytes().starts_with(b"trusted.") || attribute.as_bytes().starts_with(b"user.overlay.") {
         return Ok(());
     }
     let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;

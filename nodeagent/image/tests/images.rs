@@ -1,10 +1,17 @@
-//! Tests of the image store: unpacking valid and malicious layers, loading archives, and pulling from a fake registry.
+//! Tests of the image store: unpacking valid and malicious layers, loading archives, pulling from fake registries,
+//! and the blob API.
 //!
 //! The tests need root, because layers contain owners and devices. They do not use Rust's test harness, so that they
 //! can be reported as ignored without root.
 
 #![expect(clippy::unwrap_used, reason = "clippy does not recognise tests without the test harness")]
 
+#[path = "images/blobs.rs"]
+mod blobs;
+#[path = "images/cluster.rs"]
+mod cluster;
+#[path = "images/hostile_layers.rs"]
+mod hostile_layers;
 #[path = "images/pulls.rs"]
 mod pulls;
 
@@ -15,6 +22,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use cri::Image;
 use image::*;
@@ -50,9 +58,58 @@ const TESTS: &[(&str, fn())] = &[
     ("registry_error_is_reported", pulls::registry_error_is_reported),
     ("password_goes_only_to_the_registry", pulls::password_goes_only_to_the_registry),
     ("registries_file_sets_mirrors_and_tls", pulls::registries_file_sets_mirrors_and_tls),
+    ("endless_layers_are_stopped", hostile_layers::endless_layers_are_stopped),
+    (
+        "attributes_are_set_except_those_of_overlayfs",
+        hostile_layers::attributes_are_set_except_those_of_overlayfs,
+    ),
+    ("owner_does_not_wrap_around_to_root", hostile_layers::owner_does_not_wrap_around_to_root),
+    ("blobs_belong_to_a_namespace", blobs::blobs_belong_to_a_namespace),
+    ("uploads_survive_a_restart_and_are_limited", blobs::uploads_survive_a_restart_and_are_limited),
+    ("corrupt_copies_are_not_served", blobs::corrupt_copies_are_not_served),
+    (
+        "maintenance_removes_only_what_is_corrupt_or_expired",
+        blobs::maintenance_removes_only_what_is_corrupt_or_expired,
+    ),
+    ("full_disk_refuses_writes_and_loses_nothing", blobs::full_disk_refuses_writes_and_loses_nothing),
+    ("cluster_images_come_only_from_the_cluster", cluster::cluster_images_come_only_from_the_cluster),
+    (
+        "cluster_images_share_nothing_with_other_images",
+        cluster::cluster_images_share_nothing_with_other_images,
+    ),
+    ("recreated_namespace_inherits_no_cached_image", cluster::recreated_namespace_inherits_no_cached_image),
+    ("corrupt_cluster_layer_is_fetched_again", cluster::corrupt_cluster_layer_is_fetched_again),
+    ("only_public_layers_are_kept_for_other_nodes", cluster::only_public_layers_are_kept_for_other_nodes),
+    (
+        "public_layers_come_from_other_nodes_if_possible",
+        cluster::public_layers_come_from_other_nodes_if_possible,
+    ),
+    ("base_images_are_resolved_for_a_namespace", cluster::base_images_are_resolved_for_a_namespace),
+    ("pull_onto_a_full_disk_leaves_nothing", cluster::pull_onto_a_full_disk_leaves_nothing),
 ];
 
+static IS_DISK_FULL: AtomicBool = AtomicBool::new(false);
+
+/// Reserves the whole disk until it is dropped.
+struct FullDisk;
+
+impl FullDisk {
+    fn start() -> FullDisk {
+        IS_DISK_FULL.store(true, Ordering::Relaxed);
+        FullDisk
+    }
+}
+
+impl Drop for FullDisk {
+    fn drop(&mut self) {
+        IS_DISK_FULL.store(false, Ordering::Relaxed);
+    }
+}
+
 fn main() -> ExitCode {
+    disk_space::set_reserve(
+        |capacity| if IS_DISK_FULL.load(Ordering::Relaxed) { capacity } else { Default::default() },
+    );
     let test = |&(name, test): &(&str, fn())| {
         Test::new(name, &[ROOT], move || {
             test();
@@ -138,7 +195,7 @@ fn digest_is_that_of_uncompressed_archive() {
     let plain = Layer::new().file("a", "content").bytes();
     let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
     gzip.write_all(&plain).unwrap();
-    for packed in [plain.clone(), gzip.finish().unwrap(), zstd::encode_all(plain.as_slice(), 1).unwrap()] {
+    for packed in [plain.clone(), gzip.finish().unwrap(), ::zstd::encode_all(plain.as_slice(), 1).unwrap()] {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(unpack::unpack(packed.as_slice(), dir.path()).unwrap(), digest_of(&plain));
         assert_eq!(std::fs::read_to_string(dir.path().join("a")).unwrap(), "content");

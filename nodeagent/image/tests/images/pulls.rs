@@ -132,7 +132,7 @@ fn start_registry() -> FakeRegistry {
     FakeRegistry::start(blobs, manifest.into_bytes(), name)
 }
 
-fn in_runtime<T>(work: impl std::future::Future<Output = T>) -> T {
+pub fn in_runtime<T>(work: impl std::future::Future<Output = T>) -> T {
     tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap().block_on(work)
 }
 
@@ -180,7 +180,7 @@ pub fn registry_error_is_reported() {
 }
 
 /// Starts a server that answers each request head with a status line, further headers and a body. Returns its address.
-fn serve(
+pub fn serve(
     tls: Option<Arc<rustls::ServerConfig>>,
     respond: impl Fn(&str) -> (String, Vec<u8>) + Send + 'static,
 ) -> String {
