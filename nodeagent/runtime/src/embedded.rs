@@ -4,13 +4,16 @@
 //! while the agent restarts. See `docs/adr/002-embedded-runtime.md`.
 
 mod allocatable;
+mod build_step;
 mod cdi;
 mod cleanup;
 mod container;
+mod container_files;
 mod metadata;
 mod metrics;
 mod network_hook;
 mod oci_spec;
+mod root_fs;
 mod sandbox;
 mod seccomp;
 mod shim_client;
@@ -25,6 +28,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use cri::build::{PAUSE_IMAGE, StepConfig, StepExit};
 use cri::{
     AuthConfig, CgroupResources, ContainerConfig, ContainerId, ContainerRuntime, ContainerStats,
     ContainerStatus, ExecRequest, ExecSyncResponse, Image, NodeLimits, NodeStats, RuntimeError, RuntimeEvent,
@@ -214,6 +218,7 @@ impl EmbeddedRuntime {
                 self.watch_exit(id);
             }
         }
+        self.remove_build_steps().await;
         self.update_class_weights().await;
     }
 
@@ -361,7 +366,13 @@ impl ContainerRuntime for EmbeddedRuntime {
     }
 
     fn list_containers(&self) -> BoxFuture<'_, Result<Vec<ContainerStatus>, RuntimeError>> {
-        let list = self.lock().containers.values().map(container::status).collect();
+        let list = self
+            .lock()
+            .containers
+            .values()
+            .filter(|it| !it.record.is_build_step)
+            .map(container::status)
+            .collect();
         futures::future::ready(Ok(list)).boxed()
     }
 
@@ -400,6 +411,20 @@ impl ContainerRuntime for EmbeddedRuntime {
             streaming::attach(&dir).await
         }
         .boxed()
+    }
+
+    fn run_build_step<'a>(
+        &'a self,
+        sandbox: &'a SandboxId,
+        step: StepConfig,
+        files: Vec<cri::Mount>,
+        output: futures::channel::mpsc::Sender<bytes::Bytes>,
+    ) -> BoxFuture<'a, Result<StepExit, RuntimeError>> {
+        self.run_build_step_inner(&sandbox.0, step, files, output).boxed()
+    }
+
+    fn id_mapping(&self, sandbox: &SandboxId) -> Option<cri::IdMapping> {
+        self.lock().sandboxes.get(&sandbox.0)?.user_namespace
     }
 
     fn stats(&self) -> BoxFuture<'_, Result<Vec<ContainerStats>, RuntimeError>> {
@@ -490,6 +515,9 @@ impl ContainerRuntime for EmbeddedRuntime {
 
     fn image_status<'a>(&'a self, reference: &'a str) -> BoxFuture<'a, Result<Option<Image>, RuntimeError>> {
         async move {
+            if reference == PAUSE_IMAGE {
+                return Ok(Some(root_fs::pause_image()));
+            }
             let found = self.config.images.find_or_pack(reference).await;
             found
                 .map(|record| record.map(|record| record.status(reference)))
@@ -504,6 +532,9 @@ impl ContainerRuntime for EmbeddedRuntime {
         auth: Option<AuthConfig>,
     ) -> BoxFuture<'a, Result<Image, RuntimeError>> {
         async move {
+            if reference == PAUSE_IMAGE {
+                return Ok(root_fs::pause_image());
+            }
             let pulled = self.config.images.pull(reference, auth).await;
             pulled.map(|record| record.status(reference)).map_err(|error| error.into_runtime(reference))
         }

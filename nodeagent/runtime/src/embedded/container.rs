@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use cri::build::PAUSE_IMAGE;
 use cri::{
     CgroupResources, ContainerConfig, ContainerId, ContainerState, ContainerStatus, MountPropagation,
     RuntimeError, SandboxId, SeccompMode,
@@ -13,15 +14,17 @@ use cri::{
 use hostfs::remove_tree;
 use jiff::Timestamp;
 
+use super::build_step::prepare_task_file;
 use super::cdi::{self, ContainerEdits};
-use super::metadata::{ContainerPhase, ContainerRecord, SandboxRecord, new_id, write};
-use super::shim_client::{self, ShimError};
+use super::metadata::{ContainerPhase, ContainerRecord, SandboxRecord, write};
+use super::root_fs::RootFs;
+use super::shim_client::{self, ShimConnection, ShimError};
 use super::{
     ContainerEntry, EmbeddedRuntime, blocking, internal, oci_spec, seccomp, signals, streaming,
     user_namespace,
 };
 use crate::shim::UserNamespace;
-use crate::shim::bundle::{self, ExitRecord, ImageVolume, PidNamespace, ProcessSpec, ShimConfig};
+use crate::shim::bundle::{self, ExitRecord, ImageVolume, PidNamespace, ProcessSpec, Purpose, ShimConfig};
 use crate::shim::protocol::FrameType;
 use image::ImageRecord;
 
@@ -108,11 +111,23 @@ impl EmbeddedRuntime {
         config: ContainerConfig,
     ) -> Result<ContainerId, RuntimeError> {
         let sandbox = self.ready_sandbox(sandbox)?;
-        let image = self.find_image(&config.image_id)?;
-        let Some(this) = self.weak_self.upgrade() else {
-            return Err(RuntimeError::Internal("the container runtime is shutting down".to_owned()));
+        let root = if config.image_id == PAUSE_IMAGE {
+            RootFs::of_pause()
+        } else {
+            RootFs::of_image(&*self.find_image(&config.image_id)?, &config.image)
         };
-        let record = blocking(move || this.create_container_files(&sandbox, config, &image)).await?;
+        self.create_with_root(sandbox, config, root).await
+    }
+
+    /// Creates a container with the given files.
+    pub(super) async fn create_with_root(
+        &self,
+        sandbox: Arc<SandboxRecord>,
+        config: ContainerConfig,
+        root: RootFs,
+    ) -> Result<ContainerId, RuntimeError> {
+        let this = self.shared()?;
+        let record = blocking(move || this.create_container_files(&sandbox, config, root)).await?;
         let id = record.id.clone();
         let pod_uid = record.pod_uid.clone();
         self.lock().containers.insert(id.clone(), ContainerEntry { record, phase: ContainerPhase::Created });
@@ -120,7 +135,13 @@ impl EmbeddedRuntime {
         Ok(ContainerId(id))
     }
 
-    fn find_image(&self, reference: &str) -> Result<Arc<ImageRecord>, RuntimeError> {
+    /// Returns this runtime for a task or a thread.
+    pub(super) fn shared(&self) -> Result<Arc<EmbeddedRuntime>, RuntimeError> {
+        let stopped = || RuntimeError::Internal("the container runtime is shutting down".to_owned());
+        self.weak_self.upgrade().ok_or_else(stopped)
+    }
+
+    pub(super) fn find_image(&self, reference: &str) -> Result<Arc<ImageRecord>, RuntimeError> {
         let found = self.config.images.find(reference).map_err(|error| error.into_runtime(reference))?;
         found.ok_or_else(|| RuntimeError::NotFound { what: format!("image {reference:?}") })
     }
@@ -149,9 +170,9 @@ impl EmbeddedRuntime {
         &self,
         sandbox: &SandboxRecord,
         mut config: ContainerConfig,
-        image: &ImageRecord,
+        mut image: RootFs,
     ) -> Result<ContainerRecord, RuntimeError> {
-        let id = new_id();
+        let id = image.container_id.clone();
         let cgroup_path = format!("{}/{id}", sandbox.cgroup_path);
         let edits = cdi::resolve(&config.cdi_devices)?;
         edits.configure(&mut config)?;
@@ -161,17 +182,21 @@ impl EmbeddedRuntime {
             user_namespace::check(&config, &process)?;
         }
         let dir = self.paths.container(&id);
-        let volumes = self.image_volumes(&dir, &mut config.mounts)?;
+        let volumes = if image.purpose.is_build_step() {
+            std::mem::take(&mut image.volumes)
+        } else {
+            self.image_volumes(&dir, &mut config.mounts)?
+        };
         process.seccomp = self.seccomp_filters(&config, &process, &id)?;
-        let names = image.status(&config.image);
         let record = ContainerRecord {
             sandbox: sandbox.id.clone(),
             pod_uid: sandbox.pod_uid.clone(),
             name: config.name.clone(),
             attempt: config.attempt,
-            image: names.tags.first().or(names.digests.first()).unwrap_or(&image.id).clone(),
+            image: image.name.clone(),
             image_id: image.id.clone(),
-            image_digest: names.digests.first().cloned(),
+            image_digest: image.digest.clone(),
+            is_build_step: image.purpose.is_build_step(),
             volume_images: volumes.iter().map(|volume| volume.id.clone()).collect(),
             log_path: config.log_path.clone(),
             labels: config.labels.clone(),
@@ -183,9 +208,9 @@ impl EmbeddedRuntime {
         let outcome = edits
             .add_device_nodes(&mut config, &dir, &process, sandbox.user_namespace)
             .map_err(RuntimeError::from)
-            .and_then(|()| self.write_bundle(sandbox, (&config, &edits), image, volumes, process, &record));
+            .and_then(|()| self.write_bundle(sandbox, (&config, &edits), &image, volumes, process, &record));
         if let Err(error) = outcome {
-            let _ = fs::remove_dir_all(&dir);
+            let _ = hostfs::mounts::unmount_below(&dir).and_then(|()| remove_tree(&dir));
             let _ = self.cgroups.remove(&cgroup_path);
             return Err(error);
         }
@@ -197,7 +222,7 @@ impl EmbeddedRuntime {
         &self,
         sandbox: &SandboxRecord,
         (config, edits): (&ContainerConfig, &ContainerEdits),
-        image: &ImageRecord,
+        image: &RootFs,
         image_volumes: Vec<ImageVolume>,
         process: ProcessSpec,
         record: &ContainerRecord,
@@ -231,10 +256,13 @@ impl EmbeddedRuntime {
             procfs.as_deref(),
         );
         edits.complete_spec(&mut runtime_spec);
+        if image.purpose == (Purpose::BuildStep { without_network: true }) {
+            oci_spec::unshare_network(&mut runtime_spec);
+        }
         cdi::hooks::save_poststop(&dir, edits.hooks()).map_err(failed())?;
         write(&dir.join("config.json"), &runtime_spec).map_err(failed())?;
         let shim_config = ShimConfig {
-            layers: image.layers.iter().rev().cloned().collect(),
+            layers: image.layers.clone(),
             layers_dir: self.config.images.layers_dir(),
             declared_volumes: image.run.volumes.keys().map(PathBuf::from).collect(),
             image_volumes,
@@ -258,8 +286,9 @@ impl EmbeddedRuntime {
                 .user_namespace
                 .map(|ids| UserNamespace { path: self.paths.namespaces_dir(&sandbox.id).join("user"), ids }),
             boot_id: self.boot_id.clone(),
+            purpose: image.purpose,
         };
-        write(&dir.join(bundle::TASK_FILE), &shim_config).map_err(failed())?;
+        write(&prepare_task_file(&dir, image.purpose).map_err(failed())?, &shim_config).map_err(failed())?;
         self.paths.save_container(record).map_err(failed())
     }
 
@@ -361,7 +390,7 @@ impl EmbeddedRuntime {
                 return Err(RuntimeError::InvalidConfig(format!("container {id} has already exited")));
             }
         }
-        let outcome = self.request_start(id).await;
+        let outcome = self.request_start(id).await.map(drop);
         self.update_phase(id, None);
         match self.container(id)?.phase {
             ContainerPhase::Created if outcome.is_err() => outcome,
@@ -377,14 +406,12 @@ impl EmbeddedRuntime {
 
     /// Asks the container's shim to start it, and launches the shim if there is none. A previous agent may have
     /// launched it already: a second shim would disturb the running container.
-    async fn request_start(&self, id: &str) -> Result<(), RuntimeError> {
+    pub(super) async fn request_start(&self, id: &str) -> Result<ShimConnection, RuntimeError> {
         let dir = self.paths.container(id);
         let mut response = shim_client::request(&dir, FrameType::Start, b"").await;
         let is_absent = matches!(&response, Err(error) if error.is_absent());
         if is_absent && self.paths.phase(id, &self.boot_id) == Some(ContainerPhase::Created) {
-            let Some(this) = self.weak_self.upgrade() else {
-                return Err(RuntimeError::Internal("the container runtime is shutting down".to_owned()));
-            };
+            let this = self.shared()?;
             let shim_dir = dir.clone();
             blocking(move || {
                 this.zygote.start_shim(&shim_dir).map_err(internal("cannot start the container's shim"))
@@ -393,7 +420,7 @@ impl EmbeddedRuntime {
             response = shim_client::request(&dir, FrameType::Start, b"").await;
         }
         match response {
-            Ok(_) => Ok(()),
+            Ok(connection) => Ok(connection),
             Err(ShimError::Refused(text)) => Err(RuntimeError::Start(text)),
             Err(error) => Err(error.into()),
         }
@@ -401,7 +428,7 @@ impl EmbeddedRuntime {
 
     /// Updates the container's phase from its files and reports a change. `exit_code` comes from the shim's connection,
     /// because on a full disk the shim cannot write the exit record.
-    fn update_phase(&self, id: &str, exit_code: Option<i32>) {
+    pub(super) fn update_phase(&self, id: &str, exit_code: Option<i32>) {
         let Ok(container) = self.container(id) else { return };
         let phase = match (self.paths.phase(id, &self.boot_id), exit_code) {
             (Some(phase @ ContainerPhase::Exited { .. }), _) | (Some(phase), None) => phase,
@@ -515,7 +542,7 @@ impl EmbeddedRuntime {
     }
 
     /// Waits until a container has exited. Returns false after the timeout.
-    async fn wait_for_exit(&self, id: &str, timeout: Duration) -> bool {
+    pub(super) async fn wait_for_exit(&self, id: &str, timeout: Duration) -> bool {
         let mut changes = self.changes.subscribe();
         let exited = async {
             loop {
@@ -540,12 +567,14 @@ impl EmbeddedRuntime {
         // The container may have exited while no agent ran.
         cdi::hooks::run_poststop(&dir, id).await;
         blocking(move || {
+            // This comes first: `container_files` must not return a container of which files are missing.
+            let _ = fs::remove_file(dir.join("config.json"));
             cgroups
                 .remove(&container.record.cgroup_path)
                 .map_err(internal("cannot remove the container's cgroup"))?;
             hostfs::mounts::unmount(&dir.join("rootfs"))
                 .map_err(internal("cannot unmount the container's root file system"))?;
-            if !container.record.volume_images.is_empty() {
+            if container.record.is_build_step || !container.record.volume_images.is_empty() {
                 hostfs::mounts::unmount_below(&dir)
                     .map_err(internal("cannot unmount the container's image volumes"))?;
             }
@@ -571,7 +600,7 @@ impl EmbeddedRuntime {
         }
     }
 
-    fn container(&self, id: &str) -> Result<ContainerEntry, RuntimeError> {
+    pub(super) fn container(&self, id: &str) -> Result<ContainerEntry, RuntimeError> {
         let found = self.lock().containers.get(id).cloned();
         found.ok_or_else(|| RuntimeError::NotFound { what: format!("container {id}") })
     }

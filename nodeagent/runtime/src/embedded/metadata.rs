@@ -90,6 +90,9 @@ pub struct ContainerRecord {
     pub labels: BTreeMap<String, String>,
     /// Cgroup path of the container.
     pub cgroup_path: String,
+    /// Whether it runs a command of a build. The node agent does not see such containers.
+    #[serde(default)]
+    pub is_build_step: bool,
     /// Signal that requests a graceful stop.
     pub stop_signal: i32,
     /// Creation time.

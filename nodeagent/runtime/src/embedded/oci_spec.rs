@@ -335,6 +335,14 @@ fn namespaces(sandbox: &SandboxRecord, sandbox_dir: &Path, own_pid_namespace: bo
     list
 }
 
+/// Gives a container a new network namespace, instead of that of its pod.
+pub fn unshare_network(spec: &mut Value) {
+    if let Some(namespaces) = spec["linux"]["namespaces"].as_array_mut() {
+        namespaces.retain(|namespace| namespace["type"] != "network");
+        namespaces.push(json!({"type": "network"}));
+    }
+}
+
 fn mounts(
     config: &ContainerConfig,
     sandbox: &SandboxRecord,

@@ -78,6 +78,32 @@ pub struct ShimConfig {
     pub user_namespace: Option<UserNamespace>,
     /// Boot id of the host.
     pub boot_id: String,
+    /// What the container is for.
+    #[serde(default)]
+    pub purpose: Purpose,
+}
+
+/// What a container is for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Purpose {
+    /// It runs the program of a container of a pod.
+    #[default]
+    Workload,
+    /// It has no program, and only waits for SIGTERM.
+    Pause,
+    /// It runs a command of a build. The connection that starts it receives all its output, and the container is killed
+    /// when that closes. Its layers are absolute paths.
+    BuildStep {
+        /// Whether it has a new network namespace, instead of that of the pod.
+        without_network: bool,
+    },
+}
+
+impl Purpose {
+    /// Whether the container runs a command of a build.
+    pub fn is_build_step(self) -> bool {
+        matches!(self, Purpose::BuildStep { .. })
+    }
 }
 
 /// Image that is mounted as a volume.

@@ -21,11 +21,11 @@ use std::path::{Component, Path};
 
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
 
-use super::bundle::{HostDev, ProcessSpec};
+use super::bundle::{HostDev, ProcessSpec, Purpose};
 use super::fork::{self, Fork};
 use super::seccomp::{self, Call};
 use super::syscalls::{self, check};
-use super::{console, credentials, mounts};
+use super::{console, credentials, mounts, pause};
 use error::InitError;
 
 /// Everything needed to exec a process in a container.
@@ -59,6 +59,8 @@ pub struct RootSettings {
     pub read_only_cgroups: bool,
     /// Volume that replaces `/dev`.
     pub host_dev: Option<HostDev>,
+    /// What the container is for.
+    pub purpose: Purpose,
 }
 
 /// Resolved user, groups and home directory of a process.
@@ -109,6 +111,9 @@ impl ContainerInit {
             // Create a missing working directory, as runc does. If this fails, chdir reports the error.
             let _ = create_directory(cwd);
             root.apply()?;
+            if root.purpose == (Purpose::BuildStep { without_network: true }) {
+                syscalls::enable_loopback().map_err(InitError::step("enable the loopback interface"))?;
+            }
         }
         // If root cannot enter the directory, chdir is tried again below as the container's user.
         let chdir_failed = |cause| InitError::WorkingDirectory { cwd: cwd.to_owned(), cause };
@@ -142,9 +147,10 @@ impl ContainerInit {
         if !no_new_privileges {
             self.install_filters()?;
         }
+        let ids = [user.uid, user.gid].into_iter().chain(user.groups.iter().copied());
         credentials::set(user.uid, user.gid, &user.groups, self.process.capabilities)
             .and_then(|()| credentials::make_undumpable())
-            .map_err(InitError::step("set user, groups and capabilities"))?;
+            .map_err(|cause| InitError::credentials(cause, ids))?;
         if no_new_privileges {
             credentials::set_no_new_privileges().map_err(InitError::step("set no_new_privs"))?;
             if !filters_after_fork {
@@ -192,6 +198,9 @@ impl ContainerInit {
             if filters_after_fork {
                 self.install_filters()?;
             }
+        }
+        if self.root.is_some_and(|root| root.purpose == Purpose::Pause) {
+            pause::until_terminated();
         }
         Err(self.exec(env))
     }
@@ -412,6 +421,15 @@ fn reset_signals() {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_id_outside_of_the_user_namespace_is_named() {
+        let message =
+            |code, id| InitError::credentials(io::Error::from_raw_os_error(code), [0, id]).to_string();
+        assert!(message(libc::EINVAL, 65536).contains("0 to 65535, not 65536"));
+        assert!(message(libc::EINVAL, 65535).starts_with("cannot set user"));
+        assert!(message(libc::EPERM, 65536).starts_with("cannot set user"));
+    }
 
     #[test]
     fn tables_are_read_without_waiting_and_with_a_limit() {

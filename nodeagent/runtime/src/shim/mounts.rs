@@ -1,5 +1,6 @@
 //! Mounts that the shim makes itself: before libcontainer creates the container, and in the container's init process.
 
+use std::collections::BTreeSet;
 use std::ffi::CStr;
 use std::fs::{self, File};
 use std::io;
@@ -73,13 +74,25 @@ pub fn mount_root(dir: &Path, config: &ShimConfig) -> io::Result<()> {
         false => stop_propagation_to_host()?,
     }
     if let Some(namespace) = &config.user_namespace {
-        namespace.map_layers(&config.layers_dir, dir)?;
+        namespace.map_layers(layer_mounts(config), dir)?;
     }
     let root = dir.join("rootfs");
     let flags = if config.image_devices { MsFlags::empty() } else { MsFlags::MS_NODEV };
     let layers = config.layers.iter().map(|layer| config.layers_dir.join(layer));
-    mount_overlay(layers, Some(dir), &root, flags)?;
+    // The upper directory of a build step becomes a layer, so it must not refer to files of lower ones.
+    let options =
+        if config.purpose.is_build_step() { ",redirect_dir=off,metacopy=off,index=off" } else { "" };
+    mount_overlay(layers, Some(dir), &root, flags, options)?;
     check_mount_points(&root)
+}
+
+/// Returns the directories that contain all layers of a container.
+fn layer_mounts(config: &ShimConfig) -> BTreeSet<&Path> {
+    if !config.purpose.is_build_step() {
+        return BTreeSet::from([config.layers_dir.as_path()]);
+    }
+    let of_volumes = config.image_volumes.iter().flat_map(|volume| &volume.layers);
+    config.layers.iter().chain(of_volumes).map(Path::new).collect()
 }
 
 fn stop_propagation_to_host() -> io::Result<()> {
@@ -124,7 +137,7 @@ pub fn mount_image_volume(volume: &ImageVolume, layers_dir: &Path) -> io::Result
     // Without a writable layer, overlayfs needs at least two layers.
     let empty = (volume.layers.len() < 2).then(|| root.clone());
     let layers = volume.layers.iter().map(|layer| layers_dir.join(layer)).chain(empty);
-    mount_overlay(layers, None, &root, MsFlags::MS_RDONLY | MsFlags::MS_NODEV)?;
+    mount_overlay(layers, None, &root, MsFlags::MS_RDONLY | MsFlags::MS_NODEV, "")?;
     let content = mount_points::resolve(&root, &volume.sub_path, &[])
         .and_then(|path| mount_points::below(&root, &path).canonicalize())
         .map_err(|error| io::Error::other(format!("subPath {}: {error}", volume.sub_path.display())))?;
@@ -137,13 +150,14 @@ fn mount_overlay(
     writable: Option<&Path>,
     target: &Path,
     flags: MsFlags,
+    further_options: &str,
 ) -> io::Result<()> {
     // The mount options must fit into one page and must not contain special characters: so name each directory by the
     // number of a file descriptor.
     let layers = layers.map(File::open).collect::<io::Result<Vec<_>>>()?;
     let writable = writable.map(File::open).transpose()?;
     let numbers: Vec<String> = layers.iter().map(|layer| layer.as_raw_fd().to_string()).collect();
-    let mut options = format!("lowerdir={}", numbers.join(":"));
+    let mut options = format!("lowerdir={}{further_options}", numbers.join(":"));
     if let Some(dir) = writable.as_ref().map(AsRawFd::as_raw_fd) {
         options.push_str(&format!(",upperdir={dir}/upper,workdir={dir}/work"));
     }

@@ -163,6 +163,16 @@ fn enter_empty_root() -> io::Result<()> {
     std::env::set_current_dir("/")
 }
 
+/// Waits for SIGTERM, as the only process of a container. Process 1 receives only the signals that it handles.
+pub fn until_terminated() -> ! {
+    extern "C" fn exit(_: libc::c_int) {
+        fork::exit(0)
+    }
+    // SAFETY: the handler only ends the process.
+    unsafe { libc::signal(libc::SIGTERM, exit as *const () as libc::sighandler_t) };
+    pause()
+}
+
 fn pause() -> ! {
     // SAFETY: plain system calls. This process never drops the owners of the closed descriptors. SIGCHLD is ignored, so
     // the kernel reaps the children.

@@ -229,12 +229,15 @@ impl ShimServer {
     }
 
     fn may_read_output(&self, number: u32) -> bool {
-        number == 0
-            || self
-                .clients
-                .iter()
-                .find(|client| client.state == ConnectionState::Exec(number))
-                .is_none_or(|client| client.outbox.len() < EXEC_BACKLOG)
+        let reader = match number {
+            0 if self.config.purpose.is_build_step() => ConnectionState::Attached,
+            0 => return true,
+            _ => ConnectionState::Exec(number),
+        };
+        self.clients
+            .iter()
+            .find(|client| client.state == reader)
+            .is_none_or(|client| client.outbox.len() < EXEC_BACKLOG)
     }
 
     fn accept(&mut self) {

@@ -161,6 +161,7 @@ pub fn start(
                     read_only: config.read_only_root,
                     read_only_cgroups: config.read_only_cgroups,
                     host_dev: config.host_dev,
+                    purpose: config.purpose,
                 }),
             };
             match create(dir, config, container_init, &process_io, &pid_write) {

@@ -36,8 +36,10 @@ pub struct UserNamespace {
 impl UserNamespace {
     /// Makes the layers of an image appear with the owners that they have on disk, and gives the container's writable
     /// layer in `dir` to its root user. The calling process needs its own mount namespace.
-    pub fn map_layers(&self, layers_dir: &Path, dir: &Path) -> io::Result<()> {
-        self.copy_mapped(layers_dir, false)?.attach(layers_dir)?;
+    pub fn map_layers<'a>(&self, layers: impl IntoIterator<Item = &'a Path>, dir: &Path) -> io::Result<()> {
+        for path in layers {
+            self.copy_mapped(path, false)?.attach(path)?;
+        }
         chown(dir.join("upper"), Some(self.ids.host_id), Some(self.ids.host_id))
     }
 

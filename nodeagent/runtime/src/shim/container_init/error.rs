@@ -20,6 +20,11 @@ pub enum InitError {
     UnknownUser(String),
     #[error("unable to find group {0}: no matching entries in group file")]
     UnknownGroup(String),
+    #[error(
+        "a build, or a pod with hostUsers: false, has only the users and groups 0 to {}, not {id}; use a smaller id",
+        cri::IdMapping::LENGTH - 1
+    )]
+    UnmappedId { id: u32 },
     #[error("chdir to cwd ({cwd:?}) set in config.json failed: {cause}")]
     WorkingDirectory { cwd: String, cause: io::Error },
     #[error("no command specified")]
@@ -40,6 +45,15 @@ impl InitError {
     /// Returns a function that wraps the error of a system call. `what` is the step, beginning with a verb.
     pub fn step(what: &'static str) -> impl Fn(io::Error) -> InitError {
         move |cause| InitError::Step { what, cause }
+    }
+
+    /// Wraps the error of a change to these users and groups. Linux answers `EINVAL` for one that the user namespace
+    /// does not have.
+    pub fn credentials(cause: io::Error, ids: impl IntoIterator<Item = u32>) -> InitError {
+        match ids.into_iter().find(|id| *id >= cri::IdMapping::LENGTH) {
+            Some(id) if cause.raw_os_error() == Some(libc::EINVAL) => InitError::UnmappedId { id },
+            _ => InitError::Step { what: "set user, groups and capabilities", cause },
+        }
     }
 }
 

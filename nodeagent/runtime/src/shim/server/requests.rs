@@ -19,7 +19,9 @@ impl ShimServer {
         match kind {
             FrameType::Start => match self.start() {
                 Ok(pid) => {
-                    self.respond(index, FrameType::Ok, pid.to_string().as_bytes(), ConnectionState::Done)
+                    let is_attached = self.config.purpose.is_build_step();
+                    let state = if is_attached { ConnectionState::Attached } else { ConnectionState::Done };
+                    self.respond(index, FrameType::Ok, pid.to_string().as_bytes(), state)
                 }
                 Err(error) => {
                     self.respond(index, FrameType::Error, error.to_string().as_bytes(), ConnectionState::Done)

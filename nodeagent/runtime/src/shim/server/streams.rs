@@ -137,6 +137,7 @@ impl ShimServer {
                 }
                 self.write_stdin(number);
             }
+            ConnectionState::Attached if self.config.purpose.is_build_step() => self.signal(libc::SIGKILL),
             ConnectionState::Attached if self.config.stdin_once => {
                 if let Some(process) = self.processes.iter_mut().find(|process| process.number == 0) {
                     process.close_stdin = true;
@@ -186,6 +187,7 @@ mod tests {
                 image_devices: false,
                 user_namespace: None,
                 boot_id: String::new(),
+                purpose: bundle::Purpose::Workload,
             },
             listener: UnixListener::bind(dir.join("shim.sock")).unwrap(),
             signals: syscalls::pipe().unwrap().0,

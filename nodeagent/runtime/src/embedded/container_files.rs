@@ -1,0 +1,58 @@
+//! Finds the files of a container, for `orlop image commit` and `export`.
+
+use std::path::PathBuf;
+
+use cri::RuntimeError;
+use cri::build::ContainerFiles;
+use serde_json::Value;
+
+use super::metadata::{self, ContainerRecord};
+use super::{EmbeddedRuntime, blocking};
+
+impl EmbeddedRuntime {
+    /// Returns the files of the latest container of this name in a pod, whether it runs or has exited.
+    ///
+    /// # Errors
+    /// [`RuntimeError::NotFound`] if there is none, also from the moment at which its removal begins.
+    pub async fn container_files(
+        &self,
+        namespace: &str,
+        pod: &str,
+        name: &str,
+    ) -> Result<ContainerFiles, RuntimeError> {
+        let missing = RuntimeError::NotFound { what: format!("container {name} of pod {pod}") };
+        let Some(record) = self.latest_container(namespace, pod, name) else { return Err(missing) };
+        let id_mapping = self.lock().sandboxes.get(&record.sandbox).and_then(|it| it.user_namespace);
+        let this = self.shared()?;
+        blocking(move || {
+            let (dir, images) = (this.paths.container(&record.id), &this.config.images);
+            let spec: Value = metadata::read(&dir.join("config.json")).ok_or(missing)?;
+            let mounts = spec["mounts"].as_array().into_iter().flatten();
+            let image = this.find_image(&record.image_id)?;
+            Ok(ContainerFiles {
+                layers: image.layers.iter().map(|layer| images.layers_dir().join(layer)).collect(),
+                upper: dir.join("upper"),
+                id_mapping,
+                mount_targets: mounts
+                    .filter_map(|mount| mount["destination"].as_str())
+                    .map(PathBuf::from)
+                    .collect(),
+                config: images.configuration(&image).map_err(|error| error.into_runtime(&record.image))?,
+                reference: record.image_digest,
+            })
+        })
+        .await
+    }
+
+    fn latest_container(&self, namespace: &str, pod: &str, name: &str) -> Option<ContainerRecord> {
+        let state = self.lock();
+        let is_of_pod = |record: &ContainerRecord| {
+            let sandbox = state.sandboxes.get(&record.sandbox);
+            sandbox.is_some_and(|sandbox| sandbox.pod_namespace == namespace && sandbox.pod_name == pod)
+        };
+        let records = state.containers.values().map(|container| &container.record);
+        let named =
+            records.filter(|record| record.name == name && !record.is_build_step && is_of_pod(record));
+        named.max_by_key(|record| record.created_at).cloned()
+    }
+}
