@@ -1,0 +1,51 @@
+//! Enforces the limits of [`registry_core::quota`] when blobs are linked.
+
+use http::Method;
+use registry_core::quota::{STORAGE, Usage};
+use registry_core::repository::Replicas;
+use registry_core::{ImageName, node_api};
+use serde_json::Value;
+use tokio::sync::OwnedSemaphorePermit;
+
+use crate::error::Error;
+use crate::objects::images_path;
+use crate::registry::Registry;
+
+impl Registry {
+    /// Fails unless the namespace has room for these blobs. The result must be held until they are linked, so that this
+    /// server gives the room to no other push.
+    pub(crate) async fn admit(
+        &self,
+        name: &ImageName,
+        blobs: &[Replicas],
+    ) -> Result<OwnedSemaphorePermit, Error> {
+        let turn = self.links.acquire(&name.namespace).await?;
+        let (mut usage, target, path) = (Usage::default(), name.object_name(), images_path(name));
+        let count = self
+            .objects
+            .for_each(&path, |image: Value| usage.add(&image, image["metadata"]["name"] == target));
+        let ((), quota) = tokio::try_join!(count, self.lowest_quota(&name.namespace))?;
+        let Err(refusal) = usage.admit(blobs, quota) else { return Ok(turn) };
+        // A sweep would keep the files for a day, in which refused pushes could fill the disks.
+        for blob in blobs.iter().filter(|blob| !usage.contains(&blob.digest)) {
+            let path = format!("{}?minAgeSeconds=0", node_api::blob_path(&name.namespace, &blob.digest));
+            for node in &blob.holders {
+                if let Err(error) = self.copies.nodes.call(node, Method::DELETE, &path).await {
+                    tracing::debug!(%error, "cannot delete a refused blob");
+                }
+            }
+        }
+        Err(Error::denied(refusal.to_string()))
+    }
+
+    /// Returns the lowest limit of a namespace in bytes, and the name of its ResourceQuota.
+    async fn lowest_quota(&self, namespace: &str) -> Result<Option<(u64, String)>, Error> {
+        let quotas: Vec<Value> =
+            self.objects.list(&format!("/api/v1/namespaces/{namespace}/resourcequotas")).await?;
+        let limits = quotas.iter().filter_map(|quota| {
+            let limit = api::quota::amounts(&quota["spec"]["hard"]).get(STORAGE)?.value();
+            Some((u64::try_from(limit).unwrap_or_default(), quota["metadata"]["name"].as_str()?.to_owned()))
+        });
+        Ok(limits.min())
+    }
+}

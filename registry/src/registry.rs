@@ -1,0 +1,94 @@
+//! The state of a registry, and the authorization of its clients.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use registry_core::ImageName;
+
+use crate::cluster::{Access, Caller, Cluster};
+use crate::copies::Copies;
+use crate::error::Error;
+use crate::limits::Limit;
+use crate::objects::Objects;
+
+/// Maximum number of pulls of one namespace that a server serves at the same time.
+pub(crate) const MAX_READS: usize = 64;
+
+/// Maximum number of other requests of one namespace that a server serves at the same time.
+pub(crate) const MAX_WRITES: usize = 16;
+
+/// Settings of a [`Registry`].
+#[derive(Debug, Clone)]
+pub struct Options {
+    /// How long content must be unused until it is unlinked, and then until its files are deleted.
+    pub grace_period: Duration,
+}
+
+/// The registry of one API server. All its lasting state is in Images and on nodes.
+pub struct Registry {
+    pub(crate) cluster: Arc<dyn Cluster>,
+    pub(crate) options: Options,
+    pub(crate) objects: Objects,
+    pub(crate) copies: Copies,
+    pub(crate) reads: Limit,
+    pub(crate) writes: Limit,
+    /// Serializes the links of each namespace with the check of its limits.
+    pub(crate) links: Limit,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self { grace_period: Duration::from_secs(3600) }
+    }
+}
+
+impl Registry {
+    /// Returns a registry. It starts no task.
+    pub fn new(cluster: Arc<dyn Cluster>, options: Options) -> Arc<Self> {
+        Arc::new(Self {
+            options,
+            objects: Objects::new(cluster.clone()),
+            copies: Copies::new(cluster.clone()),
+            reads: Limit::new(MAX_READS, "pulls of"),
+            writes: Limit::new(MAX_WRITES, "pushes to the namespace"),
+            links: Limit::new(1, "writes to the repositories of"),
+            cluster,
+        })
+    }
+
+    /// Fails unless the caller may use this verb on the Image of a repository.
+    pub(crate) async fn authorize(&self, caller: &Caller, verb: &str, name: &ImageName) -> Result<(), Error> {
+        let (namespace, object) = (name.namespace.as_str(), name.object_name());
+        if verb == "get" && self.is_node_of(caller, namespace).await? {
+            return Ok(());
+        }
+        if self
+            .allows(
+                caller,
+                Access { verb, resource: "images", namespace: Some(namespace), name: Some(&object) },
+            )
+            .await?
+        {
+            return Ok(());
+        }
+        Err(Error::denied(format!(
+            "user {:?} cannot {verb} resource \"images\" named {object:?} in API group \"orlop.dev\" in the namespace \
+             {namespace:?}",
+            caller.name
+        )))
+    }
+
+    /// Returns whether the caller is a node that has a pod of the namespace.
+    pub(crate) async fn is_node_of(&self, caller: &Caller, namespace: &str) -> Result<bool, Error> {
+        let Some(node) = &caller.node else { return Ok(false) };
+        self.cluster.has_pod(node, namespace).await.map_err(undecided)
+    }
+
+    pub(crate) async fn allows(&self, caller: &Caller, access: Access<'_>) -> Result<bool, Error> {
+        self.cluster.authorize(caller, access).await.map_err(undecided)
+    }
+}
+
+fn undecided(error: std::io::Error) -> Error {
+    Error::unavailable(format!("cannot authorize the request: {error}"))
+}
