@@ -28,6 +28,7 @@ mod pod_resize_validator;
 mod pod_security;
 mod pod_topology_labels;
 mod priority;
+mod registry_status;
 mod resource_claims;
 mod resource_quota;
 mod runtime_class;
@@ -74,6 +75,7 @@ const PLUGINS: &[plugin::Plugin] = &[
     pod_resize_validator::PLUGIN,
     shared_claims::PLUGIN,
     resource_claims::PLUGIN,
+    registry_status::PLUGIN,
     mutating_admission_policy::PLUGIN,
     mutating_admission_webhook::PLUGIN,
     ingress_annotations::PLUGIN,

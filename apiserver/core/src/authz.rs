@@ -53,9 +53,14 @@ pub fn check_audited(
 ) -> Result<(), ApiError> {
     let decision = authorize(state, user, attributes);
     let (AuthzDecision::Allow(reason) | AuthzDecision::NoOpinion(reason)) = &decision;
-    audit.add(DECISION, if decision.allowed() { "allow" } else { "forbid" });
+    audit_decision(decision.allowed(), audit);
     audit.add(REASON, reason);
     if decision.allowed() { Ok(()) } else { Err(forbidden(user, attributes, reason)) }
+}
+
+/// Records a decision for the audit log. The first one of a request stays.
+pub fn audit_decision(is_allowed: bool, audit: &AuditAnnotations) {
+    audit.add(DECISION, if is_allowed { "allow" } else { "forbid" });
 }
 
 /// Returns the 403 response, with the wording of Kubernetes.

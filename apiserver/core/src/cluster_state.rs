@@ -20,7 +20,7 @@ pub mod crd_index;
 mod list_cache;
 pub(crate) mod match_constraints;
 pub(crate) mod metrics_registry;
-pub(crate) mod orlop_registry;
+pub mod orlop_registry;
 pub mod rbac;
 
 use admission_policies::AdmissionPolicies;

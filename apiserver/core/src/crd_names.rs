@@ -10,6 +10,7 @@ use serde_json::Value;
 use store_core::{Compare, Condition, Op, Txn, Value as Stored};
 
 use crate::cluster_state::crd_index::CrdIndex;
+use crate::cluster_state::orlop_registry;
 use crate::errors::{self, ApiError};
 use crate::object::{self, meta, meta_mut};
 use crate::request_context::RequestContext;
@@ -20,7 +21,9 @@ pub(crate) fn check_definition(
     call: &RequestContext<'_>,
     compares: &mut Vec<Compare>,
 ) -> Result<(), ApiError> {
-    if let Some(custom) = &call.resource.crd_version {
+    if let Some(custom) = &call.resource.crd_version
+        && orlop_registry::definition_of(call.resource).is_none()
+    {
         let key = storage_keys::object(GROUP, PLURAL, "", &custom.definition);
         let entry = call.state.snapshot.get(&key).ok_or_else(errors::no_such_path)?;
         if crate::json_scan::locate(&entry.value, &["metadata", "deletionTimestamp"]).is_some() {

@@ -14,6 +14,8 @@ pub const ANONYMOUS: &str = "system:anonymous";
 pub const MASTERS: &str = "system:masters";
 /// User that lists the problems for alerts, and stores their state.
 pub const ALERTS: &str = "system:orlop:alerts";
+/// User of the image registry, which writes the status of Images and Builds.
+pub const REGISTRY: &str = "system:orlop:registry";
 /// Group of the node agents.
 pub const NODES: &str = "system:nodes";
 

@@ -33,6 +33,11 @@ fn devices_are_claimed_and_published_with_permissions() {
 }
 
 #[test]
+fn images_and_builds_are_built_in_and_only_the_registry_writes_their_status() {
+    check(include_str!("fixtures/images.txt"));
+}
+
+#[test]
 fn objects_are_created_read_changed_and_deleted() {
     check(include_str!("fixtures/verbs.txt"));
 }

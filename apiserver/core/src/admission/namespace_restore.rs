@@ -50,6 +50,8 @@ fn claims_of<'a>(admission: &Admission<'_>, new: &'a Value) -> Vec<&'a str> {
 fn is_from_controller(admission: &Admission<'_>, new: &Value) -> bool {
     items(&new["metadata"]["ownerReferences"]).iter().any(|owner| owner["controller"] == true)
         || admission.call.resource.behavior.expires
+        // The restore pushes images, and the registry creates their objects.
+        || admission.call.user.name == crate::user::REGISTRY
         || new["metadata"]["labels"][ENDPOINTS_MANAGED_BY].is_string()
         || meta(new, "name") == ROOT_CA
 }

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::{AuthzAttributes, AuthzDecision};
-use crate::cluster_state::ClusterState;
+use crate::cluster_state::{ClusterState, orlop_registry};
 use crate::{json_scan, pod_identity, pod_references, storage_keys};
 
 mod volumes;
@@ -59,6 +59,7 @@ pub fn authorize(state: &ClusterState<'_>, node: &str, attributes: &AuthzAttribu
         ("certificates.k8s.io", "podcertificaterequests") => {
             authorize_certificate_request(state, node, attributes)
         }
+        (orlop_registry::GROUP, orlop_registry::IMAGES) => authorize_pull(state, node, attributes),
         _ => always(attributes),
     }
 }
@@ -104,6 +105,24 @@ fn authorize_referenced(
         return no_opinion("No Object name found");
     }
     check_reference(state, node, attributes)
+}
+
+/// Images: a node may pull those of the namespaces in which it has a pod. The pod need not name the image, since a build
+/// pulls its base images.
+fn authorize_pull(state: &ClusterState<'_>, node: &str, attributes: &AuthzAttributes<'_>) -> AuthzDecision {
+    if attributes.verb != "get" || !attributes.subresource.is_empty() {
+        return no_opinion("can only pull individual images");
+    }
+    if has_pod_in(state, node, attributes.namespace) {
+        return allow();
+    }
+    no_opinion(format!("node '{node}' has no pod of this namespace"))
+}
+
+/// Whether a pod of the namespace is bound to the node. Mirror pods do not count, because nodes create them.
+pub fn has_pod_in(state: &ClusterState<'_>, node: &str, namespace: &str) -> bool {
+    let any = memchr::memmem::Finder::new("");
+    !namespace.is_empty() && pods_in(state, node, namespace, &any).any(|pod| !pod_references::is_mirror(&pod))
 }
 
 /// Service accounts: a node may read those of its pods and create tokens for them. Admission checks that each token

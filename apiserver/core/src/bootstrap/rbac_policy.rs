@@ -12,6 +12,7 @@ use crate::{admin_api, user};
 mod alerts;
 mod certificates;
 pub(super) mod namespaced;
+mod registry;
 
 /// Annotation: with the value `true`, missing rules and subjects are restored at each start.
 pub(super) const AUTO_UPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
@@ -140,6 +141,7 @@ pub(super) fn all(components: &[ComponentRole]) -> Vec<(&'static str, Value)> {
     all.extend(alerts::cluster_scoped());
     all.extend(certificates::all());
     all.extend(namespaced::all());
+    all.extend(registry::all());
     for ComponentRole { service_account, rules } in components.iter().chain([&AGGREGATION]) {
         let role = format!("system:controller:{service_account}");
         let own = rules.iter().map(|each| rule(&(&[each.group], each.resources, each.verbs)));
@@ -200,8 +202,9 @@ fn rules_of_role(role: DefaultRole) -> Vec<Value> {
 
 fn cluster_roles() -> Vec<(&'static str, Value)> {
     let metrics = || METRICS.iter().map(rule).collect::<Vec<_>>();
-    let (view, admin) = (rules_of_role(DefaultRole::View), rules_of_role(DefaultRole::Admin));
-    let edit = [rules_of_role(DefaultRole::Edit), vec![rule(&IMPERSONATE)]].concat();
+    let view = [rules_of_role(DefaultRole::View), vec![rule(&registry::VIEW)]].concat();
+    let admin = rules_of_role(DefaultRole::Admin);
+    let edit = [rules_of_role(DefaultRole::Edit), vec![rule(&IMPERSONATE), rule(&registry::EDIT)]].concat();
     let rules_of =
         |rules: &[&[RoleRuleSpec]]| rules.iter().flat_map(|rules| rules.iter()).map(rule).collect::<Vec<_>>();
     let all_rules = vec![

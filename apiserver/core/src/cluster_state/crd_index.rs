@@ -8,6 +8,7 @@ use bytes::Bytes;
 use imbl::OrdMap;
 use store_core::Snapshot;
 
+use super::orlop_registry;
 use crate::{json_scan, storage_keys};
 
 /// Resources that the CRDs serve. Cheap to clone.
@@ -124,14 +125,18 @@ impl CrdIndex {
 
     /// Returns the CRD of a custom resource.
     pub fn definition_of(&self, resource: &Resource) -> Option<&Crd> {
+        if let Some(builtin) = orlop_registry::definition_of(resource) {
+            return Some(builtin);
+        }
         let name = &resource.crd_version.as_ref()?.definition;
         let key = storage_keys::object(api::crd::GROUP, api::crd::PLURAL, "", name);
         self.definitions.get(&key).map(|definition| &**definition)
     }
 
-    /// Returns the names that the CRDs of a group use, except for those of the CRD `except`.
+    /// Returns the names that the CRDs and built-in definitions of a group use, except for those of the CRD `except`.
     pub fn names_in_use(&self, group: &str, except: &str) -> CrdNames {
         let mut names = CrdNames::default();
+        orlop_registry::definitions_in(group).for_each(|builtin| names.add(&builtin.accepted_names));
         self.of_group(group)
             .filter(|(_, definition)| &*definition.name != except)
             .for_each(|(_, definition)| names.add(&definition.accepted_names));

@@ -1,25 +1,51 @@
-//! Resources of `orlop.dev` that are computed for each request.
+//! Resources of `orlop.dev`: those that are computed for each request, and the stored ones of the image registry.
 
 use std::sync::LazyLock;
 
+use api::crd::Crd;
 use api::kind::{Action, Kind};
 use api::registry::{Resource, ResourceRegistry, ResourceScope};
 use api::schema::TypeId;
 
+mod definitions;
+
 /// API group of the resources.
-pub(crate) const GROUP: &str = "orlop.dev";
+pub const GROUP: &str = "orlop.dev";
+/// Resource of the repositories of the image registry.
+pub const IMAGES: &str = "images";
+/// Resource of the records of builds.
+pub const BUILDS: &str = "builds";
 /// Resource that simulates a change.
 pub(crate) const PLANS: &str = "plans";
 
 const EXPLANATION: Kind = Kind { computed_by: Some(Action::Explanation), ..Kind::COMPUTED };
 const PLAN: Kind = Kind { computed_by: Some(Action::Simulation), ..Kind::COMPUTED };
 
-/// Returns the resources of the group. They have no schema: the crates that compute them decode them.
+static DEFINITIONS: LazyLock<Vec<Crd>> = LazyLock::new(definitions::all);
+
+/// Iterates over the stored resources. They behave like custom resources.
+pub fn stored<'a>() -> impl Iterator<Item = &'a Resource> {
+    DEFINITIONS.iter().flat_map(|definition| &definition.resources).map(AsRef::as_ref)
+}
+
+/// Iterates over the definitions of the stored resources in a group.
+pub(crate) fn definitions_in(group: &str) -> impl Iterator<Item = &'static Crd> + use<> {
+    (group == GROUP).then(|| DEFINITIONS.iter()).into_iter().flatten()
+}
+
+/// Returns the definition of a stored resource of the group; `None` for all other resources.
+pub(crate) fn definition_of(resource: &Resource) -> Option<&'static Crd> {
+    let name = &resource.crd_version.as_ref()?.definition;
+    definitions_in(&resource.group).find(|definition| definition.name == *name)
+}
+
+/// Returns the resources of the group. Computed ones have no schema: the crates that compute them decode them.
 pub(crate) fn registry() -> &'static ResourceRegistry {
     static REGISTRY: LazyLock<ResourceRegistry> = LazyLock::new(|| {
         let mut registry = ResourceRegistry::default();
         registry.insert(review("Explanation", "explanations", &EXPLANATION));
         registry.insert(review("Plan", PLANS, &PLAN));
+        stored().for_each(|resource| registry.insert(resource.clone()));
         registry
     });
     &REGISTRY

@@ -7,6 +7,7 @@ use api::kinds;
 use api::status::Status;
 use bytes::Bytes;
 
+use crate::cluster_state::orlop_registry;
 use crate::errors::{self, ApiError};
 use crate::plan_types::watch_events::{CrdDependency, WatchPlan};
 use crate::plan_types::{PlanResult, RequestPlan};
@@ -60,7 +61,8 @@ pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
 
 /// Returns the CRD of a custom resource.
 fn crd_dependency(call: &RequestContext<'_>) -> Option<CrdDependency> {
-    let custom = call.resource.crd_version.as_ref()?;
+    let has_crd = orlop_registry::definition_of(call.resource).is_none();
+    let custom = call.resource.crd_version.as_ref().filter(|_| has_crd)?;
     let key = storage_keys::object(crd::GROUP, crd::PLURAL, "", &custom.definition);
     Some(CrdDependency { key, revision: call.state.snapshot.revision() })
 }

@@ -1,0 +1,24 @@
+//! RegistryStatus: only the registry and administrators write the status of Images and Builds. Kubernetes does not have
+//! this plugin.
+//!
+//! RBAC is not enough, since roles with wildcards are common. Whoever writes the status of an Image could link any blob
+//! of the namespace into it, and so read repositories for which they have no permission.
+
+use super::plugin::prelude::*;
+use crate::cluster_state::orlop_registry;
+use crate::user::{MASTERS, REGISTRY};
+
+pub const PLUGIN: Plugin = Plugin { handles, validate, ..Plugin::NO_OP };
+
+fn handles(admission: &Admission<'_>) -> bool {
+    admission.attributes.subresource == "status"
+        && orlop_registry::definition_of(admission.call.resource).is_some()
+}
+
+fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
+    let user = admission.call.user;
+    if user.name == REGISTRY || user.in_group(MASTERS) {
+        return Ok(());
+    }
+    Err(admission.forbidden(new, "only the registry writes the status; use `orlop image` or `orlop build`"))
+}

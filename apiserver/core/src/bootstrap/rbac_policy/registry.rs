@@ -1,0 +1,43 @@
+//! Permissions for Images and Builds: those of the default roles, and the role of the registry.
+
+use api::rbac::READ;
+use serde_json::{Value, json};
+
+use super::{RoleRuleSpec, WRITE, binding, cluster_role, rule};
+use crate::cluster_state::orlop_registry::{BUILDS, GROUP, IMAGES};
+use crate::user::REGISTRY;
+
+/// Permission of `view`. It includes pulling.
+pub(super) const VIEW: RoleRuleSpec = (&[GROUP], &[BUILDS, IMAGES], READ);
+/// Permission of `edit`. It includes pushing and building.
+pub(super) const EDIT: RoleRuleSpec = (&[GROUP], &[BUILDS, IMAGES], WRITE);
+
+const RULES: &[RoleRuleSpec] = &[
+    (&[GROUP], &[IMAGES], &["create", "delete", "get", "list", "watch"]),
+    // A Build is created as the caller.
+    (&[GROUP], &[BUILDS], &["delete", "get", "list", "watch"]),
+    (&[GROUP], &["builds/status", "images/status"], &["patch", "update"]),
+    (&[""], &["pods"], &["create", "delete", "get", "list", "watch"]),
+    (&[""], &["nodes", "resourcequotas"], &["list"]),
+    // Nodes bind their caches to the UID of a namespace.
+    (&[""], &["namespaces"], &["get"]),
+    // A Lease records since when nodes have blobs that are in no Image.
+    (&["coordination.k8s.io"], &["leases"], &["create", "delete", "get"]),
+    // Garbage collection keeps the images of all pod templates.
+    (&[""], &["podtemplates", "replicationcontrollers"], &["list"]),
+    (
+        &["apps"],
+        &["controllerrevisions", "daemonsets", "deployments", "replicasets", "statefulsets"],
+        &["list"],
+    ),
+    (&["batch"], &["cronjobs", "jobs"], &["list"]),
+];
+
+/// Returns the ClusterRole of the registry and its binding, each with its kind.
+pub(super) fn all() -> [(&'static str, Value); 2] {
+    let subjects = json!([{"kind": "User", "apiGroup": "rbac.authorization.k8s.io", "name": REGISTRY}]);
+    [
+        ("ClusterRole", cluster_role(REGISTRY, RULES.iter().map(rule).collect(), json!({}))),
+        ("ClusterRoleBinding", binding(REGISTRY, REGISTRY, subjects)),
+    ]
+}
