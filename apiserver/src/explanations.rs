@@ -158,6 +158,10 @@ impl Source for ServerSource<'_> {
     fn network(&self) -> BoxFuture<'_, (NetworkStatus, Vec<String>)> {
         Box::pin(async { (self.state.relay.status(), self.state.store.voter_names().await) })
     }
+
+    fn upgrade(&self) -> BoxFuture<'_, upgrade_core::api::Cluster> {
+        Box::pin(self.state.upgrade_state())
+    }
 }
 
 fn failed(error: impl std::fmt::Display) -> Unavailable {

@@ -25,7 +25,7 @@ const VERSION_KEY: &str = "/upgrade/version";
 /// Key of the last rollout.
 const ROLLOUT_KEY: &str = "/upgrade/rollout";
 /// Prefix of the keys with the last report of each host.
-const REPORTS: &str = "/upgrade/reports/";
+const REPORTS: &str = upgrade_core::api::REPORT_KEYS;
 /// Maximum size of a report. Nodes must not fill the store.
 const MAX_REPORT_BYTES: usize = 8192;
 
@@ -118,6 +118,12 @@ impl ServerState {
             (_, PATH | REPORT) => Err(Status::method_not_allowed_here().into()),
             _ => Err(errors::no_such_path()),
         }
+    }
+
+    /// Returns the versions of the cluster, from the local state.
+    pub(crate) async fn upgrade_state(&self) -> Cluster {
+        let members = self.store.members().await;
+        cluster(&self.store.snapshot(), &members)
     }
 
     /// Refuses a joining node whose version does not work with this server.

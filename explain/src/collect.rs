@@ -84,6 +84,10 @@ async fn observe(round: &Round<'_>, request: &ObservationRequest) -> Result<Obse
             let (status, servers) = round.source.network().await;
             Ok(Observation::Network { status, servers })
         }
+        ObservationRequest::Upgrade => {
+            let state = tokio::time::timeout_at(round.deadline, round.source.upgrade()).await;
+            state.map(|state| Observation::Upgrade(Box::new(state))).map_err(|_| Unavailable::Timeout)
+        }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use explain_core::Unavailable;
 use explain_core::answer::{InvalidQuestion, Step};
-use explain_core::observation::{DeniedRequest, NetworkStatus, NodeQuery, PodRef};
+use explain_core::observation::{DeniedRequest, NetworkStatus, NodeQuery, PodRef, UpgradeState};
 use futures::future::BoxFuture;
 
 /// Result of one pass of the core.
@@ -41,4 +41,7 @@ pub trait Source: Send + Sync {
 
     /// Returns the last reports about the overlay network, and the names of the voters.
     fn network(&self) -> BoxFuture<'_, (NetworkStatus, Vec<String>)>;
+
+    /// Returns the state of the last upgrade.
+    fn upgrade(&self) -> BoxFuture<'_, UpgradeState>;
 }

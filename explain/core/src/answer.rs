@@ -4,17 +4,20 @@ mod fixes;
 mod problems;
 #[cfg(test)]
 mod tests;
+mod upgrade;
 
 use std::sync::Arc;
 
 use api::registry::Resource;
 use apiserver_core::{ClusterState, User};
 use jiff::Timestamp;
+use registry_core::ImageName;
 
 pub use self::fixes::evident_risk;
 use crate::context::{Context, Registry};
 use crate::destination::{Destination, InvalidDestination};
-use crate::finding::{Finding, Verdict};
+use crate::finding::{Finding, OUTPUT_PREFIX, Verdict};
+use crate::kinds::image;
 use crate::near_match;
 use crate::object_id::ObjectId;
 use crate::observation::{Observation, ObservationRequest, Observations};
@@ -81,6 +84,8 @@ pub enum InvalidQuestion {
 struct Subject {
     id: ObjectId,
     to: Option<Destination>,
+    /// The name of an image, if the question has that instead of the name of its Image.
+    image: Option<ImageName>,
 }
 
 /// Answers a question.
@@ -119,6 +124,10 @@ pub fn answer_with(
     for finding in
         answer.findings.iter_mut().chain(answer.problems.iter_mut().map(|problem| &mut problem.cause))
     {
+        if question.without_logs {
+            finding
+                .visit_mut(&mut |finding| finding.evidence.retain(|line| !line.starts_with(OUTPUT_PREFIX)));
+        }
         finding.visit_mut(&mut neutralize);
     }
     Ok(Step::Done(Box::new(answer)))
@@ -141,10 +150,15 @@ impl Subject {
         }
         let namespace = if resource.namespaced() { namespace.as_str() } else { "" };
         let to = if to.is_empty() { None } else { Some(to.parse::<Destination>()?) };
-        Ok(Some(Self { id: ObjectId::new(&resource.group, &resource.kind, namespace, name), to }))
+        let id = ObjectId::new(&resource.group, &resource.kind, namespace, name);
+        let image = image::name_in_question(&id);
+        Ok(Some(Self { id: image.as_ref().map_or(id, image::id), to, image }))
     }
 
     fn explain(&self, cx: &Context<'_>) -> Vec<Finding> {
+        if let Some(finding) = self.image.as_ref().and_then(|name| image::missing_reference(cx, name)) {
+            return vec![finding];
+        }
         let findings = match (&self.to, cx.get_json(&self.id)) {
             (Some(to), Ok(Some(_))) => cx.connect(&self.id, to),
             _ => cx.explain_subject(&self.id),

@@ -132,7 +132,7 @@ impl<'a> Context<'a> {
     /// Like [`Context::explain`], with the findings that are no cause of the problems of other objects.
     pub fn explain_subject(&self, id: &ObjectId) -> Vec<Finding> {
         let mut findings = self.explain(id);
-        if let Some(amend) = self.registry.amendment {
+        for amend in &self.registry.amendments {
             amend(self, id, &mut findings);
         }
         findings
@@ -178,7 +178,10 @@ impl<'a> Context<'a> {
         let mut finding = Finding::broken("NotFound", id.clone(), "does not exist");
         finding.evidence = self.namesakes(id);
         match self.similar_name(id) {
-            Some(name) => finding.evidence(format!("a {} with a similar name exists: {name}", id.kind)),
+            Some(name) => {
+                let article = if id.kind.starts_with(['A', 'E', 'I', 'O']) { "an" } else { "a" };
+                finding.evidence(format!("{article} {} with a similar name exists: {name}", id.kind))
+            }
             None => finding,
         }
     }

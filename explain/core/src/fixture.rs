@@ -7,7 +7,9 @@
 //! | `case TITLE` | Starts again with the objects from before the first case, as an administrator |
 //! | `object YAML` | Stores an object with its defaults, and its CRD. Namespace: `default`; UID: `uid-KIND-NAME` in lower case; age: an hour |
 //! | `patch KIND/NAME YAML`, `delete KIND/NAME` | Applies a merge patch; removes. `KIND/NAMESPACE/NAME` also works |
-//! | `observe NAME {sockets: […]}` | Sets an [`Observation`] of a pod, Service or ServiceAccount; others time out. For a log, `POD/CONTAINER` also works. The network has the name `nodes` |
+//! | `observe NAME {sockets: […]}` | Sets an [`Observation`] of a pod, Service or ServiceAccount; others time out. For a log, `POD/CONTAINER` also works. The network has the name `nodes`, an upgrade `hosts` |
+//! | `report HOST YAML` | Stores the report of a host about its upgrade |
+//! | `without-logs` | Excludes logs from the following questions |
 //! | `allow VERB,… RESOURCE[.GROUP],… [NAMESPACE or *]` | Makes the caller a user who has only the allowed permissions |
 //! | `why [KIND/NAME] [DESTINATION]` | Asks. Also checks that objects which other callers may not read do not change their answers |
 //! | `verdict VERDICT`, `root REASON KIND/NAME` | Expects the verdict; a root cause |
@@ -23,6 +25,7 @@ use api::registry::{ResourceRegistry, split_api_version};
 use apiserver_core::{ApiServerConfig, ClusterState, StateIndexes, User, storage_keys};
 use serde_json::{Value, json};
 use store_core::Snapshot;
+use upgrade_core::api::REPORT_KEYS;
 
 use crate::answer::{self, Input, Step};
 use crate::context::Registry;
@@ -39,6 +42,8 @@ const NOW: &str = "2026-01-01T01:00:00Z";
 struct Cluster {
     objects: BTreeMap<ObjectId, Value>,
     observed: Vec<(String, Observation)>,
+    reports: Vec<(String, Value)>,
+    without_logs: bool,
     is_restricted: bool,
     answer: Answer,
     /// Shared by all cases and callers, none of which may notice that.
@@ -92,6 +97,8 @@ impl Cluster {
             "observe" => {
                 self.observed.push((first.into(), serde_json::from_value(yaml(rest)).expect("observation")))
             }
+            "report" => self.reports.push((format!("{REPORT_KEYS}{first}"), yaml(rest))),
+            "without-logs" => self.without_logs = true,
             "allow" => self.allow(first, rest),
             "why" => {
                 self.answer = self.ask(registry, first, rest);
@@ -129,6 +136,7 @@ impl Cluster {
         }
         match resource {
             Some(resource) => api::defaults::apply(resource, &mut object).expect("defaults"),
+            None if version == registry_core::API_VERSION => {}
             None => self.define(&version, &kind, is_namespaced),
         }
         let namespace = object["metadata"]["namespace"].as_str().unwrap_or_default();
@@ -176,10 +184,12 @@ impl Cluster {
     }
 
     fn with_state<T>(&self, read: impl FnOnce(ClusterState<'_>, &User) -> T) -> T {
-        let snapshot = Snapshot::for_tests(self.objects.iter().map(|(id, object)| {
+        let reports = self.reports.iter().map(|(key, report)| (key.clone().into(), report.to_string()));
+        let objects = self.objects.iter().map(|(id, object)| {
             let plural = plural(object["apiVersion"].as_str().expect("version"), &id.kind);
             (storage_keys::object(&id.group, &plural, &id.namespace, &id.name), object.to_string())
-        }));
+        });
+        let snapshot = Snapshot::for_tests(objects.chain(reports));
         let (derived, mut config) = (StateIndexes::build(&snapshot), ApiServerConfig::new(Vec::new()));
         // As in a cluster, the default ServiceCIDR has the configured ranges.
         if let Some(default) =
@@ -210,8 +220,9 @@ impl Cluster {
     }
 
     fn ask(&self, registry: &Registry, subject: &str, to: &str) -> Answer {
-        let answer = self.ask_with(&self.cache, registry, &question(subject, to));
-        let uncached = self.ask_with(&Arc::default(), registry, &question(subject, to));
+        let question = Question { without_logs: self.without_logs, ..question(subject, to) };
+        let answer = self.ask_with(&self.cache, registry, &question);
+        let uncached = self.ask_with(&Arc::default(), registry, &question);
         assert_eq!(answer, uncached, "the cache changes the answer");
         answer
     }
@@ -240,6 +251,7 @@ impl Cluster {
                 other == name || other == format!("{name}/{container}")
             }
             ObservationRequest::Network => other == "nodes",
+            ObservationRequest::Upgrade => other == "hosts",
             _ => other == name,
         };
         let found = self.observed.iter().rev().find(|(other, observation)| {
@@ -268,7 +280,7 @@ impl Cluster {
 }
 
 fn question(subject: &str, to: &str) -> Question {
-    let (resource, namespace, name) = match subject.split('/').collect::<Vec<_>>()[..] {
+    let (resource, namespace, name) = match subject.splitn(3, '/').collect::<Vec<_>>()[..] {
         [resource, name] => (resource, "default", name),
         [resource, namespace, name] => (resource, namespace, name),
         _ => ("", "", ""),

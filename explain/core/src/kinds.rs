@@ -41,9 +41,16 @@ mod stateful_set;
 mod webhook_configuration;
 mod workload;
 
+// Images and builds.
+mod build;
+pub(crate) mod image;
+mod template_images;
+
 // Everything else.
 mod other_kind;
 mod warnings;
+
+use apiserver_core::cluster_state::orlop_registry;
 
 use crate::context::Registry;
 
@@ -55,7 +62,7 @@ pub fn registry() -> Registry {
 
     // Scheduling, nodes and volumes.
     registry.add(node::explain);
-    registry.set_amendment(overlay_network::amend_node);
+    registry.add_amendment(overlay_network::amend_node);
     registry.add(persistent_volume::explain);
     registry.add(persistent_volume_claim::explain);
     registry.add(storage_class::explain);
@@ -91,6 +98,11 @@ pub fn registry() -> Registry {
     registry.add_json(rbac::GROUP, "ClusterRoleBinding", rbac::explain_binding).only_when_asked();
     registry.add(deletion::explain_namespace);
     registry.add_for_terminating(deletion::explain_finalizers);
+
+    // Images and builds.
+    registry.add_json(orlop_registry::GROUP, image::KIND, image::explain);
+    registry.add_json(orlop_registry::GROUP, build::KIND, build::explain).record_kind(build::is_current);
+    registry.add_amendment(template_images::amend);
 
     // Everything else.
     registry.set_for_other_kinds(other_kind::explain);

@@ -8,6 +8,7 @@ pub use api_typed::observation::{
 };
 pub use overlay::status::NetworkStatus;
 use serde::Deserialize;
+pub use upgrade_core::api::Cluster as UpgradeState;
 
 use crate::view::Permission;
 
@@ -63,6 +64,8 @@ pub enum ObservationRequest {
     },
     /// Reports of the nodes about the overlay network.
     Network,
+    /// State of the last upgrade.
+    Upgrade,
 }
 
 /// Result of the [`ObservationRequest`] with the same name.
@@ -90,6 +93,8 @@ pub enum Observation {
         /// Names of the servers that are voters.
         servers: Vec<String>,
     },
+    /// Last upgrade.
+    Upgrade(Box<UpgradeState>),
     /// What some of the sources have found, and why the others are missing.
     Partial(Box<Observation>, String),
 }
@@ -146,7 +151,7 @@ impl ObservationRequest {
             | Self::FailedLookups(pod)
             | Self::PolicyDrops(pod)
             | Self::Usage(pod) => Some(pod),
-            Self::GatewayErrors { .. } | Self::DeniedRequests { .. } | Self::Network => None,
+            Self::GatewayErrors { .. } | Self::DeniedRequests { .. } | Self::Network | Self::Upgrade => None,
         }
     }
 
@@ -162,7 +167,7 @@ impl ObservationRequest {
             Self::DeniedRequests { namespace, service_account } => {
                 ("serviceaccounts", namespace, service_account)
             }
-            Self::Network => return (Permission::new("list", "", "nodes", ""), ""),
+            Self::Network | Self::Upgrade => return (Permission::new("list", "", "nodes", ""), ""),
         };
         (Permission::new("get", "", resource, namespace), name.as_str())
     }
@@ -183,6 +188,7 @@ impl ObservationRequest {
                 format!("the API requests of serviceaccount/{service_account}")
             }
             Self::Network => "the paths between nodes".to_owned(),
+            Self::Upgrade => "the state of the upgrade".to_owned(),
         }
     }
 }

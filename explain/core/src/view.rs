@@ -22,6 +22,7 @@ use apiserver_core::{ApiServerConfig, ClusterState, User, storage_keys};
 use bytes::Bytes;
 use k8s_openapi::api::core::v1::Secret;
 use serde_json::Value;
+use upgrade_core::api::{Phase, REPORT_KEYS, Report};
 
 pub use self::cache::ObjectCache;
 pub(crate) use self::changes::{Change, Listed};
@@ -153,7 +154,8 @@ impl<'a> View<'a> {
         let registry: &'a ResourceRegistry = ResourceRegistry::builtin();
         let builtin =
             registry.resources().filter(|resource| resource.is_stored() && resource.stored_as.is_none());
-        builtin.chain(self.state.derived.crds().resources())
+        let own = apiserver_core::cluster_state::orlop_registry::stored();
+        builtin.chain(self.state.derived.crds().resources()).chain(own)
     }
 
     /// Whether the caller has a permission, for all objects or for the one with `name`.
@@ -182,6 +184,18 @@ impl<'a> View<'a> {
     pub fn unrestricted(&self, reads: &[Permission]) -> Result<ClusterState<'a>, Unreadable> {
         reads.iter().try_for_each(|permission| self.require(permission.clone(), ""))?;
         Ok(self.state)
+    }
+
+    /// Returns the hosts whose last report is a failed upgrade, if the caller may list nodes.
+    pub(crate) fn hosts_with_failed_upgrade(&self) -> Vec<String> {
+        if !self.may(&Permission::new("list", "", "nodes", ""), "") {
+            return Vec::new();
+        }
+        let failed = self.below(REPORT_KEYS).into_iter().filter(|(_, value)| {
+            let progress = serde_json::from_slice::<Report>(value).ok().and_then(|report| report.progress);
+            progress.is_some_and(|progress| matches!(progress.phase, Phase::Failed(_)))
+        });
+        failed.map(|(key, _)| String::from_utf8_lossy(&key[REPORT_KEYS.len()..]).into_owned()).collect()
     }
 
     /// Returns the permissions whose lack has prevented a read.

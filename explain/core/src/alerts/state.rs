@@ -196,8 +196,9 @@ fn text(problem: &Problem, has_evidence: bool) -> String {
     let cause = &problem.cause;
     let mut text = problem_line(problem);
     let fix = cause.fixes.iter().find(|fix| !fix.writes.is_empty()).or(cause.fixes.first());
-    let subject = problem.affected.first().unwrap_or(&problem.source);
-    let details = printable(&format!("Details: orlop why {}", subject.arguments()), MAX_TEXT_BYTES);
+    // A problem of a host affects no object.
+    let subject = problem.affected.first().map(|id| format!(" {}", id.arguments())).unwrap_or_default();
+    let details = printable(&format!("Details: orlop why{subject}"), MAX_TEXT_BYTES);
     // Evidence can quote a termination message, which is often the end of a log.
     let evidence = cause.evidence.iter().take(if has_evidence { MAX_EVIDENCE } else { 0 });
     let evidence = evidence.map(|line| format!("- {}", printable(line, MAX_TEXT_BYTES)));

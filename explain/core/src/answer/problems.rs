@@ -38,7 +38,7 @@ pub(super) fn list(cx: &Context<'_>, namespace: &str) -> Answer {
         }
     }
     let unchecked_namespaces = take_turns(cx, waiting, &mut |id| {
-        for finding in cx.explain_subject(id) {
+        for finding in cx.registry().listed_findings(cx, id) {
             verdict = verdict.max(finding.verdict);
             if finding.verdict >= Verdict::Notice {
                 add(cx, &mut groups, id, &finding);
@@ -57,6 +57,10 @@ pub(super) fn list(cx: &Context<'_>, namespace: &str) -> Answer {
             ..problem
         })
         .collect();
+    if namespace.is_empty() {
+        problems
+            .extend(super::upgrade::problems(cx).into_iter().inspect(|it| verdict = verdict.max(it.verdict)));
+    }
     problems
         .sort_by_key(|problem| Reverse((problem.verdict, problem.affected.len() + problem.omitted_affected)));
     if problems.len() > MAX_PROBLEMS {

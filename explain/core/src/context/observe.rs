@@ -119,6 +119,14 @@ impl<'a> Context<'a> {
         }
     }
 
+    /// Returns the state of the last upgrade.
+    pub(crate) fn upgrade(&self) -> Result<&'a crate::observation::UpgradeState, Unavailable> {
+        match self.observe(ObservationRequest::Upgrade)? {
+            Observation::Upgrade(state) => Ok(state),
+            _ => Err(Unavailable::NotCollected),
+        }
+    }
+
     /// Replaces the values of a pod's Secrets in a text that the pod wrote, such as a termination message.
     ///
     /// Secrets that the caller may not read are not masked: that would confirm a guess of their value.

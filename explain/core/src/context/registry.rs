@@ -18,6 +18,8 @@ type ExplainJson = fn(&Context<'_>, &ObjectId, &Value) -> ExplainResult;
 type ExplainConnection = fn(&Context<'_>, &ObjectId, &Destination) -> ExplainResult;
 /// Changes the findings about an object.
 type Amend = fn(&Context<'_>, &ObjectId, &mut Vec<Finding>);
+/// Decides whether an object is searched for problems.
+type Filter = fn(&Context<'_>, &ObjectId) -> bool;
 /// Reads and explains an object. The result is `None` if it does not exist.
 type ExplainId = Box<dyn Fn(&Context<'_>, &ObjectId) -> Result<Option<Vec<Finding>>, Unreadable>>;
 
@@ -28,13 +30,14 @@ pub struct Registry {
     terminating: Vec<ExplainJson>,
     other_kinds: Option<ExplainJson>,
     connections: Option<ExplainConnection>,
-    pub(super) amendment: Option<Amend>,
+    pub(super) amendments: Vec<Amend>,
 }
 
 struct Entry {
     group: String,
     kind: String,
     is_listed: bool,
+    filter: Option<Filter>,
     explain: ExplainId,
 }
 
@@ -63,6 +66,25 @@ impl Registry {
         }
     }
 
+    /// Declares that objects of the kind that was added last record an attempt, whose failure breaks nothing by itself.
+    /// Among the cluster's problems it is a notice, and only while it passes `filter`.
+    pub fn record_kind(&mut self, filter: Filter) {
+        if let Some(entry) = self.kinds.last_mut() {
+            entry.filter = Some(filter);
+        }
+    }
+
+    /// Returns the findings about an object that count as problems of the cluster.
+    pub fn listed_findings(&self, cx: &Context<'_>, id: &ObjectId) -> Vec<Finding> {
+        let entry = self.kinds.iter().find(|entry| entry.kind == id.kind && entry.group == id.group);
+        let Some(filter) = entry.and_then(|entry| entry.filter) else { return cx.explain_subject(id) };
+        let mut findings = if filter(cx, id) { cx.explain_subject(id) } else { Vec::new() };
+        for finding in findings.iter_mut().filter(|finding| finding.verdict == Verdict::Broken) {
+            finding.verdict = Verdict::Notice;
+        }
+        findings
+    }
+
     /// Adds an explanation that runs for each object that is being deleted, before that of its kind.
     pub fn add_for_terminating(&mut self, explain: ExplainJson) {
         self.terminating.push(explain);
@@ -78,9 +100,9 @@ impl Registry {
         self.connections = Some(explain);
     }
 
-    /// Sets what [`Context::explain_subject`] adds.
-    pub fn set_amendment(&mut self, amend: Amend) {
-        self.amendment = Some(amend);
+    /// Adds a change of the findings that only [`Context::explain_subject`] makes.
+    pub fn add_amendment(&mut self, amend: Amend) {
+        self.amendments.push(amend);
     }
 
     /// Iterates over group and name of the kinds that are searched for the cluster's problems.
@@ -137,7 +159,13 @@ impl Registry {
     }
 
     fn push(&mut self, group: &str, kind: &str, explain: ExplainId) -> &mut Self {
-        self.kinds.push(Entry { group: group.into(), kind: kind.into(), is_listed: true, explain });
+        self.kinds.push(Entry {
+            group: group.into(),
+            kind: kind.into(),
+            is_listed: true,
+            filter: None,
+            explain,
+        });
         self
     }
 }

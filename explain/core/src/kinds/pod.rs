@@ -1,5 +1,6 @@
 //! Pods: why one does not start, crashes, is not ready, or has failed.
 
+mod cluster_image;
 mod config;
 mod container;
 mod dependencies;

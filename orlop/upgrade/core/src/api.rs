@@ -11,6 +11,8 @@ pub const PATH: &str = "/orlop/v1/upgrade";
 pub const REPORT: &str = "/orlop/v1/upgrade/report";
 /// Prefix of `DIGEST/OFFSET`: `PUT` appends a chunk to a binary, and `GET` returns one.
 pub const BINARIES: &str = "/orlop/v1/upgrade/binaries/";
+/// Prefix of the keys in the store with the last [`Report`] of each host.
+pub const REPORT_KEYS: &str = "/upgrade/reports/";
 /// Maximum size of a chunk. It is below the limit of request bodies.
 pub const CHUNK_BYTES: usize = 2 << 20;
 /// Maximum size of a binary.

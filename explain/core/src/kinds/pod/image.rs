@@ -6,15 +6,21 @@ use api_typed::object::Object as _;
 use api_typed::pod::node_name;
 use k8s_openapi::api::core::v1::{Node, Secret};
 
+use super::cluster_image;
 use super::subject::{PodContainer, Subject, mentions};
 use crate::finding::Finding;
 use crate::fix::Fix;
 use crate::near_match;
 use crate::object_id::ObjectId;
 
-/// Parts of the errors of a pull, with advice. The first match counts.
-const PULL_ERRORS: [(&[&str], &str); 7] = [
+/// Like [`PULL_ERRORS`], for errors that do not depend on the registry.
+const NODE_ERRORS: [(&[&str], &str); 2] = [
     (&["no match for platform"], "use an image for the architecture of the node"),
+    (&["no space left"], "free disk space on the node"),
+];
+
+/// Parts of the errors of a pull, with advice. The first match counts.
+const PULL_ERRORS: [(&[&str], &str); 5] = [
     (
         &["toomanyrequests", "too many requests"],
         "log in with imagePullSecrets or use a mirror: the registry limits pulls",
@@ -22,7 +28,6 @@ const PULL_ERRORS: [(&[&str], &str); 7] = [
     (&["unauthorized", "denied", "forbidden"], "check the name; for a private image, set imagePullSecrets"),
     (&["not found", "manifest unknown"], "use a name and a tag that the registry has"),
     (&["certificate"], "make the nodes trust the certificate of the registry"),
-    (&["no space left"], "free disk space on the node"),
     (
         &["lookup", "dns", "connect", "timed out", "unreachable"],
         "check the registry's name, and that the node can reach it",
@@ -39,6 +44,16 @@ pub fn explain(subject: &Subject<'_>, container: &PodContainer<'_>, reason: &str
     let error = message.rsplit("ErrImagePull: ").next().unwrap_or(message);
     let mut finding =
         subject.broken("ImageNotPulled", container, &problem).field(field.as_str()).evidence(error);
+    if registry_core::name::is_in_cluster(image) {
+        finding = cluster_image::explain(subject, container, image, finding);
+        let advice = NODE_ERRORS.into_iter().find(|(parts, _)| mentions(error, parts));
+        finding.fixes.extend(advice.map(|(_, advice)| Fix::guess(advice)));
+        return finding;
+    }
+    if let Some(fix) = cluster_image::own_image(subject, container, image) {
+        let line = "a short name means Docker Hub, but the namespace has an image with this name";
+        return finding.evidence(line).fix(fix);
+    }
     let (present, wanted) = (images_of_node(subject), familiar(image));
     let always = container.spec.image_pull_policy.as_deref() == Some("Always");
     let policy = container.field("imagePullPolicy");
@@ -53,7 +68,7 @@ pub fn explain(subject: &Subject<'_>, container: &PodContainer<'_>, reason: &str
         }
         finding = finding.evidence(format!("the node has a similar image: {similar}")).fix(fix);
     }
-    let advice = PULL_ERRORS.into_iter().find(|(parts, _)| mentions(error, parts));
+    let advice = NODE_ERRORS.into_iter().chain(PULL_ERRORS).find(|(parts, _)| mentions(error, parts));
     finding.fixes.extend(advice.map(|(_, advice)| Fix::guess(advice)));
     if mentions(error, &["unauthorized", "denied", "forbidden"]) {
         finding = finding.because(unusable_secrets(subject));

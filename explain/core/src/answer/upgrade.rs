@@ -1,0 +1,54 @@
+//! Problems of an upgrade that has stopped. They are about hosts, which need not have an object.
+
+use upgrade_core::api::Phase;
+
+use crate::context::Context;
+use crate::finding::Finding;
+use crate::object_id::ObjectId;
+use crate::review::Problem;
+
+/// Returns a problem for each host that has failed to install the binary of the last upgrade.
+pub(super) fn problems(cx: &Context<'_>) -> Vec<Problem> {
+    let suspects = cx.hosts_with_failed_upgrade();
+    if suspects.is_empty() {
+        return Vec::new();
+    }
+    // Only the server knows which hosts still belong to the cluster.
+    let findings: Vec<Finding> = match cx.upgrade() {
+        Ok(cluster) => {
+            let release = cluster.rollout.as_ref().map_or("", |rollout| &rollout.binary.build.release);
+            let failed = cluster.pending().into_iter().filter_map(|(host, phase)| {
+                let Some(Phase::Failed(reason)) = phase else { return None };
+                let message = format!(
+                    "has kept its previous binary, so the upgrade to {release} has stopped: {reason}; remove the \
+                     cause, and repeat `orlop upgrade`"
+                );
+                Some(Finding::broken("UpgradeFailed", id(host), message))
+            });
+            failed.collect()
+        }
+        Err(error) => {
+            let message = format!("has reported a failed upgrade, whose state is unknown, because {error}");
+            suspects.iter().map(|host| Finding::unknown("UpgradeUnknown", id(host), &message)).collect()
+        }
+    };
+    let problem = |cause: Finding| Problem {
+        verdict: cause.verdict,
+        source: cause.object.clone(),
+        cause,
+        ..Problem::default()
+    };
+    findings.into_iter().map(problem).collect()
+}
+
+fn id(host: &str) -> ObjectId {
+    match host.strip_prefix("server/") {
+        Some(name) => ObjectId::new("", "Server", "", name),
+        None => ObjectId::new("", "Node", "", host.strip_prefix("node/").unwrap_or(host)),
+    }
+}
+
+#[test]
+fn fixtures() {
+    crate::fixture::check(include_str!("testdata/upgrade.txt"));
+}
