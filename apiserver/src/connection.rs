@@ -38,6 +38,8 @@ const PEER_PATH: &str = "/orlop.peer.v1.RaftPeer/";
 const MAX_STREAMS: u32 = 1000;
 const STREAM_WINDOW: u32 = 1024 * 1024;
 const CONNECTION_WINDOW: u32 = 4 * 1024 * 1024;
+/// All sessions of a node share one connection. A client that stops reading a blob or a log must not block the others.
+const NODE_CONNECTION_WINDOW: u32 = STREAM_WINDOW * (MAX_STREAMS + 1);
 const PING_INTERVAL: Duration = Duration::from_secs(20);
 const PING_TIMEOUT: Duration = Duration::from_secs(20);
 /// Maximum number of streams that the client reset before they were accepted. With more, the connection is closed
@@ -49,6 +51,7 @@ const MAX_ERROR_RESETS: usize = 256;
 pub(crate) struct HttpBuilders {
     http1: http1::Builder,
     http2: http2::Builder<TokioExecutor>,
+    http2_of_nodes: http2::Builder<TokioExecutor>,
 }
 
 /// Accepts and serves connections.
@@ -80,7 +83,13 @@ impl HttpBuilders {
             .max_local_error_reset_streams(MAX_ERROR_RESETS)
             .keep_alive_interval(PING_INTERVAL)
             .keep_alive_timeout(PING_TIMEOUT);
-        HttpBuilders { http1, http2 }
+        let mut http2_of_nodes = http2.clone();
+        http2_of_nodes.initial_connection_window_size(NODE_CONNECTION_WINDOW);
+        HttpBuilders { http1, http2, http2_of_nodes }
+    }
+
+    fn http2(&self, client: &CertIdentity) -> &http2::Builder<TokioExecutor> {
+        if client.node.is_some() { &self.http2_of_nodes } else { &self.http2 }
     }
 }
 
@@ -245,7 +254,7 @@ impl ConnectionAcceptor {
             }
             return;
         }
-        let (state, peer) = (self.state.clone(), Arc::new(peer));
+        let (state, peer, http2) = (self.state.clone(), Arc::new(peer), self.protocols.http2(&cert_identity));
         let service = service_fn(move |mut request: Request<Incoming>| {
             if let Some(address) = address {
                 request.extensions_mut().insert(PeerAddress(address.ip().to_canonical()));
@@ -264,7 +273,7 @@ impl ConnectionAcceptor {
         // `biased`: read data that has already arrived before closing the connection. Otherwise the client could not
         // tell whether its request had an effect.
         let ended = if is_http2 {
-            let mut connection = std::pin::pin!(self.protocols.http2.serve_connection(io, service));
+            let mut connection = std::pin::pin!(http2.serve_connection(io, service));
             tokio::select! {
                 biased;
                 ended = connection.as_mut() => ended,

@@ -31,6 +31,7 @@ use crate::server_state::{AuthenticatedUser, ServerState};
 use crate::unauthenticated::UnauthenticatedConnection;
 
 mod audit;
+mod distribution;
 mod execute;
 mod watch_conversion;
 
@@ -116,6 +117,10 @@ impl ServerState {
         }
         if !self.ready.load(Ordering::Acquire) {
             return errors::starting().into_http();
+        }
+        if distribution::is_distribution(path) {
+            let body = ServerBody::stream(body.map_err(Into::into));
+            return Box::pin(self.serve_distribution(parts, body, peer, audited)).await;
         }
         let has_certificate = !matches!(peer, ConnectionIdentity::Unknown(_));
         if let Err(error) = authn::websocket::prepare(&mut parts.headers, has_certificate) {
@@ -413,12 +418,17 @@ impl Drop for GaugeGuard<'_> {
     }
 }
 
-/// Returns the token if there is exactly one `Authorization` header with exactly one token (RFC 6750). With several, a
-/// proxy in front of this server could have checked a different one.
+/// Returns the bearer token (RFC 6750).
 fn bearer_token(headers: &HeaderMap) -> Option<&str> {
+    credentials(headers, "bearer")
+}
+
+/// Returns the token if there is exactly one `Authorization` header, with this scheme and exactly one token. With
+/// several, a proxy in front of this server could have checked a different one.
+fn credentials<'a>(headers: &'a HeaderMap, expected_scheme: &str) -> Option<&'a str> {
     let mut values = headers.get_all(header::AUTHORIZATION).iter();
     let (Some(value), None) = (values.next(), values.next()) else { return None };
     let (scheme, token) = value.to_str().ok()?.trim().split_once(' ')?;
     let is_single = !token.is_empty() && !token.contains(char::is_whitespace);
-    (scheme.eq_ignore_ascii_case("bearer") && is_single).then_some(token)
+    (scheme.eq_ignore_ascii_case(expected_scheme) && is_single).then_some(token)
 }

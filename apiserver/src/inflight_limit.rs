@@ -25,6 +25,9 @@ use crate::worker_pool::UserKey;
 pub(crate) const MAX_INFLIGHT: usize = 512;
 /// Maximum number of concurrent expensive requests per user. Further ones wait.
 const MAX_EXPENSIVE: usize = 16;
+/// Maximum number of concurrent requests per user to the image registry, each of which can hold a session with a node.
+/// Further ones wait.
+const MAX_TRANSFERS: usize = 128;
 /// Maximum number of watches over WebSocket per user. Further ones are rejected immediately.
 const MAX_WEBSOCKET_WATCHES: usize = 512;
 /// Maximum number of waiting requests per user. Further ones are rejected immediately.
@@ -45,6 +48,7 @@ pub(crate) struct UserLimit(Option<Arc<UserSemaphore>>);
 struct UserSemaphore {
     permits: Arc<Semaphore>,
     expensive: Arc<Semaphore>,
+    transfers: Arc<Semaphore>,
     websocket_watches: Arc<Semaphore>,
     waiting: AtomicUsize,
 }
@@ -73,6 +77,7 @@ impl InflightLimiter {
         let semaphore = Arc::new(UserSemaphore {
             permits: Arc::new(Semaphore::new(MAX_INFLIGHT)),
             expensive: Arc::new(Semaphore::new(MAX_EXPENSIVE)),
+            transfers: Arc::new(Semaphore::new(MAX_TRANSFERS)),
             websocket_watches: Arc::new(Semaphore::new(MAX_WEBSOCKET_WATCHES)),
             waiting: AtomicUsize::new(0),
         });
@@ -94,6 +99,13 @@ impl UserLimit {
     pub(crate) async fn acquire_expensive(&self) -> Option<InflightPermit> {
         let Some(semaphore) = &self.0 else { return Some(InflightPermit(None)) };
         semaphore.acquire(&semaphore.expensive).await
+    }
+
+    /// Acquires the permit of a request to the image registry, like [`Self::acquire`]. These have their own limit, since
+    /// they take long, and make API requests as their user.
+    pub(crate) async fn acquire_transfer(&self) -> Option<InflightPermit> {
+        let Some(semaphore) = &self.0 else { return Some(InflightPermit(None)) };
+        semaphore.acquire(&semaphore.transfers).await
     }
 
     /// Acquires the permit of a watch over WebSocket. Returns `None` if the user has too many.
@@ -125,6 +137,7 @@ impl UserSemaphore {
     fn is_in_use(&self) -> bool {
         self.permits.available_permits() < MAX_INFLIGHT
             || self.expensive.available_permits() < MAX_EXPENSIVE
+            || self.transfers.available_permits() < MAX_TRANSFERS
             || self.websocket_watches.available_permits() < MAX_WEBSOCKET_WATCHES
     }
 }
@@ -189,6 +202,14 @@ mod tests {
         assert!(watch("greedy").is_none());
         held.pop();
         assert!(watch("greedy").is_some());
+    }
+
+    #[tokio::test]
+    async fn transfers_have_a_limit_of_their_own() {
+        let limit = InflightLimiter::default().user_limit(&user("greedy"));
+        let _held = futures::future::join_all((0..MAX_TRANSFERS).map(|_| limit.acquire_transfer())).await;
+        assert!(limit.acquire_transfer().now_or_never().is_none(), "it waits");
+        assert!(limit.acquire().await.is_some());
     }
 
     #[tokio::test]

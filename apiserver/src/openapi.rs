@@ -1,13 +1,17 @@
 //! `/openapi/v2` and `/openapi/v3`. Documents are generated on first use, and cached until a CRD in them changes.
 
-use std::{collections::BTreeMap, io::Read as _, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io::Read as _,
+    sync::Arc,
+};
 
 use api::{
     openapi,
     registry::{Resource, ResourceRegistry},
     schema,
 };
-use apiserver_core::cluster_state::crd_index::CrdIndex;
+use apiserver_core::cluster_state::{crd_index::CrdIndex, orlop_registry};
 use apiserver_core::{ApiServerConfig, BodyChunks, Response as CoreResponse, errors};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
@@ -105,11 +109,12 @@ fn v3_index(config: &ApiServerConfig, crds: &CrdIndex, aggregated: &[(String, St
 
 /// Returns (path, group, version) of all v3 documents.
 fn v3_paths(crds: &CrdIndex) -> impl Iterator<Item = (String, String, String)> {
-    crds.groups().into_iter().flat_map(|group| {
-        let name = group.name.to_string();
-        let versions: Vec<String> = group.versions.iter().map(ToString::to_string).collect();
-        versions.into_iter().map(move |version| (openapi::v3_path(&name, &version), name.clone(), version))
-    })
+    let mut versions: BTreeSet<(String, String)> =
+        orlop_registry::stored().map(|it| (it.group.to_string(), it.version.to_string())).collect();
+    for group in crds.groups() {
+        versions.extend(group.versions.iter().map(|version| (group.name.to_string(), version.to_string())));
+    }
+    versions.into_iter().map(|(group, version)| (openapi::v3_path(&group, &version), group, version))
 }
 
 fn generate(
@@ -126,11 +131,13 @@ fn generate(
             let resources: Vec<&Resource> = registry
                 .of_version(&group, &api_version)
                 .chain(crds.of_version(&group, &api_version))
+                .chain(orlop_registry::stored().filter(|it| it.group == group && it.version == api_version))
                 .collect();
             ("application/json", schemas.openapi_v3(&resources, &version).to_string().into_bytes())
         }
         None if path == "/openapi/v2" => {
-            let document = schemas.openapi_v2(registry, &crds.resources().collect::<Vec<_>>(), &version);
+            let custom: Vec<&Resource> = crds.resources().chain(orlop_registry::stored()).collect();
+            let document = schemas.openapi_v2(registry, &custom, &version);
             match as_protobuf {
                 true => (V2_PROTOBUF, openapi::encode_v2(&document)),
                 false => ("application/json", document.to_string().into_bytes()),
@@ -197,6 +204,9 @@ mod tests {
         let mut headers = HeaderMap::new();
         headers.insert(header::IF_NONE_MATCH, etag.clone());
         assert_eq!(get("/openapi/v3/apis/apps/v1", &headers).status, StatusCode::NOT_MODIFIED);
+        assert!(paths.contains_key("apis/orlop.dev/v1"), "{index}");
+        let own = get("/openapi/v3/apis/orlop.dev/v1", &HeaderMap::new()).body.to_bytes();
+        assert!(String::from_utf8_lossy(&own).contains("dev.orlop.v1.Image"));
         assert_eq!(get("/openapi/v3/apis/nonsense/v1", &headers).status, StatusCode::NOT_FOUND);
     }
 

@@ -16,6 +16,7 @@ use apiserver_core::overlay_hosts::OverlayConfig;
 use apiserver_core::{ApiServerConfig, StateIndexes, bootstrap};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
+use registry::{Builds, Registry};
 use socket2::SockRef;
 use store::{KvEvent, MemberStatus, Observer, ReadError, Snapshot, Store};
 use store_core::history::EventsSince;
@@ -31,6 +32,7 @@ use crate::denial_log::DenialLog;
 use crate::flow_control::FlowController;
 use crate::heartbeats::NodeHeartbeats;
 use crate::history::Histories;
+use crate::image_registry::RegistryCluster;
 use crate::in_process::InProcessService;
 use crate::inflight_limit::InflightLimiter;
 use crate::keyed_mutex::KeyedMutex;
@@ -87,6 +89,8 @@ pub struct ServerOptions {
     pub needs_node_leases: bool,
     /// Directory for the binaries of upgrades; `None` if the server takes none.
     pub binaries_dir: Option<std::path::PathBuf>,
+    /// Settings of the image registry.
+    pub registry: registry::Options,
 }
 
 /// A running API server.
@@ -142,6 +146,7 @@ impl ServerOptions {
             audit: None,
             needs_node_leases: false,
             binaries_dir: None,
+            registry: registry::Options::default(),
         }
     }
 }
@@ -164,6 +169,7 @@ impl Server {
             audit,
             needs_node_leases,
             binaries_dir,
+            registry,
         } = options;
         let oidc = Arc::new(OidcAuthenticator::new(issuers)?);
         let listeners = listen.into_iter().map(bind).collect::<Result<Vec<_>, _>>()?;
@@ -177,7 +183,10 @@ impl Server {
         let stop = CancellationToken::new();
         let tasks = TaskTracker::new();
         let (derived, hub) = observe_store(&store, &stop, &tasks);
-        let state = Arc::new(ServerState {
+        let audit_log = audit.map(AuditLog::open).transpose().map_err(StartError::AuditLog)?;
+        let state = |registry: Arc<Registry>| ServerState {
+            builds: Builds::new(registry.clone(), stop.clone(), tasks.clone()),
+            registry,
             tunnels: Arc::new(TunnelRegistry::new(stop.clone())),
             relay: Relay::new(overlay, store.clone()),
             heartbeats: NodeHeartbeats::new(&store, needs_node_leases),
@@ -191,7 +200,7 @@ impl Server {
             conversions: ConversionCache::default(),
             store,
             config: ArcSwap::from_pointee(config),
-            tls: tls.clone(),
+            tls,
             ca,
             join_info,
             derived,
@@ -202,32 +211,40 @@ impl Server {
             flow_control: FlowController::default(),
             websocket_watches: Arc::new(Semaphore::new(limits.connections.div_ceil(4))),
             workers: Arc::default(),
-            oidc: oidc.clone(),
-            audit_log: audit.map(AuditLog::open).transpose().map_err(StartError::AuditLog)?,
+            oidc,
+            audit_log,
             write_locks: KeyedMutex::default(),
             openapi: OpenApiCache::default(),
             binaries_dir,
             stop: stop.clone(),
             tasks: tasks.clone(),
             ready: AtomicBool::new(false),
-        });
-        tasks.spawn(oidc.refresh_loop(stop.clone()));
-        tasks.spawn(tls.clone().renew_loop(stop));
-        let shared = state.clone();
+        };
+        let state =
+            Arc::new_cyclic(|this| state(Registry::new(Arc::new(RegistryCluster(this.clone())), registry)));
+        let server = Server { state, addresses };
+        server.listen(listeners);
+        server.become_ready().await?;
+        Ok(server)
+    }
+
+    /// Accepts connections, and starts the tasks that they need.
+    fn listen(&self, listeners: Vec<TcpListener>) {
+        let ServerState { tasks, stop, oidc, tls, limits, .. } = &*self.state;
+        tasks.spawn(oidc.clone().refresh_loop(stop.clone()));
+        tasks.spawn(tls.clone().renew_loop(stop.clone()));
+        let shared = self.state.clone();
         let updates = async move { relay::run(&shared.relay, &shared.tls).await };
-        tasks.spawn(state.stop.clone().run_until_cancelled_owned(updates));
+        tasks.spawn(stop.clone().run_until_cancelled_owned(updates));
         let acceptor = Arc::new(ConnectionAcceptor {
-            state: state.clone(),
-            tls,
-            protocols: HttpBuilders::new(&limits),
+            state: self.state.clone(),
+            tls: tls.clone(),
+            protocols: HttpBuilders::new(limits),
             unauthenticated: UnauthenticatedConnections::new(limits.max_unauthenticated),
         });
         for listener in listeners {
             tasks.spawn(connection::accept(acceptor.clone(), listener));
         }
-        let server = Server { state, addresses };
-        server.become_ready().await?;
-        Ok(server)
     }
 
     /// Waits for a quorum, then creates the bootstrap objects and starts the background tasks. Other servers can
@@ -268,6 +285,11 @@ impl Server {
     /// Returns the tunnels to the node agents.
     pub fn tunnels(&self) -> &Arc<TunnelRegistry> {
         &self.state.tunnels
+    }
+
+    /// Returns the image registry.
+    pub fn registry(&self) -> &Arc<Registry> {
+        &self.state.registry
     }
 
     /// Stops listening, ends watches and streams, and lets other requests finish. The store stays open.

@@ -8,6 +8,7 @@ use apiserver_core::audit::AuditAnnotations;
 use apiserver_core::node_keys::CertifiedKey;
 use apiserver_core::{ApiServerConfig, StateIndexes, User};
 use arc_swap::ArcSwap;
+use registry::{Builds, Registry};
 use store::Store;
 use tokio::sync::Semaphore;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -59,6 +60,8 @@ pub(crate) struct ServerState {
     pub(crate) derived: Arc<ArcSwap<StateIndexes>>,
     pub(crate) hub: Arc<WatchHub>,
     pub(crate) tunnels: Arc<TunnelRegistry>,
+    pub(crate) registry: Arc<Registry>,
+    pub(crate) builds: Builds,
     pub(crate) relay: Relay,
     pub(crate) heartbeats: Arc<NodeHeartbeats>,
     pub(crate) stats: StatsCache,

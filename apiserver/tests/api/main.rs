@@ -17,6 +17,7 @@ mod oidc;
 mod port_forward;
 mod proxy;
 mod quotas;
+mod registry;
 mod streams;
 mod support;
 mod upgrades;

@@ -34,6 +34,9 @@ const KUBECONFIG_MAX_AGE: SignedDuration = SignedDuration::from_hours(24);
 /// Delay before a failed update of the administrator's kubeconfig is tried again.
 const KUBECONFIG_RETRY_INTERVAL: std::time::Duration = std::time::Duration::from_secs(30);
 
+/// Environment variable with which tests shorten the time for which unused blobs are kept, in seconds.
+const IMAGE_GRACE_VARIABLE: &str = "ORLOP_TEST_IMAGE_GRACE_SECONDS";
+
 /// Function that returns addresses (`HOST:PORT`) of the member with an id.
 pub type MemberAddresses = Box<dyn Fn(u64) -> Vec<String> + Send + Sync>;
 
@@ -140,6 +143,7 @@ impl ControlPlane {
         server_options.audit = audit;
         server_options.needs_node_leases = disabled.disable_controller;
         server_options.binaries_dir = Some(upgrade::binaries_dir(layout.root()));
+        set_image_grace_period(&mut server_options)?;
         let server = Server::start(server_options).await?;
         upgrade::check_cluster_version(apiserver::cluster_version(&store.snapshot()))?;
         create_store_marker(&layout)?;
@@ -148,6 +152,7 @@ impl ControlPlane {
         write_kubeconfig(&layout, &url, &ca)?;
         let components = LeaderComponents {
             service: server.service(),
+            registry: server.registry().clone(),
             ca: ca.clone(),
             networks,
             node_lifecycle,
@@ -194,6 +199,14 @@ impl ControlPlane {
         self.server.shutdown().await;
         self.store.close().await;
     }
+}
+
+fn set_image_grace_period(options: &mut apiserver::ServerOptions) -> Result<()> {
+    let Ok(text) = std::env::var(IMAGE_GRACE_VARIABLE) else { return Ok(()) };
+    let seconds: u32 =
+        text.parse().with_context(|| format!("{IMAGE_GRACE_VARIABLE} is not a number of seconds"))?;
+    options.registry.grace_period = std::time::Duration::from_secs(seconds.into());
+    Ok(())
 }
 
 async fn open_store(

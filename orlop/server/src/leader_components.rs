@@ -1,5 +1,5 @@
 //! Control plane components that run on one server at a time, the one that holds the Lease: scheduler, controllers,
-//! scheduled backups, alerts, and the component that applies manifests.
+//! scheduled backups, alerts, the maintenance of images, and the component that applies manifests.
 
 #[cfg(test)]
 mod tests;
@@ -14,7 +14,7 @@ use anyhow::Result;
 use api::component::certificate_request::CertificateRequest;
 use api::rbac::ComponentRole;
 use apiserver::pki::CertificateAuthority;
-use apiserver::{Identity, InProcessService, User};
+use apiserver::{Identity, InProcessService, Registry, User};
 use cidr_core::{IpFamily, IpNet};
 use clap::Args;
 use client::core::leader_election::LeaderTerm;
@@ -62,6 +62,8 @@ pub struct DisabledComponents {
 pub struct LeaderComponents {
     /// API server of this process.
     pub service: InProcessService,
+    /// Image registry of this process.
+    pub registry: Arc<Registry>,
     /// Cluster CA.
     pub ca: Arc<CertificateAuthority>,
     /// CIDRs and DNS of the cluster.
@@ -132,6 +134,7 @@ impl LeaderComponents {
         running.spawn(backup_metrics::follow_claims(informers.clone(), shutdown.clone()));
         let alerter = self.client(User::authenticated(apiserver::ALERTS, &[]));
         running.spawn(alerts::run(alerter.with_fencing(term), informers.clone(), shutdown.clone()));
+        running.spawn(self.registry.clone().maintain(shutdown.clone()));
         if !self.disabled.disable_scheduler {
             let client = self.client(User::authenticated(SCHEDULER, &[])).with_fencing(term);
             spawn_scheduler(&mut running, self.scheduling, &client, informers.clone(), shutdown);

@@ -1,0 +1,165 @@
+//! Requests below `/v2`: the distribution API of the image registry, and builds.
+//!
+//! Bodies are streamed to and from nodes, so neither the limit of their size nor the request timeout applies.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use apiserver_core::{RequestInfo, node_names};
+use axum::body::Body;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use bytes::Bytes;
+use futures::StreamExt as _;
+use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header, request::Parts};
+use http_body_util::BodyExt as _;
+use hyper::body::Body as HttpBody;
+use registry::{Builds, Caller, Error};
+
+use super::{ConnectionIdentity, audit};
+use crate::response_body::{BodyError, ServerBody};
+use crate::server_state::{AuthenticatedUser, ServerState};
+
+/// Header by which clients recognize a registry.
+const API_VERSION: &str = "docker-distribution-api-version";
+/// How long an upload may send nothing.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Whether the path belongs to the registry.
+pub(super) fn is_distribution(path: &str) -> bool {
+    path.strip_prefix("/v2").is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
+// === impl ServerState ===
+
+impl ServerState {
+    /// Returns the response to a request for the registry.
+    pub(super) async fn serve_distribution(
+        &self,
+        mut parts: Parts,
+        body: ServerBody,
+        peer: &ConnectionIdentity,
+        audited: &mut Option<audit::Audited>,
+    ) -> Response<ServerBody> {
+        let (start, method) = (Instant::now(), parts.method.clone());
+        password_as_bearer_token(&mut parts.headers);
+        let mut response = match self.identify(&parts, peer, audited).await {
+            Ok(caller) => self.serve_caller(parts, body, caller).await,
+            Err(error) if error.status == StatusCode::UNAUTHORIZED => unauthorized(),
+            Err(error) => failure(error.status, "DENIED", "the impersonation is invalid or not allowed"),
+        };
+        response.headers_mut().insert(API_VERSION, HeaderValue::from_static("registry/2.0"));
+        // All paths share their labels, since clients choose the names of repositories.
+        if let Ok(mut info) = RequestInfo::parse(&method, "/v2", "") {
+            info.subresource = "v2".to_owned();
+            self.metrics.record(&info, response.status().as_u16(), start.elapsed());
+        }
+        response
+    }
+
+    async fn serve_caller(
+        &self,
+        mut parts: Parts,
+        body: ServerBody,
+        user: AuthenticatedUser,
+    ) -> Response<ServerBody> {
+        // The registry trusts the name of a node without asking the authorizer, which checks this.
+        if node_names::is_replaced(&self.store.snapshot(), &user.user) {
+            return failure(StatusCode::FORBIDDEN, "DENIED", "another host has joined as this node");
+        }
+        let Some(permit) = user.limit.acquire_transfer().await else {
+            self.metrics.rejected.inc();
+            let message = "too many concurrent transfers for this user, please try again later";
+            return failure(StatusCode::TOO_MANY_REQUESTS, "TOOMANYREQUESTS", message);
+        };
+        parts.headers.remove(header::AUTHORIZATION);
+        let (name, node) = (user.user.name.clone(), user.user.node().map(str::to_owned));
+        // The audit event is complete, and the permit free, when the body is sent.
+        let held = (permit, user.audit.clone());
+        let caller = Caller { name, node, identity: Arc::new(user) };
+        let request = Request::from_parts(parts, with_idle_timeout(body, IDLE_TIMEOUT));
+        let response = if Builds::serves(request.uri().path()) {
+            self.builds.handle(request, caller).await
+        } else {
+            self.registry.handle(request, caller).await
+        };
+        response.map(|body| {
+            ServerBody::stream(body.map_err(move |error| {
+                let _held = &held;
+                BodyError::from(error)
+            }))
+        })
+    }
+}
+
+/// Replaces basic authentication with its password as a bearer token. The user name has no meaning.
+fn password_as_bearer_token(headers: &mut HeaderMap) {
+    let token = || {
+        let credentials = BASE64.decode(super::credentials(headers, "basic")?).ok()?;
+        let (_, password) = std::str::from_utf8(&credentials).ok()?.split_once(':')?;
+        HeaderValue::from_str(&format!("Bearer {password}")).ok()
+    };
+    if let Some(token) = token() {
+        headers.insert(header::AUTHORIZATION, token);
+    }
+}
+
+/// Returns a body that fails if the client stops sending, so that it cannot hold a session with a node forever.
+fn with_idle_timeout(body: ServerBody, timeout: Duration) -> Body {
+    if body.is_end_stream() {
+        return Body::empty();
+    }
+    let chunks = futures::stream::try_unfold(body.into_data_stream(), move |mut chunks| async move {
+        let chunk: Option<Bytes> = tokio::time::timeout(timeout, chunks.next()).await?.transpose()?;
+        Ok::<_, BodyError>(chunk.map(|chunk| (chunk, chunks)))
+    });
+    Body::from_stream(chunks.fuse())
+}
+
+fn unauthorized() -> Response<ServerBody> {
+    let message = "authentication required: log in with any user name, and a valid token as the password, such as one \
+        from `orlop create token SERVICEACCOUNT`";
+    let mut response = failure(StatusCode::UNAUTHORIZED, "UNAUTHORIZED", message);
+    response
+        .headers_mut()
+        .insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Basic realm=\"orlop\""));
+    response
+}
+
+fn failure(status: StatusCode, code: &'static str, message: &str) -> Response<ServerBody> {
+    let response = Error::new(status, code, message).into_response();
+    response.map(|body| ServerBody::stream(body.map_err(BodyError::from)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_one_basic_header_becomes_a_token() {
+        let token = |passwords: &[&str]| {
+            let mut headers = HeaderMap::new();
+            for password in passwords {
+                let value = format!("basic {}", BASE64.encode(password));
+                headers.append(header::AUTHORIZATION, value.parse().unwrap());
+            }
+            password_as_bearer_token(&mut headers);
+            super::super::bearer_token(&headers).map(str::to_owned)
+        };
+        assert_eq!(token(&["any:a:b"]).as_deref(), Some("a:b"));
+        for invalid in [&["token"][..], &["any:"], &["any:a\nb"], &["any:a", "any:b"]] {
+            assert_eq!(token(invalid), None, "{invalid:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn stalled_upload_fails() {
+        let stalled = futures::stream::pending::<Result<hyper::body::Frame<Bytes>, BodyError>>();
+        let body = ServerBody::stream(http_body_util::StreamBody::new(stalled));
+        assert!(with_idle_timeout(body, Duration::from_millis(1)).collect().await.is_err());
+        assert_eq!(
+            with_idle_timeout(ServerBody::one("a"), IDLE_TIMEOUT).collect().await.unwrap().to_bytes(),
+            "a"
+        );
+    }
+}

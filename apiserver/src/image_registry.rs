@@ -1,0 +1,109 @@
+//! Connects the image registry to this server: authorization, API requests, and the tunnels to the nodes.
+
+use std::io;
+use std::sync::{Arc, Weak};
+
+use apiserver_core::authz::{self, AuthzAttributes};
+use apiserver_core::cluster_state::orlop_registry;
+use apiserver_core::{ClusterState, User, user};
+use axum::body::Body;
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use http::{Request, Response};
+use http_body_util::Full;
+use proto::tunnel::{self, session_request};
+use registry::{Access, Actor, Caller, Cluster, Session, Stream};
+
+use crate::handler::ConnectionIdentity;
+use crate::server_state::{AuthenticatedUser, ServerState};
+
+/// This server, as the registry sees it. The server owns the registry, so the reference is weak.
+pub(crate) struct RegistryCluster(pub(crate) Weak<ServerState>);
+
+fn identity(caller: &Caller) -> io::Result<&AuthenticatedUser> {
+    caller.identity.downcast_ref().ok_or_else(|| io::Error::other("the caller is not one of this server"))
+}
+
+// === impl RegistryCluster ===
+
+impl RegistryCluster {
+    fn state(&self) -> io::Result<Arc<ServerState>> {
+        self.0.upgrade().ok_or_else(|| io::Error::other("the server has stopped"))
+    }
+
+    /// Returns whether a condition holds. If it does not, this server may lag behind, so it is checked again on the
+    /// latest state: a node pulls as soon as another server has told it about a pod.
+    async fn holds(&self, condition: impl Fn(&ClusterState<'_>) -> bool) -> io::Result<bool> {
+        let state = self.state()?;
+        let check = |snapshot: &store::Snapshot| {
+            condition(&ClusterState {
+                snapshot,
+                derived: &state.derived.load(),
+                config: &state.config.load(),
+            })
+        };
+        if check(&state.store.snapshot()) {
+            return Ok(true);
+        }
+        let latest = state.store.linearizable_snapshot().await.map_err(io::Error::other)?;
+        Ok(check(&latest))
+    }
+}
+
+impl Cluster for RegistryCluster {
+    fn authorize<'a>(&'a self, caller: &'a Caller, access: Access<'a>) -> BoxFuture<'a, io::Result<bool>> {
+        Box::pin(async move {
+            let caller = identity(caller)?;
+            let attributes = AuthzAttributes {
+                verb: access.verb,
+                is_resource: true,
+                group: orlop_registry::GROUP,
+                resource: access.resource,
+                namespace: access.namespace.unwrap_or_default(),
+                name: access.name.unwrap_or_default(),
+                ..AuthzAttributes::default()
+            };
+            let is_allowed =
+                self.holds(|state| authz::authorize(state, &caller.user, &attributes).allowed()).await?;
+            authz::audit_decision(is_allowed, &caller.audit_annotations());
+            Ok(is_allowed)
+        })
+    }
+
+    fn request<'a>(
+        &'a self,
+        actor: Actor<'a>,
+        request: Request<Bytes>,
+    ) -> BoxFuture<'a, io::Result<Response<Body>>> {
+        Box::pin(async move {
+            let state = self.state()?;
+            let user = match actor {
+                Actor::Caller(caller) => User::clone(&identity(caller)?.user),
+                Actor::Registry => User::authenticated(user::REGISTRY, &[]),
+            };
+            let peer = ConnectionIdentity::Known(state.caller(user));
+            Ok(state.handle(request.map(Full::new), &peer).await.map(Body::new))
+        })
+    }
+
+    fn connected_nodes(&self) -> Vec<String> {
+        self.0.upgrade().map(|state| state.tunnels.connected_nodes()).unwrap_or_default()
+    }
+
+    fn connect<'a>(&'a self, node: &'a str, session: Session) -> BoxFuture<'a, io::Result<Box<dyn Stream>>> {
+        let request = match session {
+            Session::Blobs => session_request::Request::Blobs(tunnel::Blobs {}),
+            Session::Build { namespace, pod, uid } => {
+                session_request::Request::Build(tunnel::Build { namespace, pod, uid })
+            }
+        };
+        Box::pin(async move {
+            let session = self.state()?.tunnels.open(node, request).await.map_err(io::Error::other)?;
+            Ok(Box::new(session.into_pipe()) as Box<dyn Stream>)
+        })
+    }
+
+    fn has_pod<'a>(&'a self, node: &'a str, namespace: &'a str) -> BoxFuture<'a, io::Result<bool>> {
+        Box::pin(self.holds(move |state| authz::node::has_pod_in(state, node, namespace)))
+    }
+}
