@@ -1,4 +1,4 @@
-//! Image of the test container, as an archive in the format of `docker save`.
+//! Images of tests, made of programs of this host: as archives in the format of `docker save`, or as OCI documents.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -7,26 +7,26 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 /// Image name.
 pub const TOOL: &str = "orlop.dev/e2e-tool:v1";
+/// Media type of a [`manifest`].
+pub const MANIFEST_TYPE: &str = "application/vnd.oci.image.manifest.v1+json";
+
+/// Programs that every [`shell_layer`] has.
+const SHELL_PROGRAMS: [&str; 9] = ["sh", "cat", "id", "ln", "mkdir", "mv", "rm", "sleep", "stat"];
+/// Content of `/etc/passwd`.
+const USERS: &[u8] = b"root:x:0:0:root:/:/tool\napp:x:1000:1000:app:/:/tool\n";
 
 /// Writes an image archive with the executable `tool` and its shared libraries.
 ///
 /// # Errors
 /// If the executable does not run on this host, or files cannot be read or written.
 pub fn pack(tool: &Path, archive: &Path) -> Result<()> {
-    let mut layer = tar::Builder::new(Vec::new());
-    for folder in ["etc", "proc", "sys", "dev", "tmp"] {
-        let mut header = header();
-        header.set_entry_type(tar::EntryType::Directory);
-        header.set_mode(if folder == "tmp" { 0o1777 } else { 0o755 });
-        header.set_size(0);
-        layer.append_data(&mut header, folder, std::io::empty())?;
-    }
+    let mut layer = root_layer()?;
     append(&mut layer, Path::new("tool"), &std::fs::read(tool).context("reading the tool")?, 0o755)?;
     // `kubectl cp` runs a tar in the container.
     let mut link = header();
@@ -34,16 +34,7 @@ pub fn pack(tool: &Path, archive: &Path) -> Result<()> {
     link.set_mode(0o777);
     link.set_size(0);
     layer.append_link(&mut link, "tar", "tool")?;
-    append(
-        &mut layer,
-        Path::new("etc/passwd"),
-        b"root:x:0:0:root:/:/tool\napp:x:1000:1000:app:/:/tool\n",
-        0o644,
-    )?;
-    for library in libraries(tool)? {
-        let bytes = std::fs::read(&library).with_context(|| format!("reading {}", library.display()))?;
-        append(&mut layer, library.strip_prefix("/")?, &bytes, 0o755)?;
-    }
+    append_libraries(&mut layer, libraries(tool)?)?;
     let config = json!({"Entrypoint": ["/tool"], "Cmd": ["serve"], "Env": ["PATH=/", "FROM_IMAGE=yes"], "WorkingDir": "/"});
     write(TOOL, &layer.into_inner()?, &config, archive)
 }
@@ -58,14 +49,91 @@ pub fn pack_static(program: &Path, name: &str, archive: &Path) -> Result<()> {
     write(name, &layer.into_inner()?, &json!({"Entrypoint": ["/program"], "User": "1000"}), archive)
 }
 
-fn write(name: &str, layer: &[u8], config: &Value, archive: &Path) -> Result<()> {
-    let digest = hex::encode(Sha256::digest(layer));
-    let config = json!({
+/// Writes the archive of an image that has only a [`shell_layer`].
+///
+/// # Errors
+/// If a program is missing, or files cannot be read or written.
+pub fn pack_shell(name: &str, more_programs: &[&str], archive: &Path) -> Result<()> {
+    write(name, &shell_layer(more_programs)?, &json!({"Cmd": ["/bin/sh"], "Env": ["PATH=/bin"]}), archive)
+}
+
+/// Returns an uncompressed layer with this host's `sh` and a few other programs in `/bin`, and the user `app` (1000).
+///
+/// # Errors
+/// If a program is missing, or files cannot be read.
+pub fn shell_layer(more_programs: &[&str]) -> Result<Vec<u8>> {
+    let (mut layer, mut libraries) = (root_layer()?, BTreeSet::new());
+    append(&mut layer, Path::new("etc/group"), b"root:x:0:\napp:x:1000:\n", 0o644)?;
+    for name in SHELL_PROGRAMS.iter().chain(more_programs) {
+        let paths = ["/bin", "/usr/bin"].map(|dir| Path::new(dir).join(name));
+        let program =
+            paths.iter().find(|path| path.exists()).with_context(|| format!("{name} is missing"))?;
+        append(&mut layer, &Path::new("bin").join(name), &std::fs::read(program)?, 0o755)?;
+        // It lists nothing for a statically linked program.
+        let listed =
+            String::from_utf8(Command::new("ldd").arg(program).output().context("running ldd")?.stdout)?;
+        ensure!(!listed.contains("not found"), "a library of {name} is missing:\n{listed}");
+        libraries.extend(listed.split_whitespace().filter(|word| word.starts_with('/')).map(PathBuf::from));
+    }
+    append_libraries(&mut layer, libraries)?;
+    Ok(layer.into_inner()?)
+}
+
+/// Returns `sha256:` and the hash of the bytes.
+pub fn digest(bytes: &[u8]) -> String {
+    format!("sha256:{}", hex::encode(Sha256::digest(bytes)))
+}
+
+/// Returns the OCI descriptor of a blob.
+pub fn descriptor(media_type: &str, blob: &[u8]) -> Value {
+    json!({"mediaType": media_type, "digest": digest(blob), "size": blob.len()})
+}
+
+/// Returns the configuration of an image with these uncompressed layers. `config` is its field of that name.
+pub fn configuration(config: &Value, layers: &[&[u8]]) -> Value {
+    json!({
         "architecture": if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" },
         "os": "linux",
         "config": config,
-        "rootfs": {"type": "layers", "diff_ids": [format!("sha256:{digest}")]},
-    });
+        "rootfs": {"type": "layers", "diff_ids": Vec::from_iter(layers.iter().map(|layer| digest(layer)))},
+    })
+}
+
+/// Returns the manifest of an image with this configuration and these uncompressed layers.
+pub fn manifest(configuration: &[u8], layers: &[&[u8]]) -> Value {
+    let layers = layers.iter().map(|layer| descriptor("application/vnd.oci.image.layer.v1.tar", layer));
+    json!({
+        "schemaVersion": 2,
+        "mediaType": MANIFEST_TYPE,
+        "config": descriptor("application/vnd.oci.image.config.v1+json", configuration),
+        "layers": Vec::from_iter(layers),
+    })
+}
+
+/// Starts a layer with the directories and users that every container needs.
+fn root_layer() -> Result<tar::Builder<Vec<u8>>> {
+    let mut layer = tar::Builder::new(Vec::new());
+    for folder in ["etc", "proc", "sys", "dev", "tmp"] {
+        let mut header = header();
+        header.set_entry_type(tar::EntryType::Directory);
+        header.set_mode(if folder == "tmp" { 0o1777 } else { 0o755 });
+        header.set_size(0);
+        layer.append_data(&mut header, folder, std::io::empty())?;
+    }
+    append(&mut layer, Path::new("etc/passwd"), USERS, 0o644)?;
+    Ok(layer)
+}
+
+fn append_libraries(layer: &mut tar::Builder<Vec<u8>>, libraries: BTreeSet<PathBuf>) -> Result<()> {
+    for library in libraries {
+        let bytes = std::fs::read(&library).with_context(|| format!("reading {}", library.display()))?;
+        append(layer, library.strip_prefix("/")?, &bytes, 0o755)?;
+    }
+    Ok(())
+}
+
+fn write(name: &str, layer: &[u8], config: &Value, archive: &Path) -> Result<()> {
+    let config = configuration(config, &[layer]);
     let manifest = json!([{"Config": "config.json", "RepoTags": [name], "Layers": ["layer.tar"]}]);
     let mut outer = tar::Builder::new(File::create(archive).context("creating the image archive")?);
     append(&mut outer, Path::new("layer.tar"), layer, 0o644)?;

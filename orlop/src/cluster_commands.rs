@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use agent::{doctor, image, kube_proxy, reset};
+use agent::{doctor, kube_proxy, reset};
 use clap::{Args, Subcommand};
 use config::config_file::ConfigFileArgs;
 use config::logging::{self, LogFormat, LoggingArgs, SERVICE_FILTER};
@@ -30,9 +30,6 @@ pub enum ClusterCommand {
     Reset(reset::ResetArgs),
     /// Check the host's requirements (preflight checks)
     Doctor(doctor::DoctorArgs),
-    /// Manage the container images of local nodes
-    #[command(subcommand)]
-    Image(image::ImageCommand),
     /// Run a guided demo on a temporary cluster. Takes about a minute, and uses sudo if needed
     Demo,
 }
@@ -132,7 +129,6 @@ impl ClusterCommand {
             Self::Agent(command) => command.daemon.run(agent::run, SERVICE_FILTER),
             Self::Reset(arguments) => reset::run(&arguments).map(|()| ExitCode::SUCCESS),
             Self::Doctor(arguments) => Ok(doctor::run(&arguments)),
-            Self::Image(command) => image::run(&command).map(|()| ExitCode::SUCCESS),
             Self::Demo => run_with_log(demo::run(), "error", LogFormat::from_environment()?),
         }
     }

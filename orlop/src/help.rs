@@ -7,6 +7,7 @@ use kubectl::KubectlCommand;
 use crate::admin_commands::AdminCommand;
 #[cfg(runs_clusters)]
 use crate::cluster_commands::{ClusterCommand, ComponentCommand};
+use crate::image_commands::ImagesCommand;
 
 /// Function that adds the subcommands of a group.
 type AddCommands = fn(Command) -> Command;
@@ -15,6 +16,7 @@ type AddCommands = fn(Command) -> Command;
 pub const GROUPS: &[(&str, AddCommands)] = &[
     #[cfg(runs_clusters)]
     ("Cluster", ClusterCommand::augment_subcommands),
+    ("Images", ImagesCommand::augment_subcommands),
     ("Administration", AdminCommand::augment_subcommands),
     ("Kubernetes", KubectlCommand::augment_subcommands),
     #[cfg(runs_clusters)]

@@ -28,6 +28,7 @@ mod container_init;
 #[cfg(test)]
 mod flag_coverage;
 mod help;
+mod image_commands;
 #[cfg(runs_clusters)]
 mod memory;
 
@@ -50,6 +51,8 @@ enum Command {
     #[cfg(runs_clusters)]
     #[command(flatten)]
     Cluster(cluster_commands::ClusterCommand),
+    #[command(flatten)]
+    Images(image_commands::ImagesCommand),
     #[command(flatten)]
     Admin(admin_commands::AdminCommand),
     #[command(flatten)]
@@ -120,6 +123,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         #[cfg(runs_clusters)]
         Command::Cluster(command) => command.run(),
+        Command::Images(command) => Ok(command.run()),
         Command::Admin(command) => Ok(command.run()),
         Command::Kubectl(command) => Ok(command.run()),
         #[cfg(runs_clusters)]

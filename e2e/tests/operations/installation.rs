@@ -66,7 +66,8 @@ pub fn install_servers([first, others @ ..]: &[Machine; 3], flags: &str) -> Resu
 /// Waits until the node of `machine` is ready, and loads the image into it. `unit` is the one that runs the node.
 pub fn prepare_node(server: &Machine, machine: &Machine, unit: &str, archive: &Path) -> Result<()> {
     wait_until_ready(server, machine)?;
-    machine.orlop_ok(&format!("image load --data-dir {}/{unit} {}", machine.disk, archive.display()))?;
+    let data_dir = format!("{}/{unit}", machine.disk);
+    machine.orlop_ok(&format!("image load --local --data-dir {data_dir} {}", archive.display()))?;
     machine.shell(&format!("sync -f {}", machine.disk)).map(drop)
 }
 

@@ -1,26 +1,19 @@
-//! `orlop image`: imports container images into the nodes of this host, and unpins them.
+//! `orlop image load --local` and `unpin`: imports images into the nodes of this host, and unpins them.
 
+use std::ffi::OsString;
+use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
-use clap::{Args, Subcommand};
+use clap::Args;
 use image::{ImageRecord, ImageStore, ImageStoreConfig};
 
 use crate::agent_config::{AgentConfig, NodeKind};
 use config::data_dir::{self, DataDir};
 
-/// Subcommands of `orlop image`.
-#[derive(Subcommand)]
-pub enum ImageCommand {
-    /// Import image archives (`docker save` or OCI) into all local nodes
-    Load(ImageLoadArgs),
-    /// Allow garbage collection to remove imported images when they are unused and the disk is short
-    Unpin(ImageUnpinArgs),
-}
-
 /// Arguments of `orlop image unpin`.
-#[derive(Args)]
+#[derive(Args, Clone, Debug)]
 pub struct ImageUnpinArgs {
     /// Data directory of the cluster
     #[arg(long, value_name = "DIR", env = data_dir::DATA_DIR_VARIABLE, default_value = data_dir::DATA_DIR)]
@@ -30,29 +23,39 @@ pub struct ImageUnpinArgs {
     images: Vec<String>,
 }
 
-/// Arguments of `orlop image load`.
-#[derive(Args)]
-pub struct ImageLoadArgs {
-    /// Data directory of the cluster
+/// Flags of `orlop image load` for the nodes of this host.
+#[derive(Args, Clone, Debug)]
+pub struct LocalLoadArgs {
+    /// Import into the nodes of this host instead, for all namespaces and with the names in the archive. Needs root
+    #[arg(long, conflicts_with_all = ["tag", "platform", "quiet", "output"])]
+    local: bool,
+    /// Data directory of the cluster, for --local
     #[arg(long, value_name = "DIR", env = data_dir::DATA_DIR_VARIABLE, default_value = data_dir::DATA_DIR)]
     data_dir: PathBuf,
-    /// Image archives: tar files, optionally compressed
-    #[arg(required = true, value_name = "FILE")]
-    files: Vec<PathBuf>,
 }
 
-/// Runs `orlop image …`.
-pub fn run(command: &ImageCommand) -> Result<()> {
-    match command {
-        ImageCommand::Load(arguments) => load(arguments),
-        ImageCommand::Unpin(arguments) => {
-            let stores = stores(&arguments.data_dir)?;
-            arguments.images.iter().try_for_each(|name| unpin(&stores, name))
+impl LocalLoadArgs {
+    /// Returns whether `--local` is set.
+    ///
+    /// # Errors
+    /// If `command_line` has only `--data-dir`. clap cannot check that: the configuration file also sets this flag.
+    pub fn is_requested(&self, mut command_line: impl Iterator<Item = OsString>) -> Result<bool> {
+        if !self.local
+            && command_line.any(|word| word.to_string_lossy().split('=').next() == Some("--data-dir"))
+        {
+            bail!("--data-dir needs --local, which imports into the nodes of this host");
         }
+        Ok(self.local)
     }
 }
 
-fn unpin(stores: &[Arc<ImageStore>], name: &str) -> Result<()> {
+/// Runs `orlop image unpin`.
+pub fn unpin(arguments: &ImageUnpinArgs) -> Result<()> {
+    let stores = stores(&arguments.data_dir)?;
+    arguments.images.iter().try_for_each(|name| unpin_image(&stores, name))
+}
+
+fn unpin_image(stores: &[Arc<ImageStore>], name: &str) -> Result<()> {
     let mut is_found = false;
     for store in stores {
         if store.find(name)?.is_some() {
@@ -67,10 +70,16 @@ fn unpin(stores: &[Arc<ImageStore>], name: &str) -> Result<()> {
     Ok(())
 }
 
-fn load(load: &ImageLoadArgs) -> Result<()> {
-    let stores = stores(&load.data_dir)?;
+/// Runs `orlop image load --local`. The file `-` is stdin.
+pub fn load(arguments: &LocalLoadArgs, files: &[PathBuf]) -> Result<()> {
+    let stores = stores(&arguments.data_dir)?;
     let nodes = if stores.len() == 1 { "1 node".to_owned() } else { format!("{} nodes", stores.len()) };
-    for file in &load.files {
+    for file in files {
+        let is_stdin = file.as_os_str() == "-";
+        if is_stdin && std::io::stdin().is_terminal() {
+            bail!("stdin is a terminal; name a file, or redirect it");
+        }
+        let file = if is_stdin { Path::new("/dev/stdin") } else { file };
         for name in load_into(&stores, file)? {
             println!("loaded {name} into {nodes}");
             if let Some(note) = pull_note(&name) {
@@ -164,6 +173,15 @@ mod tests {
         let store = open(folder.path().join("images"), "node-1".to_owned()).unwrap();
         let error = format!("{:#}", load_into(&[store], &folder.path().join("no.tar")).unwrap_err());
         assert!(error.contains("no.tar") && !error.contains('\n'), "{error}");
+    }
+
+    #[test]
+    fn data_directory_on_the_command_line_needs_local() {
+        let check = |local, word: &str| {
+            LocalLoadArgs { local, data_dir: PathBuf::new() }.is_requested([word.into()].into_iter()).ok()
+        };
+        assert_eq!((check(true, "--data-dir"), check(false, "a.tar")), (Some(true), Some(false)));
+        assert_eq!((check(false, "--data-dir"), check(false, "--data-dir=/d")), (None, None));
     }
 
     #[test]

@@ -6,6 +6,7 @@
 mod agent_config;
 mod cert_reload;
 mod cert_renewal;
+mod cluster_images;
 mod disk_cache;
 pub mod dns_sockets;
 pub mod doctor;
@@ -16,6 +17,7 @@ mod host_dns;
 mod host_lock;
 pub mod host_networks;
 pub mod image;
+mod image_services;
 mod join;
 pub mod kube_proxy;
 mod network_observer;
@@ -57,6 +59,7 @@ use config::{data_dir, lock_file};
 use dns_sockets::SocketHolder;
 use gateway_config::{NodeGateway, Surroundings};
 pub use host_args::HostArgs;
+use image_services::NodeImageServices;
 use network_observer::NodeObserver;
 pub use node_args::NodeArgs;
 use server_agent::ServerAgent;
@@ -277,12 +280,16 @@ impl NodeProcess {
         } else {
             self.spawn_proxy(config, state_dir, cgroup_root, &informers)?;
         }
+        let blobs = cluster_images::connect(self.runtime.images(), state_dir, client, host.eviction().hard)?;
+        self.tasks.spawn(Arc::clone(&blobs).maintain());
         let mut config =
             kubelet_config(file, flags, overlay_addresses, self.spawn_server_list(path, file, &informers))?;
         config.resolv_conf = dns.resolv_conf;
         config.unreachable_nodes = unreachable_nodes;
         config.server_clock_steps = clock_steps;
         config.network_observer = Some(Arc::new(observer));
+        config.image_services =
+            Some(Arc::new(NodeImageServices::open(&self.runtime, blobs, state_dir).await?));
         self.spawn_node_agent(config, host, informers);
         let (version, servers) = (env!("CARGO_PKG_VERSION"), &file.servers);
         tracing::info!(target: "orlop::process", version, node = name, %address, ?servers, "agent started");

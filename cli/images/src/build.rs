@@ -1,0 +1,136 @@
+//! Builds a Dockerfile on a node of the cluster. [`run`] is `orlop build`; [`build`] is for other commands.
+
+mod command;
+mod context;
+mod display;
+mod dockerfile;
+mod flags;
+mod session;
+mod steps;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use build_protocol::{Failure, PodOptions, Secret, Start};
+use builder_core::{BuildOptions, Platform};
+use client::Client;
+use registry_core::{Digest, ImageName};
+
+pub use self::command::{BuildArgs, run};
+use self::context::Context;
+use self::display::Display;
+pub use self::display::ProgressMode;
+pub use self::dockerfile::Dockerfile;
+use crate::names;
+
+/// What to build.
+#[derive(Clone, Debug)]
+pub struct BuildRequest {
+    /// Directory whose files `COPY` and `ADD` read.
+    pub context: PathBuf,
+    /// The Dockerfile.
+    pub dockerfile: Dockerfile,
+    /// Names for the image, such as `shop:v1`. At least one.
+    pub tags: Vec<String>,
+    /// Target stage, arguments and the like. The platform and the IDs of secrets come from `pod` and `secrets`.
+    pub options: BuildOptions,
+    /// Secrets by ID.
+    pub secrets: BTreeMap<String, Secret>,
+    /// Whether to run also the steps that are in the cache.
+    pub no_cache: bool,
+    /// Whether to resolve the tags of base images again.
+    pub pull: bool,
+    /// Settings for the pod of the build.
+    pub pod: PodOptions,
+}
+
+/// Image that is stored in the cluster and tagged.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BuiltImage {
+    /// Full names: `cluster.local/NAMESPACE/REPOSITORY:TAG`.
+    pub names: Vec<String>,
+    /// Digest of the manifest.
+    pub digest: Digest,
+    /// Number of bytes of the context that the node did not have.
+    pub sent_bytes: u64,
+}
+
+/// Builds an image in a namespace, and shows the progress on stderr. Dropping the future cancels the build.
+///
+/// # Errors
+/// If the build has failed, or the image is not known to be stored.
+pub async fn build(
+    client: &Client,
+    namespace: &str,
+    request: &BuildRequest,
+    mode: ProgressMode,
+) -> Result<BuiltImage> {
+    let tags: Vec<ImageName> =
+        request.tags.iter().map(|tag| names::target(tag, namespace)).collect::<Result<_>>()?;
+    let namespace = &tags.first().context("the image needs a name")?.namespace;
+    ensure!(
+        tags.iter().all(|tag| tag.namespace == *namespace),
+        "all names of a build must be in one namespace"
+    );
+    request.check()?;
+    let mut display = Display::new(mode)?;
+    let (root, rules) = (request.context.clone(), request.dockerfile.ignore_rules(&request.context)?);
+    display.context_started();
+    let context = tokio::task::spawn_blocking(move || Context::scan(&root, &rules)).await??;
+    display.context_read(&context);
+    let start = Start {
+        dockerfile: request.dockerfile.text.clone(),
+        dockerfile_name: request.dockerfile.name.clone(),
+        tags: tags.iter().map(ToString::to_string).collect(),
+        options: request.options_for(request.pod.platform.clone().unwrap_or_default()),
+        secrets: request.secrets.clone(),
+        no_cache: request.no_cache,
+        pull: request.pull,
+        pod: request.pod.clone(),
+        context: context.root().clone(),
+        namespace_uid: String::new(),
+    };
+    let connection = session::connect(client, namespace).await?;
+    match session::run(connection, start, &context, &mut display).await? {
+        Ok(image) => Ok(image),
+        Err(Failure { message, line, step, .. }) => {
+            display.failed(step);
+            request.fail(line.map(|line| line as usize), &message)
+        }
+    }
+}
+
+// === impl BuildRequest ===
+
+impl BuildRequest {
+    /// Checks the Dockerfile and the options, without the cluster. Shows an excerpt on stderr if there is an error.
+    ///
+    /// # Errors
+    /// If the Dockerfile is invalid, or uses what is not supported.
+    pub fn check(&self) -> Result<()> {
+        // The node sends the warnings.
+        let check =
+            |platform| builder_core::check(&self.dockerfile.text, &self.options_for(platform)).map(drop);
+        let checked = match &self.pod.platform {
+            Some(platform) => check(platform.clone()),
+            // `FROM --platform` may name the architecture of the cluster, which is not known yet.
+            None => {
+                check(Platform::default()).or_else(|error| check(Platform::linux("arm64")).map_err(|_| error))
+            }
+        };
+        checked.or_else(|error| self.fail(error.line, &error.message))
+    }
+
+    fn options_for(&self, platform: Platform) -> BuildOptions {
+        BuildOptions { platform, secret_ids: self.secrets.keys().cloned().collect(), ..self.options.clone() }
+    }
+
+    fn fail<T>(&self, line: Option<usize>, message: &str) -> Result<T> {
+        let Some(line) = line else { bail!("{message}") };
+        self.dockerfile.excerpt(line).iter().for_each(|line| kubectl::report!("{line}"));
+        bail!("{}:{line}: {message}", self.dockerfile.name)
+    }
+}
