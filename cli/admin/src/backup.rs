@@ -46,19 +46,19 @@ pub enum BackupCommand {
     Delete(DeleteArgs),
     /// Verify a backup and show its contents
     Inspect(SourceArgs),
-    /// Restore the data of local volumes: after `backup restore`, or on another node if theirs is lost
+    /// Restore the data of local volumes and images after `backup restore`, or the volumes of a lost node on another one
     RestoreVolumes(RestoreVolumesArgs),
-    /// Restore a namespace and its volumes into the running cluster. Objects that exist are not changed
+    /// Restore a namespace, its volumes and its images into the running cluster. Objects that exist are not changed
     RestoreNamespace(RestoreNamespaceArgs),
 }
 
 /// Arguments of `orlop backup create`.
 #[derive(Args, Debug)]
 pub struct BackupCreateArgs {
-    /// File to write. It contains all objects, but not the data of volumes
+    /// File to write. It contains all objects, but not the data of volumes and images
     #[arg(required_unless_present = "repository", conflicts_with_all = ["repository", "keep", "freeze_timeout"])]
     file: Option<PathBuf>,
-    /// Repository for objects and local volumes, created if missing: DIRECTORY, sftp:USER@HOST:PATH or
+    /// Repository for objects, local volumes and images, created if missing: DIRECTORY, sftp:USER@HOST:PATH or
     /// s3:ENDPOINT/BUCKET
     #[arg(long, value_name = "LOCATION")]
     repository: Option<Location>,
@@ -148,6 +148,7 @@ async fn create(arguments: &BackupCreateArgs) -> Result<()> {
     let contents = download(&session, arguments, &path, &mut partial).await?;
     partial.commit(Durability::Synced)?;
     kubectl::report!("{}: {}", file.display(), summary(&contents));
+    contents.warn_about_images();
     Ok(())
 }
 
@@ -180,7 +181,9 @@ async fn download(
 /// When it cannot be read, the key is wrong, or it is damaged.
 pub fn open(source: &SourceArgs) -> anyhow::Result<(BackupContents, Option<(Repository, Backup)>)> {
     let Some(location) = source.repository.clone() else {
-        return Ok((contents::open(&source.file.clone().unwrap_or_default(), &source.key_file)?, None));
+        let contents = contents::open(&source.file.clone().unwrap_or_default(), &source.key_file)?;
+        contents.warn_about_images();
+        return Ok((contents, None));
     };
     let arguments = RepositoryArgs { repository: location, key_file: source.key_file.clone() };
     let repository = arguments.open(Mode::Read)?;
@@ -218,6 +221,7 @@ fn inspect(arguments: SourceArgs) -> anyhow::Result<()> {
             anyhow::bail!("{damage}; `orlop backup verify` shows all backups");
         }
         text.push_str(&repository::volume_table(&backup));
+        text.push_str(&repository::image_table(&backup));
         name = format!("backup {}", backup.id);
     }
     kubectl::report!("{name}: valid; {}", summary(&contents));

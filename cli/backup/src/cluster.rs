@@ -10,9 +10,9 @@ use api_typed::node::is_node_ready;
 use api_typed::object::{Object as _, TypedObject};
 use api_typed::pod::{is_terminal, node_name};
 use api_typed::storage::{self, is_block};
+use client::Client;
 use client::core::writes::{PatchType, Precondition};
 use client::params::{DeleteOptions, ListParams, Patch};
-use client::{Client, ClientError};
 use http::{HeaderValue, Method, StatusCode, header};
 use hyper_util::rt::TokioIo;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
@@ -33,7 +33,7 @@ struct Blocking<T>(T, Handle);
 /// Running cluster.
 pub struct Cluster {
     pub(crate) client: Client,
-    runtime: Handle,
+    pub(crate) runtime: Handle,
     /// Shows a line to the user.
     pub(crate) report: fn(&str),
 }
@@ -82,10 +82,7 @@ impl Cluster {
         Self { client, runtime: Handle::current(), report }
     }
 
-    pub(crate) fn block_on<T>(
-        &self,
-        request: impl Future<Output = Result<T, ClientError>>,
-    ) -> Result<T, ClientError> {
+    pub(crate) fn block_on<T>(&self, request: impl Future<Output = T>) -> T {
         self.runtime.block_on(request)
     }
 

@@ -1,4 +1,4 @@
-//! Creates a backup: reads the volumes group by group, and then writes the manifest.
+//! Creates a backup: reads the images, then the volumes group by group, and then writes the manifest.
 
 use std::io::{self, Read};
 use std::num::NonZeroUsize;
@@ -9,6 +9,7 @@ use anyhow::{Result, anyhow, bail};
 use api_typed::local_volume::node_of;
 use api_typed::object::Object as _;
 use api_typed::size::human_size;
+use backup_core::image::Selected;
 use backup_core::manifest::{ClusterId, Manifest, VolumeBackup};
 use backup_core::selection::{Group, ephemeral, groups};
 use bytes::Bytes;
@@ -18,6 +19,8 @@ use parking_lot::Mutex;
 use transfer::Size;
 
 use crate::cluster::{Cluster, MOVING_FROM, claim_of, id_of};
+use crate::image_data;
+use crate::registry::{ClusterRegistry, Registry};
 use crate::repository::{Archived, Backup, Files, REPAIR_ADVICE, Repository, Verifier};
 
 /// Maximum number of times that a group is listed. The first attempt succeeds if no pod writes, the second one unless a
@@ -50,20 +53,36 @@ pub struct CreateOptions {
     pub keep: Option<NonZeroUsize>,
 }
 
-/// Backs up the local volumes of a cluster, and `state`, which is a backup file of its store from `time`. If the storage
-/// refuses a write, frees the space of expired backups and of the attempt, and tries once more.
+/// Backs up the local volumes of a cluster, and `state`, which is a backup file of its store from `time`, with the content
+/// of its `images`. If the storage refuses a write, frees the space of expired backups and of the attempt, and tries once
+/// more.
 ///
 /// # Errors
-/// When the repository or the API fails. Volumes that cannot be read are listed in the manifest instead.
+/// When the repository or the API fails. Volumes and images that cannot be read are listed in the manifest instead.
 pub fn create(
     cluster: &Cluster,
     identity: &ClusterId,
     repository: &mut Repository,
-    (state, time): (Bytes, Timestamp),
+    (state, images, time): (Bytes, &[Selected], Timestamp),
     options: CreateOptions,
 ) -> Result<Backup> {
     let attempt = |repository: &mut Repository| {
-        let manifest = read_volumes(cluster, identity, repository, options.freeze_timeout)?;
+        let catalog = repository.catalog();
+        let earlier = catalog.manifests();
+        let mut manifest = Manifest { cluster: Some(identity.clone()), ..Manifest::default() };
+        // Images are first: they must still have the content that `state` lists.
+        for image in images {
+            let registry: Arc<dyn Registry> = Arc::new(ClusterRegistry::new(cluster, &image.name));
+            (cluster.report)(&image_data::back_up(
+                &registry,
+                repository,
+                (image, time),
+                &mut manifest,
+                &earlier,
+            )?);
+        }
+        read_volumes(cluster, repository, options.freeze_timeout, &mut manifest, &earlier)?;
+        require_data(repository, &manifest)?;
         repository.write_backup(state.clone(), manifest, time)
     };
     repository.write_or_free_space(identity, options.keep, attempt)
@@ -71,15 +90,13 @@ pub fn create(
 
 fn read_volumes(
     cluster: &Cluster,
-    identity: &ClusterId,
     repository: &mut Repository,
     freeze_timeout: Duration,
-) -> Result<Manifest> {
+    manifest: &mut Manifest,
+    earlier: &[&Manifest],
+) -> Result<()> {
     let (volumes, claims) = (cluster.list::<PersistentVolume>(None)?, cluster.list(None)?);
-    let catalog = repository.catalog();
-    let earlier = catalog.manifests();
-    let mut manifest =
-        Manifest { cluster: Some(identity.clone()), ephemeral: ephemeral(&claims), ..Manifest::default() };
+    manifest.ephemeral = ephemeral(&claims);
     for group in groups(&volumes, &claims, &cluster.list(None)?) {
         let mut attempts = Vec::new();
         let read = read_group(cluster, repository, &group, freeze_timeout, &mut attempts);
@@ -96,7 +113,7 @@ fn read_volumes(
             Err(error) => {
                 for volume in &group.volumes {
                     (cluster.report)(&format!("cannot back up {}: {error:#}", claim_of(volume)));
-                    manifest.add_failure(volume.name(), &format!("{error:#}"), &earlier);
+                    manifest.add_failure(volume.name(), &format!("{error:#}"), earlier);
                 }
             }
         }
@@ -109,6 +126,11 @@ fn read_volumes(
             "warning: the data of {others} volumes of other drivers is not in the backup"
         ));
     }
+    Ok(())
+}
+
+/// Fails unless the repository has the data of all volumes and images that were read.
+fn require_data(repository: &mut Repository, manifest: &Manifest) -> Result<()> {
     // A backup does not write data again that was in the index at its start.
     repository.reload()?;
     let mut verifier = Verifier::new(repository)?;
@@ -117,7 +139,13 @@ fn read_volumes(
             anyhow!("the repository lacks data of {}: {error:#}; {REPAIR_ADVICE}", data.claim)
         })?;
     }
-    Ok(manifest)
+    for (name, data) in manifest.images.iter().filter(|(name, _)| !manifest.failed_images.contains_key(*name))
+    {
+        verifier.image(name, data).map_err(|error| {
+            anyhow!("the repository lacks data of image {name}: {error:#}; {REPAIR_ADVICE}")
+        })?;
+    }
+    Ok(())
 }
 
 /// Reads the volumes of a group until no file changes between its listing and its read. Each attempt reads only what

@@ -1,4 +1,4 @@
-//! Backups of a cluster and its local volumes in restic repositories, and moves of volumes between nodes.
+//! Backups of a cluster, its local volumes and its images in restic repositories, and moves of volumes between nodes.
 //! See `docs/adr/026-volume-backups.md`.
 //!
 //! Everything runs in the process of the command, which reaches the nodes through the API server. So no node has the key
@@ -8,9 +8,11 @@ mod cluster;
 mod conditions;
 mod create;
 mod identity;
+mod image_data;
 mod move_volumes;
 mod node_files;
 mod recover_volume;
+mod registry;
 mod repository;
 mod restore_namespace;
 mod restore_volumes;

@@ -1,10 +1,11 @@
 //! Backups in a restic repository.
 //!
 //! A backup is one snapshot of `/cluster`, with the state of the store and a [`Manifest`], and one snapshot of
-//! `/volumes/NAME` for each volume.
+//! `/volumes/NAME` for each volume and of `/images/NAMESPACE/NAME` for each Image.
 
 mod archive;
 mod files;
+mod images;
 mod prune;
 #[cfg(test)]
 mod tests;
@@ -26,6 +27,7 @@ use rustic_core::{
 };
 use transfer::{Entry, FileType, Upload};
 
+pub(crate) use self::images::StoredImage;
 use crate::identity;
 use crate::storage::{Backend, Location};
 use crate::tree::to_entry;
@@ -73,7 +75,7 @@ pub struct Backup {
     pub id: String,
     /// Time at which it was started.
     pub time: Timestamp,
-    /// Its volumes.
+    /// Its volumes and images.
     pub manifest: Manifest,
     snapshot: SnapshotFile,
 }

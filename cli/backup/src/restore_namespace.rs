@@ -3,7 +3,8 @@
 //! 1. All checks are made. If a claim cannot get its data, nothing is changed.
 //! 2. The namespace is locked, so that no other client creates these claims, or pods that use them.
 //! 3. The claims get their data, and are unlocked when they are bound to it.
-//! 4. The other objects are created, and the lock is removed.
+//! 4. The images are pushed.
+//! 5. The other objects are created, and the lock is removed.
 
 mod claims;
 mod lock;
@@ -11,6 +12,7 @@ mod objects;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use apiserver_core::restore::RestoreLock;
+use backup_core::image;
 use backup_core::namespace::{StoredObject, creation_order};
 use backup_core::report::{Outcome, Report};
 use k8s_openapi::Resource as _;
@@ -18,11 +20,12 @@ use k8s_openapi::api::core::v1::Namespace;
 
 use self::claims::ClaimPlan;
 use self::objects::Objects;
+use crate::image_data::restore_image;
 use crate::node_files::NodeFiles;
 use crate::volume_data::{Restore, data_name};
 
-/// Restores a namespace and the data of its local volumes. `objects` are those of the backup: at least the objects of the
-/// namespace, the Namespace and the PersistentVolumes. It can be repeated after any failure.
+/// Restores a namespace, its images and the data of its local volumes. `objects` are those of the backup: at least the
+/// objects of the namespace, the Namespace and the PersistentVolumes. It can be repeated after any failure.
 ///
 /// # Errors
 /// When the backup does not have the namespace, another restore of it is unfinished, or it cannot be locked. Objects and
@@ -52,6 +55,7 @@ pub fn restore_namespace(restore: &Restore, objects: &[StoredObject], name: &str
     lock::require_support(cluster)?;
     let (mut report, plans) = plan(restore, objects, stored, &created)?;
     if restore.dry_run {
+        restore_images(restore, &mut created, creation_order(objects, name), &mut report);
         return Ok(report);
     }
     if report.failures().next().is_some() {
@@ -79,9 +83,36 @@ pub fn restore_namespace(restore: &Restore, objects: &[StoredObject], name: &str
     if present.is_some() && (had_claims || earlier.is_some()) {
         lock::wake_controllers(cluster, name)?;
     }
-    created.create_all(&creation_order(objects, name), &mut report);
+    let others = restore_images(restore, &mut created, creation_order(objects, name), &mut report);
+    created.create_all(&others, &mut report);
     lock::set(cluster, name, None)?;
     Ok(report)
+}
+
+/// Restores the Images that have content, and returns the other objects. A failure does not stop those: a pod waits for
+/// its image.
+fn restore_images<'a>(
+    restore: &Restore,
+    created: &mut Objects<'a>,
+    mut objects: Vec<&'a StoredObject>,
+    report: &mut Report,
+) -> Vec<&'a StoredObject> {
+    let mut restore_one = |object: &'a StoredObject| -> Result<Option<(Outcome, String)>> {
+        let Some(image) = image::select(object)? else { return Ok(None) };
+        if !restore.dry_run && restore.backup.manifest.images.contains_key(&image.name.path()) {
+            // A push would create the object without its labels, annotations and owners.
+            created.create(object, object.for_creation())?;
+        }
+        Ok(Some(restore_image(restore, &image.name, Some(&image.content))))
+    };
+    objects.retain(|object| {
+        let result =
+            restore_one(object).unwrap_or_else(|error| Some((Outcome::Failed, format!("{error:#}"))));
+        let Some((outcome, reason)) = result else { return true };
+        report.set(object.display_name(), outcome, reason);
+        false
+    });
+    objects
 }
 
 /// Returns the plan for all objects and volumes, and the steps for the claims.

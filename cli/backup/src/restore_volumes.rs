@@ -10,11 +10,13 @@ use backup_core::selection::{self, is_being_deleted};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 
 use crate::cluster::claim_of;
+use crate::image_data::add_linked_images;
 use crate::node_files::NodeFiles;
 use crate::volume_data::{DataPlan, Restore, data_name};
 
 /// Restores the volumes of the lost node `from_node` on [`Restore::to_node`], and deletes their pods so that they start
-/// there. Without these nodes, restores each volume whose file is missing on its own node.
+/// there. Without these nodes, restores each volume whose file is missing on its own node, and the content of images
+/// that no node has.
 ///
 /// # Errors
 /// When `from_node` is ready, or the API fails. Volumes that fail are in the report, and do not stop the others.
@@ -75,6 +77,13 @@ pub fn restore_volumes(restore: &Restore, from_node: Option<&str>) -> Result<Rep
                 report.set(name, Outcome::Failed, format!("{error:#}"));
             }
         }
+    }
+    if from_node.is_some() {
+        for name in restore.backup.manifest.images.keys() {
+            report.set(format!("image {name}"), Outcome::LeftOut, "omit --from-node to restore images");
+        }
+    } else if let Err(error) = add_linked_images(restore, &mut report) {
+        report.set("images", Outcome::Failed, format!("{error:#}"));
     }
     Ok(report)
 }

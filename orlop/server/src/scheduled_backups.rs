@@ -39,7 +39,7 @@ const MAX_DURATION: Duration = Duration::from_secs(24 * 3600);
 #[derive(Args, Clone, Debug, Default, Serialize, Deserialize)]
 #[command(next_help_heading = "Scheduled backups")]
 pub struct ScheduledBackupArgs {
-    /// Repository for backups of objects and local volumes: DIRECTORY, sftp:USER@HOST:PATH or s3:ENDPOINT/BUCKET
+    /// Repository for backups of objects, local volumes and images: DIRECTORY, sftp:USER@HOST:PATH or s3:ENDPOINT/BUCKET
     #[arg(long, value_name = "LOCATION", requires = "backup_key_file")]
     #[serde(with = "As::<Option<DisplayFromStr>>")]
     backup_repository: Option<Location>,

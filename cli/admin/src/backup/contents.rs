@@ -4,6 +4,8 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 use apiserver_core::admin_api::BackupMetadata;
+use backup_core::image::{self, Selected};
+use backup_core::namespace::StoredObject;
 use store_core::backup::{self, BackupError};
 use store_core::checkpoint::CheckpointData;
 
@@ -15,6 +17,33 @@ pub struct BackupContents {
     pub metadata: BackupMetadata,
     /// State of the store.
     pub state: CheckpointData,
+}
+
+impl BackupContents {
+    /// Returns the Images that have content. That content is not in the store.
+    ///
+    /// # Errors
+    /// When an Image cannot be decoded.
+    pub fn images(&self) -> Result<Vec<Selected>> {
+        let mut images = Vec::new();
+        for (key, stored) in self.state.snapshot.prefix(b"/orlop.dev/images/") {
+            let image = serde_json::from_slice(&stored.value)
+                .and_then(|object| image::select(&StoredObject { resource: "images".to_owned(), object }));
+            images.extend(image.with_context(|| format!("cannot read {}", String::from_utf8_lossy(key)))?);
+        }
+        Ok(images)
+    }
+
+    /// Warns that a backup file lacks the content of its images, if it has any.
+    pub fn warn_about_images(&self) {
+        match self.images().map(|images| images.len()) {
+            Ok(0) => {}
+            Ok(count) => kubectl::report!(
+                "warning: a backup file does not include the content of the {count} images of the cluster; a backup with --repository does"
+            ),
+            Err(error) => kubectl::report!("warning: a backup file does not include images; {error:#}"),
+        }
+    }
 }
 
 /// Reads and verifies a backup.

@@ -18,7 +18,7 @@ pub struct DeleteArgs {
     /// Delete all backups of the cluster with this ID, as shown by `orlop backup list`
     #[arg(long, value_name = "ID")]
     of_cluster: Option<String>,
-    /// Also delete the last backup of a cluster, the newest data of a volume, or a backup that cannot be read
+    /// Also delete the last backup of a cluster, the newest data of a volume or an image, or a backup that cannot be read
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -28,12 +28,19 @@ pub struct DeleteArgs {
 /// Runs `orlop backup list`.
 pub(super) fn list(arguments: RepositoryArgs) -> Result<()> {
     let catalog = arguments.open(Mode::Read)?.catalog();
-    let mut text = "ID\tCREATED\tAGE\tVOLUMES\tFAILED\tCLUSTER\n".to_owned();
+    let has_images = catalog
+        .backups
+        .iter()
+        .any(|it| !it.manifest.images.is_empty() || !it.manifest.failed_images.is_empty());
+    let image_cell = |text: &str| if has_images { format!("{text}\t") } else { String::new() };
+    let mut text = format!("ID\tCREATED\tAGE\tVOLUMES\t{}FAILED\tCLUSTER\n", image_cell("IMAGES"));
     for backup in &catalog.backups {
         let Backup { id, time, manifest, .. } = backup;
-        let (volumes, failed) = (manifest.volumes.len(), manifest.failed.len());
+        let (volumes, failed) =
+            (manifest.volumes.len(), manifest.failed.len() + manifest.failed_images.len());
+        let images = image_cell(&manifest.images.len().to_string());
         text.push_str(&format!(
-            "{id}\t{time:.0}\t{}\t{volumes}\t{failed}\t{}\n",
+            "{id}\t{time:.0}\t{}\t{volumes}\t{images}{failed}\t{}\n",
             age(*time),
             backup.cluster()
         ));
@@ -62,10 +69,13 @@ pub(super) fn verify(arguments: RepositoryArgs) -> Result<()> {
             continue;
         }
         intact += 1;
-        match backup.manifest.failed.len() {
-            0 => kubectl::report!("backup {} is intact", backup.id),
-            failed => kubectl::report!("backup {} is intact, but could not read {failed} volumes", backup.id),
-        }
+        let failed = match (backup.manifest.failed.len(), backup.manifest.failed_images.len()) {
+            (0, 0) => String::new(),
+            (volumes, 0) => format!(", but could not read {volumes} volumes"),
+            (0, images) => format!(", but could not read {images} images"),
+            (volumes, images) => format!(", but could not read {volumes} volumes and {images} images"),
+        };
+        kubectl::report!("backup {} is intact{failed}", backup.id);
     }
     ensure!(
         intact == total,

@@ -96,6 +96,21 @@ pub(super) fn volume_table(backup: &Backup) -> String {
     text
 }
 
+/// Like [`volume_table`], for images. It is empty if there are none.
+pub(super) fn image_table(Backup { manifest, .. }: &Backup) -> String {
+    if manifest.images.is_empty() && manifest.failed_images.is_empty() {
+        return String::new();
+    }
+    let mut text = "\nIMAGE\tTAGS\tSIZE\tAGE\n".to_owned();
+    for (name, data) in &manifest.images {
+        text.push_str(&format!("{name}\t{}\t{}\t{}\n", data.tags, human_size(data.bytes), age(data.time)));
+    }
+    for (name, why) in &manifest.failed_images {
+        text.push_str(&format!("image {name} could not be read: {}\n", escape_cell(why)));
+    }
+    text
+}
+
 /// Runs `orlop backup restore-volumes`.
 pub(super) async fn restore_volumes(arguments: &RestoreVolumesArgs) -> Result<()> {
     let from_node = arguments.from_node.clone();

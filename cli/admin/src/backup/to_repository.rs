@@ -3,6 +3,7 @@
 use anyhow::Context as _;
 use backup::{Backup, CreateOptions, Mode, Repository};
 use backup_core::condition::Outcome;
+use backup_core::image::Selected;
 use backup_core::selection::EXCLUDE;
 use jiff::Timestamp;
 use kubectl::client_config::CliSession;
@@ -20,7 +21,7 @@ pub(super) async fn create(session: &CliSession, arguments: &BackupCreateArgs) -
     // The objects are read after the wait for the lock, so that a later backup never has older ones.
     let repository = tokio::task::spawn_blocking(move || target.open(mode)).await.map_err(local_error)?;
     let time = Timestamp::now();
-    let (summary, state) = match read_objects(session, arguments).await {
+    let (summary, state, images) = match read_objects(session, arguments).await {
         Ok(objects) => objects,
         Err(error) => {
             // The drop waits until the lock is removed, and this thread drives the connection that does so.
@@ -38,13 +39,23 @@ pub(super) async fn create(session: &CliSession, arguments: &BackupCreateArgs) -
         };
         let created = repository.and_then(|mut repository| {
             let identity = cluster.identity()?;
-            let backup = backup::create(&cluster, &identity, &mut repository, (state.into(), time), options)?;
+            let backup =
+                backup::create(&cluster, &identity, &mut repository, (state.into(), &images, time), options)?;
             Ok((repository, identity, backup))
         });
         let (mut repository, identity, backup) =
             created.inspect_err(|error| record(Outcome::Failed(&format!("{error:#}"))))?;
         record(Outcome::Created(&backup.id, &backup.manifest));
-        kubectl::report!("backup {}: {} volumes, {summary}", backup.id, backup.manifest.volumes.len());
+        let images = if images.is_empty() {
+            String::new()
+        } else {
+            format!("{} images, ", backup.manifest.images.len())
+        };
+        kubectl::report!(
+            "backup {}: {} volumes, {images}{summary}",
+            backup.id,
+            backup.manifest.volumes.len()
+        );
         let retained = options.keep.map_or(Ok(()), |keep| repository.apply_retention(&identity, keep));
         let retained = retained.with_context(|| format!("cannot apply --keep after backup {}", backup.id));
         match (require_complete(&backup), retained) {
@@ -55,20 +66,35 @@ pub(super) async fn create(session: &CliSession, arguments: &BackupCreateArgs) -
     .await
 }
 
-/// Returns a summary of the objects of the cluster, and a backup file with them.
-async fn read_objects(session: &CliSession, arguments: &BackupCreateArgs) -> Result<(String, Vec<u8>)> {
+/// Returns a summary of the objects of the cluster, a backup file with them, and the images among them.
+async fn read_objects(
+    session: &CliSession,
+    arguments: &BackupCreateArgs,
+) -> Result<(String, Vec<u8>, Vec<Selected>)> {
     let file = tempfile::NamedTempFile::new()?;
-    let summary = summary(&download(session, arguments, file.path(), &mut file.as_file()).await?);
+    let contents = download(session, arguments, file.path(), &mut file.as_file()).await?;
+    let (summary, images) = (summary(&contents), contents.images().map_err(local_error)?);
+    drop(contents);
     let state = std::fs::read(file.path())?;
-    Ok((summary, state))
+    Ok((summary, state, images))
 }
 
 fn require_complete(Backup { id, manifest, .. }: &Backup) -> anyhow::Result<()> {
-    let Some((volume, why)) = manifest.failed.first_key_value() else { return Ok(()) };
-    anyhow::bail!(
-        "could not back up {} volumes, such as {volume}: {why}. Backup {id} has all others. To leave out a volume, annotate its claim with {EXCLUDE}=true",
-        manifest.failed.len()
-    )
+    let volumes = manifest.failed.first_key_value().map(|(volume, why)| {
+        format!(
+            "could not back up {} volumes, such as {volume}: {why}. Backup {id} has all others. To leave out a volume, annotate its claim with {EXCLUDE}=true",
+            manifest.failed.len()
+        )
+    });
+    let images = manifest.failed_images.first_key_value().map(|(image, why)| {
+        format!(
+            "could not back up {} images, such as {image}: {why}. Backup {id} has all others. If the image was deleted meanwhile, try again; otherwise `orlop image ls` shows what is unavailable",
+            manifest.failed_images.len()
+        )
+    });
+    let problems = Vec::from_iter(volumes.into_iter().chain(images));
+    anyhow::ensure!(problems.is_empty(), problems.join("; "));
+    Ok(())
 }
 
 /// Fails unless `orlop backup create` would create its repository. One that exists has a key already.

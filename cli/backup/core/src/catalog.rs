@@ -40,7 +40,7 @@ pub fn next_position(previous: Option<Timestamp>, time: Timestamp) -> Timestamp 
 /// Returns the index of the default backup, among `backups` in the order of their creation.
 ///
 /// A running cluster prefers its own backups, then those of its origin. Backups of an unrelated cluster compete with them
-/// if they have volumes of the wanted namespace: after a reinstallation, the own backups have only empty volumes.
+/// if they have volumes or images of the wanted namespace: after a reinstallation, the own backups lack their data.
 ///
 /// # Errors
 /// When there is no backup, or the user has to choose between clusters.
@@ -48,7 +48,8 @@ pub fn newest(backups: &[&Manifest], wanted: Wanted) -> Result<usize, NewestErro
     let closeness = |backup: &Manifest| wanted.cluster.map(|it| (backup.is_related_to(it), backup.is_of(it)));
     let closest = backups.iter().map(|backup| closeness(backup)).max();
     let competes = |backup: &Manifest| {
-        let mut namespaces = backup.volumes.values().filter_map(|data| data.claim.split_once('/'));
+        let names = backup.volumes.values().map(|data| &data.claim).chain(backup.images.keys());
+        let mut namespaces = names.filter_map(|name| name.split_once('/'));
         wanted.cluster.is_none_or(|it| !backup.is_related_to(it))
             && namespaces.any(|(namespace, _)| Some(namespace) == wanted.namespace)
     };
@@ -92,6 +93,7 @@ mod tests {
         assert_eq!(newest("a, a3", Some("a2"), None), several(&[0, 1]));
         assert_eq!(newest("a db=1, b db=2", Some("b"), Some("shop")), several(&[0, 1]));
         assert_eq!(newest("a db=1, b db=2", Some("b"), Some("blog")), Ok(1));
+        assert_eq!(newest("a blog/web=1, b", Some("b"), Some("blog")), several(&[0, 1]));
         assert_eq!(newest("a db=1, a2 db=2", Some("a2"), Some("shop")), Ok(1));
     }
 }

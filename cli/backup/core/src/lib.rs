@@ -1,9 +1,10 @@
-//! Decides which volumes a backup contains, which backups are kept, and how the objects of a namespace are restored.
+//! Decides which volumes and images a backup contains, which backups are kept, and how the objects of a namespace are restored.
 //! See `docs/adr/026-volume-backups.md`.
 
 pub mod catalog;
 pub mod claim;
 pub mod condition;
+pub mod image;
 pub mod lock;
 pub mod manifest;
 #[cfg(test)]

@@ -1,11 +1,11 @@
-//! Record of the volumes that belong to a backup.
+//! Record of the volumes and images that belong to a backup.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-/// Volumes of a backup. It is written last, so it refers only to complete data.
+/// Volumes and images of a backup. It is written last, so it refers only to complete data.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
     /// Cluster that has created the backup. Earlier releases do not write it.
@@ -19,6 +19,12 @@ pub struct Manifest {
     /// Names of the volumes whose claim belongs to a pod, and is deleted with it.
     #[serde(default)]
     pub ephemeral: BTreeSet<String>,
+    /// Content of images, by `NAMESPACE/REPOSITORY`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub images: BTreeMap<String, ImageBackup>,
+    /// Why images could not be read, by `NAMESPACE/REPOSITORY`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub failed_images: BTreeMap<String, String>,
 }
 
 /// Identity of a cluster. A cluster that is restored from a backup gets another one, because the original may still run.
@@ -48,6 +54,19 @@ pub struct VolumeBackup {
     pub claim: String,
 }
 
+/// Tags, manifests and blobs of one repository of images.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ImageBackup {
+    /// ID of the root tree of its restic snapshot.
+    pub tree: String,
+    /// Time at which the repository had this content.
+    pub time: Timestamp,
+    /// Size of all blobs.
+    pub bytes: u64,
+    /// Number of tags.
+    pub tags: usize,
+}
+
 // === impl ClusterId ===
 
 impl ClusterId {
@@ -74,13 +93,28 @@ impl Manifest {
     /// the oldest. A restored cluster that has none uses that of the cluster that it was restored from.
     pub fn add_failure(&mut self, volume: &str, why: &str, earlier: &[&Manifest]) {
         self.failed.insert(volume.to_owned(), why.to_owned());
-        let Some(cluster) = &self.cluster else { return };
-        let related =
-            earlier.iter().filter(|it| it.is_related_to(cluster) && it.volumes.contains_key(volume));
-        // `max_by_key` returns the last of equal elements.
-        if let Some(data) = related.max_by_key(|it| it.is_of(cluster)).and_then(|it| it.volumes.get(volume)) {
+        if let Some(data) = self.previous(earlier, |it| it.volumes.get(volume)) {
             self.volumes.insert(volume.to_owned(), data.clone());
         }
+    }
+
+    /// Records that an image could not be read. It keeps its earlier data [like a volume](Self::add_failure).
+    pub fn add_image_failure(&mut self, image: &str, why: &str, earlier: &[&Manifest]) {
+        self.failed_images.insert(image.to_owned(), why.to_owned());
+        if let Some(data) = self.previous(earlier, |it| it.images.get(image)) {
+            self.images.insert(image.to_owned(), data.clone());
+        }
+    }
+
+    fn previous<'a, T>(
+        &self,
+        earlier: &[&'a Self],
+        data: impl Fn(&'a Self) -> Option<&'a T>,
+    ) -> Option<&'a T> {
+        let cluster = self.cluster.as_ref()?;
+        let related = earlier.iter().copied().filter(|it| it.is_related_to(cluster) && data(it).is_some());
+        // `max_by_key` returns the last of equal elements.
+        data(related.max_by_key(|it| it.is_of(cluster))?)
     }
 }
 
@@ -93,7 +127,8 @@ pub(crate) mod tests {
         ClusterId { id: name.to_owned(), origin: name[..1].to_owned() }
     }
 
-    /// Parses `CLUSTER VOLUME=TREE ..., ...`. The cluster `?` is unknown, and the volume `scratch` is ephemeral.
+    /// Parses `CLUSTER VOLUME=TREE ..., ...`. The cluster `?` is unknown, the volume `scratch` is ephemeral, and a name with a slash
+    /// is an image.
     pub fn manifests(text: &str) -> Vec<Manifest> {
         let volume = |word: &str| {
             let (name, tree) = word.split_once('=').unwrap();
@@ -103,11 +138,16 @@ pub(crate) mod tests {
                 VolumeBackup { tree, time, bytes: 1, journal_blocks: 0, inodes_per_group: None, claim },
             )
         };
+        let image = |word: &str| {
+            let (name, VolumeBackup { tree, time, bytes, .. }) = volume(word);
+            (name, ImageBackup { tree, time, bytes, tags: 1 })
+        };
         let manifest = |text: &str| {
             let mut words = text.split_whitespace();
             Manifest {
                 cluster: words.next().filter(|name| *name != "?").map(cluster),
-                volumes: words.map(volume).collect(),
+                images: words.clone().filter(|word| word.contains('/')).map(image).collect(),
+                volumes: words.filter(|word| !word.contains('/')).map(volume).collect(),
                 ephemeral: ["scratch".to_owned()].into(),
                 ..Manifest::default()
             }

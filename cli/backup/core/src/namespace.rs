@@ -12,6 +12,7 @@ use k8s_openapi::api::core::v1::{
     ConfigMap, Endpoints, Event, Namespace, PersistentVolume, PersistentVolumeClaim, Pod, ResourceQuota,
     Secret, Service, ServiceAccount,
 };
+use registry_core::build::pod::LABEL as BUILD_LABEL;
 use serde_json::{Value, json};
 
 use crate::report::Outcome;
@@ -120,6 +121,11 @@ impl StoredObject {
         self.kind() == (PersistentVolumeClaim::API_VERSION, PersistentVolumeClaim::KIND)
     }
 
+    /// Returns whether it is an Image of the cluster's registry.
+    pub fn is_image(&self) -> bool {
+        self.kind() == (registry_core::API_VERSION, "Image")
+    }
+
     /// Returns whether it has this kind of the core group.
     pub fn is_core(&self, kind: &str) -> bool {
         self.kind() == (Pod::API_VERSION, kind)
@@ -145,6 +151,10 @@ impl StoredObject {
         match self.kind() {
             (Event::API_VERSION | "events.k8s.io/v1", Event::KIND) => {
                 Some("events describe previous objects")
+            }
+            (registry_core::API_VERSION, "Build") => Some("it is the record of a previous build"),
+            (Pod::API_VERSION, Pod::KIND) if self.object["metadata"]["labels"][BUILD_LABEL].is_string() => {
+                Some("its build has ended")
             }
             ("coordination.k8s.io/v1", _) => Some("its holder creates it again"),
             (Pod::API_VERSION, Pod::KIND) if matches!(self.text("/status/phase"), "Succeeded" | "Failed") => {
@@ -236,7 +246,8 @@ impl StoredObject {
         let mut object = self.object.clone();
         remove(&mut object, "/metadata", &GENERATED_METADATA);
         remove(&mut object, "", &["status"]);
-        if let Some(status) = status::restored(&self.object) {
+        // The status of an Image says which nodes have its blobs, so only a push may write it.
+        if let Some(status) = status::restored(&self.object).filter(|_| !self.is_image()) {
             object["status"] = status;
         }
         if !self.owners().is_empty() {
@@ -332,6 +343,16 @@ mod tests {
         let names: Vec<_> = creation_order(&objects, "shop").into_iter().map(StoredObject::name).collect();
         assert_eq!(names, ["password", "pooler-1", "pooler", "database", "migration", "quota"]);
         assert!(creation_order(&objects, "other").is_empty());
+    }
+
+    #[test]
+    fn builds_are_left_out_and_images_get_no_status() {
+        let (mut image, mut pod) =
+            (stored("orlop.dev/v1", "Image", "web", None), stored("v1", "Pod", "b", None));
+        image.object["status"] = json!({"tagList": "v1"});
+        pod.object["metadata"]["labels"] = json!({BUILD_LABEL: "b"});
+        assert!(image.for_creation()["status"].is_null());
+        assert!(creation_order(&[stored("orlop.dev/v1", "Build", "b", None), pod], "shop").is_empty());
     }
 
     #[test]

@@ -6,7 +6,8 @@
 use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
 
-use crate::manifest::{ClusterId, Manifest, VolumeBackup};
+use crate::image::newest_intact;
+use crate::manifest::{ClusterId, ImageBackup, Manifest, VolumeBackup};
 
 /// Decision about one backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -15,7 +16,7 @@ pub enum Verdict {
     OtherCluster,
     /// It stays, because it is among the newest ones.
     Recent,
-    /// It stays, because no newer backup has intact data of these claims.
+    /// It stays, because no newer backup has intact data of these claims or images.
     LastData(Vec<String>),
     /// It is deleted.
     Expired,
@@ -93,10 +94,50 @@ pub fn losses(
     losses
 }
 
-/// Returns the trees of the snapshots of volumes that these backups need. They must be all backups of all clusters, and
-/// no backup may be running.
+/// Changes the `verdicts` of [`decide`], so that the last intact data of each image of the cluster stays.
+pub fn keep_images(
+    backups: &[&Manifest],
+    cluster: &ClusterId,
+    verdicts: &mut [Verdict],
+    is_intact: impl FnMut(&str, &ImageBackup) -> bool,
+) {
+    for (name, index) in newest_intact(backups, cluster, is_intact) {
+        match verdicts.get_mut(index) {
+            Some(Verdict::LastData(names)) => names.push(format!("image {name}")),
+            Some(verdict @ Verdict::Expired) => *verdict = Verdict::LastData(vec![format!("image {name}")]),
+            _ => {}
+        }
+    }
+}
+
+/// Like [`losses`], for the images that the newest backup of a cluster has.
+pub fn image_losses(
+    backups: &[&Manifest],
+    selected: &BTreeSet<usize>,
+    mut is_intact: impl FnMut(&str, &ImageBackup) -> bool,
+) -> Vec<String> {
+    let clusters: BTreeSet<_> = selected.iter().filter_map(|it| backups.get(*it)?.cluster.as_ref()).collect();
+    let mut losses = Vec::new();
+    for cluster in clusters {
+        for (name, newest) in newest_intact(backups, cluster, &mut is_intact) {
+            let tree = |index: usize| Some(&backups.get(index)?.images.get(name)?.tree);
+            let mut remaining =
+                (0..backups.len()).filter(|it| !selected.contains(it) && backups[*it].is_of(cluster));
+            if !remaining.any(|index| tree(index) == tree(newest)) {
+                losses.push(format!("the newest data of image {name}"));
+            }
+        }
+    }
+    losses
+}
+
+/// Returns the trees of the snapshots of volumes and images that these backups need. They must be all backups of all
+/// clusters, and no backup may be running.
 pub fn needed_trees<'a>(backups: &[&'a Manifest]) -> BTreeSet<&'a str> {
-    backups.iter().flat_map(|backup| backup.volumes.values()).map(|data| data.tree.as_str()).collect()
+    let volumes = backups.iter().flat_map(|backup| backup.volumes.values()).map(|data| data.tree.as_str());
+    volumes
+        .chain(backups.iter().flat_map(|backup| backup.images.values()).map(|data| data.tree.as_str()))
+        .collect()
 }
 
 #[cfg(test)]
@@ -107,7 +148,9 @@ mod tests {
     /// Checks the verdicts for the cluster `a`. Data with the tree `bad` is damaged.
     fn check(backups: &str, keep: usize, expected: &str) {
         let (backups, keep) = (manifests(backups), keep.try_into().unwrap());
-        let verdicts = decide(&Vec::from_iter(&backups), &cluster("a"), keep, |_, data| data.tree != "bad");
+        let backups = Vec::from_iter(&backups);
+        let mut verdicts = decide(&backups, &cluster("a"), keep, |_, data| data.tree != "bad");
+        keep_images(&backups, &cluster("a"), &mut verdicts, |_, data| data.tree != "bad");
         let words = verdicts.iter().map(|verdict| match verdict {
             Verdict::OtherCluster => "other".to_owned(),
             Verdict::Recent => "recent".to_owned(),
@@ -132,14 +175,24 @@ mod tests {
     }
 
     #[test]
+    fn last_intact_data_of_an_image_stays_unless_it_was_deleted() {
+        check("a shop/web=1, a shop/web=2, a shop/web=bad", 1, "expired image shop/web recent");
+        check("a shop/web=1, a", 1, "expired recent");
+    }
+
+    #[test]
     fn deletions_name_what_they_lose() {
         let check = |backups: &str, selected: &[usize], expected: &str| {
             let (backups, selected) = (manifests(backups), selected.iter().copied().collect());
-            let losses = losses(&Vec::from_iter(&backups), &selected, |_, data| data.tree != "bad");
+            let backups = Vec::from_iter(&backups);
+            let mut losses = losses(&backups, &selected, |_, data| data.tree != "bad");
+            losses.extend(image_losses(&backups, &selected, |_, data| data.tree != "bad"));
             assert_eq!(losses.join("; "), expected);
         };
         check("a db=1, a db=2", &[0], "");
         check("a db=1, a db=1", &[1], "");
+        check("a shop/web=1, a shop/web=1", &[1], "");
+        check("a shop/web=1, a shop/web=2", &[1], "the newest data of image shop/web");
         check("a db=1, a db=bad", &[1], "");
         check("a db=1, a db=2", &[1], "the newest data of shop/db");
         check("a db=1, a db=bad", &[0], "the newest data of shop/db");

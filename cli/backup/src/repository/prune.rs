@@ -25,7 +25,7 @@ impl Repository {
     ///
     /// # Errors
     /// When one does not exist, or the repository cannot be written. Without `force`, also when one of them is the last
-    /// backup of its cluster, has the newest data of a volume, or cannot be read.
+    /// backup of its cluster, has the newest data of a volume or an image, or cannot be read.
     pub fn delete_backups(&mut self, ids: &[String], force: bool) -> Result<()> {
         let snapshots = ids.iter().map(|id| self.snapshot_with(id)).collect::<Result<Vec<_>>>()?;
         let selected: BTreeSet<_> = snapshots.iter().map(|it| it.id).collect();
@@ -37,6 +37,8 @@ impl Repository {
             let mut losses = retention::losses(&catalog.manifests(), &indexes, |name, data| {
                 verifier.volume(name, data).is_ok()
             });
+            let is_intact = |name: &str, data: &_| verifier.image(name, data).is_ok();
+            losses.extend(retention::image_losses(&catalog.manifests(), &indexes, is_intact));
             if indexes.len() < selected.len() {
                 losses.push("a backup that cannot be read".to_owned());
             }
@@ -77,7 +79,9 @@ impl Repository {
         self.reload()?;
         let (catalog, mut verifier) = (self.catalog(), Verifier::new(self)?);
         let is_intact = |name: &str, data: &_| verifier.volume(name, data).is_ok();
-        let verdicts = retention::decide(&catalog.manifests(), cluster, keep, is_intact);
+        let mut verdicts = retention::decide(&catalog.manifests(), cluster, keep, is_intact);
+        let is_intact = |name: &str, data: &_| verifier.image(name, data).is_ok();
+        retention::keep_images(&catalog.manifests(), cluster, &mut verdicts, is_intact);
         let (mut expired, mut others) = (Vec::new(), 0);
         for (backup, verdict) in catalog.backups.iter().zip(verdicts) {
             match verdict {

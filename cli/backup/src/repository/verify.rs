@@ -4,10 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
-use backup_core::manifest::VolumeBackup;
+use backup_core::manifest::{ImageBackup, VolumeBackup};
+use registry_core::ImageName;
 use rustic_core::repofile::{BlobType, PackId};
 use rustic_core::{CheckOptions, DataId, TreeId};
 
+use super::images::image_path;
 use super::{Backup, Repository, failed, tree_of, volume_path};
 
 /// Maximum number of restic's findings in an error.
@@ -60,15 +62,26 @@ impl<'a> Verifier<'a> {
 
     /// Checks the data of a volume.
     pub fn volume(&mut self, volume: &str, data: &VolumeBackup) -> Result<()> {
-        let is_kept = self.repository.snapshots_of(&volume_path(volume)).any(|it| tree_of(it) == data.tree);
-        ensure!(is_kept, "its snapshot was deleted");
-        self.tree(data.tree.parse().map_err(failed)?)
+        self.snapshot(&volume_path(volume), &data.tree)
+    }
+
+    /// Checks the data of an image.
+    pub fn image(&mut self, image: &str, data: &ImageBackup) -> Result<()> {
+        self.snapshot(&image_path(&ImageName::from_path(image)?), &data.tree)
+    }
+
+    fn snapshot(&mut self, path: &str, tree: &str) -> Result<()> {
+        ensure!(self.repository.snapshots_of(path).any(|it| tree_of(it) == tree), "its snapshot was deleted");
+        self.tree(tree.parse().map_err(failed)?)
     }
 
     fn backup(&mut self, backup: &Backup) -> Vec<Damage> {
         let mut results = vec![self.tree(backup.snapshot.tree).context("objects")];
         for (name, data) in &backup.manifest.volumes {
             results.push(self.volume(name, data).with_context(|| format!("volume of {}", data.claim)));
+        }
+        for (name, data) in &backup.manifest.images {
+            results.push(self.image(name, data).with_context(|| format!("image {name}")));
         }
         results
             .into_iter()

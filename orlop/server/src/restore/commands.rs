@@ -52,11 +52,14 @@ fn restore_backup(arguments: BackupRestoreArgs) -> anyhow::Result<()> {
     let file = super::restore(contents, &arguments.data_dir, name, address)?;
     eprintln!("restored {summary}, as server {} (id {}) at {}", file.name, file.member, file.address);
     println!("orlop server --data-dir {}", arguments.data_dir.display());
+    let has_images =
+        |it: &backup::Backup| !it.manifest.images.is_empty() || !it.manifest.failed_images.is_empty();
     if let (Some((_, backup)), Some(location)) = (stored, &arguments.source.repository)
-        && !backup.manifest.volumes.is_empty()
+        && (has_images(&backup) || !backup.manifest.volumes.is_empty())
     {
+        let data = if has_images(&backup) { "volumes and images" } else { "volumes" };
         eprintln!(
-            "when the nodes are ready, restore the volumes:\n  \
+            "when the nodes are ready, restore the {data}:\n  \
              orlop backup restore-volumes --repository {location} --key-file {} --backup {}",
             arguments.source.key_file.display(),
             backup.id

@@ -1,0 +1,177 @@
+//! Blocking access to the images of a cluster, through the distribution API.
+
+use std::io::{self, Read, Write};
+use std::sync::Arc;
+
+use anyhow::{Context as _, Result, anyhow};
+use bytes::{Buf as _, Bytes};
+use client::Client;
+use futures::StreamExt as _;
+use images::{Document, verified};
+use registry_core::image::ImageStatus;
+use registry_core::{API_VERSION, Descriptor, Digest, Image, ImageName, Reference};
+use tokio::runtime::Handle;
+use tokio::sync::{Semaphore, mpsc};
+
+use crate::cluster::Cluster;
+
+/// Maximum number of downloads at the same time. rustic_core reads one file for each CPU.
+const PARALLEL_DOWNLOADS: usize = 4;
+/// Number of chunks that wait between the network and the repository of the backups.
+const QUEUED_CHUNKS: usize = 4;
+
+/// Function that writes the content of a blob.
+pub(crate) type Content<'a> = &'a dyn Fn(&mut dyn Write) -> Result<()>;
+
+/// One repository of a registry.
+pub(crate) trait Registry: Send + Sync {
+    /// Returns what its Image links, which is nothing if there is none.
+    fn status(&self) -> Result<ImageStatus>;
+
+    /// Returns whether a node has a copy of a blob.
+    fn has_blob(&self, digest: &Digest) -> Result<bool>;
+
+    /// Starts a download. Its reader fails before the end unless the content has the size and the digest.
+    fn download(&self, blob: &Descriptor) -> Result<Box<dyn Read + Send>>;
+
+    /// Uploads a blob.
+    fn upload(&self, blob: &Descriptor, content: Content) -> Result<()>;
+
+    /// Pushes a manifest.
+    fn put_manifest(&self, reference: &Reference, media_type: &str, bytes: Bytes) -> Result<()>;
+}
+
+/// Repository in the registry of a cluster.
+#[derive(Clone)]
+pub(crate) struct ClusterRegistry {
+    client: Client,
+    runtime: Handle,
+    name: ImageName,
+    downloads: Arc<Semaphore>,
+}
+
+/// Receives a blob from the thread that downloads it. An empty chunk marks its verified end.
+struct Download {
+    chunks: mpsc::Receiver<Result<Bytes>>,
+    buffer: Bytes,
+    has_ended: bool,
+}
+
+/// Sends a blob to the thread that uploads it.
+struct Upload(mpsc::Sender<Bytes>);
+
+// === impl ClusterRegistry ===
+
+impl ClusterRegistry {
+    pub fn new(cluster: &Cluster, name: &ImageName) -> Self {
+        let downloads = Arc::new(Semaphore::new(PARALLEL_DOWNLOADS));
+        Self {
+            client: cluster.client.clone(),
+            runtime: cluster.runtime.clone(),
+            name: name.clone(),
+            downloads,
+        }
+    }
+
+    fn repository(&self) -> images::Repository {
+        images::Repository::in_cluster(&self.client, &self.name)
+    }
+
+    async fn send_chunks(&self, blob: &Descriptor, sender: &mpsc::Sender<Result<Bytes>>) -> Result<()> {
+        let _permit = self.downloads.acquire().await?;
+        let mut chunks = verified(self.repository().blob(&blob.digest).await?, blob);
+        while let Some(chunk) = chunks.next().await.transpose()? {
+            if !chunk.is_empty() {
+                sender.send(Ok(chunk)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn receive_chunks(&self, blob: &Descriptor, mut receiver: mpsc::Receiver<Bytes>) -> Result<()> {
+        let repository = self.repository();
+        let location = repository.start_upload(&blob.digest, None).await?.context("no upload was started")?;
+        let chunks = futures::stream::poll_fn(move |context| receiver.poll_recv(context)).map(Ok);
+        repository.upload(location, blob, verified(chunks.boxed(), blob)).await
+    }
+}
+
+impl Registry for ClusterRegistry {
+    fn status(&self) -> Result<ImageStatus> {
+        let (namespace, name) = (&self.name.namespace, self.name.object_name());
+        let path = format!("/apis/{API_VERSION}/namespaces/{namespace}/images/{name}");
+        match self.runtime.block_on(self.client.get_path::<Image>(&path)) {
+            Err(error) if error.is_not_found() => Ok(ImageStatus::default()),
+            image => Ok(image?.status),
+        }
+    }
+
+    fn has_blob(&self, digest: &Digest) -> Result<bool> {
+        self.runtime.block_on(self.repository().has_blob(digest))
+    }
+
+    fn download(&self, blob: &Descriptor) -> Result<Box<dyn Read + Send>> {
+        let ((sender, chunks), this, blob) = (mpsc::channel(QUEUED_CHUNKS), self.clone(), blob.clone());
+        // The streams of the client cannot move between threads, but a reader must.
+        std::thread::Builder::new().spawn(move || {
+            let result = this.runtime.block_on(this.send_chunks(&blob, &sender));
+            // Without a reader, nobody needs the result.
+            let _ = sender.blocking_send(result.map(|()| Bytes::new()));
+        })?;
+        Ok(Box::new(Download { chunks, buffer: Bytes::new(), has_ended: false }))
+    }
+
+    fn upload(&self, blob: &Descriptor, content: Content) -> Result<()> {
+        let (sender, receiver) = mpsc::channel(QUEUED_CHUNKS);
+        std::thread::scope(|scope| {
+            // `content` may wait for the runtime itself, which is not possible within a future.
+            let upload = || self.runtime.block_on(self.receive_chunks(blob, receiver));
+            let thread = std::thread::Builder::new().spawn_scoped(scope, upload)?;
+            let mut output = Upload(sender);
+            // If the upload has ended first, it has the cause.
+            let written =
+                content(&mut output).or_else(|error| if output.0.is_closed() { Ok(()) } else { Err(error) });
+            drop(output);
+            written.and(thread.join().map_err(|_| anyhow!("the upload has stopped"))?)
+        })
+    }
+
+    fn put_manifest(&self, reference: &Reference, media_type: &str, bytes: Bytes) -> Result<()> {
+        let document = Document::parse(bytes, Some(media_type))?;
+        self.runtime.block_on(self.repository().put_manifest(reference, &document))
+    }
+}
+
+// === impl Download ===
+
+impl Read for Download {
+    /// Fills all of `output` unless the blob ends: rustic_core shrinks its buffer after each shorter read.
+    fn read(&mut self, output: &mut [u8]) -> io::Result<usize> {
+        let mut filled = 0;
+        while filled < output.len() && !self.has_ended {
+            if self.buffer.is_empty() {
+                let chunk =
+                    self.chunks.blocking_recv().unwrap_or_else(|| Err(anyhow!("the download has stopped")));
+                self.buffer = chunk.map_err(|error| io::Error::other(format!("{error:#}")))?;
+                self.has_ended = self.buffer.is_empty();
+            }
+            let length = self.buffer.len().min(output.len() - filled);
+            self.buffer.copy_to_slice(&mut output[filled..][..length]);
+            filled += length;
+        }
+        Ok(filled)
+    }
+}
+
+// === impl Upload ===
+
+impl Write for Upload {
+    fn write(&mut self, data: &[u8]) -> io::Result<usize> {
+        self.0.blocking_send(Bytes::copy_from_slice(data)).map_err(|_| io::ErrorKind::BrokenPipe)?;
+        Ok(data.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
