@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use super::fields::{self, text_at};
 use super::observation::{
-    Cause, Members, NAMESPACES, Objects, Observation, PODS, ReadFailure, Reading, SOURCES, Scope,
+    Cause, IMAGES, Members, NAMESPACES, Objects, Observation, PODS, ReadFailure, Reading, SOURCES, Scope,
     ServerReadings, Source,
 };
 
@@ -237,7 +237,11 @@ pub fn entry(source: Source, mut object: Value) -> ((String, String), Value) {
     if let Some(key) = object.pointer_mut("/data/tls.key") {
         *key = Value::Null;
     }
-    if source == PODS {
+    if let Some(status) = object.get_mut("status").and_then(Value::as_object_mut).filter(|_| source == IMAGES)
+    {
+        status.remove("manifests");
+    }
+    if source == PODS || source == IMAGES {
         kubectl::printers::without_managed_fields(&mut object);
     }
     ((fields::namespace(&object).to_owned(), fields::name(&object).to_owned()), object)

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use api_typed::heartbeat::NodeHeartbeat;
 use apiserver_core::admin_api::MemberInfo;
+use apiserver_core::cluster_state::orlop_registry;
 use apiserver_core::keyring::KeyringStatus;
 use explain_core::review::Answer;
 use jiff::{SignedDuration, Timestamp};
@@ -64,6 +65,7 @@ sources! {
     CRON_JOBS = source("batch", "cronjobs");
     CLAIMS = source("", "persistentvolumeclaims");
     STORAGE_CLASSES = Source { scope: Scope::Cluster, ..source("storage.k8s.io", "storageclasses") };
+    IMAGES = source(orlop_registry::GROUP, orlop_registry::IMAGES);
     SERVICES = source("", "services");
     ENDPOINT_SLICES = source("discovery.k8s.io", "endpointslices");
     INGRESSES = source("networking.k8s.io", "ingresses");

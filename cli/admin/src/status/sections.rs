@@ -11,6 +11,7 @@ mod backups;
 mod certificates;
 mod claims;
 mod components;
+pub mod images;
 mod jobs;
 pub mod network;
 pub mod nodes;
@@ -34,6 +35,7 @@ const SECTIONS: &[(&str, &str, Check)] = &[
     ("workloads", "Workloads", workloads::check),
     ("jobs", "Jobs", jobs::check),
     ("claims", "Claims", claims::check),
+    (images::KEY, "Images", images::check),
     ("services", "Services", services::check),
     ("certificates", "Certificates", certificates::check),
     ("versions", "Versions", versions::check),
@@ -51,6 +53,10 @@ pub fn report(observation: &Observation) -> Report {
         section.findings.dedup();
         NamedSection { key, title, section }
     };
-    let sections = SECTIONS.iter().filter(|(key, ..)| *key != network::KEY || network::exists(observation));
+    let sections = SECTIONS.iter().filter(|(key, ..)| match *key {
+        network::KEY => network::exists(observation),
+        images::KEY => images::exists(observation),
+        _ => true,
+    });
     Report { time: observation.server.now, sections: sections.map(evaluate).collect() }
 }

@@ -13,7 +13,9 @@ use jiff::{SignedDuration, Timestamp};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::observation::{Cause, Members, NODES, Observation, ReadFailure, Reading, SOURCES, ServerReadings};
+use super::observation::{
+    Cause, IMAGES, Members, NODES, Observation, ReadFailure, Reading, SOURCES, ServerReadings,
+};
 use super::report::Health;
 use super::{fetch, sections, text};
 
@@ -152,6 +154,13 @@ fn cluster_without_nodes_is_a_problem() {
     let mut observation = observation("");
     observation.lists.insert(NODES, Ok(Default::default()));
     assert_eq!(sections::report(&observation).health(), Health::Problem);
+}
+
+#[test]
+fn a_server_without_a_registry_has_no_section_about_images() {
+    let mut observation = observation("");
+    observation.lists.insert(IMAGES, Err(ReadFailure::new(Cause::NotFound, "")));
+    assert!(sections::report(&observation).sections.iter().all(|named| named.key != "images"));
 }
 
 #[test]
