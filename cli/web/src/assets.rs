@@ -57,6 +57,7 @@ const FILES: &[(&str, &str)] = files![
     "vendor/xterm.css",
     "vendor/xterm.mjs",
     "views/applications.js",
+    "views/images.js",
     "views/login.js",
     "views/network.js",
     "views/nodes.js",

@@ -1,6 +1,6 @@
 //! What the page shows about a cluster, computed without I/O from the observation of `orlop status`.
 //!
-//! No rule about health is here: each mark is a finding of `status` or a problem of `why`.
+//! No rule about health is here: each mark is a finding of `status` or a problem of `why`, or the phase of a build.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,6 +13,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 mod applications;
+pub mod images;
 pub mod network;
 pub mod nodes;
 pub mod overview;
@@ -23,7 +24,7 @@ mod shortlist;
 mod tests;
 
 /// Sources that the page needs and `status` does not.
-pub const ADDITIONAL_SOURCES: [Source; 2] = [routes::HTTP_ROUTES, routes::GRPC_ROUTES];
+pub const ADDITIONAL_SOURCES: [Source; 3] = [routes::HTTP_ROUTES, routes::GRPC_ROUTES, images::BUILDS];
 
 /// State of a cluster, or of one of its namespaces.
 pub struct Model {
@@ -38,6 +39,10 @@ pub struct Model {
     pub nodes: Reading<Vec<nodes::Node>>,
     /// Overlay network; `None` if no node uses it.
     pub network: Reading<Option<network::Map>>,
+    /// Images, those with a problem first.
+    pub images: Reading<Vec<images::Image>>,
+    /// Builds, the newest first.
+    pub builds: Reading<Vec<images::Build>>,
     /// Pods, those with a problem first.
     pub pods: Reading<Vec<Arc<pods::Pod>>>,
 }
@@ -77,17 +82,20 @@ impl Model {
             pod_gaps: pods::gaps(observation),
             nodes: nodes::all(observation, &marks, known_pods),
             network: network::of(observation, &report),
+            images: images::all(observation, &marks),
+            builds: images::builds(observation, &marks),
             pods,
         }
     }
 
-    /// Returns each object once: the parts of applications, then nodes, then pods.
+    /// Returns each object once: the parts of applications, then nodes, pods and images.
     pub fn items(&self) -> impl Iterator<Item = &Item> {
         let mut seen = BTreeSet::new();
         let nodes = self.nodes.iter().flatten().map(|node| &node.item);
         let pods = self.pods.iter().flatten().map(|pod| &pod.item);
         let parts = self.applications.iter().flat_map(applications::Application::items);
-        parts.chain(nodes).chain(pods).filter(move |item| seen.insert(&item.id))
+        let images = self.images.iter().flatten().map(|image| &image.item);
+        parts.chain(nodes).chain(pods).chain(images).filter(move |item| seen.insert(&item.id))
     }
 }
 

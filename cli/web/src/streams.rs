@@ -26,8 +26,10 @@ pub async fn run(name: &str, mut stream: Stream) -> Result<()> {
     match name {
         "action" => actions::run(&mut stream).await,
         "applications" => cluster::applications(&stream).await,
+        "builds" => cluster::builds(&stream).await,
         "events" => events::run(&stream).await,
         "history" => measurements::history(&stream).await,
+        "images" => cluster::images(&stream).await,
         "kinds" => kinds::run(&stream).await,
         "logs" => logs::run(&stream).await,
         "namespaces" => table::namespaces(&stream).await,

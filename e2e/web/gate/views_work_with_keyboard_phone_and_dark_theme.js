@@ -12,6 +12,8 @@ const VIEWS = [
   ["applications", "shop.example.com"],
   ["nodes", "What if it fails?"],
   ["network", "No node uses WireGuard"],
+  ["images", "No images"],
+  ["builds", "No builds"],
   ["resources", "ConfigMaps"],
   ["resources/Pod", NAME],
   ["resources/Service", "ClusterIP"],

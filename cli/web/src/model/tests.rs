@@ -2,8 +2,8 @@
 
 use admin::status::fetch::entry;
 use admin::status::observation::{
-    Cause, DEPLOYMENTS, ENDPOINT_SLICES, INGRESSES, LEASES, NODES, PODS, ReadFailure, SERVICES, SOURCES,
-    ServerReadings,
+    Cause, DEPLOYMENTS, ENDPOINT_SLICES, IMAGES, INGRESSES, LEASES, NODES, PODS, ReadFailure, SERVICES,
+    SOURCES, ServerReadings,
 };
 use serde_json::json;
 
@@ -144,4 +144,46 @@ fn missing_backups_and_alerts_have_no_green_mark() {
     let health =
         |key| &fields::items(&overview["sections"]).iter().find(|it| it["key"] == key).unwrap()["health"];
     assert_eq!(["backups", "alerts", "nodes"].map(health), [&Value::Null, &Value::Null, &json!("healthy")]);
+}
+
+#[test]
+fn an_image_shows_only_the_copies_that_are_reachable() {
+    let mut observation = shop(0);
+    let blobs = json!({registry_core::Digest::of(b"").to_string(): {"holders": ["a", "b"]}});
+    let states =
+        [("good", "True", "True"), ("one", "True", "False"), ("lost", "False", "False"), ("new", "", "")];
+    for (name, available, replicated) in states {
+        let conditions =
+            json!([{"type": "Available", "status": available}, {"type": "Replicated", "status": replicated}]);
+        put(&mut observation, IMAGES, name, json!({"status": {"blobs": blobs, "conditions": conditions}}));
+    }
+    let images = json!(Model::of(&observation).images.unwrap());
+    let row = |it: &Value| json!([it["id"]["name"], it["health"], it["copies"]]);
+    assert_eq!(
+        Value::from_iter(fields::items(&images).iter().map(row)),
+        json!([
+            ["lost", "problem", 0],
+            ["new", "unknown", null],
+            ["one", "warning", 1],
+            ["good", "healthy", 2]
+        ])
+    );
+    observation.lists.insert(IMAGES, failure());
+    assert!(Model::of(&observation).images.is_err());
+}
+
+#[test]
+fn only_a_build_that_has_succeeded_is_healthy() {
+    let mut observation = shop(0);
+    for phase in ["Cancelled", "Failed", "Other", "Running", "Succeeded"] {
+        let status = json!({"phase": phase, "failure": {"line": 4, "message": "exit\u{202e} 2"}});
+        put(&mut observation, images::BUILDS, phase, json!({"status": status}));
+    }
+    let health = |observation: &Observation| {
+        Vec::from_iter(Model::of(observation).builds.unwrap().iter().map(|it| it.item.health.as_str()))
+    };
+    assert_eq!(health(&observation), ["warning", "problem", "unknown", "progressing", "healthy"]);
+    assert_eq!(Model::of(&observation).builds.unwrap()[1].item.message, r"line 4: exit\u202e 2");
+    observation.problems = failure();
+    assert_eq!(health(&observation)[3], "unknown");
 }

@@ -75,6 +75,23 @@ pub async fn pods(stream: &Stream) -> Result<()> {
     stream.follow_model(select).await
 }
 
+/// Sends a page of the images.
+pub async fn images(stream: &Stream) -> Result<()> {
+    let paging: Paging = decode(&stream.params)?;
+    let select = |model: &Model| {
+        Ok(paging.select(50, read(&model.images)?, |it| it.item.search_text() + &it.repository))
+    };
+    stream.follow_model(select).await
+}
+
+/// Sends a page of the builds.
+pub async fn builds(stream: &Stream) -> Result<()> {
+    let paging: Paging = decode(&stream.params)?;
+    let select =
+        |model: &Model| Ok(paging.select(50, read(&model.builds)?, |it| it.item.search_text() + &it.tags));
+    stream.follow_model(select).await
+}
+
 /// Sends the first objects that match the filter.
 pub async fn search(stream: &Stream) -> Result<()> {
     let paging: Paging = decode(&stream.params)?;
