@@ -4,7 +4,9 @@
 //! Each test program runs in its own network namespace without access to the outside: see [`harness::run`].
 
 pub mod binary;
+pub mod builds;
 pub mod cluster;
+pub mod distribution;
 pub mod harness;
 pub mod history;
 pub mod image;

@@ -13,10 +13,14 @@ mod access;
 mod admission;
 #[path = "cluster/bad_input.rs"]
 mod bad_input;
+#[path = "cluster/builds.rs"]
+mod builds;
 #[path = "cluster/custom_resources.rs"]
 mod custom_resources;
 #[path = "cluster/deletion.rs"]
 mod deletion;
+#[path = "cluster/images.rs"]
+mod images;
 #[path = "cluster/ingress.rs"]
 mod ingress;
 #[path = "cluster/metrics.rs"]
@@ -79,6 +83,8 @@ static SHARED: OnceLock<Result<Shared, String>> = OnceLock::new();
 
 fn main() -> ExitCode {
     let tests = [
+        builds::TESTS,
+        images::TESTS,
         objects::TESTS,
         output::TESTS,
         metrics::TESTS,

@@ -11,6 +11,10 @@
 mod backup_targets;
 #[path = "lifecycle/backups.rs"]
 mod backups;
+#[path = "lifecycle/image_collection.rs"]
+mod image_collection;
+#[path = "lifecycle/images.rs"]
+mod images;
 #[path = "lifecycle/local_volumes.rs"]
 mod local_volumes;
 
@@ -31,7 +35,7 @@ use e2e::wait::eventually;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use parking_lot::Mutex;
-use preconditions::{KUBECTL, LOOP_DEVICES, MINIO, RESTIC, SSHD, UNSHARE};
+use preconditions::{BASH, KUBECTL, LOOP_DEVICES, MINIO, RESTIC, SSHD, UNSHARE};
 use serde_json::{Value, json};
 
 /// Number of times that a cluster is killed during writes.
@@ -74,12 +78,25 @@ const LONG_TESTS: &[Case] = &[
     ("backups_work_with_sftp", &[KUBECTL, LOOP_DEVICES, RESTIC, SSHD], backup_targets::sftp),
 ];
 
+const LONG_IMAGE_TESTS: &[Case] = &[
+    ("images_outlast_the_building_node", &[KUBECTL], images::building_node_destroyed),
+    ("images_outlast_corrupt_copies", &[KUBECTL], images::corrupt_copies),
+    ("images_outlast_garbage_collection", &[KUBECTL], image_collection::pushes_during_collection),
+    ("images_are_restored_from_a_backup", &[KUBECTL], images::restored),
+    ("images_of_a_public_registry_are_downloaded_once", &[KUBECTL], images::downloaded_once),
+    ("images_are_built_under_network_policies", &[KUBECTL, BASH], images::network_policy),
+    ("images_are_built_again_after_a_killed_agent", &[KUBECTL], images::agent_killed),
+];
+
 fn main() -> ExitCode {
     let test = |(name, needs, run): &Case| harness::test(name, needs, *run);
     let long =
         LONG_TESTS.iter().map(|case| test(case).ignored("long tier: cargo xtask nightly --only backups"));
+    let images = LONG_IMAGE_TESTS
+        .iter()
+        .map(|case| test(case).ignored("long tier: cargo xtask nightly --only images"));
     // The tests use the same ports, and check the network namespace for leaks.
-    harness::run(Threads::One, TESTS.iter().map(test).chain(long))
+    harness::run(Threads::One, TESTS.iter().map(test).chain(long).chain(images))
 }
 
 /// Manifest with a Deployment of three replicas, a Service and a ConfigMap.

@@ -55,6 +55,11 @@ const STAGES: &[Stage] = &[
     },
     Stage { name: "networks", needs: &[CONTAINERS, &[GO, IP, NFT, PYTHON, UNSHARE]], run: networks },
     Stage { name: "backups", needs: &[CONTAINERS, &[GIT, KUBECTL, LOOP_DEVICES]], run: backups },
+    Stage {
+        name: "images",
+        needs: &[CONTAINERS, &[BASH, GO, IP, KUBECTL, PYTHON, SKOPEO, UNSHARE]],
+        run: images,
+    },
     Stage { name: "web", needs: &[CONTAINERS, &[CHROMIUM, GO, NODE]], run: web },
     Stage { name: "fuzz", needs: &[&[CXX]], run: fuzz },
     Stage { name: "benchmarks", needs: &[CONTAINERS, &[H2LOAD, MAKE]], run: benchmarks },
@@ -273,6 +278,13 @@ fn backups() -> Result<()> {
     let mut tests = cargo::command(&["test", "--release", "-p", "orlop-e2e", "--test", "lifecycle"]);
     let servers = execute(tests.args(["--", "--ignored", "backups_"]).env("ORLOP_TEST_BINARY", orlop));
     all([servers, execute(&mut script("cli/backup/core/bugs/run"))])
+}
+
+fn images() -> Result<()> {
+    let orlop = cargo::build_orlop("release")?;
+    let mut tests = cargo::command(&["test", "--release", "-p", "orlop-e2e", "--test", "lifecycle"]);
+    tests.args(["--", "--ignored", "--nocapture", "images_"]).env("ORLOP_TEST_BINARY", &orlop);
+    all([execute(&mut tests), execute(script("e2e/conformance/registry").arg(orlop))])
 }
 
 fn certificates() -> Result<()> {

@@ -139,6 +139,8 @@ needs! {
     SSHD = "sshd", programs::is_installed, PREPARE_BACKUPS;
     /// S3 server.
     MINIO = "MinIO", |_| programs::has_clients(&["minio/bin/minio"]), PREPARE_BACKUPS;
+    /// Client of image registries.
+    SKOPEO = "skopeo", programs::is_installed, "apt-get install skopeo";
     /// Relay between sockets.
     SOCAT = "socat", programs::is_installed, "apt-get install socat";
     /// Generator of CPU and memory load.

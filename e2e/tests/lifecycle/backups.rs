@@ -25,7 +25,7 @@ fn orlop(dir: &ClusterDir, line: &str) -> Result<String> {
     Ok(messages)
 }
 
-fn backup(dir: &ClusterDir, line: &str) -> Result<String> {
+pub fn backup(dir: &ClusterDir, line: &str) -> Result<String> {
     orlop(dir, &format!("backup {line} --repository repository --key-file key"))
 }
 
