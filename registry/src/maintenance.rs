@@ -31,7 +31,7 @@ const TICK: Duration = Duration::from_secs(5);
 /// Replaces [`TICK`] while nodes come and go, or an Image is not healthy.
 const SHORT_TICK: Duration = Duration::from_secs(1);
 
-/// How long each [`TICK`] has a round after an Image has become unavailable. The loop is not told of a push through
+/// How long maintenance runs on every [`TICK`] after an Image has become unavailable. The loop is not told of a push through
 /// another server.
 const RECOVERY_PERIOD: Duration = Duration::from_mins(15);
 

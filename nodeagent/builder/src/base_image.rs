@@ -95,7 +95,7 @@ impl Registries {
     }
 
     /// Returns an image. Unless `pull` is set, a short name means the image of the namespace if there is one, as Docker
-    /// prefers a local image, and a name outside the cluster means what it meant in the last build.
+    /// prefers a local image, and a name outside the cluster keeps the digest of the last build.
     pub async fn image(self: Arc<Self>, name: String, line: usize, pull: bool) -> Result<BaseImage> {
         let own =
             if pull { Ok(None) } else { self.store.find_in_namespace(self.pod.namespace(), &name).await };

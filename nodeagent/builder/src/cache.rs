@@ -33,7 +33,7 @@ use crate::error::{Cannot, Result};
 pub const CONTENT: &str = "content";
 /// Name of the file in such an item that has its size, once that is measured.
 pub const SIZE: &str = "size";
-/// What has failed if a file of the cache cannot be written.
+/// Operation that errors name if a file of the cache cannot be written.
 pub const WRITE: &str = "write to the build cache of the node";
 
 /// Sort of an item.
@@ -272,7 +272,7 @@ impl Lease {
         self.cache.pins.lock().entry(self.id).or_default().insert(hash);
     }
 
-    /// What a build uses later looks slightly older, so that a layer is evicted before those that it is based on.
+    /// Marks an item as used. Later items of a build get earlier times, so that upper layers are evicted first.
     fn touch(&self, item: &Path) -> io::Result<()> {
         let offset = Duration::from_nanos(self.counter.fetch_add(1, Ordering::Relaxed) * 100);
         File::open(item)?.set_modified(self.started.checked_sub(offset).unwrap_or(self.started))

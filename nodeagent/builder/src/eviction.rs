@@ -20,7 +20,7 @@ const SYNCED: u32 = 0o1000;
 const SYNC_DELAY: Duration = Duration::from_secs(5);
 const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 const PASS_INTERVAL: Duration = Duration::from_secs(6 * 3600);
-/// The cache gives way before the disk has only this much space left for the data of clients.
+/// Items are evicted when less than this is free above the node's reserve.
 const HEADROOM_BYTES: u64 = 512 << 20;
 /// Space that a step can use up between two checks of the disk.
 const STEP_HEADROOM_BYTES: u64 = 128 << 20;

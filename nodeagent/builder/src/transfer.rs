@@ -70,7 +70,7 @@ impl Transfer {
 
     /// Takes a chunk from the client.
     pub async fn deliver(&self, chunk: Chunk) -> Result<()> {
-        // Nobody would take it from the queue, and the session would not notice that the client has gone.
+        // Data that was not requested has no reader: it would block the queue, and hide a closed connection.
         if self.outstanding.load(Ordering::Relaxed) == 0 {
             return Err(unrequested());
         }

@@ -39,7 +39,7 @@ pub struct StepConfig {
 /// Mount of a `RUN` instruction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StepMount {
-    /// What is mounted.
+    /// Source of the mount.
     pub source: StepMountSource,
     /// Absolute path in the container.
     pub target: PathBuf,

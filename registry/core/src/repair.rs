@@ -13,7 +13,7 @@ use crate::placement::{COPIES, Redundancy, list};
 /// How long a node may be unreachable until its copies are replaced. A restart of its agent takes less.
 pub const LOSS_DELAY: Duration = Duration::from_secs(20);
 
-/// What the nodes have. It must be taken after the Images were read, or a recent push would look like a loss.
+/// Inventories of the nodes. They must be taken after the Images were read, or a recent push would look like a loss.
 #[derive(Debug, Clone, Default)]
 pub struct Survey {
     /// The age of each copy, by node, namespace and digest.
@@ -129,7 +129,7 @@ pub fn record_copies(status: &mut ImageStatus, observed: &ImageStatus, repaired:
 }
 
 /// Updates the holders in a status that may be newer than the `observed` one, and returns the conditions to set.
-/// A silent holder keeps a condition true, but does not make it so. `failure` is why a copy is still missing.
+/// A holder that does not answer never changes a condition to true. `failure` is why a copy is still missing.
 pub fn assess(
     status: &mut ImageStatus,
     observed: &Image,

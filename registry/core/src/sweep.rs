@@ -3,9 +3,10 @@
 //! A push first writes or touches a file, and links it within [`link_deadline`]. A node deletes a file only if it has
 //! not been touched since [`min_age`] before the Images were read. So a file is either seen as linked, or spared.
 //!
-//! A file that was never seen in an Image is kept for a day from when it was first seen so. To carry that time across
-//! restarts, the caller stores a mark in the cluster while [`Sweeper::needs_mark`]. A restored mark is older than its
-//! backup, and what was linked after the backup was touched after the mark. So a mark counts only for older files.
+//! A file that no Image has linked, as after a restore from an older backup, is kept for a day after it is found. To
+//! keep the start of that day across restarts, the caller stores it in a Lease (the mark) while
+//! [`Sweeper::needs_mark`]. The mark applies only to files that are older than it: a backup may have restored the mark,
+//! and files that were pushed after that backup must get their full day.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -11,7 +11,7 @@ use crate::progress;
 pub struct PlanError {
     /// Line of the instruction, from 1. `None` if the error is about the options or the whole file.
     pub line: Option<usize>,
-    /// What is wrong, without the line.
+    /// Description of the problem, without the line number.
     pub message: String,
 }
 
@@ -20,7 +20,7 @@ pub struct PlanError {
 pub struct Warning {
     /// Line of the instruction, from 1.
     pub line: Option<usize>,
-    /// What is wrong, without the line.
+    /// Description of the problem, without the line number.
     pub message: String,
 }
 

@@ -78,7 +78,7 @@ pub struct SecretVariable {
 pub struct Mount {
     /// Absolute and clean path in the container. Never `/`.
     pub target: String,
-    /// What is mounted.
+    /// Type of the mount, with its options.
     pub kind: MountKind,
 }
 
@@ -159,7 +159,7 @@ pub enum Sharing {
 pub struct CopyFiles {
     /// File system of the sources that are [`CopySource::Path`].
     pub from: Source,
-    /// What is copied, in order. Never empty.
+    /// Sources, in the order in which they are copied. Never empty.
     pub sources: Vec<CopySource>,
     /// Absolute and clean path. It ends with `/` if it must be a directory. Missing parents are created.
     pub destination: String,

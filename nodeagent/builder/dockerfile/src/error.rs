@@ -6,7 +6,7 @@
 pub struct ParseError {
     /// First line of the instruction, counted from 1.
     pub line: u32,
-    /// What is wrong.
+    /// Kind of the syntax error.
     pub kind: SyntaxError,
 }
 
@@ -89,7 +89,7 @@ pub enum PatternError {
     Invalid {
         /// The pattern.
         pattern: String,
-        /// What is wrong with it.
+        /// Reason why it is invalid.
         reason: &'static str,
     },
     /// The patterns exceed this number of bytes.

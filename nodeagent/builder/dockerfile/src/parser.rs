@@ -36,7 +36,7 @@ pub struct Directive {
 pub struct Warning {
     /// Line, counted from 1.
     pub line: u32,
-    /// What is deprecated.
+    /// Description of the deprecated syntax.
     pub message: String,
 }
 

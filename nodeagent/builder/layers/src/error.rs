@@ -14,7 +14,7 @@ pub enum LayerError {
     Limit {
         /// Maximum.
         limit: u64,
-        /// What is counted.
+        /// Unit of the limit.
         unit: &'static str,
     },
     /// Other operations have held the memory of the node for too long.

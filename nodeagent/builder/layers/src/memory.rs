@@ -1,7 +1,7 @@
 //! Memory that all operations of the process share.
 //!
 //! Each build has an account. A small amount is always granted. For more, the account waits for one of a few slots, of
-//! which a namespace gets only one. So whoever waits holds little, and whoever holds much never waits for memory.
+//! which a namespace gets only one. An account that has a slot never waits again, so there is no deadlock.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

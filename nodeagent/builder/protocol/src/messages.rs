@@ -165,7 +165,7 @@ pub enum Event {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Failure {
-    /// What has failed, and why.
+    /// Error message: the failed operation and its cause.
     pub message: String,
     /// Line of the Dockerfile, from 1.
     pub line: Option<u32>,
