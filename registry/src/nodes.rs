@@ -145,7 +145,7 @@ impl Nodes {
         request: http::request::Builder,
         body: Option<(Body, Duration)>,
     ) -> Result<Response<Body>, NodeError> {
-        let patience = body.as_ref().map_or(ANSWER_TIMEOUT, |(_, patience)| *patience);
+        let max_wait = body.as_ref().map_or(ANSWER_TIMEOUT, |(_, max_wait)| *max_wait);
         let progress = Arc::new(Notify::new());
         let body = body.map_or_else(Body::empty, |(body, _)| {
             let progress = progress.clone();
@@ -162,10 +162,10 @@ impl Nodes {
         };
         let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await.map_err(failed)?;
         let connection = AbortOnDropHandle::new(tokio::spawn(connection));
-        let stalled = async { while timeout(patience, progress.notified()).await.is_ok() {} };
+        let stalled = async { while timeout(max_wait, progress.notified()).await.is_ok() {} };
         let response = tokio::select! {
             response = sender.send_request(request) => response.map_err(failed)?,
-            () = stalled => return Err(NodeError::new(node, format!("no answer in {} s", patience.as_secs()))),
+            () = stalled => return Err(NodeError::new(node, format!("no answer in {} s", max_wait.as_secs()))),
         };
         let response = response.map(|body| body::with_idle_timeout(Body::new(body), connection));
         let status = response.status();

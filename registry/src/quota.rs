@@ -19,13 +19,13 @@ impl Registry {
         name: &ImageName,
         blobs: &[Replicas],
     ) -> Result<OwnedSemaphorePermit, Error> {
-        let turn = self.links.acquire(&name.namespace).await?;
+        let permit = self.links.acquire(&name.namespace).await?;
         let (mut usage, target, path) = (Usage::default(), name.object_name(), images_path(name));
         let count = self
             .objects
             .for_each(&path, |image: Value| usage.add(&image, image["metadata"]["name"] == target));
         let ((), quota) = tokio::try_join!(count, self.lowest_quota(&name.namespace))?;
-        let Err(refusal) = usage.admit(blobs, quota) else { return Ok(turn) };
+        let Err(refusal) = usage.admit(blobs, quota) else { return Ok(permit) };
         // A sweep would keep the files for a day, in which refused pushes could fill the disks.
         for blob in blobs.iter().filter(|blob| !usage.contains(&blob.digest)) {
             let path = format!("{}?minAgeSeconds=0", node_api::blob_path(&name.namespace, &blob.digest));

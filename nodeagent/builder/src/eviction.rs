@@ -183,10 +183,10 @@ async fn on_thread<T: Send + 'static>(
     tokio::task::spawn_blocking(move || work(&cache)).await?
 }
 
-/// Evicts items if the disk is nearly full, and fails if that is not enough after `patience`.
-pub async fn require_room(cache: &Arc<Cache>, patience: Duration) -> Result<()> {
+/// Evicts items if the disk is nearly full, and fails if that is not enough after `max_wait`.
+pub async fn require_room(cache: &Arc<Cache>, max_wait: Duration) -> Result<()> {
     let evict = on_thread(cache, |cache| make_room(cache, STEP_HEADROOM_BYTES));
-    if let Ok(result) = tokio::time::timeout(patience, evict).await {
+    if let Ok(result) = tokio::time::timeout(max_wait, evict).await {
         result.cannot("evict from the build cache")?;
     }
     let check = |cache: &Cache| image::disk_space::check(File::open(&cache.dir)?, STEP_HEADROOM_BYTES);

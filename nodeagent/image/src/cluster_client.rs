@@ -121,8 +121,8 @@ impl ClusterClient {
         })
     }
 
-    /// Requests a public layer from the other nodes. Waits while one of them downloads it, but at most for `patience`.
-    pub async fn get_from_peer(&self, digest: &Digest, patience: Duration) -> Result<Download, ImageError> {
+    /// Requests a public layer from the other nodes. Waits while one of them downloads it, but at most for `max_wait`.
+    pub async fn get_from_peer(&self, digest: &Digest, max_wait: Duration) -> Result<Download, ImageError> {
         let (started_at, path) = (Instant::now(), format!("_cache/{digest}"));
         let mut delay = Duration::from_millis(50);
         loop {
@@ -133,7 +133,7 @@ impl ClusterClient {
             }
             let is_coming =
                 status == StatusCode::SERVICE_UNAVAILABLE && response.headers().contains_key(RETRY_AFTER);
-            if !is_coming || started_at.elapsed() >= patience {
+            if !is_coming || started_at.elapsed() >= max_wait {
                 return Err(ImageError::Registry(format!("{ORIGIN} answers {status}")));
             }
             drop(response);

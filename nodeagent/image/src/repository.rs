@@ -23,10 +23,10 @@ use crate::{ImageError, ImageStore, blob_file, reference};
 const MAX_RESUMES: usize = 5;
 
 /// Time to wait for another node's download of a layer: this, and a second for each MiB.
-const MIN_PATIENCE: Duration = Duration::from_secs(10);
+const MIN_PEER_WAIT: Duration = Duration::from_secs(10);
 
 /// Upper limit of that time. The other node may be downloading from a registry that is slow on purpose.
-const MAX_PATIENCE: Duration = Duration::from_secs(300);
+const MAX_PEER_WAIT: Duration = Duration::from_secs(300);
 
 /// Place from which an image can be pulled.
 #[derive(Clone)]
@@ -281,10 +281,10 @@ async fn download_from_peer(
     size: u64,
     path: &Path,
 ) -> Result<File, ImageError> {
-    let patience = MAX_PATIENCE.min(MIN_PATIENCE + Duration::from_secs(size >> 20));
-    let download = client.get_from_peer(digest, patience).await?;
+    let max_wait = MAX_PEER_WAIT.min(MIN_PEER_WAIT + Duration::from_secs(size >> 20));
+    let download = client.get_from_peer(digest, max_wait).await?;
     // Any node can offer any layer. One that sends it slowly must not hold up the pulls of all others.
-    let limit = MIN_PATIENCE + Duration::from_secs(size.min(1 << 40) >> 20);
+    let limit = MIN_PEER_WAIT + Duration::from_secs(size.min(1 << 40) >> 20);
     let saved = tokio::time::timeout(limit, download.save(path, 0, size)).await;
     let too_slow = |_| Err(ImageError::Registry("another node sends less than 1 MiB/s".to_owned()));
     if let Err(error) = saved.unwrap_or_else(too_slow) {

@@ -8,7 +8,7 @@ use futures::future::BoxFuture;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use registry_core::build::output::{RecentOutput, printable};
-use registry_core::build::placement::{self, BuildNode, Placement, Wishes};
+use registry_core::build::placement::{self, BuildNode, Constraints, Placement};
 use registry_core::build::pod::{self, Container, PodState};
 use registry_core::build::{self, BuildSpec, BuildStatus, Phase};
 use registry_core::{Build, Digest, ImageName};
@@ -194,8 +194,8 @@ impl BuildSession {
         let earlier: Vec<Build> =
             earlier.into_iter().filter_map(|build| serde_json::from_value(build).ok()).collect();
         let architecture = platform.as_ref().map(|platform| platform.architecture.as_str());
-        let wishes = Wishes { node: start.pod.node.as_deref(), architecture };
-        let placement = placement::place(&nodes, &earlier, wishes).map_err(Abort::failed)?;
+        let constraints = Constraints { node: start.pod.node.as_deref(), architecture };
+        let placement = placement::place(&nodes, &earlier, constraints).map_err(Abort::failed)?;
         start.options.platform = match platform {
             Some(platform) => platform,
             None => placement.architecture.parse().map_err(Abort::failed)?,

@@ -30,7 +30,7 @@ pub struct BuildNode {
 
 /// What the user asks for.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Wishes<'a> {
+pub struct Constraints<'a> {
     /// `--node`.
     pub node: Option<&'a str>,
     /// Architecture of `--platform`.
@@ -112,25 +112,25 @@ fn kernel_version(release: &str) -> Option<(u32, u32)> {
 pub fn place(
     nodes: &[BuildNode],
     earlier: &[Build],
-    wishes: Wishes<'_>,
+    constraints: Constraints<'_>,
 ) -> Result<Placement, PlacementError> {
     let named: Vec<_> =
-        nodes.iter().filter(|node| wishes.node.is_none_or(|name| node.name == name)).collect();
+        nodes.iter().filter(|node| constraints.node.is_none_or(|name| node.name == name)).collect();
     if named.is_empty() {
-        return Err(wishes
+        return Err(constraints
             .node
             .map_or(PlacementError::NoNodes, |name| PlacementError::UnknownNode(name.into())));
     }
-    let architecture = wishes.architecture.unwrap_or_else(|| most_common_architecture(&named));
+    let architecture = constraints.architecture.unwrap_or_else(|| most_common_architecture(&named));
     let candidates: Vec<_> = named.iter().copied().filter(|node| node.architecture == architecture).collect();
     if candidates.is_empty() {
         return Err(PlacementError::Architecture {
             wanted: architecture.to_owned(),
-            nodes: wishes.node.map_or("the nodes have".to_owned(), |name| format!("node {name} has")),
+            nodes: constraints.node.map_or("the nodes have".to_owned(), |name| format!("node {name} has")),
             available: Vec::from_iter(count_architectures(&named).into_keys()).join(", "),
         });
     }
-    if let Some(name) = wishes.node.filter(|_| candidates.iter().all(|node| node.is_down)) {
+    if let Some(name) = constraints.node.filter(|_| candidates.iter().all(|node| node.is_down)) {
         return Err(PlacementError::NodeDown(name.into()));
     }
     // If no node is usable at the moment, the scheduler says why the pod waits.
@@ -142,7 +142,7 @@ pub fn place(
     let preferred = preferred.map(|(_, name)| name.clone());
     let has_user_namespace = allowed.iter().all(|node| node.has_user_namespaces);
     let of_architecture = nodes.iter().filter(|node| node.architecture == architecture);
-    if wishes.node.is_none() && allowed.len() == of_architecture.count() {
+    if constraints.node.is_none() && allowed.len() == of_architecture.count() {
         allowed.clear();
     }
     allowed.sort_by_key(|node| Some(&node.name) != preferred.as_ref());
@@ -194,7 +194,7 @@ mod tests {
 
     #[track_caller]
     fn check(cluster: &str, node: Option<&str>, architecture: Option<&str>, expected: &str) {
-        let found = match place(&nodes(cluster), &[], Wishes { node, architecture }) {
+        let found = match place(&nodes(cluster), &[], Constraints { node, architecture }) {
             Ok(it) => {
                 format!("{} [{}] isolated={}", it.architecture, it.nodes.join(" "), it.has_user_namespace)
             }
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn impossible_wishes_are_refused() {
+    fn impossible_constraints_are_refused() {
         check("", None, None, "no node");
         check("a:amd64 b:amd64:down", Some("b"), None, "node b is not connected or not ready");
         check("a:amd64 b:amd64:unready", Some("b"), None, "node b is not connected or not ready");
@@ -237,7 +237,7 @@ mod tests {
             build
         };
         let earlier = [(2, "a"), (3, "c"), (1, "b")].map(build);
-        let placement = place(&nodes("a:amd64 b:amd64 c:arm64"), &earlier, Wishes::default()).unwrap();
+        let placement = place(&nodes("a:amd64 b:amd64 c:arm64"), &earlier, Constraints::default()).unwrap();
         assert_eq!(placement.preferred.as_deref(), Some("a"));
     }
 }
