@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use build_protocol::{Event, Failure, FrameReader, KEEP_ALIVE_INTERVAL, Request, Start, write_frame};
-use builder_core::{Base, BuildOptions, Plan, Planned, Platform};
+use builder_core::{Base, BuildOptions, MAX_IMAGES, Plan, Planned, Platform};
 use cri::build::BuildPod;
 use futures::TryStreamExt;
 use futures::stream::FuturesUnordered;
@@ -35,8 +35,6 @@ const MAX_BUILDS: usize = 12;
 const MAX_BUILDS_OF_NAMESPACE: usize = 4;
 /// Maximum number of steps of one build that run at once.
 const PARALLEL_STEPS: usize = 6;
-/// Maximum number of different images in a Dockerfile.
-const MAX_IMAGES: usize = 64;
 const QUEUED_EVENTS: usize = 64;
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// A client that reads nothing for this long is gone.

@@ -28,6 +28,7 @@ pub use error::{PlanError, Warning};
 pub use graph::{Base, NeededImage, Plan, Planned, Stage};
 pub use image_config::{StepLayer, base_diff_ids};
 pub use options::{BuildOptions, InvalidPlatform, Platform};
+pub use planner::MAX_IMAGES;
 pub use planner::{check, plan};
 pub use step::{
     Action, CacheMount, CopyFiles, CopySource, Mkdir, Mount, MountKind, Run, SecretVariable, Sharing, Source,

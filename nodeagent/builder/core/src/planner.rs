@@ -12,8 +12,8 @@ use crate::progress;
 use crate::stage_builder::{Shared, StageBuilder, StageState};
 use crate::step::Source;
 
-/// Maximum number of images that a build uses.
-const MAX_IMAGES: usize = 100;
+/// Maximum number of different images that a build uses.
+pub const MAX_IMAGES: usize = 64;
 /// Maximum number of `ONBUILD` triggers of a base image.
 const MAX_TRIGGERS: usize = 200;
 /// Estimated memory in bytes that a byte of a configuration or of a trigger needs when it is parsed.
