@@ -24,8 +24,10 @@ use self::headers::{Recording, RecordingReader};
 use crate::lower_layers::{self, DIRECTORY, OPAQUE_ATTRIBUTE};
 use crate::zstd;
 
-const WHITEOUT: &str = ".wh.";
-const OPAQUE: &str = ".wh..wh..opq";
+/// Beginning of the name of an entry that deletes a file.
+pub const WHITEOUT: &str = ".wh.";
+/// Name of the entry that deletes what lower layers have in a directory.
+pub const OPAQUE: &str = ".wh..wh..opq";
 
 /// Position of the device numbers in a POSIX or GNU tar header.
 const DEVICE_MAJOR: Range<usize> = 329..337;

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use cri::IdMapping;
 use flate2::write::GzEncoder;
+use image::unpack::{OPAQUE, WHITEOUT};
 use registry_core::Digest;
 use sha2::{Digest as _, Sha256};
 
@@ -19,12 +20,6 @@ use crate::stack::LayerStack;
 use crate::tar_writer::TarWriter;
 use crate::tree::{Kind, Metadata, Time, Tree, lookup};
 use crate::walk::walk;
-
-/// Beginning of the name of an entry that deletes a file.
-const WHITEOUT: &str = ".wh.";
-
-/// Name of the entry that deletes what lower layers have in a directory.
-const OPAQUE: &str = ".wh..wh..opq";
 
 /// Level of gzip. Level 1 of zlib-rs is little faster, and its output a third larger.
 const COMPRESSION_LEVEL: u32 = 2;
