@@ -3,14 +3,13 @@
 //! Bodies are streamed to and from nodes, so neither the limit of their size nor the request timeout applies.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use apiserver_core::{RequestInfo, node_names};
 use axum::body::Body;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
-use futures::StreamExt as _;
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header, request::Parts};
 use http_body_util::BodyExt as _;
 use hyper::body::Body as HttpBody;
@@ -22,8 +21,6 @@ use crate::server_state::{AuthenticatedUser, ServerState};
 
 /// Header by which clients recognize a registry.
 const API_VERSION: &str = "docker-distribution-api-version";
-/// How long an upload may send nothing.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Whether the path belongs to the registry.
 pub(super) fn is_distribution(path: &str) -> bool {
@@ -77,7 +74,7 @@ impl ServerState {
         // The audit event is complete, and the permit free, when the body is sent.
         let held = (permit, user.audit.clone());
         let caller = Caller { name, node, identity: Arc::new(user) };
-        let request = Request::from_parts(parts, with_idle_timeout(body, IDLE_TIMEOUT));
+        let request = Request::from_parts(parts, Body::new(body));
         let response = if Builds::serves(request.uri().path()) {
             self.builds.handle(request, caller).await
         } else {
@@ -102,18 +99,6 @@ fn password_as_bearer_token(headers: &mut HeaderMap) {
     if let Some(token) = token() {
         headers.insert(header::AUTHORIZATION, token);
     }
-}
-
-/// Returns a body that fails if the client stops sending, so that it cannot hold a session with a node forever.
-fn with_idle_timeout(body: ServerBody, timeout: Duration) -> Body {
-    if body.is_end_stream() {
-        return Body::empty();
-    }
-    let chunks = futures::stream::try_unfold(body.into_data_stream(), move |mut chunks| async move {
-        let chunk: Option<Bytes> = tokio::time::timeout(timeout, chunks.next()).await?.transpose()?;
-        Ok::<_, BodyError>(chunk.map(|chunk| (chunk, chunks)))
-    });
-    Body::from_stream(chunks.fuse())
 }
 
 fn unauthorized() -> Response<ServerBody> {
@@ -150,16 +135,5 @@ mod tests {
         for invalid in [&["token"][..], &["any:"], &["any:a\nb"], &["any:a", "any:b"]] {
             assert_eq!(token(invalid), None, "{invalid:?}");
         }
-    }
-
-    #[tokio::test]
-    async fn stalled_upload_fails() {
-        let stalled = futures::stream::pending::<Result<hyper::body::Frame<Bytes>, BodyError>>();
-        let body = ServerBody::stream(http_body_util::StreamBody::new(stalled));
-        assert!(with_idle_timeout(body, Duration::from_millis(1)).collect().await.is_err());
-        assert_eq!(
-            with_idle_timeout(ServerBody::one("a"), IDLE_TIMEOUT).collect().await.unwrap().to_bytes(),
-            "a"
-        );
     }
 }
