@@ -9,10 +9,8 @@ use apiserver_core::{RequestInfo, node_names};
 use axum::body::Body;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header, request::Parts};
 use http_body_util::BodyExt as _;
-use hyper::body::Body as HttpBody;
 use registry::{Builds, Caller, Error};
 
 use super::{ConnectionIdentity, audit};
