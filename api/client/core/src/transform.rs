@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::ops::Range;
 
-use api_typed::pod::{holds_state, is_start_failure};
+use api_typed::pod::{container_statuses, holds_state, is_start_failure};
 use k8s_openapi::api::core::v1::{Container, ContainerStatus, Pod};
 use memchr::memmem;
 
@@ -30,10 +30,13 @@ const NODE_CONDITIONS: [&str; 3] = ["PodReadyToStartContainers", "Initialized", 
 
 /// Applies the transform [`POD`].
 fn strip_pod(pod: &mut Pod) {
+    // The time of the sandbox tells the restarts after a reboot from crashes.
+    let has_restarts = container_statuses(pod).any(|status| status.restart_count > 0);
+    let is_kept = |kind: &str| !NODE_CONDITIONS.contains(&kind) || has_restarts && kind == NODE_CONDITIONS[0];
     if let Some(status) = &mut pod.status {
         // The pod failure policy of a Job can match any condition of a failed pod.
         let conditions = status.conditions.iter_mut().filter(|_| status.phase.as_deref() != Some("Failed"));
-        conditions.for_each(|all| all.retain(|condition| !NODE_CONDITIONS.contains(&&*condition.type_)));
+        conditions.for_each(|all| all.retain(|condition| is_kept(&condition.type_)));
         let statuses = [&mut status.container_statuses, &mut status.init_container_statuses];
         statuses.into_iter().flatten().flatten().for_each(strip_container_status);
     }
@@ -76,12 +79,17 @@ fn strip_container(container: &mut Container) {
     container.volume_mounts = None;
 }
 
-/// Keeps the restart count, the readiness and the resources of a container, its exit code, and why it fails to start.
+/// Keeps the restart count, the readiness and the resources of a container, its last two exits, and why it fails to
+/// start.
 fn strip_container_status(status: &mut ContainerStatus) {
-    status.container_id = None;
+    status.last_state.take_if(|state| state.terminated.is_none());
+    match status.last_state.as_mut().and_then(|state| state.terminated.as_mut()) {
+        // The IDs tell whether the last exit is that of the current instance.
+        Some(exit) => exit.message = None,
+        None => status.container_id = None,
+    }
     status.image = String::new();
     status.image_id = String::new();
-    status.last_state = None;
     if let Some(state) = &mut status.state {
         state.running = None;
         state.waiting.take_if(|waiting| !waiting.reason.as_deref().is_some_and(is_start_failure));
@@ -171,6 +179,18 @@ mod tests {
             "containerStatuses": [{"name": "c", "image": "", "imageID": "", "ready": true, "restartCount": 7,
                 "resources": {"limits": {"cpu": "1"}}}]}});
         assert_eq!(serde_json::to_value(&actual).expect("JSON"), expected);
+    }
+
+    #[test]
+    fn pod_transform_keeps_what_tells_crashes_from_other_restarts() {
+        let status = serde_json::json!({
+            "conditions": [{"type": "PodReadyToStartContainers", "status": "True"}],
+            "containerStatuses": [{"name": "c", "containerID": "x", "image": "", "imageID": "", "ready": false,
+                "restartCount": 1, "state": {"waiting": {"reason": "CrashLoopBackOff"}},
+                "lastState": {"terminated": {"containerID": "x", "exitCode": 1, "reason": "Error"}}}]});
+        let mut pod: Pod = serde_json::from_value(serde_json::json!({"status": status})).expect("a pod");
+        (POD.object)(&mut pod);
+        assert_eq!(serde_json::json!(pod.status), status);
     }
 
     #[test]
