@@ -122,7 +122,7 @@ impl BuildSession {
         let names = self.names(&start.tags).await?;
         let first =
             names.first().ok_or_else(|| Abort::failed("the image has no name; give it one with -t"))?;
-        let placement = self.place(&mut start).await?;
+        let placement = self.place(&mut start, first).await?;
         let redundancy = self.registry.objects.redundancy().await;
         redundancy.and_then(|redundancy| self.registry.check_nodes(&redundancy)).map_err(Abort::failed)?;
         if !placement.has_user_namespace {
@@ -179,7 +179,7 @@ impl BuildSession {
     }
 
     /// Chooses the nodes, and sets the platform of the build to theirs.
-    async fn place(&self, start: &mut Start) -> Result<Placement, Abort> {
+    async fn place(&self, start: &mut Start, image: &ImageName) -> Result<Placement, Abort> {
         let platform = start.pod.platform.clone();
         if let Some(platform) = platform.as_ref().filter(|platform| platform.os != "linux") {
             return Err(Abort::failed(format!("cannot build for {platform}: nodes run only Linux")));
@@ -194,7 +194,7 @@ impl BuildSession {
         let earlier: Vec<Build> =
             earlier.into_iter().filter_map(|build| serde_json::from_value(build).ok()).collect();
         let architecture = platform.as_ref().map(|platform| platform.architecture.as_str());
-        let constraints = Constraints { node: start.pod.node.as_deref(), architecture };
+        let constraints = Constraints { node: start.pod.node.as_deref(), architecture, image: Some(image) };
         let placement = placement::place(&nodes, &earlier, constraints).map_err(Abort::failed)?;
         start.options.platform = match platform {
             Some(platform) => platform,

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use super::Build;
+use crate::ImageName;
 
 /// Label of a node with its architecture.
 pub(super) const ARCHITECTURE_LABEL: &str = "kubernetes.io/arch";
@@ -35,6 +36,8 @@ pub struct Constraints<'a> {
     pub node: Option<&'a str>,
     /// Architecture of `--platform`.
     pub architecture: Option<&'a str>,
+    /// First name of the image.
+    pub image: Option<&'a ImageName>,
 }
 
 /// Constraints for the scheduler.
@@ -44,7 +47,7 @@ pub struct Placement {
     pub architecture: String,
     /// The allowed nodes. Empty if all nodes of the architecture are.
     pub nodes: Vec<String>,
-    /// The node that has the namespace's build cache.
+    /// The node that has built the repository last, or else any image of the namespace. It has the cache.
     pub preferred: Option<String>,
     /// Whether the pod has a user namespace.
     pub has_user_namespace: bool,
@@ -136,10 +139,12 @@ pub fn place(
     // If no node is usable at the moment, the scheduler says why the pod waits.
     let usable = narrowed(candidates, |node| node.is_usable);
     let mut allowed = narrowed(usable, |node| node.has_user_namespaces);
-    let caches =
-        earlier.iter().filter_map(|build| Some((build.status.start_time?, build.status.node.as_ref()?)));
-    let preferred = caches.filter(|(_, name)| allowed.iter().any(|node| node.name == **name)).max();
-    let preferred = preferred.map(|(_, name)| name.clone());
+    let caches = earlier.iter().filter_map(|build| {
+        let is_related = constraints.image.is_some_and(|image| has_repository(build, image));
+        Some((is_related, build.status.start_time?, build.status.node.as_ref()?))
+    });
+    let preferred = caches.filter(|(.., name)| allowed.iter().any(|node| node.name == **name)).max();
+    let preferred = preferred.map(|(.., name)| name.clone());
     let has_user_namespace = allowed.iter().all(|node| node.has_user_namespaces);
     let of_architecture = nodes.iter().filter(|node| node.architecture == architecture);
     if constraints.node.is_none() && allowed.len() == of_architecture.count() {
@@ -148,6 +153,11 @@ pub fn place(
     allowed.sort_by_key(|node| Some(&node.name) != preferred.as_ref());
     let nodes = allowed.iter().take(MAX_NODES).map(|node| node.name.clone()).collect();
     Ok(Placement { architecture: architecture.to_owned(), nodes, preferred, has_user_namespace })
+}
+
+fn has_repository(build: &Build, image: &ImageName) -> bool {
+    let mut names = build.spec.tags.iter().filter_map(|tag| tag.parse::<ImageName>().ok());
+    names.any(|name| name.repository == image.repository)
 }
 
 /// Returns the nodes with a property, or all if none has it.
@@ -194,7 +204,7 @@ mod tests {
 
     #[track_caller]
     fn check(cluster: &str, node: Option<&str>, architecture: Option<&str>, expected: &str) {
-        let found = match place(&nodes(cluster), &[], Constraints { node, architecture }) {
+        let found = match place(&nodes(cluster), &[], Constraints { node, architecture, image: None }) {
             Ok(it) => {
                 format!("{} [{}] isolated={}", it.architecture, it.nodes.join(" "), it.has_user_namespace)
             }
@@ -229,15 +239,20 @@ mod tests {
     }
 
     #[test]
-    fn last_allowed_node_of_the_namespace_is_preferred() {
+    fn last_allowed_node_of_the_repository_or_the_namespace_is_preferred() {
         let build = |(second, node): (i64, &str)| {
             let mut build = Build::default();
             build.status.start_time = jiff::Timestamp::from_second(second).ok();
             build.status.node = Some(node.to_owned());
+            build.spec.tags = vec![format!("cluster.local/shop/built-on-{node}:v1")];
             build
         };
         let earlier = [(2, "a"), (3, "c"), (1, "b")].map(build);
-        let placement = place(&nodes("a:amd64 b:amd64 c:arm64"), &earlier, Constraints::default()).unwrap();
-        assert_eq!(placement.preferred.as_deref(), Some("a"));
+        for (repository, expected) in [("other", "a"), ("built-on-b", "b"), ("built-on-c", "a")] {
+            let image = ImageName::new("shop", repository).unwrap();
+            let constraints = Constraints { image: Some(&image), ..Constraints::default() };
+            let placement = place(&nodes("a:amd64 b:amd64 c:arm64"), &earlier, constraints).unwrap();
+            assert_eq!(placement.preferred.as_deref(), Some(expected), "{repository}");
+        }
     }
 }
