@@ -6,10 +6,12 @@
 
 pub mod certificate_request;
 pub mod condition;
+pub mod container_options;
 pub mod cron_job;
 pub mod devices;
 pub mod disruption;
 pub mod host_ports;
+pub mod idle;
 pub mod json;
 pub mod node_affinity;
 pub mod platform;

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 
 use super::{ErrorList, Field, FieldPath, pod_security_context, scheduling};
+use crate::component::container_options::{self, PodOptions};
 use crate::field_error::quote;
 use crate::json::fields::{entries, text};
 use crate::names;
@@ -40,6 +41,10 @@ pub fn check(annotations: Field<'_, '_>, spec: Field<'_, '_>, errors: &mut Error
                 }
                 Err(error) => errors.invalid(&annotations, key, error.to_string()),
             }
+        } else if key == container_options::ANNOTATION {
+            if let Err(error) = PodOptions::parse(value).and_then(|it| it.check_against(spec.value)) {
+                errors.invalid(&path, value, error.to_string());
+            }
         } else if key == POD_SECCOMP || key.starts_with(CONTAINER_SECCOMP) {
             match seccomp_profile(value) {
                 Value::Null => {
@@ -64,8 +69,16 @@ pub fn check_update(new: &Value, old: &Value, errors: &mut ErrorList) {
     let changed =
         entries(old).filter(|(key, value)| new[key] != **value).map(|(key, _)| (key, "remove or update"));
     let added = entries(new).filter(|(key, _)| old[key].is_null()).map(|(key, _)| (key, "add"));
-    for (key, verb) in changed.chain(added).filter(|(key, _)| *key == MIRROR || key.starts_with(APP_ARMOR)) {
-        let what = if key == MIRROR { "mirror pod annotation" } else { "AppArmor annotations" };
+    for (key, verb) in changed.chain(added) {
+        let what = if key == MIRROR {
+            "mirror pod annotation"
+        } else if key.starts_with(APP_ARMOR) {
+            "AppArmor annotations"
+        } else if key == container_options::ANNOTATION {
+            "container options"
+        } else {
+            continue;
+        };
         errors
             .forbidden(&FieldPath::root("metadata.annotations").entry(key), format!("may not {verb} {what}"));
     }
@@ -119,4 +132,28 @@ pub fn check_profiles_match(pod: Field<'_, '_>, errors: &mut ErrorList) {
         let effective = if context.has("appArmorProfile") { context } else { pod_context.at(&context) };
         compare(effective.get("appArmorProfile"), &format!("{APP_ARMOR}{name}"), "apparmor", profile);
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn container_options_are_checked_and_immutable() {
+        let options = |value: &str| json!({container_options::ANNOTATION: value});
+        let (spec, valid) = (json!({"containers": [{"name": "a"}]}), options(r#"{"a":{"init":true}}"#));
+        for (annotations, count) in [(&valid, 0), (&options(r#"{"b":{}}"#), 1), (&options("init"), 1)] {
+            let mut errors = ErrorList::default();
+            check(Field::root(annotations), Field::root(&spec), &mut errors);
+            assert_eq!(errors.0.len(), count, "{annotations}");
+        }
+        let none = json!({});
+        for (new, old, count) in
+            [(&valid, &valid, 0), (&valid, &none, 1), (&none, &valid, 1), (&options("{}"), &valid, 1)]
+        {
+            let mut errors = ErrorList::default();
+            check_update(new, old, &mut errors);
+            assert_eq!(errors.0.len(), count, "{new} {old}");
+        }
+    }
 }

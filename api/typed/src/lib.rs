@@ -7,13 +7,19 @@
 mod builtin;
 mod custom_resource;
 
+pub mod annotations;
+pub mod app;
+pub mod auto_expand;
+pub mod auto_rollback;
 pub mod component;
 pub mod condition;
+pub mod container_options;
 pub mod devices;
 pub mod endpoints;
 pub mod finalizer;
 pub mod gateway_api;
 pub mod heartbeat;
+pub mod idle;
 pub mod json;
 pub mod load_balancer;
 pub mod local_volume;

@@ -4,6 +4,7 @@
 //! addresses and ports of the status.
 
 use std::net::IpAddr;
+use std::ops::RangeInclusive;
 
 use cidr_core::IpFamily;
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, Node, Service};
@@ -16,6 +17,19 @@ use crate::object::Object;
 pub const READY_CONDITION: &str = "orlop.dev/LoadBalancerReady";
 /// Label of a Service that only reserves an address and ports for a Gateway, whose own sockets serve them.
 pub const GATEWAY_LABEL: &str = "orlop.dev/gateway";
+/// Ports of the nodes that no Service gets, even while nothing listens on them.
+pub const RESERVED_PORTS: [(i32, &str); 6] = [
+    (22, "SSH"),
+    (6443, "the API server"),
+    (10250, "the kubelet"),
+    (10257, "the controller manager"),
+    (10259, "the scheduler"),
+    (51843, "WireGuard"),
+];
+/// Range that the API server allocates node ports from.
+pub const NODE_PORTS: RangeInclusive<i32> = 30000..=32767;
+/// Maximum number of ports of a Service on the addresses of the nodes. Each needs a socket on every node.
+pub const MAX_PORTS: usize = 100;
 /// Label of nodes that do not serve load balancers.
 const EXCLUDE_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 

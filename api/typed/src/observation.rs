@@ -27,6 +27,8 @@ pub enum NodeQuery {
     Usage(String),
     /// The [`GatewayError`] for the Service `NAMESPACE/NAME`, or `null`.
     GatewayError(String),
+    /// The gateway's counts of errors for this query. Both are JSON of `gateway_core::error_counts`.
+    RouteErrors(String),
 }
 
 /// Socket of a pod that accepts connections or datagrams.

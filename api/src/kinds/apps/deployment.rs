@@ -1,6 +1,7 @@
 //! Deployment: updates the pods of an application without interruption.
 
 use super::workload::{check_rolling, check_selector, check_template, template};
+use crate::component::idle::{SCALED_TO_ZERO, ScaledToZero};
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
@@ -14,6 +15,7 @@ pub const KIND: Kind = Kind {
     },
     subresources: &[SCALE, WORKLOAD_STATUS],
     set_defaults,
+    prepare_for_update: scale_up_for_rollout,
     validate,
     validate_update: |new, old, errors| {
         check_same(new, old, &["spec", "selector"], errors);
@@ -55,6 +57,25 @@ fn set_defaults(map: &mut JsonObject) {
         }
     }
     pod_defaults::template(spec);
+}
+
+/// Gives an idle Deployment its replicas back when its template changes. Without pods, every rollout would succeed.
+fn scale_up_for_rollout(new: &mut JsonObject, old: &JsonObject) {
+    let (Some(metadata), Some(before)) = (old.get("metadata"), old.get("spec")) else { return };
+    let annotation = metadata["annotations"][SCALED_TO_ZERO].as_str();
+    let Some(idle) = ScaledToZero::of(before["replicas"].as_i64(), annotation) else { return };
+    let spec = object_in(new, "spec");
+    if spec.get("template") == before.get("template") {
+        return;
+    }
+    if spec.get("replicas") == before.get("replicas") {
+        spec.insert("replicas".to_owned(), idle.replicas.into());
+    }
+    if let Some(annotations) =
+        object_in(new, "metadata").get_mut("annotations").and_then(Value::as_object_mut)
+    {
+        annotations.remove(SCALED_TO_ZERO);
+    }
 }
 
 fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
@@ -137,6 +158,27 @@ mod tests {
                 "spec.strategy.rollingUpdate.maxUnavailable: Invalid value: 0: may not be 0 when `maxSurge` is 0",
             ],
         );
+    }
+
+    #[test]
+    fn another_template_scales_an_idle_deployment_up() {
+        let deployment = |is_idle: bool, replicas: i32, image: &str| {
+            let record = json!({SCALED_TO_ZERO: r#"{"replicas":2,"service":"web"}"#});
+            let metadata = json!({"annotations": if is_idle { record } else { json!({}) }});
+            json!({"metadata": metadata, "spec": {"replicas": replicas, "template": image}})
+        };
+        for (old, new, expected) in [
+            ((true, 0, "a"), (true, 0, "b"), (false, 2, "b")),
+            // `rollout undo` replaces all annotations.
+            ((true, 0, "a"), (false, 0, "b"), (false, 2, "b")),
+            ((true, 0, "a"), (true, 3, "b"), (false, 3, "b")),
+            ((true, 0, "a"), (true, 0, "a"), (true, 0, "a")),
+            ((false, 0, "a"), (false, 0, "b"), (false, 0, "b")),
+        ] {
+            let [old, mut new, expected] = [old, new, expected].map(|it| deployment(it.0, it.1, it.2));
+            scale_up_for_rollout(new.as_object_mut().unwrap(), old.as_object().unwrap());
+            assert_eq!(new, expected);
+        }
     }
 
     #[test]

@@ -1,0 +1,296 @@
+//! App of `orlop.dev`: all objects of one revision of an application (docs/adr/055-apps.md).
+
+mod objects;
+mod start_order;
+mod summary;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::apps::v1::ControllerRevision;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
+use kube_derive::CustomResource;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+pub use self::objects::{
+    ObjectId, WorkloadKind, desired_object, digest, entry_digest, is_headless, job_name, keep_live_fields,
+};
+pub use self::start_order::{Dependency, SpecError, StartCondition, Workload, format_dependencies};
+use crate::custom_resource::impl_custom_resources;
+
+/// Label with the name of the App that an object, a pod or a ControllerRevision belongs to.
+pub const APP_LABEL: &str = "app.orlop.dev/name";
+/// Label with the name of a Compose service, on its workload, its pods and its Services.
+pub const SERVICE_LABEL: &str = "app.orlop.dev/service";
+/// Annotation of a workload: the workloads that it is applied after, such as `db=healthy,migrate=completed`. A name is
+/// the value of [`SERVICE_LABEL`], or else the name of the workload.
+pub const DEPENDS_ON: &str = "app.orlop.dev/depends-on";
+/// Annotation of a Job. With the value `started`, a revision succeeds while the Job still runs.
+pub const WAIT_FOR: &str = "app.orlop.dev/wait-for";
+/// Annotation of a Secret in an App, which has no data itself: the entry of `spec.secrets` whose data it gets.
+pub const DATA_FROM: &str = "app.orlop.dev/data-from";
+/// Annotation that the controller adds to each object: the [`entry_digest`] of what it has applied last.
+pub const APPLIED_DIGEST: &str = "app.orlop.dev/digest";
+/// Annotation that the controller adds to a workload: the number of replicas in the entry that it has applied last.
+pub const APPLIED_REPLICAS: &str = "app.orlop.dev/replicas";
+/// Annotation of an App that says why it was changed.
+pub const CHANGE_CAUSE: &str = "kubernetes.io/change-cause";
+/// ServiceAccount of the controller, and the field manager with which it applies objects.
+pub const CONTROLLER: &str = "app-controller";
+/// Maximum number of kept revisions.
+pub const MAX_REVISIONS: usize = 10;
+/// Condition: the revision that `spec` describes is rolled out, and all its workloads are ready.
+pub const READY: &str = "Ready";
+
+/// Specification of an [`App`]. Each change is a revision.
+#[derive(Clone, CustomResource, Debug, Default, Deserialize, PartialEq, Serialize)]
+#[kube(group = "orlop.dev", version = "v1", kind = "App", plural = "apps", namespaced)]
+#[kube(status = "AppStatus", derive = "Default", doc = "Application that is rolled out and back as a whole.")]
+#[kube(schema = "disabled", crates(kube_core = "kube_core"))]
+#[serde(default, rename_all = "camelCase")]
+pub struct AppSpec {
+    /// Complete objects of namespaced kinds, in the namespace of the App.
+    pub objects: Vec<Value>,
+    /// Names of the immutable Secrets that the objects need. They have [`APP_LABEL`], are created before the revision,
+    /// and are deleted when no kept revision names them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub secrets: Vec<String>,
+    /// For each reference to an image in the project, the reference with a digest that the objects use.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub images: BTreeMap<String, String>,
+    /// When a rollout has failed, and what happens then.
+    pub rollout: RolloutPolicy,
+    /// Number of the revision that `rollout undo` has copied. No Job runs in such a revision.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rollback_to: Option<i64>,
+    /// Counter that is raised to try the objects of a failed revision again.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub retry: Option<i64>,
+}
+
+/// Limits of a rollout.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct RolloutPolicy {
+    /// Whether a failed revision is replaced by the last successful one.
+    pub auto_rollback: bool,
+    /// Time within which a workload must be ready after it was applied.
+    pub progress_deadline_seconds: u32,
+    /// Time for which a ready revision is observed for crashes and errors at the gateway.
+    pub observation_seconds: u32,
+}
+
+impl Default for RolloutPolicy {
+    fn default() -> Self {
+        Self { auto_rollback: true, progress_deadline_seconds: 300, observation_seconds: 60 }
+    }
+}
+
+/// Status of an [`App`].
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct AppStatus {
+    /// Generation whose `spec` is the last entry of `revisions`.
+    pub observed_generation: i64,
+    /// Revision that the objects converge to. After an automatic rollback it is not the last one.
+    pub target_revision: i64,
+    /// Phase of the last revision.
+    pub phase: Option<Phase>,
+    /// Kept revisions, the oldest first.
+    pub revisions: Vec<Revision>,
+    /// Workloads of the target revision, in the order in which they start.
+    pub workloads: Vec<WorkloadStatus>,
+    /// Objects that the controller may have written, except claims and Jobs. It prunes no others.
+    pub objects: Vec<ObjectId>,
+    /// Runs of the Jobs.
+    pub jobs: Vec<JobRuns>,
+    /// Conditions; see [`READY`].
+    pub conditions: Vec<Condition>,
+}
+
+/// Record of a revision.
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Revision {
+    /// Number, from 1.
+    pub number: i64,
+    /// Name of the ControllerRevision whose `data` is the [`AppSpec`].
+    pub name: String,
+    /// SHA-256 of the [`AppSpec`]. A ControllerRevision with another content is never applied.
+    pub digest: String,
+    /// How far the rollout has come.
+    pub phase: Phase,
+    /// Why it has failed: `JobFailed`, `Crashed`, `NotReady`, `GatewayErrors` or `ApplyFailed`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+    /// Details of the failure, or a warning about a successful revision.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub message: Option<String>,
+    /// Workload that has failed, as `KIND/NAME`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub workload: Option<String>,
+    /// Value of the App's annotation `kubernetes.io/change-cause`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub change_cause: Option<String>,
+    /// When the rollout began.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub started_at: Option<Time>,
+    /// When all workloads were ready, and the observation began.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ready_at: Option<Time>,
+    /// When it failed, and the rollback began.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failed_at: Option<Time>,
+}
+
+/// Phase of a revision.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub enum Phase {
+    /// Objects are being applied, or workloads are not ready yet.
+    #[default]
+    Progressing,
+    /// All workloads are ready. Crashes and errors at the gateway can still fail the revision.
+    Observing,
+    /// Rolled out and observed.
+    Succeeded,
+    /// Failed; the last successful revision is being applied.
+    RollingBack,
+    /// Failed; the last successful revision is ready again.
+    RolledBack,
+    /// Failed, and not replaced: there was no revision to return to, or the rollback has failed too.
+    Failed,
+    /// Replaced by a newer revision before it had succeeded or failed.
+    Superseded,
+}
+
+/// Progress of one workload.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct WorkloadStatus {
+    /// Kind, such as `Deployment`.
+    pub kind: String,
+    /// Name of the object in the cluster. That of a Job has a suffix.
+    pub name: String,
+    /// Name by which [`DEPENDS_ON`] refers to it.
+    pub service: String,
+    /// State.
+    pub state: WorkloadState,
+    /// Details for people, such as `1 of 2 updated pods are ready`.
+    pub message: String,
+    /// When the rollout reached the workload. Its progress deadline counts from here.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub started_at: Option<Time>,
+    /// If the revision does not change the workload: the restarts of its containers when the rollout began.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub earlier_restarts: Option<i64>,
+    /// Whether the revision does not change the workload, and it was unhealthy before. It cannot fail the revision.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub was_unhealthy: bool,
+}
+
+/// Runs of one Job of `spec.objects`.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct JobRuns {
+    /// Name in `spec.objects`.
+    pub name: String,
+    /// Revision of the latest run, whose Job has the [`job_name`] of it.
+    pub revision: i64,
+    /// [`entry_digest`] of the latest run.
+    pub digest: String,
+    /// State of the latest run.
+    pub state: RunState,
+    /// [`entry_digest`] of the last run that has completed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub completed_digest: Option<String>,
+}
+
+/// State of the run of a Job.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub enum RunState {
+    /// The name of the Job is chosen, but it may not exist yet.
+    #[default]
+    Pending,
+    /// The Job was created.
+    Running,
+    /// The Job has completed.
+    Completed,
+    /// The Job has failed, or was deleted before it had completed.
+    Failed,
+}
+
+/// State of a workload in the target revision.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub enum WorkloadState {
+    /// Not applied yet, because of its dependencies.
+    #[default]
+    Waiting,
+    /// Applied, but not ready.
+    Progressing,
+    /// All pods are updated and ready.
+    Ready,
+    /// The Job has completed, or does not run in this revision.
+    Completed,
+    /// Has failed the revision.
+    Failed,
+}
+
+impl_custom_resources!(App);
+
+// === impl AppSpec ===
+
+impl AppSpec {
+    /// Returns the digest that identifies the content of a revision.
+    pub fn digest(&self) -> String {
+        digest(&serde_json::json!(self))
+    }
+}
+
+// === impl AppStatus ===
+
+impl AppStatus {
+    /// Returns a kept revision.
+    pub fn revision(&self, number: i64) -> Option<&Revision> {
+        self.revisions.iter().find(|revision| revision.number == number)
+    }
+
+    /// Returns the revision that a failure of revision `number` returns to: the last successful one before it, or else
+    /// the last one that was superseded while it was ready.
+    pub fn fallback(&self, number: i64) -> Option<&Revision> {
+        let earlier = || self.revisions.iter().rev().filter(|revision| revision.number < number);
+        let was_ready =
+            |revision: &&Revision| revision.phase == Phase::Superseded && revision.ready_at.is_some();
+        earlier().find(|revision| revision.phase == Phase::Succeeded).or_else(|| earlier().find(was_ready))
+    }
+}
+
+// === impl Revision ===
+
+impl Revision {
+    /// Returns the content of the revision. `None` if the data of the ControllerRevision does not have the digest of
+    /// this record: whoever may write ControllerRevisions must not decide what the controller applies.
+    pub fn verified_spec(&self, data: &Value) -> Option<AppSpec> {
+        AppSpec::deserialize(data).ok().filter(|spec| spec.digest() == self.digest)
+    }
+
+    /// Like [`Revision::verified_spec`], for a typed ControllerRevision.
+    pub fn verified_spec_of(&self, stored: &ControllerRevision) -> Option<AppSpec> {
+        self.verified_spec(&stored.data.0)
+    }
+}
+
+// === impl Phase ===
+
+impl Phase {
+    /// Returns whether the revision is being rolled out or observed.
+    pub fn is_rolling_out(self) -> bool {
+        matches!(self, Self::Progressing | Self::Observing)
+    }
+
+    /// Returns whether the revision has failed.
+    pub fn has_failed(self) -> bool {
+        matches!(self, Self::RollingBack | Self::RolledBack | Self::Failed)
+    }
+}

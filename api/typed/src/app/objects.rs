@@ -1,0 +1,197 @@
+//! Entries of `spec.objects`: their identity, their digest, and the object that the controller writes for each.
+
+use std::fmt;
+
+use api::quantity::Quantity;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
+use sha2::{Digest as _, Sha256};
+
+use super::{APP_LABEL, APPLIED_DIGEST, APPLIED_REPLICAS, App};
+use crate::object::{Object as _, controller_reference};
+
+/// Path of the size that a claim requests.
+const REQUESTED_STORAGE: &str = "/spec/resources/requests/storage";
+
+/// Identity of an object in the namespace of its App. The version of its API is no part of it.
+#[derive(Clone, Debug, Default, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+#[serde(default)]
+pub struct ObjectId {
+    /// API group; empty for the core group.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub group: String,
+    /// Kind, such as `Deployment`.
+    pub kind: String,
+    /// Name.
+    pub name: String,
+}
+
+/// Kind whose objects are applied in the order of their dependencies, and must become ready.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum WorkloadKind {
+    /// Deployment.
+    Deployment,
+    /// StatefulSet.
+    StatefulSet,
+    /// DaemonSet.
+    DaemonSet,
+    /// Job.
+    Job,
+}
+
+// === impl ObjectId ===
+
+impl ObjectId {
+    /// Creates an identity.
+    pub fn new(group: &str, kind: &str, name: &str) -> Self {
+        Self { group: group.to_owned(), kind: kind.to_owned(), name: name.to_owned() }
+    }
+
+    /// Returns the identity of an entry or an object. Missing parts are empty.
+    pub fn of(object: &Value) -> Self {
+        let group = text(&object["apiVersion"]).split_once('/').map_or("", |(group, _)| group);
+        Self::new(group, text(&object["kind"]), text(&object["metadata"]["name"]))
+    }
+
+    /// Returns whether the object has this group and kind.
+    pub fn is(&self, group: &str, kind: &str) -> bool {
+        self.group == group && self.kind == kind
+    }
+
+    /// Returns whether it is a PersistentVolumeClaim, which an App never owns, prunes or shrinks.
+    pub fn is_claim(&self) -> bool {
+        self.is("", "PersistentVolumeClaim")
+    }
+
+    /// Returns whether it is a Job.
+    pub fn is_job(&self) -> bool {
+        self.workload_kind() == Some(WorkloadKind::Job)
+    }
+
+    /// Returns the kind of a workload, or `None` for any other object.
+    pub fn workload_kind(&self) -> Option<WorkloadKind> {
+        match (self.group.as_str(), self.kind.as_str()) {
+            ("apps", "Deployment") => Some(WorkloadKind::Deployment),
+            ("apps", "StatefulSet") => Some(WorkloadKind::StatefulSet),
+            ("apps", "DaemonSet") => Some(WorkloadKind::DaemonSet),
+            ("batch", "Job") => Some(WorkloadKind::Job),
+            _ => None,
+        }
+    }
+}
+
+impl fmt::Display for ObjectId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.kind, self.name)
+    }
+}
+
+/// Returns the SHA-256 of a JSON value in hexadecimal. The order of the members of objects does not matter.
+pub fn digest(value: &Value) -> String {
+    let mut sorted = value.clone();
+    sorted.sort_all_objects();
+    format!("{:x}", Sha256::digest(sorted.to_string()))
+}
+
+/// Returns the digest whose change makes the controller apply an entry again. That of a Job covers only its template.
+pub fn entry_digest(entry: &Value) -> String {
+    let mut digest = digest(if ObjectId::of(entry).is_job() { &entry["spec"]["template"] } else { entry });
+    digest.truncate(32);
+    digest
+}
+
+/// Returns the name of the Job that a revision creates for the entry with this name.
+pub fn job_name(name: &str, revision: i64) -> String {
+    format!("{name}-{revision}")
+}
+
+/// Returns whether a Service has no cluster IP. That cannot be changed, so the controller replaces such a Service.
+pub fn is_headless(service: &Value) -> bool {
+    service["spec"]["clusterIP"] == "None"
+}
+
+/// Returns the object that the controller writes for an entry: a Job with a create, all others with a forced
+/// server-side apply as [`CONTROLLER`](super::CONTROLLER), after [`keep_live_fields`] if the object exists.
+///
+/// An App without a uid gives no owner reference. The controller also adds the data of a Secret with
+/// [`DATA_FROM`](super::DATA_FROM).
+pub fn desired_object(app: &App, entry: &Value, revision: i64) -> Value {
+    let id = ObjectId::of(entry);
+    let mut object = entry.as_object().cloned().unwrap_or_default();
+    object.remove("status");
+    let metadata = child(&mut object, "metadata");
+    metadata.retain(|field, _| matches!(field.as_str(), "name" | "labels" | "annotations" | "finalizers"));
+    metadata.insert("namespace".into(), app.namespace().into());
+    if !id.is_claim() && !app.uid().is_empty() {
+        metadata.insert("ownerReferences".into(), json!([controller_reference(app)]));
+    }
+    if id.is_job() {
+        metadata.insert("name".into(), job_name(&id.name, revision).into());
+    }
+    child(metadata, "labels").insert(APP_LABEL.into(), app.name().into());
+    let annotations = child(metadata, "annotations");
+    annotations.insert(APPLIED_DIGEST.into(), entry_digest(entry).into());
+    let Some(kind) = id.workload_kind() else { return object.into() };
+    annotations.remove(APPLIED_REPLICAS);
+    if let Some(replicas) = entry["spec"]["replicas"].as_i64() {
+        annotations.insert(APPLIED_REPLICAS.into(), replicas.to_string().into());
+    }
+    let spec = child(&mut object, "spec");
+    child(child(child(spec, "template"), "metadata"), "labels").insert(APP_LABEL.into(), app.name().into());
+    match kind {
+        // The controller sets it when it has recorded the result. A Job that is gone before would have none.
+        WorkloadKind::Job => drop(spec.remove("ttlSecondsAfterFinished")),
+        // An apply removes only fields that it owns, and defaults that remain make `Recreate` invalid.
+        WorkloadKind::Deployment if entry["spec"]["strategy"]["type"] != "Recreate" => {
+            let limits = child(child(spec, "strategy"), "rollingUpdate");
+            for field in ["maxSurge", "maxUnavailable"] {
+                limits.entry(field).or_insert_with(|| "25%".into());
+            }
+        }
+        _ => {}
+    }
+    object.into()
+}
+
+/// Copies to a [`desired_object`] what others have changed in the live one: the size of a claim that is larger, and the
+/// number of replicas unless the entry has a different one than before.
+pub fn keep_live_fields(desired: &mut Value, live: &Value) {
+    let size = |claim: &Value| {
+        let size = claim.pointer(REQUESTED_STORAGE)?;
+        size.as_str()
+            .map_or_else(|| size.to_string(), str::to_owned)
+            .parse::<Quantity>()
+            .ok()
+            .map(|it| it.value())
+    };
+    let applied = |object: &Value| object["metadata"]["annotations"][APPLIED_REPLICAS].clone();
+    let id = ObjectId::of(desired);
+    let path = if id.is_claim() && size(live) > size(desired) {
+        REQUESTED_STORAGE
+    } else if id.workload_kind().is_some() && applied(desired) == applied(live) {
+        "/spec/replicas"
+    } else {
+        return;
+    };
+    if let Some((desired, live)) = desired.pointer_mut(path).zip(live.pointer(path)) {
+        desired.clone_from(live);
+    }
+}
+
+/// Returns a member that is an object. A missing one, or one of another type, becomes an empty object.
+fn child<'a>(parent: &'a mut Map<String, Value>, name: &str) -> &'a mut Map<String, Value> {
+    let mut value = parent.entry(name).or_insert(Value::Null);
+    loop {
+        match value {
+            Value::Object(map) => return map,
+            other => {
+                *other = json!({});
+                value = other;
+            }
+        }
+    }
+}
+
+pub(super) fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}

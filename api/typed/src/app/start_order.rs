@@ -1,0 +1,225 @@
+//! Validation of the objects of an App, and the order in which its workloads start.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use serde_json::Value;
+
+use super::objects::{ObjectId, WorkloadKind, text};
+use super::{AppSpec, DATA_FROM, DEPENDS_ON, SERVICE_LABEL, WAIT_FOR};
+
+/// Maximum length of the name of a Job. With its suffix, it must be a label value.
+const MAX_JOB_NAME: usize = 56;
+
+/// What a workload waits for in another one.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub enum StartCondition {
+    /// One of its updated pods runs.
+    Started,
+    /// All its pods are updated and ready.
+    Healthy,
+    /// The Job has completed.
+    Completed,
+}
+
+/// Dependency of a workload.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct Dependency {
+    /// Position of the other workload in the result of [`AppSpec::workloads`]. It comes earlier.
+    pub position: usize,
+    /// What is waited for.
+    pub condition: StartCondition,
+}
+
+/// Entry of `spec.objects` that is a workload.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Workload<'a> {
+    /// The entry.
+    pub entry: &'a Value,
+    /// Its identity.
+    pub id: ObjectId,
+    /// Its kind.
+    pub kind: WorkloadKind,
+    /// Name by which [`DEPENDS_ON`] refers to it.
+    pub service: &'a str,
+    /// Workloads that it is applied after.
+    pub dependencies: Vec<Dependency>,
+}
+
+/// Reason why the objects of an App cannot be rolled out.
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+pub enum SpecError {
+    /// The entry with this index has no identity.
+    #[error("object {0} needs apiVersion, kind and metadata.name")]
+    Incomplete(usize),
+    /// Two entries have the same identity.
+    #[error("{0} occurs twice; remove or rename one")]
+    Duplicate(ObjectId),
+    /// An entry is an App or a ControllerRevision.
+    #[error("{0} cannot be part of an App; apply it separately")]
+    UnsupportedKind(ObjectId),
+    /// A Secret has data.
+    #[error("{0} has data, which all readers of the App would see; use the annotation {DATA_FROM}")]
+    SecretData(ObjectId),
+    /// A Secret gets its data from one that `spec.secrets` lacks.
+    #[error("{0} gets its data from the Secret {1:?}; add that to spec.secrets")]
+    UnlistedSecret(ObjectId, String),
+    /// The name of a Job leaves no room for the revision.
+    #[error("the name of {0} leaves no room for the revision; use at most {MAX_JOB_NAME} characters")]
+    JobNameTooLong(ObjectId),
+    /// An item of [`DEPENDS_ON`] cannot be parsed.
+    #[error("{0} has the invalid dependency {1:?}; use NAME=started, NAME=healthy or NAME=completed")]
+    InvalidDependency(ObjectId, String),
+    /// [`DEPENDS_ON`] names no workload.
+    #[error("{0} depends on {1:?}, which is no workload of the App")]
+    UnknownDependency(ObjectId, String),
+    /// [`DEPENDS_ON`] waits for the completion of a workload that is no Job.
+    #[error("{0} waits until {1:?} has completed, but only a Job completes; use {1}=healthy")]
+    NeverCompletes(ObjectId, String),
+    /// Names of a cycle, the first one twice.
+    #[error("the dependencies form a cycle: {}", .0.join(" -> "))]
+    Cycle(Vec<String>),
+}
+
+// === impl StartCondition ===
+
+impl fmt::Display for StartCondition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Started => "started",
+            Self::Healthy => "healthy",
+            Self::Completed => "completed",
+        })
+    }
+}
+
+// === impl Workload ===
+
+impl Workload<'_> {
+    /// Returns whether it is a Job that a revision does not wait for, once it has started.
+    pub fn may_run_forever(&self) -> bool {
+        self.kind == WorkloadKind::Job && self.entry["metadata"]["annotations"][WAIT_FOR] == "started"
+    }
+}
+
+// === impl AppSpec ===
+
+impl AppSpec {
+    /// Checks all that does not depend on the cluster.
+    ///
+    /// # Errors
+    /// The first mistake in `objects`.
+    pub fn validate(&self) -> Result<(), SpecError> {
+        let mut seen = BTreeSet::new();
+        for (index, entry) in self.objects.iter().enumerate() {
+            let id = ObjectId::of(entry);
+            if text(&entry["apiVersion"]).is_empty() || id.kind.is_empty() || id.name.is_empty() {
+                return Err(SpecError::Incomplete(index));
+            }
+            if id.is("orlop.dev", "App") || id.is("apps", "ControllerRevision") {
+                return Err(SpecError::UnsupportedKind(id));
+            }
+            if id.is_job() && id.name.len() > MAX_JOB_NAME {
+                return Err(SpecError::JobNameTooLong(id));
+            }
+            if id.is("", "Secret") {
+                let has = |field: &str| entry[field].as_object().is_some_and(|data| !data.is_empty());
+                if has("data") || has("stringData") {
+                    return Err(SpecError::SecretData(id));
+                }
+                let source = entry["metadata"]["annotations"][DATA_FROM].as_str();
+                if let Some(source) = source.filter(|source| !self.secrets.iter().any(|name| name == source))
+                {
+                    return Err(SpecError::UnlistedSecret(id, source.to_owned()));
+                }
+            }
+            if let Some(id) = seen.replace(id) {
+                return Err(SpecError::Duplicate(id));
+            }
+        }
+        self.workloads().map(drop)
+    }
+
+    /// Returns the workloads, each after those that it depends on.
+    ///
+    /// # Errors
+    /// If a dependency is invalid, unknown, or part of a cycle.
+    pub fn workloads(&self) -> Result<Vec<Workload<'_>>, SpecError> {
+        let mut workloads: Vec<Workload<'_>> = self.objects.iter().filter_map(workload).collect();
+        let mut by_service = BTreeMap::<&str, Vec<(usize, WorkloadKind)>>::new();
+        for (position, workload) in workloads.iter().enumerate() {
+            by_service.entry(workload.service).or_default().push((position, workload.kind));
+        }
+        for workload in &mut workloads {
+            let items = text(&workload.entry["metadata"]["annotations"][DEPENDS_ON]).split(',');
+            let items: BTreeSet<&str> = items.map(str::trim).filter(|item| !item.is_empty()).collect();
+            for item in items {
+                let Some((name, condition)) = parse_dependency(item) else {
+                    return Err(SpecError::InvalidDependency(workload.id.clone(), item.to_owned()));
+                };
+                let Some(others) = by_service.get(name) else {
+                    return Err(SpecError::UnknownDependency(workload.id.clone(), name.to_owned()));
+                };
+                for &(position, kind) in others {
+                    if condition == StartCondition::Completed && kind != WorkloadKind::Job {
+                        return Err(SpecError::NeverCompletes(workload.id.clone(), name.to_owned()));
+                    }
+                    workload.dependencies.push(Dependency { position, condition });
+                }
+            }
+        }
+        sort(&workloads)
+    }
+}
+
+/// Returns the value of [`DEPENDS_ON`] for these names and conditions.
+pub fn format_dependencies<'a>(dependencies: impl IntoIterator<Item = (&'a str, StartCondition)>) -> String {
+    let items: Vec<_> =
+        dependencies.into_iter().map(|(name, condition)| format!("{name}={condition}")).collect();
+    items.join(",")
+}
+
+fn parse_dependency(item: &str) -> Option<(&str, StartCondition)> {
+    let (name, condition) = item.split_once('=').unwrap_or((item, "started"));
+    let conditions = [StartCondition::Started, StartCondition::Healthy, StartCondition::Completed];
+    Some((name, conditions.into_iter().find(|each| each.to_string() == condition)?))
+}
+
+fn workload(entry: &Value) -> Option<Workload<'_>> {
+    let (id, metadata) = (ObjectId::of(entry), &entry["metadata"]);
+    let service = metadata["labels"][SERVICE_LABEL].as_str().unwrap_or(text(&metadata["name"]));
+    Some(Workload { entry, kind: id.workload_kind()?, id, service, dependencies: Vec::new() })
+}
+
+/// Sorts by a depth-first search, without recursion. The positions of the input refer to the input.
+fn sort<'a>(workloads: &[Workload<'a>]) -> Result<Vec<Workload<'a>>, SpecError> {
+    let (mut sorted, mut positions, mut entered) = (Vec::new(), BTreeMap::new(), BTreeSet::new());
+    for (root, workload) in workloads.iter().enumerate() {
+        if !entered.insert(root) {
+            continue;
+        }
+        let mut path = vec![(root, workload, workload.dependencies.iter())];
+        while let Some((index, workload, remaining)) = path.last_mut() {
+            let Some(next) = remaining.next().map(|dependency| dependency.position) else {
+                let mut workload = (*workload).clone();
+                for dependency in &mut workload.dependencies {
+                    dependency.position = positions.get(&dependency.position).copied().unwrap_or_default();
+                }
+                positions.insert(*index, sorted.len());
+                sorted.push(workload);
+                path.pop();
+                continue;
+            };
+            let Some(other) = workloads.get(next).filter(|_| !positions.contains_key(&next)) else {
+                continue;
+            };
+            if !entered.insert(next) {
+                let cycle =
+                    path.iter().skip_while(|(index, ..)| *index != next).map(|(_, each, _)| each.service);
+                return Err(SpecError::Cycle(cycle.chain([other.service]).map(str::to_owned).collect()));
+            }
+            path.push((next, other, other.dependencies.iter()));
+        }
+    }
+    Ok(sorted)
+}

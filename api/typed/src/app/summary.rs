@@ -1,0 +1,33 @@
+//! What the status of an App means for those who show it: `rollout`, `status`, `why` and `plan`.
+
+use super::{AppStatus, Phase, WorkloadState};
+
+impl AppStatus {
+    /// Returns what has become of the last revision, if it has failed: `revision 3 has failed (Crashed): …`.
+    pub fn failure(&self) -> Option<String> {
+        let last = self.revisions.last().filter(|last| last.phase.has_failed())?;
+        let reason = last.reason.as_ref().map(|reason| format!(" ({reason})")).unwrap_or_default();
+        let details = last.message.as_ref().map(|message| format!(": {message}")).unwrap_or_default();
+        let target = self.target_revision;
+        let outcome = match last.phase {
+            Phase::RollingBack => format!("rolling back to revision {target}"),
+            Phase::RolledBack => format!("rolled back to revision {target}"),
+            _ if target == last.number => "not rolled back".to_owned(),
+            _ => format!("the rollback to revision {target} has failed too"),
+        };
+        Some(format!("revision {} has failed{reason}{details}; {outcome}", last.number))
+    }
+
+    /// Returns why a Service of the App selects no pod, if that is expected: its workload is `Waiting`, or is a Job
+    /// that has `Completed`. `service` is its [`SERVICE_LABEL`](super::SERVICE_LABEL).
+    pub fn state_without_pods(&self, service: Option<&str>) -> Option<WorkloadState> {
+        let is_progressing = self.phase == Some(Phase::Progressing);
+        let own =
+            self.workloads.iter().filter(|workload| service.is_none_or(|name| name == workload.service));
+        own.map(|workload| workload.state).find(|state| match state {
+            WorkloadState::Waiting => is_progressing,
+            WorkloadState::Completed => service.is_some(),
+            _ => false,
+        })
+    }
+}
