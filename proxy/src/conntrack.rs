@@ -14,7 +14,7 @@ use hostnet::netns;
 use hostnet::nfnetlink::{
     NLM_F_ACK, NLM_F_DUMP, NetlinkError, NlAttributes, NlBatch, Socket, attribute, number,
 };
-use proxy_core::services::{Backend, Frontend, Protocol};
+use proxy_core::services::{ANY_PORT, Backend, Frontend, Protocol};
 
 /// Timeouts in seconds, as in the defaults of kube-proxy. With the kernel's 60 seconds for `CLOSE_WAIT`, a half-closed
 /// connection loses its NAT while it waits for a slow response.
@@ -122,7 +122,12 @@ fn is_stale(
     }
     let (address, port) = original.destination;
     let mut frontend = Frontend { address, protocol: Protocol::Udp, port };
-    if !stale.contains(&frontend) && !backends.contains_key(&frontend) {
+    let is_known = |frontend: &Frontend| stale.contains(frontend) || backends.contains_key(frontend);
+    let all_ports = Frontend { port: ANY_PORT, ..frontend };
+    if !is_known(&frontend) && is_known(&all_ports) {
+        frontend = all_ports;
+    }
+    if !is_known(&frontend) {
         // A flow that was masqueraded but not translated by DNAT goes to another host. Its port only happens to equal
         // that of a node port.
         if reply.source == original.destination && reply.destination != original.source {
@@ -131,8 +136,9 @@ fn is_stale(
         frontend.address = IpFamily::of(address).unspecified();
     }
     let current = backends.get(&frontend).map(Vec::as_slice).unwrap_or_default();
-    stale.contains(&frontend)
-        && !current.iter().any(|backend| reply.source == (backend.address, backend.port))
+    let target =
+        |backend: &Backend| (backend.address, if backend.port == ANY_PORT { port } else { backend.port });
+    stale.contains(&frontend) && !current.iter().any(|backend| reply.source == target(backend))
 }
 
 fn address(tuple: &[u8], (ipv4, ipv6): (u16, u16)) -> Option<IpAddr> {
@@ -173,21 +179,24 @@ mod tests {
 
     const CLIENT: &str = "10.244.0.9:4000";
 
-    /// The UDP frontends 10.96.0.7:53 and 0.0.0.0:53 have the backends 10.244.0.2:53 and 10.244.0.3:53; both may have
-    /// stale flows.
+    /// The UDP frontends 10.96.0.7:53 and 0.0.0.0:53 have the backends 10.244.0.2:53 and 10.244.0.3:53, and all ports
+    /// of 10.96.0.8 have 10.244.0.4. All may have stale flows.
     fn check(destination: &str, reply_source: &str, reply_destination: &str, expected: bool) {
         let parse = |text: &str| -> (IpAddr, u16) {
             let (address, port) = text.split_once(':').unwrap();
             (address.parse().unwrap(), port.parse().unwrap())
         };
-        let backends: BTreeMap<Frontend, Vec<Backend>> =
-            [("10.96.0.7:53", "10.244.0.2:53"), ("0.0.0.0:53", "10.244.0.3:53")]
-                .map(|(frontend, backend)| (parse(frontend), parse(backend)))
-                .map(|((address, port), (pod_ip, pod_port))| {
-                    let backend = Backend { address: pod_ip, port: pod_port, is_local: true };
-                    (Frontend { address, protocol: Protocol::Udp, port }, vec![backend])
-                })
-                .into();
+        let backends: BTreeMap<Frontend, Vec<Backend>> = [
+            ("10.96.0.7:53", "10.244.0.2:53"),
+            ("10.96.0.8:0", "10.244.0.4:0"),
+            ("0.0.0.0:53", "10.244.0.3:53"),
+        ]
+        .map(|(frontend, backend)| (parse(frontend), parse(backend)))
+        .map(|((address, port), (pod_ip, pod_port))| {
+            let backend = Backend { address: pod_ip, port: pod_port, is_local: true };
+            (Frontend { address, protocol: Protocol::Udp, port }, vec![backend])
+        })
+        .into();
         let stale: BTreeSet<Frontend> = backends.keys().copied().collect();
         let tuple = |source, destination| Tuple {
             source: parse(source),
@@ -204,6 +213,8 @@ mod tests {
         check("10.96.0.7:53", "10.244.0.8:53", CLIENT, true);
         check("10.96.0.7:53", "10.96.0.7:53", CLIENT, true);
         check("10.96.0.7:54", "10.244.0.8:53", CLIENT, false);
+        check("10.96.0.8:53", "10.244.0.4:53", CLIENT, false);
+        check("10.96.0.8:54", "10.244.0.8:54", CLIENT, true);
     }
 
     #[test]

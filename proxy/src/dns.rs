@@ -197,7 +197,7 @@ impl DnsHandler {
             return DnsResponse { code: ResponseCode::FormErr, ..DnsResponse::default() };
         };
         let query = info.query.original();
-        let (mut local, external_name) = self.local(query.name(), query.query_type());
+        let (mut local, external_name) = self.local(request.src().ip(), query.name(), query.query_type());
         let Some(external_name) = external_name else { return local };
         let mut question =
             Question { query: query.clone(), flags: flags(request), is_udp: info.protocol == Protocol::Udp };
@@ -216,12 +216,12 @@ impl DnsHandler {
 
     /// Resolves a name from the zone. Also returns the name to forward, if the name itself or the target of its CNAME
     /// is outside the cluster.
-    fn local(&self, name: &Name, kind: RecordType) -> (DnsResponse, Option<Name>) {
+    fn local(&self, client: IpAddr, name: &Name, kind: RecordType) -> (DnsResponse, Option<Name>) {
         let zone = self.zone.load();
         let mut sections = DnsResponse { authoritative: true, ..DnsResponse::default() };
         let mut name = name.clone();
         for _ in 0..MAX_CNAME_LOOKUPS {
-            let records = match zone.answer(&name.to_ascii(), query_type(kind)) {
+            let records = match zone.answer_client(client, &name.to_ascii(), query_type(kind)) {
                 LookupResult::NotAuthoritative => return (sections, Some(name)),
                 LookupResult::NotSynced => {
                     return (DnsResponse { code: ResponseCode::ServFail, ..DnsResponse::default() }, None);

@@ -473,6 +473,9 @@ impl ProxyServer {
                 self.events.event(&**service, EventType::Warning, "InvalidDNSConfig", problem.clone());
             }
         }
+        for (namespace, name) in &pods {
+            zone.set_pod(namespace, name, local_pods.get_by_name(namespace, name).map(AsRef::as_ref));
+        }
         zone.mark_synced();
         self.zone.store(Arc::new(zone));
         updates.extend(pods.into_iter().map(|(namespace, name)| {

@@ -2,7 +2,7 @@
 //!
 //! The map `frontends` maps address, protocol and port to the ID of a chain, and the map `chain-ids` this ID to the chain.
 //! That chain picks a backend number, and the map `backends` maps address, protocol, port and number to the backend's
-//! address and port. Node ports and internal clients have their own variants of these maps.
+//! address and port. Node ports, Services with all ports and internal clients have their own variants of these maps.
 //!
 //! `frontends` could refer to chains directly. But whenever a verdict is added, the kernel validates all verdicts of the
 //! table, so a change would take longer with each Service.
@@ -20,7 +20,7 @@ use hostnet::nftables::{
     self, Fingerprint, Hook, NftExpr, NftTransaction, REGISTER, address_bytes, address_registers,
     load_address, match_network, table_family,
 };
-use proxy_core::ruleset::{Clients, Entry, RulesetChange};
+use proxy_core::ruleset::{Clients, Entry, FrontendKey, RulesetChange};
 use proxy_core::services::Protocol;
 
 use crate::icmp_protocol;
@@ -195,8 +195,10 @@ fn add_dispatch_chain(
     transaction
         .add_rule(chain, &[&frontend_key(family, REGISTER, Scope::default())[..], &restricted].concat());
     for clients in clients {
-        transaction.add_rule(chain, &dispatch(family, FRONTENDS, Scope::new(false, *clients)));
+        transaction
+            .add_rule(chain, &dispatch(family, FRONTENDS, Scope::new(FrontendKey::AddressAndPort, *clients)));
     }
+    transaction.add_rule(chain, &dispatch(family, FRONTENDS, Scope::new(FrontendKey::Address, Clients::All)));
     // An address of the pool is a local address of the node that announces it, but only has the ports of its Service.
     let in_pool = [
         load_address(family, REGISTER, Destination),
@@ -219,7 +221,7 @@ fn add_dispatch_chain(
     for clients in clients {
         transaction.add_rule(
             chain,
-            &[&is_node[..], &dispatch(family, FRONTENDS, Scope::new(true, *clients))].concat(),
+            &[&is_node[..], &dispatch(family, FRONTENDS, Scope::new(FrontendKey::Port, *clients))].concat(),
         );
     }
     transaction.add_rule(chain, &[is_node, dispatch(family, HOST_PORTS, Scope::default())].concat());

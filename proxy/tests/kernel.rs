@@ -24,7 +24,7 @@ use preconditions::harness::{self, Failed, Test, Threads};
 use preconditions::{IP, NF_TABLES, NFT, ROOT};
 use proxy::{ClusterCidrs, LocalhostProxy, Proxier};
 use proxy_core::services::{
-    AddressUse, Backend, BackendPool, Frontend, Protocol, ServiceRules, SessionAffinity,
+    ANY_PORT, AddressUse, Backend, BackendPool, Frontend, Protocol, ServiceRules, SessionAffinity,
 };
 use proxy_core::zone::ClusterZone;
 
@@ -42,6 +42,7 @@ fn main() -> ExitCode {
     let tests = vec![
         trial("service_ip_balances_over_all_backends", service_ip_balances),
         trial("client_stays_with_its_backend_until_it_is_removed", client_ip_affinity),
+        trial("service_with_all_ports_keeps_the_port", all_ports),
         trial("client_ip_affinity_expires", affinity_expires),
         trial("service_without_backends_refuses_connections", no_backends_refuses),
         trial("additional_service_cidr_is_served", additional_range),
@@ -176,6 +177,26 @@ fn service_ip_balances(mut node: Node) -> Result<(), Failed> {
     assert_eq!(responses(SERVICE_IP, 80), BTreeSet::from([POD_A.to_string(), POD_B.to_string()]));
     node.apply(rules(Protocol::Tcp, SERVICE_IP, &[POD_B], SessionAffinity::None));
     assert_eq!(responses(SERVICE_IP, 80), BTreeSet::from([POD_B.to_string()]));
+    Ok(())
+}
+
+fn all_ports_rules(address: IpAddr, selection: SessionAffinity) -> ServiceRules {
+    let backends = vec![Backend { address, port: ANY_PORT, is_local: true }];
+    let frontend = Frontend { address: SERVICE_IP, protocol: Protocol::Tcp, port: ANY_PORT };
+    BTreeMap::from([(frontend, BackendPool { backends, selection, ..BackendPool::default() })])
+}
+
+fn all_ports(mut node: Node) -> Result<(), Failed> {
+    serve(POD_A);
+    serve(POD_B);
+    for selection in [SessionAffinity::None, SessionAffinity::ClientIp(60)] {
+        let mut all = rules(Protocol::Tcp, SERVICE_IP, &[POD_A], selection);
+        all.extend(all_ports_rules(POD_B, selection));
+        node.apply(all);
+        assert_eq!(fetch(SERVICE_IP, 80)?, POD_A.to_string());
+        assert_eq!(fetch(SERVICE_IP, 8080)?, POD_B.to_string());
+        assert_eq!(fetch(SERVICE_IP, 8081).unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
+    }
     Ok(())
 }
 
@@ -342,6 +363,7 @@ fn nft_lists_rules(mut node: Node) -> Result<(), Failed> {
         pool.internal_backends.clone_from(&pool.backends);
         pool.source_ranges = Some(vec![NODE.into()]);
     }
+    all.extend(all_ports_rules(POD_A, SessionAffinity::None));
     node.apply(all);
     proxy::masquerade::install("orlop0", "10.89.0.0/24".parse::<hostnet::Ipv4Net>()?)?;
     fetch(SERVICE_IP, 80)?;

@@ -148,6 +148,8 @@ pub enum NftExpr {
     Return,
     /// Translate the destination to the address and port in two registers.
     DestinationNat { address: u32, port: u32 },
+    /// Translate the destination to the address in a register, and keep the port.
+    DestinationAddressNat { address: u32 },
     /// Translate the source to the address in a register.
     SourceNat { address: u32 },
     /// Translate the source to the address of the outgoing interface.
@@ -518,6 +520,9 @@ fn encode(expression: &NftExpr, family: u8) -> (&'static str, Option<NlAttribute
         NftExpr::DestinationNat { address, port } => {
             let to = attributes.number(1, 1).number(2, u32::from(family));
             ("nat", to.number(3, *address).number(5, *port))
+        }
+        NftExpr::DestinationAddressNat { address } => {
+            ("nat", attributes.number(1, 1).number(2, u32::from(family)).number(3, *address))
         }
         NftExpr::SourceNat { address } => {
             ("nat", attributes.number(1, 0).number(2, u32::from(family)).number(3, *address))

@@ -10,7 +10,9 @@ use std::net::IpAddr;
 
 use cidr_core::IpNet;
 
-use crate::services::{AddressUse, Backend, BackendPool, Frontend, Protocol, ServiceRules, SessionAffinity};
+use crate::services::{
+    ANY_PORT, AddressUse, Backend, BackendPool, Frontend, Protocol, ServiceRules, SessionAffinity,
+};
 
 /// Clients that an entry of a frontend applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,6 +38,31 @@ pub enum Chain {
     Select(Selector),
 }
 
+/// Fields of a packet that identify a frontend, besides the protocol.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum FrontendKey {
+    /// Destination address and port.
+    #[default]
+    AddressAndPort,
+    /// Destination port: the frontend is a node port.
+    Port,
+    /// Destination address: the frontend has [`ANY_PORT`].
+    Address,
+}
+
+impl FrontendKey {
+    /// Returns the fields that identify a frontend.
+    pub fn of(frontend: Frontend) -> FrontendKey {
+        if frontend.address.is_unspecified() {
+            FrontendKey::Port
+        } else if frontend.port == ANY_PORT {
+            FrontendKey::Address
+        } else {
+            FrontendKey::AddressAndPort
+        }
+    }
+}
+
 /// Selection of one of several backends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Selector {
@@ -45,8 +72,8 @@ pub struct Selector {
     pub size: u32,
     /// Whether connections are marked for masquerading.
     pub masquerade: bool,
-    /// Whether the frontends have the unspecified address.
-    pub is_node_port: bool,
+    /// What identifies the frontends.
+    pub key: FrontendKey,
     /// Whose backends are looked up.
     pub clients: Clients,
 }
@@ -217,14 +244,8 @@ impl Ruleset {
                 0 if pool.internal_backends.is_empty() => Chain::Reject,
                 0 => Chain::Drop,
                 size => {
-                    let is_node_port = frontend.address.is_unspecified();
-                    Chain::Select(Selector {
-                        selection: pool.selection,
-                        size,
-                        masquerade,
-                        is_node_port,
-                        clients,
-                    })
+                    let key = FrontendKey::of(frontend);
+                    Chain::Select(Selector { selection: pool.selection, size, masquerade, key, clients })
                 }
             };
             let id = self.chain_id(chain);

@@ -9,6 +9,7 @@ pub(crate) mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
+use api_typed::annotations::ALL_PORTS;
 use api_typed::endpoints::HEADLESS_LABEL;
 use api_typed::load_balancer::{has_local_policy, host_address, is_excluded, node_address};
 use api_typed::object::Object;
@@ -25,6 +26,10 @@ const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 const PROXY_NAME_LABEL: &str = "service.kubernetes.io/service-proxy-name";
 /// Default of `sessionAffinityConfig.clientIP.timeoutSeconds`.
 const DEFAULT_AFFINITY_SECONDS: u32 = 10_800;
+
+/// Port of a frontend that stands for all ports of its address which have no other frontend. Its backends have this port
+/// too, and get each connection on the port that the client has chosen.
+pub const ANY_PORT: u16 = 0;
 
 /// Transport of a frontend.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -75,7 +80,7 @@ pub struct Frontend {
     pub address: IpAddr,
     /// Transport.
     pub protocol: Protocol,
-    /// Port in host byte order.
+    /// Port in host byte order, or [`ANY_PORT`].
     pub port: u16,
 }
 
@@ -259,16 +264,34 @@ pub fn build_service_rules(service: &Service, slices: &[&EndpointSlice], node: &
             let node_port = Frontend { address: family.unspecified(), protocol, port };
             rules.insert(node_port, BackendPool { exclusive: true, ..external });
         }
-        let backends = match spec.internal_traffic_policy.as_deref() {
-            Some("Local") => endpoints.local(),
-            _ => endpoints.all(),
-        };
-        let internal = BackendPool { backends, exclusive: true, ..plain.clone() };
         for address in cluster_ips(service).filter(|it| family.has(*it)) {
-            rules.insert(frontend(address), internal.clone());
+            rules.insert(frontend(address), cluster_ip_pool(service, spec, &endpoints));
+        }
+    }
+    for address in cluster_ips(service).filter(|_| has_all_ports(service)) {
+        let pool =
+            cluster_ip_pool(service, spec, &PortEndpoints::any_port(IpFamily::of(address), slices, node));
+        for protocol in [Protocol::Tcp, Protocol::Udp] {
+            rules.insert(Frontend { address, protocol, port: ANY_PORT }, pool.clone());
         }
     }
     rules
+}
+
+/// Returns whether the cluster IP of a Service also forwards the ports that it does not declare.
+pub fn has_all_ports(service: &Service) -> bool {
+    service.annotation(ALL_PORTS) == Some("true")
+}
+
+fn cluster_ip_pool(service: &Service, spec: &ServiceSpec, endpoints: &PortEndpoints) -> BackendPool {
+    let is_local = spec.internal_traffic_policy.as_deref() == Some("Local");
+    let mut backends = if is_local { endpoints.local() } else { endpoints.all() };
+    // In Docker, a container is reachable before it is healthy, and its health check may depend on that.
+    if backends.is_empty() && has_all_ports(service) {
+        backends = endpoints.not_terminating();
+        backends.retain(|backend| backend.is_local || !is_local);
+    }
+    BackendPool { backends, exclusive: true, selection: session_affinity(spec), ..BackendPool::default() }
 }
 
 fn session_affinity(spec: &ServiceSpec) -> SessionAffinity {

@@ -3,16 +3,19 @@
 //! Follows the specification of DNS-based service discovery for Kubernetes, version 1.1.0
 //! (<https://github.com/kubernetes/dns/blob/master/docs/specification.md>).
 
+mod aliases;
 mod custom;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
-use imbl::OrdMap;
-use k8s_openapi::api::core::v1::Service;
+use imbl::{OrdMap, OrdSet};
+use k8s_openapi::api::core::v1::{Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 
+use self::aliases::ShortNameClients;
+pub use self::aliases::{ALIAS_SUBDOMAIN, MAX_DNS_ALIASES, dns_aliases, first_excess_alias};
 pub use self::custom::CustomRecords;
 
 /// Namespace and name of the Service of the cluster DNS.
@@ -81,6 +84,7 @@ struct ServiceRecords {
     /// empty label, so only a query for the service itself finds it.
     ports: BTreeSet<(String, String, u16, Option<String>)>,
     headless: bool,
+    aliases: BTreeSet<String>,
 }
 
 /// Name of an address.
@@ -99,6 +103,9 @@ pub struct ClusterZone {
     services: OrdMap<(String, String), ServiceRecords>,
     /// Names of each address. An endpoint can belong to several services.
     addresses: OrdMap<IpAddr, BTreeSet<ReverseName>>,
+    /// Namespace, alias, and name of a Service that has it. As in Docker, several can have the same one.
+    aliases: OrdSet<(String, String, String)>,
+    short_name_clients: ShortNameClients,
     custom: Arc<CustomRecords>,
     /// Whether services may be missing.
     is_partial: bool,
@@ -112,6 +119,8 @@ impl ClusterZone {
             domain,
             services: OrdMap::new(),
             addresses: OrdMap::new(),
+            aliases: OrdSet::new(),
+            short_name_clients: ShortNameClients::default(),
             custom: Arc::default(),
             is_partial: false,
         }
@@ -156,7 +165,12 @@ impl ClusterZone {
         }
         let key = (namespace.to_owned(), name.to_owned());
         let base = format!("{name}.{namespace}.svc.{}.", self.domain);
-        for (address, name) in reverse_records(&self.services.remove(&key).unwrap_or_default(), &base) {
+        let alias_key = |alias: &String| (namespace.to_owned(), alias.clone(), name.to_owned());
+        let previous = self.services.remove(&key).unwrap_or_default();
+        for alias in &previous.aliases {
+            self.aliases.remove(&alias_key(alias));
+        }
+        for (address, name) in reverse_records(&previous, &base) {
             let Some(names) = self.addresses.get_mut(&address) else { continue };
             names.remove(&name);
             if names.is_empty() {
@@ -164,11 +178,32 @@ impl ClusterZone {
             }
         }
         let Some((service, slices)) = service else { return };
-        let names = names(service, slices);
+        let names = ServiceRecords { aliases: dns_aliases(service), ..names(service, slices) };
+        self.aliases.extend(names.aliases.iter().map(alias_key));
         for (address, name) in reverse_records(&names, &base) {
             self.addresses.entry(address).or_default().insert(name);
         }
         self.services.insert(key, names);
+    }
+
+    /// Records a pod of this node, which may ask for short names. `None` removes it.
+    pub fn set_pod(&mut self, namespace: &str, name: &str, pod: Option<&Pod>) {
+        self.short_name_clients.set((namespace.to_owned(), name.to_owned()), pod);
+    }
+
+    /// Like [`ClusterZone::answer`], but a pod that has asked for it also finds the names of its namespace without a
+    /// search domain.
+    pub fn answer_client(&self, client: IpAddr, name: &str, query_type: QueryType) -> LookupResult {
+        let result = self.answer(name, query_type);
+        let (LookupResult::NotAuthoritative, Some(namespace)) =
+            (&result, self.short_name_clients.namespace(client))
+        else {
+            return result;
+        };
+        let name = name.trim_end_matches('.');
+        let below = |label| self.answer(&format!("{name}.{namespace}.{label}.{}", self.domain), query_type);
+        let mut found = ["svc", ALIAS_SUBDOMAIN].into_iter().map(below);
+        found.find(|it| matches!(it, LookupResult::Records(_))).unwrap_or(result)
     }
 
     /// Looks up `name`, which is case-insensitive and may end with a dot.
@@ -199,9 +234,10 @@ impl ClusterZone {
             ["dns-version"] if query_type == QueryType::Txt => {
                 LookupResult::Records(vec![Record::Txt("1.1.0".to_owned())])
             }
-            ["dns-version"] | ["svc"] | ["pod"] => LookupResult::Records(Vec::new()),
-            ["svc", namespace] => self.namespace(namespace),
-            ["svc", namespace, service, prefix @ ..] => self.service(namespace, service, prefix, query_type),
+            ["dns-version" | "svc" | "pod" | ALIAS_SUBDOMAIN] => LookupResult::Records(Vec::new()),
+            ["svc" | ALIAS_SUBDOMAIN, namespace] => self.namespace(namespace),
+            ["svc", namespace, path @ ..] => self.in_namespace(namespace, path, query_type),
+            [ALIAS_SUBDOMAIN, namespace, path @ ..] => self.alias(namespace, path, query_type),
             ["pod", _namespace, address] => pod(address, query_type),
             _ => LookupResult::NxDomain,
         }
@@ -211,6 +247,29 @@ impl ClusterZone {
         let first = (namespace.to_owned(), String::new());
         let known = self.services.range(first..).next().is_some_and(|((found, _), _)| found == namespace);
         if known { LookupResult::Records(Vec::new()) } else { LookupResult::NxDomain }
+    }
+
+    /// Looks up the labels of a name below a namespace, the last one first. The names of Services hide aliases.
+    fn in_namespace(&self, namespace: &str, path: &[&str], query_type: QueryType) -> LookupResult {
+        let [service, prefix @ ..] = path else { return LookupResult::NxDomain };
+        match self.service(namespace, service, prefix, query_type) {
+            LookupResult::NxDomain if prefix.is_empty() => self.alias(namespace, path, query_type),
+            result => result,
+        }
+    }
+
+    /// Looks up the labels of an alias, the last one first.
+    fn alias(&self, namespace: &str, path: &[&str], query_type: QueryType) -> LookupResult {
+        let alias = Vec::from_iter(path.iter().rev().copied()).join(".");
+        let owners = self.aliases.range((namespace.to_owned(), alias.clone(), String::new())..);
+        let owners =
+            owners.take_while(|(other_namespace, other, _)| other_namespace == namespace && *other == alias);
+        let found =
+            owners.filter_map(|(_, _, service)| match self.service(namespace, service, &[], query_type) {
+                LookupResult::Records(records) => Some(records),
+                _ => None,
+            });
+        found.reduce(|all, more| [all, more].concat()).map_or(LookupResult::NxDomain, LookupResult::Records)
     }
 
     fn service(

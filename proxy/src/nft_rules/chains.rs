@@ -5,7 +5,7 @@ use hostnet::ipv4::MASQUERADE_MARK;
 use hostnet::nftables::{
     HeaderAddress, NftExpr, NftTransaction, REGISTER, VERDICT, address_registers, load_address, set_mark,
 };
-use proxy_core::ruleset::{Chain, Selector};
+use proxy_core::ruleset::{Chain, FrontendKey, Selector};
 use proxy_core::services::{Protocol, SessionAffinity};
 
 use super::elements::{AFFINITY, AFFINITY_BACKENDS, AFFINITY_IDS, BACKENDS, CHAINS, Scope, chain_name};
@@ -22,8 +22,12 @@ struct Registers {
 impl Registers {
     fn new(family: IpFamily, scope: Scope) -> Registers {
         let width = address_registers(family);
-        let (frontend, address) = (REGISTER + width, if scope.is_node_port { 0 } else { width });
-        Registers { frontend, value: frontend + address + 2 }
+        let length = match scope.key {
+            FrontendKey::AddressAndPort => width + 2,
+            FrontendKey::Port => 2,
+            FrontendKey::Address => width + 1,
+        };
+        Registers { frontend: REGISTER + width, value: REGISTER + width + length }
     }
 
     /// Evaluates an expression that loads an ID into `value`, where it can be part of another key.
@@ -43,10 +47,15 @@ impl Registers {
 
 /// Loads the key of a packet's frontend into the registers from `first`.
 pub fn frontend_key(family: IpFamily, first: u32, scope: Scope) -> Vec<NftExpr> {
-    let address = (!scope.is_node_port).then(|| load_address(family, first, HeaderAddress::Destination));
-    let register = if scope.is_node_port { first } else { first + address_registers(family) };
+    let address = load_address(family, first, HeaderAddress::Destination);
+    let register = if scope.key == FrontendKey::Port { first } else { first + address_registers(family) };
+    let protocol = NftExpr::Protocol { register };
     let port = NftExpr::TransportHeader { register: register + 1, offset: 2, length: 2 };
-    address.into_iter().chain([NftExpr::Protocol { register }, port]).collect()
+    match scope.key {
+        FrontendKey::AddressAndPort => vec![address, protocol, port],
+        FrontendKey::Port => vec![protocol, port],
+        FrontendKey::Address => vec![address, protocol],
+    }
 }
 
 /// Goes to the chain that `map` has for a packet's frontend.
@@ -79,14 +88,17 @@ pub fn add(transaction: &mut NftTransaction, family: IpFamily, chain: &Chain) {
 }
 
 fn selection_rules(family: IpFamily, selector: &Selector) -> Vec<Vec<NftExpr>> {
-    let scope = Scope::new(selector.is_node_port, selector.clients);
+    let scope = Scope::new(selector.key, selector.clients);
     let registers @ Registers { frontend, value } = Registers::new(family, scope);
     let key = frontend_key(family, frontend, scope);
     let pick = registers.load_id(NftExpr::Random { register: value, modulus: selector.size });
     let lookup = |map: &str, key, into| NftExpr::Lookup { set: scope.name(map), key, into: Some(into) };
     let find_in = |map: &str| [lookup(map, frontend, value + 1)];
-    let translate =
-        [NftExpr::DestinationNat { address: value + 1, port: value + 1 + address_registers(family) }];
+    let address = value + 1;
+    let translate = [match selector.key {
+        FrontendKey::Address => NftExpr::DestinationAddressNat { address },
+        _ => NftExpr::DestinationNat { address, port: address + address_registers(family) },
+    }];
     let mut rules = Vec::new();
     if selector.masquerade {
         rules.push(set_mark(MASQUERADE_MARK, true).to_vec());

@@ -3,8 +3,8 @@
 
 use hostnet::nftables::Field::{Address, Mark, Port, Protocol};
 use hostnet::nftables::{Element, ElementValue, Field, MapType, NftTransaction, address_bytes};
-use proxy_core::ruleset::{Chain, Clients, Entry};
-use proxy_core::services::{Frontend, SessionAffinity};
+use proxy_core::ruleset::{Chain, Clients, Entry, FrontendKey};
+use proxy_core::services::{ANY_PORT, Frontend, SessionAffinity};
 
 /// Frontend → chain ID.
 pub const FRONTENDS: &str = "frontends";
@@ -35,42 +35,56 @@ pub const POOL_ADDRESSES: &str = "pool-addresses";
 /// the key could tell them apart too, but `nft` cannot parse such a rule.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Scope {
-    /// Whether they have the unspecified address, which their keys leave out.
-    pub is_node_port: bool,
+    /// Fields that their keys have.
+    pub key: FrontendKey,
     /// Whether they are for [`Clients::Internal`].
     is_internal: bool,
 }
 
 impl Scope {
-    /// Returns the scope of the node ports, or of the other frontends, for `clients`.
-    pub fn new(is_node_port: bool, clients: Clients) -> Scope {
-        Scope { is_node_port, is_internal: clients == Clients::Internal }
+    /// Returns the scope of the frontends with such a key, for `clients`.
+    pub fn new(key: FrontendKey, clients: Clients) -> Scope {
+        Scope { key, is_internal: clients == Clients::Internal }
     }
 
     fn of(frontend: Frontend, clients: Clients) -> Scope {
-        Scope::new(frontend.address.is_unspecified(), clients)
+        Scope::new(FrontendKey::of(frontend), clients)
     }
 
     /// Returns the name of this scope's variant of a map.
     pub fn name(self, map: &str) -> String {
-        let node = if self.is_node_port { "-node" } else { "" };
         let internal = if self.is_internal { "-internal" } else { "" };
-        format!("{map}{node}{internal}")
+        format!("{map}{}{internal}", key_suffix(self.key))
     }
 
     /// Returns the key of a frontend, followed by other fields.
     fn key(self, frontend: Frontend, rest: &[u8]) -> Vec<u8> {
-        let address = if self.is_node_port { Vec::new() } else { address_bytes(frontend.address) };
+        let address =
+            if self.key == FrontendKey::Port { Vec::new() } else { address_bytes(frontend.address) };
         [&address[..], &[frontend.protocol.number(), 0, 0, 0], &port_field(frontend.port), rest].concat()
+    }
+}
+
+fn key_suffix(key: FrontendKey) -> &'static str {
+    match key {
+        FrontendKey::AddressAndPort => "",
+        FrontendKey::Port => "-node",
+        FrontendKey::Address => "-all-ports",
     }
 }
 
 /// Adds all sets and maps, without elements.
 pub fn add_sets(transaction: &mut NftTransaction) {
     const FRONTEND: &[Field] = &[Address, Protocol, Port];
-    let (id, backend) = (MapType::Data(&[Mark]), MapType::Data(&[Address, Port]));
-    for (is_node_port, is_internal) in [(false, false), (false, true), (true, false), (true, true)] {
-        let (scope, frontend) = (Scope { is_node_port, is_internal }, &FRONTEND[usize::from(is_node_port)..]);
+    let (id, with_port) = (MapType::Data(&[Mark]), MapType::Data(&[Address, Port]));
+    for (key, is_internal, frontend, backend) in [
+        (FrontendKey::AddressAndPort, false, FRONTEND, with_port),
+        (FrontendKey::AddressAndPort, true, FRONTEND, with_port),
+        (FrontendKey::Port, false, &[Protocol, Port], with_port),
+        (FrontendKey::Port, true, &[Protocol, Port], with_port),
+        (FrontendKey::Address, false, &[Address, Protocol], MapType::Data(&[Address])),
+    ] {
+        let scope = Scope { key, is_internal };
         let (with_client, with_id) = ([&[Address], frontend].concat(), [frontend, &[Mark]].concat());
         transaction.add_set(&scope.name(FRONTENDS), frontend, id);
         transaction.add_set(&scope.name(BACKENDS), &with_id, backend);
@@ -114,7 +128,7 @@ pub fn element(entry: &Entry) -> Element {
         Entry::Frontend(frontend, _, id) => (scope.key(frontend, &[]), Data(id.to_ne_bytes().into())),
         Entry::Backend(frontend, _, number, backend)
         | Entry::AffinityBackend(frontend, _, number, backend) => {
-            let value = [address_bytes(backend.address), port_field(backend.port).into()].concat();
+            let value = [address_bytes(backend.address), port_field(backend.port)].concat();
             (scope.key(frontend, &number.to_ne_bytes()), Data(value))
         }
         Entry::AffinityId(frontend, _, number, id) => {
@@ -129,9 +143,10 @@ pub fn element(entry: &Entry) -> Element {
     }
 }
 
-fn port_field(port: u16) -> [u8; 4] {
+/// Returns the bytes of a port. Keys and values have no field for [`ANY_PORT`].
+fn port_field(port: u16) -> Vec<u8> {
     let [high, low] = port.to_be_bytes();
-    [high, low, 0, 0]
+    if port == ANY_PORT { Vec::new() } else { vec![high, low, 0, 0] }
 }
 
 /// Returns the name of a chain, such as `random-3-masquerade`.
@@ -148,7 +163,7 @@ pub fn chain_name(chain: &Chain) -> String {
     };
     let suffixes = [
         (selector.masquerade, "-masquerade"),
-        (selector.is_node_port, "-node"),
+        (true, key_suffix(selector.key)),
         (selector.clients == Clients::Internal, "-internal"),
         (selector.clients == Clients::HostIp, "-host-ip"),
     ];

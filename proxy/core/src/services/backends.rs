@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use cidr_core::IpFamily;
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointHints, EndpointSlice};
 
-use super::{Backend, LocalNode, addresses, port_number};
+use super::{ANY_PORT, Backend, LocalNode, addresses, port_number};
 
 /// Endpoints of one port of a Service, each with its port number.
 pub struct PortEndpoints<'a> {
@@ -18,9 +18,23 @@ pub struct PortEndpoints<'a> {
 impl<'a> PortEndpoints<'a> {
     /// Collects the endpoints of a port in one family.
     pub fn new(port_name: &str, family: IpFamily, slices: &[&'a EndpointSlice], node: &'a LocalNode) -> Self {
+        Self::collect(|slice| target_port(port_name, slice), family, slices, node)
+    }
+
+    /// Collects all endpoints in one family, with [`ANY_PORT`].
+    pub fn any_port(family: IpFamily, slices: &[&'a EndpointSlice], node: &'a LocalNode) -> Self {
+        Self::collect(|_| Some(ANY_PORT), family, slices, node)
+    }
+
+    fn collect(
+        port: impl Fn(&EndpointSlice) -> Option<u16>,
+        family: IpFamily,
+        slices: &[&'a EndpointSlice],
+        node: &'a LocalNode,
+    ) -> Self {
         let mut endpoints = Vec::new();
         for slice in slices.iter().filter(|slice| slice.address_type == family.name()) {
-            if let Some(number) = target_port(port_name, slice) {
+            if let Some(number) = port(slice) {
                 endpoints.extend(slice.endpoints.iter().flatten().map(|endpoint| (endpoint, number)));
             }
         }
@@ -43,6 +57,11 @@ impl<'a> PortEndpoints<'a> {
         endpoints.retain(|(endpoint, _)| !is_on_any(endpoint, &self.node.unreachable_nodes));
         let reachable = PortEndpoints { endpoints, ..*self }.preferred();
         if reachable.is_empty() { self.preferred() } else { reachable }
+    }
+
+    /// Returns the backends that are not terminating, whether they are ready or not.
+    pub fn not_terminating(&self) -> Vec<Backend> {
+        self.select(|endpoint| endpoint.conditions.as_ref().and_then(|it| it.terminating) != Some(true))
     }
 
     /// Returns the backends with a hint for this node, otherwise those with a hint for its zone, otherwise all.

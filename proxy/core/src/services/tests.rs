@@ -120,6 +120,16 @@ fn ready_endpoints_get_traffic_otherwise_serving_ones() {
 }
 
 #[test]
+fn service_with_all_ports_uses_unready_endpoints_if_none_is_ready() {
+    let mut web = service(json!({"ports": [{"name": "http", "port": 80, "nodePort": 30080}]}));
+    web.metadata.annotations = Some([(ALL_PORTS.to_owned(), "true".to_owned())].into());
+    let ready = ["0.0.0.0:30080 [2] masquerade", "10.96.0.7:0 [2]", "10.96.0.7:80 [2]", "10.96.0.7:0 [2]"];
+    check(&web, &["2 a ready", "4 b unready"], &ready);
+    let unready = ["0.0.0.0:30080 [] masquerade", "10.96.0.7:0 [4]", "10.96.0.7:80 [4]", "10.96.0.7:0 [4]"];
+    check(&web, &["4 b unready", "6 a terminating"], &unready);
+}
+
+#[test]
 fn endpoints_on_unreachable_nodes_get_traffic_only_if_no_other_is_usable() {
     let web = service(json!({}));
     check(&web, &["2 lost ready", "3 b ready"], &["10.96.0.7:80 [3]"]);

@@ -158,3 +158,59 @@ fn removed_service_has_no_names() {
     assert_eq!(zone.answer("web.default.svc.cluster.local", QueryType::A), LookupResult::NxDomain);
     assert_eq!(zone.answer("7.0.96.10.in-addr.arpa", QueryType::Ptr), LookupResult::NotAuthoritative);
 }
+
+fn set_aliases(zone: &mut ClusterZone, name: &str, cluster_ip: &str, aliases: &str) {
+    let metadata = json!({"annotations": {"orlop.dev/dns-aliases": aliases}});
+    let service = serde_json::from_value(json!({"metadata": metadata, "spec": {"clusterIP": cluster_ip}}));
+    zone.set("default", name, Some((&service.unwrap(), &mut std::iter::empty())));
+}
+
+#[test]
+fn aliases_resolve_in_their_namespace_and_hide_no_service() {
+    let mut zone = zone();
+    set_aliases(&mut zone, "one", "10.96.0.8", "Redis_Cache, upload.web,web,both");
+    set_aliases(&mut zone, "two", "10.96.0.9", "both");
+    let check = |zone: &ClusterZone, name: &str, expected| {
+        check_in(zone, &format!("{name}.svc.cluster.local"), QueryType::A, expected);
+    };
+    check(&zone, "redis_cache.default", "[10.96.0.8]");
+    // A pod of any namespace asks for this name when it resolves `upload.web.default`.
+    check(&zone, "upload.web.default", "NXDOMAIN");
+    check_in(&zone, "upload.web.default.dns-aliases.cluster.local", QueryType::A, "[10.96.0.8]");
+    check_in(&zone, "upload.web.prod.dns-aliases.cluster.local", QueryType::A, "NXDOMAIN");
+    check(&zone, "web.default", "[10.96.0.7]");
+    check(&zone, "both.default", "[10.96.0.8 10.96.0.9]");
+    check(&zone, "redis_cache.prod", "NXDOMAIN");
+    set_aliases(&mut zone, "one", "10.96.0.8", "");
+    check(&zone, "redis_cache.default", "NXDOMAIN");
+    check(&zone, "both.default", "[10.96.0.9]");
+    set_aliases(&mut zone, "one", "10.96.0.8", &format!("{}last,excess", "a,".repeat(MAX_DNS_ALIASES - 1)));
+    check(&zone, "last.default", "[10.96.0.8]");
+    check(&zone, "excess.default", "NXDOMAIN");
+}
+
+#[test]
+fn short_names_resolve_only_for_pods_that_ask_for_them() {
+    let pod = |value: &str| -> Pod {
+        let metadata = json!({"annotations": {"orlop.dev/docker-dns": value}});
+        let status = json!({"podIP": "10.244.0.9", "podIPs": [{"ip": "10.244.0.9"}]});
+        serde_json::from_value(json!({"metadata": metadata, "spec": {"containers": []}, "status": status}))
+            .unwrap()
+    };
+    let resolves = |zone: &ClusterZone, name: &str| {
+        zone.answer_client([10, 244, 0, 9].into(), name, QueryType::A) != LookupResult::NotAuthoritative
+    };
+    let mut zone = zone();
+    zone.set_pod("default", "first", Some(&pod("false")));
+    assert!(!resolves(&zone, "web."));
+    zone.set_pod("default", "first", Some(&pod("true")));
+    assert!(resolves(&zone, "web.") && !resolves(&zone, "db.") && !resolves(&zone, "example.org."));
+    set_aliases(&mut zone, "one", "10.96.0.8", "api.example.org");
+    assert!(resolves(&zone, "api.example.org."));
+    // The next pod has the address before the first one is gone.
+    zone.set_pod("prod", "second", Some(&pod("true")));
+    zone.set_pod("default", "first", None);
+    assert!(resolves(&zone, "db.") && !resolves(&zone, "web.") && !resolves(&zone, "api.example.org."));
+    zone.set_pod("prod", "second", None);
+    assert!(!resolves(&zone, "db."));
+}
