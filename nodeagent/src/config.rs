@@ -109,6 +109,8 @@ pub trait NetworkObserver: std::fmt::Debug + Send + Sync {
     fn policy_drops(&self, pod: &[IpAddr]) -> io::Result<Vec<PolicyDrop>>;
     /// Returns the last failure to reach an endpoint of the Service `NAMESPACE/NAME`.
     fn gateway_error(&self, service: String) -> BoxFuture<'static, io::Result<Option<GatewayError>>>;
+    /// Returns the gateway's counts of errors for a query. Both are JSON, which the agent only relays.
+    fn route_errors(&self, query: String) -> BoxFuture<'static, io::Result<String>>;
 }
 
 /// Returns metrics in the text format of Prometheus, given the directory of the node's state.

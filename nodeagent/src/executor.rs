@@ -1,5 +1,6 @@
 //! Executes the actions of pod state machines with the container runtime, the disk and the API.
 
+mod container_options;
 mod status_writer;
 
 use std::ffi::OsString;
@@ -17,6 +18,7 @@ use futures::future::BoxFuture;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod, Service};
 use k8s_openapi::api::node::v1::RuntimeClass;
+use nodeagent_core::container_options::{docker_dns, limit_resources};
 use nodeagent_core::cri_config::{self, RunContainerOptions};
 use nodeagent_core::lifecycle::{
     CreateContainerError, LifecycleHook, PodAction, PodEvent, PodEventInfo, ReleaseVolumesError, ResizeError,
@@ -71,13 +73,11 @@ impl KubeletContext {
             return Err(config_error(refused));
         }
         self.pod_ips.lock().insert(pod.uid().to_owned(), sandbox.ips.clone());
-        let security = security_context::effective_security_context(
-            pod,
-            spec,
-            &image,
-            &self.config.data_dir.join("seccomp"),
-        )
-        .map_err(config_error)?;
+        let (extra, profiles) =
+            (container_options::read(pod, container)?, self.config.data_dir.join("seccomp"));
+        let security =
+            security_context::effective_security_context(pod, spec, &image, &profiles, extra.user.is_some())
+                .map_err(config_error)?;
         let env = self.environment(pod, spec, &sandbox.ips, first_seen).await?;
         let mut mounts = volumes::container_mounts(self, pod, spec, &env).await.map_err(config_error)?;
         let devices = volumes::container_devices(self, pod, spec).map_err(config_error)?;
@@ -99,6 +99,7 @@ impl KubeletContext {
         let options =
             RunContainerOptions { attempt, image, env, mounts, devices, log_path, security, node_memory };
         let mut config = cri_config::container_config(pod, spec, options);
+        container_options::apply(self, (pod, spec), &extra, &mut config).await?;
         let allocations = self.devices.allocate((pod, spec), sandbox, || self.runtime.list_sandboxes()).await;
         allocations.map_err(config_error)?.into_iter().for_each(|allocation| allocation.apply(&mut config));
         config.cdi_devices.add(self.dra.cdi_devices(pod, spec).await.map_err(config_error)?);
@@ -462,6 +463,10 @@ async fn run_sandbox(
     if config.host_network && node.is_local_node() {
         config.hostname.clone_from(&settings.node_name);
     }
+    config.docker_dns = docker_dns(pod, &settings.cluster_dns).unwrap_or_else(|error| {
+        node.recorder.event(pod, EventType::Warning, "DockerDNSUnavailable", error.to_string());
+        None
+    });
     let pod_dir = node.pod_dir(pod.uid());
     config.user_namespace = userns_manager::id_mapping(&pod_dir, pod)
         .map_err(|error| RunSandboxError::UserIds(Arc::new(error)))?;
@@ -489,7 +494,9 @@ async fn resize(
     }
     let failed = |error: String| ResizeError::Failed(error);
     let spec = pod::container(pod, container).ok_or_else(|| failed("no such container".to_owned()))?;
-    let resources = qos::container_resources(pod, spec, node.machine.memory_bytes);
+    let mut resources = qos::container_resources(pod, spec, node.machine.memory_bytes);
+    // The container would not run with invalid options.
+    limit_resources(&container_options::read(pod, container).unwrap_or_default(), &mut resources);
     let pod_resources = qos::pod_resources(pod, node.config.pod_pids_limit);
     node.runtime
         .resize_container(id, resources, pod_resources)

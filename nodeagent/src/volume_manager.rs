@@ -26,6 +26,7 @@ use std::time::Duration;
 use api_typed::local_volume;
 use api_typed::object::ObjectKey;
 use hostfile::{Access, Durability};
+use nodeagent_core::volume::auto_expand::FullnessWatch;
 use nodeagent_core::volume::mount_table::MountTable;
 use nodeagent_core::volume::policy::{DriverPolicy, UnsupportedMode};
 use nodeagent_core::volume::spec::{ClaimError, HOST_PATH_DRIVER, LOCAL_DRIVER, NFS_DRIVER};
@@ -68,6 +69,8 @@ pub(crate) struct VolumeManager {
     pub(crate) became_available: Notify,
     /// Notified when `volumesInUse` of the node may be outdated.
     released: Notify,
+    /// Notified when a claim asks to be expanded when it fills.
+    auto_expand_requested: Notify,
     /// First attempts of plugins to register. It is closed when the plugin registry has been read.
     pub(crate) registering: TaskTracker,
 }
@@ -101,6 +104,8 @@ struct ClaimState {
     /// Size to which this node has expanded the volume.
     bytes: i64,
     usage: Option<VolumeUsage>,
+    /// `None` unless the claim asks to be expanded when it fills.
+    fullness: Option<FullnessWatch>,
 }
 
 /// Credentials that a volume can need.
@@ -145,6 +150,15 @@ fn built_in_drivers(
     drivers
 }
 
+// === impl Published ===
+
+impl Published {
+    /// Whether the files of the volume belong to the `fsGroup` of its pod.
+    pub(crate) fn belongs_to_fs_group(&self) -> bool {
+        self.request.fs_group.is_some() || self.policy.changes_ownership(&self.request.volume)
+    }
+}
+
 // === impl VolumeManager ===
 
 impl VolumeManager {
@@ -169,6 +183,7 @@ impl VolumeManager {
             node_update: tokio::sync::Mutex::default(),
             became_available: Notify::new(),
             released: Notify::new(),
+            auto_expand_requested: Notify::new(),
             registering: TaskTracker::new(),
         }
     }

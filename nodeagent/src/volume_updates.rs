@@ -44,6 +44,7 @@ pub(crate) async fn follow_server_clocks(pods: Arc<PodManager>) {
 }
 
 /// Runs the volume manager, and ends the backoff of pods when a driver, an attachment or a local volume appears.
+/// Updates the volumes of a pod when one of them needs to grow.
 pub(crate) async fn follow_drivers(pods: Arc<PodManager>) {
     let volumes = &pods.node.volumes;
     let wake_pods = async {
@@ -54,7 +55,17 @@ pub(crate) async fn follow_drivers(pods: Arc<PodManager>) {
             }
         }
     };
+    let expand = async {
+        loop {
+            for uid in volumes.next_filled().await {
+                if let Some(handle) = pods.workers().get(&uid) {
+                    handle.send(PodEvent::VolumesOutdated);
+                }
+            }
+        }
+    };
     tokio::select! {
+        () = expand => {}
         () = volumes.run() => {}
         () = wake_pods => {}
     }

@@ -40,6 +40,8 @@ pub fn sandbox_config(
         // The node agent assigns the ids.
         user_namespace: None,
         sysctls: sysctls.map(|it| (it.name.clone(), it.value.clone())).collect(),
+        // It depends on the settings of the node.
+        docker_dns: None,
         cgroup_parent: cgroup_parent(qos::qos_class(pod)),
         resources: qos::pod_resources(pod, pids_limit),
         labels: labels(pod),
@@ -118,6 +120,7 @@ pub fn container_config(pod: &Pod, spec: &Container, options: RunContainerOption
         target_container: pod::ephemeral_target(pod, &spec.name).map(str::to_owned),
         resources: qos::container_resources(pod, spec, options.node_memory),
         security: options.security,
+        process: cri::ProcessOptions::default(),
         labels,
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! <https://kubernetes.io/docs/concepts/containers/images/#image-pull-policy>
 
+use api_typed::container_options;
 use cri::{Image, RuntimeError};
 use k8s_openapi::api::core::v1::{Container, Pod};
 
@@ -27,11 +28,15 @@ impl<'a> ImageRequest<'a> {
         }
     }
 
-    /// Returns the images of the volumes that the container mounts.
+    /// Returns the images of the volumes that the container mounts, or with which its mounts are filled.
     pub fn of_volumes(pod: &'a Pod, container: &Container) -> Vec<Self> {
+        // Invalid options are reported when the container is created.
+        let seeds = container_options::of_container(pod, &container.name).unwrap_or_default().seed;
+        let mounted = container.volume_mounts.iter().flatten().map(|mount| &mount.name);
+        let names: Vec<&String> = mounted.chain(seeds.values().filter_map(|it| it.volume.as_ref())).collect();
         let volumes = pod::spec(pod).volumes.iter().flatten();
         volumes
-            .filter(|volume| container.volume_mounts.iter().flatten().any(|it| it.name == volume.name))
+            .filter(|volume| names.contains(&&volume.name))
             .filter_map(|volume| volume.image.as_ref())
             .map(|it| Self {
                 name: it.reference.as_deref().unwrap_or_default(),

@@ -5,6 +5,7 @@ pub mod admission;
 pub mod api_servers;
 pub mod backoff;
 pub mod certificate_renewal;
+pub mod container_options;
 pub mod cri_config;
 pub mod devices;
 pub mod disk_thresholds;

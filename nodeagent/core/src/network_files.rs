@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use api_typed::annotations::DOCKER_DNS;
 use api_typed::object::Object as _;
 use k8s_openapi::api::core::v1::Pod;
 
@@ -141,6 +142,10 @@ pub fn resolv_conf(pod: &Pod, settings: &DnsConfig) -> String {
         let domain = &settings.cluster_domain;
         let mut search =
             vec![format!("{}.svc.{domain}", pod.namespace()), format!("svc.{domain}"), domain.clone()];
+        if pod.annotation(DOCKER_DNS) == Some("true") {
+            // Aliases with dots are not below `svc`, which the pods of all namespaces search.
+            search.insert(1, format!("{}.dns-aliases.{domain}", pod.namespace()));
+        }
         search.extend(node.search);
         ResolvConf {
             nameservers: settings.cluster_dns.iter().map(ToString::to_string).collect(),

@@ -8,6 +8,9 @@ use k8s_openapi::api::core::v1::Probe;
 
 use crate::{pod, saturating_time};
 
+/// First interval between the additional runs of a probe that has not succeeded yet. It grows by a quarter each time.
+const FIRST_RETRY_INTERVAL: Duration = Duration::from_millis(20);
+
 /// Type of a probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ProbeType {
@@ -36,6 +39,10 @@ pub enum ProbeResult {
 ///
 /// States: waiting (`next_at` in the future), due, in flight, waiting again. `result` changes when as many consecutive
 /// runs as the threshold requires had the same outcome.
+///
+/// Until its first success, a readiness probe also runs between its periods, as Kubernetes allows, so that a container
+/// is ready soon after its program is. So does a startup probe with the highest `failureThreshold`, which only waits.
+/// Failures of these additional runs do not count, so a probe fails no earlier than in Kubernetes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProbeWorker {
     kind: ProbeType,
@@ -45,7 +52,14 @@ pub struct ProbeWorker {
     success_threshold: u32,
     failure_threshold: u32,
     next_at: Timestamp,
-    in_flight: bool,
+    /// Start of the run in flight.
+    began_at: Option<Timestamp>,
+    /// Whether that run is an additional one.
+    is_retry: bool,
+    /// Time of the next additional run.
+    retry_at: Option<Timestamp>,
+    /// Interval before the next additional run. `None` if there are no more.
+    retry_interval: Option<Duration>,
     last_outcome: Option<bool>,
     consecutive: u32,
     result: Option<bool>,
@@ -76,15 +90,25 @@ impl ProbeWorker {
             value.and_then(|value| u32::try_from(value).ok()).filter(|value| *value > 0).unwrap_or(default)
         };
         let delay = pod::seconds(i64::from(probe.initial_delay_seconds.unwrap_or(0)));
+        let success_threshold = positive(probe.success_threshold, 1);
+        let has_retries = match kind {
+            // Several successes are meant to be a period apart.
+            ProbeType::Readiness => success_threshold == 1,
+            ProbeType::Startup => probe.failure_threshold == Some(i32::MAX),
+            ProbeType::Liveness => false,
+        };
         Self {
             kind,
             delay,
             period: Duration::from_secs(u64::from(positive(probe.period_seconds, 10))),
             timeout: Duration::from_secs(u64::from(positive(probe.timeout_seconds, 1))),
-            success_threshold: positive(probe.success_threshold, 1),
+            success_threshold,
             failure_threshold: positive(probe.failure_threshold, 3),
             next_at: saturating_time::saturating_add(started, delay),
-            in_flight: false,
+            began_at: None,
+            is_retry: false,
+            retry_at: None,
+            retry_interval: has_retries.then_some(FIRST_RETRY_INTERVAL),
             last_outcome: None,
             consecutive: 0,
             result: None,
@@ -103,41 +127,55 @@ impl ProbeWorker {
 
     /// Returns the time of the next run, or `None` during a run.
     pub fn next_at(&self) -> Option<Timestamp> {
-        (!self.in_flight).then_some(self.next_at)
+        self.began_at.is_none().then(|| self.retry_at.map_or(self.next_at, |at| at.min(self.next_at)))
+    }
+
+    /// Whether the run in flight is an additional one, whose failure is not worth an event.
+    pub fn is_retry(&self) -> bool {
+        self.is_retry
     }
 
     /// Keeps the time until the next run after a step of the clock.
     pub fn shift(&mut self, step: ClockStep) {
         step.shift(&mut self.next_at);
+        self.retry_at.iter_mut().chain(&mut self.began_at).for_each(|time| step.shift(time));
     }
 
     /// Starts a run if one is due. Returns whether it did.
     pub fn begin(&mut self, now: Timestamp) -> bool {
-        if self.in_flight {
+        if self.began_at.is_some() {
             return false;
         }
         // If the clock was set back, wait no longer than one period or the initial delay.
         self.next_at = self.next_at.min(saturating_time::saturating_add(now, self.period.max(self.delay)));
-        if self.next_at > now {
+        if self.next_at().is_some_and(|at| at > now) {
             return false;
         }
-        self.in_flight = true;
-        self.next_at = saturating_time::saturating_add(now, self.period);
+        (self.began_at, self.retry_at, self.is_retry) = (Some(now), None, self.next_at > now);
+        if !self.is_retry {
+            self.next_at = saturating_time::saturating_add(now, self.period);
+        }
         true
     }
 
     /// Records the outcome of a run. Returns the new result if it changed.
     pub fn report(&mut self, outcome: &ProbeResult, now: Timestamp) -> Option<bool> {
-        if !self.in_flight {
-            return None;
-        }
-        self.in_flight = false;
+        let began_at = self.began_at.take()?;
         self.next_at = self.next_at.max(now);
         let success = match outcome {
             ProbeResult::Success | ProbeResult::Warning(_) => true,
-            ProbeResult::Failure(_) => false,
-            ProbeResult::Unknown(_) => return None,
+            ProbeResult::Failure(_) | ProbeResult::Unknown(_) => false,
         };
+        self.retry_interval = self.retry_interval.filter(|interval| !success && *interval < self.period);
+        if let Some(interval) = self.retry_interval {
+            // An expensive probe runs at most half of the time.
+            let duration = Duration::try_from(now.duration_since(began_at)).unwrap_or_default();
+            self.retry_at = Some(saturating_time::saturating_add(now, interval.max(duration)));
+            self.retry_interval = Some(interval.max(duration) * 5 / 4);
+        }
+        if matches!(outcome, ProbeResult::Unknown(_)) || self.is_retry && !success {
+            return None;
+        }
         if self.last_outcome == Some(success) {
             self.consecutive = self.consecutive.saturating_add(1);
         } else {
@@ -160,6 +198,7 @@ impl ProbeWorker {
             ProbeType::Liveness => {}
         }
         self.last_outcome = self.result;
+        self.retry_interval = None;
         self.next_at = self.next_at.max(now);
     }
 
@@ -197,7 +236,7 @@ mod tests {
     /// Runs the probe whenever it is due. `+` is a success, `-` a failure, `?` unknown. `expected` has times and new
     /// results.
     fn check(probe: Probe, results: &str, expected: &str) {
-        let mut probe_worker = probe_worker(ProbeType::Readiness, probe);
+        let mut probe_worker = probe_worker(ProbeType::Liveness, probe);
         let mut changes = String::new();
         for result in results.chars() {
             let now = probe_worker.next_at().expect("not in flight");
@@ -227,6 +266,39 @@ mod tests {
         check(probe.clone(), "++--+---+-++", "7+ 19- 27+");
         check(probe, "+?+", "9+");
         check(Probe::default(), "---+", "20- 30+");
+    }
+
+    /// Returns the milliseconds until a probe has a result, that result, and its number of runs.
+    fn first_result(kind: ProbeType, probe: &Probe, up_after_ms: i64) -> (i64, bool, u32) {
+        let mut worker = ProbeWorker::new(kind, probe, at(0));
+        for runs in 1.. {
+            let now = worker.next_at().expect("not in flight");
+            assert!(worker.begin(now));
+            let is_up = now.as_millisecond() >= up_after_ms;
+            let outcome = if is_up { ProbeResult::Success } else { ProbeResult::Failure(String::new()) };
+            if let Some(result) = worker.report(&outcome, now) {
+                assert!(worker.retry_at.is_none() || !result);
+                return (now.as_millisecond(), result, runs);
+            }
+        }
+        unreachable!()
+    }
+
+    #[test]
+    fn start_is_noticed_between_periods_but_failure_is_not() {
+        let probe = Probe { period_seconds: Some(30), ..Probe::default() };
+        assert_eq!(first_result(ProbeType::Readiness, &probe, 200), (225, true, 7));
+        let (after, result, runs) = first_result(ProbeType::Readiness, &probe, i64::MAX);
+        assert!((after, result) == (60_000, false) && runs < 35, "{after} {runs}");
+        for kind in [ProbeType::Startup, ProbeType::Liveness] {
+            assert_eq!(first_result(kind, &probe, 200), (30_000, true, 2));
+        }
+        let waiting = Probe { failure_threshold: Some(i32::MAX), ..probe.clone() };
+        assert_eq!(first_result(ProbeType::Startup, &waiting, 200), (225, true, 7));
+        let delayed = Probe { initial_delay_seconds: Some(5), ..probe.clone() };
+        assert_eq!(first_result(ProbeType::Readiness, &delayed, 200), (5000, true, 1));
+        let twice = Probe { success_threshold: Some(2), ..probe };
+        assert_eq!(first_result(ProbeType::Readiness, &twice, 200), (60_000, true, 3));
     }
 
     #[test]

@@ -71,7 +71,7 @@ pub fn cpu_quota_us(milli: i64) -> i64 {
     (milli.saturating_mul(100)).max(MIN_QUOTA_US)
 }
 
-/// Returns the cgroup settings of a container. Processes are only limited for the whole pod.
+/// Returns the cgroup settings of a container. Kubernetes limits processes only for the whole pod.
 pub fn container_resources(pod: &Pod, container: &Container, memory_capacity: i64) -> CgroupResources {
     let cpu_limit = container_limit(pod, container, "cpu");
     let cpu_request = amount(&container.resources, ResourceKind::Requests, "cpu").or(cpu_limit);

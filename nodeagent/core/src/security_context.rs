@@ -43,7 +43,8 @@ pub enum SecurityContextError {
     Profile(String),
 }
 
-/// Returns the merged settings. `profiles` is the directory of `Localhost` seccomp profiles.
+/// Returns the merged settings. `profiles` is the directory of `Localhost` seccomp profiles. With
+/// `has_named_user`, the container's options replace the user of the image, and the runtime checks `runAsNonRoot`.
 ///
 /// # Errors
 /// If the settings violate `runAsNonRoot`, or the seccomp profile path is invalid.
@@ -52,6 +53,7 @@ pub fn effective_security_context(
     container: &Container,
     image: &Image,
     profiles: &Path,
+    has_named_user: bool,
 ) -> Result<SecurityContext, SecurityContextError> {
     let pod_context = pod::spec(pod).security_context.clone().unwrap_or_default();
     let container_context = container.security_context.clone().unwrap_or_default();
@@ -59,7 +61,7 @@ pub fn effective_security_context(
     let capabilities = container_context.capabilities.unwrap_or_default();
     let run_as_user = container_context.run_as_user.or(pod_context.run_as_user);
     let non_root = container_context.run_as_non_root.or(pod_context.run_as_non_root).unwrap_or(false);
-    if non_root {
+    if non_root && (run_as_user.is_some() || !has_named_user) {
         check_non_root(pod, container, run_as_user, image)?;
     }
     let profile = container_context.seccomp_profile.as_ref().or(pod_context.seccomp_profile.as_ref());

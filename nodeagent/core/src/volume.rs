@@ -1,5 +1,6 @@
 //! Volumes that a driver provides: those of claims, and inline `csi` and `nfs` volumes.
 
+pub mod auto_expand;
 pub mod expansion;
 pub mod mount_table;
 pub mod policy;

@@ -5,11 +5,12 @@ pub mod build;
 mod cdi;
 pub mod image_name;
 pub mod metrics;
+mod options;
 pub mod sysctls;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::time::Duration;
@@ -22,6 +23,7 @@ use serde::{Deserialize, Serialize};
 
 pub use auth::{AuthConfig, InvalidAuthField};
 pub use cdi::{CdiDevices, host_path};
+pub use options::{ProcessOptions, Rlimit, VolumeSeed, fs_group_mode};
 
 /// Configuration of a pod's sandbox: its namespaces and its cgroup.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,6 +52,8 @@ pub struct SandboxConfig {
     pub user_namespace: Option<IdMapping>,
     /// Kernel parameters to set in the sandbox, by name.
     pub sysctls: BTreeMap<String, String>,
+    /// DNS server that gets the pod's queries to Docker's address 127.0.0.11. Ignored with `host_network`.
+    pub docker_dns: Option<Ipv4Addr>,
     /// Parent of the pod's cgroup.
     pub cgroup_parent: CgroupParent,
     /// Resource limits of the whole pod.
@@ -182,6 +186,8 @@ pub struct ContainerConfig {
     pub resources: CgroupResources,
     /// Security settings.
     pub security: SecurityContext,
+    /// Further settings of its process.
+    pub process: ProcessOptions,
     /// Labels stored with the container, to recognize it after a restart of the agent.
     pub labels: BTreeMap<String, String>,
 }
@@ -555,6 +561,10 @@ pub trait ContainerRuntime: Send + Sync {
         sandbox: &'a SandboxId,
         config: ContainerConfig,
     ) -> BoxFuture<'a, Result<ContainerId, RuntimeError>>;
+    /// Fills a volume, unless it has data or was filled before. Returns whether it has got files.
+    fn seed_volume(&self, seed: VolumeSeed) -> BoxFuture<'_, Result<bool, RuntimeError>>;
+    /// Returns the highest value that a container can get for a resource limit such as `nofile`. `None` if unknown.
+    fn hard_rlimit(&self, name: &str) -> Option<u64>;
     /// Starts a created container.
     fn start_container<'a>(&'a self, id: &'a ContainerId) -> BoxFuture<'a, Result<(), RuntimeError>>;
     /// Sends the stop signal, waits up to `grace`, then kills the container.

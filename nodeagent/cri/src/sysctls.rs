@@ -8,6 +8,7 @@ const SAFE: &[&str] = &["kernel.shm_rmid_forced"];
 
 /// Sysctls of the network namespace: not allowed with `hostNetwork`.
 const SAFE_WITHOUT_HOST_NETWORK: &[&str] = &[
+    "net.core.somaxconn",
     "net.ipv4.ip_local_port_range",
     "net.ipv4.ip_local_reserved_ports",
     "net.ipv4.ip_unprivileged_port_start",

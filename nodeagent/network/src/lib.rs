@@ -11,6 +11,7 @@
 //! [`network_core`] decides on peers, routes and addresses. A pod has one address of each IP family of the cluster.
 
 mod cluster_filter;
+pub mod docker_dns;
 mod firewall;
 mod former;
 pub mod forwarding;

@@ -16,6 +16,7 @@ mod oci_spec;
 mod root_fs;
 mod sandbox;
 mod seccomp;
+mod seed;
 mod shim_client;
 mod signals;
 mod streaming;
@@ -32,7 +33,7 @@ use cri::build::{PAUSE_IMAGE, StepConfig, StepExit};
 use cri::{
     AuthConfig, CgroupResources, ContainerConfig, ContainerId, ContainerRuntime, ContainerStats,
     ContainerStatus, ExecRequest, ExecSyncResponse, Image, NodeLimits, NodeStats, RuntimeError, RuntimeEvent,
-    SandboxConfig, SandboxId, SandboxStatus, StreamSession,
+    SandboxConfig, SandboxId, SandboxStatus, StreamSession, VolumeSeed,
 };
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
@@ -338,6 +339,15 @@ impl ContainerRuntime for EmbeddedRuntime {
         config: ContainerConfig,
     ) -> BoxFuture<'a, Result<ContainerId, RuntimeError>> {
         self.create_container_inner(&sandbox.0, config).boxed()
+    }
+
+    fn seed_volume(&self, seed: VolumeSeed) -> BoxFuture<'_, Result<bool, RuntimeError>> {
+        self.seed_volume_inner(seed).boxed()
+    }
+
+    fn hard_rlimit(&self, name: &str) -> Option<u64> {
+        // Shims inherit the limits of this process.
+        crate::shim::rlimits::hard_limit(name).ok()
     }
 
     fn start_container<'a>(&'a self, id: &'a ContainerId) -> BoxFuture<'a, Result<(), RuntimeError>> {

@@ -16,6 +16,8 @@ mod fixture;
 mod limits;
 #[path = "runtime/observer.rs"]
 mod observer;
+#[path = "runtime/options.rs"]
+mod options;
 #[path = "runtime/rootfs.rs"]
 mod rootfs;
 #[path = "runtime/timings.rs"]
@@ -42,6 +44,7 @@ fn main() -> ExitCode {
         (cases::all(), &[][..]),
         (limits::all(), &[]),
         (attacks::all(), &[]),
+        (options::all(), &[]),
         (userns::all(), &[USER_NAMESPACES]),
         (rootfs::all(), &[USER_NAMESPACES]),
     ];

@@ -57,8 +57,7 @@ pub(super) fn give_to_group(root: &Path, group: u32, trust_root: bool) -> io::Re
 fn required_bits(stat: &Stat) -> u32 {
     match FileType::from_raw_mode(stat.st_mode) {
         FileType::Symlink => 0,
-        FileType::Directory => 0o2770,
-        _ => 0o660,
+        kind => cri::fs_group_mode(kind == FileType::Directory),
     }
 }
 

@@ -45,8 +45,8 @@ impl VolumeManager {
             saved.get(at.pod, Some(at.pod.namespace()), &reference.name).await?;
         let name = spec::bound_volume(at.pod, &reference, &claim)?;
         let volume: PersistentVolume = saved.get(at.pod, None, name).await?;
-        let state =
-            ClaimState { key: claim.key(), bytes: expansion::published_bytes(&claim, &volume), usage: None };
+        let bytes = expansion::published_bytes(&claim, &volume);
+        let state = ClaimState { key: claim.key(), bytes, usage: None, fullness: None };
         let published = self.set_up(at, VolumeSpec::of_claim(&claim, &volume)?, Some(state)).await?;
         self.refresh(at, &published, claim, &volume).await;
         Ok(())

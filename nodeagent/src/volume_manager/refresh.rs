@@ -9,6 +9,7 @@ use client::core::writes::PatchType;
 use client::params::Patch;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use nodeagent_core::volume::auto_expand::{self, CHECK_INTERVAL};
 use nodeagent_core::volume::expansion::{self, Expansion, Progress};
 use nodeagent_core::volume::usage::VolumeUsage;
 
@@ -29,7 +30,8 @@ impl VolumeManager {
     ) {
         let Some(state) = &published.claim else { return };
         let node_bytes = state.lock().bytes;
-        if let Some(reason) = expansion::due(&claim, volume, node_bytes) {
+        let due = expansion::due(&claim, volume, node_bytes);
+        if let Some(reason) = due {
             let name = volume.name();
             match self.expand(at, &published.request, &claim, volume, reason).await {
                 Ok(()) => {
@@ -60,6 +62,50 @@ impl VolumeManager {
         if let Some(message) = usage.and_then(|usage| usage.warning()) {
             self.recorder.event(&claim, EventType::Warning, "VolumeNearlyFull", message);
         }
+        if api_typed::auto_expand::is_enabled(&claim) {
+            state.lock().fullness.get_or_insert_default();
+            self.auto_expand_requested.notify_one();
+        } else {
+            state.lock().fullness = None;
+        }
+        // After an expansion, `claim` is outdated.
+        if let Some(usage) = usage.filter(|_| due.is_none()) {
+            // Some drivers expand a volume without the node.
+            state.lock().bytes = node_bytes.max(expansion::claim_bytes(&claim));
+            self.report_fullness(&claim, &usage).await;
+        }
+    }
+
+    /// Tells the controller whether the claim needs to grow.
+    async fn report_fullness(&self, claim: &PersistentVolumeClaim, usage: &VolumeUsage) {
+        let Some(body) = auto_expand::status_patch(claim, usage, Timestamp::now()) else { return };
+        // After a conflict, the next refresh sees the changed claim.
+        if let Err(error) = self.patch_status(claim, body).await
+            && !error.is_conflict()
+        {
+            let message = format!("Cannot report how full the volume is: {error}");
+            self.recorder.event(claim, EventType::Warning, "AutoExpandFailed", message);
+        }
+    }
+
+    /// Measures the volumes whose claims are expanded when they fill, and returns the uids of the pods whose volumes need
+    /// a refresh for that. Waits for the next interval, or until there is such a claim.
+    pub(crate) async fn next_filled(&self) -> Vec<String> {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        let is_watched =
+            |it: &Published| it.claim.as_ref().is_some_and(|claim| claim.lock().fullness.is_some());
+        let mut watched = self.state().published.clone();
+        watched.retain(|_, published| is_watched(published));
+        if watched.is_empty() {
+            self.auto_expand_requested.notified().await;
+        }
+        let checks = watched.into_iter().map(async |((uid, _), published)| {
+            let usage = self.current_usage(&published, CHECK_INTERVAL).await?;
+            let mut claim = published.claim.as_ref()?.lock();
+            let bytes = claim.bytes;
+            claim.fullness.as_mut()?.observe(&usage, bytes).then_some(uid)
+        });
+        futures::future::join_all(checks).await.into_iter().flatten().collect()
     }
 
     /// Measures a volume now. Returns the last measurement if that fails, or takes longer than `timeout`.
@@ -116,7 +162,14 @@ impl VolumeManager {
         claim: &PersistentVolumeClaim,
         progress: Progress<'_>,
     ) -> Result<PersistentVolumeClaim, client::ClientError> {
-        let body = expansion::status_patch(claim, progress, Timestamp::now());
+        self.patch_status(claim, expansion::status_patch(claim, progress, Timestamp::now())).await
+    }
+
+    async fn patch_status(
+        &self,
+        claim: &PersistentVolumeClaim,
+        body: serde_json::Value,
+    ) -> Result<PersistentVolumeClaim, client::ClientError> {
         let patch = Patch::new(PatchType::Merge, body).with_subresource("status");
         self.client.patch(Some(claim.namespace()), claim.name(), &patch).await
     }

@@ -539,7 +539,7 @@ impl PodStateMachine {
         let Some(worker) = managed.probe_workers.iter_mut().find(|worker| worker.kind() == kind) else {
             return;
         };
-        let result = worker.report(outcome, now);
+        let (result, is_retry) = (worker.report(outcome, now), worker.is_retry());
         managed.update_readiness();
         let (path, name) = (managed.field_path(), managed.name.clone());
         let needs_restart = result == Some(false) && kind != ProbeType::Readiness && !managed.restarting;
@@ -553,6 +553,7 @@ impl PodStateMachine {
         let event = match outcome {
             ProbeResult::Success => None,
             ProbeResult::Warning(detail) => Some(("ProbeWarning", "warning", detail)),
+            _ if is_retry => None,
             ProbeResult::Failure(detail) => Some(("Unhealthy", "failed", detail)),
             ProbeResult::Unknown(detail) => Some(("ProbeError", "errored", detail)),
         };

@@ -1,6 +1,7 @@
 //! The node's part of expanding a volume, and its progress in the status of the claim (KEP-1790).
 
 use api::component::storage::PRE_RESIZE_CAPACITY;
+use api_typed::auto_expand::EXPANSION_NEEDED;
 use api_typed::condition::{self, HasConditions as _};
 use api_typed::object::Object;
 use api_typed::storage;
@@ -14,7 +15,8 @@ const NOT_REQUIRED: &str = "volume.kubernetes.io/node-expansion-not-required";
 const FILE_SYSTEM_PENDING: &str = "FileSystemResizePending";
 const NODE_ERROR: &str = "NodeResizeError";
 /// Conditions that end with an expansion.
-const CONDITIONS: [&str; 4] = [FILE_SYSTEM_PENDING, NODE_ERROR, "Resizing", "ControllerResizeError"];
+const CONDITIONS: [&str; 5] =
+    [FILE_SYSTEM_PENDING, NODE_ERROR, "Resizing", "ControllerResizeError", EXPANSION_NEEDED];
 const IN_PROGRESS: &str = "NodeResizeInProgress";
 
 /// Reason to expand a volume on a node.

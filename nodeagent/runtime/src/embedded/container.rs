@@ -201,7 +201,7 @@ impl EmbeddedRuntime {
             log_path: config.log_path.clone(),
             labels: config.labels.clone(),
             cgroup_path: cgroup_path.clone(),
-            stop_signal: signal_number(&image.run.stop_signal),
+            stop_signal: config.process.stop_signal.unwrap_or_else(|| signal_number(&image.run.stop_signal)),
             created_at: Timestamp::now(),
             id,
         };

@@ -151,7 +151,11 @@ pub fn process_spec(
         Some(Err(_)) => Err(RuntimeError::InvalidConfig(format!("{what} is out of range"))),
     };
     let uid = id("runAsUser", config.security.run_as_user)?;
-    check_non_root(config, image, uid)?;
+    let user = config.process.user.as_ref().filter(|_| uid.is_none());
+    // The shim checks the user of the options, when it has resolved it.
+    if user.is_none() {
+        check_non_root(config, image, uid)?;
+    }
     let groups = config.security.supplemental_groups.iter().map(|group| u32::try_from(*group));
     Ok(ProcessSpec {
         args,
@@ -161,13 +165,17 @@ pub fn process_spec(
             .clone()
             .filter(|dir| !dir.is_empty())
             .unwrap_or_else(|| image.working_dir.clone()),
-        image_user: if uid.is_some() { String::new() } else { image.user.clone() },
+        image_user: if uid.is_some() { String::new() } else { user.unwrap_or(&image.user).clone() },
+        non_root: config.security.run_as_non_root,
         uid,
         gid: id("runAsGroup", config.security.run_as_group)?,
         groups: groups
             .collect::<Result<_, _>>()
             .map_err(|_| RuntimeError::InvalidConfig("a supplemental group is out of range".to_owned()))?,
-        strict_groups: config.security.strict_groups,
+        group_names: config.process.groups.clone(),
+        strict_groups: config.security.strict_groups || user.is_some_and(|user| user.contains(':')),
+        rlimits: config.process.rlimits.clone(),
+        init: config.process.init,
         capabilities: capabilities(config)?,
         no_new_privileges: config.security.no_new_privileges,
         seccomp: Vec::new(),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::net::Ipv4Addr;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -17,7 +18,7 @@ use super::metadata::{SandboxRecord, new_id, parent_cgroup};
 use super::user_namespace::{self, write_sysctl};
 use super::{EmbeddedRuntime, blocking, internal, network_error};
 use crate::shim::{bundle, sys_start_time};
-use network::{NetworkError, PodNetlink};
+use network::{NetworkError, PodNetlink, docker_dns};
 
 impl From<&SandboxRecord> for SandboxStatus {
     fn from(record: &SandboxRecord) -> SandboxStatus {
@@ -39,6 +40,7 @@ impl From<&SandboxRecord> for SandboxStatus {
 struct SandboxOptions {
     resources: CgroupResources,
     sysctls: BTreeMap<String, String>,
+    docker_dns: Option<Ipv4Addr>,
 }
 
 /// Netlink socket in the pod's network namespace, and pid and start time of the pause process.
@@ -53,7 +55,11 @@ impl EmbeddedRuntime {
         if !config.host_network && !self.network.is_ready().await {
             return Err(network_error(NetworkError::NoPodCidr));
         }
-        let options = SandboxOptions { resources: config.resources.clone(), sysctls: config.sysctls.clone() };
+        let options = SandboxOptions {
+            resources: config.resources.clone(),
+            sysctls: config.sysctls.clone(),
+            docker_dns: config.docker_dns.filter(|_| !config.host_network),
+        };
         let (root, previous_ips) = (&self.config.cgroup_root, config.previous_ips.clone());
         let mut record = SandboxRecord::new(new_id(), config, root, &self.boot_id, Timestamp::now());
         if record.host_network {
@@ -145,6 +151,7 @@ impl EmbeddedRuntime {
                         std::io::Error::new(error.kind(), format!("sysctl {name}: {error}"))
                     })?;
                 }
+                options.docker_dns.map_or(Ok(()), docker_dns::redirect).map_err(std::io::Error::other)?;
                 (!record.host_network).then(|| PodNetlink::open(runtime)).transpose()
             };
             let created = match record.user_namespace {

@@ -1,5 +1,6 @@
 //! Files in a container's directory through which the agent and the shim exchange data.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
@@ -149,17 +150,29 @@ pub struct ProcessSpec {
     pub env: Vec<OsString>,
     /// Working directory.
     pub cwd: String,
-    /// `User` of the image configuration. Names are resolved in the container.
+    /// `User` of the image configuration, or what replaces it. Names are resolved in the container.
     pub image_user: String,
+    /// Whether the resolved user must not be root.
+    #[serde(default)]
+    pub non_root: bool,
     /// User id. Default: from `image_user`.
     pub uid: Option<u32>,
     /// Group id. Default: from `image_user`.
     pub gid: Option<u32>,
     /// Supplementary groups.
     pub groups: Vec<u32>,
+    /// Further supplementary groups, as names or numbers.
+    #[serde(default)]
+    pub group_names: Vec<String>,
     /// Whether the process gets only these groups, not those of the container's group file.
     #[serde(default)]
     pub strict_groups: bool,
+    /// Resource limits by name.
+    #[serde(default)]
+    pub rlimits: BTreeMap<String, cri::Rlimit>,
+    /// Whether the container's first process only supervises the program.
+    #[serde(default)]
+    pub init: bool,
     /// Capabilities as a bit mask: the bounding set, and for uid 0 also the effective and permitted sets.
     pub capabilities: u64,
     /// Whether to set `no_new_privs`.

@@ -10,6 +10,7 @@
 //! 4. Only then fork into a PID namespace that other containers see, and exec at once.
 
 mod error;
+mod user;
 
 use std::convert::Infallible;
 use std::ffi::{CString, OsStr, OsString, c_char};
@@ -25,8 +26,9 @@ use super::bundle::{HostDev, ProcessSpec, Purpose};
 use super::fork::{self, Fork};
 use super::seccomp::{self, Call};
 use super::syscalls::{self, check};
-use super::{console, credentials, mounts, pause};
+use super::{console, credentials, mounts, pause, reaper, rlimits};
 use error::InitError;
+use user::ExecUser;
 
 /// Everything needed to exec a process in a container.
 #[derive(Clone, Debug, Default)]
@@ -63,15 +65,6 @@ pub struct RootSettings {
     pub purpose: Purpose,
 }
 
-/// Resolved user, groups and home directory of a process.
-#[derive(Debug, Default, PartialEq, Eq)]
-struct ExecUser {
-    uid: u32,
-    gid: u32,
-    groups: Vec<u32>,
-    home: Option<String>,
-}
-
 /// Maximum size of a container's passwd and group files, in bytes.
 const MAX_TABLE: u64 = 4 << 20;
 
@@ -92,7 +85,7 @@ impl ContainerInit {
         // SAFETY: umask cannot fail and touches no memory.
         unsafe { libc::umask(0o022) };
         let (passwd, group) = (read_table("/etc/passwd")?, read_table("/etc/group")?);
-        let user = resolve_user(&self.process, &passwd, &group)?;
+        let user = user::resolve(&self.process, &passwd, &group)?;
         if let Some(pipe) = self.user_pipe {
             let resolved = cri::ContainerUser { uid: user.uid, gid: user.gid, groups: user.groups.clone() };
             syscalls::report(pipe, &serde_json::to_string(&resolved).unwrap_or_default());
@@ -126,15 +119,14 @@ impl ContainerInit {
         if self.pid_pipe.is_none() {
             self.start_session()?;
         }
+        rlimits::lower(&self.process.rlimits).map_err(InitError::step("set the ulimits"))?;
         self.restrict(&user, filters_after_fork)?;
         if !is_entered {
             enter_directory(cwd).map_err(chdir_failed)?;
         }
         let mut env = self.process.env.clone();
-        if let Some(home) = user.home
-            && !env.iter().any(|pair| pair.as_bytes().starts_with(b"HOME="))
-        {
-            env.push(format!("HOME={home}").into());
+        if !env.iter().any(|pair| pair.as_bytes().starts_with(b"HOME=")) {
+            env.push(format!("HOME={}", user.home).into());
         }
         Ok(env)
     }
@@ -201,6 +193,10 @@ impl ContainerInit {
         }
         if self.root.is_some_and(|root| root.purpose == Purpose::Pause) {
             pause::until_terminated();
+        }
+        if self.process.init {
+            reaper::fork_program(self.console_socket.is_some())
+                .map_err(InitError::step("start the program as a child of the init process"))?;
         }
         Err(self.exec(env))
     }
@@ -269,57 +265,6 @@ fn execve(path: &OsStr, argv: &[*const c_char], envp: &[*const c_char]) -> io::E
     // SAFETY: all three are valid, the arrays end with a null pointer, and their strings outlive the call.
     unsafe { libc::execve(path.as_ptr(), argv.as_ptr(), envp.as_ptr()) };
     io::Error::last_os_error()
-}
-
-/// Resolves the user and groups of the pod or the image with the container's passwd and group files.
-fn resolve_user(process: &ProcessSpec, passwd: &str, group: &str) -> Result<ExecUser, InitError> {
-    let (name, group_name) = match process.image_user.split_once(':') {
-        Some((name, group)) => (name, Some(group)),
-        None => (process.image_user.as_str(), None),
-    };
-    let uid = match (process.uid, name) {
-        (Some(uid), _) => uid,
-        (None, "") => 0,
-        (None, name) => match name.parse() {
-            Ok(uid) => uid,
-            Err(_) => find_entry(passwd, |fields| fields.first() == Some(&name))
-                .and_then(|fields| fields.get(2)?.parse().ok())
-                .ok_or_else(|| InitError::UnknownUser(name.to_owned()))?,
-        },
-    };
-    let account = find_entry(passwd, |fields| fields.get(2).and_then(|id| id.parse().ok()) == Some(uid));
-    let gid = match (process.gid, process.uid, group_name) {
-        (Some(gid), _, _) => gid,
-        (None, None, Some(wanted)) if !wanted.is_empty() => match wanted.parse() {
-            Ok(gid) => gid,
-            Err(_) => find_entry(group, |fields| fields.first() == Some(&wanted))
-                .and_then(|fields| fields.get(2)?.parse().ok())
-                .ok_or_else(|| InitError::UnknownGroup(wanted.to_owned()))?,
-        },
-        _ => account.as_ref().and_then(|fields| fields.get(3)?.parse().ok()).unwrap_or(0),
-    };
-    let mut groups = vec![gid];
-    groups.extend(&process.groups);
-    if let Some(login) = account.as_ref().and_then(|fields| fields.first()).filter(|_| !process.strict_groups)
-    {
-        for line in group.lines() {
-            let fields: Vec<&str> = line.split(':').collect();
-            if let (Some(id), Some(members)) = (fields.get(2).and_then(|id| id.parse().ok()), fields.get(3))
-                && members.split(',').any(|member| member == *login)
-            {
-                groups.push(id);
-            }
-        }
-    }
-    groups.sort_unstable();
-    groups.dedup();
-    let home = account.and_then(|fields| fields.get(5).map(|home| (*home).to_owned()));
-    let home = home.filter(|home| !home.is_empty()).or_else(|| Some("/".to_owned()));
-    Ok(ExecUser { uid, gid, groups, home })
-}
-
-fn find_entry<'a>(table: &'a str, wanted: impl Fn(&[&'a str]) -> bool) -> Option<Vec<&'a str>> {
-    table.lines().map(|line| line.split(':').collect::<Vec<_>>()).find(|fields| wanted(fields))
 }
 
 /// Reads a file of the container. Returns an empty text if it does not exist or is not a regular file.
@@ -446,50 +391,5 @@ mod tests {
             assert_eq!(read_table(&path(name)).unwrap(), expected, "{name}");
         }
         assert!(read_table(&path("large")).is_err());
-    }
-
-    const PASSWD: &str = "root:x:0:0:root:/root:/bin/sh\nweb:x:101:102:web:/srv:/bin/sh\n";
-    const GROUP: &str = "root:x:0:\nweb:x:102:\nlogs:x:104:web,other\n";
-
-    fn check(process: ProcessSpec, uid: u32, gid: u32, groups: &[u32], home: &str) {
-        let user = resolve_user(&process, PASSWD, GROUP).unwrap();
-        let expected = ExecUser { uid, gid, groups: groups.to_vec(), home: Some(home.to_owned()) };
-        assert_eq!(user, expected);
-    }
-
-    fn image(user: &str) -> ProcessSpec {
-        ProcessSpec { image_user: user.to_owned(), ..ProcessSpec::default() }
-    }
-
-    #[test]
-    fn user_is_resolved_from_passwd_and_group() {
-        check(image(""), 0, 0, &[0], "/root");
-        check(image("web"), 101, 102, &[102, 104], "/srv");
-        check(image("web:logs"), 101, 104, &[104], "/srv");
-        check(image("101"), 101, 102, &[102, 104], "/srv");
-        check(image("7:8"), 7, 8, &[8], "/");
-        check(ProcessSpec { uid: Some(101), ..image("nobody:nogroup") }, 101, 102, &[102, 104], "/srv");
-        check(
-            ProcessSpec { uid: Some(5), gid: Some(6), groups: vec![9, 6], ..image("") },
-            5,
-            6,
-            &[6, 9],
-            "/",
-        );
-        check(
-            ProcessSpec { strict_groups: true, groups: vec![9], ..image("web") },
-            101,
-            102,
-            &[9, 102],
-            "/srv",
-        );
-    }
-
-    #[test]
-    fn unknown_user_and_group_names_are_rejected() {
-        assert!(resolve_user(&image("ghost"), PASSWD, GROUP).unwrap_err().to_string().contains("ghost"));
-        assert!(
-            resolve_user(&image("web:ghosts"), PASSWD, GROUP).unwrap_err().to_string().contains("ghosts")
-        );
     }
 }

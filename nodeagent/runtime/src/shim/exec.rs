@@ -35,7 +35,7 @@ pub fn exec(
     client: RawFd,
 ) -> Result<(i32, ContainerIo), StartError> {
     let args = exec.args.into_iter().map(Into::into).collect();
-    let mut process = ProcessSpec { args, tty: exec.tty, ..shim_config.process.clone() };
+    let mut process = ProcessSpec { args, tty: exec.tty, init: false, ..shim_config.process.clone() };
     if process.tty && !process.env.iter().any(|pair| pair.as_encoded_bytes().starts_with(b"TERM=")) {
         process.env.push("TERM=xterm".into());
     }

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use serde_json::{Value, json};
 
 use super::bundle::{MAP_OWNERS, ShimConfig};
-use super::copy_tree::copy_tree;
+use super::copy_tree::{CopyOptions, copy_tree};
 
 /// Maximum number of symlinks in one path, as in Linux.
 const MAX_SYMLINKS: usize = 40;
@@ -79,7 +79,7 @@ pub fn prepare(dir: &Path, config: &ShimConfig) -> Result<(), MountPointError> {
             continue;
         }
         let source = dir.join(format!("volume-{index}"));
-        copy_tree(&content, &source)
+        copy_tree(&content, &source, CopyOptions::default())
             .map_err(|cause| MountPointError::DeclaredVolume { target: target.clone(), cause })?;
         let mut options = vec!["rbind", "rprivate"];
         options.extend((!config.image_devices).then_some("rnodev"));

@@ -37,8 +37,12 @@ pub fn attach_mount(mount: &OwnedFd, target: &OwnedFd) -> io::Result<()> {
 
 /// Makes one mount read-only and keeps its other options. An empty path means `dir` itself.
 pub fn make_read_only(dir: RawFd, path: &CStr) -> io::Result<()> {
-    let attributes =
-        libc::mount_attr { attr_set: libc::MOUNT_ATTR_RDONLY, attr_clr: 0, propagation: 0, userns_fd: 0 };
+    set_attributes(dir, path, libc::MOUNT_ATTR_RDONLY)
+}
+
+/// Adds `MOUNT_ATTR_*` flags to one mount. An empty path means `dir` itself.
+pub fn set_attributes(dir: RawFd, path: &CStr, flags: u64) -> io::Result<()> {
+    let attributes = libc::mount_attr { attr_set: flags, attr_clr: 0, propagation: 0, userns_fd: 0 };
     let size = size_of::<libc::mount_attr>();
     // SAFETY: path and attributes are valid during the call.
     let result = unsafe {
@@ -95,6 +99,12 @@ fn layer_mounts(config: &ShimConfig) -> BTreeSet<&Path> {
     config.layers.iter().chain(of_volumes).map(Path::new).collect()
 }
 
+/// Gives the calling thread its own mount namespace, whose new mounts the host does not see.
+pub fn enter_mount_namespace() -> io::Result<()> {
+    nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS)?;
+    stop_propagation_to_host()
+}
+
 fn stop_propagation_to_host() -> io::Result<()> {
     Ok(mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_SLAVE, None::<&str>)?)
 }
@@ -134,14 +144,24 @@ pub fn use_host_dev(access: HostDev) -> io::Result<()> {
 pub fn mount_image_volume(volume: &ImageVolume, layers_dir: &Path) -> io::Result<()> {
     let root = volume.source.with_extension("root");
     fs::create_dir(&root)?;
-    // Without a writable layer, overlayfs needs at least two layers.
-    let empty = (volume.layers.len() < 2).then(|| root.clone());
-    let layers = volume.layers.iter().map(|layer| layers_dir.join(layer)).chain(empty);
-    mount_overlay(layers, None, &root, MsFlags::MS_RDONLY | MsFlags::MS_NODEV, "")?;
+    mount_layers(&Vec::from_iter(volume.layers.iter().map(|layer| layers_dir.join(layer))), &root)?;
     let content = mount_points::resolve(&root, &volume.sub_path, &[])
         .and_then(|path| mount_points::below(&root, &path).canonicalize())
         .map_err(|error| io::Error::other(format!("subPath {}: {error}", volume.sub_path.display())))?;
     std::os::unix::fs::symlink(content, &volume.source)
+}
+
+/// Mounts `layers`, topmost first, read-only at an empty directory. Changes the working directory.
+pub fn mount_layers(layers: &[PathBuf], target: &Path) -> io::Result<()> {
+    // Without a writable layer, overlayfs needs at least two layers.
+    let empty = (layers.len() < 2).then(|| target.to_owned());
+    mount_overlay(
+        layers.iter().cloned().chain(empty),
+        None,
+        target,
+        MsFlags::MS_RDONLY | MsFlags::MS_NODEV,
+        "",
+    )
 }
 
 /// Mounts `layers`, topmost first. `writable` has the directories `upper` and `work`.

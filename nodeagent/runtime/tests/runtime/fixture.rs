@@ -219,6 +219,7 @@ impl RuntimeFixture {
             share_process_namespace: false,
             user_namespace: None,
             sysctls: BTreeMap::new(),
+            docker_dns: None,
             cgroup_parent: CgroupParent::Burstable,
             resources: CgroupResources::default(),
             labels: BTreeMap::from([("serial".to_owned(), next_id.to_string())]),
@@ -260,6 +261,7 @@ impl RuntimeFixture {
                 capabilities_drop: Vec::new(),
                 seccomp: SeccompMode::RuntimeDefault,
             },
+            process: ProcessOptions::default(),
             labels: BTreeMap::new(),
         }
     }

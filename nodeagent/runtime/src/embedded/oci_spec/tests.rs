@@ -37,6 +37,7 @@ pub(in crate::embedded) fn config() -> ContainerConfig {
             capabilities_drop: Vec::new(),
             seccomp: Default::default(),
         },
+        process: Default::default(),
         labels: BTreeMap::new(),
     }
 }

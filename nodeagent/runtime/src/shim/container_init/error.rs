@@ -20,6 +20,10 @@ pub enum InitError {
     UnknownUser(String),
     #[error("unable to find group {0}: no matching entries in group file")]
     UnknownGroup(String),
+    #[error("container has runAsNonRoot and its user ({0}) is root; choose another user")]
+    Root(String),
+    #[error("{} is not a valid id of a user or a group", u32::MAX)]
+    InvalidId,
     #[error(
         "a build, or a pod with hostUsers: false, has only the users and groups 0 to {}, not {id}; use a smaller id",
         cri::IdMapping::LENGTH - 1
