@@ -26,6 +26,7 @@ use tracing::debug;
 
 use crate::access_log::Entry;
 use crate::client_socket::ClientSocket;
+use crate::gates::Activity;
 use crate::metrics::RouteMetrics;
 use crate::snapshot::Snapshot;
 use crate::state::{Client, ConnectionGuard, State};
@@ -284,8 +285,10 @@ impl Relay {
     async fn run(mut self, state: &State, connection: &Connection, mut stream: Box<dyn Stream>) {
         let (started, mut endpoint) = (Instant::now(), None);
         self.metrics.connections.add(1);
+        let activity = state.gates.begin(&state.snapshot.load(), &self.service);
         let relay = async {
-            let mut backend = self.connect(state, connection.peer.address, &mut endpoint).await?;
+            let mut backend =
+                self.connect(state, activity.as_deref(), connection.peer.address, &mut endpoint).await?;
             backend.write_all(&std::mem::take(&mut self.consumed)).await?;
             tokio::io::copy_bidirectional(&mut stream, &mut backend).await
         };
@@ -311,17 +314,18 @@ impl Relay {
     async fn connect(
         &self,
         state: &State,
+        activity: Option<&Activity>,
         client: IpAddr,
         last: &mut Option<SocketAddr>,
     ) -> io::Result<Box<dyn Stream>> {
         let mut retries = Retries::default();
         loop {
-            let endpoint = state.snapshot.load().upstream(&self.service).and_then(|it| it.pick(*last));
+            let snapshot =
+                state.snapshot_for(&self.service, activity, None).await.map_err(io::Error::other)?;
+            let endpoint = snapshot.upstream(&self.service).and_then(|it| it.pick(*last));
             let endpoint = endpoint.ok_or_else(|| io::Error::other("the service has no ready endpoints"))?;
             *last = Some(endpoint.address);
-            if endpoint.address == self.destination
-                || state.snapshot.load().router.may_loop(client, endpoint.address)
-            {
+            if endpoint.address == self.destination || snapshot.router.may_loop(client, endpoint.address) {
                 return Err(io::Error::other("the endpoint is a listener of the gateway"));
             }
             let error = match endpoint.connect(self.is_decrypted, None).await {
@@ -332,7 +336,8 @@ impl Relay {
                 Err(error) => error,
             };
             endpoint.last_error.set(&error.to_string());
-            tokio::time::sleep(retries.after(Outcome::NotProcessed).ok_or(error)?).await;
+            let delay = activity.and_then(|it| it.retry_delay(Outcome::NotProcessed));
+            tokio::time::sleep(delay.or_else(|| retries.after(Outcome::NotProcessed)).ok_or(error)?).await;
             self.metrics.retries.add(1);
         }
     }

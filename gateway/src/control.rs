@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use gateway_core::error_counts::{Query, Report};
 use gateway_core::model::Config;
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage,
@@ -54,6 +55,10 @@ pub(crate) enum Command {
     Metrics,
     /// Replies with the last [`BackendError`] of the Service `NAMESPACE/NAME` as JSON, or with `null`.
     LastError(String),
+    /// Replies with a [`Report`] as JSON. A process of an earlier version closes the connection.
+    RouteErrors(Query),
+    /// Turns the connection into a stream of messages about the use of Services that can be scaled to zero.
+    WatchIdle,
     /// Closes the listening sockets. The process exits after its last connection, or after this many seconds.
     Drain(u64),
 }
@@ -193,6 +198,26 @@ pub async fn metrics(state_dir: PathBuf) -> String {
         }
     }
     String::new()
+}
+
+/// Returns the [`Report`] of a node's gateway for a [`Query`], both as JSON. It is empty if no gateway process runs.
+///
+/// # Errors
+/// If the query is invalid, or gateway processes run but none replies.
+pub async fn route_errors(state_dir: PathBuf, query: String) -> io::Result<String> {
+    let command = Command::RouteErrors(serde_json::from_str(&query)?);
+    let mut result = Ok(serde_json::to_string(&Report::default())?);
+    let dir = match SocketDir::open(&state_dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return result,
+        dir => dir?,
+    };
+    for mut channel in dir.connect_all().await.into_iter().filter_map(|(_, channel)| channel) {
+        match channel.call(&command, &[]).await {
+            Ok((json, _)) => return Ok(json),
+            Err(error) => result = Err(error),
+        }
+    }
+    result
 }
 
 /// Returns the last failure of a node's gateway to reach an endpoint of the Service `NAMESPACE/NAME`, unless that endpoint

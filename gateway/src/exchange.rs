@@ -7,6 +7,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
+use gateway_core::error_counts::outcome::{Outcome, has_grpc_error};
 use gateway_core::message::Failure;
 use http::Response;
 use http::request::Parts;
@@ -15,6 +16,7 @@ use hyper::body::{Body, Frame, Incoming, SizeHint};
 use tokio::time::{Instant, Sleep};
 
 use crate::access_log::{Entry, RequestLine};
+use crate::gates::Activity;
 use crate::gzip::{Gzip, Polled};
 use crate::metrics::RouteMetrics;
 use crate::rate_limits::InFlight;
@@ -39,6 +41,12 @@ pub(crate) struct Exchange {
     pub(crate) error: Option<String>,
     /// Limits towards which the request counts.
     pub(crate) in_flight: Vec<InFlight>,
+    /// Use of the Service, if that can be scaled to zero.
+    pub(crate) activity: Option<Arc<Activity>>,
+    /// How the request counts towards the errors of a release. `None`: not at all.
+    pub(crate) outcome: Option<Outcome>,
+    /// Whether it is a GET request for the path that the probes of its route use.
+    pub(crate) is_probed_path: bool,
     status: u16,
     response_bytes: u64,
     /// Whether a part of the response waits for the client.
@@ -84,6 +92,9 @@ impl Exchange {
             endpoint: None,
             error: None,
             in_flight: Vec::new(),
+            activity: None,
+            outcome: None,
+            is_probed_path: false,
             status: CLIENT_CLOSED_REQUEST,
             response_bytes: 0,
             is_writing: false,
@@ -122,6 +133,9 @@ impl Drop for Exchange {
             (&self.client.guard.state, self.route_metrics(), self.started.elapsed());
         self.client.guard.usage.requests.finished.add(1);
         route.record(self.status, self.response_bytes, duration);
+        if let Some((route, outcome)) = self.route.as_ref().zip(self.outcome) {
+            route.errors.record(self.client_address, outcome, self.is_probed_path);
+        }
         let Some(log) = &state.access_log else { return };
         let entry = Entry {
             time: jiff::Timestamp::now(),
@@ -197,6 +211,9 @@ impl Body for ResponseBody {
             None => source.poll_frame(cx),
         });
         match &frame {
+            Some(Ok(frame)) if frame.trailers_ref().is_some_and(has_grpc_error) => {
+                self.exchange.outcome = self.exchange.outcome.and(Some(Outcome::Error));
+            }
             Some(Ok(frame)) => self.exchange.response_bytes += frame.data_ref().map_or(0, Bytes::len) as u64,
             Some(Err(error)) => self.exchange.error = Some(error_chain(&**error)),
             None => {}

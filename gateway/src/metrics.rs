@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use metrics::{HistogramSample, Labels, Snapshot};
 
+use crate::error_counts::ErrorCounts;
+
 /// Upper bounds of the histogram of durations, in milliseconds.
 const BUCKETS: [u64; 13] = [1, 5, 10, 25, 50, 100, 250, 500, 1000, 2500, 5000, 10_000, 60_000];
 
@@ -33,6 +35,7 @@ pub(crate) struct Metrics {
 pub(crate) struct RouteMetrics {
     pub(crate) name: String,
     pub(crate) retries: Counter,
+    pub(crate) errors: ErrorCounts,
     /// Connections that were relayed as a whole.
     pub(crate) connections: Counter,
     /// By the first digit of the status code, beginning with 1.

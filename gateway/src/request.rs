@@ -7,6 +7,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use gateway_core::error_counts::outcome;
 use gateway_core::filter::Effects;
 use gateway_core::message::{self, Failure};
 use gateway_core::model::{BackendProtocol, Retry, Timeouts};
@@ -24,10 +25,11 @@ use tracing::debug;
 
 use self::checks::Checks;
 use crate::exchange::{Exchange, ReadTimeout, ResponseBody, Source};
+use crate::gates::Activity;
 use crate::gzip::Gzip;
 use crate::request_body::{BackendBody, RequestBody};
 use crate::snapshot::Snapshot;
-use crate::state::Client;
+use crate::state::{Client, State};
 use crate::upstream::{Lease, SendError, Upstream};
 use crate::{BoxError, error_chain};
 
@@ -41,10 +43,7 @@ pub(crate) async fn respond(client: Arc<Client>, request: Request<Incoming>) -> 
     let (is_grpc, is_http1) = (message::is_grpc(&head), head.version < Version::HTTP_2);
     let mut exchange = Exchange::begin(client.clone(), &head);
     let snapshot = client.guard.state.snapshot.load_full();
-    let mut plan =
-        plan_request(context(&client, &snapshot), &client.connection, &mut head, &mut rand::random::<u64>);
-    exchange.client_address = plan.client;
-    exchange.route = plan.route.map(|route| snapshot.metrics_of(route).clone());
+    let mut plan = plan(&client, &snapshot, &mut head, &mut exchange);
     let mut relayed = None;
     if matches!(plan.action, Ok(Action::Check(_))) {
         let checks =
@@ -52,11 +51,17 @@ pub(crate) async fn respond(client: Arc<Client>, request: Request<Incoming>) -> 
         // On the heap, so that the future of other requests does not grow.
         relayed = Box::pin(checks.run(&mut plan)).await;
     }
-    let Plan { route, mut effects, action, .. } = plan;
-    let upstream = match &action {
-        Ok(Action::Forward(service, _)) => snapshot.upstream(service),
-        _ => None,
+    // After the checks, so that a refused request starts no pod, and before the body is read.
+    let resumed = match plan.action {
+        Ok(Action::Forward(service, route)) => {
+            hold(&client, &snapshot, service, route.timeouts.request, &mut exchange).await
+        }
+        _ => Ok(None),
     };
+    let (route, mut effects) = (plan.route, plan.effects);
+    let action = resumed.as_ref().map_err(|failure| *failure).and(plan.action);
+    let current = resumed.iter().flatten().next().unwrap_or(&snapshot);
+    let upstream = if let Ok(Action::Forward(name, _)) = &action { current.upstream(name) } else { None };
     let may_pause = !is_http1
         && incoming.size_hint().exact().is_none()
         && upstream.is_some_and(|upstream| upstream.protocol() == BackendProtocol::Http2);
@@ -87,6 +92,7 @@ pub(crate) async fn respond(client: Arc<Client>, request: Request<Incoming>) -> 
             response => response.map(|response| *response).ok_or(failure),
         },
     };
+    exchange.outcome = outcome_of(&result, &body).filter(|_| !is_relayed);
     let must_close = matches!(result, Err(Failure::BadRequest(_) | Failure::Misdirected | Failure::Connect));
     let mut response = result.unwrap_or_else(|failure| {
         exchange.error.get_or_insert_with(|| failure.to_string());
@@ -94,12 +100,7 @@ pub(crate) async fn respond(client: Arc<Client>, request: Request<Incoming>) -> 
     });
     effects.apply_to_response(response.headers_mut());
     if is_http1 && response.status() != StatusCode::SWITCHING_PROTOCOLS {
-        if must_close || client.draining.is_cancelled() {
-            response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
-        }
-        if is_relayed || matches!(response.body(), Source::Gateway(_)) {
-            body.discard();
-        }
+        finish_http1(&mut response, body, must_close || client.draining.is_cancelled(), is_relayed);
     }
     // Refusals must not use up the compressors.
     let is_forwarded = !is_relayed && matches!(response.body(), Source::Backend { .. });
@@ -108,11 +109,66 @@ pub(crate) async fn respond(client: Arc<Client>, request: Request<Incoming>) -> 
     exchange.respond(response, gzip)
 }
 
-fn context<'a>(client: &'a Client, snapshot: &'a Snapshot) -> Context<'a> {
+/// Closes an HTTP/1 connection after the response if needed, and discards a request body that no backend reads.
+fn finish_http1(response: &mut Response<Source>, body: RequestBody, must_close: bool, is_relayed: bool) {
+    if must_close {
+        response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+    }
+    if is_relayed || matches!(response.body(), Source::Gateway(_)) {
+        body.discard();
+    }
+}
+
+/// Holds a request for a service that can be scaled to zero, for at most `limit`. Returns the snapshot that has its
+/// endpoints; `None` for any other service.
+async fn hold(
+    client: &Client,
+    snapshot: &Snapshot,
+    service: &str,
+    limit: Option<Duration>,
+    exchange: &mut Exchange,
+) -> Result<Option<Arc<Snapshot>>, Failure> {
+    let state = &client.guard.state;
+    exchange.activity = state.gates.begin(snapshot, service);
+    let Some(activity) = &exchange.activity else { return Ok(None) };
+    state.snapshot_for(service, Some(activity), limit).await.map(Some)
+}
+
+/// Plans a request, and notes in the exchange for which client and route it counts.
+fn plan<'a>(
+    client: &'a Client,
+    snapshot: &'a Snapshot,
+    head: &mut Parts,
+    exchange: &mut Exchange,
+) -> Plan<'a> {
+    // Filters can rewrite it.
+    let path = head.uri.path_and_query().filter(|_| head.method == Method::GET).cloned();
+    let context = context(&client.guard.state, snapshot);
+    let plan = plan_request(context, &client.connection, head, &mut rand::random::<u64>);
+    exchange.client_address = plan.client;
+    exchange.route = plan.route.map(|route| snapshot.metrics_of(route).clone());
+    exchange.is_probed_path =
+        plan.route.zip(path).is_some_and(|(it, path)| snapshot.is_probed(it, path.as_str()));
+    plan
+}
+
+/// Returns how a request counts towards the errors of a release.
+fn outcome_of(result: &Result<Response<Source>, Failure>, body: &RequestBody) -> Option<outcome::Outcome> {
+    match result {
+        Ok(response) if matches!(response.body(), Source::Gateway(_)) => {
+            outcome::Outcome::of_filter(response)
+        }
+        Ok(response) => outcome::Outcome::of_backend(response).filter(|_| body.failure().is_none()),
+        Err(failure) => outcome::Outcome::of_failure(*failure).filter(|_| !body.is_delayed_by_client()),
+    }
+}
+
+/// Returns what a plan needs from the configuration and the options.
+pub(crate) fn context<'a>(state: &'a State, snapshot: &'a Snapshot) -> Context<'a> {
     Context {
         router: &snapshot.router,
         acme: &snapshot.config.acme,
-        trusted_proxies: &client.guard.state.trusted_proxies,
+        trusted_proxies: &state.trusted_proxies,
         services: &snapshot.config.services,
         unix_time: || jiff::Timestamp::now().as_second().try_into().unwrap_or(0),
     }
@@ -199,7 +255,7 @@ impl Forward<'_> {
             let (requested, protocol) = upgrade.zip(protocol).ok_or(Failure::InvalidResponse)?;
             let upgrades = (requested, hyper::upgrade::on(&mut response));
             upgrade::set_headers(response.headers_mut(), protocol);
-            tokio::spawn(relay_upgraded(self.client.clone(), upgrades));
+            tokio::spawn(relay_upgraded(self.client.clone(), exchange.activity.clone(), upgrades));
         }
         let timeout = deadline.into_iter().chain(attempt_deadline).min().map(timer);
         let read_timeout = self.timeouts.read.map(ReadTimeout::new);
@@ -244,8 +300,9 @@ impl Forward<'_> {
                 Err(_) if outcome == Outcome::ReusedConnectionLost || self.body.failure().is_some() => {}
                 Err(_) => endpoint.last_error.set(exchange.error.as_deref().unwrap_or_default()),
             }
+            let delay = exchange.activity.as_ref().and_then(|it| it.retry_delay(outcome));
             let Some((delay, next)) =
-                retries.after(outcome).and_then(|it| Some((it, self.body.next_attempt()?)))
+                delay.or_else(|| retries.after(outcome)).and_then(|it| Some((it, self.body.next_attempt()?)))
             else {
                 let (response, lease) =
                     result.map_err(|error| self.body.failure().unwrap_or(error.failure))?;
@@ -257,7 +314,12 @@ impl Forward<'_> {
             exchange.route_metrics().retries.add(1);
             tokio::time::sleep(delay).await;
             // The endpoints may have changed since the request arrived.
-            let current = self.client.guard.state.snapshot.load();
+            let current = self
+                .client
+                .guard
+                .state
+                .snapshot_for(self.service, exchange.activity.as_deref(), None)
+                .await?;
             let upstream = current.upstream(self.service).unwrap_or(self.upstream);
             endpoint = upstream.pick(Some(endpoint.address)).ok_or(Failure::NoEndpoints)?;
         }
@@ -277,8 +339,13 @@ fn timer(deadline: Instant) -> Pin<Box<Sleep>> {
     Box::pin(tokio::time::sleep_until(deadline))
 }
 
-/// Copies bytes between the upgraded connections of a client and a backend. `client` keeps a draining process running.
-async fn relay_upgraded(client: Arc<Client>, (downstream, upstream): (OnUpgrade, OnUpgrade)) {
+/// Copies bytes between the upgraded connections of a client and a backend. `client` keeps a draining process running,
+/// and the activity keeps the pods of the service.
+async fn relay_upgraded(
+    client: Arc<Client>,
+    _activity: Option<Arc<Activity>>,
+    (downstream, upstream): (OnUpgrade, OnUpgrade),
+) {
     let usage = &client.guard.usage;
     usage.requests.started.add(1);
     let relay = async {

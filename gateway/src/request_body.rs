@@ -176,6 +176,11 @@ impl RequestBody {
         }
     }
 
+    /// Whether the gateway waits for the client to send more, or could not read what it has sent.
+    pub(crate) fn is_delayed_by_client(&self) -> bool {
+        self.0.as_ref().map(|it| it.lock()).is_some_and(|it| it.last_read.is_none() || it.failure.is_some())
+    }
+
     /// Returns the mistake of the client, if the body could not be read.
     pub(crate) fn failure(&self) -> Option<Failure> {
         self.0.as_ref()?.lock().failure

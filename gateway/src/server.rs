@@ -27,6 +27,7 @@ use tracing::{debug, warn};
 use crate::access_log::AccessLog;
 use crate::connection;
 use crate::control::{Channel, Command, Launch, SocketDir};
+use crate::error_reports;
 use crate::log_limit::LogLimit;
 use crate::snapshot::Snapshot;
 use crate::state::{ConnectionGuard, State};
@@ -224,6 +225,7 @@ impl Server {
                 let snapshot = tokio::task::spawn_blocking(compile).await?;
                 let previous = self.state.snapshot.swap(Arc::new(snapshot));
                 self.state.snapshot.load().abandon_endpoints_of(&previous);
+                self.state.gates.configure(&self.state.snapshot.load().config);
                 *listeners =
                     sockets.into_iter().map(|socket| self.listen(socket)).collect::<Result<_, _>>()?;
                 String::new()
@@ -237,6 +239,10 @@ impl Server {
             Command::LastError(_) if self.state.draining.is_cancelled() => "null".to_owned(),
             Command::LastError(service) => {
                 serde_json::to_string(&self.state.snapshot.load().last_error(&service))?
+            }
+            Command::WatchIdle => return self.state.gates.send_status(channel, &self.state.draining).await,
+            Command::RouteErrors(query) => {
+                serde_json::to_string(&error_reports::answer(&self.state, &self.workers, &query))?
             }
             Command::Drain(seconds) => {
                 self.listeners.lock().await.clear();

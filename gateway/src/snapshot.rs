@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use gateway_core::error_counts::probe::{self, Target};
 use gateway_core::model::{Certificate, Config, ServerTls, Service};
 use gateway_core::router::{Route, Router};
 use rustls::sign::CertifiedKey;
@@ -28,6 +29,8 @@ pub(crate) struct Snapshot {
     metrics_by_name: BTreeMap<String, Arc<RouteMetrics>>,
     /// By [`Route::index`].
     metrics_by_route: Vec<Arc<RouteMetrics>>,
+    /// By [`Route::index`].
+    probe_targets: Vec<Option<Arc<Target>>>,
 }
 
 impl Snapshot {
@@ -58,12 +61,14 @@ impl Snapshot {
             let upstream = Upstream::new(service, tls, previous.upstream(name), workers);
             snapshot.upstreams.insert(name.clone(), upstream);
         }
+        let targets = probe::targets(&config);
         for name in &router.route_names {
             let metrics = snapshot.metrics_by_name.entry(name.clone()).or_insert_with(|| {
                 let known = previous.metrics_by_name.get(name).cloned();
                 known.unwrap_or_else(|| Arc::new(RouteMetrics::new(name.clone())))
             });
             snapshot.metrics_by_route.push(metrics.clone());
+            snapshot.probe_targets.push(targets.get(name.as_str()).cloned());
         }
         snapshot
     }
@@ -128,6 +133,20 @@ impl Snapshot {
         &self.metrics_by_route[route.index]
     }
 
+    pub(crate) fn metrics_named(&self, name: &str) -> Option<&RouteMetrics> {
+        self.metrics_by_name.get(name).map(Arc::as_ref)
+    }
+
+    /// Returns what the probes of the routes with this name request.
+    pub(crate) fn probe_target(&self, name: &str) -> Option<&Target> {
+        self.probe_targets.get(self.router.route_names.iter().position(|it| it == name)?)?.as_deref()
+    }
+
+    /// Whether the probes of a route request this path and query.
+    pub(crate) fn is_probed(&self, route: &Route, path: &str) -> bool {
+        self.probe_targets.get(route.index).and_then(Option::as_ref).is_some_and(|it| it.path == path)
+    }
+
     pub(crate) fn route_metrics(&self) -> impl Iterator<Item = &RouteMetrics> {
         self.metrics_by_name.values().map(Arc::as_ref)
     }
@@ -141,8 +160,9 @@ impl Snapshot {
         }
     }
 
-    /// Calls [`Upstream::sweep`] for all services.
+    /// Calls [`Upstream::sweep`] for all services, and drops old counts of errors.
     pub(crate) fn sweep(&self) {
+        self.route_metrics().for_each(|route| route.errors.sweep());
         self.upstreams.values().for_each(Upstream::sweep);
     }
 }

@@ -2,16 +2,20 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
+use std::time::Instant;
 
 use arc_swap::ArcSwap;
 use gateway_core::client_share::{ClientKey, Limits};
 use gateway_core::forwarded::TrustedProxies;
+use gateway_core::message::Failure;
 use gateway_core::plan::Connection;
 use tokio_util::sync::CancellationToken;
 
 use crate::access_log::AccessLog;
 use crate::client_socket;
 use crate::clients::{Clients, ConnectionId, Usage};
+use crate::gates::{Activity, Gates};
 use crate::metrics::Metrics;
 use crate::passwords::Passwords;
 use crate::rate_limits::RateLimits;
@@ -29,6 +33,8 @@ pub(crate) struct State {
     pub(crate) prefetch_budget: PrefetchBudget,
     pub(crate) passwords: Passwords,
     pub(crate) rate_limits: RateLimits,
+    pub(crate) started: Instant,
+    pub(crate) gates: Gates,
     /// Cancelled when the process accepts no more connections.
     pub(crate) draining: CancellationToken,
 }
@@ -70,8 +76,23 @@ impl State {
             prefetch_budget: PrefetchBudget::new(limits.memory),
             passwords: Passwords::default(),
             rate_limits: RateLimits::default(),
+            started: Instant::now(),
+            gates: Gates::default(),
             draining: CancellationToken::new(),
         }
+    }
+
+    /// Returns the snapshot in which to select an endpoint of `service`. With an activity, it waits until there is one,
+    /// for at most `limit`.
+    pub(crate) async fn snapshot_for(
+        &self,
+        service: &str,
+        activity: Option<&Activity>,
+        limit: Option<Duration>,
+    ) -> Result<Arc<Snapshot>, Failure> {
+        let Some(activity) = activity else { return Ok(self.snapshot.load_full()) };
+        // On the heap, so that the future of other requests does not grow.
+        Box::pin(activity.wait_for_endpoint(&self.snapshot, &self.draining, service, limit)).await
     }
 }
 

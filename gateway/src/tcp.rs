@@ -59,6 +59,20 @@ pub(crate) async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
     socket.connect(address).await
 }
 
+/// Connects to a pod that has just started. A NetworkPolicy can drop the first packet until this node's rules have the pod,
+/// and the kernel would repeat it only after a second, so further attempts start while the first one waits.
+pub(crate) async fn connect_hedged(address: SocketAddr) -> io::Result<TcpStream> {
+    let after = |milliseconds| async move {
+        tokio::time::sleep(Duration::from_millis(milliseconds)).await;
+        connect(address).await
+    };
+    tokio::select! {
+        result = connect(address) => result,
+        result = after(30) => result,
+        result = after(200) => result,
+    }
+}
+
 /// Writes to a socket. hyper and rustls mostly pass one slice, for which `send` is cheaper than `writev`: it avoids the
 /// file layer of the kernel.
 pub(crate) fn poll_write_vectored(

@@ -5,7 +5,7 @@ use std::error::Error as _;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use gateway_core::message::Failure;
@@ -58,6 +58,8 @@ pub(crate) struct Endpoint {
     tls: Option<Arc<Connector>>,
     /// Number of sweeps for which other endpoints are preferred.
     avoided: AtomicU8,
+    /// Whether it is a pod that was started for waiting requests, and has accepted no connection yet.
+    is_starting: AtomicBool,
     warnings: LogLimit,
     pub(crate) last_error: LastError,
     /// One for each worker.
@@ -125,6 +127,7 @@ impl Upstream {
                     protocol,
                     tls: tls.clone(),
                     avoided,
+                    is_starting: AtomicBool::new(service.idle_service.is_some()),
                     warnings: LogLimit::default(),
                     last_error: LastError::default(),
                     pools,
@@ -322,8 +325,14 @@ impl Endpoint {
         alpn: Option<&[u8]>,
     ) -> io::Result<Box<dyn Stream>> {
         let connect = async {
-            let stream = tcp::connect(self.address).await?;
-            Ok::<Box<dyn Stream>, _>(match self.tls.as_ref().filter(|_| may_encrypt) {
+            let stream = if self.is_starting.load(Ordering::Relaxed) {
+                let stream = Box::pin(tcp::connect_hedged(self.address)).await?;
+                self.is_starting.store(false, Ordering::Relaxed);
+                stream
+            } else {
+                tcp::connect(self.address).await?
+            };
+            Ok::<Box<dyn Stream>, io::Error>(match self.tls.as_ref().filter(|_| may_encrypt) {
                 Some(tls) => Box::new(tls.connect(stream, alpn).await?),
                 None => Box::new(tcp::PlainStream(stream)),
             })
@@ -331,6 +340,7 @@ impl Endpoint {
         let result = tokio::time::timeout(CONNECT_TIMEOUT, connect).await.unwrap_or_else(|it| Err(it.into()));
         self.avoided.store(if result.is_ok() { 0 } else { AVOIDED_SWEEPS }, Ordering::Relaxed);
         if let Err(error) = &result
+            && !(self.is_starting.load(Ordering::Relaxed) && error.kind() == io::ErrorKind::ConnectionRefused)
             && self.warnings.allows()
         {
             warn!(%error, "the gateway cannot connect to the endpoint {}", self.address);

@@ -6,10 +6,14 @@
 mod backend;
 #[path = "gateway/downloads.rs"]
 mod downloads;
+#[path = "gateway/error_counts.rs"]
+mod error_counts;
 #[path = "gateway/filters.rs"]
 mod filters;
 #[path = "gateway/fixture.rs"]
 mod fixture;
+#[path = "gateway/idle.rs"]
+mod idle;
 #[path = "gateway/lifecycle.rs"]
 mod lifecycle;
 #[path = "gateway/limits.rs"]
@@ -55,6 +59,11 @@ fn main() -> ExitCode {
         requests::slow_clients_are_disconnected,
         requests::proxy_protocol_only_from_configured_addresses,
         requests::requests_are_logged_and_counted,
+        error_counts::errors_are_counted_by_client_and_probes_carry_nothing_of_them,
+        idle::service_is_idle_only_after_its_last_stream,
+        idle::request_at_zero_is_held_until_the_program_listens,
+        idle::request_is_held_no_longer_than_the_timeout_of_its_route,
+        idle::release_probes_start_a_pod_and_do_not_fail_at_zero,
         filters::changed_password_is_not_remembered,
         filters::request_is_forwarded_only_after_the_authentication_server_allows_it,
         filters::relayed_refusal_of_a_head_request_has_no_body,

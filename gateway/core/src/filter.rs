@@ -47,7 +47,10 @@ pub(crate) enum Filter {
     ComputedHeaders(ComputedHeaders),
     Redirect(Redirect),
     RedirectTo(Box<RedirectTo>),
-    Rewrite { host: Option<HeaderValue>, path: Option<PathModifier> },
+    Rewrite {
+        host: Option<HeaderValue>,
+        path: Option<PathModifier>,
+    },
     RegexRewrite(RegexRewrite),
     StripPrefix(Vec<String>),
     Mirror(Mirror),
@@ -58,6 +61,8 @@ pub(crate) enum Filter {
     ClientCertificate(Box<ClientCertificate>),
     Limit(Limit),
     Respond(Page),
+    /// Response for a route that cannot be served.
+    Unavailable(Page),
     UnavailablePage(Page),
     FallbackService(String),
     Session(SessionPolicy),
@@ -99,7 +104,7 @@ impl Filter {
 
     /// Returns the filter that responds with status 503 and this reason.
     pub(crate) fn unavailable(reason: &str) -> Filter {
-        Filter::Respond(Page {
+        Filter::Unavailable(Page {
             status: StatusCode::SERVICE_UNAVAILABLE,
             content_type: HeaderValue::from_static("text/plain; charset=utf-8"),
             body: format!("{reason}\n").into(),
@@ -157,6 +162,7 @@ impl Filter {
             | Filter::ForwardAuth(_)
             | Filter::ClientCertificate(_)
             | Filter::Limit(_)
+            | Filter::Unavailable(_)
             | Filter::Respond(_) => false,
             _ => true,
         }

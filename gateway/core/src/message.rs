@@ -53,6 +53,11 @@ pub enum Failure {
     /// The service has no endpoints.
     #[error("the service has no ready endpoints")]
     NoEndpoints,
+    /// The service can be scaled to zero, and no pod became ready while the request was held.
+    #[error(
+        "the service is starting, but no pod became ready in time; try again, or see `orlop why` for its Deployment"
+    )]
+    NotStarted,
     /// The connection to the backend could not be established, or broke.
     #[error("the connection to the backend failed")]
     BackendUnavailable,
@@ -84,6 +89,7 @@ impl Failure {
             Failure::Loop => (StatusCode::LOOP_DETECTED, 13),
             Failure::InvalidResponse => (StatusCode::BAD_GATEWAY, 14),
             Failure::NoEndpoints
+            | Failure::NotStarted
             | Failure::BackendUnavailable
             | Failure::AuthUnavailable(_)
             | Failure::TooManyPasswords => (StatusCode::SERVICE_UNAVAILABLE, 14),

@@ -17,6 +17,8 @@ use std::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
+use crate::idle;
+
 pub use access::{
     AuthDialect, BasicAuth, ClientCertificate, ForwardAuth, Limit, Quota, SourceRanges, Verification,
 };
@@ -57,6 +59,8 @@ pub struct Config {
     pub acme: AcmeChallenges,
     /// [Users](crate::hostname_users) of each hostname that has an owner.
     pub hostname_users: BTreeMap<String, BTreeSet<String>>,
+    /// Services that can be scaled to zero, by `NAMESPACE/NAME`.
+    pub idle_services: BTreeMap<String, idle::State>,
 }
 
 /// Listening TCP socket.
@@ -166,6 +170,9 @@ pub struct Service {
     pub protocol: BackendProtocol,
     /// Settings for TLS to the endpoints. `None`: no TLS.
     pub tls: Option<BackendTls>,
+    /// Key of [`Config::idle_services`]. With it, requests wait for an endpoint.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub idle_service: Option<String>,
 }
 
 /// HTTP version of a service.
@@ -200,6 +207,12 @@ impl Config {
     /// Returns the endpoints of all services.
     pub fn endpoints(&self) -> BTreeSet<SocketAddr> {
         self.services.values().flat_map(|service| &service.endpoints).copied().collect()
+    }
+
+    /// Returns the entries of [`Config::idle_services`] that no route uses.
+    pub fn unrouted_idle_services(&self) -> impl Iterator<Item = (&String, &idle::State)> {
+        let routed: BTreeSet<_> = self.services.values().filter_map(|it| it.idle_service.as_ref()).collect();
+        self.idle_services.iter().filter(move |(name, _)| !routed.contains(name))
     }
 
     /// Returns whether both configurations compile to the same [`Router`](crate::router::Router).

@@ -17,7 +17,7 @@ pub const SHARE_ANNOTATION: &str = "orlop.dev/share-hostnames-with";
 pub const RECORD_ANNOTATION: &str = "orlop.dev/gateway-claims";
 
 /// Top-level domains that are not in the public DNS. The wildcard of any other one owns no further names.
-const PRIVATE_DOMAINS: [&str; 9] =
+pub const PRIVATE_DOMAINS: [&str; 9] =
     ["corp", "example", "home", "internal", "invalid", "lan", "local", "localhost", "test"];
 
 /// Start of the types of a load balancer's conditions for single ports; see [`port_condition`].

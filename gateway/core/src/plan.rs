@@ -245,7 +245,7 @@ impl<'a> Plan<'a> {
         let fallback = self
             .effects
             .fallback_service
-            .filter(|_| !cursor.is_auth_request && context.endpoints(service).is_empty());
+            .filter(|_| !cursor.is_auth_request && !context.is_available(service));
         let service = fallback.unwrap_or(service);
         self.effects.select_endpoint(service, || context.endpoints(service));
         Ok(Action::Forward(service, route))
@@ -263,9 +263,8 @@ impl<'a> Plan<'a> {
             let has_endpoint = |name: &str| session.endpoint(name, context.endpoints(name)).is_some();
             route.backends.iter().find(|backend| backend.service.as_deref().is_some_and(has_endpoint))
         });
-        let is_ready = |backend: &&Backend| {
-            backend.service.as_deref().is_some_and(|it| !context.endpoints(it).is_empty())
-        };
+        let is_ready =
+            |backend: &&Backend| backend.service.as_deref().is_some_and(|it| context.is_available(it));
         by_session
             .or_else(|| route.canary_backend(request, random).filter(is_ready))
             .or_else(|| route.backend(random()))
@@ -277,6 +276,11 @@ impl<'a> Plan<'a> {
 impl<'a> Context<'a> {
     fn endpoints(&self, service: &str) -> &'a [SocketAddr] {
         self.services.get(service).map(|service| service.endpoints.as_slice()).unwrap_or_default()
+    }
+
+    /// Whether a service has endpoints, or gets some for a request.
+    fn is_available(&self, service: &str) -> bool {
+        self.services.get(service).is_some_and(|it| !it.endpoints.is_empty() || it.idle_service.is_some())
     }
 }
 

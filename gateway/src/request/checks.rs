@@ -11,7 +11,7 @@ use http::request::Parts;
 use http::{Response, Version};
 use http_body_util::{BodyExt, Limited};
 
-use super::{Forward, Received};
+use super::{Forward, Received, hold};
 use crate::exchange::{Exchange, Source};
 use crate::request_body::RequestBody;
 use crate::snapshot::Snapshot;
@@ -82,15 +82,18 @@ impl Checks<'_> {
         let (service, head) = pending.auth_request(server, self.head, &mut rand::random::<u64>)?;
         let unavailable = |failure| {
             Failure::AuthUnavailable(match failure {
-                Failure::NoEndpoints => "it has no ready endpoints",
+                Failure::NoEndpoints | Failure::NotStarted => "it has no ready endpoints",
                 Failure::Timeout => "it did not respond in time",
                 _ => "the connection to it failed",
             })
         };
+        let resumed =
+            hold(self.client, self.snapshot, service, None, self.exchange).await.map_err(unavailable)?;
+        let snapshot = resumed.as_deref().unwrap_or(self.snapshot);
         let forward = Forward {
             client: self.client,
             service,
-            upstream: self.snapshot.upstream(service).ok_or(Failure::NoEndpoints).map_err(unavailable)?,
+            upstream: snapshot.upstream(service).ok_or(Failure::NoEndpoints).map_err(unavailable)?,
             preferred_endpoint: None,
             timeouts: &Timeouts { backend_request: Some(AUTH_TIMEOUT), ..Timeouts::default() },
             retry: None,

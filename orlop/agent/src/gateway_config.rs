@@ -12,7 +12,7 @@ use client::core::writes::PatchType;
 use client::event_recorder::EventRecorder;
 use client::params::Patch;
 use client::{ChangeStream, InformerFactory, ListScope, SharedInformer};
-use gateway::{ListenError, Progress};
+use gateway::{IdleReports, ListenError, Progress};
 use gateway_core::fragment;
 use gateway_core::model::Config;
 use k8s_openapi::api::core::v1::{Node, Secret, Service};
@@ -25,6 +25,8 @@ use proxy_core::services::LocalNode;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
+
+use crate::idle_reports;
 
 /// Minimum time between two writes of the Node's condition.
 const CONDITION_INTERVAL: Duration = Duration::from_secs(2);
@@ -125,6 +127,10 @@ impl NodeGateway {
         let sources = watch::Sender::new(inputs.state.sources());
         ports.send_replace(inputs.state.ports());
         let (applied, mut in_effect) = watch::channel(Arc::<Config>::default());
+        let first = desired.borrow().clone();
+        let idle = IdleReports::connect(settings.state_dir.clone(), &first).await;
+        let (reports, current_reports) = watch::channel(Default::default());
+        let idle = idle.run(applied.subscribe(), reports);
         let (failures, current_failures) = watch::channel(None);
         let report = |error: ListenError| {
             for source in sources.borrow().get(&error.address).into_iter().flatten() {
@@ -159,6 +165,8 @@ impl NodeGateway {
         tokio::select! {
             () = gateway::supervise(settings, config, Progress { applied, sockets, failures }, report, shutdown) => {}
             () = follow => {}
+            () = idle => {}
+            () = idle_reports::publish(informers.client(), &node_name, first, current_reports) => {}
             () = update_condition(&node_name, &informers, current_failures, lost_ports.subscribe()) => {}
         }
     }
@@ -261,6 +269,7 @@ impl Inputs {
     }
 
     fn apply_service(&mut self, change: &CacheChange<Service>) {
+        self.state.apply_idle_state(change);
         if self.surroundings.has_proxy {
             self.state.apply_service(change);
         }

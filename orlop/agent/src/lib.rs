@@ -16,6 +16,7 @@ mod host_args;
 mod host_dns;
 mod host_lock;
 pub mod host_networks;
+mod idle_reports;
 pub mod image;
 mod image_services;
 mod join;

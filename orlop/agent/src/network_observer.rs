@@ -43,6 +43,10 @@ impl nodeagent::NetworkObserver for NodeObserver {
         Ok(drops)
     }
 
+    fn route_errors(&self, query: String) -> BoxFuture<'static, io::Result<String>> {
+        Box::pin(gateway::route_errors(self.state_dir.clone(), query))
+    }
+
     fn gateway_error(&self, service: String) -> BoxFuture<'static, io::Result<Option<GatewayError>>> {
         let state_dir = self.state_dir.clone();
         Box::pin(async move {

@@ -1,6 +1,7 @@
 //! Computes the configuration of a node's gateway from the published fragments and the EndpointSlices. The gateway gets
 //! the same backends as the service rules.
 
+mod idle;
 mod load_balancers;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,6 +12,7 @@ use api_typed::object::{Object, ObjectKey};
 use client_core::reflector::CacheChange;
 use gateway_core::addresses::{self, OtherAddresses};
 use gateway_core::fragment::{self, Address, Fragment, ServicePort, Source};
+use gateway_core::idle::{STATE_ANNOTATION, State};
 use gateway_core::model::Config;
 use gateway_core::ownership::{RECORD_ANNOTATION, Record};
 use k8s_openapi::api::core::v1::{Node, Secret, Service};
@@ -30,6 +32,8 @@ pub struct GatewayInputs {
     /// [`Record::ports_since`] of these Secrets.
     ports_since: BTreeMap<ObjectKey, Vec<(u16, i64)>>,
     load_balancers: BTreeMap<ObjectKey, LoadBalancer>,
+    /// Services that can be scaled to zero, by `NAMESPACE/NAME`.
+    idle_services: BTreeMap<String, State>,
     /// Fragments for the load balancers, in the last configuration.
     relays: Vec<Fragment>,
     /// Further addresses of the node, in the last configuration.
@@ -55,6 +59,7 @@ impl GatewayInputs {
             fragments: BTreeMap::new(),
             ports_since: BTreeMap::new(),
             load_balancers: BTreeMap::new(),
+            idle_services: BTreeMap::new(),
             relays: Vec::new(),
             other_addresses: OtherAddresses::default(),
             services: BTreeSet::new(),
@@ -113,6 +118,17 @@ impl GatewayInputs {
         self.load_balancers.extend(new.map(|new| (key, new)));
     }
 
+    /// Applies a change of the state with which a Service is scaled to zero.
+    pub fn apply_idle_state(&mut self, change: &CacheChange<Service>) {
+        let (key, new) = match change {
+            CacheChange::Applied { new, .. } => (new.key(), State::parse(new.annotation(STATE_ANNOTATION))),
+            CacheChange::Deleted { last } => (last.key(), None),
+            CacheChange::Synced | CacheChange::Relisted { .. } => return,
+        };
+        self.is_outdated |= self.idle_services.remove(&key.to_string()) != new;
+        self.idle_services.extend(new.map(|new| (key.to_string(), new)));
+    }
+
     /// Applies a change of any Node, on the node `name`.
     pub fn apply_node(&mut self, name: &str, change: &CacheChange<Node>) {
         let (old, new) = match change {
@@ -146,11 +162,20 @@ impl GatewayInputs {
         self.is_outdated = false;
         let mut config =
             fragment::combine(self.fragments.values().chain(&self.relays), self.address, |port| {
-                let slices = slices_of(&key(port));
+                let mut slices = slices_of(&key(port));
+                if let Some(state) = self.idle_services.get(&key(port)) {
+                    slices = idle::usable_slices(state, slices);
+                }
                 let slices: Vec<&EndpointSlice> = slices.iter().map(AsRef::as_ref).collect();
                 let backends = cluster_backends(&port.port_name, &slices, node);
                 backends.iter().map(|backend| SocketAddr::from((backend.address, backend.port))).collect()
             });
+        for (name, port) in self.fragments.values().flat_map(|fragment| &fragment.services) {
+            if let Some(service) = config.services.get_mut(name) {
+                service.idle_service = Some(key(port)).filter(|it| self.idle_services.contains_key(it));
+            }
+        }
+        config.idle_services.clone_from(&self.idle_services);
         // The load balancer had the port before the Ingresses, and must also get it after a reboot.
         config.listeners.retain(|it| {
             !it.address.ip().is_unspecified() || !served().any(|owner| owner.holds(it.address.port()))
@@ -250,6 +275,24 @@ mod tests {
             let mut inputs = inputs();
             inputs.apply_node(name, &CacheChange::Applied { new: node(&[]), old });
             assert_eq!(inputs.is_outdated(), expected);
+        }
+    }
+
+    #[test]
+    fn state_of_a_service_reaches_its_ports() {
+        let state = r#"{"phase":"Zero","round":5,"idleMillis":1000,"sliceRevision":3}"#;
+        let metadata = json!({"namespace": "shop", "name": "web", "annotations": {STATE_ANNOTATION: state}});
+        let new: Arc<Service> = Arc::new(serde_json::from_value(json!({"metadata": metadata})).unwrap());
+        let mut inputs = inputs();
+        for (change, expected) in [
+            (CacheChange::Applied { new: new.clone(), old: None }, Some("shop/web")),
+            (CacheChange::Deleted { last: new }, None),
+        ] {
+            inputs.apply_idle_state(&change);
+            assert!(inputs.is_outdated());
+            let config = inputs.build(&LocalNode::new("node-1", None), |_| Vec::new());
+            assert_eq!(config.services["web"].idle_service.as_deref(), expected);
+            assert_eq!(config.idle_services.keys().next().map(String::as_str), expected);
         }
     }
 

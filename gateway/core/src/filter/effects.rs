@@ -14,6 +14,7 @@ use super::matched::Matched;
 use super::session::{self, Session, SessionPolicy};
 use super::{Filter, Page, compression, rewrite};
 use crate::cors::CorsPolicy;
+use crate::error_counts::outcome::BrokenRoute;
 use crate::message::{Failure, empty_response, text_response};
 use crate::model::{Compression, Limit, Mirror};
 
@@ -93,6 +94,11 @@ impl<'a> Effects<'a> {
                 return Ok(redirect.respond(matched, request)?.map(Stop::Respond));
             }
             Filter::Respond(page) => return Ok(Some(Stop::Respond(page.response()))),
+            Filter::Unavailable(page) => {
+                let mut response = page.response();
+                response.extensions_mut().insert(BrokenRoute);
+                return Ok(Some(Stop::Respond(response)));
+            }
             Filter::Rewrite { host, path } => {
                 if let Some(host) = host {
                     request.headers.insert(header::HOST, host.clone());

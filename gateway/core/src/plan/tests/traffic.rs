@@ -200,6 +200,15 @@ fn fallback_service_replaces_one_without_endpoints() {
 }
 
 #[test]
+fn fallback_service_does_not_replace_one_that_is_scaled_to_zero() {
+    let mut gateway = filtered(prefix("/"), vec![Filter::FallbackService("sorry".into())]);
+    gateway
+        .services
+        .insert("web".into(), Service { idle_service: Some("a/web".into()), ..Service::default() });
+    gateway.check(&[("GET /", "web")]);
+}
+
+#[test]
 fn literal_cors_does_not_reflect_origins_for_a_wildcard() {
     let gateway = |origin: &str| {
         let cors = Cors { allow_origins: vec![origin.into()], allow_credentials: true, ..Cors::default() };

@@ -1,0 +1,156 @@
+//! Requests and server errors of routes, by client: what gateways count, and the messages in which the controllers get
+//! them (docs/adr/057-automatic-rollback.md).
+//!
+//! Messages have ages instead of times, so no wall clock matters.
+
+mod by_client;
+mod log;
+pub mod outcome;
+pub mod probe;
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+pub use self::by_client::{ByClient, ClientId};
+pub use self::log::ErrorLog;
+
+/// Resource of `history.orlop.dev` whose list is a [`Summary`].
+pub const ERRORS_RESOURCE: &str = "routeerrors";
+/// Resource of `history.orlop.dev` whose list is the same, and also starts probes of the routes.
+pub const PROBES_RESOURCE: &str = "routeprobes";
+/// Seconds before a release with which it is compared.
+pub const BASELINE_SECONDS: u64 = 600;
+/// Maximum number of routes in a query.
+pub const MAX_ROUTES: usize = 64;
+
+/// Question to a gateway.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Query {
+    /// Namespace of the routes.
+    pub namespace: String,
+    /// Routes, as `KIND/NAME`.
+    pub routes: Vec<String>,
+    /// Age of the start of [`RouteCounts::before`], in seconds.
+    pub baseline_start: u64,
+    /// Age of its end.
+    pub baseline_end: u64,
+    /// Age of the start of [`RouteCounts::during`], which ends now.
+    pub observed: u64,
+    /// Whether the gateway starts probes of the routes. Later answers have their results.
+    pub probe: bool,
+}
+
+/// Answer of a gateway.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Report {
+    /// Whether the process is younger than [`Query::observed`], so that requests may be missing.
+    pub restarted: bool,
+    /// Those of the routes that the gateway serves.
+    pub routes: BTreeMap<String, RouteCounts>,
+}
+
+/// Answers of all gateways, added up. Clients have numbers that say nothing about their addresses.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Summary {
+    /// Whether the counts of a node are missing, wholly or in part.
+    pub incomplete: bool,
+    /// Those of these nodes whose names the caller may know.
+    pub silent_nodes: Vec<String>,
+    /// Those of the routes that a gateway serves.
+    pub routes: BTreeMap<String, RouteCounts>,
+}
+
+/// Counts of a route in the two periods of a [`Query`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RouteCounts {
+    /// Before the release.
+    pub before: Counts,
+    /// While it is observed.
+    pub during: Counts,
+}
+
+/// Counts of a route in one period.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Counts {
+    /// Requests of clients that had no server error.
+    pub successes: ByClient,
+    /// Requests of clients that had one.
+    pub errors: ByClient,
+    /// GET requests for the path that probes use, including the probes.
+    pub probed_path: Tally,
+    /// Requests of the gateway itself.
+    pub probes: Tally,
+}
+
+/// Numbers of requests with and without a server error.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Tally {
+    /// Requests without one.
+    pub successes: u64,
+    /// Requests with one.
+    pub errors: u64,
+}
+
+// === impl RouteCounts ===
+
+impl RouteCounts {
+    /// Adds the counts of another gateway or route.
+    pub fn add(&mut self, other: &RouteCounts) {
+        self.before.add(&other.before);
+        self.during.add(&other.during);
+    }
+}
+
+// === impl Counts ===
+
+impl Counts {
+    fn add(&mut self, other: &Counts) {
+        self.successes.add(&other.successes);
+        self.errors.add(&other.errors);
+        self.probed_path.add(other.probed_path);
+        self.probes.add(other.probes);
+    }
+
+    /// Returns the requests of all clients.
+    pub fn total(&self) -> Tally {
+        Tally { successes: self.successes.total(), errors: self.errors.total() }
+    }
+}
+
+// === impl Tally ===
+
+impl Tally {
+    /// Returns the number of all requests.
+    pub fn requests(self) -> u64 {
+        self.successes.saturating_add(self.errors)
+    }
+
+    fn add(&mut self, other: Tally) {
+        self.successes = self.successes.saturating_add(other.successes);
+        self.errors = self.errors.saturating_add(other.errors);
+    }
+
+    fn record(&mut self, is_error: bool) {
+        self.add(Tally { successes: u64::from(!is_error), errors: u64::from(is_error) });
+    }
+}
+
+// === impl Summary ===
+
+impl Summary {
+    /// Replaces the addresses of clients with numbers. A client has the same number in all routes and periods.
+    pub fn hide_addresses(&mut self) {
+        let mut numbers = BTreeMap::new();
+        for counts in self.routes.values_mut().flat_map(|route| [&mut route.before, &mut route.during]) {
+            counts.errors.renumber(&mut numbers);
+            counts.successes.renumber(&mut numbers);
+        }
+    }
+}

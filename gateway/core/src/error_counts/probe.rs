@@ -1,0 +1,166 @@
+//! The gateway's own GET requests to a route, which show whether the errors of one client are those of all.
+//!
+//! Host and path come from the configuration, never from a client. A probe passes the same filters as any request, so
+//! it reaches no backend that needs a password or another source address.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+use http::request::Parts;
+use http::{Request, header};
+
+use super::outcome::Outcome;
+use crate::model::{Config, Match, PathMatch, Protocol, Route};
+use crate::plan::{Action, Check, Connection, Context, Handshake, plan_request};
+
+/// Number of requests that one query starts. With it, a path of which half of the requests fail is nearly always found.
+pub const PROBES_PER_ROUND: u64 = 40;
+/// Value of the header `User-Agent`.
+const USER_AGENT: &str = "orlop-release-probe";
+
+/// What the probes of a route request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Target {
+    /// Host.
+    pub host: String,
+    /// Shortest path that the route names.
+    pub path: String,
+}
+
+/// What happens to one probe.
+#[derive(Debug)]
+pub enum Probe<'a> {
+    /// This request goes to the service with this name.
+    Send(&'a str, Box<Parts>),
+    /// The gateway itself would respond with an error.
+    Failed,
+}
+
+/// Returns the targets by the name of the route. A route has none if it only has wildcard hosts, or if all its matches
+/// need a regular expression, a header, a query or another method.
+pub fn targets(config: &Config) -> BTreeMap<&str, Arc<Target>> {
+    let hosts = config.listeners.iter().flat_map(|listener| &listener.hosts);
+    let own = hosts.filter_map(|host| match &host.protocol {
+        Protocol::Http(routes) | Protocol::Https(_, routes) => Some((host.hostname.as_str(), routes)),
+        _ => None,
+    });
+    let mut targets: BTreeMap<&str, Arc<Target>> = BTreeMap::new();
+    for (hostname, routes) in own.chain(config.route_tables.values().map(|routes| ("", routes))) {
+        for route in routes.iter().filter(|route| route.canary.is_none() && !route.backends.is_empty()) {
+            let Some((host, path)) = host_of(route, hostname).zip(path_of(route)) else { continue };
+            if targets.get(route.name.as_str()).is_none_or(|known| path.len() < known.path.len()) {
+                targets
+                    .insert(&route.name, Arc::new(Target { host: host.to_owned(), path: path.to_owned() }));
+            }
+        }
+    }
+    targets
+}
+
+fn host_of<'a>(route: &'a Route, virtual_host: &'a str) -> Option<&'a str> {
+    let names = route.hostnames.iter().map(String::as_str).chain([virtual_host]);
+    let mut names = names.filter(|name| !name.is_empty()).peekable();
+    if names.peek().is_none() { Some("localhost") } else { names.find(|name| !name.starts_with('*')) }
+}
+
+fn path_of(route: &Route) -> Option<&str> {
+    let is_plain = |it: &&Match| {
+        it.headers.is_empty() && it.query.is_empty() && it.method.as_deref().is_none_or(|it| it == "GET")
+    };
+    let paths = route.matches.iter().filter(is_plain).filter_map(|it| match &it.path {
+        PathMatch::Exact(path) | PathMatch::Prefix(path) | PathMatch::StartsWith(path) => {
+            Some(if path.is_empty() { "/" } else { path.as_str() })
+        }
+        _ => None,
+    });
+    paths.chain(route.matches.is_empty().then_some("/")).min_by_key(|path| path.len())
+}
+
+/// Plans a probe of the route `name`. `None` if it is refused, redirected or taken by another route on all listeners.
+pub fn plan<'a>(
+    context: Context<'a>,
+    config: &Config,
+    (name, target): (&str, &Target),
+    random: &mut impl FnMut() -> u64,
+) -> Option<Probe<'a>> {
+    let peer = config.node_address.unwrap_or(Ipv4Addr::LOCALHOST.into());
+    config.listeners.iter().find_map(|listener| {
+        let host = context.router.listener(listener.address)?.host(&target.host)?;
+        let hostname = host.hostname.clone();
+        let tls = host.tls.map(|_| Handshake { hostname, client_validation: None, certificate: None });
+        let connection = Connection { listener: listener.address, peer: peer.into(), tls };
+        let request = Request::get(&target.path).header(header::HOST, &target.host);
+        let (mut head, ()) = request.header(header::USER_AGENT, USER_AGENT).body(()).ok()?.into_parts();
+        let mut plan = plan_request(context, &connection, &mut head, random);
+        plan.route
+            .filter(|route| context.router.route_names.get(route.index).is_some_and(|it| it == name))?;
+        while let Some(pending) = plan.take_pending() {
+            // Probes have a limit of their own.
+            if !matches!(pending.check, Check::Limit(_)) {
+                return None;
+            }
+            plan.resume(*pending, &mut head, random);
+        }
+        match plan.action {
+            Ok(Action::Forward(service, _)) => Some(Probe::Send(service, Box::new(head))),
+            Ok(Action::Respond(response)) => Outcome::of_filter(&response).map(|_| Probe::Failed),
+            Ok(Action::Check(_)) => None,
+            Err(failure) => Outcome::of_failure(failure).map(|_| Probe::Failed),
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::{Backend, Filter, Listener, Page, ServerTls, VirtualHost};
+    use crate::router::Router;
+
+    fn route(name: &str, host: &str, path: PathMatch, filters: Vec<Filter>) -> Route {
+        Route {
+            name: name.into(),
+            hostnames: vec![host.into()],
+            matches: vec![Match { path, ..Match::default() }],
+            backends: vec![Backend { service: Some(name.into()), weight: 1, filters: Vec::new() }],
+            filters,
+            ..Route::default()
+        }
+    }
+
+    #[test]
+    fn probe_requests_the_shortest_path_and_stays_within_its_route() {
+        let prefix = |path: &str| PathMatch::Prefix(path.into());
+        let maintenance = Filter::Respond(Page { status: 503, ..Page::default() });
+        let routes = vec![
+            route("web", "a.test", prefix("/shop/cart"), Vec::new()),
+            route("web", "a.test", prefix("/shop"), Vec::new()),
+            route("shadowed", "a.test", prefix("/shop"), Vec::new()),
+            route("regex", "b.test", PathMatch::Regex("/.*".into()), Vec::new()),
+            route("wildcard", "*.c.test", prefix("/"), Vec::new()),
+            route("broken", "d.test", prefix("/"), vec![Filter::Unavailable("no Secret".into())]),
+            route("maintenance", "e.test", prefix("/"), vec![maintenance]),
+        ];
+        let hosts = vec![VirtualHost::new("", Protocol::Https(ServerTls::default(), routes))];
+        let listeners = vec![Listener { address: "0.0.0.0:443".parse().unwrap(), hosts }];
+        let config = Config { listeners, ..Config::default() };
+        let (router, targets, trusted_proxies) =
+            (&Router::new(&config), targets(&config), &Default::default());
+        let context = Context {
+            router,
+            acme: &config.acme,
+            trusted_proxies,
+            services: &config.services,
+            unix_time: || 0,
+        };
+        let probe = |name: &str| match plan(context, &config, (name, targets.get(name)?), &mut || 0)? {
+            Probe::Send(service, head) => Some(format!("{service} {} {:?}", head.uri, head.headers["host"])),
+            Probe::Failed => Some("failed".to_owned()),
+        };
+        assert_eq!(probe("web").unwrap(), "web /shop \"a.test\"");
+        assert_eq!(probe("broken").unwrap(), "failed");
+        for name in ["shadowed", "regex", "wildcard", "maintenance"] {
+            assert_eq!(probe(name), None, "{name}");
+        }
+    }
+}

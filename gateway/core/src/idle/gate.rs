@@ -1,0 +1,187 @@
+//! Requests of one Service in one gateway: whether they are held, and what the gateway reports.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use super::{MAX_HOLD, Phase, Report, State, Usage};
+
+/// Time after which requests no longer wait for the controller, but use the endpoints that there are. Without it, an
+/// outage of the servers would block a Service whose pods run.
+const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// State of one Service in one gateway process. Times are monotonic, from any origin.
+#[derive(Debug)]
+pub struct Gate {
+    state: State,
+    endpoints: BTreeSet<SocketAddr>,
+    /// Number of requests and connections that are held or open.
+    open: u64,
+    /// Start of the idle time.
+    last_use: Duration,
+    /// Time since which the Service is needed, outside of [`Phase::Running`]. It lasts for the round, so that the
+    /// controller learns of a request however short it is.
+    needed_since: Option<Duration>,
+}
+
+impl Gate {
+    /// Creates a gate. The idle time starts, because an earlier process may have had requests.
+    pub fn new(state: State, endpoints: BTreeSet<SocketAddr>, now: Duration) -> Gate {
+        let needed_since = (state.phase == Phase::Confirming).then_some(now);
+        Gate { state, endpoints, open: 0, last_use: now, needed_since }
+    }
+
+    /// Applies a configuration. The idle time starts again with each new pod.
+    pub fn configure(&mut self, state: State, endpoints: BTreeSet<SocketAddr>, now: Duration) {
+        let is_next_round = state.round != self.state.round;
+        if is_next_round {
+            self.needed_since = None;
+        }
+        if !endpoints.is_subset(&self.endpoints) || (is_next_round && state.phase == Phase::Running) {
+            self.last_use = now;
+        }
+        (self.state, self.endpoints) = (state, endpoints);
+        let is_needed = match state.phase {
+            Phase::Running => false,
+            Phase::Confirming => now < self.idle_at(now),
+            Phase::Zero => self.open > 0,
+        };
+        if is_needed {
+            self.needed_since.get_or_insert(now);
+        }
+    }
+
+    /// Counts a request or connection. Returns whether that has changed the report.
+    pub fn begin(&mut self, now: Duration) -> bool {
+        let before = self.report(now);
+        self.open += 1;
+        if self.state.phase != Phase::Running {
+            self.needed_since.get_or_insert(now);
+        }
+        self.report(now) != before
+    }
+
+    /// Records the end of a request or connection.
+    pub fn end(&mut self, now: Duration) {
+        self.open = self.open.saturating_sub(1);
+        self.last_use = now;
+    }
+
+    /// Returns whether a request or connection is held or open.
+    pub fn is_in_use(&self) -> bool {
+        self.open > 0
+    }
+
+    /// Returns the time until which requests must be held even if there are endpoints. `None` if they can pass.
+    pub fn holds_until(&self, now: Duration) -> Option<Duration> {
+        let until = self.needed_since.unwrap_or(now) + CONTROLLER_TIMEOUT;
+        (self.state.phase != Phase::Running && now < until).then_some(until)
+    }
+
+    /// Returns what the controller must know.
+    pub fn report(&self, now: Duration) -> Option<Report> {
+        let usage = match self.state.phase {
+            _ if self.needed_since.is_some() => Usage::Needed,
+            Phase::Running if !self.endpoints.is_empty() && now >= self.idle_at(now) => Usage::Idle,
+            Phase::Confirming => Usage::Holding,
+            Phase::Running | Phase::Zero => return None,
+        };
+        Some(Report { round: self.state.round, usage })
+    }
+
+    /// Returns the earliest time at which the report can change without [`Gate::begin`] or [`Gate::configure`].
+    pub fn poll_timeout(&self, now: Duration) -> Option<Duration> {
+        Some(self.idle_at(now)).filter(|at| self.state.phase == Phase::Running && *at > now)
+    }
+
+    /// Returns the earliest time at which the Service is idle.
+    fn idle_at(&self, now: Duration) -> Duration {
+        let start = if self.is_in_use() { now } else { self.last_use };
+        // Users can write the state, and 0 would make an open request idle.
+        start + Duration::from_millis(self.state.idle_millis.clamp(1000, u64::from(u32::MAX) * 1000))
+    }
+}
+
+/// Returns the delay before another attempt to connect, for a request that has waited for `waited`. A pod without a
+/// readiness probe is an endpoint before its program listens. `None` if the request has waited too long.
+pub fn connect_delay(waited: Duration) -> Option<Duration> {
+    (waited < MAX_HOLD).then(|| (waited / 20).clamp(Duration::from_millis(5), Duration::from_millis(250)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(second: u64) -> Duration {
+        Duration::from_secs(second)
+    }
+
+    fn state(phase: Phase, round: u64) -> State {
+        State { phase, round, idle_millis: 10_000, slice_revision: 0 }
+    }
+
+    fn pods(hosts: &[u8]) -> BTreeSet<SocketAddr> {
+        hosts.iter().map(|host| SocketAddr::from(([10, 1, 0, *host], 80))).collect()
+    }
+
+    fn usage(gate: &Gate, second: u64) -> Option<Usage> {
+        gate.report(at(second)).map(|report| report.usage)
+    }
+
+    /// Returns a gate that has confirmed round 2 in second 10.
+    fn holding() -> Gate {
+        let mut gate = Gate::new(state(Phase::Running, 1), pods(&[1]), at(0));
+        gate.configure(state(Phase::Confirming, 2), pods(&[1]), at(10));
+        assert_eq!(gate.report(at(10)), Some(Report { round: 2, usage: Usage::Holding }));
+        gate
+    }
+
+    #[test]
+    fn idle_time_starts_with_the_pod() {
+        let mut gate = Gate::new(state(Phase::Running, 1), pods(&[]), at(0));
+        assert_eq!(usage(&gate, 100), None);
+        gate.configure(state(Phase::Running, 1), pods(&[1]), at(100));
+        assert_eq!(gate.poll_timeout(at(100)), Some(at(110)));
+        assert_eq!([usage(&gate, 109), usage(&gate, 110)], [None, Some(Usage::Idle)]);
+    }
+
+    /// sablier #576.
+    #[test]
+    fn open_stream_is_activity() {
+        let mut gate = Gate::new(state(Phase::Running, 1), pods(&[1]), at(0));
+        assert!(gate.begin(at(20)) && !gate.begin(at(21)));
+        gate.end(at(22));
+        assert_eq!(usage(&gate, 1000), None);
+        gate.end(at(1000));
+        assert_eq!([usage(&gate, 1009), usage(&gate, 1010)], [None, Some(Usage::Idle)]);
+    }
+
+    #[test]
+    fn request_that_has_ended_or_an_unknown_past_prevents_the_confirmation() {
+        let mut gate = Gate::new(state(Phase::Running, 1), pods(&[1]), at(0));
+        gate.begin(at(11));
+        gate.end(at(11));
+        gate.configure(state(Phase::Confirming, 2), pods(&[1]), at(12));
+        assert_eq!(usage(&gate, 100), Some(Usage::Needed));
+        assert_eq!(usage(&Gate::new(state(Phase::Confirming, 2), pods(&[1]), at(0)), 0), Some(Usage::Needed));
+        assert_eq!(usage(&Gate::new(state(Phase::Zero, 2), pods(&[]), at(0)), 0), None);
+    }
+
+    #[test]
+    fn request_after_the_confirmation_is_held_and_remembered_for_the_round() {
+        let mut gate = holding();
+        assert!(gate.begin(at(11)) && gate.holds_until(at(11)).is_some());
+        gate.end(at(11));
+        gate.configure(state(Phase::Zero, 2), pods(&[]), at(12));
+        assert_eq!(usage(&gate, 12), Some(Usage::Needed));
+        gate.configure(state(Phase::Running, 3), pods(&[]), at(13));
+        assert_eq!((usage(&gate, 13), gate.holds_until(at(13))), (None, None));
+    }
+
+    #[test]
+    fn requests_pass_if_the_controller_does_not_answer() {
+        let mut gate = holding();
+        gate.begin(at(100));
+        assert_eq!([gate.holds_until(at(104)), gate.holds_until(at(105))], [Some(at(105)), None]);
+    }
+}

@@ -1,0 +1,62 @@
+//! Counts the errors of a route by client, for automatic rollbacks (docs/adr/057-automatic-rollback.md).
+
+use std::net::IpAddr;
+use std::time::{Duration, Instant};
+
+use gateway_core::error_counts::outcome::Outcome;
+use gateway_core::error_counts::{ErrorLog, Query, RouteCounts};
+use parking_lot::Mutex;
+
+/// Minimum time between the starts of two rounds of probes of a route.
+const ROUND_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Counts of all routes with one name.
+pub(crate) struct ErrorCounts {
+    created: Instant,
+    log: Mutex<ErrorLog>,
+    last_round: Mutex<Option<Instant>>,
+}
+
+impl Default for ErrorCounts {
+    fn default() -> Self {
+        Self { created: Instant::now(), log: Mutex::default(), last_round: Mutex::default() }
+    }
+}
+
+impl ErrorCounts {
+    fn now(&self) -> u64 {
+        self.created.elapsed().as_secs()
+    }
+
+    /// Counts the request of a client. Allocates only for the first requests of a bucket.
+    pub(crate) fn record(&self, client: IpAddr, outcome: Outcome, is_probed_path: bool) {
+        let (now, client) = (self.now(), client.into());
+        self.log.lock().record(now, client, outcome == Outcome::Error, is_probed_path);
+    }
+
+    /// Frees the memory of old counts.
+    pub(crate) fn sweep(&self) {
+        let now = self.now();
+        self.log.lock().compact(now);
+    }
+
+    /// Counts a probe.
+    pub(crate) fn record_probe(&self, outcome: Option<Outcome>) {
+        let now = self.now();
+        self.log.lock().record_probe(now, outcome == Some(Outcome::Error));
+    }
+
+    pub(crate) fn query(&self, query: &Query) -> RouteCounts {
+        self.log.lock().query(self.now(), query)
+    }
+
+    /// Returns whether a round of probes may start now, and if so notes that it has.
+    pub(crate) fn begin_round(&self) -> bool {
+        let mut last = self.last_round.lock();
+        let is_due = last.is_none_or(|last| last.elapsed() >= ROUND_INTERVAL);
+        if is_due {
+            *last = Some(Instant::now());
+        }
+        is_due
+    }
+}

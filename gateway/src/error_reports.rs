@@ -1,0 +1,90 @@
+//! Answers queries for the errors of routes, and sends the probes that they ask for.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use gateway_core::error_counts::outcome::Outcome;
+use gateway_core::error_counts::probe::{self, PROBES_PER_ROUND, Probe};
+use gateway_core::error_counts::{MAX_ROUTES, Query, Report};
+use gateway_core::message::Failure;
+use http::request::Parts;
+use http_body_util::{BodyExt as _, Limited};
+use tokio::runtime::Handle;
+
+use crate::request_body::BackendBody;
+use crate::snapshot::Snapshot;
+use crate::state::State;
+
+/// Time between two probes of a round.
+const PROBE_INTERVAL: Duration = Duration::from_millis(50);
+/// Maximum time for the head of a probe's response, and for its body.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum size of the body that is read, in bytes.
+const MAX_BODY_BYTES: usize = 1 << 20;
+/// Seconds by which a process may be younger than the observation. The first route of a node starts it.
+const START_SECONDS: u64 = 5;
+/// Worker that sends the probes.
+const WORKER: usize = 0;
+
+/// Returns the answer to a query, and starts the probes that it asks for.
+pub(crate) fn answer(state: &Arc<State>, workers: &[Handle], query: &Query) -> Report {
+    let snapshot = state.snapshot.load();
+    let restarted = state.started.elapsed().as_secs() + START_SECONDS < query.observed;
+    let mut report = Report { restarted, ..Report::default() };
+    for route in query.routes.iter().take(MAX_ROUTES) {
+        let Some((kind, name)) = route.split_once('/') else { continue };
+        let name = format!("{kind}/{}/{name}", query.namespace);
+        let Some(counts) = snapshot.metrics_named(&name).map(|metrics| &metrics.errors) else { continue };
+        report.routes.insert(route.clone(), counts.query(query));
+        if let Some(worker) = workers.get(WORKER).filter(|_| query.probe && counts.begin_round()) {
+            worker.spawn(probe_round(state.clone(), name.into()));
+        }
+    }
+    report
+}
+
+async fn probe_round(state: Arc<State>, route: Arc<str>) {
+    for _ in 0..PROBES_PER_ROUND {
+        tokio::spawn(probe_once(state.clone(), route.clone()));
+        tokio::time::sleep(PROBE_INTERVAL).await;
+    }
+}
+
+/// Sends one probe, and counts it. `None` if the route cannot be probed.
+async fn probe_once(state: Arc<State>, route: Arc<str>) -> Option<()> {
+    let snapshot = state.snapshot.load_full();
+    let (counts, target) = (&snapshot.metrics_named(&route)?.errors, snapshot.probe_target(&route)?);
+    let context = crate::request::context(&state, &snapshot);
+    let probe = probe::plan(context, &snapshot.config, (&route, target), &mut rand::random::<u64>)?;
+    let outcome = match probe {
+        Probe::Send(service, head) => send(&state, &snapshot, service, *head).await,
+        Probe::Failed => Some(Outcome::Error),
+    };
+    counts.record_probe(outcome);
+    Some(())
+}
+
+/// Sends a request on a new connection. A timeout is no error, because the load of one client can cause it.
+async fn send(state: &State, snapshot: &Snapshot, service: &str, head: Parts) -> Option<Outcome> {
+    // Otherwise a client could provoke errors, and then leave the Service idle so that all probes fail.
+    let activity = state.gates.begin(snapshot, service);
+    let snapshot = state.snapshot_for(service, activity.as_deref(), Some(PROBE_TIMEOUT)).await.ok()?;
+    let Some(endpoint) = snapshot.upstream(service).and_then(|upstream| upstream.pick(None)) else {
+        return Some(Outcome::Error);
+    };
+    let sent = endpoint.send(WORKER, head, BackendBody::Empty, false);
+    match tokio::time::timeout(PROBE_TIMEOUT, sent).await.ok()? {
+        Ok((response, _lease)) => {
+            let outcome = Outcome::of_backend(&response);
+            let mut body = Limited::new(response.into_body(), MAX_BODY_BYTES);
+            let discard = async { while let Some(Ok(_)) = body.frame().await {} };
+            // The body is only read so that the backend logs no broken connection.
+            let _ = tokio::time::timeout(PROBE_TIMEOUT, discard).await;
+            outcome
+        }
+        Err(error) if error.failure == Failure::Timeout => None,
+        // The program of a pod that was just started may not listen yet.
+        Err(error) if activity.is_some_and(|it| it.retry_delay(error.outcome).is_some()) => None,
+        Err(error) => Outcome::of_failure(error.failure),
+    }
+}

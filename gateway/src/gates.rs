@@ -1,0 +1,185 @@
+//! Scale to zero in the gateway process: counts and holds the requests of Services, and reports them to the agent.
+
+pub(crate) mod reports;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use gateway_core::idle::{Gate, MAX_HOLD, Reports, connect_delay};
+use gateway_core::message::Failure;
+use gateway_core::model::Config;
+use gateway_core::retry::Outcome;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use crate::control::Channel;
+use crate::snapshot::Snapshot;
+
+/// Time between the checks whether the requests of a draining process have ended.
+const DRAINING_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Origin of the times of all gates.
+static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
+
+/// Gates of the Services that can be scaled to zero. They outlast the snapshots.
+#[derive(Default)]
+pub(crate) struct Gates {
+    by_service: ArcSwap<BTreeMap<String, Arc<Mutex<Gate>>>>,
+    /// Changes with each configuration.
+    configured: watch::Sender<()>,
+    /// Changes when a request changes a report.
+    reported: watch::Sender<()>,
+}
+
+/// Request or connection that counts as a use of its Service until this is dropped.
+pub(crate) struct Activity {
+    gate: Arc<Mutex<Gate>>,
+    configured: watch::Receiver<()>,
+    started: Instant,
+}
+
+/// Message of a process after [`Command::WatchIdle`](crate::control::Command::WatchIdle). It must stay compatible
+/// between versions, because a replaced process can still have open streams.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+enum Status {
+    /// Reports of a process that accepts connections.
+    Serving(Reports),
+    /// Services for which a draining process has open requests.
+    Draining(BTreeSet<String>),
+}
+
+// === impl Gates ===
+
+impl Gates {
+    /// Applies a configuration, and lets the held requests check it. Its snapshot must be in effect.
+    pub(crate) fn configure(&self, config: &Config) {
+        let mut endpoints = BTreeMap::<&String, BTreeSet<_>>::new();
+        for service in config.services.values() {
+            if let Some(name) = &service.idle_service {
+                endpoints.entry(name).or_default().extend(service.endpoints.iter().copied());
+            }
+        }
+        let known = self.by_service.load();
+        let gates = endpoints.into_iter().filter_map(|(name, endpoints)| {
+            let state = *config.idle_services.get(name)?;
+            let Some(gate) = known.get(name) else {
+                return Some((
+                    name.clone(),
+                    Arc::new(Mutex::new(Gate::new(state, endpoints, ORIGIN.elapsed()))),
+                ));
+            };
+            gate.lock().configure(state, endpoints, ORIGIN.elapsed());
+            Some((name.clone(), gate.clone()))
+        });
+        self.by_service.store(Arc::new(gates.collect()));
+        self.configured.send_replace(());
+        self.reported.send_replace(());
+    }
+
+    /// Counts a request for a service of the snapshot. `None` if that service is never scaled to zero.
+    pub(crate) fn begin(&self, snapshot: &Snapshot, service: &str) -> Option<Arc<Activity>> {
+        if snapshot.config.idle_services.is_empty() {
+            return None;
+        }
+        let name = snapshot.config.services.get(service)?.idle_service.as_ref()?;
+        let gate = self.by_service.load().get(name)?.clone();
+        if gate.lock().begin(ORIGIN.elapsed()) {
+            self.reported.send_replace(());
+        }
+        Some(Arc::new(Activity { gate, configured: self.configured.subscribe(), started: Instant::now() }))
+    }
+
+    /// Returns the status, and the time after which it can change by itself.
+    fn status(&self, is_draining: bool) -> (Status, Option<Duration>) {
+        let (gates, now) = (self.by_service.load(), ORIGIN.elapsed());
+        if is_draining {
+            let in_use = gates.iter().filter(|(_, gate)| gate.lock().is_in_use());
+            return (
+                Status::Draining(in_use.map(|(name, _)| name.clone()).collect()),
+                Some(DRAINING_INTERVAL),
+            );
+        }
+        let reports = gates.iter().filter_map(|(name, gate)| Some((name.clone(), gate.lock().report(now)?)));
+        let reports = reports.collect();
+        let timeout = gates.values().filter_map(|gate| gate.lock().poll_timeout(now)).min();
+        (Status::Serving(reports), timeout.map(|at| at.saturating_sub(now)))
+    }
+
+    /// Sends the status of the process, and then each change of it, until the agent closes the connection.
+    pub(crate) async fn send_status(
+        &self,
+        channel: &mut Channel,
+        draining: &CancellationToken,
+    ) -> io::Result<()> {
+        let (mut reported, mut sent) = (self.reported.subscribe(), None);
+        loop {
+            let is_draining = draining.is_cancelled();
+            let (status, timeout) = self.status(is_draining);
+            if sent.as_ref() != Some(&status) {
+                channel.send(&status, &[]).await?;
+                sent = Some(status);
+            }
+            tokio::select! {
+                _ = reported.changed() => {}
+                () = tokio::time::sleep(timeout.unwrap_or_default()), if timeout.is_some() => {}
+                () = draining.cancelled(), if !is_draining => {}
+                () = channel.closed() => return Err(io::ErrorKind::UnexpectedEof.into()),
+            }
+        }
+    }
+}
+
+// === impl Activity ===
+
+impl Activity {
+    /// Waits until the request may go to an endpoint of `service`, and returns the snapshot that has one. `limit` is the
+    /// timeout of the route.
+    pub(crate) async fn wait_for_endpoint(
+        &self,
+        snapshots: &ArcSwap<Snapshot>,
+        draining: &CancellationToken,
+        service: &str,
+        limit: Option<Duration>,
+    ) -> Result<Arc<Snapshot>, Failure> {
+        let deadline = self.started + limit.unwrap_or(MAX_HOLD).min(MAX_HOLD);
+        let mut configured = self.configured.clone();
+        loop {
+            configured.mark_unchanged();
+            // In this order: a gate opens after the snapshot has changed, so the endpoints are not older than the gate.
+            let held_until = self.gate.lock().holds_until(ORIGIN.elapsed());
+            let snapshot = snapshots.load_full();
+            let current = snapshot.config.services.get(service).ok_or(Failure::NoEndpoints)?;
+            if current.idle_service.is_none() || (held_until.is_none() && !current.endpoints.is_empty()) {
+                return Ok(snapshot);
+            }
+            // A held request must not keep a whole configuration in memory.
+            drop(snapshot);
+            // A draining process gets no more configurations.
+            if Instant::now() >= deadline || draining.is_cancelled() {
+                return Err(Failure::NotStarted);
+            }
+            tokio::select! {
+                _ = configured.changed() => {}
+                () = tokio::time::sleep_until(held_until.map_or(deadline, |it| deadline.min(*ORIGIN + it))) => {}
+                () = draining.cancelled() => {}
+            }
+        }
+    }
+
+    /// Returns the delay before the next attempt, if the program of the pod may not listen yet.
+    pub(crate) fn retry_delay(&self, outcome: Outcome) -> Option<Duration> {
+        connect_delay(self.started.elapsed()).filter(|_| outcome == Outcome::NotProcessed)
+    }
+}
+
+impl Drop for Activity {
+    fn drop(&mut self) {
+        self.gate.lock().end(ORIGIN.elapsed());
+    }
+}

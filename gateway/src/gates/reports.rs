@@ -1,0 +1,109 @@
+//! Scale to zero in the agent: follows the reports of the node's gateway processes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use gateway_core::idle::{Reports, node_reports};
+use gateway_core::model::Config;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tracing::debug;
+
+use super::Status;
+use crate::control::{Channel, Command, SocketDir};
+
+/// Time between attempts to reach a process that should run.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Connections to the gateway processes of a node, on which they report the use of Services.
+pub struct IdleReports {
+    state_dir: PathBuf,
+    /// Status of each connected process, by its ID. `None` until it has sent one.
+    processes: watch::Sender<BTreeMap<u32, Option<Status>>>,
+    tasks: JoinSet<()>,
+}
+
+impl IdleReports {
+    /// Connects to the running processes, if `config` has a Service that can be scaled to zero. Call this before
+    /// [`supervise`](crate::supervise): a process that was replaced accepts no connection, but can have open streams.
+    pub async fn connect(state_dir: PathBuf, config: &Config) -> IdleReports {
+        let mut this = IdleReports { state_dir, processes: watch::Sender::default(), tasks: JoinSet::new() };
+        if !config.idle_services.is_empty() {
+            this.connect_to_others().await;
+        }
+        this
+    }
+
+    /// Sends the reports of the node to `reports`, until the sender of `applied` is dropped. That is
+    /// [`Progress::applied`](crate::Progress::applied).
+    pub async fn run(mut self, mut applied: watch::Receiver<Arc<Config>>, reports: watch::Sender<Reports>) {
+        let (mut statuses, mut may_have_started) = (self.processes.subscribe(), true);
+        loop {
+            let config = applied.borrow_and_update().clone();
+            let needs_process = !config.idle_services.is_empty() && !config.listeners.is_empty();
+            if needs_process && may_have_started {
+                self.connect_to_others().await;
+            }
+            let (current, is_serving) = merge(&config, &statuses.borrow_and_update());
+            reports.send_if_modified(|sent| std::mem::replace(sent, current.clone()) != current);
+            may_have_started = tokio::select! {
+                changed = applied.changed() => if changed.is_ok() { true } else { return },
+                _ = statuses.changed() => false,
+                () = tokio::time::sleep(RETRY_INTERVAL), if needs_process && !is_serving => true,
+            };
+        }
+    }
+
+    /// Connects to the processes that have no connection yet.
+    async fn connect_to_others(&mut self) {
+        while self.tasks.try_join_next().is_some() {}
+        // The directory is created with the first process.
+        let Ok(dir) = SocketDir::open(&self.state_dir) else { return };
+        for (pid, channel) in dir.connect_all().await {
+            let is_known = self.processes.borrow().contains_key(&pid);
+            let Some(channel) = channel.filter(|_| !is_known) else { continue };
+            let processes = self.processes.clone();
+            processes.send_modify(|all| drop(all.insert(pid, None)));
+            self.tasks.spawn(async move {
+                let record = |status| processes.send_modify(|all| drop(all.insert(pid, Some(status))));
+                // A process of the previous version closes the connection.
+                let error = follow(channel, record).await;
+                debug!(%error, pid, "a gateway process no longer reports idle Services");
+                processes.send_modify(|all| drop(all.remove(&pid)));
+            });
+        }
+    }
+}
+
+/// Passes on each status of a process. Returns why the connection has ended.
+async fn follow(mut channel: Channel, record: impl Fn(Status)) -> std::io::Error {
+    if let Err(error) = channel.send(&Command::WatchIdle, &[]).await {
+        return error;
+    }
+    loop {
+        match channel.receive().await {
+            Ok((status, _)) => record(status),
+            Err(error) => return error,
+        }
+    }
+}
+
+/// Returns the reports of the node, and whether they are those of a process.
+fn merge(config: &Config, processes: &BTreeMap<u32, Option<Status>>) -> (Reports, bool) {
+    let (mut serving, mut replaced) = (Vec::new(), BTreeSet::new());
+    for status in processes.values() {
+        match status {
+            Some(Status::Draining(services)) => replaced.extend(services),
+            Some(Status::Serving(reports)) => serving.push(Some(reports)),
+            None => serving.push(None),
+        }
+    }
+    // While one process replaces another, neither speaks for the node.
+    let current = if let [only] = serving[..] { only } else { None };
+    (
+        node_reports(current.cloned().unwrap_or_default(), &replaced, config.unrouted_idle_services()),
+        current.is_some(),
+    )
+}

@@ -1,0 +1,40 @@
+//! Endpoints of Services that can be scaled to zero (docs/adr/058-scale-to-zero.md).
+
+use std::sync::Arc;
+
+use api_typed::object::Object as _;
+use gateway_core::idle::State;
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+
+/// Returns the slices of a Service without the pods that are being stopped. A request waits for the next pod instead.
+pub(super) fn usable_slices(state: &State, mut slices: Vec<Arc<EndpointSlice>>) -> Vec<Arc<EndpointSlice>> {
+    if !state.accepts_slices(slices.iter().filter_map(|slice| slice.revision()).max().unwrap_or(0)) {
+        return Vec::new();
+    }
+    for endpoints in slices.iter_mut().filter_map(|slice| Arc::make_mut(slice).endpoints.as_mut()) {
+        endpoints.retain(|it| it.conditions.as_ref().and_then(|it| it.terminating) != Some(true));
+    }
+    slices
+}
+
+#[cfg(test)]
+mod tests {
+    use gateway_core::idle::Phase;
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn terminating_endpoints_and_slices_from_before_the_round_are_left_out() {
+        let state = State { phase: Phase::Running, round: 9, idle_millis: 1000, slice_revision: 7 };
+        let count = |revision: &str| {
+            let endpoints =
+                [false, true].map(|it| json!({"addresses": [], "conditions": {"terminating": it}}));
+            let metadata = json!({"resourceVersion": revision});
+            let slice = json!({"metadata": metadata, "addressType": "IPv4", "endpoints": endpoints});
+            let slices = usable_slices(&state, vec![Arc::new(serde_json::from_value(slice).unwrap())]);
+            slices.iter().flat_map(|slice| slice.endpoints.iter().flatten()).count()
+        };
+        assert_eq!([count("6"), count("7")], [0, 1]);
+    }
+}
