@@ -11,10 +11,10 @@ use apiserver_core::{ClusterState, ParsedRequest, Response, User};
 use explain::{Cluster, ExplainError, Job, JobResult, Source};
 use explain_core::Unavailable;
 use explain_core::denials::Denials;
-use explain_core::observation::{AGENT_METHOD, AGENT_PATH, DeniedRequest, NetworkStatus, NodeQuery, PodRef};
+use explain_core::observation::{DeniedRequest, NetworkStatus, NodeQuery, PodRef};
 use explain_core::review::Question;
 use futures::future::BoxFuture;
-use http::{Method, StatusCode};
+use http::StatusCode;
 use proto::tunnel::{Logs, frame, session_request};
 use serde::Deserialize as _;
 use store::Snapshot;
@@ -124,10 +124,7 @@ impl Source for ServerSource<'_> {
         query: NodeQuery,
     ) -> BoxFuture<'a, Result<Vec<u8>, Unavailable>> {
         Box::pin(async move {
-            let json = serde_json::to_string(&query).map_err(failed)?;
-            let path = format!("{AGENT_PATH}?{}", api::url_encoding::encode(&json));
-            let method = Method::from_bytes(AGENT_METHOD.as_bytes()).map_err(failed)?;
-            let response = stats_client::send(&self.state.tunnels, node, method, &path, MAX_ANSWER_BYTES);
+            let response = stats_client::observe(&self.state.tunnels, node, &query, MAX_ANSWER_BYTES);
             let (status, body) = response.await.map_err(failed)?;
             match status {
                 StatusCode::OK => Ok(body.to_vec()),

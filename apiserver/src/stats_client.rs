@@ -9,6 +9,7 @@ use std::{
 use apiserver_core::Response;
 use apiserver_core::plan_types::metrics_plan::{MetricsPlan, StatsSummary};
 use bytes::Bytes;
+use explain_core::observation::{AGENT_METHOD, AGENT_PATH, NodeQuery};
 use futures::StreamExt as _;
 use http::{Method, Request, StatusCode, header};
 use http_body_util::{BodyExt as _, Empty, Limited};
@@ -97,6 +98,18 @@ pub(crate) async fn get(
         return Err(format!("node agent returned HTTP {status}").into());
     }
     Ok(body)
+}
+
+/// Returns the status and the body of an agent's response to a query for what it has observed.
+pub(crate) async fn observe(
+    tunnels: &TunnelRegistry,
+    node: &str,
+    query: &NodeQuery,
+    max_bytes: usize,
+) -> Result<(StatusCode, Bytes), BodyError> {
+    let path = format!("{AGENT_PATH}?{}", api::url_encoding::encode(&serde_json::to_string(query)?));
+    let method = Method::from_bytes(AGENT_METHOD.as_bytes())?;
+    send(tunnels, node, method, &path, max_bytes).await
 }
 
 /// Returns the status and the body of an agent's response to a request without a body.

@@ -6,6 +6,8 @@ mod chain;
 mod dynamic;
 mod plugin;
 
+mod app_objects;
+mod app_status;
 mod certificate_approval;
 mod certificate_signing;
 mod certificate_subject_restriction;
@@ -14,6 +16,7 @@ mod default_ingress_class;
 mod default_storage_class;
 mod default_toleration_seconds;
 mod deny_service_external_ips;
+mod idle_service;
 mod ingress_annotations;
 mod limit_ranger;
 mod mutating_admission_policy;
@@ -76,10 +79,13 @@ const PLUGINS: &[plugin::Plugin] = &[
     shared_claims::PLUGIN,
     resource_claims::PLUGIN,
     registry_status::PLUGIN,
+    app_status::PLUGIN,
     mutating_admission_policy::PLUGIN,
     mutating_admission_webhook::PLUGIN,
+    idle_service::PLUGIN,
     ingress_annotations::PLUGIN,
     validating_admission_policy::PLUGIN,
     validating_admission_webhook::PLUGIN,
+    app_objects::PLUGIN,
     resource_quota::PLUGIN,
 ];

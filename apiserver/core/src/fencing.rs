@@ -30,6 +30,7 @@ pub(crate) fn check_leader_term(
         RequestPlan::Respond(_)
         | RequestPlan::CallWebhooks(_)
         | RequestPlan::QueryHistory(_)
+        | RequestPlan::QueryRouteErrors(_)
         | RequestPlan::QueryMetrics(_)
         | RequestPlan::Explain(_)
         | RequestPlan::Watch(_)

@@ -21,7 +21,9 @@ use crate::server_nodes::ProtectedNodes;
 use crate::subresources::{
     binding, eviction, namespace_finalize, pod_connect, proxy_request, scale, token_request,
 };
-use crate::unstored_resources::{access_review, component_status, explanation, history, resource_metrics};
+use crate::unstored_resources::{
+    access_review, component_status, explanation, history, resource_metrics, route_errors,
+};
 use crate::user::User;
 use crate::verbs::{create, delete, patch, read, update, watch};
 use crate::webhook_calls::WebhookResponses;
@@ -160,6 +162,8 @@ fn plan(
         webhook_responses,
         audit: &progress.audit,
         protected_nodes: &progress.protected_nodes,
+        is_nested: false,
+        plan_object: object,
     };
     let planned = if info.subresource.is_empty() { object(&call, ids) } else { subresource(&call, ids) };
     match &resource.deprecation {
@@ -266,7 +270,8 @@ fn run(action: Action, call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> 
         Action::Log | Action::Exec | Action::Attach | Action::PortForward => pod_connect::plan(call),
         Action::PodProxy | Action::ServiceProxy | Action::NodeProxy => proxy_request::plan(call, ids, action),
         Action::ComponentStatus => component_status::plan(call),
-        Action::History => history::plan(call),
+        Action::History if history::scope(call).is_some() => history::plan(call),
+        Action::History => route_errors::plan(call),
         Action::NodeMetrics => resource_metrics::plan(call, MetricsKind::Nodes),
         Action::PodMetrics => resource_metrics::plan(call, MetricsKind::Pods),
         Action::Explanation => explanation::plan(call),

@@ -15,6 +15,7 @@ pub mod deletion_batch;
 pub mod explain_plan;
 pub mod history_plan;
 pub mod metrics_plan;
+pub mod route_errors_plan;
 pub mod watch_events;
 
 use connect_plan::ConnectPlan;
@@ -22,6 +23,7 @@ use deletion_batch::DeletionBatch;
 use explain_plan::ExplainPlan;
 use history_plan::HistoryPlan;
 use metrics_plan::MetricsPlan;
+use route_errors_plan::RouteErrorsPlan;
 use watch_events::WatchPlan;
 
 /// Plan that the server executes.
@@ -40,6 +42,8 @@ pub enum RequestPlan {
     CallWebhooks(WebhookCalls),
     /// Query the histories of nodes, then respond.
     QueryHistory(Box<HistoryPlan>),
+    /// Query the gateways for the errors of routes, then respond.
+    QueryRouteErrors(Box<RouteErrorsPlan>),
     /// Query the resource usage of nodes, then respond.
     QueryMetrics(Box<MetricsPlan>),
     /// Explain an object or list the problems, then respond.
@@ -132,6 +136,7 @@ impl RequestPlan {
             other @ (RequestPlan::DeleteBatch(_)
             | RequestPlan::CallWebhooks(_)
             | RequestPlan::QueryHistory(_)
+            | RequestPlan::QueryRouteErrors(_)
             | RequestPlan::QueryMetrics(_)
             | RequestPlan::Explain(_)
             | RequestPlan::Watch(_)
@@ -151,6 +156,7 @@ impl RequestPlan {
             RequestPlan::DeleteBatch(part) => part.headers.extend(headers),
             RequestPlan::CallWebhooks(_)
             | RequestPlan::QueryHistory(_)
+            | RequestPlan::QueryRouteErrors(_)
             | RequestPlan::QueryMetrics(_)
             | RequestPlan::Explain(_)
             | RequestPlan::Watch(_)

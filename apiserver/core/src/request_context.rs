@@ -11,7 +11,9 @@ use store_core::KeyValue;
 use crate::audit_annotations::AuditAnnotations;
 use crate::cluster_state::ClusterState;
 use crate::errors::{self, ApiError};
+use crate::id_generator::IdGenerator;
 use crate::object::{self, meta, meta_mut};
+use crate::plan_types::PlanResult;
 use crate::plan_types::deletion_batch::DeletionCursor;
 use crate::request::{ParsedRequest, QueryOptions};
 use crate::response::encoder::ResponseEncoder;
@@ -41,6 +43,10 @@ pub(crate) struct RequestContext<'a> {
     pub audit: &'a AuditAnnotations,
     /// Nodes that cannot be deleted.
     pub protected_nodes: &'a ProtectedNodes,
+    /// Whether this is a dry run within the admission of another request, which commits it to a copy of the store.
+    pub is_nested: bool,
+    /// Plans an authorized request for an object. Admission, which the verbs call, plans nested requests with it.
+    pub plan_object: fn(&RequestContext<'_>, &mut IdGenerator<'_>) -> PlanResult,
 }
 
 // === impl RequestContext ===
@@ -48,6 +54,11 @@ pub(crate) struct RequestContext<'a> {
 impl<'a> RequestContext<'a> {
     pub fn options(&self) -> &'a QueryOptions {
         &self.request.info.options
+    }
+
+    /// Whether a create or update is answered without a transaction.
+    pub fn skips_commit(&self) -> bool {
+        self.options().dry_run && !self.is_nested
     }
 
     /// Returns the version of the resource whose defaults and validation apply: the storage version of a built-in

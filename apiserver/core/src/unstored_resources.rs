@@ -5,3 +5,4 @@ pub(crate) mod component_status;
 pub(crate) mod explanation;
 pub(crate) mod history;
 pub(crate) mod resource_metrics;
+pub(crate) mod route_errors;

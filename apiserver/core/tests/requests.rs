@@ -33,8 +33,23 @@ fn devices_are_claimed_and_published_with_permissions() {
 }
 
 #[test]
+fn idle_time_of_a_service_needs_the_permission_to_change_deployments() {
+    check(include_str!("fixtures/idle_service.txt"));
+}
+
+#[test]
 fn images_and_builds_are_built_in_and_only_the_registry_writes_their_status() {
     check(include_str!("fixtures/images.txt"));
+}
+
+#[test]
+fn apps_are_built_in_and_their_objects_are_validated() {
+    check(include_str!("fixtures/apps.txt"));
+}
+
+#[test]
+fn apps_grant_their_author_no_permission() {
+    check(include_str!("fixtures/app_permissions.txt"));
 }
 
 #[test]

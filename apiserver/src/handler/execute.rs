@@ -184,6 +184,9 @@ impl ServerState {
                 RequestPlan::QueryHistory(plan) => {
                     return self.histories.respond(&self.tunnels, *plan).await.into_http();
                 }
+                RequestPlan::QueryRouteErrors(plan) => {
+                    return crate::route_errors::respond(&self.tunnels, *plan).await.into_http();
+                }
                 RequestPlan::QueryMetrics(plan) => {
                     return self.stats.respond(&self.tunnels, *plan).await.into_http();
                 }

@@ -5,14 +5,14 @@
 //! of the namespace into it, and so read repositories for which they have no permission.
 
 use super::plugin::prelude::*;
-use crate::cluster_state::orlop_registry;
+use crate::cluster_state::orlop_registry::{BUILDS, GROUP, IMAGES};
 use crate::user::{MASTERS, REGISTRY};
 
 pub const PLUGIN: Plugin = Plugin { handles, validate, ..Plugin::NO_OP };
 
 fn handles(admission: &Admission<'_>) -> bool {
     admission.attributes.subresource == "status"
-        && orlop_registry::definition_of(admission.call.resource).is_some()
+        && [IMAGES, BUILDS].iter().any(|plural| admission.call.resource.is(GROUP, plural))
 }
 
 fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {

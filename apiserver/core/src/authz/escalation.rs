@@ -51,7 +51,7 @@ pub(crate) fn check(call: &RequestContext<'_>, new: &Value, old: Option<&Value>)
             let granted_kind =
                 if reference.kind == kinds::ROLE.names.kind { kinds::ROLE } else { kinds::CLUSTER_ROLE };
             let resource = granted_kind.names.plural;
-            if is_allowed(call, "bind", resource, &reference.name) {
+            if may_bind(call, resource, &reference.name) {
                 return Ok(());
             }
             let granted = call.state.derived.rules().role(&reference, call.namespace()).ok_or_else(|| {
@@ -64,6 +64,20 @@ pub(crate) fn check(call: &RequestContext<'_>, new: &Value, old: Option<&Value>)
         }
         _ => Ok(()),
     }
+}
+
+/// Whether the user may bind a role of this resource without having its permissions.
+pub(crate) fn may_bind(call: &RequestContext<'_>, resource: &str, name: &str) -> bool {
+    is_allowed(call, "bind", resource, name)
+}
+
+/// Checks that the user has the permissions of a role, which need not be stored.
+pub(crate) fn check_binding_to(
+    call: &RequestContext<'_>,
+    binding: &Value,
+    role: &Value,
+) -> Result<(), ApiError> {
+    check_covered(call, binding, &rules(&role["rules"]))
 }
 
 fn everything() -> Vec<PolicyRule> {

@@ -6,6 +6,7 @@ use api::history::{self, Scope};
 use api::kind::{Action, Kind};
 use api::registry::{Resource, ResourceRegistry, ResourceScope, ResourceVerb};
 use api::schema::TypeId;
+use gateway_core::error_counts::{ERRORS_RESOURCE, PROBES_RESOURCE};
 
 /// API group of the resource metrics.
 pub(crate) const GROUP: &str = "metrics.k8s.io";
@@ -32,7 +33,11 @@ pub(crate) fn registry() -> &'static ResourceRegistry {
                 if subject == Scope::Node { ResourceScope::Cluster } else { ResourceScope::Namespaced };
             (history::GROUP, history::VERSION, (kind, plural, scope, &HISTORY))
         });
-        for (group, version, (kind, plural, scope, behavior)) in metrics.chain(histories) {
+        let errors =
+            [("RouteErrors", ERRORS_RESOURCE), ("RouteProbes", PROBES_RESOURCE)].map(|(kind, plural)| {
+                (history::GROUP, history::VERSION, (kind, plural, ResourceScope::Namespaced, &HISTORY))
+            });
+        for (group, version, (kind, plural, scope, behavior)) in metrics.chain(histories).chain(errors) {
             // One name can have several histories, such as those of a Job and a Deployment.
             let get = (behavior.computed_by != Some(Action::History)).then_some(ResourceVerb::Get);
             registry.insert(Resource {

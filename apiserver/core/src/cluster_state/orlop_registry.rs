@@ -1,4 +1,4 @@
-//! Resources of `orlop.dev`: those that are computed for each request, and the stored ones of the image registry.
+//! Resources of `orlop.dev`: those that are computed for each request, and the stored Apps, Images and Builds.
 
 use std::sync::LazyLock;
 
@@ -11,6 +11,8 @@ mod definitions;
 
 /// API group of the resources.
 pub const GROUP: &str = "orlop.dev";
+/// Resource of the applications that are rolled out as a whole.
+pub const APPS: &str = "apps";
 /// Resource of the repositories of the image registry.
 pub const IMAGES: &str = "images";
 /// Resource of the records of builds.

@@ -15,8 +15,7 @@ use crate::{json_scan, storage_keys};
 
 /// Plans a list of histories.
 pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
-    let scope = Scope::ALL.into_iter().find(|scope| *scope.names().1 == *call.resource.plural);
-    let scope = scope.ok_or_else(errors::no_such_path)?;
+    let scope = scope(call).ok_or_else(errors::no_such_path)?;
     let mut query = parse_query(call, scope)?;
     let points = query.points();
     if !call.namespace().is_empty() {
@@ -25,15 +24,25 @@ pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
     }
     let mut nodes = texts(call, kinds::NODE, "", &["metadata", "name"]);
     nodes.retain(|node| scope != Scope::Node || query.name.is_empty() || query.name == *node);
-    let visible_nodes = if scope == Scope::Node || may_list(call, kinds::NODE, "") {
+    let visible_nodes = if scope == Scope::Node { None } else { visible_nodes(call) };
+    let plan = HistoryPlan { query, nodes, scope, points, visible_nodes, now: call.now };
+    Ok(RequestPlan::QueryHistory(Box::new(plan)))
+}
+
+/// Returns the scope whose resource is requested.
+pub(crate) fn scope(call: &RequestContext<'_>) -> Option<Scope> {
+    Scope::ALL.into_iter().find(|scope| *scope.names().1 == *call.resource.plural)
+}
+
+/// Returns the nodes whose names the caller may know. `None`: all.
+pub(super) fn visible_nodes(call: &RequestContext<'_>) -> Option<BTreeSet<String>> {
+    if may_list(call, kinds::NODE, "") {
         None
     } else if may_list(call, kinds::POD, call.namespace()) {
         Some(texts(call, kinds::POD, call.namespace(), &["spec", "nodeName"]))
     } else {
         Some(BTreeSet::new())
-    };
-    let plan = HistoryPlan { query, nodes, scope, points, visible_nodes, now: call.now };
-    Ok(RequestPlan::QueryHistory(Box::new(plan)))
+    }
 }
 
 fn parse_query(call: &RequestContext<'_>, scope: Scope) -> Result<Query, ApiError> {
@@ -65,7 +74,7 @@ fn parse_query(call: &RequestContext<'_>, scope: Scope) -> Result<Query, ApiErro
 }
 
 /// Returns the seconds since the namespace of the request was created.
-fn namespace_age(call: &RequestContext<'_>) -> Option<u64> {
+pub(super) fn namespace_age(call: &RequestContext<'_>) -> Option<u64> {
     let key = storage_keys::object("", kinds::NAMESPACE.names.plural, "", call.namespace());
     let entry = call.state.snapshot.get(&key)?;
     let created = json_scan::text(&entry.value, &["metadata", "creationTimestamp"])?;
@@ -73,7 +82,12 @@ fn namespace_age(call: &RequestContext<'_>) -> Option<u64> {
 }
 
 /// Returns the values of a field in all objects of a kind of the core group.
-fn texts(call: &RequestContext<'_>, kind: &Kind, namespace: &str, field: &[&str]) -> BTreeSet<String> {
+pub(super) fn texts(
+    call: &RequestContext<'_>,
+    kind: &Kind,
+    namespace: &str,
+    field: &[&str],
+) -> BTreeSet<String> {
     let prefix = storage_keys::namespace_prefix("", kind.names.plural, namespace);
     let mut texts = BTreeSet::new();
     for (_, entry) in call.state.snapshot.prefix(prefix.as_bytes()) {

@@ -104,7 +104,7 @@ pub(crate) fn create_object(
         resource_ops::default(resource, &mut new)?;
     }
     let headers = warnings_headers(&warnings);
-    if call.options().dry_run {
+    if call.skips_commit() {
         meta_mut(&mut new).remove("resourceVersion");
         return respond(call, StatusCode::CREATED, new.to_string().into(), headers);
     }

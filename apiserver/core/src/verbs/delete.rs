@@ -36,7 +36,8 @@ enum DeletionStep {
 
 /// Plans the deletion of one object.
 pub(crate) fn delete_object(call: &RequestContext<'_>) -> PlanResult {
-    let options = delete_options::of_request(call.request)?;
+    let mut options = delete_options::of_request(call.request)?;
+    options.dry_run &= !call.is_nested;
     // Preconditions name an object that has existed.
     if options.uid.is_none()
         && options.revision.is_none()

@@ -168,7 +168,7 @@ pub(crate) fn replace(
     if !changed && !is_outdated {
         return respond(call, StatusCode::OK, entry.value.clone(), headers);
     }
-    if call.options().dry_run {
+    if call.skips_commit() {
         return respond(call, StatusCode::OK, new.to_string().into(), headers);
     }
     if delete::completes_deletion(call, &new) {

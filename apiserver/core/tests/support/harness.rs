@@ -402,6 +402,7 @@ impl Cluster {
                 RequestPlan::QueryHistory(plan) => {
                     return response_json(&plan.render(&Default::default(), &plan.nodes));
                 }
+                RequestPlan::QueryRouteErrors(plan) => return response_json(&plan.render()),
                 RequestPlan::QueryMetrics(plan) => {
                     let nodes: Vec<String> = plan.nodes().into_iter().map(str::to_owned).collect();
                     let (status, mut response) = response_json(&plan.render(&BTreeMap::new()));

@@ -1,16 +1,16 @@
-//! Permissions for Images and Builds: those of the default roles, and the role of the registry.
+//! Permissions for Apps, Images and Builds: those of the default roles, and the role of the registry.
 
 use api::rbac::READ;
 use serde_json::{Value, json};
 
 use super::{RoleRuleSpec, WRITE, binding, cluster_role, rule};
-use crate::cluster_state::orlop_registry::{BUILDS, GROUP, IMAGES};
+use crate::cluster_state::orlop_registry::{APPS, BUILDS, GROUP, IMAGES};
 use crate::user::REGISTRY;
 
 /// Permission of `view`. It includes pulling.
-pub(super) const VIEW: RoleRuleSpec = (&[GROUP], &[BUILDS, IMAGES], READ);
-/// Permission of `edit`. It includes pushing and building.
-pub(super) const EDIT: RoleRuleSpec = (&[GROUP], &[BUILDS, IMAGES], WRITE);
+pub(super) const VIEW: RoleRuleSpec = (&[GROUP], &[APPS, BUILDS, IMAGES], READ);
+/// Permission of `edit`. It includes pushing, building and deploying.
+pub(super) const EDIT: RoleRuleSpec = (&[GROUP], &[APPS, BUILDS, IMAGES], WRITE);
 
 const RULES: &[RoleRuleSpec] = &[
     (&[GROUP], &[IMAGES], &["create", "delete", "get", "list", "watch"]),
@@ -30,6 +30,7 @@ const RULES: &[RoleRuleSpec] = &[
         &["controllerrevisions", "daemonsets", "deployments", "replicasets", "statefulsets"],
         &["list"],
     ),
+    (&[GROUP], &[APPS], &["list"]),
     (&["batch"], &["cronjobs", "jobs"], &["list"]),
 ];
 

@@ -4,11 +4,76 @@
 use api::crd::Crd;
 use serde_json::{Value, json};
 
-use super::{BUILDS, GROUP, IMAGES};
+use super::{APPS, BUILDS, GROUP, IMAGES};
 
 /// Returns all definitions.
 pub(super) fn all() -> Vec<Crd> {
-    [image(), build()].iter().filter_map(|definition| Crd::read(&definition.to_string().into(), 0)).collect()
+    let read = |definition: &Value| Crd::read(&definition.to_string().into(), 0);
+    [app(), image(), build()].iter().filter_map(read).collect()
+}
+
+fn app() -> Value {
+    let schema = json!({
+        "type": "object",
+        "description": "App is an application whose objects are rolled out, and back, as a whole. `orlop deploy` writes it. Its author needs the permissions for all objects that they add, change or remove.",
+        "required": ["spec"],
+        "properties": {
+            "spec": app_spec(),
+            "status": status("Kept revisions with their phases, and the state of each workload. Only the App controller writes it."),
+        },
+    });
+    let columns = [
+        json!({"name": "Revision", "type": "integer", "jsonPath": ".status.targetRevision"}),
+        column("Phase", ".status.phase"),
+        condition_column("Ready"),
+        age(),
+        wide(column("Message", ".status.conditions[?(@.type==\"Ready\")].message")),
+    ];
+    definition("App", APPS, schema, &columns)
+}
+
+fn app_spec() -> Value {
+    let seconds = |minimum: u32, description: &str| json!({"type": "integer", "format": "int32", "minimum": minimum, "maximum": 86_400, "description": description});
+    let number = |minimum: u32, description: &str| json!({"type": "integer", "format": "int64", "minimum": minimum, "maximum": i32::MAX, "description": description});
+    json!({
+        "type": "object",
+        "description": "Desired state of the application. Each change is a revision.",
+        "properties": {
+            "objects": {
+                "type": "array",
+                "description": "Complete objects of namespaced kinds, in the namespace of the App. Secrets have no data here, but the annotation app.orlop.dev/data-from. Claims are never deleted.",
+                "maxItems": 500,
+                "items": {"type": "object", "x-kubernetes-preserve-unknown-fields": true},
+            },
+            "secrets": {
+                "type": "array",
+                "description": "Names of the immutable Secrets that the objects need. They are deleted when no kept revision names them.",
+                "maxItems": 500,
+                "items": {"type": "string"},
+            },
+            "images": {
+                "type": "object",
+                "description": "For each reference to an image in the project, the reference with a digest that the objects use.",
+                "maxProperties": 500,
+                "additionalProperties": {"type": "string"},
+                "x-kubernetes-map-type": "atomic",
+            },
+            "rollout": {
+                "type": "object",
+                "description": "When a rollout has failed, and what happens then.",
+                "properties": {
+                    "autoRollback": {
+                        "type": "boolean",
+                        "description": "Whether a failed revision is replaced by the last successful one. Defaults to true.",
+                    },
+                    "progressDeadlineSeconds": seconds(1, "Time within which a workload must be ready after it was applied. Defaults to 300."),
+                    "observationSeconds": seconds(0, "Time for which a ready revision is observed for crashes and errors at the gateway. Defaults to 60."),
+                },
+            },
+            "rollbackTo": number(1, "Number of the revision that `orlop rollout undo` has copied. No Job runs in such a revision."),
+            "retry": number(0, "Counter that is raised to try the objects of a failed revision again."),
+        },
+    })
 }
 
 fn image() -> Value {
@@ -29,15 +94,14 @@ fn image() -> Value {
                     "x-kubernetes-validations": immutable(),
                 }},
             },
-            "status": status("Tags, manifests and blobs of the repository, and the nodes that hold them."),
+            "status": status("Tags, manifests and blobs of the repository, and the nodes that hold them. Only the registry writes it."),
         },
     });
-    let condition = |name: &str| column(name, &format!(".status.conditions[?(@.type==\"{name}\")].status"));
     let columns = [
         column("Tags", ".status.tagList"),
         column("Size", ".status.size"),
-        condition("Available"),
-        condition("Replicated"),
+        condition_column("Available"),
+        condition_column("Replicated"),
         age(),
         wide(column("Repository", ".spec.repository")),
     ];
@@ -66,7 +130,7 @@ fn build() -> Value {
                     "platform": text("Platform of the image, such as linux/arm64. Defaults to that of the node."),
                 },
             },
-            "status": status("Phase, node and times of the build, and its image or its failure."),
+            "status": status("Phase, node and times of the build, and its image or its failure. Only the registry writes it."),
         },
     });
     let columns = [
@@ -84,7 +148,7 @@ fn build() -> Value {
 fn status(description: &str) -> Value {
     json!({
         "type": "object",
-        "description": format!("{description} Only the registry writes it."),
+        "description": description,
         "x-kubernetes-preserve-unknown-fields": true,
         "x-kubernetes-map-type": "atomic",
     })
@@ -96,6 +160,10 @@ fn immutable() -> Value {
 
 fn column(name: &str, path: &str) -> Value {
     json!({"name": name, "type": "string", "jsonPath": path})
+}
+
+fn condition_column(name: &str) -> Value {
+    column(name, &format!(".status.conditions[?(@.type==\"{name}\")].status"))
 }
 
 fn age() -> Value {

@@ -1,0 +1,36 @@
+//! IdleService: whoever lets a Service scale a Deployment to zero must be allowed to change Deployments. It also warns
+//! about an invalid idle time. Kubernetes has no such plugin.
+
+use api::component::idle::{IDLE_AFTER, parse_idle_after};
+
+use super::plugin::prelude::*;
+use crate::authz::{self, AuthzAttributes};
+
+pub const PLUGIN: Plugin =
+    Plugin { handles: |admission| admission.writes(kinds::SERVICE), validate, ..Plugin::NO_OP };
+
+fn validate(admission: &mut Admission<'_>, service: &Value) -> PlanResult<()> {
+    let (call, old) = (admission.call, admission.attributes.old);
+    let Some(after) = service["metadata"]["annotations"][IDLE_AFTER].as_str() else { return Ok(()) };
+    if let Err(error) = parse_idle_after(after) {
+        admission.warnings.push(format!("annotation {IDLE_AFTER} is ignored: {error}"));
+    }
+    if old["metadata"]["annotations"][IDLE_AFTER] == after
+        && old["spec"]["selector"] == service["spec"]["selector"]
+    {
+        return Ok(());
+    }
+    let attributes = AuthzAttributes {
+        verb: "patch",
+        is_resource: true,
+        group: "apps",
+        resource: "deployments",
+        namespace: call.namespace(),
+        ..AuthzAttributes::default()
+    };
+    if authz::check(&call.state, call.user, &attributes).is_err() {
+        let why = format!("annotation {IDLE_AFTER} requires the permission to patch deployments");
+        return Err(admission.forbidden(service, why));
+    }
+    Ok(())
+}

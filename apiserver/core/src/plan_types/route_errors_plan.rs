@@ -1,0 +1,110 @@
+//! Query for the errors of routes (`routeerrors` and `routeprobes`): the nodes to ask, and the sum of their answers.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use api::history::{GROUP, VERSION};
+use gateway_core::error_counts::{Query, Report, Summary};
+use http::StatusCode;
+use serde_json::json;
+
+use crate::response::Response;
+
+/// Authorized query for the errors of routes, with the answers so far.
+#[derive(Debug, Default)]
+pub struct RouteErrorsPlan {
+    /// Nodes to ask.
+    pub nodes: BTreeSet<String>,
+    query: Query,
+    list_kind: String,
+    /// Whether the routes are probed.
+    probes: bool,
+    /// Nodes whose names the caller may know. `None`: all.
+    visible_nodes: Option<BTreeSet<String>>,
+    /// Nodes that have answered for the whole time.
+    complete: BTreeSet<String>,
+    summary: Summary,
+    /// For each route, the highest number of errors on one node, and that node.
+    most_errors: BTreeMap<String, (u64, String)>,
+}
+
+impl RouteErrorsPlan {
+    pub(crate) fn new(
+        query: Query,
+        list_kind: String,
+        nodes: BTreeSet<String>,
+        visible_nodes: Option<BTreeSet<String>>,
+    ) -> Self {
+        let (probes, query) = (query.probe, Query { probe: false, ..query });
+        Self { nodes, query, list_kind, probes, visible_nodes, ..Self::default() }
+    }
+
+    /// Returns what each node is asked, as JSON.
+    pub fn query(&self) -> String {
+        json!(self.query).to_string()
+    }
+
+    /// Adds the answer of a node. One that is invalid counts as none.
+    pub fn add(&mut self, node: &str, answer: &[u8]) {
+        let Ok(report) = serde_json::from_slice::<Report>(answer) else { return };
+        if !report.restarted {
+            self.complete.insert(node.to_owned());
+        }
+        for (route, counts) in report.routes.into_iter().filter(|it| self.query.routes.contains(&it.0)) {
+            let most = self.most_errors.entry(route.clone()).or_default();
+            *most = std::mem::take(most).max((counts.during.errors.total(), node.to_owned()));
+            self.summary.routes.entry(route).or_default().add(&counts);
+        }
+    }
+
+    /// Returns the queries that start probes, by node. Each route is probed by the one node that has seen most errors.
+    pub fn probe_queries(&self) -> Vec<(String, String)> {
+        let mut routes: BTreeMap<&String, Vec<String>> = BTreeMap::new();
+        for (route, (_, node)) in self.most_errors.iter().filter(|_| self.probes) {
+            routes.entry(node).or_default().push(route.clone());
+        }
+        let query = |routes| json!(Query { routes, probe: true, ..self.query.clone() }).to_string();
+        routes.into_iter().map(|(node, routes)| (node.clone(), query(routes))).collect()
+    }
+
+    /// Builds the response.
+    pub fn render(mut self) -> Response {
+        let silent = self.nodes.difference(&self.complete);
+        let is_visible = |node: &&String| self.visible_nodes.as_ref().is_none_or(|it| it.contains(*node));
+        self.summary.incomplete = silent.clone().next().is_some();
+        self.summary.silent_nodes = silent.filter(is_visible).cloned().collect();
+        self.summary.hide_addresses();
+        let mut list = json!(self.summary);
+        list["kind"] = self.list_kind.into();
+        list["apiVersion"] = format!("{GROUP}/{VERSION}").into();
+        (list["metadata"], list["items"]) = (json!({}), json!([]));
+        Response::json(StatusCode::OK, list.to_string().into_bytes())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::Value;
+
+    use super::*;
+
+    #[test]
+    fn client_is_added_up_over_nodes_without_its_address() {
+        let query = Query { routes: vec!["Ingress/web".into()], probe: true, ..Query::default() };
+        let nodes = ["n1", "n2", "n3", "n4"].map(String::from);
+        let visible = Some(nodes[..3].iter().cloned().collect());
+        let mut plan = RouteErrorsPlan::new(query, "List".into(), nodes.into(), visible);
+        assert!(plan.query().contains("\"probe\":false"));
+        for (node, errors, restarted) in [("n1", 3, false), ("n2", 7, false), ("n3", 1, true)] {
+            let counts = json!({"during": {"errors": {"total": errors, "clients": [[123_456, errors]]}}});
+            let routes = json!({"Ingress/web": counts, "Ingress/other": counts});
+            plan.add(node, json!({"restarted": restarted, "routes": routes}).to_string().as_bytes());
+        }
+        plan.add("n4", b"404 page not found");
+        let probes = plan.probe_queries();
+        assert!(matches!(&probes[..], [(node, query)] if node == "n2" && query.contains("\"probe\":true")));
+        let list: Value = serde_json::from_slice(&plan.render().body.to_bytes()).unwrap();
+        assert_eq!((&list["incomplete"], &list["silentNodes"]), (&json!(true), &json!(["n3"])));
+        assert_eq!(list["routes"].as_object().unwrap().len(), 1);
+        assert_eq!(list["routes"]["Ingress/web"]["during"]["errors"]["clients"], json!([[0, 11]]));
+    }
+}

@@ -1,0 +1,56 @@
+//! `routeerrors` and `routeprobes` of `history.orlop.dev`: turns a list request into a query for the gateways.
+
+use std::collections::BTreeSet;
+
+use api::kinds;
+use gateway_core::error_counts::{BASELINE_SECONDS, MAX_ROUTES, PROBES_RESOURCE, Query};
+
+use super::history::{namespace_age, texts, visible_nodes};
+use crate::errors;
+use crate::plan_types::route_errors_plan::RouteErrorsPlan;
+use crate::plan_types::{PlanResult, RequestPlan};
+use crate::request_context::RequestContext;
+
+/// Plans a list. Without the parameter `routes` it is empty, for clients that list every resource.
+pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
+    let parameters = &call.request.info.query;
+    let parameter = |name: &str| parameters.iter().find(|it| it.0 == name).map(|it| it.1.as_str());
+    let seconds = |name: &str| {
+        let seconds = parameter(name).map_or(Ok(60), str::parse::<u64>);
+        seconds.map_err(|_| errors::bad_request("sinceSeconds and releaseSeconds must be numbers of seconds"))
+    };
+    let routes: Vec<&str> = parameter("routes").map(|list| list.split(',').collect()).unwrap_or_default();
+    // The gateway's name of a route is KIND/NAMESPACE/NAME.
+    let is_valid = |route: &&str| route.matches('/').count() == 1;
+    if routes.len() > MAX_ROUTES || !routes.iter().all(is_valid) {
+        return Err(
+            errors::bad_request(&format!("routes must be a list of at most {MAX_ROUTES} KIND/NAME")).into()
+        );
+    }
+    // A permission for one name would otherwise cover all routes.
+    if !routes.is_empty() && (call.namespace().is_empty() || !call.name().is_empty()) {
+        return Err(errors::bad_request(
+            "routes can only be listed in a namespace, and without a field selector",
+        )
+        .into());
+    }
+    // An earlier namespace of this name may have belonged to someone else.
+    let oldest = namespace_age(call).unwrap_or(0);
+    let observed = seconds("sinceSeconds")?;
+    let released = seconds("releaseSeconds")?.max(observed);
+    let query = Query {
+        namespace: call.namespace().to_owned(),
+        routes: routes.into_iter().map(str::to_owned).collect(),
+        baseline_start: released.saturating_add(BASELINE_SECONDS).min(oldest),
+        baseline_end: released,
+        observed: observed.min(oldest),
+        probe: *call.resource.plural == *PROBES_RESOURCE,
+    };
+    let nodes = if query.routes.is_empty() {
+        BTreeSet::new()
+    } else {
+        texts(call, kinds::NODE, "", &["metadata", "name"])
+    };
+    let plan = RouteErrorsPlan::new(query, call.resource.list_kind.to_string(), nodes, visible_nodes(call));
+    Ok(RequestPlan::QueryRouteErrors(Box::new(plan)))
+}

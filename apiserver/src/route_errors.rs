@@ -1,0 +1,69 @@
+//! Handles `routeerrors` and `routeprobes`: asks the gateways of all nodes through the tunnels.
+
+use std::time::Duration;
+
+use apiserver_core::Response;
+use apiserver_core::plan_types::route_errors_plan::RouteErrorsPlan;
+use bytes::Bytes;
+use explain_core::observation::NodeQuery;
+use futures::StreamExt as _;
+use http::StatusCode;
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+
+use crate::stats_client;
+use crate::tunnel::TunnelRegistry;
+
+/// Time within which all nodes must answer.
+const TIMEOUT: Duration = Duration::from_millis(2500);
+/// Maximum number of concurrent requests to agents for one query.
+const CONCURRENCY: usize = 32;
+/// Maximum size of an agent's response.
+const MAX_RESPONSE_BYTES: usize = 256 << 10;
+
+/// Limit of the queries in progress. It is not that of histories, so that their readers cannot delay a rollback.
+static QUERIES: Semaphore = Semaphore::const_new(16);
+
+/// Asks the nodes of the plan, starts its probes, and returns the response.
+pub(crate) async fn respond(tunnels: &TunnelRegistry, mut plan: RouteErrorsPlan) -> Response {
+    // The semaphore is never closed.
+    let _permit = QUERIES.acquire().await;
+    let query = plan.query();
+    let queries = plan.nodes.iter().map(|node| (node.clone(), query.clone())).collect();
+    ask_all(tunnels, queries, |node, answer| plan.add(node, answer)).await;
+    // The results of probes are part of later answers.
+    ask_all(tunnels, plan.probe_queries(), |_, _| {}).await;
+    plan.render()
+}
+
+/// Sends each query to its node, and passes on the answers that arrive in time.
+async fn ask_all(tunnels: &TunnelRegistry, queries: Vec<(String, String)>, mut add: impl FnMut(&str, &[u8])) {
+    let deadline = Instant::now() + TIMEOUT;
+    let mut answers = futures::stream::iter(queries)
+        .map(|(node, query): (String, String)| async move {
+            let answer = ask(tunnels, &node, query, deadline).await;
+            (node, answer)
+        })
+        .buffer_unordered(CONCURRENCY);
+    while let Some((node, answer)) = answers.next().await {
+        if let Some(answer) = answer {
+            add(&node, &answer);
+        }
+    }
+}
+
+async fn ask(tunnels: &TunnelRegistry, node: &str, query: String, deadline: Instant) -> Option<Bytes> {
+    if !tunnels.is_connected(node) || Instant::now() >= deadline {
+        return None;
+    }
+    let query = NodeQuery::RouteErrors(query);
+    let response = stats_client::observe(tunnels, node, &query, MAX_RESPONSE_BYTES);
+    let error = match tokio::time::timeout_at(deadline, response).await {
+        Ok(Ok((StatusCode::OK, body))) => return Some(body),
+        Ok(Ok((status, body))) => format!("{status}: {}", String::from_utf8_lossy(&body)),
+        Ok(Err(error)) => error.to_string(),
+        Err(timeout) => timeout.to_string(),
+    };
+    tracing::debug!(node, error, "cannot get the errors of routes from node agent");
+    None
+}
