@@ -22,7 +22,8 @@ const fn resource(api: &'static str, plural: &'static str, kind: &'static str) -
 }
 
 /// All such resources. Owners come first, so that a message names what the user has created.
-pub const RESOURCES: [WorkloadResource; 10] = [
+pub const RESOURCES: [WorkloadResource; 11] = [
+    resource("/apis/orlop.dev/v1", "apps", "App"),
     resource("/apis/apps/v1", "deployments", "Deployment"),
     resource("/apis/apps/v1", "statefulsets", "StatefulSet"),
     resource("/apis/apps/v1", "daemonsets", "DaemonSet"),
@@ -85,6 +86,19 @@ mod tests {
 
     use super::*;
     use crate::digest::Digest;
+
+    #[test]
+    fn app_and_its_kept_revisions_count() {
+        let spec = |tag: &str| {
+            let pod = json!({"containers": [{"image": format!("cluster.local/dev/shop:{tag}")}]});
+            json!({"objects": [{"kind": "Deployment", "spec": {"template": {"spec": pod}}}]})
+        };
+        let (metadata, mut uses) = (json!({"namespace": "dev", "name": "shop"}), Uses::default());
+        uses.add("App", &json!({"metadata": metadata, "spec": spec("waiting")}));
+        uses.add("ControllerRevision", &json!({"metadata": metadata, "data": spec("kept")}));
+        let found: Vec<_> = uses.of("shop").iter().map(|it| it.reference.to_string()).collect();
+        assert_eq!(found, ["waiting", "kept"]);
+    }
 
     #[test]
     fn containers_volumes_and_statuses_of_the_own_namespace_count() {
