@@ -193,7 +193,7 @@ impl Client {
     }
 
     pub(crate) async fn patch_bytes(&self, target: &ObjectRef, patch: &Patch) -> Result<Bytes, ClientError> {
-        let mut query = Query::new(target.path(patch.subresource.as_deref()));
+        let mut query = Query::new(target.path(patch.subresource.as_deref()) + &patch.kind.query());
         patch.params.add_to(&mut query, self.field_manager());
         let body = serde_json::to_vec(&patch.body).map_err(ClientError::request)?;
         let request =

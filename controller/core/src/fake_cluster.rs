@@ -372,6 +372,16 @@ impl FakeCluster {
                 assert!(!self.objects.contains_key(&key), "{key:?} already exists");
                 self.put(&resource.plural, object);
             }
+            // The field manager is taken to own all but the status and what the API server sets.
+            ApiWrite::Patch { target, kind: PatchType::ForcedApply(_), mut body, .. } => {
+                let plural = target.resource.plural.to_string();
+                if let Some(current) = self.objects.get(&(plural.clone(), target.key)) {
+                    let fields = ["uid", "creationTimestamp", "generation"];
+                    fields.iter().for_each(|it| body["metadata"][it] = current["metadata"][it].clone());
+                    merge(&mut body, &json!({"status": current["status"]}));
+                }
+                self.put(&plural, body);
+            }
             ApiWrite::Patch { target, precondition, kind, body, .. } => {
                 let plural = target.resource.plural.to_string();
                 let Some(current) = self.objects.get(&(plural.clone(), target.key.clone())) else {

@@ -7,6 +7,7 @@ pub mod gateway;
 pub mod load_balancer;
 pub mod node_ipam;
 pub mod rules;
+pub mod scale_to_zero;
 pub mod service_cidr;
 
 // What they have in common.

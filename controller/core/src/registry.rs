@@ -26,6 +26,7 @@ pub fn register(registry: &mut impl Registry) {
     registry.add(|_| workloads::ttl_after_finished::TtlAfterFinishedController::default());
     registry.add(|_| network::endpoint::EndpointController);
     registry.add(|_| network::endpoint_slice::EndpointSliceController);
+    registry.add(|_| network::scale_to_zero::ScaleToZeroController::default());
     registry.add(|_| network::dns_service::DnsServiceController);
     registry.add(network::load_balancer::LoadBalancerController::new);
     registry.add(|_| network::gateway::classes::ClassController);
@@ -49,12 +50,15 @@ pub fn register(registry: &mut impl Registry) {
     registry.add(network::service_cidr::ServiceCidrController::new);
     registry.add(|_| storage::local_storage_class::LocalStorageClassController);
     registry.add(|_| storage::local_volume::LocalVolumeController);
+    registry.add(|_| storage::auto_expand::AutoExpandController);
     registry.add(|_| storage::shared_claims::SharedClaimController);
     registry.add(|_| storage::volume_snapshot::VolumeSnapshotController);
     registry.add(|_| cluster::pod_resource_claims::PodResourceClaimsController);
     registry.add(|_| cluster::resource_claim::ResourceClaimController);
     registry.add(|_| cluster::device_taint_eviction::DeviceTaintEvictionController::default());
     registry.add(|_| cluster::resource_quota::ResourceQuotaController);
+    registry.add(|_| workloads::app::AppController::default());
+    registry.add(|_| workloads::auto_rollback::AutoRollbackController::default());
 }
 
 /// Creates all controllers, with an empty cache.

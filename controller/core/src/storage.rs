@@ -1,6 +1,7 @@
 //! Controllers of claims, volumes, attachments and snapshots.
 
 pub mod attach_detach;
+pub mod auto_expand;
 pub mod ephemeral_volume;
 pub mod local_storage_class;
 pub mod local_volume;

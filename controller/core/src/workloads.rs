@@ -1,5 +1,7 @@
 //! Controllers that run and scale pods, and limit their disruption.
 
+pub mod app;
+pub mod auto_rollback;
 pub mod cron_job;
 pub mod daemon_set;
 pub mod deployment;
@@ -18,3 +20,4 @@ mod controller_ref;
 mod controller_revision;
 mod int_or_percent;
 mod quota_wait;
+mod release_health;

@@ -230,7 +230,7 @@ impl ApiClient {
             }
             ApiWrite::Patch { target, subresource, precondition, kind, mut body } => {
                 precondition.add_to_patch(kind, &mut body);
-                self.patch(&target.path(subresource), kind.content_type(), &body).await
+                self.patch(&(target.path(subresource) + &kind.query()), kind.content_type(), &body).await
             }
             ApiWrite::Delete { target, precondition, grace_period_seconds, propagation } => {
                 let options = delete_options(&precondition, grace_period_seconds, propagation);

@@ -130,6 +130,7 @@ pub async fn handle_request(
             }
             RequestPlan::CallWebhooks(_)
             | RequestPlan::QueryHistory(_)
+            | RequestPlan::QueryRouteErrors(_)
             | RequestPlan::QueryMetrics(_)
             | RequestPlan::Connect(_) => {
                 return failure(501, "NotImplemented", "webhooks and connections to nodes are not simulated");

@@ -85,6 +85,8 @@ pub enum PatchType {
     Strategic,
     /// Server-side apply, with the field manager of the client.
     Apply,
+    /// Server-side apply that takes over conflicting fields, with this field manager.
+    ForcedApply(&'static str),
 }
 
 /// Deletion of the dependents of an object.
@@ -223,7 +225,15 @@ impl PatchType {
             Self::Json => "application/json-patch+json",
             Self::Merge => "application/merge-patch+json",
             Self::Strategic => "application/strategic-merge-patch+json",
-            Self::Apply => "application/apply-patch+yaml",
+            Self::Apply | Self::ForcedApply(_) => "application/apply-patch+yaml",
+        }
+    }
+
+    /// Returns the query that the format needs, with its question mark, or an empty string.
+    pub fn query(self) -> String {
+        match self {
+            Self::ForcedApply(manager) => format!("?fieldManager={manager}&force=true"),
+            _ => String::new(),
         }
     }
 }

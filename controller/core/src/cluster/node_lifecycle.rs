@@ -35,7 +35,7 @@ use crate::framework::write::PatchType;
 const KUBELET_CONDITIONS: [&str; 4] = ["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"];
 
 /// Namespace of the Leases that the kubelets renew.
-const NODE_LEASES: &str = "kube-node-lease";
+pub(crate) const NODE_LEASES: &str = "kube-node-lease";
 
 /// Node lifecycle controller.
 pub struct NodeLifecycleController {

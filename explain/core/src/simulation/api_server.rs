@@ -107,7 +107,7 @@ impl Request {
             }
             ApiWrite::Patch { target, subresource, precondition, kind, mut body } => {
                 precondition.add_to_patch(kind, &mut body);
-                Self::new(Method::PATCH, target.path(subresource), kind.content_type(), &body)
+                Self::new(Method::PATCH, target.path(subresource) + &kind.query(), kind.content_type(), &body)
             }
             ApiWrite::Delete { target, precondition, grace_period_seconds, propagation } => {
                 let options = delete_options(&precondition, grace_period_seconds, propagation);

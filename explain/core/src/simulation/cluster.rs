@@ -52,20 +52,23 @@ const POLL_PERIOD: Duration = Duration::from_secs(400);
 const ADMISSION_GROUP: &str = "admissionregistration.k8s.io";
 
 /// Controllers that need keys, metrics or CSI drivers, or that act because time passes.
-const DISABLED: [&str; 9] = [
+const DISABLED: [&str; 11] = [
     "attachdetach-controller",
+    "auto-rollback-controller",
     "certificate-controller",
     "cronjob-controller",
     "horizontal-pod-autoscaler",
     "node-ipam-controller",
     "podcertificaterequestcleaner",
     "root-ca-cert-publisher",
+    "scale-to-zero-controller",
     "serviceaccount-token-controller",
     "ttl-after-finished-controller",
 ];
 /// Controllers that only reconcile what changes. The others also reconcile their existing objects once, because the
 /// state does not show which of them wait for a retry.
-const ONLY_CHANGES: [&str; 9] = [
+const ONLY_CHANGES: [&str; 10] = [
+    "app-controller",
     "dns-service-controller",
     "endpoint-controller",
     "endpointslice-controller",
@@ -440,6 +443,10 @@ impl<'a> Cluster<'a> {
         };
         if request.method == Method::GET || request.target.starts_with("/apis/authorization.k8s.io/") {
             let info = request.info()?;
+            // A copy of the state has no measurements, whoever asks.
+            if info.group == api::history::GROUP {
+                return Err(ClientError::from_response(StatusCode::SERVICE_UNAVAILABLE, b""));
+            }
             let permission = |verb: &str| Permission::new(verb, &info.group, &info.resource, &info.namespace);
             if !(info.verb == RequestVerb::Get && self.caller.may(&permission("list"), ""))
                 && let Err(error) = self.caller.require(permission(info.verb.as_str()), &info.name)

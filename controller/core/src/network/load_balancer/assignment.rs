@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::ops::RangeInclusive;
 
-use api_typed::load_balancer::{AddressSource, has_local_policy, host_address, ingress, is_gateway};
+use api_typed::load_balancer::{
+    AddressSource, MAX_PORTS, NODE_PORTS, RESERVED_PORTS, has_local_policy, host_address, ingress, is_gateway,
+};
 use api_typed::object::Object as _;
 use api_typed::service::ip_families;
 use cidr_core::IpFamily;
@@ -21,19 +22,6 @@ use crate::network::endpoint_slice::SERVICE_NAME;
 use crate::network::gateway::ingress::{PORTS as INGRESS_PORTS, is_served};
 use crate::network::public_addresses;
 
-/// Ports of the nodes that no Service gets, even while nothing listens on them.
-const RESERVED_PORTS: [(i32, &str); 6] = [
-    (22, "SSH"),
-    (6443, "the API server"),
-    (10250, "the kubelet"),
-    (10257, "the controller manager"),
-    (10259, "the scheduler"),
-    (51843, "WireGuard"),
-];
-/// Range that the API server allocates node ports from.
-const NODE_PORTS: RangeInclusive<i32> = 30000..=32767;
-/// Maximum number of ports of a Service on the addresses of the nodes. Each needs a socket on every node.
-const MAX_PORTS: usize = 100;
 /// Maximum number of node addresses of a family in a status. The other nodes serve the ports too.
 const MAX_NODE_ADDRESSES: usize = 32;
 /// What to do about a port that the nodes cannot serve.

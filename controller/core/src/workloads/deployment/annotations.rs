@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use api_typed::auto_rollback;
 use api_typed::object::Object as _;
 pub use api_typed::replica_set::{DESIRED_REPLICAS, MAX_REPLICAS, max_surge};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -12,13 +13,16 @@ pub const REVISION: &str = "deployment.kubernetes.io/revision";
 pub const REVISION_HISTORY: &str = "deployment.kubernetes.io/revision-history";
 
 /// Annotations of a Deployment that are not copied to its ReplicaSets.
-const NOT_COPIED: [&str; 6] = [
+const NOT_COPIED: [&str; 9] = [
+    api_typed::idle::SCALED_TO_ZERO,
     "kubectl.kubernetes.io/last-applied-configuration",
     REVISION,
     REVISION_HISTORY,
     DESIRED_REPLICAS,
     MAX_REPLICAS,
     "deprecated.deployment.rollback.to",
+    auto_rollback::OBSERVED_GENERATION,
+    auto_rollback::RECORD,
 ];
 
 /// Returns the revision as text.

@@ -399,7 +399,7 @@ fn patch_annotations(old: &BTreeMap<String, String>, new: &BTreeMap<String, Stri
 }
 
 /// Returns whether the ReplicaSet has this template, ignoring the hash label.
-fn same_template(set: &ReplicaSet, template: &PodTemplateSpec) -> bool {
+pub fn same_template(set: &ReplicaSet, template: &PodTemplateSpec) -> bool {
     let Some(current) = set.spec.template.as_ref() else { return false };
     // Most revisions have other images, which is cheap to see.
     let images = |template: &PodTemplateSpec| -> Vec<_> {

@@ -1,0 +1,290 @@
+//! Scale to zero: stops the pods of a Service that no gateway has used for a while, and starts them for the next request
+//! (docs/adr/058-scale-to-zero.md).
+
+mod gateways;
+#[cfg(test)]
+mod races;
+mod target;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+
+use api::rbac::{READ, Rule};
+use api_typed::annotations::IDLE_AFTER;
+use api_typed::condition::HasConditions as _;
+use api_typed::idle::{SCALED_TO_ZERO, ScaledToZero, scaled_to_zero};
+use api_typed::object::Object as _;
+use client_core::clock::ClockStep;
+use gateway_core::idle::{Phase, REPORTS_ANNOTATION, STATE_ANNOTATION, State, Usage};
+use jiff::Timestamp;
+use k8s_openapi::api::apps::v1::Deployment;
+use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::api::core::v1::{Node, Pod, Service};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use serde_json::json;
+
+use self::gateways::Gateways;
+use self::target::{Target, is_available, selects};
+use crate::framework::cache::{Cache, Key};
+use crate::framework::controller::{Context, Controller, ControllerState};
+use crate::framework::plan::{EventInfo, InvolvedObject, Plan, PlannedWrite, merge_patch_at_revision};
+use crate::framework::time::{ClockSteps, after};
+use crate::framework::watches::{Change, Watches};
+use crate::network::endpoint_slice::SERVICE_NAME;
+
+/// Age of a Service from which it should have a route, in seconds.
+const ROUTE_GRACE_SECONDS: i64 = 60;
+
+/// Controller of the Services with [`IDLE_AFTER`]. Its keys are those of Services.
+#[derive(Default)]
+pub struct ScaleToZeroController {
+    /// Services with [`IDLE_AFTER`] or a state. Changes of other objects concern only these.
+    services: ControllerState<BTreeSet<Key>>,
+    clock_steps: ClockSteps,
+}
+
+/// Reconcile of a Service that exists.
+struct Reconciler<'a> {
+    cache: &'a Cache<'a>,
+    service: &'a Service,
+    state: Option<State>,
+    clock_steps: &'a ClockSteps,
+    now: Timestamp,
+    plan: Plan,
+}
+
+// === impl ScaleToZeroController ===
+
+impl Controller for ScaleToZeroController {
+    const NAME: &'static str = "scale-to-zero-controller";
+    const RULES: &'static [Rule] = &[
+        Rule { group: "", resources: &["services"], verbs: &["get", "list", "patch", "watch"] },
+        Rule { group: "apps", resources: &["deployments"], verbs: &["get", "list", "patch", "watch"] },
+        Rule { group: "", resources: &["nodes", "pods"], verbs: READ },
+        Rule { group: "discovery.k8s.io", resources: &["endpointslices"], verbs: READ },
+        Rule { group: "coordination.k8s.io", resources: &["leases"], verbs: READ },
+    ];
+
+    fn watches(w: &mut impl Watches<Self>) {
+        w.maps::<Service>(Self::service_changed)
+            .maps::<Deployment>(Self::deployment_changed)
+            .maps::<EndpointSlice>(|this, change| {
+                let name = change.object.label(SERVICE_NAME);
+                this.known(name.map(|name| Key::new(change.object.namespace(), name)))
+            })
+            .maps::<Lease>(|this, change| this.known(gateways::changed_services(change)))
+            .when(|change| change.differs(|lease| lease.annotation(REPORTS_ANNOTATION)))
+            .maps::<Node>(|this, _| this.services.lock().iter().cloned().collect())
+            .when(|change| change.differs(|node| node.condition("Ready").map(|ready| &ready.status)))
+            .reads::<Pod>();
+    }
+
+    fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
+        let service = cache.get::<Service>(key);
+        let target = service.map_or(Ok(None), |service| Target::of(cache, service));
+        let kept = target.as_ref().ok().and_then(Option::as_ref).map(|it| it.deployment);
+        let mut plan = Plan::default();
+        // Nothing else would scale up a Deployment that the Service no longer stands for.
+        for deployment in cache.in_namespace::<Deployment>(&key.namespace) {
+            let is_kept =
+                kept.is_some_and(|it| it.name() == deployment.name() && scaled_to_zero(it).is_some());
+            if !is_kept && waking_service(deployment).as_ref() == Some(key) {
+                plan.push_sequential(scale_up(deployment, "the Service no longer keeps it at zero"));
+            }
+        }
+        let Some(service) = service else { return plan };
+        let state = State::parse(service.annotation(STATE_ANNOTATION));
+        let mut reconciler =
+            Reconciler { cache, service, state, clock_steps: &self.clock_steps, now: cx.now, plan };
+        match target {
+            Ok(Some(target)) => reconciler.follow(&target),
+            Ok(None) => reconciler.release(),
+            Err(problem) => {
+                reconciler.warn(&problem.to_string());
+                reconciler.release();
+            }
+        }
+        reconciler.plan
+    }
+
+    fn clock_stepped(&self, step: ClockStep) {
+        self.clock_steps.record(step);
+    }
+}
+
+impl ScaleToZeroController {
+    fn service_changed(&self, change: &Change<Service>) -> Vec<Key> {
+        let is_managed =
+            |it: &Service| it.annotation(IDLE_AFTER).or(it.annotation(STATE_ANNOTATION)).is_some();
+        let (key, mut services) = (change.key(), self.services.lock());
+        if change.new.is_some_and(|it| is_managed(it)) {
+            services.insert(key.clone());
+        } else if !services.remove(&key) {
+            return Vec::new();
+        }
+        // Two Services can compete for a Deployment.
+        let affects_others = change.differs(|it| (it.annotation(IDLE_AFTER), &it.spec));
+        let others = in_namespace(&services, &key.namespace).filter(|_| affects_others);
+        others.chain([&key]).cloned().collect()
+    }
+
+    fn deployment_changed(&self, change: &Change<Deployment>) -> Vec<Key> {
+        let services = self.services.lock();
+        let selecting = in_namespace(&services, change.object.namespace()).filter(|key| {
+            let mut versions = change.old.into_iter().chain(change.new);
+            change.cache.get::<Service>(key).is_some_and(|service| versions.any(|it| selects(service, it)))
+        });
+        selecting.cloned().chain(waking_service(change.object)).collect()
+    }
+
+    fn known(&self, keys: impl IntoIterator<Item = Key>) -> Vec<Key> {
+        let services = self.services.lock();
+        keys.into_iter().filter(|key| services.contains(key)).collect()
+    }
+}
+
+fn in_namespace<'a>(keys: &'a BTreeSet<Key>, namespace: &'a str) -> impl Iterator<Item = &'a Key> {
+    keys.range(Key::new(namespace, "")..).take_while(move |key| &*key.namespace == namespace)
+}
+
+/// Returns the Service that the record of a Deployment names, even if someone has scaled the Deployment up since.
+fn waking_service(deployment: &Deployment) -> Option<Key> {
+    let record = ScaledToZero::of(Some(0), deployment.annotation(SCALED_TO_ZERO))?;
+    Some(Key::new(deployment.namespace(), record.service))
+}
+
+/// Returns the write that removes the record of a Deployment, and gives it the recorded replicas unless it has some.
+fn scale_up(deployment: &Deployment, why: &str) -> PlannedWrite {
+    let mut body = json!({"metadata": {"annotations": {SCALED_TO_ZERO: null}}});
+    let Some(ScaledToZero { replicas, .. }) = scaled_to_zero(deployment) else {
+        return merge_patch_at_revision::<Deployment>(&deployment.metadata, None, body);
+    };
+    body["spec"] = json!({"replicas": replicas});
+    let regarding = InvolvedObject::of(deployment);
+    merge_patch_at_revision::<Deployment>(&deployment.metadata, None, body)
+        .on_success(EventInfo::normal(&regarding, "ScaledFromZero", format!("Scaled to {replicas}: {why}")))
+        .on_failure(EventInfo::warning(&regarding, "FailedScaleFromZero", "Cannot scale up: "))
+}
+
+// === impl Reconciler ===
+
+impl Reconciler<'_> {
+    /// Takes the next step for a Service that can scale its Deployment.
+    fn follow(&mut self, target: &Target) {
+        let deployment = target.deployment;
+        let is_idle = scaled_to_zero(deployment).is_some_and(|it| it.service == self.service.name());
+        if !is_idle && deployment.spec.replicas == Some(0) {
+            self.plan.reasons.push(format!("someone else has scaled {} to zero", deployment.name()));
+            return self.write_state(None);
+        }
+        let running = self.next_round(Phase::Running, target.idle_millis);
+        let Some(state) = self.state.filter(|it| is_idle == (it.phase == Phase::Zero)) else {
+            // The Deployment was scaled by someone else, or only one of two writes was made.
+            return if is_idle {
+                self.wake(deployment, running, "its Service is not idle")
+            } else {
+                self.write_state(Some(running))
+            };
+        };
+        let gateways =
+            Gateways::read(self.cache, &self.service.key(), state.round, self.clock_steps, self.now);
+        gateways.explain(&mut self.plan);
+        let is_current = state.idle_millis == target.idle_millis;
+        let may_stop = is_current && is_available(deployment) && !gateways.has_silent_node();
+        match state.phase {
+            Phase::Zero if gateways.is_needed() => self.wake(deployment, running, "a request has arrived"),
+            Phase::Zero if gateways.all(Usage::Unrouted) => {
+                self.wake(deployment, running, "no route uses its Service")
+            }
+            Phase::Confirming if gateways.is_needed() || !may_stop || gateways.all(Usage::Unrouted) => {
+                self.write_state(Some(running));
+            }
+            Phase::Confirming if gateways.all(Usage::Holding) => self.scale_down(deployment, state),
+            // After a restore or the deletion of a slice, nodes would wait for a revision that does not exist.
+            Phase::Running if !is_current || running.slice_revision < state.slice_revision => {
+                self.write_state(Some(running));
+            }
+            Phase::Running if may_stop && gateways.all(Usage::Idle) => {
+                self.write_state(Some(State { phase: Phase::Confirming, ..running }));
+            }
+            Phase::Running if gateways.all(Usage::Unrouted) => {
+                if self.plan.is_due(after(self.service.creation_timestamp(), ROUTE_GRACE_SECONDS), self.now) {
+                    self.warn(
+                        "no Ingress or route has the Service as a backend, so no request could scale it up",
+                    );
+                }
+            }
+            Phase::Running | Phase::Confirming | Phase::Zero => {}
+        }
+    }
+
+    /// Removes the state of a Service that no longer scales a Deployment. Gateways hold requests until it has a pod.
+    fn release(&mut self) {
+        let is_starting = |it: &Deployment| {
+            let available = it.status.as_ref().and_then(|status| status.available_replicas).unwrap_or(0);
+            scaled_to_zero(it).is_some() || (it.spec.replicas != Some(0) && available == 0)
+        };
+        let mut deployments = self.cache.in_namespace::<Deployment>(self.service.namespace());
+        match self.state.filter(|_| deployments.any(|it| selects(self.service, it) && is_starting(it))) {
+            Some(state) if state.phase == Phase::Running => {}
+            state => self.write_state(state.map(|it| self.next_round(Phase::Running, it.idle_millis))),
+        }
+    }
+
+    fn scale_down(&mut self, deployment: &Deployment, state: State) {
+        // First, because its precondition proves that the confirmed round is not over.
+        self.write_state(Some(State { phase: Phase::Zero, ..state }));
+        let service = self.service.name().to_owned();
+        let message =
+            format!("Scaled to 0: the Service {service} had no request for {}s", state.idle_millis / 1000);
+        let record =
+            json!(ScaledToZero { replicas: deployment.spec.replicas.unwrap_or(1), service }).to_string();
+        let body = json!({"metadata": {"annotations": {SCALED_TO_ZERO: record}}, "spec": {"replicas": 0}});
+        let regarding = InvolvedObject::of(deployment);
+        self.plan.push_sequential(
+            merge_patch_at_revision::<Deployment>(&deployment.metadata, None, body)
+                .on_success(EventInfo::normal(&regarding, "ScaledToZero", message))
+                .on_failure(EventInfo::warning(&regarding, "FailedScaleToZero", "Cannot scale down: ")),
+        );
+    }
+
+    /// Scales up, once no EndpointSlice offers a pod that is being stopped: gateways would send the held requests to it.
+    fn wake(&mut self, deployment: &Deployment, running: State, why: &str) {
+        if self.slices().any(|slice| target::offers_pod_of(self.cache, slice, deployment)) {
+            self.plan.reasons.push(format!("the pods of {} are still being stopped", deployment.name()));
+            return;
+        }
+        self.plan.push_sequential(scale_up(deployment, why));
+        self.write_state(Some(running));
+    }
+
+    fn slices(&self) -> impl Iterator<Item = &EndpointSlice> {
+        let slices =
+            self.cache.labeled::<EndpointSlice>(self.service.namespace(), SERVICE_NAME, self.service.name());
+        slices.map(AsRef::as_ref)
+    }
+
+    /// Returns the state of a round that begins. No earlier round had its number, because each write changes the Service.
+    fn next_round(&self, phase: Phase, idle_millis: u64) -> State {
+        let slice_revision = self.slices().filter_map(|slice| slice.revision()).max().unwrap_or(0);
+        State { phase, round: self.service.revision().unwrap_or(0), idle_millis, slice_revision }
+    }
+
+    fn write_state(&mut self, state: Option<State>) {
+        let value = state.map(|state| json!(state).to_string());
+        if value.as_deref() != self.service.annotation(STATE_ANNOTATION) {
+            let body = json!({"metadata": {"annotations": {STATE_ANNOTATION: value}}});
+            self.plan.push_sequential(merge_patch_at_revision::<Service>(&self.service.metadata, None, body));
+        }
+    }
+
+    fn warn(&mut self, problem: &str) {
+        let message = format!("Annotation {IDLE_AFTER} is ignored: {problem}");
+        self.plan.events.push(EventInfo::warning(
+            &InvolvedObject::of(self.service),
+            "CannotScaleToZero",
+            message,
+        ));
+    }
+}

@@ -1,0 +1,97 @@
+//! What the gateways of all nodes report about one Service, according to the Leases of the nodes.
+
+use std::collections::BTreeMap;
+
+use api_typed::condition::{Condition as _, HasConditions as _};
+use api_typed::object::Object as _;
+use gateway_core::idle::{REPORTS_ANNOTATION, Report, Usage};
+use jiff::Timestamp;
+use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::api::core::v1::Node;
+use serde_json::Value;
+
+use crate::cluster::node_lifecycle::NODE_LEASES;
+use crate::framework::cache::{Cache, Key};
+use crate::framework::plan::Plan;
+use crate::framework::time::{ClockSteps, after};
+use crate::framework::watches::Change;
+
+/// Time without heartbeats after which a node counts as gone, in seconds. Until then, its gateway may serve requests
+/// although its agent cannot say so.
+const GONE_SECONDS: i64 = 300;
+
+/// Reports about one round of a Service.
+#[derive(Default)]
+pub struct Gateways<'a> {
+    /// Report of each node that sends heartbeats.
+    usages: Vec<Option<Usage>>,
+    is_needed: bool,
+    /// Nodes without heartbeats, each with the time at which it counts as gone.
+    silent: Vec<(&'a str, Timestamp)>,
+}
+
+impl<'a> Gateways<'a> {
+    /// Reads the reports about a round of the Service with this key.
+    pub fn read(
+        cache: &Cache<'a>,
+        service: &Key,
+        round: u64,
+        steps: &ClockSteps,
+        now: Timestamp,
+    ) -> Gateways<'a> {
+        let (name, mut gateways) = (service.to_string(), Gateways::default());
+        for node in cache.all::<Node>() {
+            let entry =
+                cache.named::<Lease>(NODE_LEASES, node.name()).and_then(|it| entries(it).remove(&name));
+            let report = entry.and_then(|entry| serde_json::from_value::<Report>(entry).ok());
+            let usage = report.filter(|report| report.round == round).map(|report| report.usage);
+            gateways.is_needed |= usage == Some(Usage::Needed);
+            let Some(ready) = node.condition("Ready").filter(|ready| ready.status == "Unknown") else {
+                gateways.usages.push(usage);
+                continue;
+            };
+            let gone_at =
+                after(ready.transition_time().map_or(now, |it| steps.adjust(it, now)), GONE_SECONDS);
+            gateways.silent.extend((now < gone_at).then_some((node.name(), gone_at)));
+        }
+        gateways
+    }
+
+    /// Returns whether any gateway needs a pod.
+    pub fn is_needed(&self) -> bool {
+        self.is_needed
+    }
+
+    /// Returns whether all nodes that send heartbeats report this usage, and there is one.
+    pub fn all(&self, usage: Usage) -> bool {
+        !self.usages.is_empty() && self.usages.iter().all(|it| *it == Some(usage))
+    }
+
+    /// Returns whether a node sends no heartbeats, and is not gone yet.
+    pub fn has_silent_node(&self) -> bool {
+        !self.silent.is_empty()
+    }
+
+    /// Adds the silent nodes to the reasons of a plan, and the time at which that changes.
+    pub fn explain(&self, plan: &mut Plan) {
+        for (name, gone_at) in &self.silent {
+            plan.reasons.push(format!("the gateway of node {name} may have requests"));
+            plan.requeue_at(*gone_at);
+        }
+    }
+}
+
+/// Returns the Services about which a Lease reports something else than before.
+pub fn changed_services(change: &Change<Lease>) -> Vec<Key> {
+    let [old, new] = [change.old, change.new].map(|lease| lease.map(|it| entries(it)).unwrap_or_default());
+    let changed = old.keys().chain(new.keys()).filter(|name| old.get(*name) != new.get(*name));
+    changed
+        .filter_map(|name| name.split_once('/'))
+        .map(|(namespace, name)| Key::new(namespace, name))
+        .collect()
+}
+
+/// Returns the reports in a Lease. They are not parsed yet, so that one of a later version hides no other.
+fn entries(lease: &Lease) -> BTreeMap<String, Value> {
+    lease.annotation(REPORTS_ANNOTATION).and_then(|json| serde_json::from_str(json).ok()).unwrap_or_default()
+}

@@ -1,0 +1,238 @@
+//! Rolls out the revisions of Apps, and returns to the last good one after a failure (docs/adr/055-apps.md).
+//!
+//! The status of an App has every decision: the target revision, the objects that may exist, and the name of each Job.
+//! A plan writes the status first, at the cached resourceVersion, and then what follows from it. So the next leader
+//! continues where this one has stopped.
+
+mod history;
+mod jobs;
+mod live;
+mod objects;
+mod phases;
+mod readiness;
+mod rollout;
+#[cfg(test)]
+mod tests;
+mod view;
+
+use api::rbac::Rule;
+use api_typed::app::{self, APP_LABEL, App, AppSpec, AppStatus, Phase, READY, WorkloadState, WorkloadStatus};
+use api_typed::condition;
+use api_typed::object::Object as _;
+use api_typed::time::to_api_time;
+use client_core::clock::ClockStep;
+use jiff::Timestamp;
+use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet};
+use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::core::v1::Pod;
+
+use self::history::{APPLY_FAILED, Failure};
+use self::live::LiveObjects;
+use self::phases::Phases;
+use self::rollout::Rollout;
+use self::view::{Stage, View};
+use crate::framework::cache::{Cache, Key};
+use crate::framework::controller::{Context, Controller};
+use crate::framework::merge_patch::diff_field;
+use crate::framework::plan::{EventInfo, InvolvedObject, Plan, PlannedWrite, merge_patch_at_revision};
+use crate::framework::time::ClockSteps;
+use crate::framework::watches::Watches;
+use crate::workloads::release_health::CrashCounter;
+
+/// Controller of Apps.
+#[derive(Default)]
+pub struct AppController {
+    live: LiveObjects,
+    crashes: CrashCounter,
+    clock_steps: ClockSteps,
+}
+
+/// What follows from the status of an App.
+#[derive(Default)]
+struct Outcome {
+    /// Batches of writes. Each needs the status and the previous batch.
+    writes: Vec<Vec<PlannedWrite>>,
+    /// Why the target revision is not ready.
+    problem: Option<String>,
+}
+
+impl Controller for AppController {
+    const NAME: &'static str = app::CONTROLLER;
+    // An App has objects of any kind, Roles too. Admission has authorized each of them for its author.
+    const RULES: &'static [Rule] = &[Rule {
+        group: "*",
+        resources: &["*"],
+        verbs: &["bind", "create", "delete", "escalate", "get", "list", "patch", "update", "watch"],
+    }];
+
+    fn watches(w: &mut impl Watches<Self>) {
+        w.reconciles::<App>()
+            .owns::<ControllerRevision>()
+            .owns::<Deployment>()
+            .owns::<StatefulSet>()
+            .owns::<DaemonSet>()
+            .owns::<Job>()
+            .maps::<Pod>(|_, change| observing_app(&change.cache, change.object).into_iter().collect())
+            .reads::<ReplicaSet>();
+        w.all_metadata(|this, change| this.live.changed(change));
+        w.api_resources(|_, cache, _| cache.all::<App>().map(|app| app.key()).collect());
+    }
+
+    fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
+        let mut plan = Plan::default();
+        let Some(app) = cache.get::<App>(key).filter(|app| !app.is_terminating()) else {
+            self.live.forget(key);
+            return plan;
+        };
+        let mut status = app.status.clone().unwrap_or_default();
+        history::begin_revision(app, &mut status, cx.now);
+        self.correct_times(&mut status, cx.now);
+        history::store_revision(cache, app, &status, &mut plan);
+        let outcome = history::target_spec(cache, app, &status)
+            .and_then(|spec| self.roll_out(cache, app, &spec, &mut status, cx, &mut plan))
+            .unwrap_or_else(|message| {
+                status.workloads.clear();
+                let failure = Failure { reason: APPLY_FAILED, message: message.clone(), workload: None };
+                history::fail(cache, app, &mut status, failure, cx.now);
+                Outcome { writes: Vec::new(), problem: Some(message) }
+            });
+        if !plan.live_reads.is_empty() {
+            return Plan::with_live_reads(plan.live_reads);
+        }
+        set_ready_condition(&mut status, outcome.problem.as_deref(), cx.now);
+        let expired = history::delete_expired(cache, app, &status);
+        write_status(app, status, &mut plan);
+        for batch in outcome.writes.into_iter().chain([expired]) {
+            batch.iter().for_each(|write| self.live.written(key, &write.write));
+            plan.push_parallel(batch);
+        }
+        plan.has_next_stage = !plan.is_empty();
+        plan.reasons.extend(outcome.problem);
+        plan
+    }
+
+    fn clock_stepped(&self, step: ClockStep) {
+        self.clock_steps.record(step);
+    }
+}
+
+impl AppController {
+    /// Replaces the times of a rollout that are in the future, and would delay its deadlines. The previous leader can
+    /// have had a wrong clock.
+    fn correct_times(&self, status: &mut AppStatus, now: Timestamp) {
+        if matches!(Stage::of(status), Stage::Settled | Stage::Stopped) {
+            return;
+        }
+        let last =
+            status.revisions.last_mut().map(|it| [&mut it.started_at, &mut it.ready_at, &mut it.failed_at]);
+        let times =
+            last.into_iter().flatten().chain(status.workloads.iter_mut().map(|it| &mut it.started_at));
+        for time in times.flatten().filter(|time| self.clock_steps.adjust(time.0, now) > now) {
+            *time = to_api_time(now);
+        }
+    }
+
+    /// Brings the status up to date, and returns the writes for the target revision, whose content is `spec`. Adds live
+    /// reads and deadlines to the plan. The error says why the revision cannot be applied at all.
+    fn roll_out(
+        &self,
+        cache: &Cache,
+        app: &App,
+        spec: &AppSpec,
+        status: &mut AppStatus,
+        cx: &Context,
+        plan: &mut Plan,
+    ) -> Result<Outcome, String> {
+        let workloads = spec.workloads().map_err(|error| error.to_string())?;
+        let ids = objects::relevant(spec, status).into_iter().chain(jobs::uncached(cache, app, status));
+        let live = self.live.read(cache, app, ids.collect(), cx.live_reads, plan);
+        if !plan.live_reads.is_empty() {
+            return Ok(Outcome::default());
+        }
+        let (stage, target) = (Stage::of(status), status.target_revision);
+        let is_rollback = spec.rollback_to.is_some() || history::is_rolled_back(status);
+        let (now, reads, write_error) = (cx.now, cx.live_reads, cx.failure.map(|it| it.message.as_str()));
+        let view = View { cache, app, spec, live, now, reads, write_error, stage, target, is_rollback };
+        objects::update_inventory(&view, status);
+        jobs::record(&view, status);
+        let mut rollout = Rollout::plan(&view, &workloads, status, plan);
+        let removed = objects::removed(&view, status, plan);
+        let phases = Phases { controller: self, view: &view, rollout: &rollout, removed: &removed };
+        let failure = phases.advance(status, plan);
+        let problem = rollout.problem(&view);
+        status.workloads = rollout.workloads.iter().map(|each| each.status.clone()).collect();
+        if let Some(failure) = failure {
+            let is_cause =
+                |it: &&mut WorkloadStatus| failure.workload == Some(format!("{}/{}", it.kind, it.name));
+            status.workloads.iter_mut().filter(is_cause).for_each(|it| it.state = WorkloadState::Failed);
+            history::fail(cache, app, status, failure, cx.now);
+            // The next reconcile applies the revision that it returns to.
+            return Ok(Outcome { writes: Vec::new(), problem });
+        }
+        if stage == Stage::Stopped {
+            return Ok(Outcome { writes: Vec::new(), problem });
+        }
+        let may_prune = Stage::of(status) != Stage::Progressing;
+        let mut deletions = jobs::clean_up(&view, status, may_prune);
+        deletions.extend(removed.into_iter().filter(|_| may_prune).filter_map(|(_, deletion)| deletion));
+        let (objects, workloads) = rollout.take_writes();
+        Ok(Outcome { writes: vec![objects, workloads, deletions], problem })
+    }
+}
+
+/// Returns the App of a pod while its pods matter. At other times, the status of the workloads is enough.
+fn observing_app(cache: &Cache, pod: &Pod) -> Option<Key> {
+    let key = Key::new(pod.namespace(), pod.label(APP_LABEL)?);
+    (Stage::of(cache.get::<App>(&key)?.status.as_ref()?) != Stage::Settled).then_some(key)
+}
+
+fn set_ready_condition(status: &mut AppStatus, problem: Option<&str>, now: Timestamp) {
+    let (phase, number) = (status.phase.unwrap_or_default(), status.target_revision);
+    let reason = format!("{phase:?}");
+    let (value, reason, message) = match (status.failure(), problem) {
+        (Some(failure), Some(problem)) if history::is_rolled_back(status) => {
+            ("False", reason.as_str(), format!("{failure}; {problem}"))
+        }
+        (Some(failure), _) => ("False", reason.as_str(), failure),
+        (None, _) if phase == Phase::Progressing => {
+            let problem = problem.unwrap_or("applying its objects");
+            ("False", reason.as_str(), format!("revision {number} is being rolled out: {problem}"))
+        }
+        (None, Some(problem)) => ("False", "Degraded", problem.to_owned()),
+        (None, None) => ("True", reason.as_str(), format!("revision {number} is ready")),
+    };
+    let mut ready = condition::standard(READY, value, reason, message);
+    ready.observed_generation = Some(status.observed_generation);
+    condition::set(&mut status.conditions, ready, now);
+}
+
+/// Adds the write of the status if it has changed, with an event if the phase has.
+fn write_status(app: &App, status: AppStatus, plan: &mut Plan) {
+    let last = |status: &AppStatus| status.revisions.last().map(|last| (last.number, last.phase));
+    let event = event(app, &status).filter(|_| app.status.as_ref().and_then(last) != last(&status));
+    if let Some(body) = diff_field("status", &app.status, &Some(status)) {
+        let write = merge_patch_at_revision::<App>(&app.metadata, Some("status"), body);
+        // It also reports that the ControllerRevision cannot be created.
+        plan.push_finally(PlannedWrite { succeeded: event, ..write });
+    }
+}
+
+/// Returns the event for the phase of the last revision.
+fn event(app: &App, status: &AppStatus) -> Option<EventInfo> {
+    let (app, last) = (InvolvedObject::of(app), status.revisions.last()?);
+    let text = |text: &str| format!("revision {} {text}", last.number);
+    Some(match (last.phase, &last.message) {
+        (Phase::Progressing, _) => EventInfo::normal(&app, "RolloutStarted", text("is being rolled out")),
+        (Phase::Observing, _) => {
+            EventInfo::normal(&app, "RolloutReady", text("is ready, and being observed"))
+        }
+        (Phase::Succeeded, None) => EventInfo::normal(&app, "RolloutSucceeded", text("has succeeded")),
+        (Phase::Succeeded, Some(warning)) => {
+            EventInfo::warning(&app, "RolloutSucceeded", text(&format!("has succeeded, but {warning}")))
+        }
+        (Phase::RollingBack, _) => EventInfo::warning(&app, "RollingBack", status.failure()?),
+        (Phase::RolledBack, _) => EventInfo::warning(&app, "RolledBack", status.failure()?),
+        (Phase::Failed, _) => EventInfo::warning(&app, "RolloutFailed", status.failure()?),
+        (Phase::Superseded, _) => return None,
+    })
+}

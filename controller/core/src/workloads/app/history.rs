@@ -1,0 +1,172 @@
+//! Revisions of an App: their records in the status, and the ControllerRevisions with their content.
+
+use std::borrow::Cow;
+
+use api_typed::app::{
+    self, APP_LABEL, App, AppSpec, AppStatus, CHANGE_CAUSE, MAX_REVISIONS, Phase, Revision,
+};
+use api_typed::object::{Object as _, controller_reference};
+use api_typed::time::to_api_time;
+use jiff::Timestamp;
+use k8s_openapi::api::apps::v1::ControllerRevision;
+use serde_json::json;
+
+use crate::framework::cache::Cache;
+use crate::framework::plan::{EventInfo, InvolvedObject, Plan, PlannedWrite, create, delete};
+
+/// Reason of a failure: an object cannot be written.
+pub(super) const APPLY_FAILED: &str = "ApplyFailed";
+/// Maximum number of characters of a change cause in the status.
+const MAX_CHANGE_CAUSE: usize = 1024;
+
+/// Why a revision, or the rollback from it, has failed.
+pub(super) struct Failure {
+    pub reason: &'static str,
+    pub message: String,
+    /// Workload as `KIND/NAME`.
+    pub workload: Option<String>,
+}
+
+/// Adds a revision if the `spec` is not that of the last one, and makes it the target.
+pub(super) fn begin_revision(app: &App, status: &mut AppStatus, now: Timestamp) {
+    status.observed_generation = app.metadata.generation.unwrap_or(0);
+    let (digest, mut number) = (app.spec.digest(), 1);
+    if let Some(last) = status.revisions.last_mut() {
+        if last.digest == digest {
+            return;
+        }
+        number = last.number.saturating_add(1);
+        last.phase = match last.phase {
+            Phase::Progressing | Phase::Observing => Phase::Superseded,
+            Phase::RollingBack => Phase::Failed,
+            phase => phase,
+        };
+    }
+    // The ControllerRevisions of a deleted App with the same name can still exist.
+    let suffix: String = app::digest(&json!([app.uid(), digest])).chars().take(10).collect();
+    status.revisions.push(Revision {
+        number,
+        name: format!("{}-{number}-{suffix}", app.name()),
+        digest,
+        change_cause: app
+            .annotation(CHANGE_CAUSE)
+            .map(|cause| cause.chars().take(MAX_CHANGE_CAUSE).collect()),
+        started_at: Some(to_api_time(now)),
+        ..Revision::default()
+    });
+    (status.target_revision, status.phase) = (number, Some(Phase::Progressing));
+    let fallback = status.fallback(number).map(|revision| revision.number);
+    while status.revisions.len() > MAX_REVISIONS {
+        let oldest = status.revisions.iter().position(|revision| Some(revision.number) != fallback);
+        status.revisions.remove(oldest.unwrap_or(0));
+    }
+}
+
+/// Returns whether the target is an earlier revision than the last one.
+pub(super) fn is_rolled_back(status: &AppStatus) -> bool {
+    status.revisions.last().is_some_and(|last| last.number != status.target_revision)
+}
+
+/// Changes the phase of the last revision.
+pub(super) fn set_phase(status: &mut AppStatus, phase: Phase) -> Option<&mut Revision> {
+    status.phase = Some(phase);
+    let last = status.revisions.last_mut()?;
+    last.phase = phase;
+    Some(last)
+}
+
+/// Records the failure of a rollout, and chooses the revision to return to. The failure of a rollback leaves the reason
+/// for that rollback in place.
+pub(super) fn fail(cache: &Cache, app: &App, status: &mut AppStatus, mut failure: Failure, now: Timestamp) {
+    if status.phase == Some(Phase::RollingBack) {
+        set_phase(status, Phase::Failed);
+    }
+    if !status.phase.is_some_and(Phase::is_rolling_out) {
+        return;
+    }
+    let mut phase = Phase::Failed;
+    if let Some(fallback) = status.fallback(status.target_revision).filter(|_| app.spec.rollout.auto_rollback)
+    {
+        match stored_spec(cache, app, fallback) {
+            Ok(_) => (status.target_revision, phase) = (fallback.number, Phase::RollingBack),
+            Err(why) => failure.message = format!("{}; {why}", failure.message),
+        }
+    }
+    if let Some(last) = set_phase(status, phase) {
+        (last.reason, last.message) = (Some(failure.reason.to_owned()), Some(failure.message));
+        (last.workload, last.failed_at) = (failure.workload, Some(to_api_time(now)));
+    }
+}
+
+/// Returns the content of the target revision, or why it is unknown.
+pub(super) fn target_spec<'a>(
+    cache: &Cache,
+    app: &'a App,
+    status: &AppStatus,
+) -> Result<Cow<'a, AppSpec>, String> {
+    if !is_rolled_back(status) {
+        return Ok(Cow::Borrowed(&app.spec));
+    }
+    let number = status.target_revision;
+    let revision = status.revision(number).ok_or_else(|| format!("revision {number} is not kept"))?;
+    stored_spec(cache, app, revision).map(Cow::Owned)
+}
+
+fn stored_spec(cache: &Cache, app: &App, revision: &Revision) -> Result<AppSpec, String> {
+    let Revision { number, name, .. } = revision;
+    let stored = cache.named::<ControllerRevision>(app.namespace(), name);
+    stored.and_then(|stored| revision.verified_spec_of(stored)).ok_or_else(|| {
+        format!("revision {number} cannot be applied, because its ControllerRevision {name} is missing or was changed")
+    })
+}
+
+/// Adds the writes that store the content of the last revision, while it is the target.
+pub(super) fn store_revision(cache: &Cache, app: &App, status: &AppStatus, plan: &mut Plan) {
+    let Some(last) = status.revisions.last().filter(|_| !is_rolled_back(status)) else { return };
+    let data = json!(app.spec);
+    match cache.named::<ControllerRevision>(app.namespace(), &last.name) {
+        Some(stored) if stored.data.0 == data || last.verified_spec_of(stored).is_some() => return,
+        // Its data is immutable.
+        Some(stored) if stored.is_terminating() => return,
+        Some(stored) => plan.push_sequential(delete::<ControllerRevision>(&stored.metadata)),
+        None => {}
+    }
+    let metadata = json!({
+        "name": last.name,
+        "namespace": app.namespace(),
+        "labels": {APP_LABEL: app.name()},
+        "ownerReferences": [controller_reference(app)],
+    });
+    let object = json!({"metadata": metadata, "data": data, "revision": last.number});
+    let message = format!("cannot create ControllerRevision/{}: ", last.name);
+    let write = create::<ControllerRevision>(Some(app.namespace()), object).ignore_missing_or_existing();
+    plan.push_sequential(write.on_failure(EventInfo::warning(
+        &InvolvedObject::of(app),
+        "FailedCreate",
+        message,
+    )));
+}
+
+/// Returns the deletions of the ControllerRevisions that the status does not name.
+pub(super) fn delete_expired(cache: &Cache, app: &App, status: &AppStatus) -> Vec<PlannedWrite> {
+    let is_kept = |name: &str| status.revisions.iter().any(|revision| revision.name == name);
+    cache
+        .owned_by::<ControllerRevision>(app.uid())
+        .filter(|stored| stored.namespace() == app.namespace())
+        .filter(|stored| !is_kept(stored.name()) && !stored.is_terminating())
+        .map(|stored| delete::<ControllerRevision>(&stored.metadata))
+        .collect()
+}
+
+/// Returns the names of the Secrets that the kept revisions need. Some are missing unless [`is_intact`].
+pub(super) fn kept_secrets<'a>(cache: &Cache<'a>, app: &'a App, status: &AppStatus) -> Vec<&'a str> {
+    let stored =
+        status.revisions.iter().filter_map(|it| cache.named::<ControllerRevision>(app.namespace(), &it.name));
+    let names = stored.filter_map(|stored| stored.data.0["secrets"].as_array()).flatten();
+    names.filter_map(|name| name.as_str()).chain(app.spec.secrets.iter().map(String::as_str)).collect()
+}
+
+/// Returns whether the revisions before the last one have their content. This hashes all of them.
+pub(super) fn is_intact(cache: &Cache, app: &App, status: &AppStatus) -> bool {
+    status.revisions.iter().rev().skip(1).all(|revision| stored_spec(cache, app, revision).is_ok())
+}

@@ -1,0 +1,232 @@
+//! Runs each Job of an App once for each change of its template.
+//!
+//! `status.jobs` has the name of a run before its Job is created, so a repeated create finds the Job. It keeps the
+//! result, so the Job can be deleted.
+
+use api_typed::app::{
+    self, APPLIED_DIGEST, App, AppStatus, JobRuns, ObjectId, RunState, WAIT_FOR, Workload, WorkloadState,
+    job_name,
+};
+use api_typed::condition::HasConditions as _;
+use api_typed::object::Object as _;
+use api_typed::pod::{is_active, is_ready};
+use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::core::v1::Pod;
+use serde_json::json;
+
+use super::live::Live;
+use super::objects::{Change, is_prunable};
+use super::readiness::Readiness;
+use super::view::{Stage, View};
+use crate::framework::cache::Cache;
+use crate::framework::plan::{Plan, PlannedWrite, create, patch_with_uid};
+use crate::framework::write::{ApiWrite, ObjectRef, PatchType, Precondition, Propagation};
+use crate::workloads::job::finished_condition;
+
+/// Job of a run.
+enum Found<'a> {
+    Own(&'a Job),
+    /// Another Job has its name.
+    Foreign,
+    Absent,
+    /// It may exist, but is not in the cache. The text says why.
+    Unknown(String),
+}
+
+fn id_of(run: &JobRuns) -> ObjectId {
+    ObjectId::new("batch", "Job", &job_name(&run.name, run.revision))
+}
+
+fn is_unfinished(run: &JobRuns) -> bool {
+    matches!(run.state, RunState::Pending | RunState::Running)
+}
+
+/// Returns the Jobs of unfinished runs that the cache lacks. Only the API server knows that they do not exist.
+pub(super) fn uncached(cache: &Cache, app: &App, status: &AppStatus) -> Vec<ObjectId> {
+    let ids = status.jobs.iter().filter(|run| is_unfinished(run)).map(id_of);
+    ids.filter(|id| cache.named::<Job>(app.namespace(), &id.name).is_none()).collect()
+}
+
+fn find<'a>(view: &View<'a>, run: &JobRuns) -> Found<'a> {
+    let id = id_of(run);
+    match (view.cache.named::<Job>(view.app.namespace(), &id.name), view.live.get(&id)) {
+        (Some(job), _) if !is_prunable(view.app, &job.metadata) => Found::Foreign,
+        (Some(job), _) if job.annotation(APPLIED_DIGEST) != Some(run.digest.as_str()) => Found::Foreign,
+        (Some(job), _) => Found::Own(job),
+        (None, Some(Live::Found(_))) => Found::Unknown(format!("waiting for the status of {id}")),
+        (None, Some(Live::Unknown(error))) => Found::Unknown(format!("cannot read {id}: {error}")),
+        (None, Some(Live::Absent) | None) => Found::Absent,
+    }
+}
+
+/// Records the states of the runs. Forgets those that no kept revision has started, unless the target has their Job.
+pub(super) fn record(view: &View, status: &mut AppStatus) {
+    for run in status.jobs.iter_mut().filter(|run| is_unfinished(run)) {
+        run.state = match find(view, run) {
+            Found::Own(job) if job.true_condition("Complete").is_some() => RunState::Completed,
+            Found::Own(job) if finished_condition(job).is_some() => RunState::Failed,
+            Found::Own(_) => RunState::Running,
+            Found::Absent | Found::Foreign if run.state == RunState::Running => RunState::Failed,
+            _ => run.state,
+        };
+        if run.state == RunState::Completed {
+            run.completed_digest = Some(run.digest.clone());
+        }
+    }
+    // The oldest kept revision can be one that stays only as the fallback.
+    let oldest = status.revisions.last().map_or(0, |last| last.number) - app::MAX_REVISIONS as i64;
+    let is_wanted = |run: &JobRuns| entry_of(view, run).is_some() || view.is_rollback;
+    status.jobs.retain(|run| run.revision > oldest || is_wanted(run));
+}
+
+fn entry_of<'a>(view: &View<'a>, run: &JobRuns) -> Option<&'a serde_json::Value> {
+    let id = ObjectId::new("batch", "Job", &run.name);
+    view.spec.objects.iter().find(|entry| ObjectId::of(entry) == id)
+}
+
+/// Returns the name of the Job of the latest run with the template of an entry, or else of the next one.
+pub(super) fn current_name(view: &View, workload: &Workload, runs: &[JobRuns]) -> String {
+    let is_current =
+        |run: &&JobRuns| run.name == workload.id.name && run.digest == app::entry_digest(workload.entry);
+    job_name(&workload.id.name, runs.iter().find(is_current).map_or(view.target, |run| run.revision))
+}
+
+/// Starts a run if a Job whose dependencies hold needs one. Returns its state, and what it needs.
+pub(super) fn run<'a>(
+    view: &View<'a>,
+    workload: &Workload,
+    runs: &mut Vec<JobRuns>,
+    plan: &mut Plan,
+) -> (Readiness<'a>, Change) {
+    let without_change = |state, message: &str| (Readiness::new(state, message), Ok(None));
+    let digest = app::entry_digest(workload.entry);
+    let latest = runs.iter().find(|run| run.name == workload.id.name).cloned();
+    let completed_digest = latest.as_ref().and_then(|run| run.completed_digest.clone());
+    let has_completed = completed_digest.as_ref() == Some(&digest);
+    if view.is_rollback && !has_completed {
+        let running = latest.filter(|run| run.digest == digest && run.state == RunState::Running);
+        return (in_rollback(view, workload, running.as_ref(), plan), Ok(None));
+    }
+    let may_start = view.stage == Stage::Progressing && !view.is_rollback;
+    match &latest {
+        Some(run) if run.digest == digest && is_unfinished(run) => return follow(view, workload, run, plan),
+        Some(run)
+            if run.digest == digest && !has_completed && (run.revision == view.target || !may_start) =>
+        {
+            return without_change(WorkloadState::Failed, &failure_message(view, run));
+        }
+        Some(run) if is_unfinished(run) && may_start => {
+            let waiting = Readiness::new(WorkloadState::Progressing, format!("stopping {}", id_of(run)));
+            match find(view, run) {
+                Found::Own(job) => return (waiting, Ok(deletion(view, job))),
+                Found::Unknown(why) => return (waiting, Err(why)),
+                Found::Absent | Found::Foreign => {}
+            }
+        }
+        _ => {}
+    }
+    if has_completed {
+        return without_change(WorkloadState::Completed, "has completed");
+    }
+    if !may_start {
+        let state =
+            if view.stage == Stage::Stopped { WorkloadState::Waiting } else { WorkloadState::Completed };
+        return without_change(state, "has not run in this revision");
+    }
+    let name = workload.id.name.clone();
+    let run = JobRuns { name, revision: view.target, digest, state: RunState::Pending, completed_digest };
+    let result = follow(view, workload, &run, plan);
+    runs.retain(|other| other.name != run.name);
+    runs.push(run);
+    result
+}
+
+/// Returns the state of a Job that a rollback does not start. `running` is a run with its template.
+fn in_rollback<'a>(
+    view: &View<'a>,
+    workload: &Workload,
+    running: Option<&JobRuns>,
+    plan: &mut Plan,
+) -> Readiness<'a> {
+    if !workload.may_run_forever() {
+        return Readiness::new(WorkloadState::Completed, "does not run in a rollback");
+    }
+    running.map(|run| follow(view, workload, run, plan).0).filter(Readiness::is_done).unwrap_or_else(|| {
+        let message =
+            "has no ready pod of this revision, and a rollback starts no Job; deploy a change to start it";
+        Readiness { is_outdated: true, ..Readiness::new(WorkloadState::Completed, message) }
+    })
+}
+
+/// Returns the state of an unfinished run, and creates its Job if that is missing.
+fn follow<'a>(
+    view: &View<'a>,
+    workload: &Workload,
+    run: &JobRuns,
+    plan: &mut Plan,
+) -> (Readiness<'a>, Change) {
+    let (id, starting) = (id_of(run), Readiness::new(WorkloadState::Progressing, "is being created"));
+    let job = match find(view, run) {
+        Found::Own(job) => job,
+        Found::Foreign => return (starting, Err(format!("another {id} exists; delete it"))),
+        Found::Unknown(why) => return (starting, Err(why)),
+        Found::Absent => {
+            let object = app::desired_object(view.app, workload.entry, run.revision);
+            let write = create::<Job>(Some(view.app.namespace()), object).ignore_missing_or_existing();
+            let write = view.guarded(view.reported(write, "FailedCreate", &format!("create {id}")));
+            return (starting, Ok(Some(write)));
+        }
+    };
+    let pods: Vec<&Pod> = view.cache.owned_by::<Pod>(job.uid()).map(AsRef::as_ref).collect();
+    let is_ready = pods.iter().any(|pod| is_active(pod) && is_ready(pod));
+    let state = if is_ready && workload.may_run_forever() {
+        WorkloadState::Ready
+    } else {
+        WorkloadState::Progressing
+    };
+    let message = if is_ready { "is running" } else { "has no ready pod" }.to_owned();
+    (Readiness { state, message, pods, is_outdated: false }.with_blocker(view, plan), Ok(None))
+}
+
+fn failure_message(view: &View, run: &JobRuns) -> String {
+    let Found::Own(job) = find(view, run) else {
+        return "has failed, or was deleted before its end".to_owned();
+    };
+    let cause = finished_condition(job).and_then(|it| it.message.as_deref().or(it.reason.as_deref()));
+    format!("has failed: {}", cause.unwrap_or("see the logs of its pods"))
+}
+
+/// Returns the writes that remove the Jobs of earlier runs, and with `may_prune` those that the target does not have.
+/// A Job gets its TTL when its result is recorded.
+pub(super) fn clean_up(view: &View, status: &AppStatus, may_prune: bool) -> Vec<PlannedWrite> {
+    let write = |job: &Job| {
+        let Some(run) = status.jobs.iter().find(|run| id_of(run).name == job.name()) else {
+            return deletion(view, job);
+        };
+        let Some(entry) = entry_of(view, run) else {
+            // A rollback neither interrupts a migration nor removes its logs.
+            let is_service = is_unfinished(run) && job.annotation(WAIT_FOR) == Some("started");
+            return deletion(view, job).filter(|_| may_prune && (is_service || !view.is_rollback));
+        };
+        let ttl = entry["spec"]["ttlSecondsAfterFinished"].as_i64().filter(|_| !is_unfinished(run))?;
+        let body = json!({"spec": {"ttlSecondsAfterFinished": ttl}});
+        let has_ttl = job.spec.as_ref()?.ttl_seconds_after_finished.is_some();
+        (!has_ttl).then(|| patch_with_uid::<Job>(&job.metadata, None, PatchType::Merge, body))
+    };
+    let jobs =
+        view.cache.owned_by::<Job>(view.app.uid()).filter(|job| job.namespace() == view.app.namespace());
+    jobs.filter_map(|job| write(job)).collect()
+}
+
+/// Returns the deletion of a Job, unless it has begun. It fails if the Job has a result that the cache lacks.
+fn deletion(view: &View, job: &Job) -> Option<PlannedWrite> {
+    let write = ApiWrite::Delete {
+        target: ObjectRef::to(job),
+        precondition: Precondition::same_version(job),
+        grace_period_seconds: None,
+        // The Job exists until its pods have stopped, so two runs never overlap.
+        propagation: Some(Propagation::Foreground),
+    };
+    let write = view.reported(write.into(), "FailedDelete", &format!("delete Job/{}", job.name()));
+    (!job.is_terminating()).then(|| write.ignore_missing_or_existing())
+}

@@ -1,0 +1,236 @@
+//! Applies and prunes the objects of an App, except its Jobs.
+
+use std::cell::LazyCell;
+use std::collections::BTreeSet;
+
+use api_typed::app::{
+    self, APP_LABEL, APPLIED_DIGEST, App, AppSpec, AppStatus, CONTROLLER, DATA_FROM, ObjectId, WorkloadKind,
+};
+use api_typed::object::{Object as _, TypedObject, controller_reference};
+use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, StatefulSet};
+use k8s_openapi::api::core::v1::Secret;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
+use serde_json::{Value, json};
+
+use super::history;
+use super::live::{self, Live};
+use super::view::{Stage, View};
+use crate::framework::cache::Key;
+use crate::framework::merge_patch::to_json;
+use crate::framework::plan::{LiveRead, LiveReadResult, Plan, PlannedWrite};
+use crate::framework::time::after;
+use crate::framework::write::{ApiWrite, ObjectRef, PatchType, Precondition, Propagation};
+
+/// Seconds after which an object that cannot be read or written yet is looked at again.
+pub(super) const RETRY_SECONDS: i64 = 2;
+/// Length of `status.objects` from which pruned objects are removed from it at the next revision.
+const MAX_INVENTORY: usize = 1000;
+
+/// The write that an object needs, if any. The error says why it cannot be written now.
+pub(super) type Change = Result<Option<PlannedWrite>, String>;
+
+/// Returns the objects whose state a reconcile needs.
+pub(super) fn relevant(spec: &AppSpec, status: &AppStatus) -> BTreeSet<ObjectId> {
+    listed(spec).chain(status.objects.iter().cloned()).collect()
+}
+
+/// Returns the objects and Secrets of a revision, except Jobs.
+fn listed(spec: &AppSpec) -> impl Iterator<Item = ObjectId> {
+    let entries = spec.objects.iter().map(ObjectId::of).filter(|id| !id.is_job());
+    entries.chain(spec.secrets.iter().map(|name| secret_id(name)))
+}
+
+fn secret_id(name: &str) -> ObjectId {
+    ObjectId::new("", "Secret", name)
+}
+
+/// Adds the objects of the target revision to `status.objects`.
+pub(super) fn update_inventory(view: &View, status: &mut AppStatus) {
+    let mut ids: BTreeSet<ObjectId> = std::mem::take(&mut status.objects).into_iter().collect();
+    // A pruned object stays listed for a while: a write of it whose response was lost can still arrive.
+    if view.beginning().is_some_and(|was_settled| was_settled || ids.len() > MAX_INVENTORY) {
+        ids.retain(|id| match view.live(id) {
+            Live::Found(meta) => is_prunable(view.app, &meta),
+            live => live != Live::Absent,
+        });
+    }
+    ids.extend(listed(view.spec).filter(|id| !id.is_claim()));
+    status.objects = ids.into_iter().collect();
+}
+
+/// Returns what an entry of the target revision needs. Adds the live reads that the write depends on.
+pub(super) fn apply(view: &View, entry: &Value, plan: &mut Plan) -> Change {
+    let id = ObjectId::of(entry);
+    // An empty claim must not take the place of one that was deleted later.
+    if id.is_claim() && view.stage != Stage::Progressing {
+        return Ok(None);
+    }
+    let live = match view.live(&id) {
+        Live::Unknown(error) => return Err(format!("cannot read {id}: {error}")),
+        Live::Found(meta) if is_applied(view, &id, entry, &meta)? => return Ok(None),
+        Live::Found(meta) => Some(meta),
+        Live::Absent => None,
+    };
+    let api_version = entry["apiVersion"].as_str().unwrap_or_default();
+    let resource = view.cache.resources().of_kind(api_version, &id.kind).filter(|it| it.namespaced);
+    let resource = resource.ok_or_else(|| format!("{api_version} has no namespaced kind {}", id.kind))?;
+    let target =
+        ObjectRef { resource: resource.clone(), key: Key::new(view.app.namespace(), id.name.as_str()) };
+    let mut body = app::desired_object(view.app, entry, view.target);
+    if let Some(source) = entry["metadata"]["annotations"][DATA_FROM].as_str()
+        && id == secret_id(&id.name)
+    {
+        body["data"] = secret_data(view, source, plan)?;
+    }
+    let precondition = live.as_deref().map(Precondition::same_version).unwrap_or_default();
+    if live.is_some()
+        && let Some(object) = complete_object(view, &id, &target, plan)?
+    {
+        if id.is("", "Service") && app::is_headless(&object) != app::is_headless(&body) {
+            return Ok(Some(deletion(view, &id, target, precondition)));
+        }
+        app::keep_live_fields(&mut body, &object);
+    }
+    let kind = PatchType::ForcedApply(CONTROLLER);
+    let write = ApiWrite::Patch { target, subresource: None, precondition, kind, body };
+    let write = view.reported(write.into(), "FailedApply", &format!("apply {id}"));
+    let is_owned = live.is_some_and(|meta| meta.is_controlled_by(view.app.uid()));
+    Ok(Some(if is_owned { write } else { view.guarded(write) }))
+}
+
+/// Returns whether an existing object needs no write. The error says why the App cannot use it.
+fn is_applied(view: &View, id: &ObjectId, entry: &Value, live: &ObjectMeta) -> Result<bool, String> {
+    if live.is_terminating() {
+        return Err(format!("{id} is being deleted"));
+    }
+    let is_other_app =
+        |name: &str| name != view.app.name() && view.cache.named::<App>(view.app.namespace(), name).is_some();
+    let has_digest = live.annotation(APPLIED_DIGEST) == Some(app::entry_digest(entry).as_str());
+    if id.is_claim() {
+        return Ok(has_digest || live.label(APP_LABEL).is_some_and(is_other_app));
+    }
+    match live.controller() {
+        Some(owner) if owner.uid == view.app.uid() => Ok(has_digest),
+        Some(owner) if !is_app(owner) || is_other_app(&owner.name) => {
+            Err(format!("{id} belongs to {}/{}; rename or delete it", owner.kind, owner.name))
+        }
+        _ => Ok(false),
+    }
+}
+
+fn is_app(owner: &OwnerReference) -> bool {
+    owner.kind == "App" && owner.api_version.starts_with("orlop.dev/")
+}
+
+/// Returns an existing object, if the write of its kind depends on more than its metadata.
+fn complete_object(
+    view: &View,
+    id: &ObjectId,
+    target: &ObjectRef,
+    plan: &mut Plan,
+) -> Result<Option<Value>, String> {
+    fn cached<K: TypedObject>(view: &View, key: &Key) -> Option<Value> {
+        view.cache.get::<K>(key).map(|object| to_json(object.as_ref()))
+    }
+    Ok(match id.workload_kind() {
+        Some(WorkloadKind::Deployment) => cached::<Deployment>(view, &target.key),
+        Some(WorkloadKind::StatefulSet) => cached::<StatefulSet>(view, &target.key),
+        Some(WorkloadKind::DaemonSet) => cached::<DaemonSet>(view, &target.key),
+        _ if id.is_claim() || id.is("", "Service") => Some(read(view, id, target.clone(), plan)?.clone()),
+        _ => None,
+    })
+}
+
+fn read<'a>(view: &View<'a>, id: &ObjectId, target: ObjectRef, plan: &mut Plan) -> Result<&'a Value, String> {
+    let read = LiveRead::GetObject(target);
+    match view.reads.get(&read) {
+        Some(LiveReadResult::Document(object)) => Ok(object),
+        Some(LiveReadResult::Failed(error)) => Err(format!("cannot read {id}: {error}")),
+        Some(_) => Err(format!("{id} does not exist")),
+        None => {
+            plan.live_reads.push(read);
+            Err(format!("{id} has not been read yet"))
+        }
+    }
+}
+
+/// Returns the data of an entry of `spec.secrets`. Any other Secret could be one that the author may not read.
+fn secret_data(view: &View, name: &str, plan: &mut Plan) -> Result<Value, String> {
+    let id = secret_id(name);
+    let secret = read(view, &id, ObjectRef::of::<Secret>(Key::new(view.app.namespace(), name)), plan)?;
+    let is_own = view.spec.secrets.iter().any(|listed| listed == name)
+        && secret["immutable"] == true
+        && secret["metadata"]["labels"][APP_LABEL] == view.app.name();
+    if !is_own {
+        return Err(format!("{id} must be in spec.secrets, be immutable, and have the label {APP_LABEL}"));
+    }
+    Ok(secret.get("data").cloned().unwrap_or_else(|| json!({})))
+}
+
+/// Returns what an entry of `spec.secrets` needs, so that it is deleted with the App.
+pub(super) fn adopt_secret(view: &View, name: &str) -> Change {
+    let id = secret_id(name);
+    let live = match view.live(&id) {
+        Live::Unknown(error) => return Err(format!("cannot read {id}: {error}")),
+        Live::Found(meta) if !meta.is_terminating() => meta,
+        _ => return Err(format!("{id} does not exist; deploy again to create it")),
+    };
+    let is_free = live.controller().is_none_or(|owner| is_app(owner) && owner.uid != view.app.uid());
+    if !is_free || live.label(APP_LABEL) != Some(view.app.name()) {
+        return Ok(None);
+    }
+    let others = live.owner_references.iter().flatten().filter(|owner| !is_app(owner)).cloned();
+    let owners: Vec<_> = others.chain([controller_reference(view.app)]).collect();
+    let write = ApiWrite::Patch {
+        target: ObjectRef::of::<Secret>(Key::new(view.app.namespace(), name)),
+        subresource: None,
+        precondition: Precondition::same_version(live.as_ref()),
+        kind: PatchType::Merge,
+        body: json!({"metadata": {"ownerReferences": owners}}),
+    };
+    Ok(Some(view.guarded(view.reported(write.into(), "FailedApply", &format!("adopt {id}")))))
+}
+
+/// Returns the objects that are still to be pruned. One whose state is unknown has no deletion.
+pub(super) fn removed(
+    view: &View,
+    status: &AppStatus,
+    plan: &mut Plan,
+) -> Vec<(ObjectId, Option<PlannedWrite>)> {
+    let needed: BTreeSet<ObjectId> = listed(view.spec).collect();
+    let kept_secrets = history::kept_secrets(view.cache, view.app, status);
+    let is_intact = LazyCell::new(|| history::is_intact(view.cache, view.app, status));
+    let mut removed = Vec::new();
+    for id in status.objects.iter().filter(|id| !needed.contains(id) && !id.is_claim()) {
+        let is_secret = id.is("", "Secret");
+        if is_secret && kept_secrets.contains(&id.name.as_str()) {
+            continue;
+        }
+        match view.live(id) {
+            // A Secret without a digest is one of `spec.secrets`. A revision whose content is unknown may need it.
+            Live::Found(meta) if is_secret && meta.annotation(APPLIED_DIGEST).is_none() && !*is_intact => {}
+            Live::Found(meta) if is_prunable(view.app, &meta) && !meta.is_terminating() => {
+                let precondition = Precondition::same_version(meta.as_ref());
+                let target = live::reference(view.cache, view.app, id);
+                removed.push((id.clone(), target.map(|target| deletion(view, id, target, precondition))));
+            }
+            Live::Unknown(_) => {
+                plan.requeue_at(after(view.now, RETRY_SECONDS));
+                removed.push((id.clone(), None));
+            }
+            Live::Found(_) | Live::Absent => {}
+        }
+    }
+    removed
+}
+
+/// Returns whether an object belongs to the App. After a restore, objects have no owner for a while.
+pub(super) fn is_prunable(app: &App, object: &ObjectMeta) -> bool {
+    object.controller().map_or(object.label(APP_LABEL) == Some(app.name()), |owner| owner.uid == app.uid())
+}
+
+fn deletion(view: &View, id: &ObjectId, target: ObjectRef, precondition: Precondition) -> PlannedWrite {
+    let propagation = Some(Propagation::Background);
+    let write = ApiWrite::Delete { target, precondition, grace_period_seconds: None, propagation };
+    view.reported(write.into(), "FailedDelete", &format!("delete {id}")).ignore_missing_or_existing()
+}

@@ -1,0 +1,177 @@
+//! Decides when a revision of an App is ready, has succeeded or has failed, and when a rollback is over.
+
+use api_typed::app::{AppStatus, ObjectId, Phase, Revision, WorkloadKind, WorkloadState};
+use api_typed::object::Object as _;
+use api_typed::time::to_api_time;
+use jiff::Timestamp;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+
+use super::AppController;
+use super::history::{APPLY_FAILED, Failure, set_phase};
+use super::rollout::{Progress, Rollout};
+use super::view::{Stage, View};
+use crate::framework::plan::{Plan, PlannedWrite};
+use crate::framework::time::after;
+use crate::workloads::release_health::{
+    CRASHED, GATEWAY_ERRORS, Release, RouteVerdict, check_routes, route_name,
+};
+
+/// Reason of a failure: a Job has failed.
+const JOB_FAILED: &str = "JobFailed";
+/// Reason of a failure: a workload has missed its deadline.
+const NOT_READY: &str = "NotReady";
+
+/// What the phase of an App depends on.
+pub(super) struct Phases<'a> {
+    pub controller: &'a AppController,
+    pub view: &'a View<'a>,
+    pub rollout: &'a Rollout<'a>,
+    /// Objects that are still to be pruned.
+    pub removed: &'a [(ObjectId, Option<PlannedWrite>)],
+}
+
+impl Phases<'_> {
+    /// Moves the last revision to its next phase, or returns its failure. Adds live reads and deadlines to the plan.
+    pub fn advance(&self, status: &mut AppStatus, plan: &mut Plan) -> Option<Failure> {
+        let mut last = status.revisions.last()?.clone();
+        match self.view.stage {
+            Stage::Settled | Stage::Stopped => return None,
+            Stage::RollingBack => {
+                self.finish_rollback(status, &last, plan);
+                return None;
+            }
+            Stage::Progressing | Stage::Observing => {}
+        }
+        let mut workloads = self.rollout.workloads.iter();
+        let failure = workloads.find_map(|workload| self.check_workload(workload, &last, plan));
+        if let Some(failure) = failure.or_else(|| self.check_objects(&last, plan)) {
+            return Some(failure);
+        }
+        if self.view.stage == Stage::Progressing {
+            if !self.rollout.is_ready() {
+                return None;
+            }
+            last.ready_at = Some(to_api_time(self.view.now));
+            set_phase(status, Phase::Observing)?.ready_at.clone_from(&last.ready_at);
+        }
+        self.observe(status, &last, plan)
+    }
+
+    /// Converts a time of the status to the current clock.
+    fn time(&self, time: Option<&Time>) -> Timestamp {
+        time.map_or(self.view.now, |time| self.controller.clock_steps.adjust(time.0, self.view.now))
+    }
+
+    /// Returns whether the progress deadline has passed since a time.
+    fn is_overdue(&self, since: Option<&Time>, plan: &mut Plan) -> bool {
+        let seconds = self.view.spec.rollout.progress_deadline_seconds;
+        plan.is_due(after(self.time(since), seconds.into()), self.view.now)
+    }
+
+    fn check_workload(&self, workload: &Progress, revision: &Revision, plan: &mut Plan) -> Option<Failure> {
+        let failure = |reason, message| Some(Failure { reason, message, workload: Some(workload.name()) });
+        let status = &workload.status;
+        if status.state == WorkloadState::Failed {
+            return failure(JOB_FAILED, format!("{} {}", workload.name(), status.message));
+        }
+        if let Some(message) = self.check_crashes(workload, revision) {
+            return failure(CRASHED, message);
+        }
+        if status.state != WorkloadState::Progressing
+            || workload.is_excused()
+            || !self.is_overdue(status.started_at.as_ref(), plan)
+            // A restore begins the revision again.
+            || !self.is_overdue(revision.started_at.as_ref(), plan)
+        {
+            return None;
+        }
+        if !workload.is_applied {
+            let why = self.rollout.write_problem(self.view);
+            return failure(APPLY_FAILED, why.unwrap_or_else(|| workload.describe()));
+        }
+        let seconds = self.view.spec.rollout.progress_deadline_seconds;
+        let missed = if workload.kind == WorkloadKind::Job { "has not completed" } else { "is not ready" };
+        failure(
+            NOT_READY,
+            format!("{} {missed} after {seconds} seconds: {}", workload.name(), status.message),
+        )
+    }
+
+    fn check_crashes(&self, workload: &Progress, revision: &Revision) -> Option<String> {
+        // A Job has its own limit.
+        if workload.kind == WorkloadKind::Job || workload.status.was_unhealthy {
+            return None;
+        }
+        let since = match workload.status.earlier_restarts {
+            None => revision.started_at.as_ref()?,
+            // An unchanged workload can crash in a good release too, while its database is recreated.
+            Some(_) => revision.ready_at.as_ref()?,
+        };
+        self.controller.crashes.check(workload.readiness.pods.iter().copied(), since.0, self.view.now)
+    }
+
+    fn check_objects(&self, revision: &Revision, plan: &mut Plan) -> Option<Failure> {
+        let since = revision.ready_at.as_ref().or(revision.started_at.as_ref());
+        if self.rollout.has_objects() || !self.is_overdue(since, plan) {
+            return None;
+        }
+        Some(Failure {
+            reason: APPLY_FAILED,
+            message: self.rollout.write_problem(self.view)?,
+            workload: None,
+        })
+    }
+
+    fn observe(&self, status: &mut AppStatus, revision: &Revision, plan: &mut Plan) -> Option<Failure> {
+        let View { app, spec, now, reads, .. } = *self.view;
+        let ids = spec.objects.iter().map(ObjectId::of);
+        let routes: Vec<String> = ids.filter_map(|id| route_name(&id.kind, &id.name)).collect();
+        let observed_from = self.time(revision.ready_at.as_ref());
+        let release = Release {
+            namespace: app.namespace(),
+            routes: &routes,
+            began: self.time(revision.started_at.as_ref()),
+            observed_from,
+            observed_until: after(observed_from, spec.rollout.observation_seconds.into()),
+        };
+        match check_routes(&release, now, reads) {
+            RouteVerdict::Read(read) => plan.live_reads.push(read),
+            RouteVerdict::Observing(next) => plan.requeue_at(next),
+            RouteVerdict::Failed(message) => {
+                return Some(Failure { reason: GATEWAY_ERRORS, message, workload: None });
+            }
+            RouteVerdict::Passed(warning) => {
+                let is_pruned = self.removed.is_empty() || self.is_overdue(revision.ready_at.as_ref(), plan);
+                if is_pruned && self.rollout.is_ready() {
+                    set_phase(status, Phase::Succeeded)?.message = self.warnings(warning);
+                }
+            }
+        }
+        None
+    }
+
+    /// Returns what is wrong with a revision that succeeds.
+    fn warnings(&self, of_routes: Option<String>) -> Option<String> {
+        let unready = self.rollout.workloads.iter().find(|workload| !workload.readiness.is_done());
+        let unready = unready.map(|it| format!("{} is not ready, as before this revision", it.name()));
+        let unpruned = self.removed.first().map(|(id, _)| format!("{id} could not be deleted"));
+        let outdated =
+            self.rollout.workloads.iter().find(|it| it.readiness.is_outdated).map(Progress::describe);
+        let unobserved =
+            self.view.spec.objects.iter().map(ObjectId::of).find(|id| {
+                id.is("", "Pod") || id.is("", "ReplicationController") || id.is("apps", "ReplicaSet")
+            });
+        let unobserved = unobserved.map(|id| format!("{id} was not observed; use a Deployment or a Job"));
+        let warnings: Vec<String> =
+            [of_routes, unready, outdated, unobserved, unpruned].into_iter().flatten().collect();
+        (!warnings.is_empty()).then(|| warnings.join("; "))
+    }
+
+    fn finish_rollback(&self, status: &mut AppStatus, failed: &Revision, plan: &mut Plan) {
+        if self.rollout.is_ready() && self.removed.is_empty() {
+            set_phase(status, Phase::RolledBack);
+        } else if self.is_overdue(failed.failed_at.as_ref(), plan) {
+            set_phase(status, Phase::Failed);
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! What one reconcile of an App knows.
+
+use std::collections::BTreeMap;
+
+use api_typed::app::{App, AppSpec, AppStatus, ObjectId, Phase};
+use api_typed::object::Object as _;
+use jiff::Timestamp;
+
+use super::history;
+use super::live::Live;
+use crate::framework::cache::Cache;
+use crate::framework::plan::{EventInfo, InvolvedObject, LivePrecondition, LiveReadResults, PlannedWrite};
+use crate::framework::write::ObjectRef;
+
+/// What the controller does with the target revision.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Stage {
+    /// It applies the workloads in their order, and runs Jobs.
+    Progressing,
+    /// It prunes, and looks for crashes and errors.
+    Observing,
+    /// It applies all objects at once, and prunes. That goes on after the deadline.
+    RollingBack,
+    /// It only repairs objects that are missing or belong to another revision.
+    Settled,
+    /// It writes no objects: the revision has failed, and is not rolled back.
+    Stopped,
+}
+
+/// Input of the decisions about an App.
+pub(super) struct View<'a> {
+    pub cache: &'a Cache<'a>,
+    pub app: &'a App,
+    /// Content of the target revision.
+    pub spec: &'a AppSpec,
+    pub live: BTreeMap<ObjectId, Live>,
+    pub now: Timestamp,
+    pub reads: &'a LiveReadResults,
+    /// Error of a write of the previous attempt.
+    pub write_error: Option<&'a str>,
+    pub stage: Stage,
+    /// Number of the target revision.
+    pub target: i64,
+    /// Whether the target is that of an automatic rollback or of `rollout undo`.
+    pub is_rollback: bool,
+}
+
+// === impl Stage ===
+
+impl Stage {
+    pub fn of(status: &AppStatus) -> Self {
+        match status.phase.unwrap_or_default() {
+            Phase::Progressing => Self::Progressing,
+            Phase::Observing => Self::Observing,
+            Phase::Succeeded | Phase::RolledBack => Self::Settled,
+            Phase::RollingBack | Phase::Failed if history::is_rolled_back(status) => Self::RollingBack,
+            Phase::RollingBack | Phase::Failed | Phase::Superseded => Self::Stopped,
+        }
+    }
+}
+
+// === impl View ===
+
+impl View<'_> {
+    pub fn live(&self, id: &ObjectId) -> Live {
+        self.live.get(id).cloned().unwrap_or_else(|| Live::Unknown("it has not been read yet".into()))
+    }
+
+    /// If this reconcile begins a revision, returns whether the previous one had settled.
+    pub fn beginning(&self) -> Option<bool> {
+        let Some(stored) = &self.app.status else { return Some(false) };
+        let is_new = stored.revisions.last().is_none_or(|last| last.number < self.target);
+        is_new.then(|| Stage::of(stored) == Stage::Settled)
+    }
+
+    /// Adds the event for the failure of a write.
+    pub fn reported(&self, write: PlannedWrite, reason: &'static str, action: &str) -> PlannedWrite {
+        write.on_failure(EventInfo::warning(
+            &InvolvedObject::of(self.app),
+            reason,
+            format!("cannot {action}: "),
+        ))
+    }
+
+    /// Makes a write that creates or adopts an object depend on the App. The cache may not show its deletion yet.
+    pub fn guarded(&self, write: PlannedWrite) -> PlannedWrite {
+        write.guarded(LivePrecondition { target: ObjectRef::to(self.app), uid: self.app.uid().to_owned() })
+    }
+}

@@ -1,0 +1,217 @@
+//! Observes the rollouts of Deployments with [`AUTO_ROLLBACK`], and gives a failed one the template of its last good
+//! ReplicaSet (docs/adr/057-automatic-rollback.md).
+//!
+//! The state of a rollout is a [`Record`] on its ReplicaSet. A failure is recorded before the template changes, so the
+//! next leader finishes the rollback, and does not take it for a release.
+
+mod record;
+mod rollout;
+mod routes;
+#[cfg(test)]
+mod tests;
+
+use api::component::revision::POD_TEMPLATE_HASH;
+use api::rbac::Rule;
+use api_typed::annotations::AUTO_ROLLBACK;
+use api_typed::app::CHANGE_CAUSE;
+use api_typed::auto_rollback::{CONDITION, OBSERVED_GENERATION, RECORD, SUCCEEDED_WITH_WARNING};
+use api_typed::condition::{self, HasConditions as _};
+use api_typed::gateway_api::{self, GrpcRoute, HttpRoute};
+use api_typed::object::Object as _;
+use api_typed::pod::container_statuses;
+use api_typed::time::to_api_time;
+use client_core::clock::ClockStep;
+use jiff::Timestamp;
+use k8s_openapi::api::apps::v1::{Deployment, DeploymentCondition, ReplicaSet};
+use k8s_openapi::api::core::v1::{Pod, Service};
+use k8s_openapi::api::networking::v1::Ingress;
+use serde_json::{Value, json};
+
+use self::record::{Record, State, revision};
+use self::rollout::Rollout;
+use crate::framework::cache::{Cache, Key};
+use crate::framework::controller::{Context, Controller};
+use crate::framework::plan::{EventInfo, InvolvedObject, Plan, PlannedWrite, merge_patch_at_revision};
+use crate::framework::time::ClockSteps;
+use crate::framework::watches::Watches;
+use crate::framework::write::{ApiWrite, PatchType};
+use crate::workloads::deployment::replica_sets::same_template;
+use crate::workloads::release_health::{self, CrashCounter};
+
+const READ: &[&str] = &["get", "list", "watch"];
+
+/// Controller of [`AUTO_ROLLBACK`].
+#[derive(Default)]
+pub struct AutoRollbackController {
+    crashes: CrashCounter,
+    clock_steps: ClockSteps,
+}
+
+/// Status, reason and message of [`CONDITION`].
+type Report = (&'static str, String, String);
+
+impl Controller for AutoRollbackController {
+    const NAME: &'static str = "auto-rollback-controller";
+    const RULES: &'static [Rule] = &[
+        Rule {
+            group: "apps",
+            resources: &["deployments", "replicasets"],
+            verbs: &["get", "list", "patch", "watch"],
+        },
+        Rule { group: "apps", resources: &["deployments/status"], verbs: &["patch"] },
+        Rule { group: "", resources: &["pods", "services"], verbs: READ },
+        Rule { group: "networking.k8s.io", resources: &["ingresses"], verbs: READ },
+        Rule { group: gateway_api::GROUP, resources: &["grpcroutes", "httproutes"], verbs: READ },
+        release_health::RULE,
+    ];
+
+    fn watches(w: &mut impl Watches<Self>) {
+        w.reconciles::<Deployment>()
+            .when(|change| is_enabled(change.object) || change.object.condition(CONDITION).is_some())
+            .maps::<ReplicaSet>(|_, change| enabled_owner(&change.cache, change.object).into_iter().collect())
+            .maps::<Pod>(|_, change| {
+                let (cache, pod) = (&change.cache, change.object);
+                let set =
+                    pod.controller().and_then(|it| cache.named::<ReplicaSet>(pod.namespace(), &it.name));
+                set.and_then(|set| enabled_owner(cache, set)).into_iter().collect()
+            })
+            .when(|change| container_statuses(change.object).any(|container| container.restart_count > 0))
+            .reads::<Service>()
+            .reads::<Ingress>()
+            .reads::<HttpRoute>()
+            .reads::<GrpcRoute>();
+    }
+
+    fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
+        let Some(deployment) = cache.get::<Deployment>(key).filter(|it| !it.is_terminating()) else {
+            return Plan::default();
+        };
+        let mut sets: Vec<&ReplicaSet> =
+            cache.owned_by::<ReplicaSet>(deployment.uid()).map(AsRef::as_ref).collect();
+        sets.sort_by_key(|set| revision(set));
+        let mut plan = Plan::default();
+        if !is_enabled(deployment) {
+            let recorded = sets.iter().filter(|set| set.annotation(RECORD).is_some());
+            recorded.for_each(|set| plan.push_sequential(write_record(set, None)));
+            write_condition(deployment, None, cx.now, &mut plan);
+        } else if deployment.controller().is_some_and(|owner| owner.kind == "App") {
+            let message = "the App that owns this Deployment decides about rollbacks".to_owned();
+            write_condition(deployment, Some(("Unknown", "OwnedByApp".into(), message)), cx.now, &mut plan);
+        } else if let Some((set, earlier)) = sets.split_last()
+            && deployment
+                .status
+                .as_ref()
+                .is_some_and(|it| it.observed_generation >= deployment.metadata.generation)
+            && same_template(set, &deployment.spec.template)
+        {
+            return plan_rollout(&Rollout { controller: self, cache, deployment, set, earlier }, cx);
+        }
+        plan
+    }
+
+    fn clock_stepped(&self, step: ClockStep) {
+        self.clock_steps.record(step);
+    }
+}
+
+fn is_enabled(deployment: &Deployment) -> bool {
+    deployment.annotation(AUTO_ROLLBACK) == Some("true")
+}
+
+fn enabled_owner(cache: &Cache, set: &ReplicaSet) -> Option<Key> {
+    let key = Key::new(set.namespace(), set.controller()?.name.as_str());
+    cache.get::<Deployment>(&key).is_some_and(|deployment| is_enabled(deployment)).then_some(key)
+}
+
+fn plan_rollout(rollout: &Rollout, cx: &Context) -> Plan {
+    let (deployment, stored) = (rollout.deployment, Record::of(rollout.set));
+    let mut plan = Plan::default();
+    let mut record = rollout.current_record(cx.now);
+    rollout.advance(&mut record, cx, &mut plan);
+    if !plan.live_reads.is_empty() {
+        return plan;
+    }
+    let target = match &record.state {
+        State::Failed(failure) => rollout.earlier.iter().find(|set| Some(revision(set)) == failure.return_to),
+        _ => None,
+    };
+    let report = rollout.report(&record, target.is_some());
+    let event = |reason| EventInfo::warning(&InvolvedObject::of(deployment), reason, report.2.clone());
+    if stored.as_ref() != Some(&record) {
+        let write = write_record(rollout.set, Some(&record));
+        plan.push_sequential(match &record.state {
+            State::Failed(_) if target.is_none() => write.on_success(event("RolloutFailed")),
+            State::Succeeded(Some(_)) => write.on_success(event(SUCCEEDED_WITH_WARNING)),
+            _ => write,
+        });
+    }
+    match target {
+        Some(target) => {
+            plan.push_sequential(restore_template(deployment, target).on_success(event("RolledBack")));
+            plan.has_next_stage = true;
+        }
+        None => write_condition(deployment, Some(report), cx.now, &mut plan),
+    }
+    plan
+}
+
+fn write_record(set: &ReplicaSet, record: Option<&Record>) -> PlannedWrite {
+    let text = record.map(|record| json!(record).to_string());
+    merge_patch_at_revision::<ReplicaSet>(
+        &set.metadata,
+        None,
+        json!({"metadata": {"annotations": {RECORD: text}}}),
+    )
+}
+
+/// Returns the write that gives a Deployment the template of a ReplicaSet. It fails if the Deployment has changed, so
+/// that a newer release is never overwritten.
+fn restore_template(deployment: &Deployment, set: &ReplicaSet) -> PlannedWrite {
+    let mut template = set.spec.template.clone().unwrap_or_default();
+    if let Some(labels) = template.metadata.as_mut().and_then(|meta| meta.labels.as_mut()) {
+        labels.remove(POD_TEMPLATE_HASH);
+    }
+    // The Deployment controller would copy the cause of the failed change to the good ReplicaSet.
+    let mut annotations = deployment.metadata.annotations.clone().unwrap_or_default();
+    annotations.remove(CHANGE_CAUSE);
+    annotations.extend(set.annotation(CHANGE_CAUSE).map(|cause| (CHANGE_CAUSE.to_owned(), cause.to_owned())));
+    let operations = json!([
+        {"op": "replace", "path": "/spec/template", "value": template},
+        {"op": "replace", "path": "/metadata/annotations", "value": annotations},
+    ]);
+    let mut planned = merge_patch_at_revision::<Deployment>(&deployment.metadata, None, operations);
+    if let ApiWrite::Patch { kind, .. } = &mut planned.write {
+        *kind = PatchType::Json;
+    }
+    planned
+}
+
+/// Sets or removes the condition, together with the generation that it describes.
+fn write_condition(deployment: &Deployment, report: Option<Report>, now: Timestamp, plan: &mut Plan) {
+    let generation = report.as_ref().map(|_| deployment.metadata.generation.unwrap_or(0).to_string());
+    let known =
+        deployment.condition(CONDITION).map(|it| [&it.status, &it.reason, &it.message].map(Option::as_deref));
+    let wanted = report.as_ref().map(|it| [Some(it.0), Some(it.1.as_str()), Some(it.2.as_str())]);
+    if known == wanted && deployment.annotation(OBSERVED_GENERATION) == generation.as_deref() {
+        return;
+    }
+    let mut conditions = deployment.conditions().to_vec();
+    match report {
+        Some((status, reason, message)) => {
+            let condition = DeploymentCondition {
+                type_: Some(CONDITION.into()),
+                status: Some(status.into()),
+                reason: Some(reason),
+                message: Some(message),
+                last_update_time: Some(to_api_time(now)),
+                ..DeploymentCondition::default()
+            };
+            condition::set(&mut conditions, condition, now);
+        }
+        None => conditions.retain(|it| it.type_.as_deref() != Some(CONDITION)),
+    }
+    // Through the status, a change of annotations does not increment the generation.
+    let metadata: Value = json!({"annotations": {OBSERVED_GENERATION: generation}});
+    let body = json!({"metadata": metadata, "status": {"conditions": conditions}});
+    plan.push_sequential(merge_patch_at_revision::<Deployment>(&deployment.metadata, Some("status"), body));
+}

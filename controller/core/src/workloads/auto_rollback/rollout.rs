@@ -1,0 +1,239 @@
+//! Decides whether the rollout of a Deployment goes on, has succeeded or has failed, and where it returns to.
+
+use api_typed::auto_rollback::{OBSERVING, PROGRESSING, SUCCEEDED_WITH_WARNING};
+use api_typed::condition::HasConditions as _;
+use api_typed::idle::is_scaled_to_zero;
+use api_typed::object::Object as _;
+use api_typed::time::to_api_time;
+use jiff::Timestamp;
+use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
+use k8s_openapi::api::core::v1::Pod;
+
+use super::record::{Failure, Record, State, revision};
+use super::{AutoRollbackController, Report, routes};
+use crate::framework::cache::Cache;
+use crate::framework::controller::Context;
+use crate::framework::plan::Plan;
+use crate::framework::time::after;
+use crate::workloads::deployment::annotations::REVISION_HISTORY;
+use crate::workloads::release_health::{CRASHED, GATEWAY_ERRORS, Release, RouteVerdict, check_routes};
+
+/// Seconds for which a finished rollout is observed.
+const OBSERVATION_SECONDS: i64 = 60;
+/// Maximum number of rollbacks from one template. A tool that keeps applying it would otherwise never stop.
+const MAX_ROLLBACKS: u32 = 3;
+/// Reason of the condition `Progressing`, and of a failure.
+const TIMED_OUT: &str = "ProgressDeadlineExceeded";
+
+/// Deployment whose current template has a ReplicaSet with the highest revision.
+pub(super) struct Rollout<'a> {
+    pub(super) controller: &'a AutoRollbackController,
+    pub(super) cache: &'a Cache<'a>,
+    pub(super) deployment: &'a Deployment,
+    pub(super) set: &'a ReplicaSet,
+    /// Its other ReplicaSets, by revision.
+    pub(super) earlier: &'a [&'a ReplicaSet],
+}
+
+impl Rollout<'_> {
+    /// Returns the stored record, or the first one of a new rollout.
+    pub(super) fn current_record(&self, now: Timestamp) -> Record {
+        let (stored, revision) = (Record::of(self.set), revision(self.set));
+        let (is_good, rollbacks) = match stored {
+            Some(record) if record.revision == revision => return record,
+            Some(ref record) => (record.is_good, record.rollbacks),
+            None => (false, 0),
+        };
+        let is_first = self.set.annotation(REVISION_HISTORY).is_none();
+        let created = self.set.metadata.creation_timestamp.clone().filter(|_| is_first);
+        let began = created.unwrap_or_else(|| to_api_time(now));
+        let (state, is_good) = match self.failure_to_undo() {
+            Some(failure) => (State::Restored(failure), true),
+            None if stored.is_none() && self.has_finished_long_ago(now) => (State::NotObserved, true),
+            None => (State::Progressing, is_good),
+        };
+        Record { revision, began, state, is_good, rollbacks }
+    }
+
+    /// Returns the failure of the previous rollout, if this one is its rollback.
+    fn failure_to_undo(&self) -> Option<Failure> {
+        let previous = self.earlier.last()?;
+        let State::Failed(failure) = Record::of(previous)?.state else { return None };
+        let is_rollback =
+            failure.revision == revision(previous) && failure.replica_set.as_deref() == Some(self.set.name());
+        is_rollback.then_some(failure)
+    }
+
+    fn has_finished_long_ago(&self, now: Timestamp) -> bool {
+        // With the strategy Recreate, the condition is that of the previous rollout when the ReplicaSet appears.
+        let finished = self.progress_since("NewReplicaSetAvailable");
+        let finished = finished.filter(|time| *time >= self.set.creation_timestamp());
+        self.earlier.iter().all(|set| replicas(set) == 0)
+            && finished.is_some_and(|time| after(time, OBSERVATION_SECONDS) < now)
+    }
+
+    /// Returns since when the condition `Progressing` has this reason, if it has.
+    fn progress_since(&self, reason: &str) -> Option<Timestamp> {
+        let condition = self.deployment.condition("Progressing")?;
+        condition
+            .last_update_time
+            .as_ref()
+            .filter(|_| condition.reason.as_deref() == Some(reason))
+            .map(|it| it.0)
+    }
+
+    /// Returns the reason for which the rollout can be neither observed nor undone now.
+    fn suspension(&self) -> Option<&'static str> {
+        let spec = &self.deployment.spec;
+        if spec.paused == Some(true) {
+            Some("Paused")
+        } else {
+            // An idle one had all its pods, and gets them back for a request.
+            (spec.replicas == Some(0) && !is_scaled_to_zero(self.deployment)).then_some("NoReplicas")
+        }
+    }
+
+    fn is_complete(&self) -> bool {
+        let desired = self.deployment.spec.replicas.unwrap_or(1);
+        replicas(self.set) == desired
+            && available(self.set) >= desired
+            && self.earlier.iter().all(|set| replicas(set) == 0)
+    }
+
+    /// Moves an unfinished rollout to its next state. Adds the live reads that it needs, or the time of the next check.
+    pub(super) fn advance(&self, record: &mut Record, cx: &Context, plan: &mut Plan) {
+        if !matches!(record.state, State::Progressing | State::Observing(_)) {
+            return;
+        }
+        if self.suspension().is_some() {
+            record.state = State::Progressing;
+            return;
+        }
+        if record.state == State::Progressing && self.is_complete() {
+            record.state = State::Observing(to_api_time(cx.now));
+        }
+        match self.check(record, cx, plan) {
+            Ok(None) => {}
+            Ok(Some(state)) => (record.state, record.is_good, record.rollbacks) = (state, true, 0),
+            Err((reason, message)) => {
+                let target = self.last_good().filter(|_| record.rollbacks < MAX_ROLLBACKS);
+                let (return_to, replica_set) =
+                    target.map(|set| (revision(set), set.name().to_owned())).unzip();
+                let (revision, reason) = (record.revision, reason.to_owned());
+                record.state = State::Failed(Failure { revision, reason, message, return_to, replica_set });
+                (record.is_good, record.rollbacks) = (false, record.rollbacks.saturating_add(1));
+            }
+        }
+    }
+
+    /// Returns the final state after a success, and reason and message as the error after a failure.
+    fn check(
+        &self,
+        record: &Record,
+        cx: &Context,
+        plan: &mut Plan,
+    ) -> Result<Option<State>, (&'static str, String)> {
+        let pods = self.cache.owned_by::<Pod>(self.set.uid()).map(AsRef::as_ref);
+        if let Some(message) = self.controller.crashes.check(pods, record.began.0, cx.now) {
+            return Err((CRASHED, message));
+        }
+        let adjust = |time: Timestamp| self.controller.clock_steps.adjust(time, cx.now);
+        let began = adjust(record.began.0);
+        let deadline = i64::from(self.deployment.spec.progress_deadline_seconds.unwrap_or(600));
+        let timed_out = || {
+            let (available, desired) = (available(self.set), self.deployment.spec.replicas.unwrap_or(1));
+            (
+                TIMED_OUT,
+                format!("only {available} of {desired} updated pods were available after {deadline} seconds"),
+            )
+        };
+        let (observed_from, observed_until) = match &record.state {
+            State::Observing(ready) => (adjust(ready.0), after(adjust(ready.0), OBSERVATION_SECONDS)),
+            // The condition can still be that of the previous rollout.
+            _ if self.progress_since(TIMED_OUT).is_some() && plan.is_due(after(began, deadline), cx.now) => {
+                return Err(timed_out());
+            }
+            // While pods of both revisions serve, there was no time without any, in which requests had to fail.
+            _ if available(self.set) > 0 && self.earlier.iter().any(|set| available(set) > 0) => {
+                (began, Timestamp::MAX)
+            }
+            _ => return Ok(None),
+        };
+        let Some(routes) = routes::leading_to(self.cache, self.deployment) else {
+            plan.requeue_at(after(cx.now, 1));
+            return Ok(None);
+        };
+        let namespace = self.deployment.namespace();
+        let release = Release { namespace, routes: &routes, began, observed_from, observed_until };
+        match check_routes(&release, cx.now, cx.live_reads) {
+            RouteVerdict::Read(read) => plan.live_reads.push(read),
+            RouteVerdict::Observing(next) => plan.requeue_at(next.min(after(cx.now, OBSERVATION_SECONDS))),
+            RouteVerdict::Failed(message) => return Err((GATEWAY_ERRORS, message)),
+            RouteVerdict::Passed(warning) if self.is_complete() => {
+                return Ok(Some(State::Succeeded(warning)));
+            }
+            // The Deployment controller has no deadline for pods that were available once.
+            RouteVerdict::Passed(_) if plan.is_due(after(observed_until, deadline), cx.now) => {
+                return Err(timed_out());
+            }
+            RouteVerdict::Passed(_) => {}
+        }
+        Ok(None)
+    }
+
+    /// Returns the ReplicaSet to return to: one that is good, or from before the annotation; preferably one that still
+    /// serves. Otherwise one that was replaced during its observation.
+    fn last_good(&self) -> Option<&ReplicaSet> {
+        let rank = |set: &ReplicaSet| match Record::of(set) {
+            None | Some(Record { is_good: true, .. }) => Some(1 + u8::from(available(set) > 0)),
+            Some(Record { state: State::Observing(_), .. }) => Some(0),
+            Some(_) => None,
+        };
+        let candidates = self.earlier.iter().filter(|set| !set.is_terminating());
+        candidates
+            .filter_map(|set| Some((rank(set)?, *set)))
+            .max_by_key(|(rank, _)| *rank)
+            .map(|(_, set)| set)
+    }
+
+    /// Returns the condition for a record. `can_return`: whether the ReplicaSet that a failure names still exists.
+    pub(super) fn report(&self, record: &Record, can_return: bool) -> Report {
+        let of = |text: &str| format!("revision {} {text}", record.revision);
+        let (status, reason, message) = match (&record.state, self.suspension()) {
+            (State::Progressing | State::Observing(_), Some(reason)) => {
+                ("Unknown", reason, of("is not observed now"))
+            }
+            (State::Progressing, _) => ("Unknown", PROGRESSING, of("is being rolled out")),
+            (State::Observing(_), _) => ("Unknown", OBSERVING, of("is observed for crashes and errors")),
+            (State::NotObserved, _) => {
+                ("Unknown", "NotObserved", of("was rolled out before the annotation was set"))
+            }
+            (State::Succeeded(None), _) => ("True", "Succeeded", of("was rolled out and observed")),
+            (State::Succeeded(Some(warning)), _) => ("True", SUCCEEDED_WITH_WARNING, warning.clone()),
+            (State::Failed(failure) | State::Restored(failure), _) => {
+                let is_undone = can_return || matches!(record.state, State::Restored(_));
+                let result = match failure.return_to {
+                    Some(target) if is_undone => format!("was rolled back to revision {target}"),
+                    _ if record.rollbacks > MAX_ROLLBACKS => {
+                        format!(
+                            "stays, because its template was applied again after {MAX_ROLLBACKS} rollbacks"
+                        )
+                    }
+                    _ => "stays, because there is no good ReplicaSet to return to".to_owned(),
+                };
+                let message =
+                    format!("revision {} has failed and {result}: {}", failure.revision, failure.message);
+                ("False", failure.reason.as_str(), message)
+            }
+        };
+        (status, reason.to_owned(), message)
+    }
+}
+
+fn replicas(set: &ReplicaSet) -> i32 {
+    set.status.as_ref().map_or(0, |status| status.replicas)
+}
+
+fn available(set: &ReplicaSet) -> i32 {
+    set.status.as_ref().and_then(|status| status.available_replicas).unwrap_or(0)
+}

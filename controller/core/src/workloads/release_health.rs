@@ -1,0 +1,235 @@
+//! Whether a release is broken: by the crashes of its pods, and by the errors of its routes at the gateway. For Apps and
+//! Deployments alike (docs/adr/057-automatic-rollback.md).
+
+mod crashes;
+mod error_rate;
+#[cfg(test)]
+mod tests;
+
+use api::history::{GROUP, VERSION};
+use api::rbac::Rule;
+use gateway_core::error_counts::probe::PROBES_PER_ROUND;
+use gateway_core::error_counts::{ERRORS_RESOURCE, MAX_ROUTES, PROBES_RESOURCE, RouteCounts, Summary, Tally};
+use jiff::Timestamp;
+use serde::Deserialize as _;
+
+pub use self::crashes::CrashCounter;
+use self::error_rate::Rise;
+use crate::framework::plan::{LiveRead, LiveReadResult, LiveReadResults};
+use crate::framework::time::after;
+
+/// Reason of a failure that [`CrashCounter::check`] has found.
+pub const CRASHED: &str = "Crashed";
+/// Reason of a failure that [`check_routes`] has found.
+pub const GATEWAY_ERRORS: &str = "GatewayErrors";
+/// Permission that [`check_routes`] needs.
+pub const RULE: Rule =
+    Rule { group: GROUP, resources: &[ERRORS_RESOURCE, PROBES_RESOURCE], verbs: &["list"] };
+
+/// Seconds between two reads of the counts.
+const POLL_SECONDS: i64 = 3;
+/// Seconds after [`Release::observed_from`] that are not counted: that time is rounded, and gateways learn of ready pods
+/// a moment later.
+const SETTLE_SECONDS: i64 = 2;
+/// Maximum number of seconds by which an observation is extended for missing counts or probes.
+const GRACE_SECONDS: i64 = 15;
+/// Number of probes of a route in one observation after which no more are started.
+const MAX_PROBES: u64 = 3 * PROBES_PER_ROUND;
+/// Maximum number of routes that are probed at a time.
+const MAX_PROBED_ROUTES: usize = 4;
+/// Maximum number of nodes or routes that a message names.
+const MAX_NAMES: usize = 3;
+
+/// Release whose routes are observed. The times must be stored in an object, to survive a change of the leader.
+#[derive(Clone, Copy, Debug)]
+pub struct Release<'a> {
+    /// Namespace of the routes.
+    pub namespace: &'a str,
+    /// Routes, from [`route_name`].
+    pub routes: &'a [String],
+    /// Start of the rollout. The 10 minutes before it are the baseline.
+    pub began: Timestamp,
+    /// Time from which errors count. Usually that at which all workloads were ready: while a pod is recreated, requests
+    /// fail in a good release too.
+    pub observed_from: Timestamp,
+    /// End of the observation.
+    pub observed_until: Timestamp,
+}
+
+/// Result of [`check_routes`].
+#[derive(Clone, Debug, PartialEq)]
+pub enum RouteVerdict {
+    /// The key must be planned again with the result of this read. At most two follow each other.
+    Read(LiveRead),
+    /// Nothing is decided; the next check is due at this time. It can be shortly after the end of the observation.
+    Observing(Timestamp),
+    /// The release has failed, with this message.
+    Failed(String),
+    /// The observation is over. The warning says what was not observed, or not confirmed, and must reach the user.
+    Passed(Option<String>),
+}
+
+/// Returns the name of an object in [`Release::routes`]. `None` if the gateway counts no requests for its kind.
+pub fn route_name(kind: &str, name: &str) -> Option<String> {
+    matches!(kind, "Ingress" | "HTTPRoute" | "GRPCRoute").then(|| format!("{kind}/{name}"))
+}
+
+/// Compares the errors of a release with those before it. Without routes, it only waits for the end of the observation.
+pub fn check_routes(release: &Release, now: Timestamp, reads: &LiveReadResults) -> RouteVerdict {
+    let is_over = now >= release.observed_until;
+    if release.routes.is_empty() || release.observed_until <= release.observed_from {
+        return if is_over {
+            RouteVerdict::Passed(None)
+        } else {
+            RouteVerdict::Observing(release.observed_until)
+        };
+    }
+    let poll = after(now, POLL_SECONDS);
+    let next = RouteVerdict::Observing(if is_over { poll } else { poll.min(release.observed_until) });
+    if !is_over && now < after(release.observed_from, SETTLE_SECONDS) {
+        return next;
+    }
+    let may_wait = now < after(release.observed_until, GRACE_SECONDS);
+    let summary = match release.result(ERRORS_RESOURCE, reads).map(parse) {
+        None => return RouteVerdict::Read(release.read(ERRORS_RESOURCE, release.routes, now)),
+        Some(Ok(summary)) => summary,
+        Some(Err(_)) if may_wait => return next,
+        Some(Err(error)) => {
+            return RouteVerdict::Passed(Some(format!("errors at the gateway were not observed: {error}")));
+        }
+    };
+    let suspects = match find_suspects(&summary) {
+        Ok(suspects) => suspects,
+        Err(message) => return RouteVerdict::Failed(message),
+    };
+    let with_fewer_probes = |limit: u64| {
+        let routes = suspects.iter().filter(move |(_, counts)| counts.during.probes.requests() < limit);
+        routes.map(|(name, _)| (*name).clone()).take(MAX_PROBED_ROUTES).collect::<Vec<_>>()
+    };
+    let awaits_probes = !with_fewer_probes(PROBES_PER_ROUND).is_empty();
+    if !is_over || may_wait && (awaits_probes || summary.incomplete) {
+        let routes = with_fewer_probes(MAX_PROBES);
+        if routes.is_empty() || release.result(PROBES_RESOURCE, reads).is_some() {
+            return next;
+        }
+        return RouteVerdict::Read(release.read(PROBES_RESOURCE, &routes, now));
+    }
+    let warnings: Vec<_> =
+        suspects.first().map(unconfirmed).into_iter().chain(gaps(release, &summary)).collect();
+    RouteVerdict::Passed((!warnings.is_empty()).then(|| warnings.join("; ")))
+}
+
+// === impl Release ===
+
+impl Release<'_> {
+    fn path(&self, resource: &str) -> String {
+        format!("/apis/{GROUP}/{VERSION}/namespaces/{}/{resource}?", self.namespace)
+    }
+
+    fn read(&self, resource: &str, routes: &[String], now: Timestamp) -> LiveRead {
+        let age = |time: Timestamp| now.duration_since(time).as_secs().max(0);
+        let routes = routes[..routes.len().min(MAX_ROUTES)].join(",");
+        let routes = api::url_encoding::encode(&routes);
+        let observed = age(after(self.observed_from, SETTLE_SECONDS));
+        let released = age(self.began).max(observed);
+        let path = self.path(resource);
+        LiveRead::Path(format!("{path}routes={routes}&releaseSeconds={released}&sinceSeconds={observed}"))
+    }
+
+    /// Returns the result of [`Self::read`], whose ages were those of an earlier moment.
+    fn result<'r>(&self, resource: &str, reads: &'r LiveReadResults) -> Option<&'r LiveReadResult> {
+        let prefix = self.path(resource);
+        let is_match = |read: &LiveRead| matches!(read, LiveRead::Path(path) if path.starts_with(&prefix));
+        reads.iter().find(|(read, _)| is_match(read)).map(|(_, result)| result)
+    }
+}
+
+fn parse(result: &LiveReadResult) -> Result<Summary, String> {
+    match result {
+        LiveReadResult::Document(document) => {
+            Summary::deserialize(document.as_ref()).map_err(|error| error.to_string())
+        }
+        LiveReadResult::Failed(error) => Err(error.clone()),
+        _ => Err("the API server has sent no counts".to_owned()),
+    }
+}
+
+/// Returns the routes whose errors have risen because of one client. The error is the message of a failed release.
+fn find_suspects(summary: &Summary) -> Result<Vec<(&String, &RouteCounts)>, String> {
+    let (mut suspects, mut sum) = (Vec::new(), RouteCounts::default());
+    for (name, counts) in &summary.routes {
+        sum.add(counts);
+        match error_rate::rise(counts) {
+            Rise::None => {}
+            Rise::SeveralClients(before, during) => return Err(describe(name, before, during)),
+            Rise::OneClient => suspects.push((name, counts)),
+        }
+    }
+    match error_rate::rise(&sum) {
+        Rise::SeveralClients(before, during) => return Err(describe("its routes", before, during)),
+        Rise::OneClient if suspects.is_empty() => {
+            suspects.extend(summary.routes.iter().max_by_key(|(_, counts)| counts.during.errors.total()));
+        }
+        _ => {}
+    }
+    let is_confirmed = |it: &RouteCounts| error_rate::is_higher(it.before.probed_path, it.during.probes);
+    let Some((name, counts)) = suspects.iter().find(|(_, counts)| is_confirmed(counts)) else {
+        return Ok(suspects);
+    };
+    let (rise, probes) = (describe(name, counts.before.total(), counts.during.total()), counts.during.probes);
+    Err(format!(
+        "{rise}; {} of {} requests of the cluster itself failed too",
+        probes.errors,
+        probes.requests()
+    ))
+}
+
+fn describe(subject: &str, before: Tally, during: Tally) -> String {
+    let percent = |tally: Tally| error_rate::share(tally) * 100.0;
+    let before = match before.requests() {
+        0 => "with no requests to compare".to_owned(),
+        _ => format!("against {:.0}%", percent(before)),
+    };
+    let (errors, requests, now) = (during.errors, during.requests(), percent(during));
+    format!("{errors} of {requests} requests to {subject} failed ({now:.0}%), {before} before the release")
+}
+
+/// Returns the warning about errors that rest on one client.
+fn unconfirmed(&(name, counts): &(&String, &RouteCounts)) -> String {
+    let probes = counts.during.probes;
+    let result = if probes.requests() == 0 {
+        "the cluster cannot request this route itself".to_owned()
+    } else if error_rate::is_higher(Tally::default(), probes) {
+        "the path that the cluster requests itself failed before the release too".to_owned()
+    } else {
+        format!("only {} of {} requests of the cluster itself failed", probes.errors, probes.requests())
+    };
+    let rise = describe(name, counts.before.total(), counts.during.total());
+    format!("{rise}; not rolled back, because the rise depends on one client, and {result}")
+}
+
+/// Returns the warnings about what was not observed.
+fn gaps(release: &Release, summary: &Summary) -> Vec<String> {
+    let list = |names: &[String]| match names.split_at_checked(MAX_NAMES) {
+        Some((first, rest)) if !rest.is_empty() => format!("{} and {} more", first.join(", "), rest.len()),
+        _ => names.join(", "),
+    };
+    let mut warnings = Vec::new();
+    if summary.incomplete {
+        let nodes =
+            if summary.silent_nodes.is_empty() { "a node".into() } else { list(&summary.silent_nodes) };
+        warnings.push(format!(
+            "errors at the gateway were not observed completely: {nodes} did not answer, or restarted its gateway"
+        ));
+    }
+    let (asked, omitted) = release.routes.split_at(release.routes.len().min(MAX_ROUTES));
+    let unserved: Vec<_> = asked.iter().filter(|name| !summary.routes.contains_key(*name)).cloned().collect();
+    if !unserved.is_empty() {
+        warnings.push(format!("errors of {} were not observed: no gateway reports them", list(&unserved)));
+    }
+    if !omitted.is_empty() {
+        warnings
+            .push(format!("errors of {} were not observed: the limit is {MAX_ROUTES} routes", list(omitted)));
+    }
+    warnings
+}

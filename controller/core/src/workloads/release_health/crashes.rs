@@ -1,0 +1,131 @@
+//! Counts how often a container has crashed since a release began.
+//!
+//! The status of a pod has the number of all restarts, but the cause of at most two. That number is used if all of them
+//! must be crashes of this release. Otherwise only the crashes count that this process has seen.
+
+use std::collections::BTreeMap;
+
+use api_typed::condition::{Condition as _, HasConditions as _};
+use api_typed::object::Object as _;
+use api_typed::pod::{is_shut_down, is_sidecar};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{ContainerState, ContainerStateTerminated, ContainerStatus, Pod};
+
+use crate::framework::controller::ControllerState;
+use crate::framework::time::after;
+
+/// Number of crashes of one container that fail a release. The first restart is immediate and the second follows after
+/// 10 seconds, so a program that exits at once reaches it in about that time.
+const MAX_CRASHES: usize = 3;
+/// Reason of an exit that the node has not seen, as after a reboot.
+const LOST: &str = "ContainerStatusUnknown";
+/// Seconds after the start of a pod from which its sandbox may be a second one, after a reboot.
+const FIRST_SANDBOX_SECONDS: i64 = 10;
+/// Seconds after which a container that is no longer checked is forgotten.
+const KEPT_SECONDS: i64 = 900;
+
+/// Crashes that were seen, by the uid of the pod and the name of the container. A field of a controller.
+#[derive(Debug, Default)]
+pub struct CrashCounter(ControllerState<BTreeMap<(String, String), Seen>>);
+
+#[derive(Debug, Default)]
+struct Seen {
+    /// Times of the last crashes, by the number of restarts before each.
+    crashes: BTreeMap<i32, Timestamp>,
+    /// Whether an exit was no crash.
+    has_other_exit: bool,
+    checked: Timestamp,
+}
+
+impl CrashCounter {
+    /// Returns the message of the failure if a container of these pods has crashed three times since `began`. Must be
+    /// called for each change of their status. Crashes of different containers are not added up.
+    pub fn check<'a>(
+        &self,
+        pods: impl IntoIterator<Item = &'a Pod>,
+        began: Timestamp,
+        now: Timestamp,
+    ) -> Option<String> {
+        let mut all = self.0.lock();
+        all.retain(|_, seen| now < after(seen.checked, KEPT_SECONDS));
+        for pod in pods.into_iter().filter(|pod| !is_being_stopped(pod)) {
+            let Some(status) = &pod.status else { continue };
+            let is_new = pod.metadata.creation_timestamp.as_ref().is_some_and(|created| created.0 >= began);
+            let containers =
+                status.init_container_statuses.iter().chain(&status.container_statuses).flatten();
+            for container in containers {
+                let exits = exits(container);
+                let Some(&(restarts, last)) = exits.last() else { continue };
+                let seen = all.entry((pod.uid().to_owned(), container.name.clone())).or_default();
+                seen.record(&exits, may_complete(pod, &container.name), now);
+                let crashes = if is_new && !seen.has_other_exit && has_first_sandbox(pod) {
+                    usize::try_from(restarts).map_or(0, |restarts| restarts + 1)
+                } else {
+                    seen.crashes.values().filter(|at| is_new || **at >= began).count()
+                };
+                if crashes >= MAX_CRASHES {
+                    let reason = last.reason.as_deref().unwrap_or("Error");
+                    return Some(format!(
+                        "container {} of pod {} has crashed {crashes} times, last with exit code {} ({reason})",
+                        container.name,
+                        pod.name(),
+                        last.exit_code
+                    ));
+                }
+            }
+        }
+        None
+    }
+}
+
+impl Seen {
+    fn record(&mut self, exits: &[(i32, &ContainerStateTerminated)], may_complete: bool, now: Timestamp) {
+        self.checked = now;
+        for (restarts, exit) in exits {
+            if exit.reason.as_deref() == Some(LOST) || may_complete && exit.exit_code == 0 {
+                self.has_other_exit = true;
+            } else {
+                self.crashes.entry(*restarts).or_insert(exit.finished_at.as_ref().map_or(now, |at| at.0));
+            }
+        }
+        while self.crashes.len() > MAX_CRASHES {
+            self.crashes.pop_first();
+        }
+    }
+}
+
+/// Returns the exits that a status shows, the oldest first, each with the number of restarts before it.
+fn exits(container: &ContainerStatus) -> Vec<(i32, &ContainerStateTerminated)> {
+    fn exit(state: Option<&ContainerState>) -> Option<&ContainerStateTerminated> {
+        state?.terminated.as_ref()
+    }
+    let (last, current) = (exit(container.last_state.as_ref()), exit(container.state.as_ref()));
+    // During the backoff, the last state is that of the current instance.
+    let is_waiting = container.state.as_ref().is_some_and(|state| state.waiting.is_some());
+    let is_current = is_waiting && last.is_some_and(|it| it.container_id == container.container_id);
+    let restarts = container.restart_count;
+    let last = last.map(|exit| (if is_current { restarts } else { restarts.saturating_sub(1) }, exit));
+    last.into_iter().chain(current.map(|exit| (restarts, exit))).collect()
+}
+
+/// Whether the containers of a pod exit because it is deleted or evicted, or its node shuts down.
+fn is_being_stopped(pod: &Pod) -> bool {
+    pod.is_terminating()
+        || is_shut_down(pod)
+        || pod.status.as_ref().is_some_and(|status| status.reason.as_deref() == Some("Evicted"))
+        || pod.condition("DisruptionTarget").is_some_and(|condition| condition.is_true())
+}
+
+/// Whether exit code 0 is a success for a container. One that should keep running has crashed with any code.
+fn may_complete(pod: &Pod, container: &str) -> bool {
+    pod.spec.as_ref().is_some_and(|spec| {
+        spec.restart_policy.as_deref().is_some_and(|policy| policy != "Always")
+            || spec.init_containers.iter().flatten().any(|it| it.name == container && !is_sidecar(it))
+    })
+}
+
+fn has_first_sandbox(pod: &Pod) -> bool {
+    let started = pod.status.as_ref().and_then(|status| status.start_time.as_ref());
+    let changed = pod.condition("PodReadyToStartContainers").and_then(|it| it.transition_time());
+    started.zip(changed).is_none_or(|(started, changed)| changed <= after(started.0, FIRST_SANDBOX_SECONDS))
+}
