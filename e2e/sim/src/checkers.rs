@@ -1,6 +1,7 @@
 //! Checkers of the invariants that `docs/contributing/simulator.md` lists. Each file begins with the IDs that it
 //! checks.
 
+pub mod apps;
 pub mod capacity;
 pub mod convergence;
 pub mod fences;
@@ -34,6 +35,8 @@ pub struct Checkers {
     pub pods: pods::Pods,
     /// Jobs count each pod once.
     pub jobs: jobs::Jobs,
+    /// An App runs its Job once for each change.
+    pub one_shots: apps::OneShots,
     /// Names of the pods of StatefulSets are unique.
     pub stateful_sets: stateful_sets::StatefulSets,
     /// Nodes are not overcommitted.
@@ -58,6 +61,7 @@ impl Checkers {
             watch: watch::Watches::new(sim),
             pods: pods::Pods::new(sim),
             jobs: jobs::Jobs::new(sim),
+            one_shots: apps::OneShots::new(sim),
             stateful_sets: stateful_sets::StatefulSets::new(sim),
             capacity: capacity::Capacity::new(sim),
             fences: fences::Fences::new(sim),
@@ -89,7 +93,10 @@ impl Checkers {
                 self.pods.applied(event);
                 self.capacity.pod(event);
             }
-            () if event.key.starts_with(b"/batch/jobs/") => self.jobs.applied(event),
+            () if event.key.starts_with(b"/batch/jobs/") => {
+                self.jobs.applied(event);
+                self.one_shots.applied(event);
+            }
             () if event.key.starts_with(b"/core/nodes/") => {
                 self.capacity.node(event);
                 self.volumes.node(event);

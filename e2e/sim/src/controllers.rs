@@ -4,6 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use api::registry::{ResourceRegistry, ResourceVerb};
+use api_typed::app::App;
 use api_typed::heartbeat::SILENCE_PATH;
 use api_typed::object::TypedObject;
 use apiserver_core::User;
@@ -122,6 +123,7 @@ fn resources() -> impl Iterator<Item = RestMapping> {
                 resource.namespaced(),
             )
         })
+        .chain([RestMapping::of::<App>()])
 }
 
 /// Applies a change that an informer reports.
@@ -148,7 +150,11 @@ impl InformerStarter for TypedInformers<'_> {
     }
 
     // Simulated clusters have no CRDs.
-    fn start_when_served<K: TypedObject>(&mut self) {}
+    fn start_when_served<K: TypedObject>(&mut self) {
+        if RestMapping::of::<K>().is::<App>() {
+            self.start::<K>(None);
+        }
+    }
 }
 
 fn start_informers(

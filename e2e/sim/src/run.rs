@@ -1,6 +1,7 @@
 //! A simulation run: starts a cluster, injects faults while clients use it, then ends the faults and checks that the
 //! cluster converges.
 
+mod apps;
 mod clock_steps;
 mod full_cluster;
 mod node_failures;
@@ -30,6 +31,8 @@ pub enum Level {
     Stalls,
     /// Whole cluster with fixed workloads, in which clocks are set by hours and years.
     ClockSteps,
+    /// Whole cluster, in which a user deploys good and broken revisions of an App.
+    Apps,
 }
 
 impl Level {
@@ -41,6 +44,7 @@ impl Level {
             Level::NodeLoss => "node-loss",
             Level::Stalls => "stalls",
             Level::ClockSteps => "clock-steps",
+            Level::Apps => "apps",
         }
     }
 }
@@ -88,6 +92,7 @@ pub fn run(options: Options) -> Report {
         Level::NodeLoss => node_failures::node_loss(&sim, options),
         Level::Stalls => node_failures::stalls(&sim, options),
         Level::ClockSteps => clock_steps::run(&sim, options),
+        Level::Apps => apps::run(&sim, options),
     };
     // A panic in a core crate is a bug too.
     let operations = catch_unwind(AssertUnwindSafe(simulate)).unwrap_or_else(|panic| {

@@ -43,6 +43,11 @@ fn clock_steps_change_no_duration() {
     sweep(Level::ClockSteps, 100..102, 60);
 }
 
+#[test]
+fn apps_end_on_one_revision() {
+    sweep(Level::Apps, 100..101, 60);
+}
+
 /// `ORLOP_PLAN_SEEDS=10000` runs more seeds, from `ORLOP_PLAN_FIRST_SEED` on. At most one in a thousand may differ.
 #[test]
 fn plans_predict_the_simulated_cluster() {

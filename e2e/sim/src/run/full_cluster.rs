@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use crate::agent::SimKubelet;
-use crate::checkers::{convergence, garbage, volumes};
+use crate::checkers::{apps, convergence, garbage, volumes};
 use crate::cluster::SimCluster;
 use crate::event_loop::{SECOND, Sim};
 use crate::faults::{self, FaultTargets};
@@ -68,7 +68,7 @@ pub fn run(sim: &Sim, options: Options) -> u64 {
 }
 
 /// Waits until the cluster has reached the desired state, and checks that it stays there.
-fn check_desired_state(sim: &Sim, targets: &FaultTargets) {
+pub(super) fn check_desired_state(sim: &Sim, targets: &FaultTargets) {
     let end = sim.now() + CONVERGENCE_TIMEOUT_SECONDS * SECOND;
     sim.run_until(sim.now() + RELIST_SECONDS * SECOND, || false);
     loop {
@@ -80,8 +80,14 @@ fn check_desired_state(sim: &Sim, targets: &FaultTargets) {
             break;
         }
         if sim.now() >= end {
-            let orphans = garbage::orphans(&targets.cluster.checkers.replicas.event_log().newest());
-            let id = if found == orphans { "nothing-orphaned" } else { "converges" };
+            let state = targets.cluster.checkers.replicas.event_log().newest();
+            let id = if !apps::differences(&state).is_empty() {
+                "app-whole-revision"
+            } else if found == garbage::orphans(&state) {
+                "nothing-orphaned"
+            } else {
+                "converges"
+            };
             let message =
                 format!("{CONVERGENCE_TIMEOUT_SECONDS} s after the end of all faults: {}", found.join("; "));
             sim.report_violation(id, message);
@@ -118,6 +124,7 @@ pub(super) fn differences(targets: &FaultTargets) -> Vec<String> {
     let state = targets.cluster.checkers.replicas.event_log().newest();
     let mut found = convergence::differences(&state, &running);
     found.extend(garbage::orphans(&state));
+    found.extend(apps::differences(&state));
     found.extend(volumes::differences(&state));
     let active = targets.managers.iter().filter(|manager| manager.is_active()).count();
     if active != 1 {
