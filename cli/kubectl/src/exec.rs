@@ -67,6 +67,7 @@ pub struct AttachArgs {
 /// Flags for the container and its streams.
 #[derive(Args, Debug)]
 pub struct StreamArgs {
+    /// Container to use instead of the default one.
     #[arg(short, long, help = flag_help::CONTAINER)]
     pub container: Option<String>,
     /// Connect stdin to the container
@@ -105,7 +106,17 @@ pub async fn run(arguments: &ExecArgs) -> Result<()> {
         }
         (None, true) => return message("pod, type/name or --filename must be specified"),
     };
-    connect(&session, &pod, &arguments.streams, Some(&arguments.command), None).await
+    execute(&session, &pod, &arguments.streams, &arguments.command).await
+}
+
+/// Runs a command in a container of a pod, and fails with its exit status.
+pub async fn execute(
+    session: &CliSession,
+    pod: &Value,
+    streams: &StreamArgs,
+    command: &[String],
+) -> Result<()> {
+    connect(session, pod, streams, Some(command), None).await
 }
 
 /// Runs `attach`.

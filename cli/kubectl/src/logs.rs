@@ -283,8 +283,20 @@ impl LogsArgs {
 
 /// Prints the log that a container has written so far.
 pub async fn print_container(session: &CliSession, pod: &Value, container: &str) -> Result<()> {
-    let path = log_path(pod, container);
-    print(session, &ContainerLog { path, prefix: String::new() }).await
+    print_selected(session, pod, container, &[], String::new()).await
+}
+
+/// Prints the lines of a log that query parameters select, each after `prefix`.
+pub async fn print_selected(
+    session: &CliSession,
+    pod: &Value,
+    container: &str,
+    query: &[(&str, String)],
+    prefix: String,
+) -> Result<()> {
+    let mut path = log_path(pod, container);
+    path.extend(query.iter().map(|(key, value)| format!("&{key}={}", url_encoding::encode(value))));
+    print(session, &ContainerLog { path, prefix }).await
 }
 
 /// Prints the log of a container, except its first `printed` bytes, and adds the others to that number. With `follow`,

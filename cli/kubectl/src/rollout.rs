@@ -15,6 +15,7 @@ use super::{flag_help, watch_until};
 use crate::duration::parse_duration;
 use crate::help::examples;
 
+mod app;
 pub mod history;
 pub mod status_viewer;
 
@@ -23,6 +24,7 @@ pub mod status_viewer;
 #[command(after_help = examples(&[
     ("Wait until a rollout has finished", "orlop rollout status deployment/web"),
     ("Roll back to the previous revision", "orlop rollout undo deployment/web"),
+    ("Roll back all objects of an App, but not its data", "orlop rollout undo app/shop"),
     ("Restart the pods of a DaemonSet", "orlop rollout restart daemonset/node-watch"),
 ]))]
 #[command(mut_args(print_flags::in_subcommands))]
@@ -56,7 +58,7 @@ enum RolloutCommand {
     History {
         #[command(flatten)]
         selection: ResourceArgs,
-        /// Show the pod template of this revision
+        /// Show the pod template of this revision; of an App, its objects and images
         #[arg(long, default_value_t = 0)]
         revision: i64,
     },
@@ -64,7 +66,7 @@ enum RolloutCommand {
     Undo {
         #[command(flatten)]
         selection: ResourceArgs,
-        /// Revision to restore; 0 is the previous one
+        /// Revision to restore; 0 is the previous one, of an App the previous successful one
         #[arg(long, default_value_t = 0)]
         to_revision: i64,
         #[arg(long, value_name = "MODE", help = flag_help::DRY_RUN, value_enum, hide_possible_values = true, default_value_t, num_args = 0..=1, default_missing_value = "client", require_equals = true)]
@@ -124,6 +126,9 @@ async fn run_action(
     match action {
         RolloutCommand::Status { watch, timeout, revision, .. } => {
             status(session, found, *watch, *timeout, *revision).await
+        }
+        RolloutCommand::History { revision, .. } if app::is_app(&found.value) => {
+            app::show(session, found, *revision, output).await
         }
         RolloutCommand::History { revision, .. } => history::show(session, found, *revision, output).await,
         RolloutCommand::Undo { to_revision, dry_run, .. } => {

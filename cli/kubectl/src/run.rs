@@ -11,19 +11,15 @@ use serde_json::Value;
 use super::client_config::{CliSession, GlobalArgs, text_at};
 use super::duration::parse_duration;
 use super::error::{Error, Result, message};
-use super::exec::{self, DetachKeys, StreamArgs};
+use super::exec::{DetachKeys, StreamArgs};
 use super::generator_flags::{GeneratedArgs, reference, services};
 use super::printers::print_line;
 use super::resource_builder::DryRun;
-use super::watch_until::watch_until;
-use super::{delete, flag_help, logs, pod_lookup};
+use super::{delete, flag_help, foreground, logs, pod_lookup};
 use crate::help::examples;
 use crate::signals::Signals;
 
 mod spec;
-
-/// Time for reading the log before attaching, as in kubectl.
-const LOG_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Run an image in a pod
 #[derive(Args, Debug)]
@@ -175,94 +171,20 @@ async fn start(
 /// Waits for the container, shows its output, and fails with its exit status unless it is always restarted.
 async fn attach(session: &CliSession, arguments: &RunArgs, pod: &Value) -> Result<()> {
     let container = pod_lookup::container(pod, None)?;
-    let is_running = wait_for_start(session, arguments, pod, &container).await?;
-    let mut printed = 0;
+    let timeout = Some(arguments.pod_running_timeout).filter(|timeout| !timeout.is_zero());
+    let is_running = foreground::wait_for_start(session, pod, &container, timeout).await?;
     if is_running && arguments.stdin {
-        // An attached stream lacks what the container has written so far.
-        let log = logs::continue_container(session, pod, &container, false, &mut printed);
-        match tokio::time::timeout(LOG_TIMEOUT, log).await {
-            Ok(Ok(())) => {}
-            Ok(Err(error)) if error.is_broken_pipe() => return Err(error),
-            Ok(Err(error)) => report!("warning: couldn't fetch pre-attach logs: {error}"),
-            Err(_) => report!("warning: couldn't fetch pre-attach logs: timed out"),
-        }
         let RunArgs { stdin, tty, quiet, .. } = *arguments;
         let streams = StreamArgs { container: Some(container.clone()), stdin, tty, quiet };
-        match exec::attach_to(session, pod, &streams, &arguments.detach_keys).await {
-            Err(error @ Error::Stream(_)) => {
-                report!(
-                    "warning: couldn't attach to pod/{}, falling back to streaming logs: {error}",
-                    arguments.name
-                );
-                logs::continue_container(session, pod, &container, true, &mut printed).await?;
-            }
-            result => result?,
-        }
+        foreground::attach(session, pod, &streams, &arguments.detach_keys).await?;
     } else {
         // Unlike an attached stream, the log also has what the container has written so far.
-        logs::continue_container(session, pod, &container, true, &mut printed).await?;
+        logs::continue_container(session, pod, &container, true, &mut 0).await?;
     }
     if arguments.leave_stdin_open || pod["spec"]["restartPolicy"] == "Always" {
         return Ok(());
     }
-    let target = pod_lookup::target(pod);
-    let finished = watch_until(&session.client, &target, None, |pod| match pod {
-        Some(pod) => Ok(api::component::json::is_terminal(pod).then(|| pod.clone())),
-        None => message("the pod was deleted before it finished"),
-    });
-    let pod = finished.await?.unwrap_or_default();
-    if pod["status"]["phase"] == "Succeeded" {
-        return Ok(());
-    }
-    let terminated = &container_status(&pod, &container)["state"]["terminated"];
-    let reason = terminated["reason"].as_str().unwrap_or(text_at(&pod, "/status/reason"));
-    report!("pod {}/{} terminated ({reason})", target.key.namespace, target.key.name);
-    let code = terminated["exitCode"].as_u64().and_then(|code| u8::try_from(code).ok());
-    Err(Error::Exit(code.unwrap_or(1).max(1)))
-}
-
-/// Waits until the container has started. Returns whether it is still running.
-async fn wait_for_start(
-    session: &CliSession,
-    arguments: &RunArgs,
-    pod: &Value,
-    container: &str,
-) -> Result<bool> {
-    let timeout = Some(arguments.pod_running_timeout).filter(|timeout| !timeout.is_zero());
-    let target = pod_lookup::target(pod);
-    let mut reason = String::new();
-    let started = watch_until(&session.client, &target, timeout, |pod| {
-        let Some(pod) = pod else { return message("the pod was deleted before its container started") };
-        let status = container_status(pod, container);
-        if status["state"]["running"].is_object() {
-            return Ok(Some(true));
-        }
-        if status["state"]["terminated"].is_object() || status["lastState"]["terminated"].is_object() {
-            return Ok(Some(false));
-        }
-        if api::component::json::is_terminal(pod) {
-            return message(format!(
-                "the pod failed before its container started: {}",
-                text_at(pod, "/status/message")
-            ));
-        }
-        let conditions = pod["status"]["conditions"].as_array().into_iter().flatten();
-        let mut sources = [&status["state"]["waiting"]].into_iter().chain(conditions);
-        reason = sources
-            .find_map(|source| source["message"].as_str())
-            .map(|text| format!(": {text}"))
-            .unwrap_or_default();
-        Ok(None)
-    })
-    .await?;
-    started.ok_or_else(|| {
-        Error::Message(format!("timed out waiting for pod {} to start{reason}", arguments.name))
-    })
-}
-
-fn container_status<'a>(pod: &'a Value, container: &str) -> &'a Value {
-    let mut statuses = pod["status"]["containerStatuses"].as_array().into_iter().flatten();
-    statuses.find(|status| status["name"] == container).unwrap_or(&Value::Null)
+    foreground::wait_for_exit(session, pod, &container).await
 }
 
 /// Deletes the created objects, but no others that have replaced them.

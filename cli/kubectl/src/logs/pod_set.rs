@@ -22,7 +22,7 @@ use crate::pod_lookup;
 use crate::terminal_text::escape;
 
 /// ANSI codes of the colours of prefixes. Red is left out, because it suggests an error.
-const COLORS: [u8; 10] = [32, 33, 34, 35, 36, 92, 93, 94, 95, 96];
+pub const COLORS: [u8; 10] = [32, 33, 34, 35, 36, 92, 93, 94, 95, 96];
 /// Label of a pod with the name of its Job.
 const JOB_NAME: &str = "batch.kubernetes.io/job-name";
 /// Interval at which a Job is checked for its end.

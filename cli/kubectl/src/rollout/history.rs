@@ -6,7 +6,7 @@ use client::core::writes::PatchType;
 use client::params::ListParams;
 use serde_json::{Value, json};
 
-use super::revision_of;
+use super::{app, revision_of};
 use crate::client_config::{CliSession, text_at};
 use crate::describe::template_text;
 use crate::error::{Result, message};
@@ -19,13 +19,15 @@ use crate::tabwriter;
 const CHANGE_CAUSE: &str = "/metadata/annotations/kubernetes.io~1change-cause";
 
 /// Annotations of a Deployment that a rollback does not change.
-const SKIPPED_ANNOTATIONS: [&str; 6] = [
+const SKIPPED_ANNOTATIONS: [&str; 8] = [
     "kubectl.kubernetes.io/last-applied-configuration",
     DEPLOYMENT_REVISION,
     "deployment.kubernetes.io/revision-history",
     "deployment.kubernetes.io/desired-replicas",
     "deployment.kubernetes.io/max-replicas",
     "deprecated.deployment.rollback.to",
+    api_typed::auto_rollback::OBSERVED_GENERATION,
+    api_typed::auto_rollback::RECORD,
 ];
 
 /// Revision of a workload.
@@ -102,7 +104,8 @@ pub async fn undo(
 ) -> Result<()> {
     let Rollback { revision, patch } = rollback(session, found, to_revision).await?;
     let Some((kind, body)) = patch else {
-        let result = format!("skipped rollback (current template already matches revision {revision})");
+        let part = if app::is_app(&found.value) { "spec" } else { "template" };
+        let result = format!("skipped rollback (current {part} already matches revision {revision})");
         return output.print_result(found.value.clone(), &result);
     };
     let object = found.patch(session, &dry_run.patch(kind, body), dry_run).await?;
@@ -111,6 +114,10 @@ pub async fn undo(
 
 /// Returns the change that rolls back to a revision. 0 is the previous one.
 pub async fn rollback(session: &CliSession, found: &ResourceInfo, to_revision: i64) -> Result<Rollback> {
+    if app::is_app(&found.value) {
+        let (revision, patch) = app::rollback(session, found, to_revision).await?;
+        return Ok(Rollback { revision, patch });
+    }
     if found.value.pointer("/spec/paused").and_then(Value::as_bool) == Some(true) {
         return message(format!(
             "you cannot rollback a paused deployment; resume it first with 'orlop rollout resume deployment/{}' and try again",

@@ -1,8 +1,10 @@
 //! Computes the progress of a rollout from the workload's status.
 
+use api_typed::annotations::AUTO_ROLLBACK;
+use api_typed::auto_rollback;
 use serde_json::Value;
 
-use super::revision_of;
+use super::{app, revision_of};
 use crate::client_config::text_at;
 use crate::error::{Result, message};
 
@@ -21,6 +23,9 @@ pub fn of(kind: &str, object: &Value, revision: i64) -> Result<Progress> {
         "Deployment" => deployment(object, revision),
         "DaemonSet" => daemon_set(object),
         "StatefulSet" => stateful_set(object),
+        _ if app::is_app(object) => {
+            app::progress(object, revision).map(|(text, done)| Progress { text, done })
+        }
         _ => message(format!("no status viewer has been implemented for {kind}")),
     }
 }
@@ -78,7 +83,31 @@ fn deployment(object: &Value, revision: i64) -> Result<Progress> {
             "Waiting for deployment \"{name}\" rollout to finish: {available} of {updated} updated replicas are available..."
         ));
     }
-    done(format!("deployment \"{name}\" successfully rolled out"))
+    observed_rollout(object, name)
+}
+
+/// Returns the progress of a Deployment whose pods are updated and available. With [`AUTO_ROLLBACK`], they can be those
+/// of a rollback, or still be observed.
+fn observed_rollout(object: &Value, name: &str) -> Result<Progress> {
+    let success = format!("deployment \"{name}\" successfully rolled out");
+    let annotations = &object["metadata"]["annotations"];
+    if annotations[AUTO_ROLLBACK] != "true" {
+        return done(success);
+    }
+    let generation = number(object, "/metadata/generation").to_string();
+    let is_current = annotations[auto_rollback::OBSERVED_GENERATION].as_str() == Some(&generation);
+    let mut conditions = object["status"]["conditions"].as_array().into_iter().flatten();
+    let condition = conditions.find(|it| is_current && it["type"] == auto_rollback::CONDITION);
+    match condition.map(|it| (text_at(it, "/status"), text_at(it, "/reason"), text_at(it, "/message"))) {
+        None | Some((_, auto_rollback::PROGRESSING | auto_rollback::OBSERVING, _)) => waiting(format!(
+            "Waiting for deployment \"{name}\" rollout to finish: observing it for crashes and errors..."
+        )),
+        Some(("False", _, text)) => message(format!("deployment \"{name}\": {text}")),
+        Some(("Unknown", _, text) | (_, auto_rollback::SUCCEEDED_WITH_WARNING, text)) => {
+            done(format!("{success}, but {text}"))
+        }
+        Some(_) => done(success),
+    }
 }
 
 fn daemon_set(object: &Value) -> Result<Progress> {
@@ -155,6 +184,26 @@ mod tests {
             Err(error) => error.lines().join("\n"),
         };
         assert_eq!(text, expected);
+    }
+
+    #[test]
+    fn rollback_is_no_success() {
+        let progress = |generation: &str, status: &str, reason: &str| {
+            let annotations = json!({AUTO_ROLLBACK: "true", auto_rollback::OBSERVED_GENERATION: generation});
+            let condition = json!({"type": auto_rollback::CONDITION, "status": status, "reason": reason, "message": "why"});
+            let object = json!({
+                "metadata": {"name": "web", "generation": 2, "annotations": annotations},
+                "spec": {"replicas": 0},
+                "status": {"observedGeneration": 2, "conditions": [condition]},
+            });
+            of("Deployment", &object, 0).map(|it| it.done.then_some(it.text)).map_err(|it| it.to_string())
+        };
+        assert_eq!(progress("1", "True", "Succeeded"), Ok(None));
+        assert_eq!(progress("2", "Unknown", "Observing"), Ok(None));
+        assert!(progress("2", "False", "Crashed").unwrap_err().ends_with("deployment \"web\": why"));
+        assert!(progress("2", "True", "Succeeded").unwrap().unwrap().ends_with("rolled out"));
+        assert!(progress("2", "Unknown", "Paused").unwrap().unwrap().ends_with(", but why"));
+        assert!(progress("2", "True", "SucceededWithWarning").unwrap().unwrap().ends_with(", but why"));
     }
 
     #[test]

@@ -1,0 +1,141 @@
+//! A pod that runs in the foreground of a command: its start, its streams, and its exit status.
+
+use std::time::Duration;
+
+use serde_json::Value;
+use tokio::io::{AsyncRead, AsyncWriteExt as _};
+
+use crate::client_config::{CliSession, text_at};
+use crate::error::{Error, Result, message};
+use crate::exec::{self, DetachKeys, StreamArgs};
+use crate::watch_until::watch_until;
+use crate::{logs, pod_lookup};
+
+/// Time for reading the log before attaching, as in kubectl.
+const LOG_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Waits until the container has started. Returns whether it is still running.
+pub async fn wait_for_start(
+    session: &CliSession,
+    pod: &Value,
+    container: &str,
+    timeout: Option<Duration>,
+) -> Result<bool> {
+    let target = pod_lookup::target(pod);
+    let mut reason = String::new();
+    let started = watch_until(&session.client, &target, timeout, |pod| {
+        let Some(pod) = pod else { return message("the pod was deleted before its container started") };
+        let status = container_status(pod, container);
+        if status["state"]["running"].is_object() {
+            return Ok(Some(true));
+        }
+        if status["state"]["terminated"].is_object() || status["lastState"]["terminated"].is_object() {
+            return Ok(Some(false));
+        }
+        if api::component::json::is_terminal(pod) {
+            return message(format!(
+                "the pod failed before its container started: {}",
+                text_at(pod, "/status/message")
+            ));
+        }
+        let conditions = pod["status"]["conditions"].as_array().into_iter().flatten();
+        let mut sources = [&status["state"]["waiting"]].into_iter().chain(conditions);
+        reason = sources
+            .find_map(|source| source["message"].as_str())
+            .map(|text| format!(": {text}"))
+            .unwrap_or_default();
+        Ok(None)
+    })
+    .await?;
+    let name = &target.key.name;
+    started.ok_or_else(|| Error::Message(format!("timed out waiting for pod {name} to start{reason}")))
+}
+
+/// Prints what a running container has written so far, and attaches to it.
+pub async fn attach(
+    session: &CliSession,
+    pod: &Value,
+    streams: &StreamArgs,
+    keys: &DetachKeys,
+) -> Result<()> {
+    let container = pod_lookup::container(pod, streams.container.as_deref())?;
+    let mut printed = 0;
+    let log = logs::continue_container(session, pod, &container, false, &mut printed);
+    match tokio::time::timeout(LOG_TIMEOUT, log).await {
+        Ok(Ok(())) => {}
+        Ok(Err(error)) if error.is_broken_pipe() => return Err(error),
+        Ok(Err(error)) => report!("warning: couldn't fetch pre-attach logs: {error}"),
+        Err(_) => report!("warning: couldn't fetch pre-attach logs: timed out"),
+    }
+    match exec::attach_to(session, pod, streams, keys).await {
+        Err(error @ Error::Stream(_)) => {
+            let name = text_at(pod, "/metadata/name");
+            report!("warning: couldn't attach to pod/{name}, falling back to streaming logs: {error}");
+            logs::continue_container(session, pod, &container, true, &mut printed).await
+        }
+        result => result,
+    }
+}
+
+/// Sends stdin to a running container, and prints its log until it exits.
+///
+/// Unlike [`attach`], it misses nothing that is written while it connects, but stderr is a part of stdout.
+pub async fn pipe(session: &CliSession, pod: &Value, container: &str) -> Result<()> {
+    let input = async {
+        if let Err(error) = send_stdin(session, pod, container).await {
+            // A short command has exited already. Any other one would wait for its input forever.
+            tokio::time::sleep(LOG_TIMEOUT).await;
+            return Err(error);
+        }
+        std::future::pending().await
+    };
+    let mut printed = 0;
+    tokio::select! {
+        result = logs::continue_container(session, pod, container, true, &mut printed) => result,
+        result = input => result,
+    }
+}
+
+async fn send_stdin(session: &CliSession, pod: &Value, container: &str) -> Result<()> {
+    // Errors of these streams mean that the process has exited, or does not read any more.
+    async fn discard(stream: Option<impl AsyncRead + Unpin>) {
+        if let Some(mut stream) = stream {
+            let _ = tokio::io::copy(&mut stream, &mut tokio::io::sink()).await;
+        }
+    }
+    let mut process = exec::open(session, pod, container, None, true, false).await?;
+    let stdin = process.stdin();
+    let send = async {
+        if let Some(mut to) = stdin {
+            let _ = tokio::io::copy(&mut tokio::io::stdin(), &mut to).await;
+            let _ = to.shutdown().await;
+        }
+    };
+    let (stdout, stderr) = (process.stdout(), process.stderr());
+    tokio::join!(send, discard(stdout), discard(stderr));
+    Ok(())
+}
+
+/// Waits until the pod has finished, and fails with the exit status of the container unless it has succeeded.
+pub async fn wait_for_exit(session: &CliSession, pod: &Value, container: &str) -> Result<()> {
+    let target = pod_lookup::target(pod);
+    let finished = watch_until(&session.client, &target, None, |pod| match pod {
+        Some(pod) => Ok(api::component::json::is_terminal(pod).then(|| pod.clone())),
+        None => message("the pod was deleted before it finished"),
+    });
+    let pod = finished.await?.unwrap_or_default();
+    if pod["status"]["phase"] == "Succeeded" {
+        return Ok(());
+    }
+    let terminated = &container_status(&pod, container)["state"]["terminated"];
+    let reason = terminated["reason"].as_str().unwrap_or(text_at(&pod, "/status/reason"));
+    report!("pod {}/{} terminated ({reason})", target.key.namespace, target.key.name);
+    let code = terminated["exitCode"].as_u64().and_then(|code| u8::try_from(code).ok());
+    Err(Error::Exit(code.unwrap_or(1).max(1)))
+}
+
+/// Returns the status of a container or an init container; null if it has none yet.
+pub fn container_status<'a>(pod: &'a Value, container: &str) -> &'a Value {
+    let lists = ["containerStatuses", "initContainerStatuses"].map(|list| pod["status"][list].as_array());
+    lists.into_iter().flatten().flatten().find(|status| status["name"] == container).unwrap_or(&Value::Null)
+}
