@@ -13,7 +13,7 @@ mod objects;
 use anyhow::{Context as _, Result, bail, ensure};
 use apiserver_core::restore::RestoreLock;
 use backup_core::image;
-use backup_core::namespace::{StoredObject, creation_order};
+use backup_core::namespace::{StoredObject, app, creation_order};
 use backup_core::report::{Outcome, Report};
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::core::v1::Namespace;
@@ -54,8 +54,9 @@ pub fn restore_namespace(restore: &Restore, objects: &[StoredObject], name: &str
     }
     lock::require_support(cluster)?;
     let (mut report, plans) = plan(restore, objects, stored, &created)?;
+    let order = without_replaced_revisions(objects, name, &created, &mut report)?;
     if restore.dry_run {
-        restore_images(restore, &mut created, creation_order(objects, name), &mut report);
+        restore_images(restore, &mut created, order, &mut report);
         return Ok(report);
     }
     if report.failures().next().is_some() {
@@ -72,7 +73,7 @@ pub fn restore_namespace(restore: &Restore, objects: &[StoredObject], name: &str
     let mut lock = RestoreLock { backup: id.clone(), claims: claims.collect(), all_objects };
     lock::acquire(&mut created, stored, present.as_ref(), &lock)?;
     if !claims::execute_all(restore, &mut created, &plans, &mut report) {
-        for object in creation_order(objects, name) {
+        for object in order {
             report.set(object.display_name(), Outcome::LeftOut, "a claim does not have its data");
         }
         (cluster.report)(&format!("namespace {name} stays locked; {}", lock.advice(name)));
@@ -83,10 +84,36 @@ pub fn restore_namespace(restore: &Restore, objects: &[StoredObject], name: &str
     if present.is_some() && (had_claims || earlier.is_some()) {
         lock::wake_controllers(cluster, name)?;
     }
-    let others = restore_images(restore, &mut created, creation_order(objects, name), &mut report);
+    let others = restore_images(restore, &mut created, order, &mut report);
     created.create_all(&others, &mut report);
     lock::set(cluster, name, None)?;
     Ok(report)
+}
+
+/// Returns the objects to create, in that order. Leaves out the missing objects of Apps that have changed since.
+fn without_replaced_revisions<'a>(
+    objects: &'a [StoredObject],
+    namespace: &str,
+    created: &Objects,
+    report: &mut Report,
+) -> Result<Vec<&'a StoredObject>> {
+    let mut order = creation_order(objects, namespace);
+    for stored in order.clone().into_iter().filter(|it| it.is_app()) {
+        if !created.get(stored)?.is_some_and(|present| app::has_moved_on(stored, &present)) {
+            continue;
+        }
+        for owned in app::owned_by(stored, objects).into_iter().filter(|it| it.why_left_out().is_none()) {
+            if !owned.is_claim() && created.get(owned)?.is_none() {
+                let reason = format!(
+                    "{} has changed since the backup; delete it to restore both",
+                    stored.display_name()
+                );
+                report.set(owned.display_name(), Outcome::LeftOut, reason);
+                order.retain(|it| it.uid() != owned.uid());
+            }
+        }
+    }
+    Ok(order)
 }
 
 /// Restores the Images that have content, and returns the other objects. A failure does not stop those: a pod waits for

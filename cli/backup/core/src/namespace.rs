@@ -1,5 +1,6 @@
 //! Turns the stored objects of a namespace into objects that can be created in a running cluster.
 
+pub mod app;
 mod status;
 
 use std::collections::BTreeMap;
@@ -60,18 +61,13 @@ pub struct StoredObject {
 pub fn creation_order<'a>(objects: &'a [StoredObject], namespace: &str) -> Vec<&'a StoredObject> {
     let all: Vec<_> = objects.iter().filter(|it| it.namespace() == namespace).collect();
     let by_uid: BTreeMap<_, _> = all.iter().map(|it| (it.uid(), *it)).collect();
-    let depth = |object: &StoredObject| {
-        let owner = |it: &&StoredObject| by_uid.get(it.owners().first()?["uid"].as_str()?).copied();
-        // Owners can form a cycle.
-        std::iter::successors(owner(&object), owner).take(16).count()
-    };
     let mut restored: Vec<_> =
         all.iter().copied().filter(|it| it.why_left_out().is_none() && !it.is_claim()).collect();
     restored.sort_by_cached_key(|it| {
         // A quota refuses new objects until its usage is calculated.
         let is_last = it.resource == ResourceQuota::URL_PATH_SEGMENT;
         let first = FIRST.iter().position(|resource| *resource == it.resource);
-        (is_last, first.unwrap_or(FIRST.len()), std::cmp::Reverse(depth(it)))
+        (is_last, it.is_app(), first.unwrap_or(FIRST.len()), std::cmp::Reverse(it.ancestors(&by_uid).count()))
     });
     restored
 }
@@ -124,6 +120,11 @@ impl StoredObject {
     /// Returns whether it is an Image of the cluster's registry.
     pub fn is_image(&self) -> bool {
         self.kind() == (registry_core::API_VERSION, "Image")
+    }
+
+    /// Returns whether it is an App.
+    pub fn is_app(&self) -> bool {
+        self.kind() == (registry_core::API_VERSION, "App")
     }
 
     /// Returns whether it has this kind of the core group.
@@ -249,6 +250,9 @@ impl StoredObject {
         // The status of an Image says which nodes have its blobs, so only a push may write it.
         if let Some(status) = status::restored(&self.object).filter(|_| !self.is_image()) {
             object["status"] = status;
+            if self.is_app() {
+                app::reset_rollout(&mut object["status"]);
+            }
         }
         if !self.owners().is_empty() {
             object["metadata"]["annotations"][OWNERS_PENDING] = json!("true");
@@ -307,6 +311,13 @@ impl StoredObject {
         self.owners().iter().any(|owner| owner["kind"] == Pod::KIND && is_named_after(owner))
     }
 
+    /// Returns its first owner, the first owner of that, and so on.
+    fn ancestors<'a>(&self, by_uid: &BTreeMap<&str, &'a Self>) -> impl Iterator<Item = &'a Self> {
+        let owner = |it: &Self| by_uid.get(it.owners().first()?["uid"].as_str()?).copied();
+        // Owners can form a cycle.
+        std::iter::successors(owner(self), move |it| owner(it)).take(16)
+    }
+
     fn kind(&self) -> (&str, &str) {
         (self.text("/apiVersion"), self.text("/kind"))
     }
@@ -320,7 +331,7 @@ impl StoredObject {
 mod tests {
     use super::*;
 
-    fn stored(api_version: &str, kind: &str, name: &str, owner: Option<&str>) -> StoredObject {
+    pub(super) fn stored(api_version: &str, kind: &str, name: &str, owner: Option<&str>) -> StoredObject {
         let owners: Vec<_> = owner.iter().map(|uid| json!({"uid": uid, "controller": true})).collect();
         let metadata = json!({"namespace": "shop", "name": name, "uid": name, "ownerReferences": owners});
         let object = json!({"apiVersion": api_version, "kind": kind, "metadata": metadata});

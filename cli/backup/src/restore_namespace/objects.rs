@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Result, ensure};
 use apiserver_core::restore::RESTORE;
-use backup_core::namespace::{OWNERS_PENDING, StoredObject};
+use backup_core::namespace::{OWNERS_PENDING, StoredObject, app};
 use backup_core::report::{Outcome, Report};
 use client::core::writes::PatchType;
 use client::params::{Patch, WriteParams};
@@ -72,6 +72,14 @@ impl<'a> Objects<'a> {
     /// Creates objects in this order, and then sets the owners of all that were created.
     pub fn create_all(&mut self, objects: &[&'a StoredObject], report: &mut Report) {
         for &object in objects {
+            if let Some(part) = object.is_app().then(|| app::failed_part(object, objects, report)).flatten() {
+                report.set(
+                    object.display_name(),
+                    Outcome::Failed,
+                    format!("it needs {part}; repeat the command"),
+                );
+                continue;
+            }
             match self.restore(object) {
                 Ok((outcome, reason)) => report.set(object.display_name(), outcome, reason),
                 Err(error) => report.set(object.display_name(), Outcome::Failed, format!("{error:#}")),
@@ -91,7 +99,11 @@ impl<'a> Objects<'a> {
     }
 
     fn restore(&mut self, stored: &'a StoredObject) -> Result<(Outcome, &'static str)> {
-        let present = self.create(stored, stored.for_creation())?;
+        let mut object = stored.for_creation();
+        if stored.is_app() {
+            app::restart_deadlines(&mut object, jiff::Timestamp::now());
+        }
+        let present = self.create(stored, object)?;
         if let Some(patch) = present.as_ref().and_then(|present| stored.completion_of(present)) {
             let patch = Patch::new(PatchType::Merge, patch);
             self.cluster.block_on(self.cluster.client.patch_object(&stored.reference(), &patch))?;

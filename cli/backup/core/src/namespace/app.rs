@@ -1,0 +1,115 @@
+//! Restores an App so that its controller neither runs a finished Job again nor fails a revision.
+
+use std::collections::BTreeMap;
+
+use api_typed::app::{APP_LABEL, Phase};
+use jiff::Timestamp;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use serde_json::{Value, json};
+
+use super::StoredObject;
+use crate::report::Report;
+
+/// Removes from the status of an App what describes the pods at the time of the backup. The deadlines of a rollout, and
+/// its observation, start again: they would include the time since the backup.
+pub(super) fn reset_rollout(status: &mut Value) {
+    let Value::Object(fields) = status else { return };
+    fields.retain(|name, _| !matches!(name.as_str(), "workloads" | "conditions"));
+    let restart = |part: &mut Value| {
+        if let Some(part) =
+            part.as_object_mut().filter(|it| it.get("phase") == Some(&json!(Phase::Observing)))
+        {
+            part.insert("phase".to_owned(), json!(Phase::Progressing));
+            part.remove("readyAt");
+        }
+    };
+    fields.get_mut("revisions").and_then(Value::as_array_mut).into_iter().flatten().for_each(restart);
+    restart(status);
+}
+
+/// Makes the deadlines of an unfinished rollout or rollback count from `now`, in an App that is about to be created.
+pub fn restart_deadlines(app: &mut Value, now: Timestamp) {
+    let revisions = app.pointer_mut("/status/revisions").and_then(Value::as_array_mut);
+    let Some(last) = revisions.and_then(|all| all.last_mut()) else { return };
+    for (phase, field) in [(Phase::Progressing, "startedAt"), (Phase::RollingBack, "failedAt")] {
+        if last["phase"] == json!(phase) {
+            last[field] = json!(Time(now));
+        }
+    }
+}
+
+/// Returns the objects that an App owns, also through other objects.
+pub fn owned_by<'a>(app: &StoredObject, objects: &'a [StoredObject]) -> Vec<&'a StoredObject> {
+    let all = || objects.iter().filter(|it| it.namespace() == app.namespace());
+    let by_uid: BTreeMap<_, _> = all().map(|it| (it.uid(), it)).collect();
+    all().filter(|it| it.ancestors(&by_uid).any(|owner| owner.uid() == app.uid())).collect()
+}
+
+/// Returns whether the App in the cluster has another spec or other runs than that in the backup. Its objects must
+/// not come back then: it may have pruned them, and a Job that was running may have completed.
+pub fn has_moved_on(app: &StoredObject, present: &Value) -> bool {
+    ["/spec", "/status/jobs"].iter().any(|part| present.pointer(part) != app.object.pointer(part))
+}
+
+/// Returns an object of an App that was not restored. Its controller would take a missing Job for a failed one, and could
+/// not apply a missing revision, so the App must wait for it.
+pub fn failed_part(app: &StoredObject, objects: &[&StoredObject], report: &Report) -> Option<String> {
+    let own =
+        objects.iter().filter(|it| it.object["metadata"]["labels"][APP_LABEL] == app.name() && !it.is_app());
+    own.map(|it| it.display_name()).find(|name| report.failures().any(|(failed, _)| failed == name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::namespace::creation_order;
+    use crate::namespace::tests::stored;
+    use crate::report::Outcome;
+
+    #[test]
+    fn runs_and_revisions_come_back_and_the_observation_starts_again() {
+        let mut app = stored("orlop.dev/v1", "App", "shop", None);
+        let (jobs, first) = (
+            json!([{"name": "migrate", "state": "Completed"}]),
+            json!({"phase": "Succeeded", "readyAt": "t"}),
+        );
+        app.object["metadata"]["generation"] = json!(2);
+        app.object["status"] = json!({
+            "observedGeneration": 2, "phase": "Observing", "jobs": jobs,
+            "revisions": [first, {"phase": "Observing", "readyAt": "t"}],
+            "workloads": [{"startedAt": "t"}], "conditions": [{"type": "Ready", "status": "True"}],
+        });
+        let revisions = json!([first, {"phase": "Progressing"}]);
+        let expected =
+            json!({"observedGeneration": 1, "phase": "Progressing", "jobs": jobs, "revisions": revisions});
+        assert_eq!(app.for_creation()["status"], expected);
+        for (phase, field) in [("Progressing", "startedAt"), ("RollingBack", "failedAt")] {
+            let mut app = json!({"status": {"revisions": [{"phase": phase, field: "t"}]}});
+            restart_deadlines(&mut app, Timestamp::UNIX_EPOCH);
+            assert_eq!(app["status"]["revisions"][0][field], "1970-01-01T00:00:00Z");
+        }
+    }
+
+    #[test]
+    fn app_comes_after_its_objects_and_only_with_them() {
+        let mut objects = [
+            stored("orlop.dev/v1", "App", "shop", None),
+            stored("batch/v1", "Job", "migrate-1", None),
+            stored("apps/v1", "Deployment", "web", Some("shop")),
+            stored("apps/v1", "ReplicaSet", "web-1", Some("web")),
+        ];
+        objects[1].object["metadata"]["labels"] = json!({APP_LABEL: "shop"});
+        let names =
+            |objects: &[&StoredObject]| objects.iter().map(|it| it.name()).collect::<Vec<_>>().join(" ");
+        let (app, order) = (&objects[0], creation_order(&objects, "shop"));
+        assert_eq!(names(&order), "web-1 web migrate-1 shop");
+        assert_eq!(names(&owned_by(app, &objects)), "web web-1");
+        assert!(!has_moved_on(app, &app.object) && has_moved_on(app, &json!({"spec": {"retry": 1}})));
+        assert!(has_moved_on(app, &json!({"status": {"jobs": [{"state": "Completed"}]}})));
+        let mut report = Report::default();
+        report.set("configmaps/other", Outcome::Failed, "refused");
+        assert_eq!(failed_part(app, &order, &report), None);
+        report.set("jobs.batch/migrate-1", Outcome::Failed, "refused");
+        assert_eq!(failed_part(app, &order, &report).unwrap(), "jobs.batch/migrate-1");
+    }
+}
