@@ -26,6 +26,7 @@ mod service_cidr;
 mod tls_secret;
 
 // Workloads, admission, access and deletion.
+mod app;
 mod autoscaler;
 mod cron_job;
 mod daemon_set;
@@ -80,6 +81,7 @@ pub fn registry() -> Registry {
     registry.set_for_connections(connection::explain);
 
     // Workloads, admission, access and deletion.
+    registry.add(app::explain);
     registry.add(deployment::explain);
     registry.add(replica_set::explain);
     registry.add(replica_set::explain_replication_controller);

@@ -5,6 +5,7 @@
 
 pub mod alerts;
 pub mod answer;
+pub mod apps;
 pub mod context;
 pub mod denials;
 pub mod destination;

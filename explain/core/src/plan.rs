@@ -1,5 +1,6 @@
 //! Predicts what a change, a drain or the loss of a node would do: a `Plan` in the API group `orlop.dev`.
 
+mod apps;
 mod changes;
 mod effects;
 mod node_outage;
@@ -114,10 +115,15 @@ fn run(
     if spec.node().is_some() {
         node_outage::run(&mut cluster, input, spec, report)?;
     } else {
+        let snapshot = cluster.api.state().snapshot.clone();
         for write in &spec.writes {
             changes::write(&mut cluster, write, report)?;
         }
         cluster.settle()?;
+        // A revision would seem to fail if its controller was refused a read because of the caller.
+        if cluster.check_complete().is_ok() {
+            apps::add_effects(view, [&snapshot, cluster.api.state().snapshot], report);
+        }
     }
     cluster.check_devices(&|pod| before.is_new(pod))?;
     before.compare(&cluster, spec.node().is_some(), report);

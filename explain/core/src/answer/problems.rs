@@ -3,6 +3,8 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use api_typed::app::App;
+use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Pod;
 
 use crate::context::Context;
@@ -30,8 +32,10 @@ pub(super) fn list(cx: &Context<'_>, namespace: &str) -> Answer {
     let mut verdict = if is_complete { Verdict::Healthy } else { Verdict::Unknown };
     let mut waiting: BTreeMap<&str, VecDeque<&ObjectId>> = BTreeMap::new();
     for (id, controller) in &objects {
-        // The controller decides whether the state of its object matters: a Job may have failed pods.
-        if !controller.as_ref().is_some_and(|owner| listed.contains(owner))
+        // The controller decides whether the state of its object matters: a Job may have failed pods. An App does that
+        // only for what runs once.
+        let decides = |owner: &ObjectId| !owner.is::<App>() || id.is::<Job>() || id.is::<Pod>();
+        if !controller.as_ref().is_some_and(|owner| listed.contains(owner) && decides(owner))
             || cx.is_terminating(id) == Ok(true)
         {
             waiting.entry(&id.namespace).or_default().push_back(id);

@@ -58,6 +58,8 @@ fn check(cx: &Context<'_>, backend: &Backend<'_>) -> Result<Option<Finding>, Unr
     };
     let traffic = service::follow(cx, &service, index)?;
     let (mut causes, client_port) = (traffic.problems, u16::try_from(port.port).unwrap_or_default());
+    // The gateway holds a request for an idle Service until it has a pod.
+    causes.retain(|cause| cause.reason != service::IDLE);
     for (pod, port) in &traffic.targets {
         let connection = Connection {
             pod,

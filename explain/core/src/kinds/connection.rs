@@ -16,6 +16,7 @@ use controller_core::network_rules::{is_headless, managed_selector, target_port}
 use k8s_openapi::api::core::v1::{Pod, ReplicationController, Service};
 use k8s_openapi::api::networking::v1::Ingress;
 use proxy_core::network_policy::Direction;
+use proxy_core::services::has_all_ports;
 use serde_json::json;
 
 use self::dns::{Resolved, Trace};
@@ -215,6 +216,9 @@ fn to_service(
     let index = ports(found)
         .iter()
         .position(|port| port.port == i32::from(to.port) && service::protocol(port) == to.protocol());
+    if let Some(traffic) = to_all_ports(cx, client, found, index, to)? {
+        return Ok(Traffic { family: Some(family), ..traffic });
+    }
     let Some(index) = index else {
         return Ok(if is_headless(found) { Traffic::default() } else { failed(no_port(cx, found, to)?) });
     };
@@ -250,6 +254,44 @@ fn to_service(
         traffic.problems.push(Finding::broken("NoLocalEndpoints", id, message).field(field).fix(fix));
     }
     Ok(traffic)
+}
+
+/// Follows what only a Service with all ports forwards: a port that it does not declare, and any port while no pod is
+/// ready. `index` is that of the port, if it is declared.
+fn to_all_ports(
+    cx: &Context<'_>,
+    client: &Pod,
+    found: &Service,
+    index: Option<usize>,
+    to: &Destination,
+) -> Result<Option<Traffic>, Unreadable> {
+    if !has_all_ports(found)
+        || managed_selector(found).is_none()
+        || (index.is_none() && to.protocol() == "SCTP")
+    {
+        return Ok(None);
+    }
+    let (ready, problem) = service::ready_pods(cx, found)?;
+    if index.is_some() && !ready.is_empty() {
+        return Ok(None);
+    }
+    let mut pods = if ready.is_empty() { service::unready_pods(cx, found)? } else { ready };
+    if found.spec.as_ref().and_then(|spec| spec.internal_traffic_policy.as_deref()) == Some("Local") {
+        pods.retain(|pod| node_name(pod) == node_name(client));
+    }
+    let mut traffic = match index {
+        Some(index) => sockets::of_port(cx, found, index, &samples(&pods)),
+        None => to_pods(cx, samples(&pods), to),
+    };
+    if pods.is_empty() || !traffic.problems.is_empty() {
+        let is_elsewhere = pods.is_empty() && problem.is_none();
+        let message = "has the internalTrafficPolicy Local, and no endpoint on the client's node";
+        traffic
+            .problems
+            .extend(is_elsewhere.then(|| Finding::broken("NoLocalEndpoints", ObjectId::of(found), message)));
+        traffic.problems.extend(problem.map(service::for_client));
+    }
+    Ok(Some(Traffic { endpoints: pods, ..traffic }))
 }
 
 fn no_port(cx: &Context<'_>, found: &Service, to: &Destination) -> Result<Finding, Unreadable> {

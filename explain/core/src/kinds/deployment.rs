@@ -5,8 +5,10 @@ use std::sync::Arc;
 
 use api::component::revision::DEPLOYMENT_REVISION;
 use api::component::taints::NO_SCHEDULE;
+use api_typed::auto_rollback;
 use api_typed::component::untolerated_taint;
 use api_typed::condition::{Condition as _, HasConditions as _};
+use api_typed::idle::scaled_to_zero;
 use api_typed::object::Object as _;
 use api_typed::pod::{is_active, is_available, is_ready, is_terminal, node_name};
 use controller_core::workload_rules;
@@ -74,6 +76,10 @@ pub fn explain(cx: &Context<'_>, deployment: &Deployment) -> ExplainResult {
     };
     let mut findings = replicas.findings(cx, causes);
     if let Some(main) = findings.first_mut() {
+        if let Some(idle) = scaled_to_zero(deployment).filter(|_| main.verdict == Verdict::Healthy) {
+            main.message =
+                format!("is idle; the next request for service/{} at the gateway starts it", idle.service);
+        }
         if matches!(failure, Some(("ProgressDeadlineExceeded", _))) && main.verdict > Verdict::Healthy {
             main.verdict = Verdict::Broken;
             main.evidence.push("it has made no progress within spec.progressDeadlineSeconds".to_owned());
@@ -88,7 +94,22 @@ pub fn explain(cx: &Context<'_>, deployment: &Deployment) -> ExplainResult {
         findings.push(paused(id.clone(), current.is_none() || outdated > 0));
     }
     autoscaler::add_to_target(cx, &id, deployment, &mut findings);
+    add_failed_rollout(deployment, &mut findings);
     Ok(findings)
+}
+
+/// Adds that the last rollout has failed its observation. After an automatic rollback, the pods do not show that.
+fn add_failed_rollout(deployment: &Deployment, findings: &mut Vec<Finding>) {
+    let condition = deployment.condition(auto_rollback::CONDITION);
+    let Some(failure) = condition.filter(|it| it.status.as_deref() == Some("False")) else { return };
+    let finding =
+        Finding::broken("RolloutFailed", ObjectId::of(deployment), "has failed in its last rollout")
+            .evidence(failure.message.clone().unwrap_or_default())
+            .fix(Fix::guess("remove the cause, and roll out again"));
+    findings.retain(|other| other.verdict != Verdict::Healthy);
+    // What is broken now comes first.
+    let position = findings.iter().take_while(|other| other.verdict == Verdict::Broken).count();
+    findings.insert(position, finding);
 }
 
 // === impl Set ===

@@ -18,7 +18,9 @@ use cidr_core::IpFamily;
 use controller_core::network_rules::{managed_selector, publishes_not_ready};
 use k8s_openapi::api::core::v1::{Endpoints, Pod, Service, ServicePort};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use proxy_core::zone::{ClusterZone, DNS_SERVICE};
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use proxy_core::services::has_all_ports;
+use proxy_core::zone::{ClusterZone, DNS_SERVICE, MAX_DNS_ALIASES, dns_aliases, first_excess_alias};
 
 use super::network_policy::drops;
 use super::warnings;
@@ -27,6 +29,8 @@ use crate::{Finding, Fix, ObjectId, Permission, Unreadable, Verdict, Write};
 
 /// Time that a controller may take for a new object, and a program to open its ports.
 pub(super) const START_SECONDS: i64 = 30;
+/// Reason of the finding about a Service whose Deployment is scaled to zero until the gateway gets a request.
+pub(super) const IDLE: &str = "Idle";
 /// Maximum number of pods that stand for the endpoints of a Service.
 const MAX_SAMPLES: usize = 8;
 /// Labels whose values differ between the pods or revisions of a workload.
@@ -51,6 +55,9 @@ const WARNINGS: [&str; 5] = [
 ];
 
 pub(super) type Labels = BTreeMap<String, String>;
+
+/// Services of a namespace by their DNS aliases.
+struct Aliases(BTreeMap<String, Arc<Service>>);
 
 /// What happens to the traffic for one port of a Service.
 #[derive(Default)]
@@ -92,7 +99,10 @@ pub fn explain(cx: &Context<'_>, service: &Service) -> ExplainResult {
         }
         // Charts declare ports, such as one for metrics, that the program opens only with some settings.
         let has_working_port = by_port.iter().any(|traffic| traffic.problems.is_empty());
-        for mut problem in by_port.into_iter().flat_map(|traffic| traffic.problems) {
+        let problems = ports(service).iter().zip(by_port).flat_map(|(port, traffic)| {
+            traffic.problems.into_iter().filter(move |problem| !is_harmless(service, port, problem))
+        });
+        for mut problem in problems {
             if has_working_port {
                 problem.visit_mut(&mut |link| link.verdict = link.verdict.min(Verdict::Notice));
             }
@@ -110,7 +120,34 @@ pub fn explain(cx: &Context<'_>, service: &Service) -> ExplainResult {
         healthy = healthy
             .evidence("with externalTrafficPolicy Local, only nodes with an endpoint serve clients outside of the cluster");
     }
+    findings.extend(excess_aliases(service));
     Ok(or_healthy(findings, healthy))
+}
+
+/// Whether a problem is only that nothing listens on a port which the Service would forward without declaring it.
+fn is_harmless(service: &Service, port: &ServicePort, problem: &Finding) -> bool {
+    has_all_ports(service)
+        && port.target_port.as_ref().is_none_or(|target| *target == IntOrString::Int(port.port))
+        && problem.all().iter().all(|link| link.reason != "ListensOnLoopback")
+}
+
+/// Returns the Service that has a DNS alias in a namespace, if the caller may list its Services.
+pub(super) fn with_alias(cx: &Context<'_>, namespace: &str, alias: &str) -> Option<Arc<Service>> {
+    let owners = cx.cached(namespace, || {
+        let may_list = cx.may(&Permission::new("list", "", "services", namespace), "");
+        let services = may_list.then(|| cx.list::<Service>(namespace).ok()).flatten().unwrap_or_default();
+        let aliases =
+            services.iter().flat_map(|it| dns_aliases(it).into_iter().map(|name| (name, Arc::clone(it))));
+        Aliases(aliases.collect())
+    });
+    owners.0.get(&alias.to_ascii_lowercase()).cloned()
+}
+
+/// Returns the finding that a Service has more aliases than the DNS serves.
+fn excess_aliases(service: &Service) -> Option<Finding> {
+    let first = first_excess_alias(service)?;
+    let message = format!("has more than {MAX_DNS_ALIASES} DNS aliases; those from {first:?} on are ignored");
+    Some(Finding::notice("TooManyAliases", ObjectId::of(service), message))
 }
 
 /// Returns how a Service disturbs the cluster DNS: by its address, or as its Service by invalid settings.
@@ -155,7 +192,7 @@ pub(super) fn follow(cx: &Context<'_>, service: &Service, index: usize) -> Resul
 
 /// Returns a finding as a client of the Service sees it: an intended lack of endpoints is a failure too.
 pub(super) fn for_client(mut finding: Finding) -> Finding {
-    if finding.verdict == Verdict::Notice {
+    if matches!(finding.verdict, Verdict::Healthy | Verdict::Notice) {
         finding.visit_mut(&mut |link| link.verdict = Verdict::Broken);
     }
     finding
@@ -187,6 +224,14 @@ pub(super) fn ready_pods(
         Some(effect("NoEndpoints", ObjectId::of(service), "has no ready endpoints", causes))
     };
     Ok((ready, problem))
+}
+
+/// Returns the pods to which a Service with all ports sends connections while none is ready.
+pub(super) fn unready_pods(cx: &Context<'_>, service: &Service) -> Result<Vec<Arc<Pod>>, Unreadable> {
+    let Some(labels) = managed_selector(service) else { return Ok(Vec::new()) };
+    let mut pods = cx.select::<Pod>(service.namespace(), &selector_of(labels))?;
+    pods.retain(|pod| !is_terminal(pod) && !pod.is_terminating() && !addresses(pod).is_empty());
+    Ok(pods)
 }
 
 /// Returns the pods in the Endpoints object. Unlike the selector, it needs no pass over all pods of the namespace.

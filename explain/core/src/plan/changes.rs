@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use api_typed::app::App;
 use client_core::list_watch_codec::JSON;
 use serde_json::Value;
 
@@ -13,7 +14,8 @@ use crate::simulation::{Cluster, Request, SimulationError};
 const MAX_FIELDS: usize = 50;
 
 /// Fields that change with every write, or repeat the others.
-const IGNORED: [&str; 4] = [
+const IGNORED: [&str; 5] = [
+    "metadata.annotations[app.orlop.dev/last-deployment]",
     "metadata.annotations[kubectl.kubernetes.io/last-applied-configuration]",
     "metadata.generation",
     "metadata.managedFields",
@@ -41,7 +43,11 @@ pub(super) fn write(
         (Ok(_), Some(Err(_))) => (Action::Configured, vec!["you may not read its fields".to_owned()]),
         (Ok(after), Some(Ok(before))) => {
             let parse = |json: &[u8]| serde_json::from_slice::<Value>(json).unwrap_or_default();
-            let fields = changed_fields(&parse(&before), &parse(&after));
+            let (mut before, mut after) = (parse(&before), parse(&after));
+            let has_revision =
+                write.object.is::<App>() && take_revision(&mut before) != take_revision(&mut after);
+            let mut fields = changed_fields(&before, &after);
+            fields.extend(has_revision.then(|| "spec: a new revision".to_owned()));
             (if fields.is_empty() { Action::Unchanged } else { Action::Configured }, fields)
         }
     };
@@ -49,7 +55,12 @@ pub(super) fn write(
     Ok(())
 }
 
-fn changed_fields(before: &Value, after: &Value) -> Vec<String> {
+/// Removes the fields of an App whose effect the changes of its objects show, and returns them.
+fn take_revision(app: &mut Value) -> [Option<Value>; 3] {
+    ["/spec/objects", "/spec/secrets", "/spec/images"].map(|field| app.pointer_mut(field).map(Value::take))
+}
+
+pub(super) fn changed_fields(before: &Value, after: &Value) -> Vec<String> {
     let is_secret = before["kind"] == "Secret";
     let (mut lines, mut omitted) = (Vec::new(), 0_usize);
     compare("", before, after, &mut |path, old, new| {

@@ -6,7 +6,7 @@
 //! | `node NAME CPU`, `app NAME REPLICAS CPU [YAML]` | Creates a node; a Deployment, merged with the YAML, and its Service |
 //! | `apply YAML` | Creates an object in `default`, or patches it if it has `patch: true`, and lets the cluster settle |
 //! | `servers NAME…`, `user NAME` | Sets the voters; the caller |
-//! | `plan YAML [--- YAML]`, `drain NODE`, `lose NODE` | Plans |
+//! | `plan YAML [--- YAML]`, `delete YAML`, `drain NODE`, `lose NODE` | Plans |
 //! | `verdict VERDICT`, `says TEXT`, `never TEXT`, `same` | Expects the verdict; a text; the report of the plan before |
 
 mod alerts;
@@ -131,6 +131,15 @@ impl Fixture {
                 let writes = text.split(" --- ").map(|object| apply(yaml(object))).collect();
                 self.plan(&PlanSpec { writes, ..PlanSpec::default() });
             }
+            "delete" => {
+                let write = apply(yaml(text));
+                let (path, body) = (
+                    format!("{}/{}", write.path, write.object.name),
+                    json!({"propagationPolicy": "Foreground"}),
+                );
+                let writes = vec![WriteRequest { method: "DELETE".into(), path, body, ..write }];
+                self.plan(&PlanSpec { writes, ..PlanSpec::default() });
+            }
             "drain" => self.plan(&PlanSpec { drain: text.into(), ..PlanSpec::default() }),
             "lose" => self.plan(&PlanSpec { lose: text.into(), ..PlanSpec::default() }),
             "verdict" => return format!("{:?}", self.report.verdict) == text,
@@ -188,7 +197,10 @@ fn app(name: &str, replicas: u32, cpu: &str) -> [Value; 2] {
 fn apply(mut body: Value) -> WriteRequest {
     let is_patch = body.as_object_mut().unwrap().remove("patch").is_some();
     let text = |pointer: &str| body.pointer(pointer).and_then(Value::as_str).unwrap();
-    let resource = ResourceRegistry::builtin().by_type(text("/apiVersion"), text("/kind")).unwrap();
+    let builtin = ResourceRegistry::builtin().by_type(text("/apiVersion"), text("/kind"));
+    let is_own = builtin.is_none();
+    let own = || apiserver_core::cluster_state::orlop_registry::stored().find(|it| it.kind == text("/kind"));
+    let resource = builtin.or_else(own).unwrap();
     let (group, version, plural): (&str, &str, &str) = (&resource.group, &resource.version, &resource.plural);
     let mapping = RestMapping::new(group, version, text("/kind"), plural, resource.namespaced());
     let namespace = if resource.namespaced() { "default" } else { "" };
@@ -197,7 +209,7 @@ fn apply(mut body: Value) -> WriteRequest {
         (
             "PATCH",
             mapping.object_path(Some(namespace), &object.name, None),
-            "application/strategic-merge-patch+json",
+            if is_own { "application/merge-patch+json" } else { "application/strategic-merge-patch+json" },
         )
     } else {
         ("POST", mapping.collection_path(Some(namespace)), "application/json")

@@ -8,7 +8,7 @@ use controller_core::network_rules::is_headless;
 use k8s_openapi::api::core::v1::{Namespace, Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use nodeagent_core::network_files::{DnsConfig, resolv_conf};
-use proxy_core::zone::{ClusterZone, DNS_SERVICE, LookupResult, QueryType, Record};
+use proxy_core::zone::{ALIAS_SUBDOMAIN, ClusterZone, DNS_SERVICE, LookupResult, QueryType, Record};
 
 use crate::kinds::network_policy::flow::{self, dns_address, uses_host_network};
 use crate::kinds::service::{self, external_name};
@@ -116,6 +116,7 @@ fn lookup(cx: &Context<'_>, host: &str, search: &[&str]) -> Result<Option<Resolv
         );
     }
     let (suffix, mut unreadable, mut failure) = (format!(".svc.{domain}"), None, None);
+    let alias_suffix = format!(".{ALIAS_SUBDOMAIN}.{domain}");
     let searched = search
         .iter()
         .filter(|_| !host.ends_with('.'))
@@ -133,6 +134,16 @@ fn lookup(cx: &Context<'_>, host: &str, search: &[&str]) -> Result<Option<Resolv
                 Ok(None) => {}
                 Err(error) => unreadable = Some(error),
             }
+            if prefix.is_empty()
+                && let Some(found) = service::with_alias(cx, namespace, service)
+            {
+                return Ok(Some(Resolved::Service(found)));
+            }
+        } else if let Some((alias, namespace)) =
+            name.strip_suffix(&alias_suffix).and_then(|it| it.rsplit_once('.'))
+            && let Some(found) = service::with_alias(cx, namespace, alias)
+        {
+            return Ok(Some(Resolved::Service(found)));
         } else if let Some(address) = address(&zone, &name) {
             return Ok(Some(Resolved::Address(address)));
         }

@@ -7,6 +7,7 @@ use api_typed::object::Object as _;
 use api_typed::pod::is_ready;
 use api_typed::service::cluster_ips;
 use k8s_openapi::api::core::v1::{Pod, Service};
+use proxy_core::services::has_all_ports;
 
 use super::subject::{PodContainer, Subject, mentions};
 use crate::destination::Destination;
@@ -68,6 +69,8 @@ pub fn problems(subject: &Subject<'_>, container: &PodContainer<'_>, lines: &[St
         let mut own = cx.causes(&ObjectId::of(service.as_ref()));
         own.retain(|finding| finding.verdict != Verdict::Unknown);
         let first = service.spec.as_ref().and_then(|spec| spec.ports.as_ref()?.first());
+        // The declared ports of a Service that forwards all say nothing about the one in use.
+        let first = first.filter(|_| !has_all_ports(service));
         let port = port.or(first.and_then(|first| u16::try_from(first.port).ok()));
         if let Some(port) = port.filter(|_| own.is_empty() && !errors.is_empty()) {
             let host = format!("{}.{}", service.name(), service.namespace());
@@ -173,7 +176,8 @@ fn keep_writes_in(namespace: &str, finding: &mut Finding) {
 fn services_in(subject: &Subject<'_>, texts: &[&str]) -> Vec<Dependency> {
     let mut found: Vec<Dependency> = Vec::new();
     for (host, port) in hosts(texts) {
-        let Some(service) = service_of(subject, host) else { continue };
+        let aliased = || crate::kinds::service::with_alias(subject.cx, subject.pod.namespace(), host);
+        let Some(service) = service_of(subject, host).or_else(aliased) else { continue };
         // The pod's own Service lacks endpoints because of the pod, not the other way round.
         let is_own = selects(&service, subject.pod);
         if !is_own && !found.iter().any(|(known, _)| known.uid() == service.uid()) {

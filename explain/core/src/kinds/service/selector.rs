@@ -1,10 +1,12 @@
 //! Why the selector of a Service matches no pod.
 
+use api_typed::annotations::IDLE_AFTER;
+use api_typed::idle::scaled_to_zero;
 use api_typed::object::Object;
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, StatefulSet};
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec, Service};
 
-use super::{Labels, effect, label_list, one_per_controller, selector_of, stable_labels};
+use super::{IDLE, Labels, effect, label_list, one_per_controller, selector_of, stable_labels};
 use crate::near_match::label_mismatch;
 use crate::{Context, Finding, Fix, ObjectId, Unreadable, Write};
 
@@ -18,6 +20,18 @@ pub(super) fn without_pods(
 ) -> Result<Finding, Unreadable> {
     let id = ObjectId::of(service);
     let workloads = workloads_without_pods(cx, service.namespace(), selector)?;
+    for (workload, _) in
+        workloads.iter().filter(|(id, replicas)| id.is::<Deployment>() && *replicas == Some(0))
+    {
+        let idle =
+            cx.get::<Deployment>(&workload.namespace, &workload.name)?.and_then(|it| scaled_to_zero(&it));
+        if idle.is_some_and(|idle| idle.service == service.name()) && service.annotation(IDLE_AFTER).is_some()
+        {
+            let message =
+                format!("has no endpoints while {workload} is idle; only a request at the gateway starts it");
+            return Ok(Finding::healthy(IDLE, id, message));
+        }
+    }
     if !workloads.is_empty() {
         let causes = workloads.into_iter().flat_map(|(workload, replicas)| match replicas {
             Some(0) => {
@@ -26,6 +40,9 @@ pub(super) fn without_pods(
             _ => cx.causes(&workload),
         });
         return Ok(effect("NoEndpoints", id, "has no endpoints", causes.collect()));
+    }
+    if let Some(finding) = crate::kinds::app::service_without_pods(cx, service) {
+        return Ok(finding);
     }
     let message = format!("has no endpoints: no running pod has the labels {}", label_list(selector));
     let mut finding = Finding::broken("SelectorMatchesNoPod", id.clone(), message).field("spec.selector");

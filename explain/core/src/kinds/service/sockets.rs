@@ -80,7 +80,12 @@ fn listens_on(open: &BTreeSet<u16>) -> String {
 }
 
 /// Checks the port of a Service with this index against ready pods.
-pub(super) fn of_port(cx: &Context<'_>, service: &Service, index: usize, pods: &[Arc<Pod>]) -> Traffic {
+pub(in crate::kinds) fn of_port(
+    cx: &Context<'_>,
+    service: &Service,
+    index: usize,
+    pods: &[Arc<Pod>],
+) -> Traffic {
     let mut traffic = Traffic::default();
     let Some(port) = ports(service).get(index) else { return traffic };
     let number = |pod: &Pod| u16::try_from(target_port(port, pod)?).ok();

@@ -1,0 +1,119 @@
+//! What the status of an App says by itself. `why`, `status` and the web page share it.
+
+use std::collections::BTreeSet;
+
+use api_typed::app::{self, App, AppStatus, Phase, READY, Revision, WorkloadState, WorkloadStatus};
+use api_typed::object::Object as _;
+use jiff::{SignedDuration, Timestamp};
+
+use crate::finding::{Finding, Verdict};
+use crate::object_id::ObjectId;
+
+/// Time in which the controller is expected to act on a change or on a deadline.
+const CONTROLLER_DELAY: SignedDuration = SignedDuration::from_secs(90);
+/// Reason of the finding about an App whose last revision has succeeded, and that is ready.
+pub(crate) const SUCCEEDED: &str = "Succeeded";
+
+/// Returns the state of the last revision, without a look at the objects. A failed one is broken also after its rollback:
+/// what its owner has asked for does not run.
+pub fn state(app: &App, now: Timestamp) -> Finding {
+    let id = ObjectId::of(app);
+    if app.is_terminating() {
+        return Finding::starting("Terminating", id, "is being deleted");
+    }
+    let status =
+        app.status.as_ref().filter(|it| it.observed_generation >= app.metadata.generation.unwrap_or(0));
+    let Some((status, last)) = status.and_then(|status| Some((status, status.revisions.last()?))) else {
+        let writes = app.metadata.managed_fields.iter().flatten().filter_map(|it| Some(it.time.as_ref()?.0));
+        return if now.duration_since(writes.fold(app.creation_timestamp(), Timestamp::max)) < CONTROLLER_DELAY
+        {
+            Finding::starting("Pending", id, "has a change whose rollout is about to begin")
+        } else {
+            Finding::unknown("NoProgress", id, "has a change that the App controller has not seen")
+        };
+    };
+    let number = last.number;
+    match last.phase {
+        Phase::Progressing | Phase::Observing | Phase::Superseded => rolling_out(app, status, last, now),
+        Phase::RollingBack | Phase::RolledBack | Phase::Failed => failed(id, status, last),
+        Phase::Succeeded => match status.conditions.iter().find(|condition| condition.type_ == READY) {
+            Some(ready) if ready.status == "True" => {
+                let finding = Finding::healthy(SUCCEEDED, id, format!("runs revision {number}"));
+                last.message.iter().fold(finding, Finding::evidence)
+            }
+            Some(ready) => {
+                // Pods are replaced, or an idle service starts. The workloads say earlier if they are broken.
+                let limit = SignedDuration::from_secs(app.spec.rollout.progress_deadline_seconds.into());
+                let is_overdue = now.duration_since(ready.last_transition_time.0) > limit;
+                let verdict = if is_overdue { Verdict::Broken } else { Verdict::Starting };
+                Finding::new(verdict, "NotReady", id, format!("has revision {number}, but is not ready"))
+                    .evidence(&ready.message)
+            }
+            None => {
+                Finding::unknown("NoCondition", id, format!("has revision {number}, which was not checked"))
+            }
+        },
+    }
+}
+
+fn rolling_out(app: &App, status: &AppStatus, last: &Revision, now: Timestamp) -> Finding {
+    let (id, number, policy) = (ObjectId::of(app), last.number, &app.spec.rollout);
+    let (reason, message, since, seconds) = if last.phase == Phase::Observing {
+        let message = format!("runs revision {number}, which is still observed for crashes and errors");
+        ("Observing", message, last.ready_at.as_ref(), policy.observation_seconds)
+    } else {
+        let started = status.workloads.iter().map(|it| it.started_at.as_ref()).max().flatten();
+        let message = format!("is rolling out revision {number}");
+        ("Progressing", message, started.max(last.started_at.as_ref()), policy.progress_deadline_seconds)
+    };
+    let limit = SignedDuration::from_secs(seconds.into()) + CONTROLLER_DELAY;
+    let finding = if now.duration_since(since.map_or(app.creation_timestamp(), |time| time.0)) > limit {
+        Finding::unknown("NoProgress", id, format!("{message}, for longer than its limit of {seconds} s"))
+    } else {
+        Finding::starting(reason, id, message)
+    };
+    unfinished(status).fold(finding, Finding::evidence)
+}
+
+fn failed(id: ObjectId, status: &AppStatus, last: &Revision) -> Finding {
+    let (number, target) = (last.number, status.target_revision);
+    let (reason, outcome) = match last.phase {
+        Phase::RollingBack => ("RollingBack", format!("is being rolled back to revision {target}")),
+        Phase::RolledBack => ("RolledBack", format!("was rolled back to revision {target}")),
+        _ if target == number => ("RevisionFailed", "was not rolled back".to_owned()),
+        _ => ("RollbackFailed", format!("could not be rolled back to revision {target}")),
+    };
+    let cause = last.reason.as_ref().map(|reason| format!(" ({reason})")).unwrap_or_default();
+    let finding =
+        Finding::broken(reason, id, format!("has failed in revision {number}{cause}, and {outcome}"));
+    let change = last.change_cause.as_ref().map(|cause| format!("the change was: {cause}"));
+    last.message.clone().into_iter().chain(change).chain(unfinished(status)).fold(finding, Finding::evidence)
+}
+
+/// Describes the workloads that are neither ready nor complete, in the order in which they start.
+fn unfinished(status: &AppStatus) -> impl Iterator<Item = String> {
+    let open = status
+        .workloads
+        .iter()
+        .filter(|it| !matches!(it.state, WorkloadState::Ready | WorkloadState::Completed));
+    open.map(|it| format!("{}/{} ({:?}): {}", it.kind.to_lowercase(), it.name, it.state, it.message))
+}
+
+/// Returns the identity of a workload in the status of an App.
+pub(crate) fn workload_id(app: &App, kind: &str, name: &str) -> ObjectId {
+    ObjectId::new(if kind == "Job" { "batch" } else { "apps" }, kind, app.namespace(), name)
+}
+
+/// Returns the objects of an App: those that its controller has written, its claims, and the Jobs that still matter.
+pub fn objects(app: &App) -> BTreeSet<ObjectId> {
+    let written = app.status.iter().flat_map(|status| status.objects.iter().cloned());
+    let claims = app.spec.objects.iter().map(app::ObjectId::of).filter(app::ObjectId::is_claim);
+    let ids = written.chain(claims).map(|id| ObjectId::new(&id.group, &id.kind, app.namespace(), &id.name));
+    ids.chain(active_workloads(app).map(|it| workload_id(app, &it.kind, &it.name))).collect()
+}
+
+/// Returns the workloads of the target revision that are applied, except Jobs that have completed or do not run.
+pub fn active_workloads(app: &App) -> impl Iterator<Item = &WorkloadStatus> {
+    let all = app.status.iter().flat_map(|status| &status.workloads);
+    all.filter(|it| !matches!(it.state, WorkloadState::Waiting | WorkloadState::Completed))
+}

@@ -1,0 +1,145 @@
+//! Apps: what has become of the last revision, and the causes in its objects.
+
+use std::sync::Arc;
+
+use api_typed::app::{App, AppStatus, Phase, SERVICE_LABEL, WorkloadState};
+use api_typed::object::Object as _;
+use apiserver_core::cluster_state::orlop_registry::{APPS, GROUP};
+use k8s_openapi::api::core::v1::Service;
+
+use super::service::effect;
+use crate::apps::{self, SUCCEEDED, active_workloads, workload_id};
+use crate::context::{Context, ExplainResult};
+use crate::{Finding, Fix, ObjectId, Permission, Risk, Verdict};
+
+pub fn explain(cx: &Context<'_>, app: &App) -> ExplainResult {
+    let (id, mut main) = (ObjectId::of(app), apps::state(app, cx.now()));
+    let Some(status) = app.status.as_ref().filter(|_| !app.is_terminating()) else { return Ok(vec![main]) };
+    let phase = status.revisions.last().map(|last| last.phase).unwrap_or_default();
+    let (notices, causes): (Vec<_>, Vec<_>) =
+        object_findings(cx, app, phase).into_iter().partition(|it| it.verdict == Verdict::Notice);
+    let has_writes =
+        causes.iter().flat_map(Finding::all).flat_map(|it| &it.fixes).any(|fix| !fix.writes.is_empty());
+    let target = status.target_revision;
+    let mut findings = Vec::new();
+    if main.verdict == Verdict::Broken && phase.has_failed() {
+        main = with_remedy(main.because(failed_job(cx, app, status)), status);
+        if status.revisions.last().is_some_and(|last| last.number == target) {
+            main = main.because(causes);
+        } else if !causes.is_empty() {
+            // The objects are those of the earlier revision again, so their state does not explain the failure.
+            findings.push(effect(
+                "NotReady",
+                id.clone(),
+                format!("is not ready in revision {target}"),
+                causes,
+            ));
+        }
+    } else if !causes.is_empty() {
+        if main.reason == SUCCEEDED || main.reason == "NotReady" {
+            main = effect(
+                "NotReady",
+                id.clone(),
+                format!("has revision {target}, but not all of it works"),
+                causes,
+            );
+        } else {
+            main.verdict = main.verdict.max(Verdict::of(&causes));
+            main = main.because(causes);
+        }
+    }
+    if has_writes {
+        main = main.evidence("make each fix in the project too: a later revision replaces what it changes");
+    }
+    findings.insert(0, main);
+    if !notices.is_empty() {
+        findings
+            .push(Finding::notice("ObjectNotice", id, "has objects that need attention").because(notices));
+    }
+    Ok(findings)
+}
+
+/// Returns what is not healthy about the objects. The others than workloads count when a rollout has applied them all.
+fn object_findings(cx: &Context<'_>, app: &App, phase: Phase) -> Vec<Finding> {
+    let is_settled = matches!(phase, Phase::Succeeded | Phase::RolledBack);
+    let mut ids: Vec<ObjectId> =
+        active_workloads(app).map(|it| workload_id(app, &it.kind, &it.name)).collect();
+    if is_settled || phase == Phase::Observing {
+        let is_listed = |id: &ObjectId| cx.registry().listed_kinds().any(|it| it == (&*id.group, &*id.kind));
+        let others: Vec<_> =
+            apps::objects(app).into_iter().filter(|id| is_listed(id) && !ids.contains(id)).collect();
+        ids.extend(others);
+    }
+    let mut findings: Vec<Finding> = ids.iter().flat_map(|id| cx.explain(id)).collect();
+    // During a rollout, the status names an object before it is created, and after it is pruned.
+    findings.retain(|it| it.verdict != Verdict::Healthy && (is_settled || it.reason != "NotFound"));
+    findings
+}
+
+/// Returns why the Job has failed that has failed the last revision. Unlike other workloads, it outlasts a rollback.
+fn failed_job(cx: &Context<'_>, app: &App, status: &AppStatus) -> Vec<Finding> {
+    let Some(last) = status.revisions.last() else { return Vec::new() };
+    let workload = last.workload.as_deref().and_then(|it| it.split_once('/'));
+    let Some((_, name)) = workload.filter(|(kind, _)| kind.eq_ignore_ascii_case("Job")) else {
+        return Vec::new();
+    };
+    let mut causes = cx.causes(&workload_id(app, "Job", name));
+    causes.retain(|cause| cause.reason != "NotFound");
+    causes
+}
+
+fn with_remedy(finding: Finding, status: &AppStatus) -> Finding {
+    let finding = finding.fix(Fix::guess("remove the cause in the project, and run orlop deploy again"));
+    let Some(earlier) = status.revisions.last().and_then(|last| status.fallback(last.number)) else {
+        return finding;
+    };
+    let command =
+        format!("orlop rollout undo {} --to-revision={}", finding.object.arguments(), earlier.number);
+    let fix = Fix::guess(format!("give up the change, and declare revision {} again", earlier.number))
+        .command(command);
+    let is_running = earlier.number == status.target_revision;
+    finding.fix(if is_running { fix } else { fix.risk(Risk::RestartsPods) })
+}
+
+/// Returns why a Service of an App selects no pod, if its workload is not applied yet or is a Job.
+pub(super) fn service_without_pods(cx: &Context<'_>, service: &Service) -> Option<Finding> {
+    let (app, id) = (owner(cx, service)?, ObjectId::of(service));
+    let (status, label) = (app.status.as_ref()?, service.label(SERVICE_LABEL));
+    match status.state_without_pods(label) {
+        Some(WorkloadState::Completed) => {
+            return Some(Finding::healthy(
+                "JobCompleted",
+                id,
+                "has no endpoints, because its Job has completed",
+            ));
+        }
+        Some(_) => {
+            return Some(Finding::starting(
+                "NoEndpoints",
+                id,
+                "has no endpoints until its App starts its workload",
+            ));
+        }
+        None => {}
+    }
+    let workload = status.workloads.iter().find(|workload| Some(workload.service.as_str()) == label)?;
+    let cause = match workload.state {
+        WorkloadState::Waiting => ObjectId::of::<App>(&app),
+        _ if workload.kind == "Job" => workload_id(&app, &workload.kind, &workload.name),
+        _ => return None,
+    };
+    Some(effect("NoEndpoints", id, "has no endpoints", cx.causes(&cause)))
+}
+
+fn owner(cx: &Context<'_>, service: &Service) -> Option<Arc<App>> {
+    let owner = ObjectId::of_owner(service.namespace(), service.controller()?);
+    if !owner.is::<App>() || !cx.may(&Permission::new("get", GROUP, APPS, &owner.namespace), &owner.name) {
+        return None;
+    }
+    cx.get::<App>(&owner.namespace, &owner.name).ok()?
+}
+
+#[test]
+fn fixtures() {
+    crate::fixture::check(include_str!("testdata/app.txt"));
+}
