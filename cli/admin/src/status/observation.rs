@@ -58,6 +58,7 @@ sources! {
     NODE_LEASES = leases("node-leases", "kube-node-lease");
     LEASES = leases("leases", leader_records::NAMESPACE);
     PODS = source("", "pods");
+    APPS = source(orlop_registry::GROUP, orlop_registry::APPS);
     DEPLOYMENTS = source("apps", "deployments");
     STATEFUL_SETS = source("apps", "statefulsets");
     DAEMON_SETS = source("apps", "daemonsets");
@@ -211,6 +212,14 @@ impl Observation {
     /// Whether the server is known to be another distribution of Kubernetes.
     pub fn is_other_distribution(&self) -> bool {
         self.server.version.as_ref().is_ok_and(|version| !version.contains("orlop"))
+    }
+
+    /// Whether the cluster has objects of a resource of Orlop, or may have some. Other distributions do not serve it.
+    pub fn may_have(&self, source: Source) -> bool {
+        match self.objects(source) {
+            Ok(objects) => !objects.is_empty(),
+            Err(failure) => failure.cause != Cause::NotFound && !self.is_other_distribution(),
+        }
     }
 
     /// Whether the server is still working on its first list of problems.

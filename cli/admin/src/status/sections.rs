@@ -2,11 +2,12 @@
 
 use std::cmp::Reverse;
 
-use super::observation::{Observation, Reading};
+use super::observation::{APPS, IMAGES, Observation, Reading};
 use super::report::{NamedSection, Report, Section};
 
 mod alerts;
 mod api_server;
+pub mod apps;
 mod backups;
 mod certificates;
 mod claims;
@@ -32,6 +33,7 @@ const SECTIONS: &[(&str, &str, Check)] = &[
     ("components", "Components", components::check),
     ("nodes", "Nodes", nodes::check),
     (network::KEY, "Network", network::check),
+    (apps::KEY, "Apps", apps::check),
     ("workloads", "Workloads", workloads::check),
     ("jobs", "Jobs", jobs::check),
     ("claims", "Claims", claims::check),
@@ -55,7 +57,8 @@ pub fn report(observation: &Observation) -> Report {
     };
     let sections = SECTIONS.iter().filter(|(key, ..)| match *key {
         network::KEY => network::exists(observation),
-        images::KEY => images::exists(observation),
+        apps::KEY => observation.may_have(APPS),
+        images::KEY => observation.may_have(IMAGES),
         _ => true,
     });
     Report { time: observation.server.now, sections: sections.map(evaluate).collect() }

@@ -5,19 +5,11 @@ use registry_core::image::ImageStatus;
 use serde::Deserialize as _;
 use serde_json::Value;
 
-use crate::status::observation::{Cause, IMAGES, Observation, Reading};
+use crate::status::observation::{IMAGES, Observation, Reading};
 use crate::status::report::{Finding, Health, Section};
 
 /// Key of the section.
 pub const KEY: &str = "images";
-
-/// Whether the cluster has images, or may have some. Other distributions do not serve the resource.
-pub fn exists(observation: &Observation) -> bool {
-    match observation.objects(IMAGES) {
-        Ok(images) => !images.is_empty(),
-        Err(failure) => failure.cause != Cause::NotFound && !observation.is_other_distribution(),
-    }
-}
 
 /// Checks that each image is available, and has a second copy if the cluster has a second node.
 pub fn check(observation: &Observation) -> Reading<Section> {

@@ -3,6 +3,8 @@
 use api::component::json;
 use api::cron::{self, Schedule};
 use api::time::{self, human_duration};
+use api_typed::app::App;
+use explain_core::apps::active_workloads;
 use jiff::SignedDuration;
 use jiff::tz::TimeZone;
 use serde_json::Value;
@@ -24,7 +26,9 @@ pub fn check(observation: &Observation) -> Reading<Section> {
     let mut results = Vec::new();
     for job in observation.objects(JOBS)?.values() {
         let cron_jobs = observation.in_namespace(CRON_JOBS, fields::namespace(job))?;
-        if !cron_jobs.iter().any(|cron_job| is_controlled_by(job, cron_job)) {
+        if !cron_jobs.iter().any(|cron_job| is_controlled_by(job, cron_job))
+            && !is_earlier_run(observation, job)
+        {
             results.push(check_job(observation, job)?.map(|it| it.about("Job", job)));
         }
     }
@@ -32,6 +36,13 @@ pub fn check(observation: &Observation) -> Reading<Section> {
         results.push(check_cron_job(observation, cron_job)?.map(|it| it.about("CronJob", cron_job)));
     }
     Ok(Section::counting(results, "ok"))
+}
+
+/// Whether a Job has failed in another revision than the one that its App runs. The App says whether that matters.
+fn is_earlier_run(observation: &Observation, job: &Value) -> bool {
+    let is_active =
+        |app: &App| active_workloads(app).any(|it| it.kind == "Job" && it.name == fields::name(job));
+    failure(job).is_some() && super::apps::owner(observation, job).is_some_and(|app| !is_active(&app))
 }
 
 fn failure(job: &Value) -> Option<&Value> {

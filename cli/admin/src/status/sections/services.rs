@@ -2,8 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use api::component::idle::{IDLE_AFTER, SCALED_TO_ZERO, ScaledToZero};
 use api::component::json;
 use api::selector::LabelSelector;
+use api_typed::app::{SERVICE_LABEL, WorkloadState};
 use serde_json::Value;
 
 use crate::status::fields::{self, items, number, text_at};
@@ -23,7 +25,7 @@ pub fn check(observation: &Observation) -> Reading<Section> {
         let key = (fields::namespace(service), fields::name(service));
         let is_served =
             service["spec"]["type"] == "ExternalName" || ready.as_ref().map_err(Clone::clone)?.contains(&key);
-        let unserved = if is_served { None } else { Some(missing_endpoints(observation, &index, service)?) };
+        let unserved = if is_served { None } else { missing_endpoints(observation, &index, service)? };
         let findings = unserved.into_iter().chain(check_address(observation, service));
         results.push(findings.max_by_key(|it| it.health).map(|it| it.about("Service", service)));
     }
@@ -46,14 +48,15 @@ fn check_address(observation: &Observation, service: &Value) -> Option<Finding> 
         .then(|| Health::problem_if(is_overdue).finding("NoAddress", "the load balancer has no address"))
 }
 
-/// Returns why a Service has no ready endpoint.
+/// Returns why a Service has no ready endpoint; `None` if it is idle, or its Job has completed.
 fn missing_endpoints(
     observation: &Observation,
     index: &Reading<PodIndex<'_>>,
     service: &Value,
-) -> Reading<Finding> {
-    let finding =
-        |health: Health, why: &str| Ok(health.finding("NoEndpoints", format!("no ready endpoint: {why}")));
+) -> Reading<Option<Finding>> {
+    let finding = |health: Health, why: &str| {
+        Ok(Some(health.finding("NoEndpoints", format!("no ready endpoint: {why}"))))
+    };
     let selector = &service["spec"]["selector"];
     if selector.as_object().is_none_or(|it| it.is_empty()) {
         return finding(Health::Warning, "it has no selector");
@@ -75,11 +78,21 @@ fn missing_endpoints(
     for source in [DEPLOYMENTS, STATEFUL_SETS, DAEMON_SETS] {
         let workloads = observation.in_namespace(source, fields::namespace(service))?;
         for workload in workloads.into_iter().filter(|it| has_labels(&it["spec"]["template"], selector)) {
+            if is_idle(service, workload) {
+                return Ok(None);
+            }
             desired.push(
                 number(workload, "/spec/replicas") + number(workload, "/status/desiredNumberScheduled"),
             );
             changed = changed.max(fields::spec_changed(workload));
         }
+    }
+    let status =
+        super::apps::owner(observation, service).and_then(|app| app.status).filter(|_| desired.is_empty());
+    match status.and_then(|it| it.state_without_pods(service["metadata"]["labels"][SERVICE_LABEL].as_str())) {
+        Some(WorkloadState::Completed) => return Ok(None),
+        Some(_) => return finding(Health::Progressing, "its App has not started its workload yet"),
+        None => {}
     }
     if desired.iter().max() == Some(&0) {
         finding(Health::Warning, "its workload is scaled to zero")
@@ -89,6 +102,14 @@ fn missing_endpoints(
     } else {
         finding(Health::problem_if(observation.age(changed) > REACTION_TIME), "its selector matches no pod")
     }
+}
+
+/// Whether a workload is scaled to zero until the gateway gets a request for the Service.
+fn is_idle(service: &Value, workload: &Value) -> bool {
+    let record = workload["metadata"]["annotations"][SCALED_TO_ZERO].as_str();
+    let idle = ScaledToZero::of(workload["spec"]["replicas"].as_i64(), record);
+    idle.is_some_and(|idle| idle.service == fields::name(service))
+        && service["metadata"]["annotations"][IDLE_AFTER].is_string()
 }
 
 /// Returns the namespaces and names of the Services that have a ready endpoint.
