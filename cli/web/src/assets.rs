@@ -29,6 +29,7 @@ const FILES: &[(&str, &str)] = files![
     "terminal.html",
     "terminal.js",
     "components/actions.js",
+    "components/apps.js",
     "components/basics.js",
     "components/diagram.js",
     "components/findings.js",

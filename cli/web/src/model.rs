@@ -13,6 +13,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 mod applications;
+pub mod apps;
 pub mod images;
 pub mod network;
 pub mod nodes;
@@ -31,6 +32,8 @@ pub struct Model {
     pub overview: overview::Overview,
     /// Applications, those with a problem first.
     pub applications: Vec<applications::Application>,
+    /// Apps, those with a problem first.
+    pub apps: Reading<Vec<apps::App>>,
     /// Why applications or parts of them are missing.
     pub application_gaps: Vec<String>,
     /// Why a pod that reports to be ready may not be.
@@ -78,6 +81,7 @@ impl Model {
         Self {
             overview: overview::Overview::of(observation, &report),
             applications: applications::all(observation, &marks, known_pods),
+            apps: apps::all(observation, &marks),
             application_gaps: applications::gaps(observation),
             pod_gaps: pods::gaps(observation),
             nodes: nodes::all(observation, &marks, known_pods),
@@ -88,14 +92,15 @@ impl Model {
         }
     }
 
-    /// Returns each object once: the parts of applications, then nodes, pods and images.
+    /// Returns each object once: Apps, the parts of applications, then nodes, pods and images.
     pub fn items(&self) -> impl Iterator<Item = &Item> {
         let mut seen = BTreeSet::new();
         let nodes = self.nodes.iter().flatten().map(|node| &node.item);
         let pods = self.pods.iter().flatten().map(|pod| &pod.item);
         let parts = self.applications.iter().flat_map(applications::Application::items);
         let images = self.images.iter().flatten().map(|image| &image.item);
-        parts.chain(nodes).chain(pods).chain(images).filter(move |item| seen.insert(&item.id))
+        let apps = self.apps.iter().flatten().map(|app| &app.item);
+        apps.chain(parts).chain(nodes).chain(pods).chain(images).filter(move |item| seen.insert(&item.id))
     }
 }
 

@@ -26,6 +26,7 @@ pub async fn run(name: &str, mut stream: Stream) -> Result<()> {
     match name {
         "action" => actions::run(&mut stream).await,
         "applications" => cluster::applications(&stream).await,
+        "apps" => cluster::apps(&stream).await,
         "builds" => cluster::builds(&stream).await,
         "events" => events::run(&stream).await,
         "history" => measurements::history(&stream).await,

@@ -1,5 +1,6 @@
 // Tab with the answer of `orlop why`, the application around an object, its pods and its main fields.
 
+import { AppTable } from "/components/apps.js";
 import { Age, Code, Gaps, Loaded, ObjectLink, Section } from "/components/basics.js";
 import { Diagram } from "/components/diagram.js";
 import { Finding, Fixes } from "/components/findings.js";
@@ -19,6 +20,7 @@ export function Summary({ id, data, offered }) {
   const hasData = !id.group && ["Secret", "ConfigMap"].includes(id.kind) && object.data;
   return html`
     <${Why} id=${id} />
+    ${id.group === "orlop.dev" && id.kind === "App" && html`<${AppTable} object=${id} />`}
     ${applications?.length > 0 && html`
       <${Diagram} applications=${applications} namespace=${id.namespace} />
       <${Gaps} gaps=${offered.includes("pods") ? gaps : [...gaps, ...caveats]} />

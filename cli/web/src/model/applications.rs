@@ -10,6 +10,7 @@ use admin::status::observation::{
 };
 use admin::status::pod_index::{PodIndex, has_labels};
 use admin::status::report::Health;
+use api::component::idle::{SCALED_TO_ZERO, ScaledToZero};
 use api::component::revision::POD_TEMPLATE_HASH;
 use api::selector::LabelSelector;
 use explain_core::ObjectId;
@@ -185,6 +186,11 @@ fn absent(observation: &Observation, source: Source, id: ObjectId) -> Item {
     Item { id, health, message: message.to_owned(), detail: message.to_owned() }
 }
 
+fn is_idle(workload: &Value) -> bool {
+    let record = workload["metadata"]["annotations"][SCALED_TO_ZERO].as_str();
+    ScaledToZero::of(workload["spec"]["replicas"].as_i64(), record).is_some()
+}
+
 // === impl Workload ===
 
 impl<'a> Workload<'a> {
@@ -206,6 +212,7 @@ impl<'a> Workload<'a> {
         item.detail = match (desired, object["spec"]["schedule"].as_str()) {
             (_, Some(schedule)) => schedule.to_owned(),
             _ if item.health == Health::Unknown => "state unknown".to_owned(),
+            _ if is_idle(object) => "idle".to_owned(),
             (Some(desired), _) => format!("{ready} of {desired} ready"),
             (None, None) => format!("{} succeeded", fields::number(object, "/status/succeeded")),
         };

@@ -2,7 +2,7 @@
 
 use admin::status::fetch::entry;
 use admin::status::observation::{
-    Cause, DEPLOYMENTS, ENDPOINT_SLICES, IMAGES, INGRESSES, LEASES, NODES, PODS, ReadFailure, SERVICES,
+    APPS, Cause, DEPLOYMENTS, ENDPOINT_SLICES, IMAGES, INGRESSES, LEASES, NODES, PODS, ReadFailure, SERVICES,
     SOURCES, ServerReadings,
 };
 use serde_json::json;
@@ -186,4 +186,21 @@ fn only_a_build_that_has_succeeded_is_healthy() {
     assert_eq!(Model::of(&observation).builds.unwrap()[1].item.message, r"line 4: exit\u202e 2");
     observation.problems = failure();
     assert_eq!(health(&observation)[3], "unknown");
+}
+
+#[test]
+fn a_rolled_back_app_is_listed_with_its_objects_and_is_a_problem() {
+    let mut observation = shop(0);
+    let status = json!({
+        "phase": "RolledBack", "targetRevision": 1, "revisions": [{"number": 2, "phase": "RolledBack"}],
+        "objects": [{"group": "apps", "kind": "Deployment", "name": "web"}],
+    });
+    put(&mut observation, APPS, "shop", json!({"spec": {}, "status": status}));
+    let model = Model::of(&observation);
+    assert!(model.overview.state.sentence.starts_with("App shop: has failed in revision 2"));
+    let app = &json!(model.apps.unwrap())[0];
+    let found = json!([app["health"], app["detail"], app["revision"], app["objects"][0]["id"]["name"]]);
+    assert_eq!(found, json!(["problem", "RolledBack", 1, "web"]));
+    observation.lists.insert(APPS, failure());
+    assert!(Model::of(&observation).apps.is_err());
 }

@@ -41,6 +41,18 @@ pub async fn applications(stream: &Stream) -> Result<()> {
     stream.follow_model(select).await
 }
 
+/// Sends a page of the Apps, or only `object`.
+pub async fn apps(stream: &Stream) -> Result<()> {
+    let paging: Paging = decode(&stream.params)?;
+    let object: Option<ObjectId> = decode(&stream.params["object"])?;
+    let select = |model: &Model| {
+        let apps =
+            read(&model.apps)?.iter().filter(|app| object.as_ref().is_none_or(|id| app.item.id == *id));
+        Ok(paging.select(10, apps, |app| app.item.search_text()))
+    };
+    stream.follow_model(select).await
+}
+
 /// Sends a page of the nodes, which is shorter with `brief`.
 pub async fn nodes(stream: &Stream) -> Result<()> {
     let paging: Paging = decode(&stream.params)?;
