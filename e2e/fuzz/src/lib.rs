@@ -9,6 +9,7 @@
 
 #![allow(clippy::expect_used, clippy::panic, reason = "a target fails by a panic")]
 
+mod compose;
 mod dockerfile;
 mod gateway;
 mod server;
@@ -37,6 +38,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "proxy_header", run: gateway::proxy_header },
     Target { name: "annotations", run: gateway::annotations },
     Target { name: "dockerfile", run: dockerfile::dockerfile },
+    Target { name: "compose", run: compose::compose },
 ];
 
 /// Runs one input with the target `name`.

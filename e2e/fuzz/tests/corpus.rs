@@ -125,4 +125,6 @@ macro_rules! targets {
     };
 }
 
-targets!(decode patch apply selector cel protobuf spdy request route proxy_header annotations dockerfile);
+targets! {
+    decode patch apply selector cel protobuf spdy request route proxy_header annotations dockerfile compose
+}

@@ -1,0 +1,54 @@
+//! Errors and warnings of the loader.
+
+use crate::node::{Location, Node};
+
+/// Reason why a project cannot be loaded, or a warning about it. Displays as `compose.yaml:12: message`.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
+#[error("{location}{}{message}", if location.file.is_empty() { "" } else { ": " })]
+pub struct Diagnostic {
+    /// The place to change.
+    pub location: Location,
+    /// What is wrong, and what to do.
+    pub message: String,
+}
+
+impl Diagnostic {
+    /// Returns a diagnostic about a node.
+    pub(crate) fn at(node: &Node, message: impl Into<String>) -> Self {
+        Self { location: node.location.clone(), message: message.into() }
+    }
+
+    /// Returns a diagnostic about a place in a file.
+    pub(crate) fn new(location: &Location, message: impl Into<String>) -> Self {
+        Self { location: location.clone(), message: message.into() }
+    }
+
+    /// Puts the path of the key, such as `services.web.ports[0]`, before the message.
+    pub(crate) fn below(self, path: &str) -> Self {
+        if path.is_empty() { self } else { Self { message: format!("{path}: {}", self.message), ..self } }
+    }
+
+    /// Returns a diagnostic that concerns no file.
+    pub(crate) fn general(message: impl Into<String>) -> Self {
+        Self { location: Location::default(), message: message.into() }
+    }
+}
+
+pub(crate) type Result<T, E = Diagnostic> = std::result::Result<T, E>;
+
+/// Returns the path of a key of the mapping at `path`.
+pub(crate) fn key_path(path: &str, key: &str) -> String {
+    // Each key below repeats this part, so a long one would take quadratic time.
+    let key: String = key.chars().take(128).collect();
+    if path.is_empty() { key } else { format!("{path}.{key}") }
+}
+
+/// Returns `; did you mean "x"?` if one of `known` is similar to `name`, and otherwise `; ` and `remedy`.
+pub(crate) fn suggest<'a>(name: &str, known: impl IntoIterator<Item = &'a str>, remedy: &str) -> String {
+    let name: String = name.chars().take(64).flat_map(char::to_lowercase).collect();
+    let known = known.into_iter().filter(|known| known.len() <= 64);
+    match known.map(|known| (strsim::osa_distance(&name, known), known)).min() {
+        Some((distance, known)) if distance <= name.len().div_ceil(4) => format!("; did you mean {known:?}?"),
+        _ => format!("; {remedy}"),
+    }
+}

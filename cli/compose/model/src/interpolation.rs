@@ -1,0 +1,138 @@
+//! Variables in values: `$NAME`, `${NAME}`, and `${NAME:-default}` with the operators `-`, `+` and `?`.
+
+use crate::context::{Context, MAX_DEPTH, Variables};
+use crate::error::{Diagnostic, Result};
+use crate::node::{Location, Node, Value};
+
+/// Sets of variables. The first one that has a name wins.
+pub(crate) type Scopes<'a> = &'a [&'a Variables];
+
+pub(crate) fn lookup<'a>(scopes: Scopes<'a>, name: &str) -> Option<&'a str> {
+    scopes.iter().find_map(|scope| scope.get(name)).map(String::as_str)
+}
+
+/// Replaces the variables in all strings below `node`, except in keys.
+pub(crate) fn interpolate(cx: &mut Context<'_>, node: &mut Node, variables: &Variables) -> Result<()> {
+    if let Value::String(text) = &mut node.value {
+        *text = substitute(cx, text, &[variables], &node.location)?;
+    }
+    node.children_mut().into_iter().try_for_each(|child| interpolate(cx, child, variables))
+}
+
+/// Returns `text` with the values of its variables.
+pub(crate) fn substitute(
+    cx: &mut Context<'_>,
+    text: &str,
+    scopes: Scopes<'_>,
+    at: &Location,
+) -> Result<String> {
+    let mut substitution = Substitution { cx, scopes, location: at, output: String::new() };
+    substitution.text(text, 0)?;
+    Ok(substitution.output)
+}
+
+struct Substitution<'a, 'b> {
+    cx: &'a mut Context<'b>,
+    scopes: Scopes<'a>,
+    location: &'a Location,
+    output: String,
+}
+
+impl Substitution<'_, '_> {
+    fn text(&mut self, mut text: &str, depth: usize) -> Result<()> {
+        if depth > MAX_DEPTH {
+            return Err(self.error(format!("variables are nested more than {MAX_DEPTH} deep")));
+        }
+        while let Some((before, after)) = text.split_once('$') {
+            self.output.push_str(before);
+            let (name, rest) = split_name(after);
+            if after.starts_with('{') {
+                let end = closing_brace(after).ok_or_else(|| self.invalid())?;
+                self.braced(&after[1..end], depth)?;
+                text = &after[end + 1..];
+            } else if name.is_empty() {
+                self.output.push('$');
+                text = after.strip_prefix('$').unwrap_or(after);
+            } else {
+                self.variable(name)?;
+                text = rest;
+            }
+        }
+        self.output.push_str(text);
+        Ok(())
+    }
+
+    /// Adds the value of what is between `${` and `}`.
+    fn braced(&mut self, expression: &str, depth: usize) -> Result<()> {
+        let (name, rest) = split_name(expression);
+        if name.is_empty() {
+            return Err(self.invalid());
+        }
+        if rest.is_empty() {
+            return self.variable(name);
+        }
+        let is_set =
+            lookup(self.scopes, name).is_some_and(|value| !value.is_empty() || !rest.starts_with(':'));
+        match (rest.strip_prefix(':').unwrap_or(rest).split_at_checked(1), is_set) {
+            (Some(("-" | "?", _)), true) => self.variable(name),
+            (Some(("-", text)), false) | (Some(("+", text)), true) => self.text(text, depth + 1),
+            (Some(("+", _)), false) => Ok(()),
+            (Some(("?", reason)), false) => {
+                self.output.clear();
+                self.text(reason, depth + 1)?;
+                let reason = if reason.is_empty() { String::new() } else { format!(" ({})", self.output) };
+                let remedy = "set it in .env or in the environment";
+                Err(self.error(format!("the required variable {name} has no value{reason}; {remedy}")))
+            }
+            _ => Err(self.invalid()),
+        }
+    }
+
+    fn variable(&mut self, name: &str) -> Result<()> {
+        let value = lookup(self.scopes, name);
+        self.cx.allocate(value.map_or(0, str::len), self.location)?;
+        self.output.push_str(value.unwrap_or_default());
+        if value.is_none() && self.cx.unset_variables.insert(name.to_owned()) {
+            let remedy = "set it in .env, or write $$ for a literal $";
+            self.cx.warn(self.location, format!("the variable {name} is not set, so it is empty; {remedy}"));
+        }
+        Ok(())
+    }
+
+    /// Returns the error for bad syntax. It does not quote the text, which may be a password.
+    fn invalid(&self) -> Diagnostic {
+        self.error(
+            "invalid variable after `${`; write ${NAME} or ${NAME:-default}, or $$ for a literal $".into(),
+        )
+    }
+
+    fn error(&self, message: String) -> Diagnostic {
+        Diagnostic::new(self.location, message)
+    }
+}
+
+/// Splits `text` after the name that it starts with, which may be empty.
+fn split_name(text: &str) -> (&str, &str) {
+    if text.starts_with(|first: char| first.is_ascii_digit()) {
+        return ("", text);
+    }
+    text.split_at(text.find(|it: char| !it.is_ascii_alphanumeric() && it != '_').unwrap_or(text.len()))
+}
+
+/// Returns the index of the brace that closes the one at the start, or else of the last one in the line.
+fn closing_brace(text: &str) -> Option<usize> {
+    let (mut open, mut last, mut follows_opening) = (0_usize, None, false);
+    for (index, byte) in text.bytes().enumerate().take_while(|(_, byte)| *byte != b'\n') {
+        if byte == b'}' {
+            last = Some(index);
+        }
+        // Compose does not count a brace that directly follows an opening one.
+        match (byte, std::mem::take(&mut follows_opening)) {
+            (b'{', false) => (open, follows_opening) = (open + 1, true),
+            (b'}', false) if open <= 1 => break,
+            (b'}', false) => open -= 1,
+            _ => {}
+        }
+    }
+    last
+}

@@ -1,0 +1,192 @@
+//! The steps from the files to a project.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use serde::de::DeserializeOwned;
+
+use crate::consistency::{check_definitions, check_services, entries, references};
+use crate::context::{Context, Variables};
+use crate::discovery::{Discovered, discover};
+use crate::documents::{Source, combine};
+use crate::error::{Diagnostic, Result, suggest};
+use crate::node::{Location, Node, Value};
+use crate::options::{Files, Options};
+use crate::project::{FileObject, Network, Project, Volume};
+use crate::schema::PROJECT;
+use crate::service::Service;
+use crate::{defaults, dotenv};
+
+/// Returns the Compose files of a project, in the order in which they are merged. Without one, the list is empty.
+pub fn find_files(options: &Options, files: &dyn Files) -> Result<Vec<PathBuf>, Diagnostic> {
+    Ok(discover(&mut Context::new(options, files))?.files)
+}
+
+/// Returns the name of a project. Its files must be YAML, but need not be a valid project.
+pub fn project_name(options: &Options, files: &dyn Files) -> Result<String, Diagnostic> {
+    let cx = &mut Context::new(options, files);
+    discover(cx)?.name(cx)
+}
+
+/// Loads a project like `docker compose config`. Returns the first error.
+pub fn load(options: &Options, files: &dyn Files) -> Result<Project, Diagnostic> {
+    let mut cx = Context::new(options, files);
+    let discovered = discover(&mut cx)?;
+    let Some(first_file) = discovered.files.first().map(|file| cx.location(file)) else {
+        let directory = discovered.directory.display();
+        return Err(Diagnostic::general(format!(
+            "no compose.yaml in {directory} or above; name a file with --file"
+        )));
+    };
+    let name = discovered.name(&mut cx)?;
+    let Discovered { files, directory, mut variables } = discovered;
+    variables.insert("COMPOSE_PROJECT_NAME".into(), name.clone());
+
+    let named_at = Location::default();
+    let source =
+        Source { files: &files, directory: &directory, variables: &variables, included_by: &[], named_at };
+    let mut root = combine(&mut cx, &source)?;
+    if root.entries().next().is_none() {
+        return Err(Diagnostic::new(&first_file, "the file is empty; add `services`"));
+    }
+    check_definitions(&mut root)?;
+    defaults::add(&mut root, &name);
+    defaults::remove_empty(&mut root, &PROJECT);
+    let disabled_services = select_services(&mut root, options, &variables)?;
+    check_services(&root, &disabled_services)?;
+    remove_unused(&mut root);
+    for service in root.select("services.*") {
+        add_env_files(&mut cx, service, &variables)?;
+        add_label_files(&mut cx, service)?;
+    }
+
+    let mut services = typed(&root, "services", |it: &mut Service| &mut it.source)?;
+    for (name, service) in &mut services {
+        service.name.clone_from(name);
+        service.depends_on.retain(|name, _| !disabled_services.contains(name));
+    }
+    Ok(Project {
+        name,
+        directory,
+        compose_files: files,
+        files_read: cx.contents.into_keys().filter(|path| path != Path::new("-")).collect(),
+        environment: variables,
+        services,
+        disabled_services,
+        networks: typed(&root, "networks", |it: &mut Network| &mut it.source)?,
+        volumes: typed(&root, "volumes", |it: &mut Volume| &mut it.source)?,
+        secrets: typed(&root, "secrets", |it: &mut FileObject| &mut it.source)?,
+        configs: typed(&root, "configs", |it: &mut FileObject| &mut it.source)?,
+        source: root,
+        warnings: cx.warnings.into_iter().collect(),
+    })
+}
+
+/// Returns the entries of a top-level section, each with its node in the field that `source` returns.
+fn typed<T: DeserializeOwned>(
+    root: &Node,
+    section: &str,
+    source: fn(&mut T) -> &mut Node,
+) -> Result<BTreeMap<String, T>> {
+    let read = |(name, node): (&str, &Node)| {
+        let mut entry = serde_json::from_value(node.to_json())
+            .map_err(|error| Diagnostic::at(node, format!("{section}.{name}: {error}")))?;
+        source(&mut entry).clone_from(node);
+        Ok((name.to_owned(), entry))
+    };
+    entries(root, section).map(read).collect()
+}
+
+/// Removes the services that are not active, and returns their names.
+fn select_services(root: &mut Node, options: &Options, variables: &Variables) -> Result<BTreeSet<String>> {
+    fn profiles_of(service: &Node) -> Vec<&str> {
+        service.get("profiles").into_iter().flat_map(Node::items).filter_map(Node::as_str).collect()
+    }
+    let services = BTreeMap::from_iter(entries(root, "services"));
+    let mut profiles = BTreeSet::from_iter(options.profiles.iter().map(String::as_str));
+    if profiles.is_empty() {
+        profiles
+            .extend(variables.get("COMPOSE_PROFILES").map_or("", String::as_str).split(',').map(str::trim));
+    }
+    for name in &options.services {
+        profiles.extend(profiles_of(services.get(name.as_str()).ok_or_else(|| {
+            let remedy = suggest(name, services.keys().copied(), "use a name below `services`");
+            Diagnostic::general(format!("the project has no service {name:?}{remedy}"))
+        })?));
+    }
+    let is_enabled = |service: &Node| {
+        let own = profiles_of(service);
+        own.is_empty() || profiles.contains("*") || own.iter().any(|profile| profiles.contains(profile))
+    };
+    let mut pending = Vec::from_iter(options.services.iter().map(String::as_str));
+    if pending.is_empty() {
+        pending.extend(services.keys());
+    }
+    let mut disabled = BTreeSet::from_iter(services.keys().map(|name| (*name).to_owned()));
+    while let Some(name) = pending.pop() {
+        if let Some(service) = services.get(name).filter(|it| disabled.contains(name) && is_enabled(it)) {
+            disabled.remove(name);
+            pending.extend(entries(service, "depends_on").map(|dependency| dependency.0));
+        }
+    }
+    root.select("services").into_iter().for_each(|all| all.retain(|name, _| !disabled.contains(name)));
+    Ok(disabled)
+}
+
+/// Removes the networks, volumes, secrets, configs and models that no active service uses.
+fn remove_unused(root: &mut Node) {
+    let used = entries(root, "services").flat_map(|(_, service)| references(service));
+    let used = BTreeSet::from_iter(used.map(|reference| (reference.section, reference.name.to_owned())));
+    for section in ["networks", "volumes", "secrets", "configs", "models"] {
+        let Some(mut all) = root.remove(section) else { continue };
+        all.retain(|name, _| used.contains(&(section, name.to_owned())));
+        if all.entries().next().is_some() {
+            root.insert(section, all);
+        }
+    }
+}
+
+/// Replaces `env_file` by the variables of its files that `environment` does not have.
+fn add_env_files(cx: &mut Context<'_>, service: &mut Node, variables: &Variables) -> Result<()> {
+    let Some(files) = service.remove("env_file") else { return Ok(()) };
+    let own =
+        entries(service, "environment").filter_map(|(name, it)| Some((name.to_owned(), it.scalar_text()?)));
+    let (scopes, mut found) = ([variables, &own.collect()], Variables::new());
+    for file in files.items() {
+        let path = Path::new(file.text("path"));
+        let text = if file.get("required").is_none() || file.is_true("required") {
+            Some(cx.read(path, &file.location)?)
+        } else {
+            cx.read_optional(path, &file.location)?
+        };
+        let parse = if file.text("format") == "raw" { dotenv::parse_raw } else { dotenv::parse };
+        parse(cx, path, text.as_deref().unwrap_or_default(), &scopes, &mut found)?;
+    }
+    add_missing(service, "environment", found, &files);
+    Ok(())
+}
+
+fn add_label_files(cx: &mut Context<'_>, service: &mut Node) -> Result<()> {
+    let Some(files) = service.get("label_file").cloned() else { return Ok(()) };
+    let mut found = Variables::new();
+    for file in files.items() {
+        let path = Path::new(file.as_str().unwrap_or_default());
+        let text = cx.read(path, &file.location)?;
+        dotenv::parse(cx, path, &text, &[], &mut found)?;
+    }
+    add_missing(service, "labels", found, &files);
+    Ok(())
+}
+
+/// Adds the pairs that the mapping at `key` does not have, with the location of `origin`.
+fn add_missing(service: &mut Node, key: &str, pairs: Variables, origin: &Node) {
+    let mut all = service.remove(key).unwrap_or_else(|| origin.with(Value::Null));
+    for (name, value) in pairs {
+        if all.get(&name).is_none() {
+            all.insert(&name, origin.with(value));
+        }
+    }
+    if !all.is_null() {
+        service.insert(key, all);
+    }
+}
