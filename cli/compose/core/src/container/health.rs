@@ -1,0 +1,100 @@
+//! Probes. There is no liveness probe, because Docker does not restart an unhealthy container.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use super::escaped;
+use crate::context::seconds;
+use crate::member::Member;
+use crate::workload::Kind;
+
+/// Docker's default interval and timeout.
+const DEFAULT_DURATION: Duration = Duration::from_secs(30);
+const DEFAULT_RETRIES: u64 = 3;
+
+/// The healthcheck of a service, completed with that of its image. Durations are in seconds.
+pub(crate) struct Healthcheck {
+    command: Vec<String>,
+    interval: i32,
+    timeout: i32,
+    retries: i32,
+    start_period: i32,
+    start_interval: i32,
+}
+
+/// Returns whether `healthcheck` turns all probes off.
+pub(crate) fn is_disabled(member: &Member<'_>) -> bool {
+    member
+        .service
+        .healthcheck
+        .as_ref()
+        .is_some_and(|it| it.disable || it.test.first().is_some_and(|it| it == "NONE"))
+}
+
+/// Returns the startup probe and the readiness probe.
+pub(super) fn probes(member: &Member<'_>, kind: Kind) -> Option<(Value, Value)> {
+    let probe = |handler: &Value, period: i32, timeout: i32, failures: i32| {
+        let mut probe =
+            json!({"periodSeconds": period, "timeoutSeconds": timeout, "failureThreshold": failures});
+        if let (Some(probe), Some(handler)) = (probe.as_object_mut(), handler.as_object()) {
+            probe.extend(handler.clone());
+        }
+        probe
+    };
+    if let Some(check) = Healthcheck::of(member, kind) {
+        let handler = json!({"exec": {"command": escaped(&check.command)}});
+        let startup = probe(&handler, check.start_interval, check.timeout, i32::MAX);
+        return Some((startup, probe(&handler, check.interval, check.timeout, check.retries)));
+    }
+    // Without a probe, an update would send requests to a pod that does not listen yet. Of several published ports, some
+    // may never be opened.
+    let targets = member.ports.published_targets();
+    let port = member.http_port.or(targets.first().copied().filter(|_| targets.len() == 1));
+    let port = port.filter(|_| !is_disabled(member) && !matches!(kind, Kind::Job { .. }))?;
+    Some((probe(&json!({"tcpSocket": {"port": port}}), 1, 1, i32::MAX), Value::Null))
+}
+
+impl Healthcheck {
+    /// Returns `None` if there is none, or if it is that of an unknown image.
+    pub fn of(member: &Member<'_>, kind: Kind) -> Option<Self> {
+        let (service, config) = (member.service, member.image.config.as_ref());
+        // A Job often has the image of a server, whose check cannot succeed.
+        if is_disabled(member) || (service.healthcheck.is_none() && matches!(kind, Kind::Job { .. })) {
+            return None;
+        }
+        let own = service.healthcheck.clone().unwrap_or_default();
+        let image = config.and_then(|config| config.healthcheck.clone()).unwrap_or_default();
+        let test = if own.test.is_empty() { image.test.unwrap_or_default() } else { own.test };
+        let command = match test.split_first()? {
+            (form, words) if form == "CMD" && !words.is_empty() => words.to_vec(),
+            (form, words) if form == "CMD-SHELL" && !words.is_empty() => {
+                let shell = config.and_then(|config| config.shell.clone()).filter(|shell| !shell.is_empty());
+                [&shell.unwrap_or_else(|| vec!["/bin/sh".to_owned(), "-c".to_owned()]), words].concat()
+            }
+            _ => return None,
+        };
+        let duration = |own: Option<Duration>, nanos: u64, default: Duration| {
+            seconds(
+                [own.unwrap_or_default(), Duration::from_nanos(nanos)]
+                    .into_iter()
+                    .find(|it| !it.is_zero())
+                    .unwrap_or(default),
+            )
+        };
+        let retries = [own.retries.unwrap_or(0), image.retries].into_iter().find(|count| *count > 0);
+        Some(Self {
+            command,
+            interval: duration(own.interval, image.interval, DEFAULT_DURATION),
+            timeout: duration(own.timeout, image.timeout, DEFAULT_DURATION),
+            retries: i32::try_from(retries.unwrap_or(DEFAULT_RETRIES)).unwrap_or(i32::MAX),
+            start_period: duration(own.start_period, image.start_period, Duration::ZERO),
+            start_interval: duration(own.start_interval, 0, Duration::from_secs(1)),
+        })
+    }
+
+    /// Returns the seconds after which Docker would call a new container unhealthy.
+    pub fn deadline(&self) -> u32 {
+        self.start_period.saturating_add(self.interval.saturating_mul(self.retries)).unsigned_abs()
+    }
+}

@@ -1,0 +1,86 @@
+//! User, privileges and limits of a container's processes.
+
+use api_typed::container_options::{ContainerOptions, Ulimit};
+use compose_model::Service;
+use serde_json::{Value, json};
+
+use crate::context::{Context, Key};
+use crate::template::Template;
+
+/// Returns `securityContext`, and the options that Kubernetes has no fields for.
+pub(super) fn of(
+    cx: &mut Context<'_>,
+    service: &Service,
+    is_alone: bool,
+    template: &mut Template,
+) -> (Value, ContainerOptions) {
+    let key = Key::of(service);
+    let capabilities = |names: &[String]| -> Vec<String> {
+        names.iter().map(|name| name.to_ascii_uppercase().trim_start_matches("CAP_").to_owned()).collect()
+    };
+    let mut context = json!({
+        "capabilities": {"add": capabilities(&service.cap_add), "drop": capabilities(&service.cap_drop)},
+        "privileged": service.privileged.then_some(true),
+        "readOnlyRootFilesystem": service.read_only.then_some(true),
+    });
+    for (index, option) in service.security_opt.iter().enumerate() {
+        security_option(cx, option, &key.at("security_opt").at(index), &mut context);
+    }
+    let pids_limit =
+        service.deploy.as_ref().and_then(|deploy| deploy.resources.limits.pids).or(service.pids_limit);
+    let ulimits =
+        service.ulimits.iter().map(|(name, it)| (name.clone(), Ulimit { soft: it.soft, hard: it.hard }));
+    let mut options = ContainerOptions {
+        ulimits: ulimits.collect(),
+        stop_signal: service.stop_signal.clone(),
+        init: service.init == Some(true),
+        pids_limit: pids_limit.filter(|limit| *limit > 0),
+        oom_score_adj: service.oom_score_adj.map(|score| i32::try_from(score).unwrap_or(i32::MAX)),
+        ..ContainerOptions::default()
+    };
+    let id = |text: &str| text.parse::<i32>().ok().filter(|id| *id >= 0);
+    if let Some(user) =
+        service.user.as_deref().map(|user| user.trim_end_matches(':')).filter(|user| !user.is_empty())
+    {
+        match user.splitn(2, ':').map(id).collect::<Option<Vec<i32>>>() {
+            Some(ids) => {
+                (context["runAsUser"], context["runAsGroup"]) = (json!(ids.first()), json!(ids.get(1)))
+            }
+            None => options.user = Some(user.to_owned()),
+        }
+    }
+    // `supplementalGroups` applies to all containers of a pod.
+    match service.group_add.iter().map(|group| id(group)).collect::<Option<Vec<i32>>>().filter(|_| is_alone) {
+        Some(ids) => template.spec["securityContext"]["supplementalGroups"] = json!(ids),
+        None => options.groups = service.group_add.clone(),
+    }
+    if let Some(problem) = options.problem() {
+        let keys = [
+            ("user", "user"),
+            ("groups", "group_add"),
+            ("stopSignal", "stop_signal"),
+            ("oomScoreAdj", "oom_score_adj"),
+        ];
+        let (option, name) = keys
+            .into_iter()
+            .find(|(option, _)| problem.starts_with(option))
+            .unwrap_or(("ulimits", "ulimits"));
+        cx.refuse(&key.at(name), problem.trim_start_matches(option).trim_start_matches([':', ' ']));
+        options = ContainerOptions::default();
+    }
+    (context, options)
+}
+
+fn security_option(cx: &mut Context<'_>, option: &str, key: &Key<'_>, context: &mut Value) {
+    match option.split_once([':', '=']).unwrap_or((option, "true")) {
+        ("no-new-privileges", "true") if context["privileged"] == true => {
+            cx.refuse(key, "cannot be combined with privileged; remove one of them");
+        }
+        ("no-new-privileges", "true") => context["allowPrivilegeEscalation"] = json!(false),
+        ("seccomp", "unconfined") => context["seccompProfile"] = json!({"type": "Unconfined"}),
+        ("apparmor", "unconfined") => context["appArmorProfile"] = json!({"type": "Unconfined"}),
+        // These are the defaults, and nodes do not set SELinux labels.
+        ("no-new-privileges", "false") | ("seccomp", "builtin") | ("label", _) => {}
+        _ => cx.refuse(key, "is not supported; remove it, or use no-new-privileges, seccomp:unconfined or apparmor:unconfined"),
+    }
+}

@@ -1,0 +1,137 @@
+//! The extension `x-orlop` of a project, a service and a volume.
+
+use std::collections::BTreeMap;
+
+use api::quantity::Quantity;
+use compose_model::{Service, Value, parse_duration};
+
+use crate::context::{Context, Key, seconds};
+use crate::names;
+
+/// Key of the extension.
+pub(crate) const EXTENSION: &str = "x-orlop";
+
+#[derive(Default)]
+pub(crate) struct ProjectExtension<'a> {
+    pub issuer: Option<String>,
+    pub auto_rollback: Option<bool>,
+    pub progress_deadline: Option<u32>,
+    pub observation: Option<u32>,
+    /// By the path of a directory, as written.
+    pub mounts: BTreeMap<&'a str, (DirectoryPolicy, Key<'a>)>,
+}
+
+/// What a deployment does with a mounted directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum DirectoryPolicy {
+    /// It is data: the cluster's copy stays as it is.
+    Keep,
+    /// It is part of the revision: each pod starts with a copy.
+    Replace,
+}
+
+#[derive(Default)]
+pub(crate) struct ServiceExtension {
+    pub hosts: Vec<String>,
+    pub port: Option<u16>,
+    /// In seconds.
+    pub idle: Option<u32>,
+}
+
+#[derive(Default)]
+pub(crate) struct VolumeExtension {
+    pub size: Option<String>,
+    pub storage_class: Option<String>,
+}
+
+pub(crate) fn of_project<'a>(cx: &mut Context<'a>) -> ProjectExtension<'a> {
+    let key = Key::new(&cx.project.source, "").at(EXTENSION);
+    let (rollout, mounts) = (key.at("rollout"), key.at("mounts"));
+    check_keys(cx, &key, &["issuer", "mounts", "rollout"]);
+    check_keys(cx, &rollout, &["autoRollback", "observation", "progressDeadline"]);
+    if mounts.is_set() && mounts.entries().is_empty() {
+        cx.refuse(&mounts, "must be a mapping, such as {./data: keep}");
+    }
+    let policy = |text: &str| match text {
+        "keep" => Some(DirectoryPolicy::Keep),
+        "replace" => Some(DirectoryPolicy::Replace),
+        _ => None,
+    };
+    let mounts = mounts.entries().into_iter();
+    let mounts = mounts
+        .filter_map(|(path, key)| Some((path, (scalar(cx, &key, "keep or replace", policy)?, key))))
+        .collect();
+    ProjectExtension {
+        issuer: scalar(cx, &key.at("issuer"), "the name of an ACME issuer, or none", subdomain),
+        auto_rollback: scalar(cx, &rollout.at("autoRollback"), "true or false", |text| text.parse().ok()),
+        progress_deadline: duration(cx, &rollout.at("progressDeadline"), 1),
+        observation: duration(cx, &rollout.at("observation"), 0),
+        mounts,
+    }
+}
+
+pub(crate) fn of_service(cx: &mut Context<'_>, service: &Service) -> ServiceExtension {
+    let key = Key::of(service).at(EXTENSION);
+    check_keys(cx, &key, &["host", "idle", "port"]);
+    let host = key.at("host");
+    let hosts = if host.items().is_empty() { vec![host] } else { host.items() };
+    let expected = "a hostname, such as shop.example.com";
+    ServiceExtension {
+        hosts: hosts.iter().filter_map(|key| scalar(cx, key, expected, names::hostname)).collect(),
+        port: scalar(cx, &key.at("port"), "a port of the container, from 1 to 65535", names::port),
+        idle: duration(cx, &key.at("idle"), 1),
+    }
+}
+
+pub(crate) fn of_volume(cx: &mut Context<'_>, volume: &Key<'_>) -> VolumeExtension {
+    let key = volume.at(EXTENSION);
+    check_keys(cx, &key, &["size", "storageClass"]);
+    // The lower bound catches `10m`, which means megabytes in Compose, and thousandths in Kubernetes.
+    let size = |text: &str| {
+        text.parse::<Quantity>().ok().filter(|size| size.value() >= 1_000_000).map(|_| text.to_owned())
+    };
+    VolumeExtension {
+        size: scalar(cx, &key.at("size"), "a size, such as 500Mi or 10Gi", size),
+        storage_class: scalar(cx, &key.at("storageClass"), "the name of a StorageClass", subdomain),
+    }
+}
+
+fn check_keys(cx: &mut Context<'_>, key: &Key<'_>, known: &[&str]) {
+    let list = known.join(", ");
+    if key.is_set() && key.entries().is_empty() {
+        cx.refuse(key, format!("must be a mapping with some of the keys {list}"));
+    }
+    for (_, unknown) in key.entries().iter().filter(|(name, _)| !known.contains(name)) {
+        cx.refuse(unknown, format!("is unknown; the keys are {list}"));
+    }
+}
+
+/// Parses a value. An empty one, such as that of a variable which is not set, counts as missing.
+fn scalar<T>(
+    cx: &mut Context<'_>,
+    key: &Key<'_>,
+    expected: &str,
+    parse: impl Fn(&str) -> Option<T>,
+) -> Option<T> {
+    let parsed = match &key.node.filter(|_| key.is_set())?.value {
+        Value::String(text) if text.is_empty() => return None,
+        Value::String(text) => parse(text),
+        Value::Int(number) => parse(&number.to_string()),
+        Value::Bool(value) => parse(&value.to_string()),
+        _ => None,
+    };
+    if parsed.is_none() {
+        cx.refuse(key, format!("must be {expected}"));
+    }
+    parsed
+}
+
+fn duration(cx: &mut Context<'_>, key: &Key<'_>, minimum: u32) -> Option<u32> {
+    scalar(cx, key, "a duration, such as 90s or 15m", |text| {
+        Some(seconds(parse_duration(text)?).unsigned_abs()).filter(|seconds| *seconds >= minimum)
+    })
+}
+
+fn subdomain(text: &str) -> Option<String> {
+    api::names::is_dns1123_subdomain(text).then(|| text.to_owned())
+}

@@ -1,0 +1,241 @@
+//! Images of the services: what is built, and what is pulled.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use compose_model::Service;
+use registry_core::ImageName;
+use registry_core::name::{DEFAULT_TAG, HOST};
+
+use crate::context::{Context, Key};
+use crate::inputs::Image;
+use crate::names::object_name;
+use crate::outputs::{Build, BuildSecret, PullPolicy};
+
+const DAY: u64 = 24 * 60 * 60;
+
+/// Returns the image of each service.
+pub(crate) fn resolve<'a>(cx: &mut Context<'a>) -> BTreeMap<&'a str, Image> {
+    let project = cx.project;
+    for service in project.services.values() {
+        add_build(cx, service, 0);
+    }
+    let image_of = |service: &'a Service| {
+        let key = Key::of(service);
+        let policy = pull_policy(cx, service);
+        let image = match (&service.build, &service.image) {
+            (Some(_), _) => built(cx, service),
+            (None, Some(reference)) => named(cx, reference, policy),
+            (None, None) => {
+                if !key.at("provider").is_set() {
+                    cx.refuse(&key, "has no image; add image or build");
+                }
+                Image::default()
+            }
+        };
+        (service.name.as_str(), image)
+    };
+    project.services.values().map(image_of).collect()
+}
+
+/// Returns the image with a reference of the project. As in Docker, that can be the `image` of a service with `build`.
+pub(crate) fn named(cx: &mut Context<'_>, reference: &str, policy: PullPolicy) -> Image {
+    let without_tag = |name: &str| name.strip_suffix(":latest").unwrap_or(name).to_owned();
+    let mut builders = cx.project.services.values().filter(|service| service.build.is_some());
+    if let Some(builder) =
+        builders.find(|it| it.image.as_deref().map(without_tag) == Some(without_tag(reference)))
+    {
+        return built(cx, builder);
+    }
+    let greatest = cx.requirements.images.entry(reference.to_owned()).or_insert(policy);
+    *greatest = policy.max(*greatest);
+    pinned(cx, reference).unwrap_or_else(|| Image { reference: reference.to_owned(), config: None })
+}
+
+/// Returns the full name of a repository in the App's namespace.
+pub(crate) fn in_cluster(cx: &Context<'_>, repository: &str) -> String {
+    format!("{HOST}/{}/{repository}:{DEFAULT_TAG}", cx.options.namespace)
+}
+
+fn built(cx: &mut Context<'_>, service: &Service) -> Image {
+    let tag = in_cluster(cx, &object_name(&service.name));
+    pinned(cx, &tag).unwrap_or_else(|| {
+        if !cx.options.plain {
+            return Image { reference: tag, config: None };
+        }
+        let reference = service.image.clone().unwrap_or(tag);
+        cx.warn(&Key::of(service).at("build"), format!("is not run; build and push the image {reference}"));
+        Image { reference, config: None }
+    })
+}
+
+fn pinned(cx: &mut Context<'_>, reference: &str) -> Option<Image> {
+    let image = cx.inputs.images.get(reference)?;
+    cx.pinned.insert(reference.to_owned(), image.reference.clone());
+    Some(image.clone())
+}
+
+fn pull_policy(cx: &mut Context<'_>, service: &Service) -> PullPolicy {
+    let policy = service.pull_policy.as_deref().unwrap_or("missing");
+    let (name, period) = match (policy, service.pull_refresh_after.as_deref()) {
+        ("always", _) => return PullPolicy::Always,
+        ("never", _) => return PullPolicy::Never,
+        ("daily", _) => ("pull_policy", "1d"),
+        ("weekly", _) => ("pull_policy", "1w"),
+        _ if policy.starts_with("every_") => ("pull_policy", policy.trim_start_matches("every_")),
+        (_, Some(period)) => ("pull_refresh_after", period),
+        ("refresh", None) => return PullPolicy::Always,
+        _ => return PullPolicy::Missing,
+    };
+    parse_period(period).map(PullPolicy::After).unwrap_or_else(|| {
+        cx.refuse(
+            &Key::of(service).at(name),
+            format!("{period:?} is not a period; write it like 12h or 1w3d"),
+        );
+        PullPolicy::Missing
+    })
+}
+
+/// Parses a period such as `1w3d`. Other durations of Compose have no days or weeks.
+fn parse_period(text: &str) -> Option<Duration> {
+    let units = [('w', 7 * DAY), ('d', DAY), ('h', 3600), ('m', 60), ('s', 1)];
+    let mut parts = text.split_inclusive(|c: char| !c.is_ascii_digit());
+    let total = parts.try_fold(0_u64, |total, part| {
+        let (number, unit) =
+            units.iter().find_map(|(name, unit)| Some((part.strip_suffix(*name)?, *unit)))?;
+        total.checked_add(number.parse::<u64>().ok()?.checked_mul(unit)?)
+    });
+    total.map(Duration::from_secs)
+}
+
+/// Adds the build of a service, after those whose images it uses.
+fn add_build(cx: &mut Context<'_>, service: &Service, depth: usize) {
+    let Some(build) = &service.build else { return };
+    let key = Key::of(service).at("build");
+    if cx.requirements.builds.iter().any(|it| it.services.contains(&service.name)) {
+        return;
+    }
+    if depth > cx.project.services.len() {
+        cx.refuse(
+            &key.at("additional_contexts"),
+            "builds use each other's images; remove one of the contexts",
+        );
+        return;
+    }
+    if !Path::new(&build.context).has_root() {
+        cx.refuse(&key.at("context"), "must be a directory; clone the repository, and name its path");
+    }
+    match build.network.as_deref() {
+        None | Some("default") => {}
+        Some("none") => cx.warn(&key.at("network"), "is ignored: write RUN --network=none in the Dockerfile"),
+        Some(_) => cx.refuse(&key.at("network"), "builds run in the network of a pod; remove the key"),
+    }
+    if !build.no_cache_filter.is_empty() {
+        cx.warn(&key.at("no_cache_filter"), "applies to all stages");
+    }
+    let context = PathBuf::from(&build.context);
+    let mut wanted = Build {
+        services: Vec::new(),
+        tags: Vec::new(),
+        dockerfile: context.join(build.dockerfile.as_deref().unwrap_or("Dockerfile")),
+        context,
+        dockerfile_inline: build.dockerfile_inline.clone(),
+        args: build.args.clone(),
+        target: build.target.clone(),
+        labels: build.labels.clone(),
+        secrets: build_secrets(cx, build, &key),
+        named_contexts: named_contexts(cx, build, &key, depth),
+        platform: service.platform.clone().or_else(|| build_platform(cx, build, &key)),
+        no_cache: build.no_cache || !build.no_cache_filter.is_empty(),
+        pull: build.pull,
+    };
+    let tags = tags(cx, service, build, &key);
+    let builds = &mut cx.requirements.builds;
+    let is_equal = |it: &Build| Build { services: Vec::new(), tags: Vec::new(), ..it.clone() } == wanted;
+    if let Some(shared) = builds.iter_mut().find(|it| is_equal(it)) {
+        shared.services.push(service.name.clone());
+        let new: Vec<String> = tags.into_iter().filter(|tag| !shared.tags.contains(tag)).collect();
+        shared.tags.extend(new);
+    } else {
+        (wanted.services, wanted.tags) = (vec![service.name.clone()], tags);
+        builds.push(wanted);
+    }
+}
+
+/// Each service has a repository of its own, so that its objects do not depend on the names of other services.
+fn tags(cx: &mut Context<'_>, service: &Service, build: &compose_model::Build, key: &Key<'_>) -> Vec<String> {
+    let mut tags = vec![in_cluster(cx, &object_name(&service.name))];
+    for (index, tag) in build.tags.iter().enumerate() {
+        let namespace = &cx.options.namespace;
+        match ImageName::parse_short(tag, namespace).ok().filter(|name| name.namespace == *namespace) {
+            Some(name) => tags.push(name.to_string()),
+            None => {
+                cx.warn(&key.at("tags").at(index), "is ignored: images are stored in the App's namespace")
+            }
+        }
+    }
+    tags
+}
+
+fn build_platform(cx: &mut Context<'_>, build: &compose_model::Build, key: &Key<'_>) -> Option<String> {
+    if let [platform] = build.platforms.as_slice() {
+        return Some(platform.clone());
+    }
+    if !build.platforms.is_empty() {
+        cx.warn(
+            &key.at("platforms"),
+            "only the platform of most nodes is built; choose another with platform",
+        );
+    }
+    None
+}
+
+fn build_secrets(
+    cx: &mut Context<'_>,
+    build: &compose_model::Build,
+    key: &Key<'_>,
+) -> BTreeMap<String, BuildSecret> {
+    let mut secrets = BTreeMap::new();
+    for (index, reference) in build.secrets.iter().enumerate() {
+        let secret = cx.project.secrets.get(&reference.source);
+        let file = secret.and_then(|it| it.file.clone()).map(BuildSecret::File);
+        match file.or_else(|| secret?.environment.clone().map(BuildSecret::Variable)) {
+            Some(origin) => {
+                secrets.insert(reference.target.as_ref().unwrap_or(&reference.source).clone(), origin);
+            }
+            None => {
+                cx.refuse(&key.at("secrets").at(index), "cannot be external; give it file or environment")
+            }
+        }
+    }
+    secrets
+}
+
+fn named_contexts(
+    cx: &mut Context<'_>,
+    build: &compose_model::Build,
+    key: &Key<'_>,
+    depth: usize,
+) -> BTreeMap<String, String> {
+    let mut contexts = BTreeMap::new();
+    for (name, context) in &build.additional_contexts {
+        let builder = context.strip_prefix("service:").and_then(|name| cx.project.services.get(name));
+        if let Some(image) = context.strip_prefix("docker-image://") {
+            contexts.insert(name.clone(), image.to_owned());
+        } else if let Some(builder) = builder.filter(|builder| builder.build.is_some()) {
+            // A cycle is refused, and following each path into it would take exponential time.
+            if cx.refusals.is_empty() {
+                add_build(cx, builder, depth + 1);
+            }
+            contexts.insert(name.clone(), in_cluster(cx, &object_name(&builder.name)));
+        } else {
+            cx.refuse(
+                &key.at("additional_contexts").at(name),
+                "must be docker-image://IMAGE, or service:NAME of an active service with build; move a directory \
+                 into the context",
+            );
+        }
+    }
+    contexts
+}

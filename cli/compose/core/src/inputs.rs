@@ -1,0 +1,172 @@
+//! What the client supplies besides the project. Each input can be unknown; what depends on it is then not checked.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::str::FromStr;
+
+use api_typed::app::AppSpec;
+use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Service};
+use serde::{Deserialize, Serialize};
+
+/// Choices of the user.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Options {
+    /// Name of the App.
+    pub name: String,
+    /// Namespace of the App.
+    pub namespace: String,
+    /// `--host`. These replace `x-orlop.host` of their services.
+    pub hosts: Vec<HostOption>,
+    /// ACME issuer, instead of `x-orlop.issuer`. `none` serves the hosts without TLS.
+    pub issuer: Option<String>,
+    /// Whether the objects are plain manifests, which no App will apply: `compose convert`.
+    pub plain: bool,
+}
+
+/// Value of `--host`: `[SERVICE[:PORT]=]HOST`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HostOption {
+    /// Service that gets the requests. It can be left out if only one is a candidate.
+    pub service: Option<String>,
+    /// Port of its containers.
+    pub port: Option<u16>,
+    /// Hostname.
+    pub host: String,
+}
+
+/// Text that is not a [`HostOption`].
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "invalid host {0:?}: expected [SERVICE[:PORT]=]HOST, such as shop.example.com or web=shop.example.com"
+)]
+pub struct InvalidHost(String);
+
+/// Results of the [`Requirements`](crate::Requirements). `Debug` is left out because of the secrets.
+#[derive(Clone, Default)]
+pub struct Inputs {
+    /// Images by the references in `Requirements::images` and `Build::tags`. Others are used as they are written.
+    pub images: BTreeMap<String, Image>,
+    /// Content of `Requirements::files`, or why it cannot be read.
+    pub files: BTreeMap<PathBuf, Result<Vec<u8>, String>>,
+    /// What is at the paths of `Requirements::mounts`.
+    pub paths: BTreeMap<PathBuf, LocalPath>,
+    /// Key of the hashes in the names of Secrets.
+    pub hash_key: Vec<u8>,
+    /// State of the cluster.
+    pub cluster: Cluster,
+}
+
+/// A resolved image.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Image {
+    /// Reference that pods use, normally with a digest.
+    pub reference: String,
+    /// Its configuration, if it could be read.
+    pub config: Option<ImageConfig>,
+}
+
+/// What the translation needs from the field `config` of an image's configuration, from which it is deserialized.
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct ImageConfig {
+    pub(crate) exposed_ports: Option<BTreeMap<String, serde_json::Value>>,
+    pub(crate) volumes: Option<BTreeMap<String, serde_json::Value>>,
+    pub(crate) healthcheck: Option<ImageHealthcheck>,
+    pub(crate) shell: Option<Vec<String>>,
+    pub(crate) cmd: Option<Vec<String>>,
+}
+
+/// `HEALTHCHECK`. Durations are in nanoseconds, and 0 means the default.
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(crate) struct ImageHealthcheck {
+    pub test: Option<Vec<String>>,
+    pub interval: u64,
+    pub timeout: u64,
+    pub start_period: u64,
+    pub retries: u64,
+}
+
+/// What is at the source of a relative mount.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LocalPath {
+    /// Nothing.
+    Missing,
+    /// A file, with the pinned reference of an image that has it at [`PACKED_FILE`](crate::PACKED_FILE). Without an
+    /// image, it becomes a Secret if [`Inputs::files`] has its content.
+    File(Option<String>),
+    /// A directory, with the pinned reference of an image that has its content at the root.
+    Directory(Option<String>),
+}
+
+/// State of the cluster. `None` and empty lists stand for what is unknown, or what the user may not list.
+#[derive(Clone, Debug, Default)]
+pub struct Cluster {
+    /// `spec` of the App.
+    pub previous: Option<AppSpec>,
+    /// Claims of the namespace.
+    pub claims: Option<Vec<PersistentVolumeClaim>>,
+    /// Services of all namespaces. Needed only if `Requirements::uses_node_ports`.
+    pub services: Vec<Service>,
+    /// Whether there is an Ingress in any namespace, other than those of this App. Needed in the same case.
+    pub has_other_ingresses: bool,
+    /// Nodes. Needed only if `Requirements::needs_nodes`.
+    pub nodes: Vec<Node>,
+    /// Keys of those `Requirements::external_secrets` that exist.
+    pub secrets: Option<BTreeMap<String, BTreeSet<String>>>,
+    /// Keys of those `Requirements::external_config_maps` that exist.
+    pub config_maps: Option<BTreeMap<String, BTreeSet<String>>>,
+}
+
+// === impl HostOption ===
+
+impl FromStr for HostOption {
+    type Err = InvalidHost;
+
+    fn from_str(text: &str) -> Result<Self, InvalidHost> {
+        let invalid = || InvalidHost(text.to_owned());
+        let (target, host) = text.split_once('=').unwrap_or(("", text));
+        let (service, port) = match target.split_once(':') {
+            Some((service, port)) => (service, Some(crate::names::port(port).ok_or_else(invalid)?)),
+            None => (target, None),
+        };
+        let service = (!service.is_empty()).then(|| service.to_owned());
+        Ok(Self { service, port, host: crate::names::hostname(host).ok_or_else(invalid)? })
+    }
+}
+
+// === impl ImageConfig ===
+
+impl ImageConfig {
+    /// Parses the whole configuration blob of an image.
+    ///
+    /// # Errors
+    /// If it is not JSON of that shape.
+    pub fn parse(blob: &[u8]) -> Result<Self, serde_json::Error> {
+        #[derive(Deserialize)]
+        struct Blob {
+            config: Option<ImageConfig>,
+        }
+        Ok(serde_json::from_slice::<Blob>(blob)?.config.unwrap_or_default())
+    }
+}
+
+// === impl Cluster ===
+
+impl Cluster {
+    /// Returns a claim of the namespace.
+    pub(crate) fn claim(&self, name: &str) -> Option<&PersistentVolumeClaim> {
+        self.claims.iter().flatten().find(|claim| claim.metadata.name.as_deref() == Some(name))
+    }
+
+    /// Returns a claim of the namespace that has a volume.
+    pub(crate) fn bound_claim(&self, name: &str) -> Option<&PersistentVolumeClaim> {
+        self.claim(name).filter(|claim| api_typed::storage::volume_name(claim).is_some())
+    }
+
+    /// Returns the pod templates of the App's current workloads.
+    pub(crate) fn previous_templates(&self) -> impl Iterator<Item = &serde_json::Value> {
+        let objects = self.previous.iter().flat_map(|spec| &spec.objects);
+        objects.filter_map(|object| object.pointer("/spec/template"))
+    }
+}

@@ -1,0 +1,46 @@
+//! Translates a Compose project to the objects of an App (docs/reference/compose.md).
+//!
+//! [`requirements`] checks a project, and says what the client must build, resolve, read and pack. [`translate`] takes
+//! the results, and returns the objects. Both run the same steps, which are listed in `translate.rs`. `keys.txt` says
+//! what is done with each key.
+//!
+//! - The objects depend only on the arguments, and not on where the project is.
+//! - The workload of a service depends on other services only through shared volumes, `network_mode`, and `depends_on`.
+//! - The values of variables, secrets and configs are only in Secrets.
+
+mod container;
+mod context;
+mod extension;
+mod images;
+mod ingress;
+mod inputs;
+mod keys;
+mod member;
+mod mounts;
+mod names;
+mod networks;
+mod outputs;
+mod placement;
+mod pod;
+mod ports;
+mod rollout;
+mod secret;
+mod services;
+mod storage;
+mod template;
+#[cfg(test)]
+mod tests;
+mod translate;
+mod workload;
+
+pub use container::{NO_ENTRYPOINT, escaped};
+pub use ingress::ingress;
+pub use inputs::{Cluster, HostOption, Image, ImageConfig, Inputs, InvalidHost, LocalPath, Options};
+pub use names::{object_name, service_label};
+pub use outputs::{
+    Build, BuildSecret, MountSource, PACKED_FILE, PublishedPort, PullPolicy, Refused, Requirements, Route,
+    Translation,
+};
+pub use secret::HashedSecret;
+pub use storage::{FILLED_FROM, volume_claims};
+pub use translate::{requirements, translate};

@@ -1,0 +1,157 @@
+//! Services with their images, ports and hosts.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use api_typed::load_balancer::is_gateway;
+use api_typed::object::Object as _;
+use compose_model::Service;
+
+use crate::context::{Context, Key};
+use crate::extension::{self, EXTENSION};
+use crate::inputs::Image;
+use crate::ports::{self, GATEWAY_PORTS, Ports, TCP};
+
+const HTTP_PORT: u16 = 80;
+
+/// A service of a workload, with all that is known about it before its objects are made.
+pub(crate) struct Member<'a> {
+    pub service: &'a Service,
+    pub image: Image,
+    pub ports: Ports<'a>,
+    pub hosts: Vec<String>,
+    /// Port that the gateway sends requests to. Set if there are hosts.
+    pub http_port: Option<u16>,
+    /// Seconds without requests after which it is scaled to zero.
+    pub idle: Option<u32>,
+}
+
+/// Returns all services by name, with their ports and hosts.
+pub(crate) fn members<'a>(
+    cx: &mut Context<'a>,
+    mut images: BTreeMap<&'a str, Image>,
+) -> BTreeMap<&'a str, Member<'a>> {
+    let mut members = BTreeMap::new();
+    for (name, service) in &cx.project.services {
+        let image = images.remove(name.as_str()).unwrap_or_default();
+        let ports = ports::of(cx, service, &image);
+        let extension::ServiceExtension { hosts, port, idle } = extension::of_service(cx, service);
+        members.insert(name.as_str(), Member { service, image, ports, hosts, http_port: port, idle });
+    }
+    apply_options(cx, &mut members);
+    let mut owners = BTreeMap::new();
+    for member in members.values_mut() {
+        let (key, name) = (Key::of(member.service).at(EXTENSION), &member.service.name);
+        member.hosts.sort();
+        member.hosts.dedup();
+        for host in &member.hosts {
+            if let Some(other) = owners.insert(host.clone(), name) {
+                cx.refuse(&key.at("host"), format!("{other} has the host {host} too; remove one of them"));
+            }
+        }
+        if member.hosts.is_empty() {
+            member.http_port = None;
+            if member.idle.take().is_some() {
+                cx.refuse(
+                    &key.at("idle"),
+                    "only requests at the gateway start a service; add x-orlop.host or --host",
+                );
+            }
+            member.ports.unpublished.iter().for_each(|(key, reason)| cx.warn(key, reason));
+        } else {
+            member.http_port = Some(member.http_port.unwrap_or_else(|| http_port(cx, member, &key)));
+            leave_ports_to_gateway(cx, member, &key);
+        }
+    }
+    members
+}
+
+/// Applies `--host`.
+fn apply_options(cx: &mut Context<'_>, members: &mut BTreeMap<&str, Member<'_>>) {
+    let default = default_service(members);
+    let names = members.keys().copied().collect::<Vec<_>>().join(", ");
+    let mut replaced = BTreeSet::new();
+    for option in &cx.options.hosts {
+        let (name, host) = (option.service.as_deref().or(default.as_deref()), &option.host);
+        let Some(member) = name.and_then(|name| members.get_mut(name)) else {
+            let problem = name.map_or_else(
+                || "several services could get the requests".to_owned(),
+                |name| format!("there is no active service {name}"),
+            );
+            cx.refuse(
+                &Key::default(),
+                format!("--host {host}: {problem}; write --host SERVICE={host} with one of {names}"),
+            );
+            continue;
+        };
+        if replaced.insert(name) {
+            member.hosts.clear();
+        }
+        member.hosts.push(host.clone());
+        member.http_port = option.port.or(member.http_port);
+    }
+}
+
+/// Returns the service that `--host` means: the only one that meets the first of some conditions that any meets.
+fn default_service(members: &BTreeMap<&str, Member<'_>>) -> Option<String> {
+    let conditions: [fn(&Member<'_>) -> bool; 5] = [
+        |it| !it.hosts.is_empty() || it.http_port.is_some(),
+        |it| GATEWAY_PORTS.iter().any(|port| it.ports.published.contains_key(&(*port, TCP))),
+        |it| !it.ports.published_targets().is_empty(),
+        |it| !it.ports.declared.is_empty(),
+        |_| true,
+    ];
+    let matching =
+        |condition: fn(&Member<'_>) -> bool| members.values().filter(|it| condition(it)).collect::<Vec<_>>();
+    match conditions.into_iter().map(matching).find(|found| !found.is_empty())?.as_slice() {
+        [member] => Some(member.service.name.clone()),
+        _ => None,
+    }
+}
+
+/// Returns the port for the gateway of a service that names none.
+fn http_port(cx: &mut Context<'_>, member: &Member<'_>, extension: &Key<'_>) -> u16 {
+    let ports = &member.ports;
+    let tcp = |port: &ports::Port| (port.1 == TCP).then_some(port.0);
+    let choices: [BTreeSet<u16>; 4] = [
+        ports.published.get(&(HTTP_PORT, TCP)).map(|it| it.target).into_iter().collect(),
+        ports.published_targets(),
+        ports.declared.keys().filter_map(tcp).collect(),
+        ports.exposed.iter().filter_map(tcp).collect(),
+    ];
+    let found = choices.into_iter().find(|ports| !ports.is_empty()).unwrap_or_default();
+    let remedy = format!("name it in x-orlop.port, or with --host {}:PORT=HOST", member.service.name);
+    match found.first() {
+        Some(port) if found.len() == 1 => return *port,
+        Some(_) if found.contains(&HTTP_PORT) => {}
+        Some(_) => cx.refuse(
+            &extension.at("port"),
+            format!("one of the ports {found:?} must get the requests; {remedy}"),
+        ),
+        None if member.image.config.is_some() => {
+            cx.refuse(
+                &extension.at("port"),
+                format!("neither the service nor its image has a port; {remedy}"),
+            );
+        }
+        None => cx.warn(
+            &extension.at("port"),
+            format!("the image's ports are unknown, so requests go to port 80; if that is wrong, {remedy}"),
+        ),
+    }
+    HTTP_PORT
+}
+
+fn leave_ports_to_gateway(cx: &mut Context<'_>, member: &mut Member<'_>, extension: &Key<'_>) {
+    for port in GATEWAY_PORTS {
+        if let Some(published) = member.ports.published.remove(&(port, TCP)) {
+            cx.warn(&published.key, format!("is not published: the gateway serves the hosts on port {port}"));
+        }
+        if let Some(holder) = ports::holder(cx, (port, TCP)).filter(|holder| !is_gateway(holder)) {
+            let holder = holder.key();
+            cx.refuse(
+                &extension.at("host"),
+                format!("the gateway needs port {port} of the nodes, which the Service {holder} has; move that to another port"),
+            );
+        }
+    }
+}

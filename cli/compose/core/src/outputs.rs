@@ -1,0 +1,174 @@
+//! What the translation asks for, and what it returns.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use api_typed::app::AppSpec;
+use compose_model::Diagnostic;
+use serde_json::Value;
+
+use crate::inputs::Cluster;
+use crate::secret::HashedSecret;
+
+/// Name of the only entry in the image of a single mounted file.
+pub const PACKED_FILE: &str = "file";
+
+/// What the client must supply as [`Inputs`](crate::Inputs).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Requirements {
+    /// Builds, each after those that it uses. Services with equal settings share one.
+    pub builds: Vec<Build>,
+    /// Images to pin to a digest, by their references as written.
+    pub images: BTreeMap<String, PullPolicy>,
+    /// Files of secrets and configs to read.
+    pub files: BTreeSet<PathBuf>,
+    /// Sources of relative mounts, to look at and pack.
+    pub mounts: Vec<MountSource>,
+    /// Names of the Secrets that must exist in the namespace.
+    pub external_secrets: BTreeSet<String>,
+    /// Names of the ConfigMaps that must exist in the namespace.
+    pub external_config_maps: BTreeSet<String>,
+    /// Whether the project publishes ports or has hosts.
+    pub uses_node_ports: bool,
+    /// Whether a service must be fixed to a node.
+    pub needs_nodes: bool,
+    /// Warnings that need no inputs. The translation repeats them.
+    pub warnings: Vec<Diagnostic>,
+}
+
+/// An image to build.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Build {
+    /// Services that use it.
+    pub services: Vec<String>,
+    /// Full names for the image. The result belongs into `Inputs::images` under each of them.
+    pub tags: Vec<String>,
+    /// Absolute path of the context.
+    pub context: PathBuf,
+    /// Absolute path of the Dockerfile, unless it is inline.
+    pub dockerfile: PathBuf,
+    /// Text of the Dockerfile.
+    pub dockerfile_inline: Option<String>,
+    /// Build arguments.
+    pub args: BTreeMap<String, String>,
+    /// Target stage.
+    pub target: Option<String>,
+    /// Labels of the image.
+    pub labels: BTreeMap<String, String>,
+    /// Secrets by ID.
+    pub secrets: BTreeMap<String, BuildSecret>,
+    /// By the name of an image or stage, the image that replaces it. That can be a tag of an earlier build.
+    pub named_contexts: BTreeMap<String, String>,
+    /// Platform, such as `linux/arm64`.
+    pub platform: Option<String>,
+    /// Whether to run also the steps that are in the cache.
+    pub no_cache: bool,
+    /// Whether to resolve the tags of base images again.
+    pub pull: bool,
+}
+
+/// Origin of a build secret.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum BuildSecret {
+    /// Absolute path of a file.
+    File(PathBuf),
+    /// Name of a variable in `Project::environment`.
+    Variable(String),
+}
+
+/// When the tag of an image is resolved again. If services differ, the greatest policy counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum PullPolicy {
+    /// The image must be in the cluster's registry; no other registry is asked.
+    Never,
+    /// Only if `AppSpec::images` lacks the reference, or with `--pull`.
+    Missing,
+    /// Also if it was last resolved longer ago than this.
+    After(Duration),
+    /// On each deployment.
+    Always,
+}
+
+/// Source of relative mounts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MountSource {
+    /// Absolute path on the client.
+    pub path: PathBuf,
+    /// Repository for its image, in the namespace of the App.
+    pub repository: String,
+    /// Claim whose content is kept whatever the path has.
+    pub(crate) kept_in: Option<String>,
+}
+
+/// Objects of a project.
+#[derive(Clone, Debug, Default)]
+pub struct Translation {
+    /// Specification of the App. Its objects have no namespace.
+    pub spec: AppSpec,
+    /// The Secrets that `spec.secrets` names.
+    pub secrets: Vec<HashedSecret>,
+    /// Ports that are reachable from outside of the cluster.
+    pub ports: Vec<PublishedPort>,
+    /// Hosts that the gateway serves.
+    pub routes: Vec<Route>,
+    /// All warnings, ordered by file and line. Those of the loader are not included.
+    pub warnings: Vec<Diagnostic>,
+}
+
+/// A port that is reachable from outside of the cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PublishedPort {
+    /// Compose service.
+    pub service: String,
+    /// LoadBalancer Service that has the addresses. `None` for a `hostPort`, which is on the nodes of the pods.
+    pub load_balancer: Option<String>,
+    /// Public port.
+    pub port: u16,
+    /// Port of the containers.
+    pub target: u16,
+    /// `TCP`, `UDP` or `SCTP`.
+    pub protocol: &'static str,
+}
+
+/// A host that the gateway serves.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Route {
+    /// Compose service.
+    pub service: String,
+    /// Name of the Ingress.
+    pub ingress: String,
+    /// Hostname.
+    pub host: String,
+    /// Whether it gets a certificate.
+    pub tls: bool,
+}
+
+/// All reasons why a project cannot be deployed. Displays them one per line.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", refusals.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))]
+pub struct Refused {
+    /// The reasons, ordered by file and line.
+    pub refusals: Vec<Diagnostic>,
+    /// Warnings about the rest.
+    pub warnings: Vec<Diagnostic>,
+}
+
+// === impl MountSource ===
+
+impl MountSource {
+    /// Returns whether the path must be packed, if it exists.
+    pub fn needs_image(&self, cluster: &Cluster) -> bool {
+        self.kept_in.as_ref().is_none_or(|claim| cluster.bound_claim(claim).is_none())
+    }
+}
+
+// === impl Translation ===
+
+impl Translation {
+    /// Returns the Secrets with their data, and then all other objects.
+    pub fn manifests(&self) -> Vec<Value> {
+        let secrets = self.secrets.iter().map(HashedSecret::to_object);
+        secrets.chain(self.spec.objects.iter().cloned()).collect()
+    }
+}

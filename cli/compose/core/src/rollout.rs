@@ -1,0 +1,204 @@
+//! Deployments, DaemonSets and Jobs: in which order and how their pods are replaced.
+
+use std::collections::BTreeMap;
+
+use api_typed::app::{DEPENDS_ON, RolloutPolicy, StartCondition, WAIT_FOR, format_dependencies};
+use compose_model::{Condition, UpdateConfig};
+use registry_core::Digest;
+use serde_json::{Value, json};
+
+use crate::container::health::{self, Healthcheck};
+use crate::context::{Context, Key, seconds};
+use crate::extension::ProjectExtension;
+use crate::names::service_label;
+use crate::placement::Templates;
+use crate::pod::annotations;
+use crate::template::Template;
+use crate::workload::{Kind, Workload, Workloads};
+
+/// Annotation of a pod: a hash of the pod templates of its dependencies with `restart: true`.
+const RESTARTS_WITH: &str = "app.orlop.dev/restarts-with";
+/// Default of a Deployment's `progressDeadlineSeconds`, which must exceed `minReadySeconds`.
+const DEPLOYMENT_DEADLINE: i32 = 600;
+
+/// Adds the objects of all workloads.
+pub(crate) fn add<'a>(cx: &mut Context<'a>, workloads: &Workloads<'_, 'a>, mut templates: Templates<'a>) {
+    let mut done = BTreeMap::<&str, Value>::new();
+    // A template depends on those of its dependencies, which have no cycles.
+    while let Some((name, workload)) = workloads.iter().find(|(name, it)| {
+        !done.contains_key(*name) && it.dependencies.keys().all(|name| done.contains_key(name))
+    }) {
+        let mut template = templates.remove(name).unwrap_or_default();
+        let followed = workload.dependencies.iter().filter(|(_, dependency)| dependency.restart);
+        let followed: String =
+            followed.filter_map(|(name, _)| done.get(name)).map(Value::to_string).collect();
+        if !followed.is_empty() {
+            template
+                .annotations
+                .insert(RESTARTS_WITH.to_owned(), Digest::of(followed.as_bytes()).to_string());
+        }
+        check_health_conditions(cx, workloads, workload);
+        add_workload(cx, workload, &template);
+        done.insert(name, template.to_json());
+    }
+}
+
+/// Returns the limits of the App's rollouts.
+pub(crate) fn policy(
+    cx: &mut Context<'_>,
+    workloads: &Workloads<'_, '_>,
+    extension: &ProjectExtension<'_>,
+) -> RolloutPolicy {
+    let mut policy = RolloutPolicy::default();
+    let mut monitor = None;
+    for workload in workloads.values() {
+        let checks = workload.members.iter().filter_map(|member| Healthcheck::of(member, workload.kind));
+        policy.progress_deadline_seconds =
+            checks.map(|it| it.deadline()).fold(policy.progress_deadline_seconds, u32::max);
+        let Some(config) = update_config(workload) else { continue };
+        monitor = monitor.max(config.monitor.map(|duration| seconds(duration).unsigned_abs()));
+        let key = workload.key().at("deploy").at("update_config").at("failure_action");
+        match config.failure_action.as_deref() {
+            None | Some("rollback") => {}
+            Some("pause" | "continue") if extension.auto_rollback.is_some() => {}
+            Some("pause" | "continue") => {
+                policy.auto_rollback = false;
+                cx.warn(&key, "turns the automatic rollback off for all services");
+            }
+            Some(_) => cx.refuse(&key, "must be rollback, pause or continue"),
+        }
+    }
+    RolloutPolicy {
+        auto_rollback: extension.auto_rollback.unwrap_or(policy.auto_rollback),
+        progress_deadline_seconds: extension.progress_deadline.unwrap_or(policy.progress_deadline_seconds),
+        observation_seconds: extension.observation.or(monitor).unwrap_or(policy.observation_seconds),
+    }
+}
+
+fn update_config<'a>(workload: &Workload<'_, 'a>) -> Option<&'a UpdateConfig> {
+    workload.deploy()?.update_config.as_ref()
+}
+
+/// A pod without probes is ready at once, so waiting for its health would mean nothing.
+fn check_health_conditions(cx: &mut Context<'_>, workloads: &Workloads<'_, '_>, workload: &Workload<'_, '_>) {
+    for service in workload.members.iter().map(|member| member.service) {
+        for (name, _) in service.depends_on.iter().filter(|(_, it)| it.condition == Condition::Healthy) {
+            let mut all = workloads.values().flat_map(|it| it.members.iter().map(|member| (member, it.kind)));
+            let Some((other, kind)) = all.find(|(member, _)| member.service.name == *name) else { continue };
+            let key = Key::of(service).at("depends_on").at(name);
+            if Healthcheck::of(other, kind).is_some() {
+                continue;
+            }
+            if other.image.config.is_some() || health::is_disabled(other) {
+                cx.refuse(
+                    &key,
+                    format!("{name} has no healthcheck; add one, or use the condition service_started"),
+                );
+            } else {
+                cx.warn(&key, format!("the HEALTHCHECK of the image is unknown, so it is not waited for; give {name} a healthcheck"));
+            }
+        }
+    }
+}
+
+fn add_workload<'a>(cx: &mut Context<'a>, workload: &Workload<'_, 'a>, template: &Template) {
+    let key = workload.key();
+    let labels = workload.deploy().map(|deploy| deploy.labels.clone()).unwrap_or_default();
+    let mut annotations = annotations(cx, &key.at("deploy").at("labels"), &labels);
+    annotations.extend(depends_on(workload).map(|value| (DEPENDS_ON.to_owned(), value)));
+    let (selector, replicas) = (workload.selector(cx), workload.main.service.replicas());
+    let (kind, mut spec) = match workload.kind {
+        Kind::Job { awaited, retries } => {
+            if !awaited {
+                annotations.insert(WAIT_FOR.to_owned(), "started".to_owned());
+            }
+            // An evicted pod is no failure of the program. Only pods that are not restarted in place can have the rule.
+            let rule = json!({"action": "Ignore", "onPodConditions": [{"type": "DisruptionTarget", "status": "True"}]});
+            let spec = json!({
+                "completions": replicas,
+                "parallelism": replicas,
+                "backoffLimit": retries.unwrap_or(i32::MAX),
+                "podFailurePolicy": retries.map(|_| json!({"rules": [rule]})),
+            });
+            (("batch/v1", "Job"), spec)
+        }
+        Kind::Deployment | Kind::DaemonSet => {
+            let (strategy, min_ready) =
+                (strategy(cx, workload, template), min_ready_seconds(workload, template));
+            let mut spec = json!({"selector": {"matchLabels": selector}, "minReadySeconds": min_ready});
+            if workload.kind == Kind::DaemonSet {
+                spec["updateStrategy"] = strategy;
+                (("apps/v1", "DaemonSet"), spec)
+            } else {
+                (spec["strategy"], spec["replicas"]) = (strategy, json!(replicas));
+                let too_long = min_ready.filter(|seconds| *seconds >= DEPLOYMENT_DEADLINE);
+                spec["progressDeadlineSeconds"] =
+                    json!(too_long.map(|it| it.saturating_add(DEPLOYMENT_DEADLINE)));
+                (("apps/v1", "Deployment"), spec)
+            }
+        }
+    };
+    spec["template"] = template.to_json();
+    cx.add(
+        &key,
+        kind,
+        &workload.name,
+        json!({"metadata": {"labels": selector, "annotations": annotations}, "spec": spec}),
+    );
+}
+
+/// Returns the value of [`DEPENDS_ON`], if the workload needs one.
+fn depends_on(workload: &Workload<'_, '_>) -> Option<String> {
+    let labels: Vec<String> = workload.dependencies.keys().map(|name| service_label(name)).collect();
+    let conditions = workload.dependencies.values().map(|dependency| match dependency.condition {
+        Condition::Started => StartCondition::Started,
+        Condition::Healthy => StartCondition::Healthy,
+        Condition::CompletedSuccessfully => StartCondition::Completed,
+    });
+    (!labels.is_empty()).then(|| format_dependencies(labels.iter().map(String::as_str).zip(conditions)))
+}
+
+/// A container without a probe is ready even if it is about to exit. It must not replace a working one that quickly.
+fn min_ready_seconds(workload: &Workload<'_, '_>, template: &Template) -> Option<i32> {
+    let lacks_probe = template.containers.iter().any(|container| container["startupProbe"].is_null());
+    let delay =
+        update_config(workload).and_then(|config| config.delay).map(seconds).filter(|delay| *delay > 0);
+    delay.or((lacks_probe && !template.is_exclusive).then_some(1))
+}
+
+fn strategy(cx: &mut Context<'_>, workload: &Workload<'_, '_>, template: &Template) -> Value {
+    let key = workload.key().at("deploy").at("update_config");
+    let config = update_config(workload).cloned().unwrap_or_default();
+    // An additional pod may find no node that lacks a replica.
+    let fills_nodes = template.spec["affinity"]["podAntiAffinity"].is_object();
+    let starts_first = match config.order.as_deref() {
+        None => !template.is_exclusive && !fills_nodes,
+        Some("start-first") => {
+            if template.is_exclusive {
+                cx.warn(
+                    &key.at("order"),
+                    "the old and the new pod use the same volumes, ports or devices at the same time",
+                );
+            }
+            true
+        }
+        Some(_) => false,
+    };
+    let at_once = match config.parallelism {
+        None if !starts_first => json!(1),
+        None | Some(0) => json!("100%"),
+        Some(count) => json!(count.min(u64::from(i32::MAX.unsigned_abs()))),
+    };
+    // A rolling update starts the new pod while the old one is still stopping.
+    if !starts_first && template.is_exclusive && workload.kind == Kind::Deployment {
+        if config.parallelism.is_some_and(|count| count > 0) && workload.main.service.replicas() > 1 {
+            cx.warn(
+                &key.at("parallelism"),
+                "is ignored: all pods are stopped first; or set order: start-first",
+            );
+        }
+        return json!({"type": "Recreate"});
+    }
+    let (surge, unavailable) = if starts_first { (at_once, json!(0)) } else { (json!(0), at_once) };
+    json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": surge, "maxUnavailable": unavailable}})
+}

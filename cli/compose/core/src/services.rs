@@ -1,0 +1,219 @@
+//! Services and Ingresses: how a workload is reached from inside and from outside of the cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use api_typed::annotations::{ALL_PORTS, DNS_ALIASES, IDLE_AFTER};
+use api_typed::load_balancer::MAX_PORTS;
+use serde_json::{Value, json};
+
+use crate::context::{Context, Key};
+use crate::extension::EXTENSION;
+use crate::ingress::{has_certificate, ingress};
+use crate::names::object_name;
+use crate::outputs::{PublishedPort, Route};
+use crate::ports::{self, Port, TCP};
+use crate::workload::{Kind, Workload, Workloads};
+
+const SERVICE: (&str, &str) = ("v1", "Service");
+/// Port of a Service whose pods declare none. A Service with a cluster IP needs one.
+const PLACEHOLDER_PORT: u16 = 65535;
+/// Maximum number of aliases of a Service that the cluster's DNS serves.
+const MAX_ALIASES: usize = 64;
+
+/// Adds the Services and Ingresses, and returns what is reachable from outside.
+pub(crate) fn add<'a>(
+    cx: &mut Context<'a>,
+    workloads: &Workloads<'_, 'a>,
+    issuer: Option<&str>,
+) -> (Vec<PublishedPort>, Vec<Route>) {
+    let has_hosts = workloads.values().flat_map(|it| &it.members).any(|member| !member.hosts.is_empty());
+    let (mut published, mut routes) = (Vec::new(), Vec::new());
+    // The names of services come before all aliases.
+    let mut owners: BTreeMap<String, &str> =
+        workloads.iter().map(|(main, it)| (it.name.clone(), *main)).collect();
+    for workload in workloads.values() {
+        let serves = workload.members.iter().any(|member| !member.ports.declared.is_empty());
+        let ends = matches!(workload.kind, Kind::Job { awaited: true, .. });
+        if workload.network_mode() != "none" && (serves || !ends) {
+            add_cluster_ip(cx, workload, &mut owners);
+        }
+        add_load_balancer(cx, workload, has_hosts, &mut published);
+        routes.extend(add_ingresses(cx, workload, issuer));
+    }
+    cx.requirements.uses_node_ports = has_hosts || !published.is_empty();
+    (published, routes)
+}
+
+fn service_port((number, protocol): Port, target: u16, app_protocol: Option<&str>) -> Value {
+    let name = format!("{}-{number}", protocol.to_ascii_lowercase());
+    json!({"name": name, "port": number, "targetPort": target, "protocol": protocol, "appProtocol": app_protocol})
+}
+
+fn add_cluster_ip<'a>(
+    cx: &mut Context<'a>,
+    workload: &Workload<'_, 'a>,
+    owners: &mut BTreeMap<String, &'a str>,
+) {
+    let mut known = BTreeMap::new();
+    for member in &workload.members {
+        known.extend(
+            member
+                .ports
+                .exposed
+                .iter()
+                .copied()
+                .chain(member.http_port.map(|port| (port, TCP)))
+                .map(|it| (it, None)),
+        );
+    }
+    known.extend(workload.members.iter().flat_map(|member| member.ports.declared.clone()));
+    let mut ports: Vec<Value> =
+        known.into_iter().map(|(port, protocol)| service_port(port, port.0, protocol)).collect();
+    if ports.is_empty() {
+        ports.push(
+            json!({"name": "all", "port": PLACEHOLDER_PORT, "targetPort": PLACEHOLDER_PORT, "protocol": TCP}),
+        );
+    }
+    let is_headless = match workload.deploy().and_then(|deploy| deploy.endpoint_mode.as_deref()) {
+        None | Some("vip") => false,
+        Some("dnsrr") => true,
+        Some(_) => {
+            cx.refuse(&workload.key().at("deploy").at("endpoint_mode"), "must be vip or dnsrr");
+            false
+        }
+    };
+    let aliases = aliases(cx, workload, owners);
+    let selector = workload.selector(cx);
+    let service = json!({
+        "metadata": {
+            "labels": selector,
+            "annotations": {
+                ALL_PORTS: (!is_headless).then_some("true"),
+                DNS_ALIASES: (!aliases.is_empty()).then(|| aliases.join(",")),
+                IDLE_AFTER: workload.main.idle.filter(|_| workload.main.service.replicas() > 0).map(|seconds| format!("{seconds}s")),
+            },
+        },
+        "spec": {"selector": selector, "ports": ports, "clusterIP": is_headless.then_some("None")},
+    });
+    cx.add(&workload.key(), SERVICE, &workload.name, service);
+}
+
+/// Returns the names that Docker's DNS has for a workload, other than that of its Service.
+fn aliases<'a>(
+    cx: &mut Context<'a>,
+    workload: &Workload<'_, 'a>,
+    owners: &mut BTreeMap<String, &'a str>,
+) -> Vec<String> {
+    let links = || {
+        cx.project.services.values().flat_map(|other| &other.links).filter_map(|link| link.split_once(':'))
+    };
+    let mut names = BTreeSet::new();
+    for service in workload.members.iter().map(|member| member.service) {
+        let own = [Some(&service.name), service.container_name.as_ref(), service.hostname.as_ref()]
+            .into_iter()
+            .flatten();
+        let own =
+            own.chain(service.networks.values().flat_map(|network| &network.aliases)).map(String::as_str);
+        let linked = links().filter(|(name, _)| *name == service.name).map(|(_, alias)| alias);
+        names.extend(own.chain(linked).map(str::to_ascii_lowercase));
+    }
+    let (key, main) = (workload.key(), workload.main.service.name.as_str());
+    names.remove(&workload.name);
+    names.retain(|name| {
+        let is_label = |label: &str| {
+            (1..=63).contains(&label.len())
+                && label.chars().all(|c| c.is_ascii_alphanumeric() || c == '-' || c == '_')
+        };
+        if !name.split('.').all(is_label) {
+            cx.warn(&key, format!("the alias {name:?} is ignored; use letters, digits, '-', '_' and '.'"));
+            return false;
+        }
+        let owner = *owners.entry(name.clone()).or_insert(main);
+        if owner != main {
+            cx.warn(
+                &key,
+                format!("the name {name} leads only to {owner}, in all networks; give each service its own"),
+            );
+        }
+        owner == main
+    });
+    if names.len() > MAX_ALIASES {
+        cx.refuse(
+            &key,
+            format!("has {} further names; remove aliases until it has {MAX_ALIASES}", names.len()),
+        );
+    }
+    names.into_iter().collect()
+}
+
+fn add_load_balancer<'a>(
+    cx: &mut Context<'a>,
+    workload: &Workload<'_, 'a>,
+    has_hosts: bool,
+    all: &mut Vec<PublishedPort>,
+) {
+    let name = format!("{}-public", workload.name);
+    let has_pool = ports::has_pool(cx);
+    let mut service_ports = Vec::new();
+    for member in &workload.members {
+        for (&(port, protocol), published) in &member.ports.published {
+            let key = &published.key;
+            let is_on_nodes = published.on_host || !has_pool;
+            if let Some(other) = all.iter().find(|other| (other.port, other.protocol) == (port, protocol)) {
+                cx.refuse(key, format!("{} publishes port {port} too; choose another one", other.service));
+            } else if let Some(problem) =
+                ports::unavailable(cx, (port, protocol), has_hosts).filter(|_| is_on_nodes)
+            {
+                cx.refuse(key, problem);
+            } else if protocol == "SCTP" && !published.on_host && !has_pool {
+                cx.refuse(key, "the addresses of the nodes do not serve SCTP; use mode: host");
+            }
+            if workload.main.idle.is_some() {
+                cx.warn(key, "connections to this port neither start an idle service nor keep it running");
+            }
+            if !published.on_host {
+                service_ports.push(service_port((port, protocol), published.target, None));
+            }
+            let load_balancer = (!published.on_host).then(|| name.clone());
+            all.push(PublishedPort {
+                service: member.service.name.clone(),
+                load_balancer,
+                port,
+                target: published.target,
+                protocol,
+            });
+        }
+    }
+    let key = workload.key().at("ports");
+    if service_ports.len() > MAX_PORTS && !has_pool {
+        cx.refuse(&key, format!("a service can publish {MAX_PORTS} ports; for more, use network_mode: host"));
+    }
+    if !service_ports.is_empty() {
+        let selector = workload.selector(cx);
+        // Node ports would publish the service on further ports, which the project does not name.
+        let spec = json!({"type": "LoadBalancer", "allocateLoadBalancerNodePorts": false, "selector": selector, "ports": service_ports});
+        cx.add(&key, SERVICE, &name, json!({"metadata": {"labels": selector}, "spec": spec}));
+    }
+}
+
+fn add_ingresses<'a>(cx: &mut Context<'a>, workload: &Workload<'_, 'a>, issuer: Option<&str>) -> Vec<Route> {
+    let mut routes = Vec::new();
+    for member in &workload.members {
+        let Some(port) = member.http_port else { continue };
+        let (name, key) =
+            (object_name(&member.service.name), Key::of(member.service).at(EXTENSION).at("host"));
+        if workload.network_mode() == "none" {
+            cx.refuse(&key, "a service without a network cannot have a host; remove network_mode");
+        }
+        let mut object = ingress(&name, &workload.name, port, &member.hosts, issuer);
+        object["metadata"]["labels"] = workload.selector(cx);
+        cx.add(&key, ("networking.k8s.io/v1", "Ingress"), &name, object);
+        routes.extend(member.hosts.iter().map(|host| Route {
+            service: member.service.name.clone(),
+            ingress: name.clone(),
+            host: host.clone(),
+            tls: has_certificate(host, issuer),
+        }));
+    }
+    routes
+}

@@ -1,0 +1,67 @@
+//! A pod template while it is being made.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use api_typed::annotations::CONTAINER_OPTIONS;
+use api_typed::container_options::PodOptions;
+use serde_json::{Value, json};
+
+use crate::context::{Context, Key, prune};
+
+#[derive(Default)]
+pub(crate) struct Template {
+    pub labels: BTreeMap<String, String>,
+    pub annotations: BTreeMap<String, String>,
+    /// Fields of `spec`, other than those below.
+    pub spec: Value,
+    pub init_containers: Vec<Value>,
+    pub containers: Vec<Value>,
+    /// Sources of the volumes, by name.
+    pub volumes: BTreeMap<String, Value>,
+    pub options: PodOptions,
+    /// Claims that its containers mount.
+    pub claims: BTreeSet<String>,
+    /// Paths of the node that its containers mount, and that differ between nodes.
+    pub host_paths: BTreeSet<String>,
+    /// Whether an old and a new pod must not run at the same time: they would write the same files, or need the same
+    /// port or device.
+    pub is_exclusive: bool,
+}
+
+impl Template {
+    /// Sets a field of `spec` for one of the pod's services. Refuses a value that differs from that of another one.
+    pub fn set(&mut self, cx: &mut Context<'_>, key: &Key<'_>, path: &[&str], value: Value) {
+        let field = path.iter().fold(&mut self.spec, |parent, name| &mut parent[*name]);
+        if !field.is_null() && *field != value {
+            cx.refuse(key, "contradicts another setting of the same pod; remove one of them");
+        }
+        *field = value;
+    }
+
+    /// Adds an item to a list in `spec`.
+    pub fn push(&mut self, path: &[&str], item: Value) {
+        match path.iter().fold(&mut self.spec, |parent, name| &mut parent[*name]) {
+            Value::Array(items) if items.contains(&item) => {}
+            Value::Array(items) => items.push(item),
+            field => *field = json!([item]),
+        }
+    }
+
+    pub fn to_json(&self) -> Value {
+        let mut annotations = self.annotations.clone();
+        annotations.extend(self.options.to_annotation().map(|text| (CONTAINER_OPTIONS.to_owned(), text)));
+        let volumes = self.volumes.iter().map(|(name, source)| {
+            let mut volume = source.clone();
+            volume["name"] = json!(name);
+            volume
+        });
+        let mut spec = self.spec.clone();
+        spec["initContainers"] = json!(self.init_containers);
+        spec["containers"] = json!(self.containers);
+        spec["volumes"] = volumes.collect();
+        let mut template =
+            json!({"metadata": {"labels": self.labels, "annotations": annotations}, "spec": spec});
+        prune(&mut template);
+        template
+    }
+}
