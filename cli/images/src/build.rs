@@ -5,6 +5,7 @@ mod context;
 mod display;
 mod dockerfile;
 mod flags;
+mod inputs;
 mod session;
 mod steps;
 #[cfg(test)]
@@ -24,6 +25,7 @@ use self::context::Context;
 use self::display::Display;
 pub use self::display::ProgressMode;
 pub use self::dockerfile::Dockerfile;
+pub use self::inputs::{Outline, ScannedContext};
 use crate::names;
 
 /// What to build.
@@ -68,19 +70,46 @@ pub async fn build(
     request: &BuildRequest,
     mode: ProgressMode,
 ) -> Result<BuiltImage> {
-    let tags: Vec<ImageName> =
-        request.tags.iter().map(|tag| names::target(tag, namespace)).collect::<Result<_>>()?;
-    let namespace = &tags.first().context("the image needs a name")?.namespace;
-    ensure!(
-        tags.iter().all(|tag| tag.namespace == *namespace),
-        "all names of a build must be in one namespace"
-    );
+    request.names(namespace)?;
     request.check()?;
     let mut display = Display::new(mode)?;
     let (root, rules) = (request.context.clone(), request.dockerfile.ignore_rules(&request.context)?);
     display.context_started();
     let context = tokio::task::spawn_blocking(move || Context::scan(&root, &rules)).await??;
-    display.context_read(&context);
+    build_context(client, namespace, request, &context, &mut display).await
+}
+
+/// Like [`build`], for a context that was read before. A `label` tells the lines of this build from those of others.
+/// Also returns whether the build had `ONBUILD` triggers.
+///
+/// # Errors
+/// As [`build`].
+pub async fn build_scanned(
+    client: &Client,
+    namespace: &str,
+    request: &BuildRequest,
+    context: &ScannedContext,
+    mode: ProgressMode,
+    label: Option<&str>,
+) -> Result<(BuiltImage, bool)> {
+    let mut display = match label {
+        Some(label) if mode != ProgressMode::Quiet => Display::labeled(label)?,
+        _ => Display::new(mode)?,
+    };
+    display.context_started();
+    let image = build_context(client, namespace, request, &context.0, &mut display).await?;
+    Ok((image, display.has_triggers))
+}
+
+async fn build_context(
+    client: &Client,
+    namespace: &str,
+    request: &BuildRequest,
+    context: &Context,
+    display: &mut Display,
+) -> Result<BuiltImage> {
+    let (namespace, tags) = request.names(namespace)?;
+    display.context_read(context);
     let start = Start {
         dockerfile: request.dockerfile.text.clone(),
         dockerfile_name: request.dockerfile.name.clone(),
@@ -93,8 +122,8 @@ pub async fn build(
         context: context.root().clone(),
         namespace_uid: String::new(),
     };
-    let connection = session::connect(client, namespace).await?;
-    match session::run(connection, start, &context, &mut display).await? {
+    let connection = session::connect(client, &namespace).await?;
+    match session::run(connection, start, context, display).await? {
         Ok(image) => Ok(image),
         Err(Failure { message, line, step, .. }) => {
             display.failed(step);
@@ -122,6 +151,18 @@ impl BuildRequest {
             }
         };
         checked.or_else(|error| self.fail(error.line, &error.message))
+    }
+
+    /// Returns the full names of the image, and their namespace.
+    fn names(&self, default_namespace: &str) -> Result<(String, Vec<ImageName>)> {
+        let tags: Vec<ImageName> =
+            self.tags.iter().map(|tag| names::target(tag, default_namespace)).collect::<Result<_>>()?;
+        let namespace = tags.first().context("the image needs a name")?.namespace.clone();
+        ensure!(
+            tags.iter().all(|tag| tag.namespace == namespace),
+            "all names of a build must be in one namespace"
+        );
+        Ok((namespace, tags))
     }
 
     fn options_for(&self, platform: Platform) -> BuildOptions {

@@ -10,13 +10,16 @@ pub mod build;
 mod copy;
 mod error;
 pub mod image;
+pub mod lookup;
 mod names;
 mod output;
+pub mod pack;
 mod progress;
 mod registry;
 #[cfg(test)]
 mod tests;
 mod tree;
 
+pub use error::command_error;
 pub use image::objects::list as list_images;
 pub use registry::{Document, Repository, verified};

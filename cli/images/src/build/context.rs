@@ -30,6 +30,20 @@ pub struct Context {
     pub bytes: u64,
     /// Sockets, pipes and devices, which are left out.
     pub skipped: Vec<String>,
+    /// All files, directories and links, in a fixed order.
+    pub summaries: Vec<Summary>,
+}
+
+/// Entry of a context without its time.
+pub struct Summary {
+    /// Path in the context.
+    pub path: String,
+    /// Permission bits.
+    pub mode: u32,
+    /// Whether it is a symbolic link.
+    pub is_link: bool,
+    /// Digest of a file, or target of a link. Empty for a directory.
+    pub content: String,
 }
 
 enum Content {
@@ -107,6 +121,7 @@ impl Context {
             entries: 0,
             bytes: 0,
             skipped: Vec::new(),
+            summaries: Vec::new(),
         };
         let entries = context.scan_directory(root, "", rules)?;
         context.root = context.add_listing(entries)?;
@@ -175,6 +190,12 @@ impl Context {
                 bail!("the name of {relative} is not UTF-8; rename it, or {ADVICE}")
             };
             let mode = if metadata.is_symlink() { 0o777 } else { mode_and_inode(&metadata).0 };
+            let content = match &kind {
+                EntryKind::File { digest, .. } => digest.to_string(),
+                EntryKind::Symlink { target } => target.clone(),
+                EntryKind::Directory { .. } => String::new(),
+            };
+            self.summaries.push(Summary { path: relative, mode, is_link: metadata.is_symlink(), content });
             let mtime = metadata.modified().ok().and_then(|time| jiff::Timestamp::try_from(time).ok());
             entries.push(Entry { name, mode, mtime: mtime.map_or(0, jiff::Timestamp::as_second), kind });
         }

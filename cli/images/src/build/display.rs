@@ -39,6 +39,10 @@ pub struct Display {
     terminal: Option<(MultiProgress, Vec<ProgressBar>)>,
     /// Number of bytes of the context that were last reported as sent, and when.
     reported: (u64, Instant),
+    /// Start of each line.
+    prefix: String,
+    /// Whether a step was an `ONBUILD` trigger.
+    pub has_triggers: bool,
 }
 
 // === impl Display ===
@@ -55,7 +59,14 @@ impl Display {
             steps: Steps::new(!is_tty),
             terminal: is_tty.then(|| (MultiProgress::new(), Vec::new())),
             reported: (0, Instant::now()),
+            prefix: String::new(),
+            has_triggers: false,
         })
+    }
+
+    /// Returns the display of one of several builds that run at the same time. Its lines start with the label.
+    pub fn labeled(label: &str) -> Result<Self> {
+        Ok(Self { prefix: format!("{label} | "), ..Self::new(ProgressMode::Plain)? })
     }
 
     /// Shows that the context is being read.
@@ -80,6 +91,9 @@ impl Display {
     pub fn event(&mut self, event: Event) {
         if let (true, Event::Warning(text)) = (self.is_quiet, &event) {
             report!("WARN: {text}");
+        }
+        if let Event::StepStarted { name, .. } | Event::StepCached { name, .. } = &event {
+            self.has_triggers |= name.contains("ONBUILD ");
         }
         self.steps.handle(event, self.start.elapsed());
         self.flush();
@@ -142,7 +156,7 @@ impl Display {
         if self.is_quiet || lines.is_empty() {
             return;
         }
-        let print = || report!("{}", lines.join("\n"));
+        let print = || report!("{}{}", self.prefix, lines.join(&format!("\n{}", self.prefix)));
         match &self.terminal {
             Some((terminal, _)) => terminal.suspend(print),
             None => print(),

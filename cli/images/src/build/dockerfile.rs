@@ -38,22 +38,26 @@ pub fn read_at_most(reader: impl Read, limit: usize) -> io::Result<Vec<u8>> {
 // === impl Dockerfile ===
 
 impl Dockerfile {
+    /// Returns the path of the Dockerfile in a context, if it has one.
+    pub fn find(context: &Path) -> Option<PathBuf> {
+        DEFAULT_NAMES.iter().map(|name| context.join(name)).find(|path| path.exists())
+    }
+
     /// Reads `file`, which is `-` for stdin. The default is the Dockerfile in the context.
     ///
     /// # Errors
     /// If the file cannot be read, is too large or is not UTF-8.
     pub fn read(context: &Path, file: Option<&Path>) -> Result<Self> {
-        let path = match file {
-            Some(file) => Some(file.to_owned()).filter(|file| file != Path::new("-")),
-            None => {
-                let found = DEFAULT_NAMES.iter().map(|name| context.join(name)).find(|path| path.exists());
-                Some(
-                    found.with_context(|| {
+        let path =
+            match file {
+                Some(file) => Some(file.to_owned()).filter(|file| file != Path::new("-")),
+                None => {
+                    let found = Self::find(context);
+                    Some(found.with_context(|| {
                         format!("{} has no Dockerfile; name one with -f", context.display())
-                    })?,
-                )
-            }
-        };
+                    })?)
+                }
+            };
         let (name, bytes) = match &path {
             Some(path) => {
                 let bytes = File::open(path).and_then(|file| read_at_most(file, MAX_DOCKERFILE_SIZE));
@@ -69,16 +73,25 @@ impl Dockerfile {
 
     /// Reads `DOCKERFILE.dockerignore`, or else the `.dockerignore` of the context.
     pub(super) fn ignore_rules(&self, context: &Path) -> Result<IgnoreRules> {
+        self.ignore_rules_with(context, &[])
+    }
+
+    /// Returns the rules of `DOCKERFILE.dockerignore` or `.dockerignore`, followed by further patterns.
+    ///
+    /// # Errors
+    /// If the file cannot be read or is invalid.
+    pub fn ignore_rules_with(&self, context: &Path, more: &[&str]) -> Result<IgnoreRules> {
         let own = self.path.as_ref().map(|path| path.with_added_extension("dockerignore"));
         for path in own.into_iter().chain([context.join(".dockerignore")]) {
             let bytes = match File::open(&path).and_then(|file| read_at_most(file, MAX_IGNORE_SIZE)) {
                 Err(error) if error.kind() == ErrorKind::NotFound => continue,
                 read => read.with_context(|| format!("cannot read {}", path.display()))?,
             };
-            let rules = IgnoreRules::parse(&String::from_utf8_lossy(&bytes));
+            let rules =
+                IgnoreRules::parse(&format!("{}\n{}", String::from_utf8_lossy(&bytes), more.join("\n")));
             return rules.with_context(|| format!("invalid {}", path.display()));
         }
-        Ok(IgnoreRules::default())
+        Ok(IgnoreRules::parse(&more.join("\n"))?)
     }
 
     /// Returns the instruction in a line with the lines around it, in the format of BuildKit.

@@ -1,0 +1,62 @@
+//! Finds the digest and the configuration of an image, for commands that pin images.
+
+use anyhow::Result;
+use client::Client;
+use registry_core::{Digest, Image, ImageName};
+use serde_json::Value;
+
+use crate::image::objects::Health;
+use crate::names::RemoteName;
+pub use crate::names::adopted as name_in_namespace;
+use crate::progress::Progress;
+use crate::registry::{Document, RemoteArgs, Repository};
+use crate::{copy, tree};
+
+/// Returns the digest that a name has among the Images of its namespace, unless no node has its content any more.
+pub fn find(images: &[Image], name: &ImageName) -> Option<Digest> {
+    let image = images.iter().find(|image| image.spec.repository == name.repository)?;
+    let (digest, _) = image.status.resolve(&name.reference())?;
+    (Health::of(image, digest).copies != Some(0)).then(|| digest.clone())
+}
+
+/// Returns the configuration of an image of the cluster.
+///
+/// # Errors
+/// If it cannot be read.
+pub async fn config_in_cluster(client: &Client, name: &ImageName) -> Result<Value> {
+    let repository = Repository::in_cluster(client, name);
+    config(&repository, &repository.manifest(&name.reference()).await?).await
+}
+
+/// Returns the digest and the configuration of an image in another registry, with the credentials of `docker login`.
+///
+/// # Errors
+/// If the registry cannot be reached, or does not have the image.
+pub async fn in_registry(reference: &str) -> Result<(Digest, Value)> {
+    let name = RemoteName::parse(reference)?;
+    let flags = RemoteArgs { docker_config: std::env::var_os("DOCKER_CONFIG"), ..RemoteArgs::default() };
+    let repository = Repository::remote(&name, "pull", &flags).await?;
+    let root = repository.manifest(&name.reference).await?;
+    Ok((root.descriptor.digest.clone(), config(&repository, &root).await?))
+}
+
+/// Copies an image of the cluster to another name, and returns its digest.
+///
+/// # Errors
+/// If it is not known to be stored.
+pub async fn copy_in_cluster(client: &Client, from: &ImageName, to: &ImageName) -> Result<Digest> {
+    let (source, target) = (Repository::in_cluster(client, from), Repository::in_cluster(client, to));
+    let root = source.manifest(&from.reference()).await?;
+    copy::copy(&source, root, &target, to.tag_or_default(), &Progress::new(true)).await
+}
+
+async fn config(repository: &Repository, root: &Document) -> Result<Value> {
+    tree::configuration(repository, &tree::single_image(repository, root, None).await?).await
+}
+
+/// Returns whether two references name the same image of another registry, such as `nginx` and
+/// `docker.io/library/nginx:latest`.
+pub fn is_same_name(a: &str, b: &str) -> bool {
+    let full = |text| RemoteName::parse(text).ok().map(|name| name.to_string());
+    full(a).is_some_and(|a| Some(a) == full(b))
+}

@@ -1,0 +1,230 @@
+//! Packs a file or directory into an image with one layer, for an image volume.
+//!
+//! The digest depends only on names, contents and executable bits, as a commit of Git does. The layer is not compressed,
+//! because the output of a compressor differs between its versions.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File, Metadata};
+use std::io::{self, BufWriter, Read as _, Write};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use client::Client;
+use registry_core::{Descriptor, Digest, ImageName, Manifest, media_type};
+use serde_json::json;
+use sha2::{Digest as _, Sha256};
+use tar::{Builder, EntryType, Header};
+
+use crate::archive::spool::{LocalBlobs, Slice};
+use crate::copy::copy;
+use crate::progress::Progress;
+use crate::registry::{Document, Repository};
+
+/// Maximum size of the files of an image.
+const MAX_BYTES: u64 = 1 << 30;
+/// Maximum number of files of an image.
+const MAX_FILES: usize = 100_000;
+/// Owner of the content of a directory: the first user of a Linux host, as which many images run so that they can write
+/// to bind mounts. The real owner differs between checkouts.
+const DIRECTORY_OWNER: u64 = 1000;
+
+/// Image in a temporary file.
+pub struct PackedImage {
+    root: Document,
+    blobs: LocalBlobs,
+    /// First file or directory that other users of this host cannot read, or that is named `.env`.
+    pub private_file: Option<PathBuf>,
+}
+
+struct Packer<W: Write> {
+    tar: Builder<W>,
+    /// User and group of all files.
+    owner: u64,
+    /// Time of all files, in seconds since 1970.
+    mtime: u64,
+    files: usize,
+    bytes: u64,
+    private_file: Option<PathBuf>,
+}
+
+#[cfg(unix)]
+fn is_executable(metadata: &Metadata) -> bool {
+    std::os::unix::fs::MetadataExt::mode(metadata) & 0o100 != 0
+}
+
+/// Returns true, as Docker does on Windows.
+#[cfg(not(unix))]
+fn is_executable(_: &Metadata) -> bool {
+    true
+}
+
+#[cfg(unix)]
+fn is_private(metadata: &Metadata) -> bool {
+    !metadata.is_symlink() && std::os::unix::fs::MetadataExt::mode(metadata) & 0o004 == 0
+}
+
+#[cfg(not(unix))]
+fn is_private(_: &Metadata) -> bool {
+    false
+}
+
+fn digest_of(slice: &Slice) -> Result<Digest> {
+    let mut hash = Sha256::new();
+    io::copy(&mut io::BufReader::with_capacity(1 << 18, slice.clone()), &mut hash)?;
+    Ok(Digest::from_hash(hash.finalize().into()))
+}
+
+// === impl PackedImage ===
+
+impl PackedImage {
+    /// Packs `source` at the path `name` of the image; with an empty name, a directory is its root. Everybody can read the
+    /// files. Blocks.
+    ///
+    /// # Errors
+    /// If a file cannot be read, or there are too many.
+    pub fn new(source: &Path, name: &str) -> Result<Self> {
+        let metadata = fs::metadata(source).with_context(|| format!("cannot read {}", source.display()))?;
+        let owner = if metadata.is_dir() { DIRECTORY_OWNER } else { 0 };
+        let mut private_file = None;
+        let mut write = |mtime| {
+            Slice::temporary()?.append(|spool| {
+                let tar = Builder::new(BufWriter::with_capacity(1 << 18, spool));
+                let mut packer = Packer { tar, owner, mtime, files: 0, bytes: 0, private_file: None };
+                packer.add(source, if name.is_empty() { "." } else { name }, &metadata)?;
+                private_file = packer.private_file;
+                Ok(packer.tar.into_inner()?.flush()?)
+            })
+        };
+        // Web servers make ETags of time and size, so other content needs another time. It lies between 2001 and 2010.
+        let content = digest_of(&write(0)?)?;
+        let layer = write(1_000_000_000 + u64::from_str_radix(&content.hex()[..7], 16)?)?;
+        let descriptor = Descriptor::new(media_type::OCI_LAYER, digest_of(&layer)?, layer.size());
+        let config = json!({
+            "os": "linux",
+            "architecture": "amd64",
+            "config": {},
+            "rootfs": {"type": "layers", "diff_ids": [descriptor.digest]},
+        });
+        let mut blobs = LocalBlobs(BTreeMap::from([(descriptor.digest.clone(), layer)]));
+        let config =
+            blobs.add(&mut Slice::temporary()?, media_type::OCI_CONFIG, config.to_string().as_bytes())?;
+        Ok(Self { root: Document::encode(Manifest::image(config, vec![descriptor])), blobs, private_file })
+    }
+
+    /// Returns the digest of the manifest.
+    pub fn digest(&self) -> &Digest {
+        &self.root.descriptor.digest
+    }
+
+    /// Stores the image in the cluster.
+    ///
+    /// # Errors
+    /// If it is not known to be stored.
+    pub async fn push(&self, client: &Client, name: &ImageName) -> Result<()> {
+        let (target, progress) = (Repository::in_cluster(client, name), Progress::new(true));
+        copy(&self.blobs, self.root.clone(), &target, name.tag_or_default(), &progress).await.map(drop)
+    }
+}
+
+// === impl Packer ===
+
+impl<W: Write> Packer<W> {
+    fn add(&mut self, path: &Path, name: &str, metadata: &Metadata) -> Result<()> {
+        let failed = || format!("cannot read {}", path.display());
+        self.files += 1;
+        ensure!(self.files <= MAX_FILES, "it has more than {MAX_FILES} files; use a volume");
+        if is_private(metadata) || path.ends_with(".env") {
+            self.private_file.get_or_insert_with(|| path.to_owned());
+        }
+        let mut header = Header::new_gnu();
+        let mode = if metadata.is_dir() || is_executable(metadata) { 0o755 } else { 0o644 };
+        header.set_mode(mode);
+        header.set_mtime(self.mtime);
+        header.set_uid(self.owner);
+        header.set_gid(self.owner);
+        header.set_size(0);
+        if metadata.is_dir() {
+            header.set_entry_type(EntryType::Directory);
+            self.tar.append_data(&mut header, name, io::empty())?;
+            let listed = fs::read_dir(path).and_then(|listed| listed.map(|it| Ok(it?.file_name())).collect());
+            let children: BTreeSet<_> = listed.with_context(failed)?;
+            for child in children {
+                let path = path.join(&child);
+                let Some(child) = child.to_str() else {
+                    bail!("the name of {} is not UTF-8", path.display())
+                };
+                let metadata =
+                    path.symlink_metadata().with_context(|| format!("cannot read {}", path.display()))?;
+                self.add(&path, &format!("{name}/{child}"), &metadata)?;
+            }
+        } else if metadata.is_symlink() {
+            header.set_entry_type(EntryType::Symlink);
+            header.set_mode(0o777);
+            self.tar.append_link(&mut header, name, path.read_link().with_context(failed)?)?;
+        } else {
+            ensure!(
+                metadata.is_file(),
+                "{} is a socket, pipe or device, which only works on this host",
+                path.display()
+            );
+            self.bytes = self.bytes.saturating_add(metadata.len());
+            ensure!(self.bytes <= MAX_BYTES, "it has more than {} GiB; use a volume", MAX_BYTES >> 30);
+            header.set_entry_type(EntryType::Regular);
+            header.set_size(metadata.len());
+            let mut content = File::open(path).with_context(failed)?.take(metadata.len());
+            self.tar.append_data(&mut header, name, &mut content).with_context(failed)?;
+            ensure!(content.limit() == 0, "{} has changed while it was read; try again", path.display());
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+#[cfg(unix)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
+    use super::*;
+
+    fn pack(content: &str, mode: u32) -> (Digest, Vec<(String, u32, u64)>) {
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir(dir.path().join("sub")).unwrap();
+        fs::write(dir.path().join("sub/a"), content).unwrap();
+        fs::set_permissions(dir.path().join("sub/a"), fs::Permissions::from_mode(mode)).unwrap();
+        std::os::unix::fs::symlink("/etc/passwd", dir.path().join("link")).unwrap();
+        let image = PackedImage::new(dir.path(), "").unwrap();
+        let mut archive = tar::Archive::new(image.blobs.0[&image.root.manifest.layers[0].digest].clone());
+        let entries = archive.entries().unwrap().map(|entry| {
+            let header = entry.unwrap().header().clone();
+            (header.path().unwrap().display().to_string(), header.mode().unwrap(), header.mtime().unwrap())
+        });
+        (image.digest().clone(), entries.collect())
+    }
+
+    #[test]
+    fn file_that_others_cannot_read_is_reported() {
+        let dir = tempfile::tempdir().unwrap();
+        for (name, mode, is_reported) in [("a", 0o644, false), ("key", 0o600, true), (".env", 0o644, true)] {
+            let path = dir.path().join(name);
+            fs::write(&path, "x").unwrap();
+            fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
+            assert_eq!(PackedImage::new(&path, "file").unwrap().private_file, is_reported.then_some(path));
+        }
+    }
+
+    #[test]
+    fn digest_depends_on_content_and_executable_bit() {
+        let digest = |content, mode| pack(content, mode).0;
+        assert_eq!(digest("a", 0o600), digest("a", 0o664));
+        assert_ne!(digest("a", 0o644), digest("b", 0o644));
+        assert_ne!(digest("a", 0o644), digest("a", 0o755));
+    }
+
+    #[test]
+    fn every_user_can_read_the_files_and_their_time_follows_the_content() {
+        let modes = Vec::from_iter(pack("a", 0o600).1.into_iter().map(|it| (it.0, it.1)));
+        let expected = [(".", 0o755), ("link", 0o777), ("sub", 0o755), ("sub/a", 0o644)];
+        assert_eq!(modes, expected.map(|(name, mode)| (name.to_owned(), mode)));
+        assert_ne!(pack("a", 0o644).1[3].2, pack("b", 0o644).1[3].2);
+    }
+}
