@@ -5,6 +5,7 @@ use clap::{Command, Subcommand};
 use kubectl::KubectlCommand;
 
 use crate::admin_commands::AdminCommand;
+use crate::app_commands::AppCommand;
 #[cfg(runs_clusters)]
 use crate::cluster_commands::{ClusterCommand, ComponentCommand};
 use crate::image_commands::ImagesCommand;
@@ -16,6 +17,7 @@ type AddCommands = fn(Command) -> Command;
 pub const GROUPS: &[(&str, AddCommands)] = &[
     #[cfg(runs_clusters)]
     ("Cluster", ClusterCommand::augment_subcommands),
+    ("Applications", AppCommand::augment_subcommands),
     ("Images", ImagesCommand::augment_subcommands),
     ("Administration", AdminCommand::augment_subcommands),
     ("Kubernetes", KubectlCommand::augment_subcommands),

@@ -20,6 +20,7 @@
 mod admin_commands;
 #[cfg(all(runs_clusters, feature = "jemalloc"))]
 mod allocator;
+mod app_commands;
 #[cfg(runs_clusters)]
 mod cluster_commands;
 mod completion;
@@ -51,6 +52,8 @@ enum Command {
     #[cfg(runs_clusters)]
     #[command(flatten)]
     Cluster(cluster_commands::ClusterCommand),
+    #[command(flatten)]
+    Apps(app_commands::AppCommand),
     #[command(flatten)]
     Images(image_commands::ImagesCommand),
     #[command(flatten)]
@@ -123,6 +126,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         #[cfg(runs_clusters)]
         Command::Cluster(command) => command.run(),
+        Command::Apps(command) => Ok(command.run()),
         Command::Images(command) => Ok(command.run()),
         Command::Admin(command) => Ok(command.run()),
         Command::Kubectl(command) => Ok(command.run()),

@@ -1,0 +1,162 @@
+//! The App of a deployment, and what the cluster has for it.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use api_typed::app::App;
+use api_typed::object::{Object as _, ObjectKey, TypedObject};
+use client::core::object::ObjectRef;
+use client::params::ListParams;
+use client::{Client, ClientError};
+use k8s_openapi::ByteString;
+use k8s_openapi::api::core::v1::{Namespace, Secret};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use registry_core::Image;
+
+/// Entry of the Secret with the key of the hashes in the names of Secrets.
+const KEY_ENTRY: &str = "key";
+
+/// An App that may not exist yet.
+#[derive(Clone)]
+pub struct Target {
+    /// Client for all requests.
+    pub client: Client,
+    /// Name of the App.
+    pub name: String,
+    /// Its namespace.
+    pub namespace: String,
+}
+
+/// State of the cluster at the start of a deployment.
+pub struct State {
+    /// The App.
+    pub app: Option<App>,
+    /// Whether the namespace exists. That is assumed if the user may not read it.
+    pub has_namespace: bool,
+    /// Key of the hashes in the names of Secrets.
+    pub hash_key: Vec<u8>,
+    /// Whether the cluster has `hash_key`.
+    pub has_hash_key: bool,
+    /// Images of the namespace.
+    pub images: Vec<Image>,
+}
+
+/// Turns the refusal of a request for lack of permission into `None`.
+pub fn unless_forbidden<T>(result: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
+    match result {
+        Err(error) if error.code() == Some(403) => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// Returns the objects of a namespace or of all, or `None` if the user may not list them.
+pub async fn list<K: TypedObject>(client: &Client, namespace: Option<&str>) -> Result<Option<Vec<K>>> {
+    let listed = unless_forbidden(client.list::<K>(namespace, &ListParams::all()).await);
+    Ok(listed.with_context(|| format!("cannot list {}", K::plural(&())))?.map(|list| list.items))
+}
+
+/// Returns the Images of a namespace, or none if the user may not list them.
+pub async fn list_images(client: &Client, namespace: &str) -> Result<Vec<Image>> {
+    match images::list_images(client, Some(namespace)).await {
+        Err(error) if error.downcast_ref().is_some_and(|it: &ClientError| it.code() == Some(403)) => {
+            Ok(Vec::new())
+        }
+        listed => listed,
+    }
+}
+
+// === impl Target ===
+
+impl Target {
+    /// Returns the reference to the App.
+    pub fn reference(&self) -> ObjectRef {
+        ObjectRef::of::<App>(ObjectKey::new(&*self.namespace, &*self.name))
+    }
+
+    /// Returns the App as an argument of commands.
+    pub fn argument(&self) -> String {
+        format!("app/{} -n {}", self.name, self.namespace)
+    }
+
+    /// Reads the App.
+    pub async fn app(&self) -> Result<Option<App>, ClientError> {
+        self.client.get_opt(Some(&self.namespace), &self.name).await
+    }
+
+    /// Reads what a deployment needs.
+    pub async fn state(&self) -> Result<State> {
+        let (app, namespace, key, images) = tokio::join!(
+            self.app(),
+            self.client.get_opt::<Namespace>(None, &self.namespace),
+            self.hash_key(),
+            list_images(&self.client, &self.namespace),
+        );
+        let app = app.map_err(kubectl::error::Error::from)?;
+        let namespace = unless_forbidden(namespace).context("cannot read the namespace")?;
+        if namespace.iter().flatten().any(|namespace| namespace.is_terminating()) {
+            bail!("the namespace {} is being deleted; deploy again when it is gone", self.namespace);
+        }
+        ensure!(
+            !app.as_ref().is_some_and(|app| app.is_terminating()),
+            "app/{} is being deleted; deploy again when it is gone",
+            self.name
+        );
+        let key = key?;
+        Ok(State {
+            app,
+            has_namespace: namespace.is_none_or(|found| found.is_some()),
+            has_hash_key: key.is_some(),
+            hash_key: key.unwrap_or_else(|| rand::random::<[u8; 32]>().to_vec()),
+            images: images?,
+        })
+    }
+
+    /// Creates the namespace and the key of the hashes, if they are missing. Another deployment may do that first.
+    pub async fn prepare(&self, state: &mut State) -> Result<()> {
+        let named = |name: &str| ObjectMeta { name: Some(name.to_owned()), ..ObjectMeta::default() };
+        if !state.has_namespace {
+            match self
+                .client
+                .create(&Namespace { metadata: named(&self.namespace), ..Default::default() })
+                .await
+            {
+                Ok(_) => kubectl::report!("namespace/{} created", self.namespace),
+                Err(error) if error.is_already_exists() => {}
+                Err(error) => return Err(error).context("cannot create the namespace"),
+            }
+        }
+        if state.has_hash_key {
+            return Ok(());
+        }
+        let secret = Secret {
+            metadata: ObjectMeta { namespace: Some(self.namespace.clone()), ..named(&self.key_name()) },
+            data: Some(BTreeMap::from([(KEY_ENTRY.to_owned(), ByteString(state.hash_key.clone()))])),
+            immutable: Some(true),
+            ..Secret::default()
+        };
+        match self.client.create(&secret).await {
+            Err(error) if error.is_already_exists() => {
+                state.hash_key =
+                    self.hash_key().await?.context("the key of the hashes was deleted; deploy again")?;
+                Ok(())
+            }
+            created => {
+                created.map(drop).with_context(|| format!("cannot create the Secret {}", self.key_name()))
+            }
+        }
+    }
+
+    fn key_name(&self) -> String {
+        format!("{}-hash-key", self.name)
+    }
+
+    async fn hash_key(&self) -> Result<Option<Vec<u8>>> {
+        let name = self.key_name();
+        let secret = self.client.get_opt::<Secret>(Some(&self.namespace), &name).await;
+        let Some(secret) = secret.with_context(|| format!("cannot read the Secret {name}"))? else {
+            return Ok(None);
+        };
+        let key = secret.data.and_then(|mut data| data.remove(KEY_ENTRY)).filter(|key| !key.0.is_empty());
+        Ok(Some(key.with_context(|| format!("the Secret {name} has no entry {KEY_ENTRY:?}; delete it"))?.0))
+    }
+}

@@ -1,0 +1,49 @@
+//! `orlop deploy`: its flags.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use kubectl::client_config::GlobalArgs;
+use kubectl::error::Result;
+use kubectl::help::examples;
+
+use crate::flags::RolloutArgs;
+use crate::project::ProjectArgs;
+use crate::release;
+use crate::source::Selection;
+use crate::source::dockerfile::ServiceArgs;
+
+const EXAMPLES: &[(&str, &str)] = &[
+    ("Deploy this directory, and serve it with a certificate", "orlop deploy --host shop.example.com"),
+    ("Show what would change", "orlop deploy --dry-run"),
+    ("Deploy whenever a file is saved", "orlop deploy --watch"),
+    ("Deploy manifests as the App shop", "orlop deploy -f k8s --name shop"),
+];
+
+/// Deploy a directory with a Compose file, manifests or a Dockerfile
+///
+/// Builds the images whose files have changed, shows the plan, rolls it out as one revision of an App, and prints the
+/// URLs when they answer. A revision that fails is rolled back. The exit status is 0 only if the state of --wait was
+/// reached.
+#[derive(Args, Debug)]
+#[command(after_help = examples(EXAMPLES))]
+pub struct DeployArgs {
+    /// Directory of the application
+    #[arg(value_name = "PATH", default_value = ".")]
+    directory: PathBuf,
+    #[command(flatten)]
+    project: ProjectArgs,
+    #[command(flatten)]
+    service: ServiceArgs,
+    #[command(flatten)]
+    rollout: RolloutArgs,
+    #[command(flatten)]
+    connection: GlobalArgs,
+}
+
+/// Runs `orlop deploy`.
+pub async fn run(arguments: &DeployArgs) -> Result<()> {
+    let DeployArgs { directory, project, service, rollout, connection } = arguments;
+    Box::pin(release::run(Selection { project, directory: Some(directory), service }, rollout, connection))
+        .await
+}

@@ -1,0 +1,240 @@
+//! `compose down`: deletes the App of a project, and with `--volumes` its claims.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use api_typed::app::{APP_LABEL, App, ObjectId};
+use api_typed::object::{Object as _, TypedObject};
+use clap::Args;
+use client::core::object::ObjectRef;
+use client::core::writes::{Precondition, Propagation};
+use client::params::{DeleteOptions, ListParams};
+use compose_core::{FILLED_FROM, volume_claims};
+use compose_model::Project;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kubectl::client_config::{CliSession, GlobalArgs, text_at};
+use kubectl::error::{Result, message};
+use kubectl::{pod_lookup, report};
+use serde_json::Value;
+
+use super::deployed::{find_app, items, pods};
+use crate::project::ProjectArgs;
+
+/// Time to wait for the deletion, in addition to the longest grace period of the pods.
+const TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Delete the App of the project with its pods and revisions. Its volumes and its namespace are kept
+#[derive(Args, Debug)]
+pub struct DownArgs {
+    /// Also delete the named volumes of the project, with their data
+    #[arg(short, long)]
+    volumes: bool,
+    /// Seconds after which containers are killed, if that is less than their stop_grace_period
+    #[arg(short, long, value_name = "SECONDS")]
+    timeout: Option<u32>,
+    /// Also delete services that are no longer in the Compose file; they are always deleted
+    #[arg(long)]
+    remove_orphans: bool,
+}
+
+/// Runs `compose down`.
+pub async fn run(arguments: &DownArgs, project: &ProjectArgs, connection: &GlobalArgs) -> Result<()> {
+    let (session, name) = project.open(connection).await?;
+    let (app, namespace) = (find_app(&session, &name).await?, session.namespace.as_str());
+    let own = ListParams::all().labels(format!("{APP_LABEL}={name}"));
+    let claims = session.client.list::<PersistentVolumeClaim>(Some(namespace), &own).await?.items;
+    let declared = if claims.is_empty() { None } else { declared_claims(app.as_ref(), || project.load()) };
+    let (deleted, kept): (Vec<_>, Vec<_>) =
+        claims.iter().partition(|claim| arguments.reason_to_keep(claim, declared.as_ref()).is_none());
+    if !deleted.is_empty() {
+        let all = pod_lookup::list(&session, Some(namespace), ListParams::all()).await?;
+        deleted.iter().try_for_each(|claim| check_unused(claim.name(), &name, &all))?;
+    }
+    match &app {
+        Some(app) => {
+            delete(&session, app, Propagation::Foreground).await?;
+            wait_for_app(&session, arguments, app).await?;
+            report!("app/{name} deleted");
+        }
+        None => report!("warning: the namespace {namespace} has no app/{name}"),
+    }
+    for claim in &deleted {
+        delete(&session, *claim, Propagation::Background).await?;
+    }
+    for claim in deleted {
+        let target = ObjectRef::to(claim);
+        kubectl::delete::wait_until_deleted(&session, &target, Some(claim.uid()), Some(TIMEOUT)).await?;
+        report!("persistentvolumeclaim/{} deleted", claim.name());
+    }
+    for claim in kept {
+        let reason = arguments.reason_to_keep(claim, declared.as_ref()).unwrap_or_default();
+        report!("persistentvolumeclaim/{} kept ({reason})", claim.name());
+    }
+    Ok(())
+}
+
+/// Returns the names of the claims that the App declares, or else the Compose file. `None` if there is neither.
+fn declared_claims(
+    app: Option<&App>,
+    load: impl FnOnce() -> anyhow::Result<Project>,
+) -> Option<BTreeSet<String>> {
+    if let Some(app) = app {
+        let ids = app.spec.objects.iter().map(ObjectId::of);
+        return Some(ids.filter(ObjectId::is_claim).map(|id| id.name).collect());
+    }
+    let project =
+        load().inspect_err(|error| report!("warning: the volumes of the project are unknown: {error:#}"));
+    project.ok().as_ref().map(volume_claims)
+}
+
+/// Fails if a pod that is not deleted with the App has the claim.
+fn check_unused(claim: &str, app: &str, pods: &[Value]) -> Result<()> {
+    let has_claim = |pod: &&Value| {
+        items(&pod["spec"]["volumes"])
+            .iter()
+            .any(|volume| volume["persistentVolumeClaim"]["claimName"] == claim)
+    };
+    match pods.iter().filter(|pod| pod["metadata"]["labels"][APP_LABEL] != app).find(has_claim) {
+        None => Ok(()),
+        Some(pod) => message(format!(
+            "the pod {} uses the claim {claim}, and is not of this project; delete it, or leave out --volumes. \
+             Nothing was deleted",
+            text_at(pod, "/metadata/name")
+        )),
+    }
+}
+
+/// Deletes an object, but no other one that has replaced it.
+async fn delete<K: TypedObject>(session: &CliSession, object: &K, propagation: Propagation) -> Result<()> {
+    let precondition = Precondition { uid: Some(object.uid().to_owned()), resource_version: None };
+    let options = DeleteOptions { precondition, propagation: Some(propagation), ..DeleteOptions::default() };
+    match session.client.delete_object(&ObjectRef::to(object), &options).await {
+        Err(error) if !error.is_not_found() => Err(error.into()),
+        _ => Ok(()),
+    }
+}
+
+/// Waits until the App and its pods are gone, and shortens their grace periods to `--timeout`.
+async fn wait_for_app(session: &CliSession, arguments: &DownArgs, app: &App) -> Result<()> {
+    let (start, name, namespace) = (Instant::now(), app.name(), app.namespace());
+    let mut grace_period = 0;
+    loop {
+        let pods = pods(session, name).await?;
+        match find_app(session, name).await? {
+            Some(found) if found.uid() != app.uid() => {
+                return message(format!("app/{name} was deployed again"));
+            }
+            None if pods.is_empty() => return Ok(()),
+            _ => {}
+        }
+        for pod in &pods {
+            grace_period =
+                grace_period.max(pod["spec"]["terminationGracePeriodSeconds"].as_u64().unwrap_or(0));
+            let Some(seconds) = arguments.shorter_grace_period(pod) else { continue };
+            let options = DeleteOptions { grace_period_seconds: Some(seconds), ..DeleteOptions::default() };
+            match session.client.delete_object(&pod_lookup::target(pod), &options).await {
+                Err(error) if !error.is_not_found() => return Err(error.into()),
+                _ => {}
+            }
+        }
+        if start.elapsed() > TIMEOUT.saturating_add(Duration::from_secs(grace_period)) {
+            let left = pods
+                .first()
+                .map_or(format!("app/{name}"), |pod| format!("pod/{}", text_at(pod, "/metadata/name")));
+            return message(format!(
+                "{left} still exists, and no volume was deleted; for the cause, run: orlop why {left} -n {namespace}"
+            ));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+// === impl DownArgs ===
+
+impl DownArgs {
+    /// Returns why a claim with the label of the App is not deleted. Docker keeps the same data.
+    fn reason_to_keep(
+        &self,
+        claim: &PersistentVolumeClaim,
+        declared: Option<&BTreeSet<String>>,
+    ) -> Option<&'static str> {
+        if claim.annotation(FILLED_FROM).is_some() {
+            Some("it has the data of a mounted directory; `orlop delete pvc` deletes it")
+        } else if declared.is_none() {
+            Some(
+                "no App or Compose file declares it; `orlop delete pvc` deletes it, or --volumes with the project's --file",
+            )
+        } else if declared.is_some_and(|names| !names.contains(claim.name())) {
+            Some("the project no longer declares it; `orlop delete pvc` deletes it")
+        } else {
+            (!self.volumes).then_some("--volumes deletes it")
+        }
+    }
+
+    /// Returns the grace period for a pod that is being deleted with a longer one. With 0, its containers could outlive it.
+    fn shorter_grace_period(&self, pod: &Value) -> Option<i64> {
+        let seconds = i64::from(self.timeout?).max(1);
+        (pod["metadata"]["deletionGracePeriodSeconds"].as_i64()? > seconds).then_some(seconds)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+    use std::path::PathBuf;
+
+    use api_typed::app::AppSpec;
+    use compose_model::Options;
+    use serde_json::json;
+
+    use super::*;
+    use crate::test_arguments::{parse, try_parse};
+
+    #[test]
+    fn only_named_volumes_are_deleted_and_only_on_request() {
+        let entry = |name: &str| json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name}});
+        let app =
+            App::new("shop", AppSpec { objects: vec![entry("db"), entry("data")], ..AppSpec::default() });
+        let mut directory = entry("data");
+        directory["metadata"]["annotations"][FILLED_FROM] = json!("nothing");
+        let claims: [PersistentVolumeClaim; 3] =
+            [entry("db"), directory, entry("old")].map(|it| serde_json::from_value(it).unwrap());
+        let deleted = |line: &str, app: Option<&App>, file: Option<&str>| {
+            let path: PathBuf = std::env::temp_dir().join("compose.yaml");
+            let files = BTreeMap::from_iter(file.map(|text| (path, text.to_owned())));
+            let options = Options {
+                current_directory: std::env::temp_dir(),
+                files: vec!["compose.yaml".into()],
+                project_name: Some("shop".to_owned()),
+                ..Options::default()
+            };
+            let declared = declared_claims(app, || Ok(compose_model::load(&options, &files)?));
+            claims
+                .each_ref()
+                .map(|it| parse::<DownArgs>(line).reason_to_keep(it, declared.as_ref()).is_none())
+        };
+        let file = "{services: {a: {image: a, volumes: ['DB:/a', 'old:/b']}}, volumes: {DB: {}, old: {external: true}}}";
+        assert_eq!(deleted("--remove-orphans", Some(&app), Some(file)), [false; 3]);
+        assert_eq!(deleted("", None, Some(file)), [false; 3]);
+        assert_eq!(deleted("--volumes", Some(&app), None), [true, false, false]);
+        assert_eq!(deleted("-v", None, Some(file)), [true, false, false]);
+        assert_eq!(deleted("-v", None, None), [false; 3]);
+        assert!(try_parse::<DownArgs>("web").is_err(), "the name of a service must not delete all of them");
+    }
+
+    #[test]
+    fn claim_of_a_foreign_pod_is_refused() {
+        let volumes = json!([{"persistentVolumeClaim": {"claimName": "db"}}]);
+        let pods = [json!({"metadata": {"labels": {APP_LABEL: "blog"}}, "spec": {"volumes": volumes}})];
+        assert!(check_unused("db", "shop", &pods).is_err());
+        assert!(check_unused("db", "blog", &pods).is_ok() && check_unused("cache", "shop", &pods).is_ok());
+    }
+
+    #[test]
+    fn timeout_shortens_grace_periods() {
+        let pod = json!({"metadata": {"deletionGracePeriodSeconds": 10}});
+        let seconds = |line| parse::<DownArgs>(line).shorter_grace_period(&pod);
+        assert_eq!(["", "--timeout 0", "-t 3", "-t 10"].map(seconds), [None, Some(1), Some(3), None]);
+    }
+}

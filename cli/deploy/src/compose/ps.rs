@@ -1,0 +1,318 @@
+//! `compose ps`: lists the containers of a project.
+
+use std::collections::BTreeSet;
+use std::io::Write as _;
+
+use api::component::idle::{SCALED_TO_ZERO, ScaledToZero};
+use api::component::json::is_terminal;
+use api_typed::app::{APP_LABEL, AppSpec, SERVICE_LABEL};
+use api_typed::object::Object as _;
+use clap::{Args, ValueEnum};
+use client::core::object::RestMapping;
+use client::params::ListParams;
+use jiff::Timestamp;
+use k8s_openapi::api::apps::v1::Deployment;
+use kubectl::client_config::{GlobalArgs, text_at};
+use kubectl::error::Result;
+use kubectl::foreground::container_status;
+use kubectl::{pod_lookup, tabwriter};
+use serde::Serialize;
+use serde_json::Value;
+
+use super::deployed::{
+    Deployed, belongs_to, container_of, is_one_off, items, service_of, template_of, templates,
+};
+use crate::project::ProjectArgs;
+
+/// List the containers of the services
+#[derive(Args, Debug)]
+pub struct PsArgs {
+    /// Services. Default: all
+    #[arg(value_name = "SERVICE")]
+    names: Vec<String>,
+    /// Also show containers that have ended, and those of `run`
+    #[arg(short, long)]
+    all: bool,
+    /// Only containers in this state; can be repeated
+    #[arg(long, value_name = "STATE", value_enum)]
+    status: Vec<State>,
+    /// Print only the names of the pods
+    #[arg(short, long, conflicts_with_all = ["services", "format"])]
+    quiet: bool,
+    /// Print only the names of the services
+    #[arg(long, conflicts_with = "format")]
+    services: bool,
+    /// Output format; json prints one object per line
+    #[arg(long, value_name = "FORMAT", default_value = "table", value_parser = ["table", "json"])]
+    format: String,
+}
+
+/// Docker's states of a container, and two for a service that has none.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, ValueEnum)]
+#[serde(rename_all = "lowercase")]
+enum State {
+    Created,
+    Running,
+    Restarting,
+    Removing,
+    Exited,
+    Unknown,
+    Idle,
+    Missing,
+}
+
+/// Line of the output, with Docker's names in JSON.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Row<'a> {
+    name: &'a str,
+    service: &'a str,
+    image: &'a str,
+    node: &'a str,
+    state: State,
+    status: String,
+    health: &'static str,
+    exit_code: i64,
+    ports: String,
+    #[serde(skip)]
+    is_one_off: bool,
+}
+
+/// Runs `compose ps`.
+pub async fn run(arguments: &PsArgs, project: &ProjectArgs, connection: &GlobalArgs) -> Result<()> {
+    let deployed = Deployed::open(project, connection).await?;
+    for service in &arguments.names {
+        template_of(&deployed.spec, service)?;
+    }
+    let (session, pods) = (&deployed.session, deployed.pods().await?);
+    let params = ListParams::all().labels(format!("{APP_LABEL}={}", deployed.app.name()));
+    let list =
+        session.client.list_page(&RestMapping::of::<Deployment>(), Some(&session.namespace), &params).await?;
+    let rows = rows(&deployed.spec, &pods, items(&list["items"]), Timestamp::now());
+    Ok(std::io::stdout().write_all(arguments.render(rows).as_bytes())?)
+}
+
+/// Returns a row for each container, and for each service that should have one.
+fn rows<'a>(spec: &'a AppSpec, pods: &'a [Value], deployments: &[Value], now: Timestamp) -> Vec<Row<'a>> {
+    let mut rows = Vec::new();
+    for pod in pods {
+        rows.extend(items(&pod["spec"]["containers"]).iter().map(|container| row(spec, pod, container, now)));
+    }
+    for template in templates(spec) {
+        for container in items(&template["spec"]["containers"]) {
+            let name = text_at(container, "/name");
+            let has_container = |pod: &Value| container_of(pod, name).is_some();
+            let is_replica = |pod: &Value| !is_one_off(pod) && !is_terminal(pod) && has_container(pod);
+            let deployment = deployments.iter().find(|it| has_container(&it["spec"]["template"]));
+            let is_job = |entry: &Value| entry["kind"] == "Job" && has_container(&entry["spec"]["template"]);
+            let replicas = deployment.and_then(|it| it["spec"]["replicas"].as_i64());
+            let record = deployment.and_then(|it| it["metadata"]["annotations"][SCALED_TO_ZERO].as_str());
+            let (state, status) = if pods.iter().any(is_replica) || spec.objects.iter().any(is_job) {
+                continue;
+            } else if ScaledToZero::of(replicas, record).is_some() {
+                (State::Idle, "Idle (the next request starts it)")
+            } else if replicas == Some(0) {
+                continue;
+            } else {
+                (State::Missing, "No pod")
+            };
+            rows.push(Row { state, status: status.to_owned(), ..row(spec, template, container, now) });
+        }
+    }
+    rows.sort_by_key(|row| row.service);
+    rows
+}
+
+fn row<'a>(spec: &AppSpec, pod: &'a Value, container: &'a Value, now: Timestamp) -> Row<'a> {
+    let name = text_at(container, "/name");
+    let status = container_status(pod, name);
+    let (current, last) = (&status["state"], &status["lastState"]["terminated"]);
+    let ended = if current["terminated"].is_object() { &current["terminated"] } else { last };
+    let exit_code = ended["exitCode"].as_i64().unwrap_or(0);
+    let exit = format!("({exit_code}) {} ago", since(&ended["finishedAt"], now));
+    let is_ready = status["ready"] == true;
+    let mut health = "";
+    let (state, mut text) = if is_terminal(pod) && ended.is_null() {
+        (State::Exited, format!("Failed ({})", pod["status"]["reason"].as_str().unwrap_or("not started")))
+    } else if is_terminal(pod)
+        || (current["terminated"].is_object() && pod["spec"]["restartPolicy"] == "Never")
+    {
+        (State::Exited, format!("Exited {exit}"))
+    } else if !pod["metadata"]["deletionTimestamp"].is_null() {
+        (State::Removing, "Stopping".to_owned())
+    } else if current["running"].is_object()
+        && is_ready
+        && pod_lookup::condition(pod, "Ready") != "True"
+        && pod_lookup::condition(pod, "ContainersReady") == "True"
+    {
+        // The status of the containers is the last one that a lost node has reported.
+        (State::Unknown, "Unknown (the pod is not ready)".to_owned())
+    } else if current["running"].is_object() {
+        health = match (container["readinessProbe"].is_object(), is_ready) {
+            (false, true) => "",
+            (true, true) => "healthy",
+            _ if status["started"] == true => "unhealthy",
+            _ => "starting",
+        };
+        let suffix = if health.is_empty() { String::new() } else { format!(" ({health})") };
+        (State::Running, format!("Up {}{suffix}", since(&current["running"]["startedAt"], now)))
+    } else if ended.is_object() {
+        (State::Restarting, format!("Restarting {exit}"))
+    } else {
+        (State::Created, format!("Created ({})", current["waiting"]["reason"].as_str().unwrap_or("Pending")))
+    };
+    if let Some(count) = status["restartCount"].as_u64().filter(|count| *count > 0) {
+        text.push_str(&format!(", restarts: {count}"));
+    }
+    let image = text_at(container, "/image");
+    Row {
+        name: text_at(pod, "/metadata/name"),
+        service: service_of(pod, name),
+        image: image.split('@').next().unwrap_or(image),
+        node: text_at(pod, "/spec/nodeName"),
+        state,
+        status: text,
+        health,
+        exit_code: if state == State::Running { 0 } else { exit_code },
+        ports: ports(spec, pod, container),
+        is_one_off: is_one_off(pod),
+    }
+}
+
+fn since(time: &Value, now: Timestamp) -> String {
+    let time = time.as_str().and_then(|text| text.parse::<Timestamp>().ok());
+    time.map_or_else(|| "<unknown>".to_owned(), |time| api::time::human_duration(now.duration_since(time)))
+}
+
+/// Returns the ports of a container, the published ones as `8080->80/tcp`.
+fn ports(spec: &AppSpec, pod: &Value, container: &Value) -> String {
+    let service = &pod["metadata"]["labels"][SERVICE_LABEL];
+    let balancers = spec.objects.iter().filter(|it| {
+        it["spec"]["type"] == "LoadBalancer"
+            && !service.is_null()
+            && it["spec"]["selector"][SERVICE_LABEL] == *service
+    });
+    let published: Vec<&Value> = balancers.flat_map(|it| items(&it["spec"]["ports"])).collect();
+    let protocol = |port: &Value| port["protocol"].as_str().unwrap_or("TCP").to_ascii_lowercase();
+    let mut all = Vec::new();
+    for port in items(&container["ports"]) {
+        let target = format!("{}/{}", port["containerPort"], protocol(port));
+        let own = published
+            .iter()
+            .filter(|it| it["targetPort"] == port["containerPort"] && protocol(it) == protocol(port));
+        let outside: Vec<&Value> = own.map(|it| &it["port"]).chain(port.get("hostPort")).collect();
+        all.extend(outside.iter().map(|number| format!("{number}->{target}")));
+        all.extend(outside.is_empty().then_some(target));
+    }
+    all.join(", ")
+}
+
+// === impl PsArgs ===
+
+impl PsArgs {
+    fn shows(&self, row: &Row<'_>) -> bool {
+        let is_named = |name: &String| belongs_to(&compose_core::object_name(row.service), name);
+        let has_state = if self.status.is_empty() {
+            self.all || row.state != State::Exited
+        } else {
+            self.status.contains(&row.state)
+        };
+        has_state
+            && (self.all || !row.is_one_off)
+            && (self.names.is_empty() || self.names.iter().any(is_named))
+    }
+
+    fn render(&self, mut rows: Vec<Row<'_>>) -> String {
+        rows.retain(|row| self.shows(row));
+        if self.quiet || self.services {
+            let names = rows.iter().map(|row| if self.quiet { row.name } else { row.service });
+            let names: BTreeSet<&str> = names.filter(|name| !name.is_empty()).collect();
+            return names.into_iter().flat_map(|name| [name, "\n"]).collect();
+        }
+        if self.format == "json" {
+            return rows.iter().map(|row| serde_json::json!(row).to_string() + "\n").collect();
+        }
+        let mut table = "NAME\tSERVICE\tIMAGE\tNODE\tSTATUS\tPORTS\n".to_owned();
+        for row in &rows {
+            let cells = [row.name, row.service, row.image, row.node, &row.status, &row.ports];
+            table.push_str(&cells.map(|cell| if cell.is_empty() { "-" } else { cell }).join("\t"));
+            table.push('\n');
+        }
+        tabwriter::align(&table, tabwriter::TABLE)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::test_arguments::parse;
+
+    const EARLIER: &str = "2026-01-01T11:55:00Z";
+
+    fn template(service: &str) -> Value {
+        let name = compose_core::object_name(service);
+        let mut container = json!({"name": name, "image": "app@sha256:1"});
+        if service == "web" {
+            (container["readinessProbe"], container["ports"]) = (json!({}), json!([{"containerPort": 80}]));
+        }
+        json!({"metadata": {"labels": {SERVICE_LABEL: service}}, "spec": {"containers": [container]}})
+    }
+
+    fn pod(service: &str, number: u8, phase: &str, mut status: Value) -> Value {
+        let mut pod = template(service);
+        status["name"] = pod["spec"]["containers"][0]["name"].clone();
+        pod["metadata"]["name"] = json!(format!("{}-{number}", text_at(&status, "/name")));
+        pod["status"] = json!({"phase": phase, "containerStatuses": [status]});
+        pod
+    }
+
+    fn output(line: &str) -> String {
+        let deployment = |service| json!({"apiVersion": "apps/v1", "kind": "Deployment", "spec": {"template": template(service)}});
+        let mut objects = ["web", "my_db", "admin", "worker"].map(deployment).to_vec();
+        let ports = json!([{"port": 8080, "targetPort": 80}]);
+        objects.push(
+            json!({"spec": {"type": "LoadBalancer", "selector": {SERVICE_LABEL: "web"}, "ports": ports}}),
+        );
+        let mut idle = deployment("admin");
+        idle["spec"]["replicas"] = json!(0);
+        idle["metadata"]["annotations"][SCALED_TO_ZERO] = json!(r#"{"replicas":1,"service":"admin"}"#);
+        let up = |ready: bool| json!({"state": {"running": {"startedAt": EARLIER}}, "ready": ready, "started": true});
+        let exit = |code: u8| json!({"terminated": {"exitCode": code, "finishedAt": EARLIER}});
+        let mut lost = pod("web", 3, "Running", up(true));
+        lost["status"]["conditions"] = json!([{"type": "ContainersReady", "status": "True"}]);
+        let pods = [
+            pod("web", 1, "Running", up(true)),
+            pod("web", 2, "Running", up(false)),
+            lost,
+            pod("my_db", 1, "Running", json!({"lastState": exit(3), "restartCount": 2})),
+            pod("migrate", 1, "Succeeded", json!({"state": exit(0)})),
+        ];
+        let spec = AppSpec { objects, ..AppSpec::default() };
+        parse::<PsArgs>(line).render(rows(&spec, &pods, &[idle], "2026-01-01T12:00:00Z".parse().unwrap()))
+    }
+
+    #[test]
+    fn table_shows_what_does_not_run() {
+        let expected = "\
+NAME      SERVICE   IMAGE   NODE   STATUS                               PORTS
+-         admin     app     -      Idle (the next request starts it)    -
+my-db-1   my_db     app     -      Restarting (3) 5m ago, restarts: 2   -
+web-1     web       app     -      Up 5m (healthy)                      8080->80/tcp
+web-2     web       app     -      Up 5m (unhealthy)                    8080->80/tcp
+web-3     web       app     -      Unknown (the pod is not ready)       8080->80/tcp
+-         worker    app     -      No pod                               -
+";
+        assert_eq!(output(""), expected);
+    }
+
+    #[test]
+    fn flags_select_rows_and_formats() {
+        assert_eq!(output("--quiet my_db worker"), "my-db-1\n");
+        assert_eq!(output("--services --status running --status exited"), "migrate\nweb\n");
+        assert_eq!((output("-q migrate"), output("-q --all migrate")), (String::new(), "migrate-1\n".into()));
+        let row: Value = serde_json::from_str(&output("--format json my_db")).unwrap();
+        assert_eq!(json!([row["Service"], row["State"], row["ExitCode"]]), json!(["my_db", "restarting", 3]));
+    }
+}

@@ -1,0 +1,206 @@
+//! The pod of `compose run`.
+
+use api_typed::annotations::CONTAINER_OPTIONS;
+use api_typed::app::{App, AppSpec, SERVICE_LABEL};
+use api_typed::container_options::PodOptions;
+use api_typed::object::{Object as _, controller_reference};
+use compose_core::{NO_ENTRYPOINT, escaped, object_name};
+use kubectl::client_config::text_at;
+use kubectl::error::{Error, Result, message};
+use serde_json::{Value, json};
+
+use super::RunArgs;
+use crate::compose::deployed::{
+    ONE_OFF_LABEL, belongs_to, container_of, items, service_and_command, template_of, variables,
+};
+
+/// Returns a pod with only the container of the service. It gets no requests, and is deleted with the App.
+pub fn one_off(app: &App, spec: &AppSpec, arguments: &RunArgs, tty: bool) -> Result<Value> {
+    let service = service_and_command(&arguments.words).0;
+    let template = template_of(spec, service)?;
+    let Some(main) = template["metadata"]["labels"][SERVICE_LABEL].as_str() else {
+        return message(format!(
+            "{service} is not from a Compose file; use `orlop debug POD --copy-to NAME`"
+        ));
+    };
+    let mut container = container_of(template, service).cloned().unwrap_or_default();
+    let name = text_at(&container, "/name").to_owned();
+    if name != object_name(main) {
+        return message(format!(
+            "{service} uses the network of {main}, which a new pod cannot join; use `orlop compose exec {service}`"
+        ));
+    }
+    remove(&mut container, &["ports", "startupProbe", "readinessProbe", "livenessProbe"]);
+    let has_entrypoint = template["metadata"]["annotations"][NO_ENTRYPOINT].is_null();
+    set_process(&mut container, arguments, has_entrypoint)?;
+    let stdin = arguments.terminal.interactive && !arguments.detach;
+    (container["stdin"], container["stdinOnce"], container["tty"]) = (json!(stdin), json!(stdin), json!(tty));
+
+    let mut pod = template.clone();
+    let steps = items(&template["spec"]["initContainers"]).iter();
+    pod["spec"]["initContainers"] =
+        steps.filter(|it| belongs_to(text_at(it, "/name"), main)).cloned().collect();
+    pod["spec"]["containers"] = json!([container]);
+    pod["spec"]["restartPolicy"] = json!("Never");
+    // These keep replicas apart. The pod must fit beside them.
+    remove(&mut pod["spec"], &["topologySpreadConstraints"]);
+    if let Some(affinity) = pod.pointer_mut("/spec/affinity") {
+        remove(affinity, &["podAntiAffinity"]);
+    }
+    set_options(&mut pod, &name, arguments.user.as_deref())?;
+
+    (pod["apiVersion"], pod["kind"]) = (json!("v1"), json!("Pod"));
+    let metadata = &mut pod["metadata"];
+    match &arguments.name {
+        Some(given) => metadata["name"] = json!(given),
+        None => metadata["generateName"] = json!(format!("{name}-run-")),
+    }
+    metadata["namespace"] = json!(app.namespace());
+    metadata["ownerReferences"] = json!([controller_reference(app)]);
+    metadata["labels"][ONE_OFF_LABEL] = json!(main);
+    // Without a Service the label must stay: the policy of `network_mode: none` selects it.
+    if spec.objects.iter().any(|it| it["kind"] == "Service" && it["spec"]["selector"][SERVICE_LABEL] == main)
+    {
+        remove(&mut metadata["labels"], &[SERVICE_LABEL]);
+    }
+    Ok(pod)
+}
+
+fn remove(object: &mut Value, fields: &[&str]) {
+    if let Some(object) = object.as_object_mut() {
+        object.retain(|name, _| !fields.contains(&name.as_str()));
+    }
+}
+
+/// Sets the command line, the directory and the variables.
+fn set_process(container: &mut Value, arguments: &RunArgs, has_entrypoint: bool) -> Result<()> {
+    let command = service_and_command(&arguments.words).1;
+    let entrypoint = match &arguments.entrypoint {
+        Some(text) => Some(
+            compose_model::split_words(text)
+                .ok_or_else(|| Error::Message("--entrypoint has a quote that is not closed".to_owned()))?,
+        ),
+        None => (!has_entrypoint && !command.is_empty()).then(Vec::new),
+    };
+    match entrypoint.map(|entrypoint| [entrypoint.as_slice(), command].concat()) {
+        Some(words) if words.is_empty() => return message("an empty --entrypoint needs a command"),
+        Some(words) => {
+            container["command"] = json!(escaped(&words));
+            remove(container, &["args"]);
+        }
+        None if command.is_empty() => {}
+        None => container["args"] = json!(escaped(command)),
+    }
+    if let Some(directory) = &arguments.workdir {
+        container["workingDir"] = json!(directory);
+    }
+    for (name, value) in variables(&arguments.env, |name| std::env::var(name).ok())? {
+        let others = items(&container["env"]).iter().filter(|other| other["name"] != name).cloned();
+        let all: Value = others.chain([json!({"name": name, "value": escaped(&[value]).concat()})]).collect();
+        container["env"] = all;
+    }
+    Ok(())
+}
+
+/// Removes the options of containers that the pod lacks, and sets the user.
+fn set_options(pod: &mut Value, container: &str, user: Option<&str>) -> Result<()> {
+    let text = pod["metadata"]["annotations"][CONTAINER_OPTIONS].as_str().unwrap_or("{}");
+    let mut options = PodOptions::parse(text).map_err(|error| {
+        Error::Message(format!("cannot read the annotation {CONTAINER_OPTIONS}: {error}"))
+    })?;
+    options.0.retain(|name, _| belongs_to(name, container));
+    if let Some(user) = user {
+        options.0.entry(container.to_owned()).or_default().user = Some(user.to_owned());
+        if let Some(context) = pod.pointer_mut("/spec/containers/0/securityContext") {
+            remove(context, &["runAsUser", "runAsGroup"]);
+        }
+    }
+    match (options.to_annotation(), pod.pointer_mut("/metadata/annotations")) {
+        (Some(text), _) => pod["metadata"]["annotations"][CONTAINER_OPTIONS] = json!(text),
+        (None, Some(annotations)) => remove(annotations, &[CONTAINER_OPTIONS]),
+        (None, None) => {}
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_arguments::parse;
+
+    fn spec() -> AppSpec {
+        let web = json!({
+            "name": "web", "command": ["start"], "args": ["serve"], "ports": [{"hostPort": 80}], "startupProbe": {},
+            "securityContext": {"runAsUser": 1}, "env": [{"name": "A", "value": "old"}],
+        });
+        let template = json!({
+            "metadata": {
+                "labels": {SERVICE_LABEL: "web", "network.app.orlop.dev/back": "true"},
+                "annotations": {CONTAINER_OPTIONS: r#"{"vpn":{"init":true}}"#},
+            },
+            "spec": {
+                "initContainers": [{"name": "web-pre-start-0"}, {"name": "vpn-pre-start-0"}],
+                "containers": [web, {"name": "vpn"}],
+                "affinity": {"podAffinity": {}, "podAntiAffinity": {}},
+            },
+        });
+        let offline = json!({
+            "metadata": {"labels": {SERVICE_LABEL: "offline"}, "annotations": {NO_ENTRYPOINT: "true"}},
+            "spec": {"containers": [{"name": "offline", "command": ["work"]}]},
+        });
+        let workload =
+            |template| json!({"apiVersion": "batch/v1", "kind": "Job", "spec": {"template": template}});
+        let service = json!({"kind": "Service", "spec": {"selector": {SERVICE_LABEL: "web"}}});
+        AppSpec { objects: vec![workload(template), workload(offline), service], ..AppSpec::default() }
+    }
+
+    fn pod(line: &str) -> Result<Value> {
+        one_off(&App::new("shop", spec()), &spec(), &parse(line), false)
+    }
+
+    #[test]
+    fn pod_keeps_its_networks_but_gets_no_requests() {
+        let web = pod("--rm --no-deps web").unwrap();
+        let metadata = &web["metadata"];
+        assert_eq!(metadata["labels"], json!({ONE_OFF_LABEL: "web", "network.app.orlop.dev/back": "true"}));
+        assert_eq!((&metadata["generateName"], &metadata["annotations"]), (&json!("web-run-"), &json!({})));
+        assert_eq!(metadata["ownerReferences"][0]["name"], "shop");
+        let container = json!({
+            "name": "web", "command": ["start"], "args": ["serve"], "stdin": true, "stdinOnce": true, "tty": false,
+            "securityContext": {"runAsUser": 1}, "env": [{"name": "A", "value": "old"}],
+        });
+        let expected = json!({
+            "initContainers": [{"name": "web-pre-start-0"}], "containers": [container], "restartPolicy": "Never",
+            "affinity": {"podAffinity": {}},
+        });
+        assert_eq!(web["spec"], expected);
+        assert_eq!(pod("offline").unwrap()["metadata"]["labels"][SERVICE_LABEL], "offline");
+        assert!(pod("vpn").unwrap_err().to_string().contains("uses the network of web"));
+    }
+
+    #[test]
+    fn command_and_entrypoint_combine_as_in_docker() {
+        let check = |line: &str, expected: Value| {
+            let container = &pod(line).unwrap()["spec"]["containers"][0];
+            assert_eq!(json!([container["command"], container["args"]]), expected, "{line}");
+        };
+        check("web echo -e $(A)", json!([["start"], ["echo", "-e", "$$(A)"]]));
+        check("--entrypoint sh web", json!([["sh"], null]));
+        check("--entrypoint sh web -c id", json!([["sh", "-c", "id"], null]));
+        check("--entrypoint= web id", json!([["id"], null]));
+        check("offline id", json!([["id"], null]));
+        check("offline", json!([["work"], null]));
+        assert!(pod("--entrypoint= web").is_err());
+    }
+
+    #[test]
+    fn flags_replace_settings_of_the_service() {
+        let pod = pod("--detach --name once --env A=$1 --workdir /tmp --user root web").unwrap();
+        let container = &pod["spec"]["containers"][0];
+        assert_eq!(pod["metadata"]["name"], "once");
+        assert_eq!(pod["metadata"]["annotations"][CONTAINER_OPTIONS], r#"{"web":{"user":"root"}}"#);
+        assert_eq!(container["env"], json!([{"name": "A", "value": "$$1"}]));
+        let found = json!([container["workingDir"], container["securityContext"], container["stdin"]]);
+        assert_eq!(found, json!(["/tmp", {}, false]));
+    }
+}

@@ -1,0 +1,124 @@
+//! What the sources of an application have in common: their result, and the images that it needs.
+
+use std::collections::BTreeMap;
+
+use anyhow::Result;
+use api_typed::app::AppSpec;
+use compose_core::{HashedSecret, Image, PullPolicy};
+use futures::future::try_join_all;
+use images::build::Outline;
+use registry_core::{Digest, ImageName};
+
+use crate::builds::{Build, Builds};
+use crate::cluster::{self, State, Target};
+use crate::flags::RolloutArgs;
+use crate::pins::{self, Pins};
+use crate::record::Record;
+use crate::watch::{EDITOR_FILES, Watcher};
+
+/// One deployment of an application.
+pub struct Deployment<'a> {
+    /// The App.
+    pub target: Target,
+    /// State of the cluster.
+    pub state: State,
+    /// Record that the App gets.
+    pub record: Record,
+    /// Flags of the command.
+    pub flags: &'a RolloutArgs,
+    /// Gets each file before it is read.
+    pub watcher: &'a Watcher,
+}
+
+/// Content of the next revision.
+pub struct Draft {
+    /// Specification of the App.
+    pub spec: AppSpec,
+    /// The Secrets that it names.
+    pub secrets: Vec<HashedSecret>,
+    /// What a dry run has left out, such as `build web`.
+    pub pending: Vec<String>,
+}
+
+/// The images that an application builds, and those that it only uses.
+pub struct Images {
+    builds: Builds,
+    /// Those that it only uses.
+    pub pins: Pins,
+}
+
+/// Returns what stands for an image until it is built.
+fn placeholder(name: ImageName, outline: &Outline) -> Image {
+    let digest = name.digest.clone().unwrap_or_else(|| Digest::from_hash([0; 32]));
+    // Without EXPOSE in the Dockerfile, the ports are those of the base image, and so unknown.
+    let config = outline.config.as_ref().filter(|config| config["config"]["ExposedPorts"].is_object());
+    Image {
+        reference: ImageName { digest: Some(digest), ..name }.to_string(),
+        config: config.and_then(|config| pins::parse_config(config).ok()),
+    }
+}
+
+// === impl Images ===
+
+impl Images {
+    /// Looks for the images, and changes nothing.
+    pub async fn find(
+        deployment: &Deployment<'_>,
+        mut builds: Vec<Build>,
+        wanted: &BTreeMap<String, PullPolicy>,
+    ) -> Result<Self> {
+        let Deployment { target, state, record, flags, .. } = deployment;
+        for build in &mut builds {
+            build.request.no_cache |= flags.no_cache;
+            build.request.pull |= flags.pull;
+        }
+        let excluded: &[&str] = if flags.watch { &EDITOR_FILES } else { &[] };
+        let (mut builds, pins) = tokio::try_join!(
+            Builds::scan(builds, excluded),
+            Pins::find(target, state, record, wanted, flags.pull)
+        )?;
+        builds.find(&state.images);
+        Ok(Self { builds, pins })
+    }
+
+    /// Returns what [`Self::store`] would do, in one line for each image.
+    pub fn pending(&self) -> Vec<String> {
+        let builds = self.builds.pending().into_iter().map(|label| format!("build {label}"));
+        builds.chain(self.pins.pending()).collect()
+    }
+
+    /// Returns the images by their references, as far as they are known before [`Self::store`].
+    pub async fn expected(&self, deployment: &Deployment<'_>) -> BTreeMap<String, Image> {
+        let mut images = self.pins.images.clone();
+        for (reference, name, outline) in self.builds.results() {
+            // The repository of a service that was added lacks an image that others share with it.
+            let found = match name.digest {
+                Some(_) => pins::in_cluster(&deployment.target, &deployment.record, &name).await.ok(),
+                None => None,
+            };
+            images.insert(reference.clone(), found.unwrap_or_else(|| placeholder(name, outline)));
+        }
+        images
+    }
+
+    /// Creates the namespace, builds and fetches what is missing, and returns all images by their references.
+    pub async fn store(mut self, deployment: &mut Deployment<'_>) -> Result<BTreeMap<String, Image>> {
+        let Deployment { target, state, record, flags, .. } = deployment;
+        target.prepare(state).await?;
+        let has_missing = !self.pins.pending().is_empty();
+        self.pins.store_missing(target, record, flags.progress).await?;
+        // The digests of base images in the namespace are inputs of the builds.
+        if pins::copy_public_bases(target, state, &self.builds.pending_bases()).await? || has_missing {
+            state.images = cluster::list_images(&target.client, &target.namespace).await?;
+            self.builds.find(&state.images);
+        }
+        self.builds.run(target, &state.images, flags.progress).await?;
+        let built = self.builds.results().map(async |(reference, name, _)| {
+            anyhow::Ok((reference.clone(), pins::in_cluster(target, record, &name).await?))
+        });
+        let mut images = self.pins.images.clone();
+        images.extend(try_join_all(built).await?);
+        self.pins.record(&images, record);
+        Ok(images)
+    }
+}

@@ -1,0 +1,281 @@
+//! Gets what the translation of a Compose project needs from this host and from the cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, anyhow, ensure};
+use api_typed::app::APP_LABEL;
+use api_typed::object::{Object as _, TypedObject};
+use build_protocol::{MAX_SECRET_BYTES, PodOptions, Secret};
+use builder_core::BuildOptions;
+use compose_core::{
+    BuildSecret, Cluster, Inputs, LocalPath, MountSource, Options, PACKED_FILE, Refused, Requirements,
+    object_name,
+};
+use compose_model::Project;
+use images::build::{BuildRequest, Dockerfile};
+use images::lookup;
+use images::pack::PackedImage;
+use k8s_openapi::api::core::v1::{self as core, ConfigMap};
+use k8s_openapi::api::networking::v1::Ingress;
+use kubectl::report;
+use registry_core::ImageName;
+use registry_core::name::DEFAULT_TAG;
+
+use crate::builds::Build;
+use crate::cluster::{self, Target, unless_forbidden};
+use crate::draft::{Deployment, Draft, Images};
+use crate::output::progress;
+use crate::project::{Disk, print_warnings, read_limited};
+use crate::source::dockerfile::ServiceArgs;
+use crate::watch::Root;
+
+/// Maximum size of the data of a Secret.
+const MAX_SECRET_SIZE: usize = 1 << 20;
+
+/// Files of a relative mount that the cluster lacks.
+struct Upload {
+    path: PathBuf,
+    name: ImageName,
+    image: PackedImage,
+}
+
+/// Returns the revision for a project. Nothing is changed before all that can be checked has been.
+pub async fn draft(deployment: &mut Deployment<'_>, project: &Project) -> Result<Draft> {
+    let options = Options {
+        name: deployment.target.name.clone(),
+        namespace: deployment.target.namespace.clone(),
+        hosts: deployment.record.host_options()?,
+        issuer: deployment.record.issuer.clone(),
+        plain: false,
+    };
+    let required = compose_core::requirements(project, &options).map_err(refusal)?;
+    required.files.iter().for_each(|path| deployment.watcher.track(Root::File(path.clone())));
+    let builds = required.builds.iter().map(|wanted| {
+        build(deployment, project, wanted)
+            .with_context(|| format!("cannot build {}", wanted.services.join(", ")))
+    });
+    let builds = builds.collect::<Result<_>>()?;
+    let (images, cluster) = tokio::try_join!(
+        Images::find(deployment, builds, &required.images),
+        read_cluster(deployment, &required)
+    )?;
+    let (paths, uploads) = pack_mounts(deployment, &required.mounts, &cluster).await?;
+    let mut inputs = Inputs {
+        images: images.expected(deployment).await,
+        files: required.files.iter().map(|path| (path.clone(), read_secret(path))).collect(),
+        paths,
+        hash_key: deployment.state.hash_key.clone(),
+        cluster,
+    };
+    let mut translation = compose_core::translate(project, &options, &inputs).map_err(refusal)?;
+    if deployment.flags.dry_run {
+        print_warnings(&translation.warnings);
+        let uploads = uploads.iter().map(|upload| format!("upload {}", upload.path.display()));
+        let pending = images.pending().into_iter().chain(uploads).collect();
+        return Ok(Draft { spec: translation.spec, secrets: translation.secrets, pending });
+    }
+    let stored = images.store(deployment).await?;
+    for Upload { path, name, image } in uploads {
+        progress(deployment.flags, &format!("Uploading {}", path.display()));
+        let pushed = image.push(&deployment.target.client, &name).await;
+        pushed.with_context(|| format!("cannot upload {}", path.display()))?;
+    }
+    if inputs.images != stored || inputs.hash_key != deployment.state.hash_key {
+        (inputs.images, inputs.hash_key) = (stored, deployment.state.hash_key.clone());
+        translation = compose_core::translate(project, &options, &inputs).map_err(refusal)?;
+    }
+    print_warnings(&translation.warnings);
+    Ok(Draft { spec: translation.spec, secrets: translation.secrets, pending: Vec::new() })
+}
+
+/// Returns the project for a directory with only a Dockerfile.
+pub fn dockerfile_project(
+    deployment: &Deployment<'_>,
+    service: &ServiceArgs,
+    options: &compose_model::Options,
+) -> Result<Project> {
+    let track = |path: &Path| deployment.watcher.track(Root::File(path.to_owned()));
+    let project =
+        service.project(&deployment.target.name, &deployment.record.ports, options, &Disk(&track))?;
+    print_warnings(&project.warnings);
+    Ok(project)
+}
+
+/// Returns the error for a project that cannot be translated.
+pub fn refusal(refused: Refused) -> anyhow::Error {
+    let lines = refused.refusals.iter().map(|it| kubectl::error::Error::Message(it.to_string()));
+    anyhow!(kubectl::error::Error::Many(lines.collect()))
+}
+
+/// Reads a file that becomes a Secret, or says why that is impossible.
+pub(crate) fn read_secret(path: &Path) -> Result<Vec<u8>, String> {
+    match read_limited(path, MAX_SECRET_SIZE) {
+        Ok(bytes) if bytes.len() > MAX_SECRET_SIZE => {
+            Err("it is larger than the 1 MiB of a Secret".to_owned())
+        }
+        read => read.map_err(|error| error.to_string()),
+    }
+}
+
+/// Returns what is at the source of a mount, without an image.
+pub fn local_path(path: &Path) -> Result<LocalPath> {
+    match path.metadata() {
+        Ok(metadata) if metadata.is_dir() => Ok(LocalPath::Directory(None)),
+        Ok(_) => Ok(LocalPath::File(None)),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(LocalPath::Missing),
+        Err(error) => Err(error).with_context(|| format!("cannot read {}", path.display())),
+    }
+}
+
+fn build(deployment: &Deployment<'_>, project: &Project, wanted: &compose_core::Build) -> Result<Build> {
+    let (context, watcher) = (&wanted.context, deployment.watcher);
+    let path = wanted.dockerfile_inline.is_none().then(|| wanted.dockerfile.clone());
+    watcher.track_build(context, path.as_deref());
+    ensure!(context.is_dir(), "the context {} is not a directory", context.display());
+    let dockerfile = match &wanted.dockerfile_inline {
+        Some(text) => Dockerfile { name: "dockerfile_inline".to_owned(), text: text.clone(), path: None },
+        None => Dockerfile::read(context, path.as_deref())?,
+    };
+    let mut secrets = BTreeMap::new();
+    for (id, origin) in &wanted.secrets {
+        let bytes = match origin {
+            BuildSecret::File(path) => read_limited(path, MAX_SECRET_BYTES)
+                .with_context(|| format!("cannot read {}", path.display()))?,
+            BuildSecret::Variable(name) => {
+                let value = project.environment.get(name);
+                value
+                    .with_context(|| format!("secret {id}: the variable {name} is not set"))?
+                    .clone()
+                    .into_bytes()
+            }
+        };
+        ensure!(bytes.len() <= MAX_SECRET_BYTES, "secret {id}: it has more than {MAX_SECRET_BYTES} bytes");
+        secrets.insert(id.clone(), Secret(bytes));
+    }
+    let (mut repositories, mut tags) = (BTreeMap::new(), Vec::new());
+    for tag in &wanted.tags {
+        let name: ImageName = tag.parse()?;
+        let is_of_service = wanted.services.iter().any(|service| object_name(service) == name.repository);
+        if is_of_service && name.tag.as_deref() == Some(DEFAULT_TAG) {
+            repositories.insert(tag.clone(), ImageName { tag: None, ..name });
+        } else {
+            tags.push(ImageName { tag: Some(name.tag_or_default().to_owned()), ..name }.to_string());
+        }
+    }
+    let request = BuildRequest {
+        context: context.clone(),
+        dockerfile,
+        tags,
+        options: BuildOptions {
+            build_args: wanted.args.clone(),
+            target: wanted.target.clone(),
+            labels: wanted.labels.clone(),
+            named_contexts: wanted.named_contexts.clone(),
+            ..BuildOptions::default()
+        },
+        secrets,
+        no_cache: wanted.no_cache,
+        pull: wanted.pull,
+        pod: PodOptions {
+            platform: wanted.platform.as_deref().map(str::parse).transpose()?,
+            ..Default::default()
+        },
+    };
+    Ok(Build { label: wanted.services.join(", "), repositories, request })
+}
+
+/// Packs the sources of relative mounts. Returns what each is, and the images that the cluster lacks.
+async fn pack_mounts(
+    deployment: &Deployment<'_>,
+    mounts: &[MountSource],
+    cluster: &Cluster,
+) -> Result<(BTreeMap<PathBuf, LocalPath>, Vec<Upload>)> {
+    let (mut paths, mut uploads) = (BTreeMap::new(), Vec::new());
+    for mount in mounts {
+        let (path, needs_image) = (mount.path.clone(), mount.needs_image(cluster));
+        if needs_image {
+            deployment.watcher.track(Root::Tree(path.clone()));
+        }
+        let mut local = local_path(&path)?;
+        let entry = if matches!(local, LocalPath::File(_)) { PACKED_FILE } else { "" };
+        if let (LocalPath::File(reference) | LocalPath::Directory(reference), true) =
+            (&mut local, needs_image)
+        {
+            let source = path.clone();
+            let image = tokio::task::spawn_blocking(move || PackedImage::new(&source, entry)).await?;
+            let image = image.with_context(|| format!("cannot mount {}", path.display()))?;
+            let name = ImageName::new(&deployment.target.namespace, &mount.repository)?;
+            let pinned = ImageName { digest: Some(image.digest().clone()), ..name.clone() };
+            *reference = Some(pinned.to_string());
+            if lookup::find(&deployment.state.images, &pinned).is_none() {
+                if let Some(private) = &image.private_file {
+                    report!(
+                        "warning: {} is mounted from an image, which everyone who may view the namespace can \
+                         pull; if it is confidential, use `secrets` instead",
+                        private.display()
+                    );
+                }
+                uploads.push(Upload { path: path.clone(), name, image });
+            }
+        }
+        paths.insert(path, local);
+    }
+    Ok((paths, uploads))
+}
+
+async fn read_cluster(deployment: &Deployment<'_>, required: &Requirements) -> Result<Cluster> {
+    async fn all_if<K: TypedObject>(is_needed: bool, target: &Target) -> Result<Vec<K>> {
+        Ok(if is_needed {
+            cluster::list(&target.client, None).await?.unwrap_or_default()
+        } else {
+            Vec::new()
+        })
+    }
+    let target = &deployment.target;
+    let secret_keys = |secret: core::Secret| secret.data.unwrap_or_default().into_keys().collect();
+    let config_keys = |map: ConfigMap| {
+        map.data
+            .unwrap_or_default()
+            .into_keys()
+            .chain(map.binary_data.unwrap_or_default().into_keys())
+            .collect()
+    };
+    let (claims, services, ingresses, nodes, secrets, config_maps) = tokio::try_join!(
+        cluster::list(&target.client, Some(&target.namespace)),
+        all_if(required.uses_node_ports, target),
+        all_if::<Ingress>(required.uses_node_ports, target),
+        all_if(required.needs_nodes, target),
+        keys(target, &required.external_secrets, secret_keys),
+        keys(target, &required.external_config_maps, config_keys),
+    )?;
+    let is_own =
+        |it: &Ingress| it.namespace() == target.namespace && it.label(APP_LABEL) == Some(&target.name);
+    Ok(Cluster {
+        previous: deployment.state.app.as_ref().map(|app| app.spec.clone()),
+        claims,
+        services,
+        has_other_ingresses: !ingresses.iter().all(is_own),
+        nodes,
+        secrets,
+        config_maps,
+    })
+}
+
+/// Returns the keys of those objects that exist, or `None` if the user may not read them.
+async fn keys<K: TypedObject>(
+    target: &Target,
+    names: &BTreeSet<String>,
+    keys_of: impl Fn(K) -> BTreeSet<String>,
+) -> Result<Option<BTreeMap<String, BTreeSet<String>>>> {
+    let mut found = BTreeMap::new();
+    for name in names {
+        let read = unless_forbidden(target.client.get_opt::<K>(Some(&target.namespace), name).await);
+        let Some(object) = read.with_context(|| format!("cannot read the {} {name}", K::kind(&())))? else {
+            return Ok(None);
+        };
+        found.extend(object.map(|object| (name.clone(), keys_of(object))));
+    }
+    Ok(Some(found))
+}

@@ -1,0 +1,94 @@
+//! Makes a revision of plain manifests.
+
+mod objects;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, ensure};
+use api_typed::app::ObjectId;
+use images::build::{BuildRequest, Dockerfile};
+use images::lookup;
+use kubectl::client_config::{CliSession, text_at};
+use kubectl::manifest::Document;
+use kubectl::report;
+use registry_core::ImageName;
+
+use self::objects::Objects;
+use crate::builds::Build;
+use crate::draft::{Deployment, Draft, Images};
+
+/// Returns the revision for manifests. `context` is their directory, if it has a Dockerfile.
+pub async fn draft(
+    deployment: &mut Deployment<'_>,
+    session: &CliSession,
+    documents: Vec<Document>,
+    context: Option<PathBuf>,
+) -> Result<Draft> {
+    let discovery = session.discovery().await?;
+    let (name, namespace) = (deployment.target.name.clone(), deployment.target.namespace.clone());
+    let mut objects = Objects::default();
+    for Document { value, source } in documents {
+        let (id, version) = (ObjectId::of(&value), text_at(&value, "/apiVersion"));
+        if id.is("", "Namespace") && id.name == namespace {
+            if value["metadata"].as_object().is_some_and(|metadata| metadata.len() > 1) {
+                report!("warning: {source}: the metadata of {id} is ignored; set it with `orlop apply`");
+            }
+            continue;
+        }
+        let api = discovery.by_kind(version, &id.kind).with_context(|| {
+            format!("{source}: the cluster has no kind {} in {version}; install its CRD first", id.kind)
+        })?;
+        ensure!(
+            api.resource.namespaced,
+            "{source}: {id} has no namespace, so it cannot be part of an App; move it to another directory, and use \
+             `orlop apply`"
+        );
+        objects.add(value, &namespace).with_context(|| format!("{source}: {id}"))?;
+    }
+    objects.add_ingresses(&deployment.record.host_options()?, deployment.record.issuer.as_deref())?;
+    let (mut wanted, private) = objects.images();
+    let is_built = |reference: &&String| {
+        let own = lookup::name_in_namespace(reference, &namespace).ok();
+        !reference.contains('@') && own.is_some_and(|own| own.repository.rsplit('/').next() == Some(&name))
+    };
+    let built: BTreeSet<String> = wanted.keys().filter(is_built).cloned().collect();
+    let mut builds = Vec::new();
+    match context {
+        Some(_) if built.is_empty() => {
+            report!("warning: the Dockerfile is not built, because no container has the image {name}");
+        }
+        Some(context) => {
+            wanted.retain(|reference, _| !built.contains(reference));
+            builds.push(build(deployment, &context, built)?);
+        }
+        None => {}
+    }
+    let mut images = Images::find(deployment, builds, &wanted).await?;
+    images.pins.leave_to_pods(&private);
+    let (pending, pinned) = if deployment.flags.dry_run {
+        (images.pending(), images.expected(deployment).await)
+    } else {
+        (Vec::new(), images.store(deployment).await?)
+    };
+    let pinned = pinned.into_iter().map(|(reference, image)| (reference, image.reference)).collect();
+    let (spec, secrets) = objects.into_spec(&name, &deployment.state.hash_key, pinned);
+    Ok(Draft { spec, secrets, pending })
+}
+
+fn build(deployment: &Deployment<'_>, context: &Path, references: BTreeSet<String>) -> Result<Build> {
+    deployment.watcher.track_build(context, Dockerfile::find(context).as_deref());
+    let name = ImageName::new(&deployment.target.namespace, &deployment.target.name)?;
+    let request = BuildRequest {
+        context: context.to_owned(),
+        dockerfile: Dockerfile::read(context, None)?,
+        tags: Vec::new(),
+        options: Default::default(),
+        secrets: BTreeMap::new(),
+        no_cache: false,
+        pull: false,
+        pod: Default::default(),
+    };
+    let repositories = references.into_iter().map(|reference| (reference, name.clone())).collect();
+    Ok(Build { label: deployment.target.name.clone(), repositories, request })
+}

@@ -1,0 +1,344 @@
+//! Turns manifests into the objects of an App, without I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use api_typed::app::{AppSpec, DATA_FROM, ObjectId, digest, is_headless};
+use compose_core::{HashedSecret, HostOption, PullPolicy, object_name};
+use k8s_openapi::ByteString;
+use kubectl::client_config::text_at;
+use serde_json::{Value, json};
+
+/// Annotation of a pod template: a hash of the Secrets and ConfigMaps of the App that it refers to.
+const CONFIG_DIGEST: &str = "app.orlop.dev/config-digest";
+/// Annotation of `kubectl apply`, which has the data of a Secret.
+const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
+/// Fields of a pod that refer to a Secret or a ConfigMap, with its kind.
+const REFERENCES: [(&str, &str); 6] = [
+    ("secret", "Secret"),
+    ("secretRef", "Secret"),
+    ("secretKeyRef", "Secret"),
+    ("configMap", "ConfigMap"),
+    ("configMapRef", "ConfigMap"),
+    ("configMapKeyRef", "ConfigMap"),
+];
+
+/// Objects of manifests. `Debug` is left out because of the secrets.
+#[derive(Default)]
+pub struct Objects {
+    entries: BTreeMap<ObjectId, Value>,
+    /// Data of the Secrets, which their entries lack.
+    data: BTreeMap<ObjectId, BTreeMap<String, Vec<u8>>>,
+}
+
+/// Returns the path of the pod template of an object. A pod is its own.
+fn template_path(object: &Value) -> Option<&'static str> {
+    let has_pod = |path: &&str| object.pointer(path).is_some_and(|it| it["spec"]["containers"].is_array());
+    ["/spec/template", "/spec/jobTemplate/spec/template", ""].into_iter().find(has_pod)
+}
+
+/// Returns the paths of the images in an object, each with the path of its pull policy.
+fn image_paths(object: &Value) -> Vec<(String, String)> {
+    let Some(template) = template_path(object) else { return Vec::new() };
+    let places = [
+        ("containers", "image", "imagePullPolicy"),
+        ("initContainers", "image", "imagePullPolicy"),
+        ("volumes", "image/reference", "image/pullPolicy"),
+    ];
+    let mut paths = Vec::new();
+    for (list, image, policy) in places {
+        let list = format!("{template}/spec/{list}");
+        let count = object.pointer(&list).and_then(Value::as_array).map_or(0, Vec::len);
+        paths.extend(
+            (0..count).map(|index| (format!("{list}/{index}/{image}"), format!("{list}/{index}/{policy}"))),
+        );
+    }
+    paths.retain(|(image, _)| !text_at(object, image).is_empty());
+    paths
+}
+
+/// Adds the Secrets and ConfigMaps that a part of a pod refers to.
+fn add_references(value: &Value, found: &mut BTreeSet<ObjectId>) {
+    for (field, kind) in REFERENCES {
+        let name = value[field]["name"].as_str().or(value[field]["secretName"].as_str());
+        found.extend(name.map(|name| ObjectId::new("", kind, name)));
+    }
+    let members = value.as_object().into_iter().flat_map(|members| members.values());
+    members.chain(value.as_array().into_iter().flatten()).for_each(|child| add_references(child, found));
+}
+
+/// Removes members that are null. The server may do so too, and the next deployment would then see a change.
+fn remove_nulls(value: &mut Value) {
+    match value {
+        Value::Object(members) => {
+            members.retain(|_, member| !member.is_null());
+            members.values_mut().for_each(remove_nulls);
+        }
+        Value::Array(items) => items.iter_mut().for_each(remove_nulls),
+        _ => {}
+    }
+}
+
+/// Sets an annotation. Metadata of the wrong type is left for the server to refuse.
+fn annotate(object: &mut Value, key: &str, text: String) {
+    let annotations = ["metadata", "annotations"].into_iter().try_fold(object, |parent, name| {
+        Some(parent.as_object_mut()?.entry(name).or_insert_with(|| json!({})))
+    });
+    if let Some(annotations) = annotations.and_then(Value::as_object_mut) {
+        annotations.insert(key.to_owned(), text.into());
+    }
+}
+
+/// Returns the port of a Service that gets the requests for a host.
+fn http_port(service: &Value, wanted: Option<u16>) -> Option<u16> {
+    let ports = service["spec"]["ports"].as_array()?;
+    let port = match (wanted, ports.as_slice()) {
+        (Some(number), _) => ports.iter().find(|port| port["port"] == number)?,
+        (None, [only]) => only,
+        (None, _) => ports.iter().find(|port| port["name"] == "http" || port["port"] == 80)?,
+    };
+    port["port"].as_u64()?.try_into().ok()
+}
+
+// === impl Objects ===
+
+impl Objects {
+    /// Adds a namespaced object, without what the server sets.
+    pub fn add(&mut self, mut object: Value, namespace: &str) -> Result<()> {
+        let (id, own) = (ObjectId::of(&object), text_at(&object, "/metadata/namespace"));
+        ensure!(!id.name.is_empty(), "it has no name; add metadata.name");
+        ensure!(
+            own.is_empty() || own == namespace,
+            "its namespace is {own}, but that of the App is {namespace}"
+        );
+        ensure!(!self.entries.contains_key(&id), "it occurs twice; remove one");
+        remove_nulls(&mut object);
+        let members = object.as_object_mut().context("it is not an object")?;
+        members.remove("status");
+        if let Some(metadata) = members.get_mut("metadata").and_then(Value::as_object_mut) {
+            metadata.retain(|field, _| matches!(field.as_str(), "name" | "labels" | "annotations"));
+            if let Some(annotations) = metadata.get_mut("annotations").and_then(Value::as_object_mut) {
+                annotations.remove(LAST_APPLIED);
+            }
+        }
+        if id.is("", "Secret") {
+            // The errors of the decoder could quote the data.
+            let mut take = |field| members.remove(field).unwrap_or_else(|| json!({}));
+            let encoded = serde_json::from_value::<BTreeMap<String, ByteString>>(take("data")).ok();
+            let encoded = encoded.context("a value of data is not in base64")?;
+            let plain = serde_json::from_value::<BTreeMap<String, String>>(take("stringData")).ok();
+            let plain = plain.context("a value of stringData is not a string; quote it")?;
+            let mut data: BTreeMap<_, _> = encoded.into_iter().map(|(key, bytes)| (key, bytes.0)).collect();
+            data.extend(plain.into_iter().map(|(key, text)| (key, text.into_bytes())));
+            if !data.is_empty() {
+                self.data.insert(id.clone(), data);
+            }
+        }
+        self.entries.insert(id, object);
+        Ok(())
+    }
+
+    /// Adds an Ingress for each port of a Service that has hosts.
+    pub fn add_ingresses(&mut self, hosts: &[HostOption], issuer: Option<&str>) -> Result<()> {
+        let mut backends = BTreeMap::<(String, u16), Vec<String>>::new();
+        for HostOption { service, port, host } in hosts {
+            let services = self.entries.iter().filter(|(id, _)| id.is("", "Service"));
+            let is_candidate = |(id, object): &(&ObjectId, &Value)| {
+                service.as_ref().map_or(!is_headless(object), |name| *name == id.name)
+            };
+            let [(id, object)] = services.filter(is_candidate).collect::<Vec<_>>()[..] else {
+                bail!(
+                    "cannot tell which Service gets {host}; name one of the manifests: --host SERVICE={host}"
+                );
+            };
+            let name = &id.name;
+            let port = http_port(object, *port).with_context(|| {
+                format!(
+                    "cannot tell which port gets {host}; name one of the Service: --host {name}:PORT={host}"
+                )
+            })?;
+            backends.entry((name.clone(), port)).or_default().push(host.clone());
+        }
+        for ((service, port), hosts) in backends {
+            let ingress = compose_core::ingress(&format!("{service}-{port}"), &service, port, &hosts, issuer);
+            let id = ObjectId::of(&ingress);
+            ensure!(
+                !self.entries.contains_key(&id),
+                "--host needs the name {id}, which the manifests have; rename it"
+            );
+            self.entries.insert(id, ingress);
+        }
+        Ok(())
+    }
+
+    /// Returns the references to images, and those of them whose pods have pull secrets.
+    pub fn images(&self) -> (BTreeMap<String, PullPolicy>, BTreeSet<String>) {
+        let (mut images, mut private) = (BTreeMap::new(), BTreeSet::new());
+        for object in self.entries.values() {
+            let template = template_path(object).and_then(|path| object.pointer(path));
+            for (image, policy) in image_paths(object) {
+                let policy = match text_at(object, &policy) {
+                    "Always" => PullPolicy::Always,
+                    "Never" => PullPolicy::Never,
+                    _ => PullPolicy::Missing,
+                };
+                let reference = text_at(object, &image).to_owned();
+                if template.is_some_and(|template| template["spec"]["imagePullSecrets"].is_array()) {
+                    private.insert(reference.clone());
+                }
+                let greatest = images.entry(reference).or_insert(policy);
+                *greatest = policy.max(*greatest);
+            }
+        }
+        (images, private)
+    }
+
+    /// Returns the specification and its Secrets. `images` has the pinned reference for each one that is written.
+    pub fn into_spec(
+        mut self,
+        app: &str,
+        hash_key: &[u8],
+        images: BTreeMap<String, String>,
+    ) -> (AppSpec, Vec<HashedSecret>) {
+        let mut secrets = BTreeMap::new();
+        for (id, data) in self.data {
+            let secret = HashedSecret::new(app, &object_name(&id.name), hash_key, data);
+            self.entries.entry(id).and_modify(|entry| annotate(entry, DATA_FROM, secret.name.clone()));
+            secrets.insert(secret.name.clone(), secret);
+        }
+        let complete = |entry: &Value| {
+            let mut object = entry.clone();
+            for (path, _) in image_paths(entry) {
+                if let Some((image, pinned)) =
+                    object.pointer_mut(&path).zip(images.get(text_at(entry, &path)))
+                {
+                    *image = json!(pinned);
+                }
+            }
+            if let Some(template) = template_path(entry).and_then(|path| object.pointer_mut(path)) {
+                let mut references = BTreeSet::new();
+                add_references(&template["spec"], &mut references);
+                let content = |it: &Value| {
+                    json!([it["data"], it["binaryData"], it["metadata"]["annotations"][DATA_FROM]])
+                };
+                let used: Vec<_> =
+                    references.iter().filter_map(|id| self.entries.get(id)).map(content).collect();
+                if !used.is_empty() {
+                    annotate(template, CONFIG_DIGEST, digest(&used.into())[..16].to_owned());
+                }
+            }
+            object
+        };
+        let objects = self.entries.values().map(complete).collect();
+        let spec =
+            AppSpec { objects, secrets: secrets.keys().cloned().collect(), images, ..AppSpec::default() };
+        (spec, secrets.into_values().collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MANIFESTS: &str = "
+{apiVersion: v1, kind: Secret, metadata: {name: db, uid: x}, data: {a: YQ==}, stringData: {b: PASSWORD}}
+---
+{apiVersion: v1, kind: ConfigMap, metadata: {name: site}, data: {a: SETTING}}
+---
+{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {ports: [{port: 9}, {name: http, port: 8000}]}, status: {}}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: web, namespace: shop, creationTimestamp: null}
+spec: {template: {spec: {containers: [{image: shop, envFrom: [{secretRef: {name: db}}]}]}}}
+---
+apiVersion: batch/v1
+kind: CronJob
+metadata: {name: tidy}
+spec:
+  jobTemplate:
+    spec:
+      template:
+        spec:
+          imagePullSecrets: [{name: x}]
+          containers: [{image: private, imagePullPolicy: Always}]
+          volumes: [{configMap: {name: site}}]
+";
+
+    fn objects(text: &str) -> Result<Objects> {
+        let mut objects = Objects::default();
+        for value in kubectl::yaml::parse(text.as_bytes()).unwrap() {
+            objects.add(value, "shop")?;
+        }
+        Ok(objects)
+    }
+
+    fn spec(text: &str) -> (AppSpec, Vec<HashedSecret>) {
+        objects(text).unwrap().into_spec(
+            "shop",
+            b"key",
+            BTreeMap::from([("shop".into(), "shop@pinned".into())]),
+        )
+    }
+
+    #[test]
+    fn app_has_pinned_images_and_neither_secret_data_nor_fields_of_the_server() {
+        let (spec, secrets) = spec(MANIFESTS);
+        let text = json!(spec.objects).to_string();
+        for absent in ["PASSWORD", "YQ==", "uid", "status", "namespace", "creationTimestamp"] {
+            assert!(!text.contains(absent), "{absent} in {text}");
+        }
+        assert!(text.contains("shop@pinned") && text.contains(&spec.secrets[0]), "{text}");
+        assert_eq!(
+            secrets[0].data,
+            BTreeMap::from([("a".into(), "a".into()), ("b".into(), "PASSWORD".into())])
+        );
+        let (images, private) = objects(MANIFESTS).unwrap().images();
+        assert_eq!((images["private"], images["shop"]), (PullPolicy::Always, PullPolicy::Missing));
+        assert_eq!(Vec::from_iter(private), ["private"]);
+    }
+
+    #[test]
+    fn changed_configuration_replaces_only_the_pods_that_use_it() {
+        let changed = |word| {
+            let (old, new) = (spec(MANIFESTS).0.objects, spec(&MANIFESTS.replace(word, "other")).0.objects);
+            Vec::from_iter(
+                old.iter().zip(&new).filter(|(old, new)| old != new).map(|(it, _)| ObjectId::of(it).kind),
+            )
+        };
+        assert_eq!(changed("PASSWORD"), ["Secret", "Deployment"]);
+        assert_eq!(changed("SETTING"), ["ConfigMap", "CronJob"]);
+    }
+
+    #[test]
+    fn host_goes_to_the_http_port_of_the_only_service() {
+        let ingress = |host: &str| {
+            let mut objects = objects(MANIFESTS).unwrap();
+            let added = objects.add_ingresses(&[host.parse().unwrap()], None);
+            added
+                .ok()
+                .and_then(|()| objects.entries.into_keys().find(|id| id.kind == "Ingress"))
+                .map(|id| id.name)
+        };
+        assert_eq!(
+            (ingress("a.org").unwrap(), ingress("web:9=a.org").unwrap()),
+            ("web-8000".into(), "web-9".into())
+        );
+        assert_eq!((ingress("db=a.org"), ingress("web:1=a.org")), (None, None));
+    }
+
+    #[test]
+    fn mistakes_are_refused_without_quoting_secrets() {
+        for (from, to, expected) in [
+            ("namespace: shop", "namespace: other", "its namespace is other, but that of the App is shop"),
+            ("YQ==", "PASSWORD!", "a value of data is not in base64"),
+            (
+                "kind: ConfigMap, metadata: {name: site}",
+                "kind: Secret, metadata: {name: db}",
+                "it occurs twice; remove one",
+            ),
+        ] {
+            assert_eq!(format!("{:#}", objects(&MANIFESTS.replace(from, to)).err().unwrap()), expected);
+        }
+    }
+}

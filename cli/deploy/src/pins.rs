@@ -1,0 +1,334 @@
+//! Pins the images that an application does not build to their digests.
+//!
+//! An image is looked for in the namespace, in the App's last revision, in `kube-public`, and in its registry: first by
+//! this host, and then by a node, which may have a mirror, a pull secret, or another network.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow, bail};
+use compose_core::{Image, ImageConfig, PullPolicy};
+use futures::future::try_join_all;
+use images::build::{BuildRequest, Dockerfile, ProgressMode};
+use images::lookup;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Node;
+use kubectl::report;
+use registry_core::ImageName;
+use registry_core::name::is_in_cluster;
+use serde_json::Value;
+
+use crate::cluster::{self, State, Target};
+use crate::record::Record;
+
+/// Namespace whose images every application can use.
+const PUBLIC_NAMESPACE: &str = "kube-public";
+/// Start of the repositories for images that a node has fetched. They do not hide the public image.
+const FETCHED_PREFIX: &str = "fetched";
+/// Time after which this host gives up on a registry.
+const REGISTRY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How an image gets into the namespace.
+enum Missing {
+    /// It is copied from this name.
+    Public(ImageName),
+    /// A node fetches it. This host could not, for this reason.
+    Unreachable(String),
+}
+
+/// The images of a deployment.
+#[derive(Default)]
+pub struct Pins {
+    /// Images by their references in the application.
+    pub images: BTreeMap<String, Image>,
+    missing: BTreeMap<String, Missing>,
+    /// References that were resolved now.
+    fresh: Vec<String>,
+}
+
+/// Returns the part of an image's configuration that the translation uses.
+pub fn parse_config(config: &Value) -> Result<ImageConfig> {
+    ImageConfig::parse(config.to_string().as_bytes()).context("the configuration of the image is invalid")
+}
+
+/// Returns an image of the cluster, whose name has a digest.
+pub async fn in_cluster(target: &Target, record: &Record, name: &ImageName) -> Result<Image> {
+    let reference = ImageName { tag: None, ..name.clone() }.to_string();
+    let config = match known_config(record, &reference) {
+        Some(config) => config,
+        None => {
+            let config = lookup::config_in_cluster(&target.client, name).await;
+            parse_config(&config.with_context(|| format!("cannot read {reference}"))?)?
+        }
+    };
+    Ok(Image { reference, config: Some(config) })
+}
+
+/// Copies those base images into the namespace that only `kube-public` has. Returns whether there were any.
+pub async fn copy_public_bases(target: &Target, state: &State, bases: &[String]) -> Result<bool> {
+    let names = bases.iter().filter_map(|base| ImageName::parse_short(base, &target.namespace).ok());
+    let mut names: Vec<_> = names.filter(|name| lookup::find(&state.images, name).is_none()).collect();
+    names.retain(|name| name.namespace == target.namespace && name.digest.is_none());
+    names.sort();
+    names.dedup();
+    if names.is_empty() {
+        return Ok(false);
+    }
+    let public = cluster::list_images(&target.client, PUBLIC_NAMESPACE).await?;
+    names.retain(|name| lookup::find(&public, name).is_some());
+    for name in &names {
+        copy_public(target, &ImageName { namespace: PUBLIC_NAMESPACE.to_owned(), ..name.clone() }).await?;
+    }
+    Ok(!names.is_empty())
+}
+
+async fn copy_public(target: &Target, source: &ImageName) -> Result<ImageName> {
+    let name = ImageName { namespace: target.namespace.clone(), digest: None, ..source.clone() };
+    let digest = lookup::copy_in_cluster(&target.client, source, &name).await;
+    let digest = digest.with_context(|| format!("cannot copy {source}"))?;
+    report!("Copied {source} into the namespace");
+    Ok(ImageName { digest: Some(digest), ..name })
+}
+
+fn known_config(record: &Record, reference: &str) -> Option<ImageConfig> {
+    record.configs.get(reference.split_once('@')?.1).cloned()
+}
+
+/// Returns whether the digest of the last deployment is used again. `age` is the time since it was resolved.
+fn is_reused(policy: PullPolicy, is_pull: bool, age: Option<Duration>) -> bool {
+    match policy {
+        PullPolicy::Never => true,
+        PullPolicy::Missing => !is_pull,
+        PullPolicy::After(period) => !is_pull && age.is_some_and(|age| age < period),
+        PullPolicy::Always => false,
+    }
+}
+
+async fn in_registry(reference: &str) -> Result<Image> {
+    let found = tokio::time::timeout(REGISTRY_TIMEOUT, lookup::in_registry(reference)).await;
+    let (digest, config) = found.map_err(|_| anyhow!("the registry does not respond"))??;
+    let name = reference.split('@').next().unwrap_or(reference);
+    Ok(Image { reference: format!("{name}@{digest}"), config: Some(parse_config(&config)?) })
+}
+
+/// Returns the image of the last deployment, unless it is gone.
+async fn remembered(
+    target: &Target,
+    state: &State,
+    record: &Record,
+    reference: &str,
+) -> Result<Option<Image>> {
+    let Some(pinned) = state.app.as_ref().and_then(|app| app.spec.images.get(reference)) else {
+        return Ok(None);
+    };
+    if let Ok(name) = pinned.parse::<ImageName>() {
+        if lookup::find(&state.images, &name).is_none() {
+            return Ok(None);
+        }
+        return in_cluster(target, record, &name).await.map(Some);
+    }
+    let config = known_config(record, pinned);
+    if config.is_none() && pinned.contains('@') {
+        // After `rollout undo`, the record has the configurations of another revision.
+        return Ok(in_registry(pinned).await.ok());
+    }
+    Ok(Some(Image { reference: pinned.clone(), config }))
+}
+
+/// Lets a node store an image in the namespace, as the result of a build without steps.
+async fn fetch(target: &Target, reference: &str, mode: ProgressMode) -> Result<ImageName> {
+    let name = lookup::name_in_namespace(reference, &target.namespace)?;
+    let name = ImageName { repository: format!("{FETCHED_PREFIX}/{}", name.repository), ..name };
+    let context = tempfile::tempdir().context("cannot create a temporary directory")?;
+    let request = BuildRequest {
+        context: context.path().to_owned(),
+        dockerfile: Dockerfile {
+            name: reference.to_owned(),
+            text: format!("FROM {reference}\n"),
+            path: None,
+        },
+        tags: vec![name.to_string()],
+        options: Default::default(),
+        secrets: BTreeMap::new(),
+        no_cache: false,
+        pull: true,
+        pod: Default::default(),
+    };
+    let built = images::build::build(&target.client, &target.namespace, &request, mode).await?;
+    Ok(ImageName { digest: Some(built.digest), ..name })
+}
+
+/// Returns whether a node lists an image, as it does after `orlop image load --local`.
+async fn is_on_a_node(target: &Target, reference: &str) -> Result<bool> {
+    let nodes = cluster::list::<Node>(&target.client, None).await?.unwrap_or_default();
+    let images = nodes.iter().filter_map(|node| node.status.as_ref()?.images.as_ref()).flatten();
+    Ok(images
+        .flat_map(|image| image.names.iter().flatten())
+        .any(|name| lookup::is_same_name(name, reference)))
+}
+
+// === impl Pins ===
+
+impl Pins {
+    /// Looks for images, and changes nothing. `is_pull` is `--pull`.
+    pub async fn find(
+        target: &Target,
+        state: &State,
+        record: &Record,
+        wanted: &BTreeMap<String, PullPolicy>,
+        is_pull: bool,
+    ) -> Result<Self> {
+        let public = tokio::sync::OnceCell::new();
+        let find = async |reference: &String, policy: PullPolicy| -> Result<(Result<Image, Missing>, bool)> {
+            let name = if is_in_cluster(reference) {
+                reference.parse()?
+            } else {
+                let digest = reference.split_once('@').map(|(_, digest)| digest.parse()).transpose()?;
+                ImageName { digest, ..lookup::name_in_namespace(reference, &target.namespace)? }
+            };
+            if name.namespace != target.namespace {
+                bail!("pods cannot use the images of another namespace; copy it with `orlop image tag`");
+            }
+            if let Some(digest) = lookup::find(&state.images, &name) {
+                if is_pull && !is_in_cluster(reference) {
+                    report!(
+                        "warning: {reference} is not pulled, because the namespace has it as {name}; replace that \
+                         image with `orlop image pull` or `load`"
+                    );
+                }
+                return Ok((
+                    Ok(in_cluster(target, record, &ImageName { digest: Some(digest), ..name }).await?),
+                    false,
+                ));
+            }
+            let age = record
+                .resolved
+                .get(reference)
+                .and_then(|at| Timestamp::now().duration_since(*at).try_into().ok());
+            if is_reused(policy, is_pull, age)
+                && let Some(image) = remembered(target, state, record, reference).await?
+            {
+                return Ok((Ok(image), false));
+            }
+            let public =
+                public.get_or_try_init(|| cluster::list_images(&target.client, PUBLIC_NAMESPACE)).await?;
+            if lookup::find(public, &name).is_some() {
+                return Ok((
+                    Err(Missing::Public(ImageName { namespace: PUBLIC_NAMESPACE.into(), ..name })),
+                    false,
+                ));
+            }
+            if policy == PullPolicy::Never && is_on_a_node(target, reference).await? {
+                return Ok((Ok(Image { reference: reference.clone(), config: None }), false));
+            }
+            if policy == PullPolicy::Never || is_in_cluster(reference) {
+                bail!(
+                    "the namespace does not have it; add it with `orlop image load`, `pull` or `orlop build`"
+                );
+            }
+            Ok((
+                in_registry(reference).await.map_err(|error| Missing::Unreachable(format!("{error:#}"))),
+                true,
+            ))
+        };
+        let all = wanted.iter().map(async |(reference, policy)| {
+            find(reference, *policy).await.with_context(|| format!("cannot use the image {reference}"))
+        });
+        let mut pins = Self::default();
+        for ((reference, policy), (found, is_fresh)) in wanted.iter().zip(try_join_all(all).await?) {
+            if is_fresh && matches!(policy, PullPolicy::After(_)) {
+                pins.fresh.push(reference.clone());
+            }
+            match found {
+                Ok(image) => drop(pins.images.insert(reference.clone(), image)),
+                Err(missing) => drop(pins.missing.insert(reference.clone(), missing)),
+            }
+        }
+        Ok(pins)
+    }
+
+    /// Returns what [`Self::store_missing`] would do, in one line for each image.
+    pub fn pending(&self) -> Vec<String> {
+        let line = |(reference, missing): (&String, &Missing)| match missing {
+            Missing::Public(name) => format!("copy {name}"),
+            Missing::Unreachable(reason) => {
+                format!("let a node fetch {reference}, which this host cannot: {reason}")
+            }
+        };
+        self.missing.iter().map(line).collect()
+    }
+
+    /// Leaves those of these images that this host cannot read to the pods, which have pull secrets for them.
+    pub fn leave_to_pods(&mut self, references: &BTreeSet<String>) {
+        for reference in references {
+            if let Some(Missing::Unreachable(reason)) = self.missing.get(reference) {
+                report!(
+                    "warning: {reference} is not pinned to a digest, because this host cannot read it: {reason}"
+                );
+                self.missing.remove(reference);
+            }
+        }
+    }
+
+    /// Brings the images that were not found into the namespace.
+    pub async fn store_missing(
+        &mut self,
+        target: &Target,
+        record: &Record,
+        mode: ProgressMode,
+    ) -> Result<()> {
+        for (reference, missing) in std::mem::take(&mut self.missing) {
+            let name = match missing {
+                Missing::Public(source) => copy_public(target, &source).await?,
+                Missing::Unreachable(reason) => {
+                    report!("Fetching {reference} on a node, because this host cannot: {reason}");
+                    match fetch(target, &reference, mode).await {
+                        Ok(name) => name,
+                        Err(_) if is_on_a_node(target, &reference).await? => {
+                            report!(
+                                "warning: only nodes have {reference}, so it is not pinned to a digest, and its EXPOSE, \
+                                 VOLUME and HEALTHCHECK are unknown; store it with `orlop image load -n {}`",
+                                target.namespace
+                            );
+                            self.images.insert(reference.clone(), Image { reference, config: None });
+                            continue;
+                        }
+                        Err(error) => return Err(error.context(format!("cannot get the image {reference}"))),
+                    }
+                }
+            };
+            self.images.insert(reference, in_cluster(target, record, &name).await?);
+        }
+        Ok(())
+    }
+
+    /// Records the configurations of `images`, which are all of the application, and when tags were resolved.
+    pub fn record(&self, images: &BTreeMap<String, Image>, record: &mut Record) {
+        let entry =
+            |image: &Image| Some((image.reference.split_once('@')?.1.to_owned(), image.config.clone()?));
+        record.configs = images.values().filter_map(entry).collect();
+        record.resolved.retain(|reference, _| images.contains_key(reference));
+        record.resolved.extend(self.fresh.iter().map(|reference| (reference.clone(), Timestamp::now())));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn policy_and_pull_decide_whether_a_tag_is_resolved_again() {
+        let (hour, day) = (Duration::from_secs(3600), Duration::from_secs(86400));
+        for (policy, is_pull, age, expected) in [
+            (PullPolicy::Missing, false, None, true),
+            (PullPolicy::Missing, true, None, false),
+            (PullPolicy::Never, true, None, true),
+            (PullPolicy::Always, false, Some(hour), false),
+            (PullPolicy::After(day), false, Some(hour), true),
+            (PullPolicy::After(hour), false, Some(day), false),
+            (PullPolicy::After(day), false, None, false),
+        ] {
+            assert_eq!(is_reused(policy, is_pull, age), expected, "{policy:?} {is_pull} {age:?}");
+        }
+    }
+}

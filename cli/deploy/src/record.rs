@@ -1,0 +1,109 @@
+//! What a deployment leaves on its App for the next one, which may run on another computer.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::{Context as _, Result};
+use api_typed::app::App;
+use api_typed::object::Object as _;
+use compose_core::{HostOption, ImageConfig};
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use crate::flags::RolloutArgs;
+
+/// Annotation of an App with its [`Record`]. It is no part of a revision.
+pub const ANNOTATION: &str = "app.orlop.dev/last-deployment";
+
+/// Flags of earlier deployments, and what they have read from registries.
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Record {
+    /// `--host`.
+    pub hosts: Vec<String>,
+    /// `--issuer`.
+    pub issuer: Option<String>,
+    /// `--port`.
+    pub ports: Vec<String>,
+    /// Names of the variables of `--env`. Their values are secret, and are not kept.
+    pub variables: BTreeSet<String>,
+    /// Configurations of images, by their digests.
+    pub configs: BTreeMap<String, ImageConfig>,
+    /// When the tags of images were resolved, if their pull policy has a period.
+    pub resolved: BTreeMap<String, Timestamp>,
+}
+
+// === impl Record ===
+
+impl Record {
+    /// Returns the record of an App.
+    pub fn of(app: Option<&App>) -> Result<Self> {
+        let Some(text) = app.and_then(|app| app.annotation(ANNOTATION)) else { return Ok(Self::default()) };
+        serde_json::from_str(text).with_context(|| {
+            format!("the annotation {ANNOTATION} of the App is invalid; remove it, and give --host again")
+        })
+    }
+
+    /// Replaces what flags give. Returns a warning for each setting that the application loses by that.
+    pub fn update(
+        &mut self,
+        flags: &RolloutArgs,
+        ports: &[String],
+        variables: BTreeSet<String>,
+    ) -> Vec<String> {
+        let mut warnings = Vec::new();
+        if flags.no_host {
+            (self.hosts, self.issuer) = (Vec::new(), None);
+        }
+        if !flags.hosts.hosts.is_empty() {
+            let name = |flag: &String| flag.rsplit('=').next().unwrap_or_default().to_ascii_lowercase();
+            for host in
+                self.hosts.iter().filter(|old| flags.hosts.hosts.iter().all(|new| name(new) != name(old)))
+            {
+                warnings.push(format!("the host {} is removed; to keep it, add --host {host}", name(host)));
+            }
+            self.hosts.clone_from(&flags.hosts.hosts);
+        }
+        self.issuer = flags.hosts.issuer.clone().or(self.issuer.take());
+        if !ports.is_empty() {
+            self.ports = ports.to_vec();
+        }
+        for name in self.variables.difference(&variables) {
+            warnings.push(format!(
+                "the last deployment had --env {name}, and this one does not; .env can keep it"
+            ));
+        }
+        self.variables = variables;
+        warnings
+    }
+
+    /// Returns the parsed hosts.
+    pub fn host_options(&self) -> Result<Vec<HostOption>> {
+        Ok(self.hosts.iter().map(|host| host.parse()).collect::<Result<_, _>>()?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_arguments::parse;
+
+    #[test]
+    fn flags_are_kept_until_they_are_replaced() {
+        let mut record = Record::default();
+        let mut deploy = |line: &str, ports: &[String], variables: &[&str]| {
+            let variables = variables.iter().map(|name| (*name).to_owned()).collect();
+            let warnings = record.update(&parse(line), ports, variables).join("; ");
+            (format!("{:?} {:?} {:?}", record.hosts, record.issuer, record.ports), warnings)
+        };
+        let first = deploy("--host a.org --issuer none", &["80".into()], &["KEY"]);
+        assert_eq!(first, (r#"["a.org"] Some("none") ["80"]"#.into(), String::new()));
+        let second = deploy("", &[], &[]);
+        assert!(second.0 == first.0 && second.1.contains("--env KEY"), "{second:?}");
+        assert_eq!(deploy("--host web=a.org --host b.org", &[], &[]).1, "");
+        assert_eq!(
+            deploy("--host b.org", &[], &[]).1,
+            "the host a.org is removed; to keep it, add --host web=a.org"
+        );
+        assert_eq!(deploy("--no-host", &[], &[]).0, r#"[] None ["80"]"#);
+    }
+}

@@ -1,0 +1,168 @@
+//! The steps of a deployment, in their order, and their repetition with `--watch`.
+
+use std::cell::Cell;
+
+use anyhow::{Result, anyhow};
+use api_typed::app::App;
+use images::command_error;
+use kubectl::client_config::{CliSession, GlobalArgs};
+use kubectl::error::Error;
+use kubectl::report;
+use kubectl::signals::Signals;
+
+use crate::cluster::Target;
+use crate::draft::{Deployment, Draft};
+use crate::flags::{RolloutArgs, Wait};
+use crate::output::{print_result, progress};
+use crate::project::FIELD_MANAGER;
+use crate::record::Record;
+use crate::revision::{self, Change};
+use crate::source::{Content, Selection};
+use crate::watch::Watcher;
+use crate::{follow, from_compose, from_manifests, plan};
+
+/// A command that deploys.
+struct Command<'a> {
+    selection: Selection<'a>,
+    flags: &'a RolloutArgs,
+    connection: &'a GlobalArgs,
+    watcher: Watcher,
+    /// Opened after the files were read, so that their mistakes are reported without a cluster.
+    session: tokio::sync::OnceCell<CliSession>,
+    /// Whether a rollout may be running.
+    is_written: Cell<bool>,
+}
+
+/// Deploys an application, once or after each change.
+pub async fn run(
+    selection: Selection<'_>,
+    flags: &RolloutArgs,
+    connection: &GlobalArgs,
+) -> kubectl::error::Result<()> {
+    let watcher = if flags.watch { Watcher::new() } else { Watcher::disabled() };
+    let command = Command {
+        selection,
+        flags,
+        connection,
+        watcher,
+        session: Default::default(),
+        is_written: Cell::new(false),
+    };
+    let mut signals = Signals::new()?;
+    let work = async { if flags.watch { command.watch().await } else { command.once().await } };
+    tokio::select! {
+        result = Box::pin(work) => result.map_err(|error| command.error(error)),
+        () = tokio::time::sleep(flags.timeout), if !flags.timeout.is_zero() => {
+            Err(Error::Message(format!("timed out; {}", command.state_after_stop())))
+        }
+        code = signals.next() => {
+            report!("cancelled; {}", command.state_after_stop());
+            Err(Error::Exit(code))
+        }
+    }
+}
+
+// === impl Command ===
+
+impl Command<'_> {
+    async fn once(&self) -> Result<()> {
+        match self.write().await? {
+            Some((target, app)) => self.follow(&target, &app).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Deploys after each change. A change interrupts the wait for a rollout, but not a build.
+    async fn watch(&self) -> Result<()> {
+        loop {
+            let written = self.write().await;
+            if self.watcher.is_empty() {
+                return written.map(drop);
+            }
+            let finish = async {
+                let result = match written {
+                    Ok(Some((target, app))) => self.follow(&target, &app).await,
+                    other => other.map(drop),
+                };
+                if let Err(error) = result {
+                    self.error(error).print();
+                }
+                progress(self.flags, "Waiting for changes; Ctrl+C ends that");
+                std::future::pending().await
+            };
+            let path = tokio::select! {
+                path = self.watcher.changed() => path,
+                never = finish => never,
+            };
+            progress(self.flags, &format!("\n{} has changed", path.display()));
+        }
+    }
+
+    /// Builds what is missing, and writes the App if it changes. Returns `None` after a dry run.
+    async fn write(&self) -> Result<Option<(Target, App)>> {
+        let flags = self.flags;
+        let source = self.selection.load(&self.watcher)?;
+        let session =
+            self.session.get_or_try_init(|| CliSession::open(self.connection, FIELD_MANAGER)).await?;
+        let namespace = if session.namespace_given { session.namespace.clone() } else { source.namespace };
+        let target = Target { client: session.client.clone(), name: source.name, namespace };
+        let state = target.state().await?;
+        let mut record = Record::of(state.app.as_ref())?;
+        let service = self.selection.service;
+        for warning in record.update(flags, &service.ports, service.variable_names()) {
+            report!("warning: {warning}");
+        }
+        let mut deployment = Deployment { target, state, record, flags, watcher: &self.watcher };
+        let draft = match source.content {
+            Content::Compose(project) => from_compose::draft(&mut deployment, &project).await?,
+            Content::Dockerfile(options) => {
+                let project = from_compose::dockerfile_project(&deployment, service, &options)?;
+                from_compose::draft(&mut deployment, &project).await?
+            }
+            Content::Manifests(documents, context) => {
+                from_manifests::draft(&mut deployment, session, documents, context).await?
+            }
+        };
+        let Draft { spec, secrets, pending } = draft;
+        spec.validate().map_err(|error| anyhow!("cannot deploy app/{}: {error}", deployment.target.name))?;
+        let current = deployment.state.app.as_ref();
+        let change = Change::between(current, spec);
+        let lines = plan::lines(&deployment.target.argument(), current, &change, &pending);
+        if flags.dry_run {
+            lines.iter().for_each(|line| print_result(line));
+            revision::dry_run(&deployment, &change, &session.namespace).await?;
+            progress(flags, "Dry run: nothing was changed");
+            return Ok(None);
+        }
+        lines.iter().for_each(|line| progress(flags, line));
+        self.is_written.set(true);
+        let app = revision::write(&deployment, &change, &secrets).await?;
+        Ok(Some((deployment.target, app)))
+    }
+
+    async fn follow(&self, target: &Target, app: &App) -> Result<()> {
+        if self.flags.wait == Wait::None {
+            let (name, argument) = (&target.name, target.argument());
+            print_result(&format!("app/{name} is written; `orlop rollout status {argument}` has the result"));
+            return Ok(());
+        }
+        follow::until_done(target, app, self.flags).await
+    }
+
+    fn state_after_stop(&self) -> &'static str {
+        if self.is_written.get() {
+            "a rollout that has begun goes on, and `orlop rollout status` shows it"
+        } else {
+            "the App was not changed"
+        }
+    }
+
+    fn error(&self, error: anyhow::Error) -> Error {
+        match (command_error(error), self.session.get()) {
+            // A command that ends with this error has the exit status 0.
+            (error, _) if error.is_broken_pipe() => Error::Message(error.to_string()),
+            (error, Some(session)) => session.connection_error(error),
+            (error, None) => error,
+        }
+    }
+}

@@ -1,0 +1,230 @@
+//! Decides whether a deployment is a revision, and writes the App.
+
+use anyhow::{Context as _, Result, bail};
+use api_typed::app::{App, AppSpec, CHANGE_CAUSE};
+use api_typed::object::Object as _;
+use client::ClientError;
+use client::core::object::RestMapping;
+use client::core::writes::PatchType;
+use client::params::{Patch, WriteParams};
+use compose_core::HashedSecret;
+use futures::future::try_join_all;
+use k8s_openapi::api::core::v1::Secret;
+use kubectl::report;
+use registry_core::name::HOST;
+use serde_json::{Value, json};
+
+use crate::cluster::Target;
+use crate::draft::Deployment;
+use crate::record;
+
+/// What a deployment does to its App.
+#[derive(Debug, PartialEq)]
+pub enum Change {
+    /// The App has the content already.
+    None,
+    /// The App gets other content.
+    Revision(AppSpec),
+    /// The content has failed in the last revision, and is tried again.
+    Retry(AppSpec),
+}
+
+/// Writes the Secrets and then the App, as far as they differ. Returns the App.
+pub async fn write(deployment: &Deployment<'_>, change: &Change, secrets: &[HashedSecret]) -> Result<App> {
+    let Deployment { target, state, record, .. } = deployment;
+    let missing = try_join_all(secrets.iter().map(async |secret| {
+        let found = target.client.get_opt::<Secret>(Some(&target.namespace), &secret.name).await;
+        let found = found.with_context(|| format!("cannot read the Secret {}", secret.name))?;
+        anyhow::Ok(found.is_none().then_some(secret))
+    }));
+    let missing: Vec<_> = missing.await?.into_iter().flatten().collect();
+    if !missing.is_empty() && change.spec().is_some() {
+        // Nothing would delete the Secrets of a revision that the server refuses.
+        send(deployment, change, true).await.map_err(|error| refusal(target, error))?;
+    }
+    try_join_all(missing.into_iter().map(|secret| create_secret(target, secret))).await?;
+    if let (Some(app), Change::None) = (&state.app, change)
+        && record::Record::of(Some(app))? == *record
+    {
+        return Ok(app.clone());
+    }
+    let error = match send(deployment, change, false).await {
+        Ok(written) => {
+            return serde_json::from_value(written).context("the server has returned an invalid App");
+        }
+        Err(error) => error,
+    };
+    let generation = |app: &App| (app.uid().to_owned(), app.metadata.generation);
+    match target.app().await {
+        Ok(Some(app)) if Some(generation(&app)) != state.app.as_ref().map(generation) => {
+            if Some(&app.spec) == change.spec() {
+                return Ok(app);
+            }
+            bail!(
+                "app/{} was changed by someone else in the meantime; deploy again to replace that",
+                target.name
+            )
+        }
+        _ if error.is_outcome_unknown() => Err(error)
+            .with_context(|| format!("it is unknown whether app/{} was written; deploy again", target.name)),
+        _ => Err(refusal(target, error)),
+    }
+}
+
+/// Lets the server check a change. If the App's namespace does not exist, it does so in the namespace `substitute`.
+pub async fn dry_run(deployment: &Deployment<'_>, change: &Change, substitute: &str) -> Result<()> {
+    let Deployment { target, state, .. } = deployment;
+    let Some(spec) = change.spec() else { return Ok(()) };
+    if state.has_namespace {
+        return send(deployment, change, true).await.map(drop).map_err(|error| refusal(target, error));
+    }
+    let substitute = if substitute == target.namespace { "default" } else { substitute };
+    report!(
+        "The namespace {} does not exist yet, so the objects are checked in {substitute}",
+        target.namespace
+    );
+    let repositories = |namespace: &str| format!("{HOST}/{namespace}/");
+    let spec = json!(spec).to_string().replace(&repositories(&target.namespace), &repositories(substitute));
+    let app = App::new(&target.name, serde_json::from_str(&spec)?);
+    let params = WriteParams { dry_run: true, ..WriteParams::default() };
+    let created =
+        target.client.create_object(&RestMapping::of::<App>(), Some(substitute), &json!(app), &params).await;
+    created.map(drop).map_err(|error| refusal(target, error))
+}
+
+fn refusal(target: &Target, error: ClientError) -> anyhow::Error {
+    let advice = if error.is_not_found() { " (does the server need an upgrade?)" } else { "" };
+    anyhow::Error::new(error).context(format!("cannot write app/{}{advice}", target.name))
+}
+
+async fn create_secret(target: &Target, secret: &HashedSecret) -> Result<()> {
+    let (resource, object) = (RestMapping::of::<Secret>(), secret.to_object());
+    match target
+        .client
+        .create_object(&resource, Some(&target.namespace), &object, &WriteParams::default())
+        .await
+    {
+        Err(error) if error.is_already_exists() => Ok(()),
+        created => created.map(drop).with_context(|| format!("cannot create the Secret {}", secret.name)),
+    }
+}
+
+async fn send(deployment: &Deployment<'_>, change: &Change, dry_run: bool) -> Result<Value, ClientError> {
+    let Deployment { target, state, record, flags, .. } = deployment;
+    let mut annotations = vec![(record::ANNOTATION, json!(record).to_string())];
+    if change.spec().is_some() {
+        annotations.push((CHANGE_CAUSE, flags.message.clone().unwrap_or_else(default_cause)));
+    }
+    let params = WriteParams { dry_run, ..WriteParams::default() };
+    if let Some(app) = &state.app {
+        let patch = Patch { params, ..Patch::new(PatchType::Json, operations(app, change, annotations)) };
+        return target.client.patch_object(&target.reference(), &patch).await;
+    }
+    let mut app = App::new(&target.name, change.spec().cloned().unwrap_or_default());
+    app.metadata.annotations =
+        Some(annotations.into_iter().map(|(key, text)| (key.to_owned(), text)).collect());
+    target
+        .client
+        .create_object(&RestMapping::of::<App>(), Some(&target.namespace), &json!(app), &params)
+        .await
+}
+
+/// Returns the JSON patch for a change. It fails if `spec` has changed since `app` was read, but not if the status has.
+fn operations(app: &App, change: &Change, annotations: Vec<(&str, String)>) -> Value {
+    let mut operations = vec![
+        json!({"op": "test", "path": "/metadata/uid", "value": app.uid()}),
+        json!({"op": "test", "path": "/metadata/generation", "value": app.metadata.generation}),
+    ];
+    let mut add =
+        |path: &str, value: Value| operations.push(json!({"op": "add", "path": path, "value": value}));
+    if app.metadata.annotations.is_none() {
+        add("/metadata/annotations", json!({}));
+    }
+    for (key, text) in annotations {
+        add(&format!("/metadata/annotations/{}", key.replace('/', "~1")), text.into());
+    }
+    if let Some(spec) = change.spec() {
+        add("/spec", json!(spec));
+    }
+    operations.into()
+}
+
+/// Returns the description of a revision. It lacks the flags, which can have secrets.
+fn default_cause() -> String {
+    let user = ["USER", "USERNAME"].into_iter().find_map(|name| std::env::var(name).ok());
+    user.map_or_else(|| "orlop deploy".to_owned(), |user| format!("orlop deploy by {user}"))
+}
+
+// === impl Change ===
+
+impl Change {
+    /// Returns the change that gives an App the content of `spec`.
+    pub fn between(app: Option<&App>, spec: AppSpec) -> Self {
+        let Some(app) = app else { return Self::Revision(spec) };
+        let spec = AppSpec { retry: app.spec.retry, ..spec };
+        // A revision that only drops `rollbackTo` would run the Jobs of the older release.
+        if spec != (AppSpec { rollback_to: None, ..app.spec.clone() }) {
+            return Self::Revision(spec);
+        }
+        let last = app.status.as_ref().and_then(|status| status.revisions.last());
+        if last.is_some_and(|last| last.phase.has_failed() && last.digest == app.spec.digest()) {
+            return Self::Retry(AppSpec { retry: Some(spec.retry.unwrap_or(0).wrapping_add(1)), ..spec });
+        }
+        Self::None
+    }
+
+    /// Returns the specification to write.
+    pub fn spec(&self) -> Option<&AppSpec> {
+        match self {
+            Self::None => None,
+            Self::Revision(spec) | Self::Retry(spec) => Some(spec),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_arguments::app;
+
+    fn spec(name: &str) -> AppSpec {
+        AppSpec {
+            objects: vec![json!({"kind": "Service", "metadata": {"name": name}})],
+            ..AppSpec::default()
+        }
+    }
+
+    fn change(current: &AppSpec, phase: &str, next: &str) -> Change {
+        let status = json!({"revisions": [{"number": 1, "digest": current.digest(), "phase": phase}]});
+        Change::between(Some(&app(current, status)), spec(next))
+    }
+
+    #[test]
+    fn same_content_is_a_revision_only_after_a_failure() {
+        let retried = |name, retry| AppSpec { retry: Some(retry), ..spec(name) };
+        assert_eq!(Change::between(None, spec("a")), Change::Revision(spec("a")));
+        for phase in ["Progressing", "Observing", "Succeeded"] {
+            assert_eq!(change(&retried("a", 1), phase, "a"), Change::None);
+        }
+        for phase in ["RollingBack", "RolledBack", "Failed"] {
+            assert_eq!(change(&retried("a", 1), phase, "a"), Change::Retry(retried("a", 2)));
+        }
+        assert_eq!(change(&retried("a", 1), "Failed", "b"), Change::Revision(retried("b", 1)));
+    }
+
+    #[test]
+    fn next_revision_after_an_undo_runs_jobs() {
+        let undone = AppSpec { rollback_to: Some(1), ..spec("a") };
+        assert_eq!(change(&undone, "Succeeded", "a"), Change::None);
+        assert_eq!(change(&undone, "Succeeded", "b"), Change::Revision(spec("b")));
+    }
+
+    #[test]
+    fn patch_requires_the_generation_that_was_read() {
+        let annotations = vec![(CHANGE_CAUSE, "x".to_owned())];
+        let patch = operations(&app(&spec("a"), json!({})), &Change::Revision(spec("b")), annotations);
+        assert_eq!(patch[1], json!({"op": "test", "path": "/metadata/generation", "value": 2}));
+        assert_eq!(patch[3]["path"], "/metadata/annotations/kubernetes.io~1change-cause");
+        assert_eq!(patch[4], json!({"op": "add", "path": "/spec", "value": spec("b")}));
+    }
+}
