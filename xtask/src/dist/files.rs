@@ -47,12 +47,21 @@ impl Entry {
         Ok(Self::file(path, 0o644, content))
     }
 
-    /// Returns copies of all files in a folder of this host.
+    /// Returns copies of all files below a folder of this host.
     pub fn copy_folder(source: &Path, path: &str) -> Result<Vec<Self>> {
         let names = fs::read_dir(source).with_context(|| format!("reading {}", source.display()))?;
         let names = names.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
         let names: BTreeSet<String> = names.collect::<Result<_>>()?;
-        names.iter().map(|name| Self::copy(&source.join(name), format!("{path}/{name}"))).collect()
+        let mut entries = Vec::new();
+        for name in names {
+            let (source, path) = (source.join(&name), format!("{path}/{name}"));
+            if source.is_dir() {
+                entries.extend(Self::copy_folder(&source, &path)?);
+            } else {
+                entries.push(Self::copy(&source, path)?);
+            }
+        }
+        Ok(entries)
     }
 
     /// Returns the size of the content in bytes.

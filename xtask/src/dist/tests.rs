@@ -55,6 +55,7 @@ fn archive_contains_executable_units_and_examples() {
     assert_eq!(files[&format!("{folder}/orlop")], (0o755, b"binary".to_vec()));
     assert!(files.contains_key(&format!("{folder}/systemd/orlop-server.service")));
     assert!(files.contains_key(&format!("{folder}/examples/web.yaml")));
+    assert!(files.contains_key(&format!("{folder}/examples/guestbook/app/app.py")));
 }
 
 #[test]
