@@ -11,10 +11,16 @@
 mod access;
 #[path = "cluster/admission.rs"]
 mod admission;
+#[path = "cluster/apps.rs"]
+mod apps;
+#[path = "cluster/auto_rollback.rs"]
+mod auto_rollback;
 #[path = "cluster/bad_input.rs"]
 mod bad_input;
 #[path = "cluster/builds.rs"]
 mod builds;
+#[path = "cluster/container_options.rs"]
+mod container_options;
 #[path = "cluster/custom_resources.rs"]
 mod custom_resources;
 #[path = "cluster/deletion.rs"]
@@ -37,6 +43,8 @@ mod output;
 mod pods;
 #[path = "cluster/random_policies.rs"]
 mod random_policies;
+#[path = "cluster/scale_to_zero.rs"]
+mod scale_to_zero;
 #[path = "cluster/silent_node.rs"]
 mod silent_node;
 #[path = "cluster/streams.rs"]
@@ -91,6 +99,8 @@ fn main() -> ExitCode {
         deletion::TESTS,
         pods::TESTS,
         workloads::TESTS,
+        auto_rollback::TESTS,
+        scale_to_zero::TESTS,
         network::TESTS,
         network_policy::TESTS,
         random_policies::TESTS,
@@ -102,15 +112,19 @@ fn main() -> ExitCode {
         custom_resources::TESTS,
     ];
     let tests = tests.into_iter().flatten().map(|test| (test, &[KUBECTL][..]));
-    let with_volumes = volume_mounts::TESTS.iter().map(|test| (test, &[KUBECTL, LOOP_DEVICES, LOSETUP][..]));
+    let with_volumes = [apps::TESTS, container_options::TESTS, volume_mounts::TESTS]
+        .into_iter()
+        .flatten()
+        .map(|test| (test, &[KUBECTL, LOOP_DEVICES, LOSETUP][..]));
     let tests = with_volumes
         .chain(tests)
         .map(|((name, test), needs)| harness::test(name, needs, move || run_in_namespace(name, *test)));
-    // It measures time, and would disturb the other tests.
-    let (name, test) = silent_node::TEST;
-    let silent_node = harness::test(name, &[KUBECTL], move || run_in_namespace(name, test))
-        .ignored("long tier: cargo xtask nightly --only load");
-    let status = harness::run(Threads::PerCore, tests.chain([silent_node]));
+    // They measure time, and would disturb the other tests.
+    let long = [silent_node::TEST, scale_to_zero::LONG_TEST].map(|(name, test)| {
+        harness::test(name, &[KUBECTL], move || run_in_namespace(name, test))
+            .ignored("long tier: cargo xtask nightly --only load")
+    });
+    let status = harness::run(Threads::PerCore, tests.chain(long));
     if let Some(Ok(shared)) = SHARED.get()
         && let Err(error) = shared.stop()
     {

@@ -60,6 +60,7 @@ const STAGES: &[Stage] = &[
         needs: &[CONTAINERS, &[BASH, GO, IP, KUBECTL, PYTHON, SKOPEO, UNSHARE]],
         run: images,
     },
+    Stage { name: "apps", needs: &[CONTAINERS, &[DEBOOTSTRAP, GO, IP, NFT, OPENSSL, PYTHON]], run: apps },
     Stage { name: "web", needs: &[CONTAINERS, &[CHROMIUM, GO, NODE]], run: web },
     Stage { name: "fuzz", needs: &[&[CXX]], run: fuzz },
     Stage { name: "benchmarks", needs: &[CONTAINERS, &[H2LOAD, MAKE]], run: benchmarks },
@@ -232,16 +233,16 @@ fn load() -> Result<()> {
     let orlop = cargo::build_orlop("release")?;
     let mut tests = cargo::command(&["test", "--release", "-p", "orlop-e2e", "--test", "under_load"]);
     let cluster = execute(tests.args(["--", "--ignored", "--nocapture"]).env("ORLOP_TEST_BINARY", &orlop));
-    let cluster = all([cluster, explanations(&orlop)]);
+    let cluster = all([cluster, on_shared_cluster(&orlop)]);
     let downloads =
         execute(Command::new("unshare").arg("--net").arg(sources::root().join(STALLED_DOWNLOADS)).arg(orlop));
     let mut gateway = cargo::command(&["test", "--release", "-p", "orlop-gateway", "--test", "gateway"]);
     all([cluster, downloads, execute(gateway.args(["--", "--ignored", "--nocapture", "--test-threads=1"]))])
 }
 
-/// Tests `orlop why` with 1,000 random policies, and with a silent node.
-fn explanations(orlop: &str) -> Result<()> {
-    all(["random_policies", "silent_node"].map(|filter| {
+/// Tests `orlop why` with 1,000 random policies, and with a silent node; and scale to zero.
+fn on_shared_cluster(orlop: &str) -> Result<()> {
+    all(["random_policies", "silent_node", "scale_to_zero"].map(|filter| {
         let mut test = cargo::command(&["test", "--release", "-p", "orlop-e2e", "--test", "cluster"]);
         test.args(["--", "--include-ignored", "--nocapture", filter]);
         execute(test.env("ORLOP_TEST_BINARY", orlop).env("ORLOP_TEST_RANDOM_POLICIES", "1000"))
@@ -285,6 +286,11 @@ fn images() -> Result<()> {
     let mut tests = cargo::command(&["test", "--release", "-p", "orlop-e2e", "--test", "lifecycle"]);
     tests.args(["--", "--ignored", "--nocapture", "images_"]).env("ORLOP_TEST_BINARY", &orlop);
     all([execute(&mut tests), execute(script("e2e/conformance/registry").arg(orlop))])
+}
+
+fn apps() -> Result<()> {
+    execute(&mut script("e2e/clients/prepare"))?;
+    execute(script("e2e/apps/run").arg(cargo::build_orlop("release")?))
 }
 
 fn certificates() -> Result<()> {

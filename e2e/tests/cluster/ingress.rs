@@ -63,7 +63,7 @@ spec:
   rules: [{backendRefs: [{kind: Service, name: shop, port: 80}]}]
 "#;
 
-fn connect(node: Ipv4Addr, port: u16) -> Result<TcpStream> {
+pub fn connect(node: Ipv4Addr, port: u16) -> Result<TcpStream> {
     let stream = TcpStream::connect_timeout(&(node, port).into(), DEFAULT_TIMEOUT)?;
     stream.set_read_timeout(Some(DEFAULT_TIMEOUT))?;
     Ok(stream)
@@ -111,7 +111,7 @@ fn issue_certificate(ctx: &TestContext) -> Result<CertificateDer<'static>> {
 }
 
 /// Waits until a status has the addresses of all three nodes at `path`.
-fn addresses(ctx: &TestContext, object: &str, path: &str) -> Result<Vec<Ipv4Addr>> {
+pub fn addresses(ctx: &TestContext, object: &str, path: &str) -> Result<Vec<Ipv4Addr>> {
     eventually("the status has the addresses of the nodes", || {
         let text = ctx.kubectl.path(object, path)?;
         let addresses: Vec<Ipv4Addr> = text.split(' ').map(str::parse).collect::<Result<_, _>>()?;
