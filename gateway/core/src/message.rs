@@ -20,6 +20,10 @@ const PSEUDONYM: &str = "orlop";
 /// Maximum number of times that a request passes a gateway. Applications may themselves be proxies for other routes.
 const MAX_PASSES: usize = 10;
 
+/// Extension of the gateway's own response for a route that it cannot serve. A maintenance page does not have it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct BrokenRoute;
+
 /// Reason for an error response of the gateway itself. The message is its body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {

@@ -2,7 +2,7 @@
 
 use http::{HeaderMap, Response, StatusCode};
 
-use crate::message::Failure;
+use crate::message::{BrokenRoute, Failure};
 
 /// Result of a request that counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -12,10 +12,6 @@ pub enum Outcome {
     /// The backend or the route has failed.
     Error,
 }
-
-/// Extension of the gateway's own response for a route that it cannot serve. A maintenance page does not have it.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct BrokenRoute;
 
 impl Outcome {
     /// Returns the outcome for the head of a backend's response.

@@ -14,8 +14,7 @@ use super::matched::Matched;
 use super::session::{self, Session, SessionPolicy};
 use super::{Filter, Page, compression, rewrite};
 use crate::cors::CorsPolicy;
-use crate::error_counts::outcome::BrokenRoute;
-use crate::message::{Failure, empty_response, text_response};
+use crate::message::{BrokenRoute, Failure, empty_response, text_response};
 use crate::model::{Compression, Limit, Mirror};
 
 /// What the filters of a request leave to do.
