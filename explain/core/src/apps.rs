@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use api_typed::app::{self, App, AppStatus, Phase, READY, Revision, WorkloadState, WorkloadStatus};
+use api_typed::condition::Condition as _;
 use api_typed::object::Object as _;
 use jiff::{SignedDuration, Timestamp};
 
@@ -44,7 +45,8 @@ pub fn state(app: &App, now: Timestamp) -> Finding {
             Some(ready) => {
                 // Pods are replaced, or an idle service starts. The workloads say earlier if they are broken.
                 let limit = SignedDuration::from_secs(app.spec.rollout.progress_deadline_seconds.into());
-                let is_overdue = now.duration_since(ready.last_transition_time.0) > limit;
+                let is_overdue =
+                    ready.transition_time().is_some_and(|since| now.duration_since(since) > limit);
                 let verdict = if is_overdue { Verdict::Broken } else { Verdict::Starting };
                 Finding::new(verdict, "NotReady", id, format!("has revision {number}, but is not ready"))
                     .evidence(&ready.message)

@@ -3,6 +3,9 @@
 use std::fmt;
 
 use api::quantity::Quantity;
+use k8s_openapi::Resource as _;
+use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, StatefulSet};
+use k8s_openapi::api::batch::v1::Job;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use sha2::{Digest as _, Sha256};
@@ -71,10 +74,10 @@ impl ObjectId {
     /// Returns the kind of a workload, or `None` for any other object.
     pub fn workload_kind(&self) -> Option<WorkloadKind> {
         match (self.group.as_str(), self.kind.as_str()) {
-            ("apps", "Deployment") => Some(WorkloadKind::Deployment),
-            ("apps", "StatefulSet") => Some(WorkloadKind::StatefulSet),
-            ("apps", "DaemonSet") => Some(WorkloadKind::DaemonSet),
-            ("batch", "Job") => Some(WorkloadKind::Job),
+            (Deployment::GROUP, Deployment::KIND) => Some(WorkloadKind::Deployment),
+            (StatefulSet::GROUP, StatefulSet::KIND) => Some(WorkloadKind::StatefulSet),
+            (DaemonSet::GROUP, DaemonSet::KIND) => Some(WorkloadKind::DaemonSet),
+            (Job::GROUP, Job::KIND) => Some(WorkloadKind::Job),
             _ => None,
         }
     }

@@ -5,7 +5,7 @@ use std::io::Write as _;
 
 use api::component::idle::{SCALED_TO_ZERO, ScaledToZero};
 use api::component::json::is_terminal;
-use api_typed::app::{APP_LABEL, AppSpec, SERVICE_LABEL};
+use api_typed::app::{APP_LABEL, AppSpec, ObjectId, SERVICE_LABEL};
 use api_typed::object::Object as _;
 use clap::{Args, ValueEnum};
 use client::core::object::RestMapping;
@@ -104,7 +104,8 @@ fn rows<'a>(spec: &'a AppSpec, pods: &'a [Value], deployments: &[Value], now: Ti
             let has_container = |pod: &Value| container_of(pod, name).is_some();
             let is_replica = |pod: &Value| !is_one_off(pod) && !is_terminal(pod) && has_container(pod);
             let deployment = deployments.iter().find(|it| has_container(&it["spec"]["template"]));
-            let is_job = |entry: &Value| entry["kind"] == "Job" && has_container(&entry["spec"]["template"]);
+            let is_job =
+                |entry: &Value| ObjectId::of(entry).is_job() && has_container(&entry["spec"]["template"]);
             let replicas = deployment.and_then(|it| it["spec"]["replicas"].as_i64());
             let record = deployment.and_then(|it| it["metadata"]["annotations"][SCALED_TO_ZERO].as_str());
             let (state, status) = if pods.iter().any(is_replica) || spec.objects.iter().any(is_job) {

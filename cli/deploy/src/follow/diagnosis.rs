@@ -16,6 +16,8 @@ use client::params::ListParams;
 use explain_core::Verdict;
 use explain_core::render::render;
 use explain_core::review::Question;
+use k8s_openapi::Resource as _;
+use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::core::v1::{ContainerState, ContainerStatus, Pod};
 use kubectl::report;
 
@@ -66,7 +68,7 @@ struct Suspect {
 /// Returns the workload of a pod as `KIND/NAME`.
 fn workload_of(pod: &Pod) -> String {
     match pod.controller() {
-        Some(owner) if owner.kind == "ReplicaSet" => {
+        Some(owner) if owner.kind == ReplicaSet::KIND => {
             format!("Deployment/{}", owner.name.rsplit_once('-').map_or(&*owner.name, |(name, _)| name))
         }
         Some(owner) => format!("{}/{}", owner.kind, owner.name),

@@ -7,6 +7,8 @@ use api_typed::app::App;
 use explain_core::apps::active_workloads;
 use jiff::SignedDuration;
 use jiff::tz::TimeZone;
+use k8s_openapi::Resource as _;
+use k8s_openapi::api::batch::v1::Job;
 use serde_json::Value;
 
 use crate::status::fields::{
@@ -41,7 +43,7 @@ pub fn check(observation: &Observation) -> Reading<Section> {
 /// Whether a Job has failed in another revision than the one that its App runs. The App says whether that matters.
 fn is_earlier_run(observation: &Observation, job: &Value) -> bool {
     let is_active =
-        |app: &App| active_workloads(app).any(|it| it.kind == "Job" && it.name == fields::name(job));
+        |app: &App| active_workloads(app).any(|it| it.kind == Job::KIND && it.name == fields::name(job));
     failure(job).is_some() && super::apps::owner(observation, job).is_some_and(|app| !is_active(&app))
 }
 

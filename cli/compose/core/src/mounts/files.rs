@@ -16,10 +16,10 @@ const DEFAULT_MODE: u32 = 0o444;
 pub(super) fn add(cx: &mut Context<'_>, service: &Service, mounts: &mut Mounts) {
     let project = cx.project;
     let sections = [
-        ("secrets", &service.secrets, &project.secrets, "/run/secrets"),
-        ("configs", &service.configs, &project.configs, ""),
+        ("secrets", &service.secrets, &project.secrets, "/run/secrets", true),
+        ("configs", &service.configs, &project.configs, "", false),
     ];
-    for (section, references, objects, directory) in sections {
+    for (section, references, objects, directory, is_secret) in sections {
         for (index, reference) in references.iter().enumerate() {
             let (name, key) = (&reference.source, Key::of(service).at(section).at(index));
             let Some(object) = objects.get(name) else { continue };
@@ -32,7 +32,7 @@ pub(super) fn add(cx: &mut Context<'_>, service: &Service, mounts: &mut Mounts) 
             }
             let definition = Key::new(&object.source, format!("{section}.{name}"));
             let (source, entry) = if object.external {
-                external(cx, &definition, object, section == "secrets", mode)
+                external(cx, &definition, object, is_secret, mode)
             } else {
                 let data = BTreeMap::from([(CONTENT.to_owned(), content(cx, &definition, object))]);
                 let secret = cx.add_secret(&definition, &object_name(name), data);

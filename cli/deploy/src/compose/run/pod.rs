@@ -5,6 +5,8 @@ use api_typed::app::{App, AppSpec, SERVICE_LABEL};
 use api_typed::container_options::PodOptions;
 use api_typed::object::{Object as _, controller_reference};
 use compose_core::{NO_ENTRYPOINT, escaped, object_name};
+use k8s_openapi::Resource as _;
+use k8s_openapi::api::core::v1::Service;
 use kubectl::client_config::text_at;
 use kubectl::error::{Error, Result, message};
 use serde_json::{Value, json};
@@ -59,7 +61,10 @@ pub fn one_off(app: &App, spec: &AppSpec, arguments: &RunArgs, tty: bool) -> Res
     metadata["ownerReferences"] = json!([controller_reference(app)]);
     metadata["labels"][ONE_OFF_LABEL] = json!(main);
     // Without a Service the label must stay: the policy of `network_mode: none` selects it.
-    if spec.objects.iter().any(|it| it["kind"] == "Service" && it["spec"]["selector"][SERVICE_LABEL] == main)
+    if spec
+        .objects
+        .iter()
+        .any(|it| it["kind"] == Service::KIND && it["spec"]["selector"][SERVICE_LABEL] == main)
     {
         remove(&mut metadata["labels"], &[SERVICE_LABEL]);
     }
