@@ -10,6 +10,7 @@ mod live;
 mod objects;
 mod phases;
 mod readiness;
+mod renames;
 mod rollout;
 #[cfg(test)]
 mod tests;
@@ -156,7 +157,7 @@ impl AppController {
         objects::update_inventory(&view, status);
         jobs::record(&view, status);
         let mut rollout = Rollout::plan(&view, &workloads, status, plan);
-        let removed = objects::removed(&view, status, plan);
+        let removed = objects::removed(&view, status, &rollout.replaced, plan);
         let phases = Phases { controller: self, view: &view, rollout: &rollout, removed: &removed };
         let failure = phases.advance(status, plan);
         let problem = rollout.problem(&view);
@@ -174,7 +175,8 @@ impl AppController {
         }
         let may_prune = Stage::of(status) != Stage::Progressing;
         let mut deletions = jobs::clean_up(&view, status, may_prune);
-        deletions.extend(removed.into_iter().filter(|_| may_prune).filter_map(|(_, deletion)| deletion));
+        let removed = removed.into_iter().filter(|(id, _)| may_prune || rollout.replaced.contains(id));
+        deletions.extend(removed.filter_map(|(_, deletion)| deletion));
         let (objects, workloads) = rollout.take_writes();
         Ok(Outcome { writes: vec![objects, workloads, deletions], problem })
     }

@@ -76,7 +76,7 @@ struct Race {
     /// Pod that runs. Its number is its port.
     pod: Option<u16>,
     started_pods: u16,
-    /// Number of reconciles and writes that are under way.
+    /// Number of reconciles and writes that are in progress.
     controller_work: usize,
     is_dirty: bool,
     failures: usize,

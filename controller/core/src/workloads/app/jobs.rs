@@ -15,7 +15,7 @@ use k8s_openapi::api::core::v1::Pod;
 use serde_json::json;
 
 use super::live::Live;
-use super::objects::{Change, is_prunable};
+use super::objects::{Change, Postponed, is_prunable};
 use super::readiness::Readiness;
 use super::view::{Stage, View};
 use crate::framework::cache::Cache;
@@ -119,7 +119,7 @@ pub(super) fn run<'a>(
             let waiting = Readiness::new(WorkloadState::Progressing, format!("stopping {}", id_of(run)));
             match find(view, run) {
                 Found::Own(job) => return (waiting, Ok(deletion(view, job))),
-                Found::Unknown(why) => return (waiting, Err(why)),
+                Found::Unknown(why) => return (waiting, Err(Postponed(why))),
                 Found::Absent | Found::Foreign => {}
             }
         }
@@ -168,8 +168,8 @@ fn follow<'a>(
     let (id, starting) = (id_of(run), Readiness::new(WorkloadState::Progressing, "is being created"));
     let job = match find(view, run) {
         Found::Own(job) => job,
-        Found::Foreign => return (starting, Err(format!("another {id} exists; delete it"))),
-        Found::Unknown(why) => return (starting, Err(why)),
+        Found::Foreign => return (starting, Err(Postponed(format!("another {id} exists; delete it")))),
+        Found::Unknown(why) => return (starting, Err(Postponed(why))),
         Found::Absent => {
             let object = app::desired_object(view.app, workload.entry, run.revision);
             let write = create::<Job>(Some(view.app.namespace()), object).ignore_missing_or_existing();

@@ -7,8 +7,9 @@ use api_typed::app::{
     self, APP_LABEL, APPLIED_DIGEST, App, AppSpec, AppStatus, CONTROLLER, DATA_FROM, ObjectId, WorkloadKind,
 };
 use api_typed::object::{Object as _, TypedObject, controller_reference};
+use k8s_openapi::Resource as _;
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, StatefulSet};
-use k8s_openapi::api::core::v1::Secret;
+use k8s_openapi::api::core::v1::{Secret, Service};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use serde_json::{Value, json};
 
@@ -26,8 +27,17 @@ pub(super) const RETRY_SECONDS: i64 = 2;
 /// Length of `status.objects` from which pruned objects are removed from it at the next revision.
 const MAX_INVENTORY: usize = 1000;
 
-/// The write that an object needs, if any. The error says why it cannot be written now.
-pub(super) type Change = Result<Option<PlannedWrite>, String>;
+/// The write that an object needs, if any.
+pub(super) type Change = Result<Option<PlannedWrite>, Postponed>;
+
+/// Reason why an object cannot be written now. It is looked at again after [`RETRY_SECONDS`].
+pub(super) struct Postponed(pub String);
+
+impl From<String> for Postponed {
+    fn from(reason: String) -> Self {
+        Self(reason)
+    }
+}
 
 /// Returns the objects whose state a reconcile needs.
 pub(super) fn relevant(spec: &AppSpec, status: &AppStatus) -> BTreeSet<ObjectId> {
@@ -66,7 +76,7 @@ pub(super) fn apply(view: &View, entry: &Value, plan: &mut Plan) -> Change {
         return Ok(None);
     }
     let live = match view.live(&id) {
-        Live::Unknown(error) => return Err(format!("cannot read {id}: {error}")),
+        Live::Unknown(error) => return Err(Postponed(format!("cannot read {id}: {error}"))),
         Live::Found(meta) if is_applied(view, &id, entry, &meta)? => return Ok(None),
         Live::Found(meta) => Some(meta),
         Live::Absent => None,
@@ -87,7 +97,7 @@ pub(super) fn apply(view: &View, entry: &Value, plan: &mut Plan) -> Change {
         && let Some(object) = complete_object(view, &id, &target, plan)?
     {
         if id.is("", "Service") && app::is_headless(&object) != app::is_headless(&body) {
-            return Ok(Some(deletion(view, &id, target, precondition)));
+            return Ok(Some(deletion(view, &id, target, precondition, Propagation::Background)));
         }
         app::keep_live_fields(&mut body, &object);
     }
@@ -136,7 +146,7 @@ fn complete_object(
         Some(WorkloadKind::Deployment) => cached::<Deployment>(view, &target.key),
         Some(WorkloadKind::StatefulSet) => cached::<StatefulSet>(view, &target.key),
         Some(WorkloadKind::DaemonSet) => cached::<DaemonSet>(view, &target.key),
-        _ if id.is_claim() || id.is("", "Service") => Some(read(view, id, target.clone(), plan)?.clone()),
+        _ if id.is_claim() || id.is("", Service::KIND) => Some(read(view, id, target.clone(), plan)?.clone()),
         _ => None,
     })
 }
@@ -171,9 +181,9 @@ fn secret_data(view: &View, name: &str, plan: &mut Plan) -> Result<Value, String
 pub(super) fn adopt_secret(view: &View, name: &str) -> Change {
     let id = secret_id(name);
     let live = match view.live(&id) {
-        Live::Unknown(error) => return Err(format!("cannot read {id}: {error}")),
+        Live::Unknown(error) => return Err(Postponed(format!("cannot read {id}: {error}"))),
         Live::Found(meta) if !meta.is_terminating() => meta,
-        _ => return Err(format!("{id} does not exist; deploy again to create it")),
+        _ => return Err(Postponed(format!("{id} does not exist; deploy again to create it"))),
     };
     let is_free = live.controller().is_none_or(|owner| is_app(owner) && owner.uid != view.app.uid());
     if !is_free || live.label(APP_LABEL) != Some(view.app.name()) {
@@ -191,10 +201,12 @@ pub(super) fn adopt_secret(view: &View, name: &str) -> Change {
     Ok(Some(view.guarded(view.reported(write.into(), "FailedApply", &format!("adopt {id}")))))
 }
 
-/// Returns the objects that are still to be pruned. One whose state is unknown has no deletion.
+/// Returns the objects that are still to be pruned. One whose state is unknown has no deletion. Those that are
+/// `replaced` exist until their pods are gone.
 pub(super) fn removed(
     view: &View,
     status: &AppStatus,
+    replaced: &BTreeSet<ObjectId>,
     plan: &mut Plan,
 ) -> Vec<(ObjectId, Option<PlannedWrite>)> {
     let needed: BTreeSet<ObjectId> = listed(view.spec).collect();
@@ -212,7 +224,10 @@ pub(super) fn removed(
             Live::Found(meta) if is_prunable(view.app, &meta) && !meta.is_terminating() => {
                 let precondition = Precondition::same_version(meta.as_ref());
                 let target = live::reference(view.cache, view.app, id);
-                removed.push((id.clone(), target.map(|target| deletion(view, id, target, precondition))));
+                let propagation =
+                    if replaced.contains(id) { Propagation::Foreground } else { Propagation::Background };
+                let write = target.map(|target| deletion(view, id, target, precondition, propagation));
+                removed.push((id.clone(), write));
             }
             Live::Unknown(_) => {
                 plan.requeue_at(after(view.now, RETRY_SECONDS));
@@ -229,8 +244,14 @@ pub(super) fn is_prunable(app: &App, object: &ObjectMeta) -> bool {
     object.controller().map_or(object.label(APP_LABEL) == Some(app.name()), |owner| owner.uid == app.uid())
 }
 
-fn deletion(view: &View, id: &ObjectId, target: ObjectRef, precondition: Precondition) -> PlannedWrite {
-    let propagation = Some(Propagation::Background);
+fn deletion(
+    view: &View,
+    id: &ObjectId,
+    target: ObjectRef,
+    precondition: Precondition,
+    propagation: Propagation,
+) -> PlannedWrite {
+    let propagation = Some(propagation);
     let write = ApiWrite::Delete { target, precondition, grace_period_seconds: None, propagation };
     view.reported(write.into(), "FailedDelete", &format!("delete {id}")).ignore_missing_or_existing()
 }

@@ -62,6 +62,10 @@ impl<'a> Readiness<'a> {
         let Some((Counts { desired, not_updated, left_out, surplus, available }, pods)) = observed else {
             return Self::new(WorkloadState::Progressing, "waiting for its controller");
         };
+        if desired == 0 && workload.entry["spec"]["replicas"].as_i64().is_some_and(|replicas| replicas > 0) {
+            let message = "was scaled to 0 outside of the App; start it with `orlop scale`";
+            return Self { is_outdated: true, ..Self::new(WorkloadState::Ready, message) };
+        }
         let (state, message) = if not_updated > 0 {
             (WorkloadState::Progressing, format!("{} of {desired} pods are updated", desired - not_updated))
         } else if surplus > 0 {

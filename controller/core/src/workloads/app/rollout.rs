@@ -1,5 +1,7 @@
 //! Applies the target revision of an App: first all that is no workload, then each workload when its dependencies hold.
 
+use std::collections::BTreeSet;
+
 use api_typed::app::{
     AppStatus, Dependency, JobRuns, ObjectId, StartCondition, Workload, WorkloadKind, WorkloadState,
     WorkloadStatus,
@@ -7,10 +9,10 @@ use api_typed::app::{
 use api_typed::pod::{container_statuses, is_ready};
 use api_typed::time::to_api_time;
 
-use super::jobs;
-use super::objects::{self, RETRY_SECONDS};
+use super::objects::{self, Change, Postponed, RETRY_SECONDS};
 use super::readiness::Readiness;
 use super::view::{Stage, View};
+use super::{jobs, renames};
 use crate::framework::plan::{Plan, PlannedWrite};
 use crate::framework::time::after;
 
@@ -19,6 +21,8 @@ use crate::framework::time::after;
 pub(super) struct Rollout<'a> {
     /// Workloads, each after its dependencies.
     pub workloads: Vec<Progress<'a>>,
+    /// Removed Deployments that are deleted now, because a workload waits for their claims.
+    pub replaced: BTreeSet<ObjectId>,
     /// Why an object that is no workload cannot be written. No workload is written meanwhile.
     blocker: Option<String>,
     object_writes: Vec<PlannedWrite>,
@@ -49,7 +53,7 @@ impl<'a> Rollout<'a> {
         for change in changes {
             match change {
                 Ok(write) => rollout.object_writes.extend(write),
-                Err(why) => {
+                Err(Postponed(why)) => {
                     plan.requeue_at(after(view.now, RETRY_SECONDS));
                     rollout.blocker.get_or_insert(why);
                 }
@@ -76,7 +80,7 @@ impl<'a> Rollout<'a> {
         let (mut readiness, change) = match (waiting, workload.kind) {
             (Some(why), _) => (Readiness::new(WorkloadState::Waiting, why), Ok(None)),
             (None, WorkloadKind::Job) => jobs::run(view, workload, runs, plan),
-            (None, _) => match objects::apply(view, workload.entry, plan) {
+            (None, _) => match self.apply(view, workload, plan) {
                 Ok(None) => (Readiness::of(view, workload, plan), Ok(None)),
                 change => (Readiness::new(WorkloadState::Progressing, "is being applied"), change),
             },
@@ -84,7 +88,7 @@ impl<'a> Rollout<'a> {
         let is_applied = matches!(change, Ok(None));
         match change {
             Ok(write) => self.workload_writes.extend(write.filter(|_| self.blocker.is_none())),
-            Err(why) => {
+            Err(Postponed(why)) => {
                 plan.requeue_at(after(view.now, RETRY_SECONDS));
                 readiness.message = why;
             }
@@ -104,6 +108,15 @@ impl<'a> Rollout<'a> {
         }
         (status.state, status.message) = (readiness.state, readiness.message.clone());
         Progress { status, kind: workload.kind, readiness, is_applied, is_awaited: false }
+    }
+
+    /// Returns what a workload that is no Job needs.
+    fn apply(&mut self, view: &View, workload: &Workload, plan: &mut Plan) -> Change {
+        let predecessors = renames::predecessors(view, workload.entry);
+        let Some(first) = predecessors.first() else { return objects::apply(view, workload.entry, plan) };
+        let why = format!("waiting until {first} has stopped, which has the same claim");
+        self.replaced.extend(predecessors);
+        Err(Postponed(why))
     }
 
     /// Returns why a workload that the rollout has not reached yet must wait.

@@ -114,7 +114,7 @@ impl Shop {
         }
     }
 
-    /// Makes the pods of a Deployment unready for good.
+    /// Makes the pods of a Deployment permanently unready.
     fn break_pods(&mut self, name: &str) {
         for mut pod in self.0.list("pods").into_iter().filter(|pod| pod["metadata"]["labels"]["app"] == name)
         {

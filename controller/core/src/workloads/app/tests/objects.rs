@@ -33,6 +33,43 @@ fn claim_is_never_owned_shrunk_pruned_or_replaced_by_an_empty_one() {
 }
 
 #[test]
+fn renamed_writer_of_a_claim_starts_when_its_predecessor_is_gone() {
+    let writer = |name: &str, image: &str, claim: &str| {
+        let mut writer = deployment(name, image, "");
+        writer["spec"]["strategy"]["type"] = json!("Recreate");
+        writer["spec"]["template"]["spec"]["volumes"] =
+            json!([{"name": "v", "persistentVolumeClaim": {"claimName": claim}}]);
+        writer
+    };
+    let mut shop = Shop::with(&[writer("db", "v1", "data"), writer("queue", "v1", "other")]);
+    // The finalizer stands for pods that take time to stop.
+    shop.0.patch("deployments", "db", json!({"metadata": {"finalizers": ["foregroundDeletion"]}}));
+    shop.deploy(&[writer("pg", "unready", "data")]);
+    assert_eq!(shop.images(), "db:v1 queue:v1");
+    assert!(shop.0.get("deployments", "db")["metadata"]["deletionTimestamp"].is_string());
+    let sets = shop.0.names("replicasets");
+    let set = sets.split(' ').find(|name| name.starts_with("db-")).unwrap();
+    shop.0.remove("replicasets", &Key::new("default", set));
+    shop.0.remove("deployments", &Key::new("default", "db"));
+    shop.wait(2);
+    assert_eq!(shop.images(), "pg:unready queue:v1");
+    shop.0.patch("deployments", "pg", json!({"metadata": {"finalizers": ["foregroundDeletion"]}}));
+    shop.wait(301);
+    assert_eq!(shop.images(), "pg:unready queue:v1", "the rollback waits too");
+    shop.0.remove("deployments", &Key::new("default", "pg"));
+    shop.wait(2);
+    assert_eq!(shop.images(), "db:v1 queue:v1");
+}
+
+#[test]
+fn workload_that_was_scaled_to_zero_by_hand_is_not_ready() {
+    let mut shop = Shop::with(&[web("v1")]);
+    shop.0.patch("deployments", "web", json!({"spec": {"replicas": 0}}));
+    shop.wait(0);
+    assert!(shop.ready().starts_with("False") && shop.ready().contains("scaled to 0"), "{}", shop.ready());
+}
+
+#[test]
 fn pruning_waits_for_readiness_and_spares_what_the_app_has_not_written() {
     let mut shop = Shop::with(&[config("a", "1"), config("b", "1")]);
     shop.deploy(&[web("unready")]);
