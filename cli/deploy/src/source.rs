@@ -9,6 +9,7 @@ use compose_core::object_name;
 use compose_model::{MAX_FILE_SIZE, Options, Project};
 use images::build::Dockerfile;
 use kubectl::manifest::{self, Document, FilenameArgs};
+use kubectl::report;
 
 use self::dockerfile::ServiceArgs;
 use crate::project::{Disk, ProjectArgs, directory_name, print_warnings, read_limited};
@@ -53,13 +54,14 @@ fn has_manifests(path: &Path) -> bool {
     // Skipping an unreadable file would prune its objects. The caller reports the error when it reads the file.
     let Ok(text) = read_limited(path, MAX_FILE_SIZE) else { return !path.is_dir() };
     let text = String::from_utf8_lossy(&text);
-    let text = text.trim_start_matches('\u{feff}');
+    let text = text.trim_start_matches('\u{feff}').to_lowercase();
     let has_key = |key: &str| {
         let is_flow = |line: &str| line.starts_with('{') && line.contains(&format!("{key}:"));
         (text.trim_start().starts_with('{') && text.contains(&format!("\"{key}\"")))
             || text.lines().any(|line| line.starts_with(&format!("{key}:")) || is_flow(line))
     };
-    has_key("apiVersion") && has_key("kind")
+    // A manifest with a misspelt or missing key must be an error.
+    ["apiversion", "kind", "metadata", "spec"].into_iter().filter(|key| has_key(key)).count() >= 2
 }
 
 /// Reads a file with manifests, a directory of them, or a kustomization.
@@ -75,8 +77,12 @@ fn read_manifests(path: &Path, watcher: &Watcher) -> Result<Vec<Document>> {
     watcher.track(Root::Manifests(path.to_owned()));
     let listed = path.read_dir().and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
     let mut files: Vec<PathBuf> = listed.with_context(|| format!("cannot read {}", path.display()))?;
-    files.retain(|file| Root::is_manifest(file) && has_manifests(file));
+    files.retain(|file| Root::is_manifest(file));
     files.sort();
+    let (files, skipped): (Vec<_>, Vec<_>) = files.into_iter().partition(|file| has_manifests(file));
+    for file in skipped.iter().filter(|_| !files.is_empty()) {
+        report!("warning: {} is skipped, because it has no apiVersion and kind", file.display());
+    }
     let mut documents = Vec::new();
     for file in files {
         documents.extend(manifest::read_file(&file)?);
@@ -220,6 +226,8 @@ mod tests {
         let with_mark = ("b.yaml", "\u{feff}apiVersion: v1\nkind: Secret\nmetadata: {name: a}");
         assert_eq!(check(&[with_mark, MANIFEST], "", ""), "my-shop/my-shop: 2 false");
         assert!(has_manifests(Path::new("cannot/be/read.yaml")));
+        let misspelt = ("b.yaml", "apiVersion: v1\nKind: Secret\nmetadata: {name: a}");
+        assert!(!check(&[misspelt, MANIFEST], "", "").starts_with("my-shop"));
         let broken = ("b.yaml", "apiVersion: v1\nkind: Service\n\tspec: [");
         assert!(check(&[broken, MANIFEST, DOCKERFILE], "", "").contains("error parsing"));
     }
