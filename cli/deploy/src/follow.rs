@@ -145,7 +145,10 @@ async fn wait(
 ) -> (Stage, bool) {
     let is_applied = |stage: &Stage| !matches!(stage, Stage::Unseen | Stage::Progressing);
     let is_bad = |stage: &Stage| matches!(stage, Stage::Failed(_) | Stage::NotReady(_) | Stage::Replaced(_));
-    wait_for(stages, is_applied).await;
+    // The check of a URL starts an idle service, which is then not ready for a moment.
+    if let succeeded @ Stage::Succeeded(..) = wait_for(stages, is_applied).await {
+        return (succeeded, endpoints::print(target, &app.spec, flags).await);
+    }
     let are_reachable = tokio::select! {
         biased;
         stage = wait_for(stages, is_bad) => return (stage, false),
