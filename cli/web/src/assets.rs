@@ -91,8 +91,10 @@ pub async fn serve(uri: Uri, headers: HeaderMap) -> Response {
     };
     let policy = policy(path, content).map(|policy| [(header::CONTENT_SECURITY_POLICY, policy)]);
     let encodings = headers.get(header::ACCEPT_ENCODING).and_then(|it| it.to_str().ok()).unwrap_or_default();
-    let compressed =
-        COMPRESSED[index].get_or_init(|| gzip(content)).as_deref().filter(|_| encodings.contains("gzip"));
+    let compressed = COMPRESSED[index]
+        .get_or_init(|| gzip(&without_comments(path, content)))
+        .as_deref()
+        .filter(|_| encodings.contains("gzip"));
     let encoding = compressed.map(|_| [(header::CONTENT_ENCODING, "gzip")]);
     ([(header::CONTENT_TYPE, media_type)], policy, encoding, compressed.unwrap_or(content.as_bytes()))
         .into_response()
@@ -118,6 +120,18 @@ fn policy(path: &str, content: &str) -> Option<String> {
         _ => return None,
     };
     Some(format!("{COMMON_POLICY}; {directives}"))
+}
+
+/// Empties the lines of the page's own scripts that are only a comment. Line numbers stay, and so do the licence notices
+/// of other projects.
+fn without_comments(path: &str, content: &str) -> String {
+    if !path.ends_with(".js") || path.starts_with("vendor/") {
+        return content.to_owned();
+    }
+    let is_comment = |line: &str| {
+        line.starts_with("// ") || line.starts_with("/** ") && line.find("*/") == Some(line.len() - 2)
+    };
+    content.lines().flat_map(|line| [if is_comment(line.trim()) { "" } else { line }, "\n"]).collect()
 }
 
 fn gzip(content: &str) -> Option<Vec<u8>> {
@@ -147,6 +161,13 @@ mod tests {
         let loaded = FILES.iter().filter(|(path, _)| !path.contains("xterm") && !path.ends_with(".txt"));
         let bytes: usize = loaded.map(|(_, content)| gzip(content).expect("compression").len()).sum();
         assert!(bytes <= 100_000, "{bytes} bytes");
+    }
+
+    #[test]
+    fn only_whole_lines_of_comments_are_left_out() {
+        let script = "// A.\n  /** B. */\n/** C. */ f(); /* D */\ng(\"http://e\"); // F\n";
+        assert_eq!(without_comments("a.js", script), script.replace("// A.", "").replace("  /** B. */", ""));
+        assert_eq!(without_comments("vendor/a.js", script), script);
     }
 
     #[test]
