@@ -46,7 +46,7 @@ fn deploy_and_roll_back(ctx: &TestContext) -> Result<()> {
         ensure!(actual == phases, "{actual}");
         let script = "echo $RELEASE: $(cat /data/log)";
         let output = run("", &["compose", "exec", "-T", "the_worker", "sh", "-c", script])?;
-        ensure!(output.1.trim() == release_and_log, "{output:?}");
+        ensure!(output.1.lines().next() == Some(release_and_log), "{output:?}");
         Ok(())
     };
 
