@@ -20,6 +20,8 @@ use crate::workload::{Kind, Workload, Workloads};
 const RESTARTS_WITH: &str = "app.orlop.dev/restarts-with";
 /// Default of a Deployment's `progressDeadlineSeconds`, which must exceed `minReadySeconds`.
 const DEPLOYMENT_DEADLINE: i32 = 600;
+/// Seconds between the removal of a pod from its Services and the stop signal, in a rolling update.
+const DRAIN_SECONDS: i32 = 2;
 
 /// Adds the objects of all workloads.
 pub(crate) fn add<'a>(cx: &mut Context<'a>, workloads: &Workloads<'_, 'a>, mut templates: Templates<'a>) {
@@ -139,12 +141,27 @@ fn add_workload<'a>(cx: &mut Context<'a>, workload: &Workload<'_, 'a>, template:
         }
     };
     spec["template"] = template.to_json();
+    if spec["strategy"]["type"] == "RollingUpdate" {
+        delay_stop_signal(&mut spec["template"]["spec"]);
+    }
     cx.add(
         &key,
         kind,
         &workload.name,
         json!({"metadata": {"labels": selector, "annotations": annotations}, "spec": spec}),
     );
+}
+
+/// Lets the requests of a replaced pod end. Many programs exit at the stop signal, whatever they are doing, and nodes
+/// learn of the pod's removal only after it. A `pre_stop` hook of the service takes the place of this delay.
+fn delay_stop_signal(pod: &mut Value) {
+    for container in pod["containers"].as_array_mut().into_iter().flatten() {
+        if container["lifecycle"]["preStop"].is_null() {
+            container["lifecycle"]["preStop"] = json!({"sleep": {"seconds": DRAIN_SECONDS}});
+        }
+    }
+    let grace_period = pod["terminationGracePeriodSeconds"].as_i64().unwrap_or_default();
+    pod["terminationGracePeriodSeconds"] = json!(grace_period + i64::from(DRAIN_SECONDS));
 }
 
 /// Returns the value of [`DEPENDS_ON`], if the workload needs one.
