@@ -131,15 +131,16 @@ class Cluster:
 
 
 class Load:
-    """20 requests per second to a name, at each node in turn, until the `with` block ends. None waits for another."""
+    """Requests at a fixed rate to a name, at each node in turn, until the `with` block ends. None waits for another."""
 
-    def __init__(self, cluster, name):
+    def __init__(self, cluster, name, per_second=10):
+        self.interval = 1 / per_second
         self.cluster, self.name, self.sent, self.failures, self.done = cluster, name, 0, [], threading.Event()
         self.thread = threading.Thread(target=self.send)
 
     def send(self):
         with ThreadPoolExecutor(max_workers=64) as pool:
-            while not self.done.wait(0.05):
+            while not self.done.wait(self.interval):
                 pool.submit(self.request, SERVERS[self.sent % len(SERVERS)])
                 self.sent += 1
 
