@@ -111,7 +111,7 @@ pub enum InvalidOptions {
     Container {
         /// Name of the container.
         container: String,
-        /// What is wrong, beginning with the name of the option.
+        /// Description of the problem, beginning with the name of the option.
         problem: String,
     },
 }

@@ -9,7 +9,7 @@ pub const IDLE_AFTER: &str = "orlop.dev/idle-after";
 /// Annotation of a Deployment that was scaled to zero because it was idle: a [`ScaledToZero`] as JSON.
 pub const SCALED_TO_ZERO: &str = "orlop.dev/scaled-to-zero";
 
-/// What is needed to scale an idle Deployment up again.
+/// Record from which an idle Deployment is scaled up again.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct ScaledToZero {
     /// Earlier number of replicas.

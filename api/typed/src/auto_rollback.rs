@@ -1,4 +1,4 @@
-//! What the controller of [`AUTO_ROLLBACK`] writes to a Deployment and its ReplicaSets (docs/guides/rollbacks.md).
+//! Condition and annotations that the controller of [`AUTO_ROLLBACK`] writes (docs/guides/rollbacks.md).
 //!
 //! [`AUTO_ROLLBACK`]: crate::annotations::AUTO_ROLLBACK
 

@@ -29,7 +29,7 @@ pub struct Build {
     /// For each reference by which the application uses the image, its repository. At least one. These get no tag such as
     /// `latest`, which would hide the public image with the name of a service.
     pub repositories: BTreeMap<String, ImageName>,
-    /// What to build. Its tags are further names. Its named contexts can be references of other builds.
+    /// Request for the build. Its tags are further names. Its named contexts can be references of other builds.
     pub request: BuildRequest,
 }
 

@@ -1,4 +1,4 @@
-//! What the sources of an application have in common: their result, and the images that it needs.
+//! Result and required images of a deployment, for Compose projects, Dockerfiles and manifests alike.
 
 use std::collections::BTreeMap;
 
@@ -36,7 +36,7 @@ pub struct Draft {
     pub spec: AppSpec,
     /// The Secrets that it names.
     pub secrets: Vec<HashedSecret>,
-    /// What a dry run has left out, such as `build web`.
+    /// Steps that a dry run has skipped, such as `build web`.
     pub pending: Vec<String>,
 }
 
@@ -47,7 +47,7 @@ pub struct Images {
     pub pins: Pins,
 }
 
-/// Returns what stands for an image until it is built.
+/// Returns the image that the translation uses before the build has run.
 fn placeholder(name: ImageName, outline: &Outline) -> Image {
     let digest = name.digest.clone().unwrap_or_else(|| Digest::from_hash([0; 32]));
     // Without EXPOSE in the Dockerfile, the ports are those of the base image, and so unknown.

@@ -1,4 +1,4 @@
-//! What a deployment leaves on its App for the next one, which may run on another computer.
+//! State that a deployment stores on its App for the next one, which may run on another computer.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -18,7 +18,7 @@ use crate::cluster::Target;
 use crate::draft::Deployment;
 use crate::record;
 
-/// What a deployment does to its App.
+/// Change that a deployment makes to its App.
 #[derive(Debug, PartialEq)]
 pub enum Change {
     /// The App has the content already.

@@ -18,7 +18,7 @@ use crate::watch::{Root, Watcher};
 /// Files that make a directory a kustomization.
 const KUSTOMIZATIONS: [&str; 3] = ["kustomization.yaml", "kustomization.yml", "Kustomization"];
 
-/// What the user has asked to deploy.
+/// Flags and directory that select the source of a deployment.
 #[derive(Clone, Copy)]
 pub struct Selection<'a> {
     /// Flags of the project.

@@ -1,4 +1,4 @@
-//! What the status of an App says by itself. `why`, `status` and the web page share it.
+//! Findings that need only the status of an App. `why`, `status` and the web page share them.
 
 use std::collections::BTreeSet;
 

@@ -23,7 +23,7 @@ const MAX_REPORTS: usize = 1000;
 /// Maximum number of these for one namespace.
 const MAX_REPORTS_PER_NAMESPACE: usize = 100;
 
-/// What the controller tells the gateways about a Service.
+/// State of a Service that the controller publishes to the gateways.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct State {
@@ -48,7 +48,7 @@ pub enum Phase {
     Zero,
 }
 
-/// What a gateway tells the controller about a Service. Without one, the Service may be in use.
+/// Report of a gateway to the controller about a Service. Without one, the Service may be in use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
     /// [`State::round`] that the gateway knows.

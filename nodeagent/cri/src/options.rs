@@ -1,4 +1,4 @@
-//! What Docker offers and CRI does not: further settings of a container's process, and volumes filled from an image.
+//! Container options that Docker has and CRI lacks: settings of the process, and volumes filled from an image.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -27,7 +27,7 @@ pub async fn publish(
     first: Arc<Config>,
     mut reports: watch::Receiver<Reports>,
 ) {
-    // What the previous agent has written is unknown, but names only rounds that are over if no Service has a state.
+    // The reports of the previous agent are unknown. If no Service has an idle state, they are outdated and need no overwrite.
     let mut published = first.idle_services.is_empty().then(Reports::new);
     drop(first);
     loop {

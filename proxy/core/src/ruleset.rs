@@ -72,7 +72,7 @@ pub struct Selector {
     pub size: u32,
     /// Whether connections are marked for masquerading.
     pub masquerade: bool,
-    /// What identifies the frontends.
+    /// Fields that identify a frontend.
     pub key: FrontendKey,
     /// Whose backends are looked up.
     pub clients: Clients,

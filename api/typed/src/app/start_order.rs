@@ -11,7 +11,7 @@ use super::{AppSpec, DATA_FROM, DEPENDS_ON, SERVICE_LABEL, WAIT_FOR};
 /// Maximum length of the name of a Job. With its suffix, it must be a label value.
 const MAX_JOB_NAME: usize = 56;
 
-/// What a workload waits for in another one.
+/// Condition that a dependency must meet before a workload starts.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum StartCondition {
     /// One of its updated pods runs.
@@ -27,7 +27,7 @@ pub enum StartCondition {
 pub struct Dependency {
     /// Position of the other workload in the result of [`AppSpec::workloads`]. It comes earlier.
     pub position: usize,
-    /// What is waited for.
+    /// Condition that the dependency must meet.
     pub condition: StartCondition,
 }
 

@@ -1,4 +1,4 @@
-//! What the status of an App means for those who show it: `rollout`, `status`, `why` and `plan`.
+//! Summaries of the status of an App, for `rollout`, `status`, `why` and `plan`.
 
 use super::{AppStatus, Phase, WorkloadState};
 

@@ -21,7 +21,7 @@ pub(crate) struct ProjectExtension<'a> {
     pub mounts: BTreeMap<&'a str, (DirectoryPolicy, Key<'a>)>,
 }
 
-/// What a deployment does with a mounted directory.
+/// Handling of a mounted directory in a deployment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DirectoryPolicy {
     /// It is data: the cluster's copy stays as it is.

@@ -1,4 +1,4 @@
-//! What the client supplies besides the project. Each input can be unknown; what depends on it is then not checked.
+//! Inputs of the translation besides the project. Checks that need a missing input are skipped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -48,7 +48,7 @@ pub struct Inputs {
     pub images: BTreeMap<String, Image>,
     /// Content of `Requirements::files`, or why it cannot be read.
     pub files: BTreeMap<PathBuf, Result<Vec<u8>, String>>,
-    /// What is at the paths of `Requirements::mounts`.
+    /// State of each path of `Requirements::mounts`.
     pub paths: BTreeMap<PathBuf, LocalPath>,
     /// Key of the hashes in the names of Secrets.
     pub hash_key: Vec<u8>,
@@ -65,7 +65,7 @@ pub struct Image {
     pub config: Option<ImageConfig>,
 }
 
-/// What the translation needs from the field `config` of an image's configuration, from which it is deserialized.
+/// Settings that the translation uses from the field `config` of an image's configuration.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct ImageConfig {
@@ -87,7 +87,7 @@ pub(crate) struct ImageHealthcheck {
     pub retries: u64,
 }
 
-/// What is at the source of a relative mount.
+/// State of the local path that a relative mount names.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LocalPath {
     /// Nothing.

@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 use crate::context::{Context, Key};
 use crate::extension::EXTENSION;
 
-/// What the translation does with a key.
+/// Handling of a key in the translation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Support {
     Obeyed,

@@ -1,4 +1,4 @@
-//! What the translation asks for, and what it returns.
+//! Requirements and results of the translation.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -14,7 +14,7 @@ use crate::secret::HashedSecret;
 /// Name of the only entry in the image of a single mounted file.
 pub const PACKED_FILE: &str = "file";
 
-/// What the client must supply as [`Inputs`](crate::Inputs).
+/// Images, files and paths that the client must supply as [`Inputs`](crate::Inputs).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Requirements {
     /// Builds, each after those that it uses. Services with equal settings share one.

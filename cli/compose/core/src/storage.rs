@@ -1,4 +1,4 @@
-//! What the named volumes and the relative paths of a project are in the cluster, and their claims.
+//! Translates the named volumes and relative paths of a project to volumes and claims.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Component, Path};
@@ -21,7 +21,7 @@ pub const FILLED_FROM: &str = "app.orlop.dev/filled-from";
 const NOTHING: &str = "nothing";
 const INITIAL_SIZE: &str = "1Gi";
 
-/// What a mount shows.
+/// Source of the content of a mount.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Source {
     /// The claim of a named volume, which is filled from the container's image.

@@ -18,7 +18,7 @@ const OVERRIDE_NAMES: [&str; 4] = [
     "docker-compose.override.yaml",
 ];
 
-/// What is known about a project before its Compose files are read.
+/// Properties of a project that are known before its Compose files are read.
 pub(crate) struct Discovered {
     pub files: Vec<PathBuf>,
     pub directory: PathBuf,

@@ -8,7 +8,7 @@ use crate::node::{Location, Node};
 pub struct Diagnostic {
     /// The place to change.
     pub location: Location,
-    /// What is wrong, and what to do.
+    /// Description of the problem, with its remedy.
     pub message: String,
 }
 

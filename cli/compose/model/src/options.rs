@@ -27,7 +27,7 @@ impl Files for BTreeMap<PathBuf, String> {
     }
 }
 
-/// What selects and configures a project. Relative paths start at `current_directory`.
+/// Options that select and configure a project. Relative paths start at `current_directory`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Options {
     /// Absolute path of the current directory.

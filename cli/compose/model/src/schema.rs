@@ -49,7 +49,7 @@ pub(crate) enum Type {
     Kept(&'static Type),
 }
 
-/// What happens to equal items of a list.
+/// Handling of duplicate items in a list.
 #[derive(Clone, Copy)]
 pub(crate) enum Duplicates {
     Allowed,

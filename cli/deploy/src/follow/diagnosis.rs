@@ -34,7 +34,7 @@ const LOG_LINES: usize = 20;
 /// Maximum number of workloads whose logs are printed if none is to blame.
 const MAX_WORKLOADS: usize = 3;
 
-/// What is known about the failing pods of an App.
+/// Explanations and logs of the failing pods of an App.
 pub struct Diagnosis<'a> {
     target: &'a Target,
     /// Latest evidence by workload.
@@ -43,7 +43,7 @@ pub struct Diagnosis<'a> {
 
 #[derive(Clone)]
 struct Evidence {
-    /// What was last examined.
+    /// Pod that was examined last.
     suspect: Option<Suspect>,
     /// When that was, or else when the workload first had a suspect.
     at: Instant,

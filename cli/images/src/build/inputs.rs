@@ -1,4 +1,4 @@
-//! What the result of a build depends on, and its hash. With it, a command can tell that a build is not needed.
+//! Inputs of a build, and their hash. A command skips a build whose hash has not changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +18,7 @@ const UMASK_BITS: u32 = 0o022;
 /// Files of a context at one time. A build fails if it needs one that has changed since.
 pub struct ScannedContext(pub(super) Context);
 
-/// What a Dockerfile tells about its build, without its base images.
+/// Properties of a build that follow from its Dockerfile, without its base images.
 #[derive(Clone, Debug, Default)]
 pub struct Outline {
     /// Images that the build needs, as they are written.

@@ -48,7 +48,7 @@ pub struct AppController {
     clock_steps: ClockSteps,
 }
 
-/// What follows from the status of an App.
+/// Writes that an App needs, and the reason why it is not ready.
 #[derive(Default)]
 struct Outcome {
     /// Batches of writes. Each needs the status and the previous batch.

@@ -30,7 +30,7 @@ struct Release {
     defect: Option<Defect>,
 }
 
-/// What is wrong with the web server of a revision. Migrations fail by chance.
+/// Defect of the web server of a revision. Migrations fail by chance.
 #[derive(Clone, Copy, PartialEq)]
 enum Defect {
     Crashes,

@@ -107,7 +107,7 @@ fn add_failed_rollout(deployment: &Deployment, findings: &mut Vec<Finding>) {
             .evidence(failure.message.clone().unwrap_or_default())
             .fix(Fix::guess("remove the cause, and roll out again"));
     findings.retain(|other| other.verdict != Verdict::Healthy);
-    // What is broken now comes first.
+    // Findings about current failures stay ahead of this one.
     let position = findings.iter().take_while(|other| other.verdict == Verdict::Broken).count();
     findings.insert(position, finding);
 }

@@ -1,4 +1,4 @@
-//! What the controller does to the objects of the Apps that a plan writes.
+//! Changes that the App controller makes to objects when a plan writes their App.
 
 use std::collections::BTreeSet;
 

@@ -19,7 +19,7 @@ pub const PROBES_PER_ROUND: u64 = 40;
 /// Value of the header `User-Agent`.
 const USER_AGENT: &str = "orlop-release-probe";
 
-/// What the probes of a route request.
+/// Request that the probes of a route send.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Target {
     /// Host.
@@ -28,7 +28,7 @@ pub struct Target {
     pub path: String,
 }
 
-/// What happens to one probe.
+/// Plan for one probe.
 #[derive(Debug)]
 pub enum Probe<'a> {
     /// This request goes to the service with this name.

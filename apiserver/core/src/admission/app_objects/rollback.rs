@@ -1,6 +1,6 @@
 //! Authorizes the writes of an automatic rollback.
 //!
-//! Whoever changes an App can make the new revision fail. The rollback then also undoes what others have changed since
+//! The author of a change can make the new revision fail. Its rollback also undoes the changes of other users since
 //! the revision that it returns to.
 
 use std::collections::BTreeMap;

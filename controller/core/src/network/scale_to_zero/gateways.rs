@@ -1,4 +1,4 @@
-//! What the gateways of all nodes report about one Service, according to the Leases of the nodes.
+//! Reports of all gateways about one Service, read from the Leases of the nodes.
 
 use std::collections::BTreeMap;
 

@@ -21,7 +21,7 @@ const JOB_FAILED: &str = "JobFailed";
 /// Reason of a failure: a workload has missed its deadline.
 const NOT_READY: &str = "NotReady";
 
-/// What the phase of an App depends on.
+/// Input of the decision about the phase of an App.
 pub(super) struct Phases<'a> {
     pub controller: &'a AppController,
     pub view: &'a View<'a>,

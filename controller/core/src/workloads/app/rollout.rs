@@ -225,7 +225,7 @@ fn carry_over(
         service: workload.service.to_owned(),
         ..previous.filter(|_| beginning.is_none()).cloned().unwrap_or_default()
     };
-    // What an unfinished or failed revision has changed is still a change.
+    // A workload counts as changed if an earlier revision has changed it and has not succeeded.
     if let Some((was_settled, previous)) = beginning.zip(previous)
         && (was_settled || previous.earlier_restarts.is_some())
         && workload.kind != WorkloadKind::Job

@@ -1,4 +1,4 @@
-//! What one reconcile of an App knows.
+//! Input of one reconcile of an App.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use crate::framework::cache::Cache;
 use crate::framework::plan::{EventInfo, InvolvedObject, LivePrecondition, LiveReadResults, PlannedWrite};
 use crate::framework::write::ObjectRef;
 
-/// What the controller does with the target revision.
+/// Stage of the target revision, which decides which objects the controller writes.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Stage {
     /// It applies the workloads in their order, and runs Jobs.
