@@ -152,6 +152,7 @@ impl SharedState {
         let observers = self.observers.lock();
         let snapshot = {
             let mut history = self.history.lock();
+            history.set_data_bytes(snapshot.data_bytes());
             history.push(events, now_ms);
             let snapshot = Arc::new(snapshot.with_compacted_revision(history.compacted_revision()));
             self.current.store(snapshot.clone());

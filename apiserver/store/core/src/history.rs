@@ -14,10 +14,13 @@ use crate::delta::Delta;
 use crate::event::{KvChange, KvEvent, PreviousMeta};
 use crate::snapshot::Snapshot;
 
+/// Number of slots for events up to which unused ones are kept.
+const MIN_CAPACITY: usize = 256;
+
 /// Limits of the event history. When one is exceeded, the oldest events are dropped.
 #[derive(Clone, Copy, Debug)]
 pub struct HistoryLimits {
-    /// Maximum memory of the events in bytes.
+    /// Maximum memory of the events in bytes. A large store has more: see [`EventHistory::set_data_bytes`].
     pub bytes: usize,
     /// Maximum age of an event in milliseconds.
     pub age_ms: i64,
@@ -31,6 +34,8 @@ pub struct EventHistory {
     compacted_revision: u64,
     bytes: usize,
     limits: HistoryLimits,
+    /// Size of the live keys and values.
+    data_bytes: usize,
 }
 
 /// Requested events, and the later events that are needed to rebuild their values. Cheap to create;
@@ -105,7 +110,7 @@ impl Default for HistoryLimits {
 impl EventHistory {
     /// Creates an empty history that starts after `revision`.
     pub fn new(revision: u64, limits: HistoryLimits) -> Self {
-        Self { events: VecDeque::new(), compacted_revision: revision, bytes: 0, limits }
+        Self { events: VecDeque::new(), compacted_revision: revision, bytes: 0, limits, data_bytes: 0 }
     }
 
     /// Returns the compacted revision: events up to and including it are no longer available.
@@ -116,6 +121,12 @@ impl EventHistory {
     /// Returns the memory use of the events in bytes.
     pub fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    /// Sets the size of the live keys and values. The events may have a quarter of it, if that is above the limit:
+    /// a list of a large store takes longer, and must end before its revision is compacted.
+    pub fn set_data_bytes(&mut self, bytes: u64) {
+        self.data_bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
     }
 
     /// Drops all events and restarts after `revision`.
@@ -138,13 +149,18 @@ impl EventHistory {
 
     /// Compacts the history: drops events beyond the limits.
     pub fn trim(&mut self, now_ms: i64) {
+        let max_bytes = self.limits.bytes.max(self.data_bytes / 4);
         while let Some((at, stored)) = self.events.front() {
-            if self.bytes <= self.limits.bytes && now_ms.saturating_sub(*at) <= self.limits.age_ms {
+            if self.bytes <= max_bytes && now_ms.saturating_sub(*at) <= self.limits.age_ms {
                 break;
             }
             self.bytes -= stored.size();
             self.compacted_revision += 1;
             self.events.pop_front();
+        }
+        // After a burst of writes, the empty slots would keep megabytes.
+        if self.events.capacity() > MIN_CAPACITY.max(4 * self.events.len()) {
+            self.events.shrink_to(2 * self.events.len());
         }
     }
 
@@ -381,6 +397,26 @@ mod tests {
         history.trim(1000);
         assert_eq!(revision_and_count(&history), (state.snapshot().revision(), 0));
         assert_eq!(history.bytes(), 0);
+    }
+
+    #[test]
+    fn large_store_has_a_longer_history() {
+        let mut state = StateMachine::new();
+        let mut history = EventHistory::new(1, HistoryLimits { bytes: 1000, age_ms: 50 });
+        history.set_data_bytes(20_000);
+        for _ in 0..100 {
+            history.push(&state.commit(&Txn::put("k", "v")).1, 0);
+        }
+        assert!((4000..=5000).contains(&history.bytes()), "{}", history.bytes());
+    }
+
+    #[test]
+    fn slots_of_a_burst_are_freed() {
+        let (mut state, mut history) = (StateMachine::new(), EventHistory::new(1, HistoryLimits::default()));
+        for now_ms in [0; 1000].into_iter().chain([3_600_000]) {
+            history.push(&state.commit(&Txn::put("k", "v")).1, now_ms);
+        }
+        assert!(history.events.capacity() <= MIN_CAPACITY, "{}", history.events.capacity());
     }
 
     #[test]
