@@ -3,6 +3,7 @@
 //! It is made for stored objects, which are valid JSON. In other input it finds nothing.
 
 use std::borrow::Cow;
+use std::cmp::Ordering;
 use std::ops::Range;
 
 use memchr::memchr2;
@@ -11,7 +12,7 @@ use memchr::memchr2;
 pub fn locate(bytes: &[u8], path: &[&str]) -> Option<Range<usize>> {
     let mut at = 0;
     for name in path {
-        at = FieldIter::of(bytes, at)?.find(|(key, _)| key == name)?.1;
+        at = FieldIter::of(bytes, at)?.find(|(key, _)| is_name(key, name))?.1;
     }
     Some(at..skip(bytes, at)?)
 }
@@ -40,7 +41,7 @@ pub fn strings<'a>(bytes: &'a [u8], path: &[&str]) -> Vec<(Cow<'a, str>, Cow<'a,
     members
         .filter_map(|(key, at)| {
             let end = skip(bytes, at)?;
-            Some((key, unquote(&bytes[at..end])?))
+            Some((unquote(key)?, unquote(&bytes[at..end])?))
         })
         .collect()
 }
@@ -48,7 +49,7 @@ pub fn strings<'a>(bytes: &'a [u8], path: &[&str]) -> Vec<(Cow<'a, str>, Cow<'a,
 /// Iterates over the members of an object: name, and byte range of the value.
 pub fn members(bytes: &[u8]) -> impl Iterator<Item = (Cow<'_, str>, Range<usize>)> {
     let found = FieldIter::of(bytes, 0).into_iter().flatten();
-    found.filter_map(|(name, at)| Some((name, at..skip(bytes, at)?)))
+    found.filter_map(|(name, at)| Some((unquote(name)?, at..skip(bytes, at)?)))
 }
 
 /// Returns the parts of a stored object that remain without `apiVersion` and `kind`. Stored objects have no white space.
@@ -70,7 +71,7 @@ pub fn without_type_meta(bytes: &[u8]) -> impl Iterator<Item = Range<usize>> + u
     parts.into_iter().filter(|part| part.start < part.end)
 }
 
-/// Iterator over the members of an object: name, and offset of the value.
+/// Iterator over the members of an object: name with its quotes, and offset of the value.
 struct FieldIter<'a> {
     bytes: &'a [u8],
     /// Offset from which to look for the next name or the closing brace; `None` at the end.
@@ -87,7 +88,7 @@ impl<'a> FieldIter<'a> {
 }
 
 impl<'a> Iterator for FieldIter<'a> {
-    type Item = (Cow<'a, str>, usize);
+    type Item = (&'a [u8], usize);
 
     fn next(&mut self) -> Option<Self::Item> {
         let at = self.at.take()?;
@@ -99,7 +100,7 @@ impl<'a> Iterator for FieldIter<'a> {
             return None;
         }
         let end = skip_string(self.bytes, at)?;
-        let key = unquote(&self.bytes[at..end])?;
+        let key = &self.bytes[at..end];
         let colon = space(self.bytes, end);
         if self.bytes.get(colon) != Some(&b':') {
             return None;
@@ -109,9 +110,6 @@ impl<'a> Iterator for FieldIter<'a> {
         Some((key, value))
     }
 }
-
-/// Number of bytes of a string that are checked one by one.
-const SHORT_STRING: usize = 24;
 
 fn space(bytes: &[u8], mut at: usize) -> usize {
     while matches!(bytes.get(at), Some(b' ' | b'\n' | b'\r' | b'\t')) {
@@ -136,21 +134,34 @@ fn skip(bytes: &[u8], at: usize) -> Option<usize> {
 
 fn skip_string(bytes: &[u8], at: usize) -> Option<usize> {
     let mut at = at + 1;
-    // Most strings are short. For them, a simple loop is fastest.
-    for byte in bytes.get(at..)?.iter().take(SHORT_STRING) {
-        match byte {
-            b'"' => return Some(at + 1),
-            b'\\' => break,
-            _ => at += 1,
-        }
-    }
     loop {
-        at += memchr2(b'"', b'\\', bytes.get(at..)?)?;
+        at += quote_or_backslash(bytes.get(at..)?)?;
         if bytes[at] == b'"' {
             return Some(at + 1);
         }
         at += 2;
     }
+}
+
+/// Returns the offset of the first `"` or `\`.
+fn quote_or_backslash(bytes: &[u8]) -> Option<usize> {
+    // Most strings end within these bytes, and `memchr2` takes longer to start than one comparison of all of them.
+    if let Some(first) = bytes.first_chunk::<16>() {
+        let word = u128::from_le_bytes(*first);
+        let found = first_equal_byte(word, b'"') | first_equal_byte(word, b'\\');
+        if found != 0 {
+            return Some(found.trailing_zeros() as usize / 8);
+        }
+    }
+    memchr2(b'"', b'\\', bytes)
+}
+
+/// Returns a number whose lowest set bit is in the first byte of `word` that equals `byte`; 0 if there is none.
+fn first_equal_byte(word: u128, byte: u8) -> u128 {
+    const ONES: u128 = u128::from_le_bytes([1; 16]);
+    let difference = word ^ (ONES * u128::from(byte));
+    // Only a zero byte gets its highest bit from the subtraction.
+    difference.wrapping_sub(ONES) & !difference & (ONES << 7)
 }
 
 fn skip_nested(bytes: &[u8], mut at: usize) -> Option<usize> {
@@ -171,6 +182,16 @@ fn skip_nested(bytes: &[u8], mut at: usize) -> Option<usize> {
             _ => {}
         }
         at += 1;
+    }
+}
+
+/// Whether a name with its quotes is `name`.
+fn is_name(quoted: &[u8], name: &str) -> bool {
+    // Escapes only make a name longer.
+    match quoted.len().cmp(&(name.len() + 2)) {
+        Ordering::Less => false,
+        Ordering::Equal => quoted[1..].starts_with(name.as_bytes()) && !name.contains('\\'),
+        Ordering::Greater => quoted.contains(&b'\\') && unquote(quoted).is_some_and(|text| text == name),
     }
 }
 
@@ -199,6 +220,17 @@ mod tests {
         assert_eq!(text(POD, &["status", "phase"]), None);
         let labels = strings(POD, &["metadata", "labels"]);
         assert_eq!(labels, [("app".into(), "we\"b".into()), ("x".into(), Cow::Borrowed("}"))]);
+    }
+
+    #[test]
+    fn finds_escaped_names_and_values_at_every_offset() {
+        for (length, special) in (0..40).flat_map(|length| ["", "\"", "\\", "é", "#]"].map(|it| (length, it)))
+        {
+            let name = format!("{}{special}", "a".repeat(length));
+            let document = serde_json::json!({&name: name, "z": {"y": "x".repeat(20)}}).to_string();
+            assert_eq!(text(document.as_bytes(), &[&name]).as_deref(), Some(&*name), "{document}");
+            assert!(locate(document.as_bytes(), &["z", "y"]).is_some(), "{document}");
+        }
     }
 
     #[test]

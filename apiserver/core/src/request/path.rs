@@ -1,5 +1,7 @@
 //! Parses request paths.
 
+use std::borrow::Cow;
+
 use api::url_encoding::{decode_query_component, decode_segment};
 use http::Method;
 
@@ -35,17 +37,17 @@ pub(super) fn parse(method: &Method, path: &str, query: &str) -> Result<RequestI
     let parts = path
         .split('/')
         .filter(|part| !part.is_empty())
-        .map(decode_segment)
-        .collect::<Option<Vec<String>>>()
+        .map(|part| if part.contains('%') { decode_segment(part).map(Cow::Owned) } else { Some(part.into()) })
+        .collect::<Option<Vec<Cow<'_, str>>>>()
         .ok_or_else(|| Box::new(Response::bad_request("the path has an invalid percent encoding")))?;
-    let prefix_len = match parts.first().map(String::as_str) {
+    let prefix_len = match parts.first().map(AsRef::as_ref) {
         Some("api") if parts.len() > 2 => {
-            info.version.clone_from(&parts[1]);
+            info.version = parts[1].as_ref().to_owned();
             2
         }
         Some("apis") if parts.len() > 3 => {
-            info.group.clone_from(&parts[1]);
-            info.version.clone_from(&parts[2]);
+            info.group = parts[1].as_ref().to_owned();
+            info.version = parts[2].as_ref().to_owned();
             3
         }
         _ => return query_error.map_or(Ok(info), Err),
@@ -72,7 +74,7 @@ fn after(path: &str, count: usize) -> &str {
 }
 
 /// Parses the segments after the version. Returns how many of them name the resource, its object and subresource.
-fn parse_resource(info: &mut RequestInfo, mut parts: &[String]) -> usize {
+fn parse_resource(info: &mut RequestInfo, mut parts: &[Cow<'_, str>]) -> usize {
     let all = parts.len();
     info.is_resource = true;
     let mut watch = info.flag("watch");
@@ -81,17 +83,17 @@ fn parse_resource(info: &mut RequestInfo, mut parts: &[String]) -> usize {
         parts = &parts[1..];
     }
     if parts[0] == "namespaces" && parts.len() > 1 {
-        info.namespace.clone_from(&parts[1]);
-        if parts.len() > 2 && !NAMESPACE_SUBRESOURCES.contains(&parts[2].as_str()) {
+        info.namespace = parts[1].as_ref().to_owned();
+        if parts.len() > 2 && !NAMESPACE_SUBRESOURCES.contains(&parts[2].as_ref()) {
             parts = &parts[2..];
         }
     }
-    info.resource.clone_from(&parts[0]);
+    info.resource = parts[0].as_ref().to_owned();
     if let Some(name) = parts.get(1) {
-        info.name.clone_from(name);
+        info.name = name.as_ref().to_owned();
     }
     if let Some(subresource) = parts.get(2) {
-        info.subresource.clone_from(subresource);
+        info.subresource = subresource.as_ref().to_owned();
     }
     info.verb = match (info.verb, info.name.is_empty()) {
         (RequestVerb::Get | RequestVerb::Head, true) if watch => RequestVerb::Watch,
