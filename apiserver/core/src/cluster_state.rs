@@ -17,7 +17,7 @@ pub(crate) mod admission_policies;
 pub(crate) mod admission_webhooks;
 pub mod aggregated_apis;
 pub mod crd_index;
-mod list_cache;
+pub(crate) mod list_cache;
 pub(crate) mod match_constraints;
 pub(crate) mod metrics_registry;
 pub mod orlop_registry;

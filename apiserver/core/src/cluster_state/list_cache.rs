@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use api::registry::Resource;
 use parking_lot::Mutex;
 
 use crate::response::BodyChunks;
@@ -20,9 +19,22 @@ pub(crate) struct ListCache {
     bodies: Arc<Mutex<Vec<CachedList>>>,
 }
 
+/// First page of a list without selectors.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct FirstPage<'a> {
+    /// Prefix of the keys.
+    pub prefix: &'a str,
+    /// Version of the resource.
+    pub version: &'a str,
+    /// Maximum number of objects.
+    pub limit: usize,
+    pub revision: u64,
+}
+
 struct CachedList {
     prefix: String,
     version: String,
+    limit: usize,
     revision: u64,
     body: BodyChunks,
 }
@@ -30,26 +42,47 @@ struct CachedList {
 // === impl ListCache ===
 
 impl ListCache {
-    /// Returns the encoded list of all objects below `prefix` at a revision.
-    pub fn get(&self, prefix: &str, resource: &Resource, revision: u64) -> Option<BodyChunks> {
-        let bodies = self.bodies.lock();
-        let found = bodies.iter().find(|cached| {
-            cached.revision == revision && cached.prefix == prefix && cached.version == *resource.version
-        })?;
-        Some(found.body.clone())
+    /// Returns the encoded page.
+    pub fn get(&self, page: FirstPage<'_>) -> Option<BodyChunks> {
+        let is_page = |CachedList { prefix, version, limit, revision, .. }: &&CachedList| {
+            page == FirstPage { prefix, version, limit: *limit, revision: *revision }
+        };
+        self.bodies.lock().iter().find(is_page).map(|cached| cached.body.clone())
     }
 
     /// Caches a body of suitable size. If the cache is full, this replaces the oldest body.
-    pub fn put(&self, prefix: &str, resource: &Resource, revision: u64, body: &BodyChunks) {
+    pub fn put(&self, page: FirstPage<'_>, body: &BodyChunks) {
         if !(MIN_BODY_BYTES..=MAX_BODY_BYTES).contains(&body.len()) {
             return;
         }
+        let FirstPage { prefix, version, limit, revision } = page;
         let mut bodies = self.bodies.lock();
         bodies.retain(|cached| cached.prefix != prefix);
         if bodies.len() >= CACHE_SIZE {
             bodies.remove(0);
         }
-        let version = resource.version.clone().into_owned();
-        bodies.push(CachedList { prefix: prefix.to_owned(), version, revision, body: body.clone() });
+        let (prefix, version) = (prefix.to_owned(), version.to_owned());
+        bodies.push(CachedList { prefix, version, limit, revision, body: body.clone() });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_same_page_is_found() {
+        let page = FirstPage { prefix: "/core/pods/", version: "v1", limit: 500, revision: 7 };
+        let cache = ListCache::default();
+        cache.put(page, &BodyChunks::One(vec![0; MIN_BODY_BYTES].into()));
+        assert!(cache.get(page).is_some());
+        for other in [
+            FirstPage { prefix: "/core/pods/a/", ..page },
+            FirstPage { version: "v2", ..page },
+            FirstPage { limit: usize::MAX, ..page },
+            FirstPage { revision: 8, ..page },
+        ] {
+            assert!(cache.get(other).is_none());
+        }
     }
 }

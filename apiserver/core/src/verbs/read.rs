@@ -6,6 +6,7 @@ use bytes::Bytes;
 use http::StatusCode;
 use store_core::KeyValue;
 
+use crate::cluster_state::list_cache::FirstPage;
 use crate::errors::{self, ApiError};
 use crate::plan_types::{PlanResult, RequestPlan};
 use crate::request::continue_token::{self, ContinueToken};
@@ -34,9 +35,12 @@ pub(crate) fn list(call: &RequestContext<'_>) -> PlanResult {
     let selector = ObjectSelector::parse(call.resource, options)?;
     check_version(call)?;
     let prefix = call.prefix();
-    let is_complete = selector.is_everything() && options.limit == 0 && options.continue_token.is_empty();
-    let cache = (is_complete && call.is_plain()).then(|| call.state.derived.lists());
-    if let Some(body) = cache.and_then(|lists| lists.get(&prefix, call.resource, snapshot.revision())) {
+    let is_cacheable = selector.is_everything() && options.continue_token.is_empty() && call.is_plain();
+    let limit = if options.limit == 0 { usize::MAX } else { options.limit as usize };
+    let cache = is_cacheable.then(|| call.state.derived.lists());
+    let page =
+        FirstPage { prefix: &prefix, version: &call.resource.version, limit, revision: snapshot.revision() };
+    if let Some(body) = cache.and_then(|lists| lists.get(page)) {
         return Ok(RequestPlan::Respond(crate::Response {
             body,
             ..crate::Response::json(StatusCode::OK, "")
@@ -44,7 +48,6 @@ pub(crate) fn list(call: &RequestContext<'_>) -> PlanResult {
     }
     let token = token(call)?;
     let start = token.as_ref().map_or_else(|| prefix.clone(), |token| format!("{prefix}{}", token.start));
-    let limit = if options.limit == 0 { usize::MAX } else { options.limit as usize };
     let converted = convert_candidates(call, &selector, &prefix, &start)?;
     let mut items: Vec<&Bytes> = Vec::new();
     let mut rest = candidates(call, &selector, &prefix, &start);
@@ -82,7 +85,7 @@ pub(crate) fn list(call: &RequestContext<'_>) -> PlanResult {
     let items = if served.is_empty() { items } else { served.iter().collect() };
     let response = call.output().list(&items, &meta);
     if let Some(lists) = cache {
-        lists.put(&prefix, call.resource, snapshot.revision(), &response.body);
+        lists.put(page, &response.body);
     }
     Ok(RequestPlan::Respond(response))
 }
