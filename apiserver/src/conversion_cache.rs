@@ -9,10 +9,13 @@ use parking_lot::Mutex;
 
 /// Maximum size of the cached objects per version of a resource.
 const MAX_CACHED_BYTES: usize = 4 * 1024 * 1024;
+type SharedVersion = Arc<tokio::sync::Mutex<CachedVersion>>;
+
 /// Recently converted objects, by group, version and plural.
 #[derive(Default)]
 pub(crate) struct ConversionCache {
-    versions: Mutex<HashMap<String, Arc<tokio::sync::Mutex<CachedVersion>>>>,
+    /// Latest revision of the CRDs, and the versions that were used since then.
+    versions: Mutex<(u64, HashMap<String, SharedVersion>)>,
 }
 
 #[derive(Default)]
@@ -26,9 +29,14 @@ pub(crate) struct CachedVersion {
 // === impl ConversionCache ===
 
 impl ConversionCache {
-    pub(crate) fn version(&self, path: (&str, &str, &str)) -> Arc<tokio::sync::Mutex<CachedVersion>> {
-        let key = [path.0, path.1, path.2].join("/");
-        self.versions.lock().entry(key).or_default().clone()
+    /// Returns the cache of a version. A later `revision` of the CRDs outdates all others, whose CRD may be gone.
+    pub(crate) fn version(&self, path: (&str, &str, &str), revision: u64) -> SharedVersion {
+        let (latest, versions) = &mut *self.versions.lock();
+        if *latest < revision {
+            *latest = revision;
+            versions.retain(|_, version| Arc::strong_count(version) > 1);
+        }
+        versions.entry([path.0, path.1, path.2].join("/")).or_default().clone()
     }
 }
 
@@ -44,5 +52,19 @@ impl CachedVersion {
     pub(crate) fn put(&mut self, stored: Bytes, converted: Bytes) {
         self.bytes += stored.len() + converted.len();
         self.converted.insert(stored, converted);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn change_of_a_crd_removes_the_versions_that_are_not_in_use() {
+        let cache = ConversionCache::default();
+        let in_use = cache.version(("example.com", "v1", "used"), 1);
+        cache.version(("example.com", "v1", "deleted"), 1);
+        assert!(Arc::ptr_eq(&in_use, &cache.version(("example.com", "v1", "used"), 2)));
+        assert_eq!(cache.versions.lock().1.len(), 1);
     }
 }

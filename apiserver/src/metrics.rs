@@ -8,7 +8,7 @@ use std::time::Duration;
 use apiserver_core::RequestInfo;
 use apiserver_core::request::RequestVerb;
 use metrics::{Counter, Counters, Gauge, Gauges, Histogram, Histograms, Labels, Snapshot};
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use store::LeaderStatus;
 
 use crate::audit_log::RequestAudit;
@@ -31,7 +31,7 @@ pub(crate) static METRICS: LazyLock<Metrics> = LazyLock::new(Metrics::register);
 pub(crate) struct Metrics {
     requests: Counters,
     durations: Histograms,
-    longrunning: Gauges,
+    longrunning: LongRunningGauges,
     pub(crate) reading: Gauge,
     pub(crate) mutating: Gauge,
     pub(crate) connections: Gauge,
@@ -44,6 +44,13 @@ pub(crate) struct Metrics {
 struct RequestRecorder {
     requests: Counter,
     duration: Histogram,
+}
+
+/// Gauges of long-running requests. Their number is limited, because the series of a deleted CRD stay.
+#[derive(Default)]
+struct LongRunningGauges {
+    gauges: Gauges,
+    label_sets: Mutex<usize>,
 }
 
 /// Counts a long-running request until it is dropped.
@@ -72,10 +79,13 @@ impl Metrics {
                 "Response latency in seconds, from request headers to response headers",
                 BUCKETS,
             ),
-            longrunning: metrics::register(
-                "apiserver_longrunning_requests",
-                "Gauge of active long-running requests",
-            ),
+            longrunning: LongRunningGauges {
+                gauges: metrics::register(
+                    "apiserver_longrunning_requests",
+                    "Gauge of active long-running requests",
+                ),
+                label_sets: Mutex::default(),
+            },
             reading: inflight("readOnly"),
             mutating: inflight("mutating"),
             connections: metrics::register("orlop_apiserver_open_connections", "Open client connections"),
@@ -125,7 +135,7 @@ impl Metrics {
         audit: Option<Arc<RequestAudit>>,
     ) -> LongRunningGuard {
         let verb = if info.verb == RequestVerb::Watch { "WATCH" } else { "CONNECT" };
-        let gauge = self.longrunning.get_or_create_owned(&labels(info, verb, true));
+        let gauge = self.longrunning.get(info, verb);
         gauge.inc();
         LongRunningGuard { gauge, _audit: audit }
     }
@@ -145,6 +155,17 @@ impl Metrics {
             recorders.insert(key.into(), recorder.clone());
         }
         recorder
+    }
+}
+
+impl LongRunningGauges {
+    fn get(&self, info: &RequestInfo, verb: &str) -> Gauge {
+        let known = self.gauges.get(&labels(info, verb, true)).map(|gauge| Gauge::clone(&gauge));
+        known.unwrap_or_else(|| {
+            let mut label_sets = self.label_sets.lock();
+            *label_sets = label_sets.saturating_add(1);
+            self.gauges.get_or_create_owned(&labels(info, verb, *label_sets <= MAX_LABEL_SETS))
+        })
     }
 }
 
@@ -239,6 +260,16 @@ mod tests {
             let line = record_twice(&format!("/api/v1/{resource}"), code);
             assert!(line.contains(",resource=\"other\"") && line.ends_with(" 2"), "{line}");
         }
+    }
+
+    #[test]
+    fn watches_of_further_resources_share_one_series() {
+        let gauges = LongRunningGauges { label_sets: Mutex::new(MAX_LABEL_SETS - 1), ..Default::default() };
+        let watch = |plural: &str| {
+            let info = RequestInfo::parse(&http::Method::GET, &format!("/apis/example.com/v1/{plural}"), "");
+            gauges.get(&info.unwrap_or_else(|_| panic!("parsed")), "WATCH").inc()
+        };
+        assert_eq!(["a", "b", "c", "d", "a"].map(watch), [0, 0, 1, 2, 1]);
     }
 
     #[test]

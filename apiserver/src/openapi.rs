@@ -73,12 +73,18 @@ impl OpenApiCache {
                     return *errors::no_such_path();
                 };
                 let document = Arc::new(document);
-                let mut documents = self.0.lock();
-                documents.insert(key.to_owned(), document.clone());
+                self.insert(key, document.clone(), crds.revision());
                 document
             }
         };
         document.response(headers)
+    }
+
+    /// Adds a document, and removes those with outdated CRDs. Nobody asks for the document of a deleted group again.
+    fn insert(&self, key: &str, document: Arc<OpenApiDocument>, crd_revision: u64) {
+        let mut documents = self.0.lock();
+        documents.retain(|_, known| known.crd_revision == 0 || known.crd_revision >= crd_revision);
+        documents.insert(key.to_owned(), document);
     }
 }
 
@@ -185,6 +191,17 @@ mod tests {
     use apiserver_core::jwt::SigningKey;
 
     use super::*;
+
+    #[test]
+    fn documents_with_outdated_crds_are_removed() {
+        let cache = OpenApiCache::default();
+        for (key, crd_revision) in [("built-in", 0), ("deleted", 1), ("current", 2), ("other", 2)] {
+            let (compressed, etag) = Default::default();
+            let document = OpenApiDocument { crd_revision, content_type: "", compressed, etag };
+            cache.insert(key, Arc::new(document), crd_revision);
+        }
+        assert_eq!(Vec::from_iter(cache.0.lock().keys()), ["built-in", "current", "other"]);
+    }
 
     #[test]
     fn indexed_documents_exist_and_support_etags() {

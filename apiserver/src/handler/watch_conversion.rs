@@ -24,7 +24,8 @@ impl ServerState {
         path: (&str, &str, &str),
         stored: Vec<Bytes>,
     ) -> Result<ConvertedObjects, Response> {
-        let cached = self.conversions.version(path);
+        let revision = self.derived.load().crds().revision();
+        let cached = self.conversions.version(path, revision);
         let mut cached = cached.lock().await;
         cached.clear_if_outdated(self.derived.load().crds().revision());
         let missing: Vec<Bytes> =
