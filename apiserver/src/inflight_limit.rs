@@ -71,8 +71,11 @@ impl InflightLimiter {
         if let Some(semaphore) = users.get(user.name.as_str()) {
             return UserLimit(Some(semaphore.clone()));
         }
-        if users.len() >= CLEANUP_THRESHOLD {
+        // Only before the map grows: each node is a user, and must not cause a scan of all others.
+        if users.len() >= CLEANUP_THRESHOLD && users.len() == users.capacity() {
             users.retain(|_, semaphore| Arc::strong_count(semaphore) > 1 || semaphore.is_in_use());
+            let remaining = users.len();
+            users.reserve(remaining);
         }
         let semaphore = Arc::new(UserSemaphore {
             permits: Arc::new(Semaphore::new(MAX_INFLIGHT)),

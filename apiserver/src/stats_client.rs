@@ -50,6 +50,8 @@ impl StatsCache {
             .filter_map(futures::future::ready)
             .collect()
             .await;
+        let now = Instant::now();
+        self.0.lock().retain(|_, (fetched_at, _)| now.saturating_duration_since(*fetched_at) < CACHE_TTL);
         plan.render(&stats)
     }
 
@@ -74,9 +76,7 @@ impl StatsCache {
                 return None;
             }
         };
-        let mut entries = self.0.lock();
-        entries.retain(|_, (fetched_at, _)| fetched_at.elapsed() < CACHE_TTL);
-        entries.insert(node.to_owned(), (Instant::now(), summary.clone()));
+        self.0.lock().insert(node.to_owned(), (Instant::now(), summary.clone()));
         Some(summary)
     }
 }
