@@ -68,7 +68,8 @@ enum AuthFailure {
 impl ServerState {
     /// Completes when a stopping server no longer accepts connections.
     pub(crate) async fn shutdown_delay_over(&self) {
-        self.stop.cancelled().await;
+        // Each poll locks the token. Connections must not share one, because they poll it with each request.
+        self.stop.child_token().cancelled_owned().await;
         tokio::time::sleep(SHUTDOWN_DELAY).await;
     }
 
@@ -113,7 +114,7 @@ impl ServerState {
         let (mut parts, body) = request.into_parts();
         let path = parts.uri.path();
         if health::is_health(path) {
-            return self.health(path, parts.uri.query().unwrap_or_default()).await;
+            return Box::pin(self.health(path, parts.uri.query().unwrap_or_default())).await;
         }
         if !self.ready.load(Ordering::Acquire) {
             return errors::starting().into_http();
@@ -153,7 +154,7 @@ impl ServerState {
         let mut response = if request.info.subresource == "proxy" {
             // The backend receives the body. Its size and duration are not limited here.
             let body = ServerBody::stream(body.map_err(Into::into));
-            self.execute(&mut request, parts, body, &caller).await
+            Box::pin(self.execute(&mut request, parts, body, &caller)).await
         } else {
             let limit = self.config.load().max_body;
             let result = tokio::time::timeout(self.limits.request, async {
@@ -223,7 +224,7 @@ impl ServerState {
             Err(AuthFailure::RetryAfterKeyRefresh) => {
                 // Fetch the issuer's latest keys before rejecting the token.
                 match bearer_token(&parts.headers) {
-                    Some(token) if self.oidc.refresh_for(token, Timestamp::now()).await => {
+                    Some(token) if Box::pin(self.oidc.refresh_for(token, Timestamp::now())).await => {
                         self.authenticate(parts, peer)
                     }
                     _ => Err(AuthFailure::Final),

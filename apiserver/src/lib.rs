@@ -35,6 +35,7 @@ mod plans;
 mod relay;
 mod request_body;
 mod response_body;
+mod rollout_cache;
 mod route_errors;
 mod server;
 mod server_state;

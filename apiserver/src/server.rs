@@ -47,7 +47,7 @@ use crate::stats_client::StatsCache;
 use crate::tls::{TlsConfig, TlsError};
 use crate::tunnel::TunnelRegistry;
 use crate::unauthenticated::UnauthenticatedConnections;
-use crate::watch_hub::{EventSource, HistoryExpired, WatchHub};
+use crate::watch_hub::{EventSource, HistoryExpired, HubMessage, WatchHub};
 use crate::webhook_client::WebhookClients;
 use crate::{api_service_checker, bootstrap_reconciler, endpoint_reconciler, key_rotation, peer_tls};
 
@@ -216,6 +216,7 @@ impl Server {
             write_locks: KeyedMutex::default(),
             openapi: OpenApiCache::default(),
             binaries_dir,
+            rollout: Default::default(),
             stop: stop.clone(),
             tasks: tasks.clone(),
             ready: AtomicBool::new(false),
@@ -409,48 +410,9 @@ fn observe_store(
     let snapshot = store.observe(Box::new(SharedObserver(observer.clone())));
     observer.index_first_snapshot(&snapshot);
     let hub = WatchHub::new(Box::new(StoreHistory(store.clone())), snapshot.revision());
-    tasks.spawn(forward_events(hub.clone(), receiver, stop.clone()));
+    tasks.spawn(stop.clone().run_until_cancelled_owned(hub.clone().forward_events(receiver)));
     tasks.spawn(hub.clone().follow_leadership(store.leadership(), stop.clone()));
     (derived, hub)
-}
-
-/// Message to the watch hub.
-enum HubMessage {
-    Applied(Vec<Arc<KvEvent>>),
-    /// The whole state was replaced, at this revision.
-    Replaced(u64),
-}
-
-/// Forwards applied events to the hub. Events that arrive in the meantime are delivered together.
-async fn forward_events(
-    hub: Arc<WatchHub>,
-    mut batches: mpsc::UnboundedReceiver<HubMessage>,
-    stop: CancellationToken,
-) {
-    loop {
-        let received = tokio::select! {
-            () = stop.cancelled() => None,
-            received = batches.recv() => received,
-        };
-        let mut next = received;
-        let mut events = Vec::new();
-        loop {
-            match next {
-                Some(HubMessage::Applied(more)) => events.extend(more),
-                Some(HubMessage::Replaced(revision)) => {
-                    // The hub closes all watches, so they do not need the earlier events.
-                    events.clear();
-                    hub.reset(revision);
-                }
-                None => return,
-            }
-            match batches.try_recv() {
-                Ok(more) => next = Some(more),
-                Err(_) => break,
-            }
-        }
-        hub.deliver(&events);
-    }
 }
 
 /// Observer of the store. It runs on the store's thread, so it does as little as possible.

@@ -27,12 +27,16 @@ use crate::oidc_authenticator::OidcAuthenticator;
 use crate::openapi::OpenApiCache;
 use crate::pki::CertificateAuthority;
 use crate::relay::Relay;
+use crate::rollout_cache::RolloutCache;
 use crate::stats_client::StatsCache;
 use crate::tls::TlsConfig;
 use crate::tunnel::TunnelRegistry;
 use crate::watch_hub::WatchHub;
 use crate::webhook_client::WebhookClients;
 use crate::worker_pool::WorkerPool;
+
+/// Bytes of memory for each connection that is allowed: about twice the size of an idle one.
+const MEMORY_PER_CONNECTION: u64 = 128 << 10;
 
 /// Limits of connections and requests.
 #[derive(Clone, Debug)]
@@ -86,6 +90,7 @@ pub(crate) struct ServerState {
     pub(crate) write_locks: KeyedMutex,
     pub(crate) openapi: OpenApiCache,
     pub(crate) binaries_dir: Option<std::path::PathBuf>,
+    pub(crate) rollout: RolloutCache,
     pub(crate) stop: CancellationToken,
     pub(crate) tasks: TaskTracker,
     /// Set when the bootstrap objects are stored.
@@ -115,6 +120,16 @@ impl AuthenticatedUser {
 // === impl ConnectionLimits ===
 
 impl ConnectionLimits {
+    /// Returns the limits for a process that may use this memory and this number of files. An agent has about 14 connections, so the default
+    /// would not be enough for more than 1,150 nodes.
+    pub fn for_process(memory_bytes: u64, open_files: u64) -> ConnectionLimits {
+        let default = ConnectionLimits::default();
+        // The store must still be able to open files.
+        let connections = (memory_bytes / MEMORY_PER_CONNECTION).min(open_files / 2);
+        let connections = usize::try_from(connections).unwrap_or_default();
+        ConnectionLimits { connections: connections.max(default.connections), ..default }
+    }
+
     /// Returns how long a request waits for a seat: a quarter of its timeout, as in kube-apiserver.
     pub(crate) fn queue_wait(&self) -> Duration {
         self.request / 4
@@ -145,5 +160,17 @@ impl ServerState {
             audit: None,
             node_certificate: None,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn connections_follow_memory_and_open_files() {
+        let connections =
+            [0, 1, 16, 256].map(|gib: u64| ConnectionLimits::for_process(gib << 30, 1 << 20).connections);
+        assert_eq!(connections, [16_384, 16_384, 131_072, 524_288]);
     }
 }

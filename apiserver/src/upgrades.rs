@@ -3,6 +3,7 @@
 mod binaries;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use api::status::Status;
 use apiserver_core::errors::{self, ApiError};
@@ -184,16 +185,18 @@ impl ServerState {
         {
             return Err(errors::conflict("another report of this host was stored meanwhile; try again"));
         }
-        let mut rollout = read::<Rollout>(&snapshot, ROLLOUT_KEY);
+        let mut rollout = snapshot.get(ROLLOUT_KEY.as_bytes()).and_then(|it| self.rollout.decode(&it.value));
         if let Some(rollout) = &mut rollout
-            && rollout.record_done(&name, &report)
+            && !rollout.done.contains(&name)
+            && report.phase(rollout) == Some(&Phase::Done)
+            && Arc::make_mut(rollout).record_done(&name, &report)
         {
             // After a conflict, the next report records it.
-            self.try_commit(replace(&snapshot, ROLLOUT_KEY, &*rollout)?).await?;
+            self.try_commit(replace(&snapshot, ROLLOUT_KEY, rollout.as_ref())?).await?;
         }
         let has_order = rollout.is_some_and(|rollout| {
-            rollout.hosts.contains(&name)
-                && !rollout.done.contains(&name)
+            !rollout.done.contains(&name)
+                && rollout.hosts.contains(&name)
                 && !matches!(report.phase(&rollout), Some(Phase::Failed(_)))
         });
         let version = cluster_version(&snapshot);

@@ -19,7 +19,7 @@ use std::{
 
 use apiserver_core::plan_types::watch_events::{WatchEventType, changes_crd, shared_line};
 use apiserver_core::response::encoder::SharedEncoding;
-use apiserver_core::{WatchPlan, json_scan};
+use apiserver_core::{WatchPlan, json_scan, node_peer, storage_keys};
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use store_core::history::EventsSince;
@@ -27,10 +27,12 @@ use store_core::{KvChange, KvEvent};
 
 use crate::watch_hub::watch_queue::WatchQueue;
 
+mod delivery;
 mod leader_loss;
 mod watch_queue;
 mod watcher;
 
+pub(crate) use delivery::HubMessage;
 pub(crate) use watcher::{Convert, WatchStream};
 
 /// The history does not reach back to the requested revision.
@@ -76,6 +78,8 @@ enum WatchTopic {
     Key(Bytes),
     /// The pods of one node.
     Node(Box<str>),
+    /// The changes of the peer view of Nodes.
+    NodePeers,
 }
 
 /// Queues of the watches of one topic.
@@ -96,14 +100,14 @@ struct Subscriptions {
 struct EncodedEvent {
     event: Arc<KvEvent>,
     /// Lines by [`SharedEncoding`], then by [`WatchEventType`].
-    lines: [[OnceLock<Bytes>; 3]; 3],
+    lines: [[OnceLock<Bytes>; 3]; 4],
 }
 
 /// Events of one topic that were applied together.
 struct EventBatch {
     events: Vec<Arc<EncodedEvent>>,
     /// All lines for watches without selectors, concatenated, by [`SharedEncoding`].
-    whole: [OnceLock<Bytes>; 3],
+    whole: [OnceLock<Bytes>; 4],
     bytes: usize,
 }
 
@@ -141,10 +145,11 @@ impl WatchHub {
         Ok(Subscription { hub: self.clone(), topic, crd_key, queue })
     }
 
-    /// Delivers events in the order in which they were applied. Only one task may call this.
-    pub(crate) fn deliver(&self, events: &[Arc<KvEvent>]) {
-        let Some(last) = events.last() else { return };
-        let revision = last.revision;
+    /// Delivers events in the order in which they were applied. Only one task may call this. Returns the largest number
+    /// of watches of one topic that got events.
+    fn deliver(&self, events: &[Arc<KvEvent>]) -> usize {
+        let Some(last) = events.last() else { return 0 };
+        let (revision, mut fan_out) = (last.revision, 0);
         let subscriptions = self.subscriptions.lock();
         if !subscriptions.watchers.is_empty() {
             let mut batches: Vec<(&WatchQueues, Vec<Arc<EncodedEvent>>)> = Vec::new();
@@ -163,6 +168,7 @@ impl WatchHub {
             }
             for (queues, events) in batches {
                 let batch = Arc::new(EventBatch::new(events));
+                fan_out = fan_out.max(queues.len());
                 for queue in queues {
                     queue.put(&batch);
                 }
@@ -176,11 +182,12 @@ impl WatchHub {
         }
         // Update this after the queues: a watch that sees this revision must find all events up to it in its queue.
         self.delivered.store(revision, Ordering::Release);
+        fan_out
     }
 
     /// Restarts at `revision`, because the whole state was replaced. No events lead there, so all watches are closed.
     /// Clients that resume from an earlier revision are told that it has expired.
-    pub(crate) fn reset(&self, revision: u64) {
+    fn reset(&self, revision: u64) {
         let subscriptions = self.subscriptions.lock();
         subscriptions.watchers.values().flatten().for_each(|queue| queue.abort());
         self.delivered.store(revision, Ordering::Release);
@@ -221,6 +228,7 @@ impl WatchTopic {
         match (&plan.key, &plan.node) {
             (Some(key), _) => WatchTopic::Key(key.clone()),
             (None, Some(node)) => WatchTopic::Node(node.as_str().into()),
+            (None, None) if plan.is_peer_view() => WatchTopic::NodePeers,
             (None, None) => WatchTopic::Prefix(plan.prefix.clone()),
         }
     }
@@ -273,6 +281,12 @@ impl Subscriptions {
         for slash in slashes(key).skip(2).take(2) {
             visit(WatchTopic::Prefix(key.slice(..=slash)));
         }
+        if key.starts_with(storage_keys::NODES)
+            && self.watchers.contains_key(&WatchTopic::NodePeers)
+            && node_peer::is_changed_by(event)
+        {
+            visit(WatchTopic::NodePeers);
+        }
         if self.node_topics > 0 && key.starts_with(PODS) {
             let (now, before) = match &event.change {
                 KvChange::Put { value, previous } => {
@@ -308,6 +322,7 @@ fn encoding_index(encoding: SharedEncoding) -> usize {
         SharedEncoding::Json => 0,
         SharedEncoding::Protobuf => 1,
         SharedEncoding::PodIdentity => 2,
+        SharedEncoding::NodePeer => 3,
     }
 }
 
@@ -369,5 +384,7 @@ impl EventBatch {
     }
 }
 
+#[cfg(test)]
+mod agent_tests;
 #[cfg(test)]
 mod tests;

@@ -30,6 +30,7 @@ pub mod jwt;
 pub mod keyring;
 pub mod node_keys;
 pub mod node_names;
+pub mod node_peer;
 mod object;
 pub mod overlay_hosts;
 mod plan;

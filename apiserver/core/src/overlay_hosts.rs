@@ -22,7 +22,6 @@ const PREFIX: &[u8] = b"/overlay/";
 const LAST_ID: &[u8] = b"/overlay/last-id";
 /// Key with the number of requested key rotations.
 const KEY_GENERATION: &[u8] = b"/overlay/key-generation";
-const NODES: &[u8] = b"/core/nodes/";
 
 /// CIDRs of a cluster, one for each IP family. The primary family comes first.
 #[derive(Clone, Debug, Default)]
@@ -175,7 +174,7 @@ fn add_pod_cidrs(snapshot: &Snapshot, config: &OverlayConfig, hosts: &mut BTreeM
 
 /// Returns whether an event of the store may change the peer list.
 pub fn affects_peer_list(event: &KvEvent) -> bool {
-    if !event.key.starts_with(NODES) {
+    if !event.key.starts_with(storage_keys::NODES) {
         return event.key.starts_with(PREFIX) || event.key.starts_with(storage_keys::NODE_NAMES);
     }
     let cidr = |node| json_scan::text(node, &["spec", "podCIDR"]);

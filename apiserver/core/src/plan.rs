@@ -138,13 +138,7 @@ fn plan(
         option_validation::check_timeout(info)?;
         option_validation::check(request)?;
     }
-    let accepted = match is_stream(resource, &info.subresource) {
-        true => NegotiatedOutput::default(),
-        false if reads_pod_identities(info) => {
-            NegotiatedOutput { form: OutputForm::PodIdentity, ..NegotiatedOutput::default() }
-        }
-        false => negotiation::accept_for(&request.headers, resource, &info.subresource)?,
-    };
+    let accepted = negotiate(request, resource)?;
     if accepted.form == OutputForm::Table {
         option_validation::check_table(info)?;
     }
@@ -170,6 +164,31 @@ fn plan(
         Some(warning) => planned.map(|prepared| prepared.warn(&[warning])),
         None => planned,
     }
+}
+
+/// Returns the form and the encoding of the response.
+fn negotiate(request: &ParsedRequest, resource: &Resource) -> Result<NegotiatedOutput, ApiError> {
+    let info = &request.info;
+    let form = if is_stream(resource, &info.subresource) {
+        OutputForm::Plain
+    } else if reads_pod_identities(info) {
+        OutputForm::PodIdentity
+    } else if reads_node_peers(request, resource) {
+        OutputForm::NodePeer
+    } else {
+        return negotiation::accept_for(&request.headers, resource, &info.subresource);
+    };
+    Ok(NegotiatedOutput { form, ..NegotiatedOutput::default() })
+}
+
+/// Whether the request lists or watches all Nodes in the peer view. With a selector it gets whole Nodes, because a change
+/// outside the view could change what matches.
+fn reads_node_peers(request: &ParsedRequest, resource: &Resource) -> bool {
+    let (info, options) = (&request.info, &request.info.options);
+    matches!(info.verb, RequestVerb::List | RequestVerb::Watch)
+        && resource.behavior.is(kinds::NODE)
+        && [&info.name, &options.label_selector, &options.field_selector].iter().all(|it| it.is_empty())
+        && negotiation::requests_peer_view(&request.headers)
 }
 
 /// Whether the request lists or watches PodIdentities. It is authorized for these, and then served from the pods.

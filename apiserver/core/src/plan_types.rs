@@ -14,6 +14,7 @@ pub mod connect_plan;
 pub mod deletion_batch;
 pub mod explain_plan;
 pub mod history_plan;
+pub mod initial_events;
 pub mod metrics_plan;
 pub mod route_errors_plan;
 pub mod watch_events;

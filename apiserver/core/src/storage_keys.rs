@@ -4,25 +4,23 @@ use bytes::Bytes;
 
 /// Returns the prefix of a resource's objects, such as `/apps/deployments/`.
 pub fn prefix(group: &str, plural: &str) -> String {
-    let group = if group.is_empty() { "core" } else { group };
-    format!("/{group}/{plural}/")
+    namespace_prefix(group, plural, "")
 }
 
 /// Returns the prefix of a resource's objects in one namespace, or in all if `namespace` is empty.
 pub fn namespace_prefix(group: &str, plural: &str, namespace: &str) -> String {
-    let mut key = prefix(group, plural);
-    if !namespace.is_empty() {
-        key.push_str(namespace);
-        key.push('/');
-    }
-    key
+    key(group, plural, namespace, "")
 }
 
 /// Returns the key of an object. `namespace` is empty for cluster-scoped objects.
 pub fn object(group: &str, plural: &str, namespace: &str, name: &str) -> Bytes {
-    let mut key = namespace_prefix(group, plural, namespace);
-    key.push_str(name);
-    key.into()
+    key(group, plural, namespace, name).into()
+}
+
+fn key(group: &str, plural: &str, namespace: &str, name: &str) -> String {
+    let group = if group.is_empty() { "core" } else { group };
+    let separator = if namespace.is_empty() { "" } else { "/" };
+    ["/", group, "/", plural, "/", namespace, separator, name].concat()
 }
 
 /// Prefix of [`FLOW_SCHEMAS`] and [`PRIORITY_LEVELS`].
@@ -125,6 +123,8 @@ pub const QUOTAS: &[u8] = b"/core/resourcequotas/";
 
 /// Prefix of all pods.
 pub const PODS: &[u8] = b"/core/pods/";
+/// Prefix of the keys of Nodes.
+pub const NODES: &[u8] = b"/core/nodes/";
 
 /// Prefix of APIServices.
 pub const API_SERVICES: &[u8] = b"/apiregistration.k8s.io/apiservices/";

@@ -11,8 +11,8 @@ use apiserver_core::errors::{self, ApiError};
 use apiserver_core::request::continue_token;
 use apiserver_core::{
     BodyChunks, ClusterState, CommitResponse, Consistency, DeletedObjects, DeletionBatch, IdGenerator,
-    ParsedRequest, PlanProgress, RequestPlan, Response as CoreResponse, WebhookCalls, contended_key,
-    resume_request,
+    ParsedRequest, PlanProgress, RequestPlan, Response as CoreResponse, WatchPlan, WebhookCalls,
+    contended_key, resume_request,
 };
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header, request::Parts};
@@ -66,6 +66,8 @@ struct AttemptState {
 
 impl ServerState {
     /// Plans and executes a request, again after write conflicts. `body` is the body of a proxied request.
+    ///
+    /// The futures of rare steps are boxed: this future has the size of its largest step, and each request copies it.
     pub(super) async fn execute(
         self: &Arc<Self>,
         request: &mut ParsedRequest,
@@ -86,7 +88,7 @@ impl ServerState {
             || openapi::is_openapi(&info.path)
             || admin_handlers::is_admin_path(&info.path);
         if !info.is_resource && is_server_endpoint {
-            return self.server_endpoint(request, caller).await;
+            return Box::pin(self.server_endpoint(request, caller)).await;
         }
         let mut consistency = request.required_consistency();
         let mut attempt = AttemptState::new(caller);
@@ -115,6 +117,9 @@ impl ServerState {
                         attempt.holds_lock = true;
                         continue;
                     }
+                    // Plan the other requests that are ready on this thread first, so that all share one sync. An
+                    // idle thread continues immediately.
+                    tokio::task::yield_now().await;
                     match self.store.commit(commit.txn).await {
                         Ok(outcome) => {
                             let render = move || commit.reply.render(&outcome);
@@ -129,66 +134,34 @@ impl ServerState {
                     }
                 }
                 RequestPlan::CallWebhooks(calls) => {
-                    if !self.call_webhooks(calls, &mut attempt).await {
+                    if !Box::pin(self.call_webhooks(calls, &mut attempt)).await {
                         break;
                     }
                     attempts -= 1;
                 }
                 RequestPlan::DeleteBatch(batch) => {
-                    return self.delete_collection(request, caller, *batch, attempt).await;
+                    return Box::pin(self.delete_collection(request, caller, *batch, attempt)).await;
                 }
                 // The watch would end immediately, and the client would retry.
                 RequestPlan::Watch(_) if self.stop.is_cancelled() => return errors::stopping().into_http(),
                 RequestPlan::Watch(plan) => {
-                    let guard = self.metrics.long_running(&request.info, caller.audit.clone());
-                    let needs_conversion = plan.output.needs_webhook_conversion();
-                    if snapshot.revision().saturating_sub(plan.after) > MAX_INLINE_REVISIONS
-                        && let Err(error) = self.mark_expensive(caller, &mut attempt).await
-                    {
-                        return error.into_http();
-                    }
-                    let hub = self.hub.clone();
-                    let started = self.run_like_plan(caller, &attempt, move || hub.watch(*plan)).await;
-                    let Ok(started) = started else { return errors::stopping().into_http() };
-                    let response = match started {
-                        Ok(watcher)
-                            if attempt.expensive.is_none()
-                                && watcher.start_bytes() > MAX_INLINE_START_BYTES =>
-                        {
-                            // Free the memory while waiting for the permit, and start again.
-                            drop(watcher);
-                            if let Err(error) = self.mark_expensive(caller, &mut attempt).await {
-                                return error.into_http();
-                            }
-                            continue;
-                        }
-                        Ok(watcher) => {
-                            let watcher =
-                                if needs_conversion { watcher.with_converter(self.clone()) } else { watcher };
-                            let watcher = watcher
-                                .with_workers(self.workers.clone(), caller.limit.clone())
-                                .with_start_permit(attempt.expensive)
-                                .with_stop(self.stop.clone().cancelled_owned());
-                            watch_response::respond(watcher, guard)
-                        }
-                        Err(error) => watch_error(error),
+                    let starting = self.start_watch(plan, snapshot.revision(), request, caller, &mut attempt);
+                    let response = match Box::pin(starting).await {
+                        Ok(Some(response)) => response,
+                        Ok(None) => continue,
+                        Err(error) => return error.into_http(),
                     };
-                    return streams::watch::upgrade_if_requested(
-                        self,
-                        &caller.limit,
-                        &request.headers,
-                        parts,
-                        response,
-                    );
+                    let (limit, headers) = (&caller.limit, &request.headers);
+                    return streams::watch::upgrade_if_requested(self, limit, headers, parts, response);
                 }
                 RequestPlan::QueryHistory(plan) => {
-                    return self.histories.respond(&self.tunnels, *plan).await.into_http();
+                    return Box::pin(self.histories.respond(&self.tunnels, *plan)).await.into_http();
                 }
                 RequestPlan::QueryRouteErrors(plan) => {
-                    return crate::route_errors::respond(&self.tunnels, *plan).await.into_http();
+                    return Box::pin(crate::route_errors::respond(&self.tunnels, *plan)).await.into_http();
                 }
                 RequestPlan::QueryMetrics(plan) => {
-                    return self.stats.respond(&self.tunnels, *plan).await.into_http();
+                    return Box::pin(self.stats.respond(&self.tunnels, *plan)).await.into_http();
                 }
                 RequestPlan::Explain(plan) if plan.is_simulation => {
                     // A plan that waits for its turn must not keep the user's expensive writes waiting.
@@ -207,11 +180,45 @@ impl ServerState {
                 RequestPlan::Connect(plan) => {
                     let guard = self.metrics.long_running(&request.info, caller.audit.clone());
                     parts.headers = std::mem::take(&mut request.headers);
-                    return streams::serve_stream(self, *plan, parts, body, guard).await;
+                    return Box::pin(streams::serve_stream(self, *plan, parts, body, guard)).await;
                 }
             }
         }
         too_many_conflicts().into_http()
+    }
+
+    /// Starts a watch that was planned at `revision`. Returns `None` if it must be planned again.
+    async fn start_watch(
+        self: &Arc<Self>,
+        plan: Box<WatchPlan>,
+        revision: u64,
+        request: &ParsedRequest,
+        caller: &AuthenticatedUser,
+        attempt: &mut AttemptState,
+    ) -> Result<Option<Response<ServerBody>>, ApiError> {
+        let guard = self.metrics.long_running(&request.info, caller.audit.clone());
+        let needs_conversion = plan.output.needs_webhook_conversion();
+        if revision.saturating_sub(plan.after) > MAX_INLINE_REVISIONS {
+            self.mark_expensive(caller, attempt).await?;
+        }
+        let hub = self.hub.clone();
+        let started = self.run_like_plan(caller, attempt, move || hub.watch(*plan)).await;
+        let watcher = match started.map_err(|Aborted| errors::stopping())? {
+            Ok(watcher) => watcher,
+            Err(error) => return Ok(Some(watch_error(error))),
+        };
+        if attempt.expensive.is_none() && watcher.start_bytes() > MAX_INLINE_START_BYTES {
+            // Free the memory while waiting for the permit.
+            drop(watcher);
+            self.mark_expensive(caller, attempt).await?;
+            return Ok(None);
+        }
+        let watcher = if needs_conversion { watcher.with_converter(self.clone()) } else { watcher };
+        let watcher = watcher
+            .with_workers(self.workers.clone(), caller.limit.clone())
+            .with_start_permit(attempt.expensive.take())
+            .with_stop(self.stop.child_token().cancelled_owned());
+        Ok(Some(watch_response::respond(watcher, guard)))
     }
 
     /// Deletes a collection in batches.
@@ -292,6 +299,17 @@ impl ServerState {
                 return plan;
             }
         }
+        Box::pin(self.plan_expensive(snapshot, request, caller, attempt)).await
+    }
+
+    /// Plans a request on the threads for expensive requests.
+    async fn plan_expensive(
+        self: &Arc<Self>,
+        snapshot: &Arc<Snapshot>,
+        request: &ParsedRequest,
+        caller: &AuthenticatedUser,
+        attempt: &mut AttemptState,
+    ) -> RequestPlan {
         if let Err(error) = self.mark_expensive(caller, attempt).await {
             return RequestPlan::Respond(*error);
         }
@@ -333,7 +351,7 @@ impl ServerState {
     ) -> Result<T, Aborted> {
         match attempt.expensive {
             None => Ok(compute()),
-            Some(_) => self.workers.run(attempt.queue(caller), compute).await,
+            Some(_) => Box::pin(self.workers.run(attempt.queue(caller), compute)).await,
         }
     }
 

@@ -15,10 +15,10 @@ use super::*;
 
 /// Event history that can be ahead of the hub, like the store's.
 #[derive(Clone, Default)]
-struct Log(Arc<Mutex<Vec<Arc<KvEvent>>>>);
+pub(super) struct Log(Arc<Mutex<Vec<Arc<KvEvent>>>>);
 
 impl Log {
-    fn push(&self, event: KvEvent) -> Arc<KvEvent> {
+    pub(super) fn push(&self, event: KvEvent) -> Arc<KvEvent> {
         let event = Arc::new(event);
         self.0.lock().push(event.clone());
         event
@@ -49,7 +49,7 @@ fn pod(revision: u64, name: &str, node: &str) -> KvEvent {
     KvEvent::for_tests(revision, format!("/core/pods/default/{name}"), change)
 }
 
-fn plan(after: u64, node: Option<&str>) -> WatchPlan {
+pub(super) fn plan(after: u64, node: Option<&str>) -> WatchPlan {
     let resource = ResourceRegistry::builtin().resource("", "v1", "pods").expect("pods are served");
     let field_selector = node.map(|node| format!("spec.nodeName={node}")).unwrap_or_default();
     let options = QueryOptions { field_selector, ..QueryOptions::default() };
@@ -60,7 +60,7 @@ fn plan(after: u64, node: Option<&str>) -> WatchPlan {
         key: None,
         namespace: String::new(),
         node: node.map(str::to_owned),
-        initial: Vec::new(),
+        initial: Default::default(),
         after,
         bookmarks: false,
         timeout: Some(Duration::from_secs(600)),
@@ -90,7 +90,7 @@ fn revisions(chunk: &[u8]) -> Vec<u64> {
         .collect()
 }
 
-async fn next(watcher: &mut WatchStream) -> Option<Bytes> {
+pub(super) async fn next(watcher: &mut WatchStream) -> Option<Bytes> {
     let frame = watcher.frame().await?.expect("watches do not fail");
     Some(frame.into_data().expect("data"))
 }
@@ -343,4 +343,29 @@ async fn bookmark_of_resumed_watch_includes_irrelevant_events() {
     let mut watcher = hub.watch(WatchPlan { bookmarks: true, timeout, ..plan(0, None) }).expect("started");
     assert_eq!(revisions(&next(&mut watcher).await.expect("a line")), [2]);
     assert_eq!(revisions(&next(&mut watcher).await.expect("the last bookmark")), [3]);
+}
+
+/// Returns the revisions in each chunk that one of `watches` watches gets, if three events follow each other closely.
+async fn chunks_of_three_events(watches: usize) -> Vec<Vec<u64>> {
+    let hub = WatchHub::new(Box::new(Log::default()), 0);
+    let mut watchers: Vec<_> = (0..watches).map(|_| hub.watch(plan(0, None)).expect("started")).collect();
+    let (sender, receiver) = tokio::sync::mpsc::unbounded_channel();
+    let mut delivery = Box::pin(hub.forward_events(receiver));
+    for revision in 1..=3 {
+        assert!(sender.send(HubMessage::Applied(vec![Arc::new(pod(revision, "p", "a"))])).is_ok());
+        // The runtime does not run in between, so no timer fires.
+        assert!(futures::FutureExt::now_or_never(&mut delivery).is_none());
+    }
+    tokio::spawn(delivery);
+    let mut chunks: Vec<Vec<u64>> = Vec::new();
+    while chunks.concat().len() < 3 {
+        chunks.push(revisions(&next(&mut watchers[0]).await.expect("a chunk")));
+    }
+    chunks
+}
+
+#[tokio::test]
+async fn events_for_many_watches_are_combined_after_the_first() {
+    assert_eq!(chunks_of_three_events(100).await, [vec![1], vec![2, 3]]);
+    assert_eq!(chunks_of_three_events(10).await, [[1], [2], [3]]);
 }

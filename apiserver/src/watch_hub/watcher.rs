@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use apiserver_core::plan_types::initial_events::InitialEvents;
 use apiserver_core::response::encoder::SharedEncoding;
 use apiserver_core::served_resource::ConvertedObjects;
 use apiserver_core::{Response, WatchPlan};
@@ -31,7 +32,7 @@ const BOOKMARK_INTERVAL: Duration = Duration::from_secs(60);
 const CONVERSION_BATCH: usize = 500;
 /// Events with more bytes are processed on the threads for expensive requests.
 const MAX_INLINE_BYTES: usize = 64 * 1024;
-/// Events from the history are processed together up to about this size.
+/// Existing objects and events from the history are processed together up to about this size.
 const BACKLOG_BATCH_BYTES: usize = 1024 * 1024;
 /// Lines are combined into chunks of up to about this size.
 const CHUNK_BYTES: usize = 64 * 1024;
@@ -43,6 +44,8 @@ pub(crate) struct WatchStream {
     state: StreamState,
     /// Lines that are ready to be sent.
     lines: VecDeque<Bytes>,
+    /// Existing objects that have not been encoded yet.
+    initial: InitialEvents,
     /// Events from the history that have not been processed yet.
     backlog: std::vec::IntoIter<Arc<KvEvent>>,
     /// Events up to this revision come from `backlog`. The same events from the hub are skipped.
@@ -93,13 +96,14 @@ impl WatchStream {
     pub(super) fn new(subscription: Subscription, mut plan: WatchPlan, history: EventsSince) -> WatchStream {
         let history_revision = history.newest.max(plan.after);
         let now = Instant::now();
-        let lines = std::mem::take(&mut plan.initial).into();
+        let initial = std::mem::take(&mut plan.initial);
         let end = now + plan.timeout.unwrap_or_else(default_timeout);
         WatchStream {
             subscription,
             plan: Arc::new(plan),
             state: StreamState::Following,
-            lines,
+            lines: VecDeque::new(),
+            initial,
             backlog: history.events.into_iter(),
             history_revision,
             bookmark: Box::pin(tokio::time::sleep_until(now + BOOKMARK_INTERVAL)),
@@ -113,10 +117,9 @@ impl WatchStream {
         }
     }
 
-    /// Returns about how much memory the initial objects and the backlog need. No other watch shares it.
+    /// Returns about how much memory the initial objects and the backlog can hold, if the client does not read them.
     pub(crate) fn start_bytes(&self) -> usize {
-        let lines = self.lines.iter().map(Bytes::len).sum::<usize>();
-        lines + self.backlog.as_slice().iter().map(|event| event.size()).sum::<usize>()
+        self.initial.bytes() + self.backlog.as_slice().iter().map(|event| event.size()).sum::<usize>()
     }
 
     /// Holds the permit of an expensive request until the initial objects and the backlog are sent.
@@ -175,10 +178,17 @@ impl WatchStream {
                 self.encoding = None;
                 continue;
             }
+            if !self.initial.is_empty() {
+                let (events, plan) = (self.initial.split_first(BACKLOG_BATCH_BYTES), self.plan.clone());
+                self.queue_lines(events.bytes(), move || events.encode(&plan.output));
+                continue;
+            }
             if self.process_backlog() {
                 continue;
             }
             self.start_permit = None;
+            // Most watches are idle, and a server can have a hundred thousand.
+            self.lines.shrink_to(0);
             let revision = self.subscription.hub.delivered.load(Ordering::Acquire);
             match self.subscription.queue.take(context.waker()) {
                 QueueItem::Batch(batch) => match self.shared_encoding(&batch) {
@@ -253,9 +263,13 @@ impl WatchStream {
     /// Queues the lines of events with this total size.
     fn encode(&mut self, events: Vec<Arc<KvEvent>>, bytes: usize) {
         let plan = self.plan.clone();
-        let encode = move || {
-            events.iter().filter_map(|event| plan.line(event, Timestamp::now())).collect::<Vec<Bytes>>()
-        };
+        self.queue_lines(bytes, move || {
+            events.iter().filter_map(|event| plan.line(event, Timestamp::now())).collect()
+        });
+    }
+
+    /// Queues the lines that `encode` returns for objects with this total size.
+    fn queue_lines(&mut self, bytes: usize, encode: impl FnOnce() -> Vec<Bytes> + Send + 'static) {
         match &self.workers {
             Some((workers, user)) if bytes > MAX_INLINE_BYTES => {
                 let (workers, user) = (workers.clone(), user.clone());
@@ -344,15 +358,13 @@ fn next_chunk(lines: &mut VecDeque<Bytes>) -> Option<Bytes> {
     if lines.is_empty() || first.len() >= CHUNK_BYTES {
         return Some(first);
     }
-    let mut out = BytesMut::with_capacity(CHUNK_BYTES);
-    out.extend_from_slice(&first);
-    while let Some(next) = lines.front() {
-        if out.len() + next.len() > CHUNK_BYTES {
-            break;
-        }
-        out.extend_from_slice(next);
-        lines.pop_front();
+    let (mut count, mut length) = (0, first.len());
+    while let Some(next) = lines.get(count).filter(|next| length + next.len() <= CHUNK_BYTES) {
+        (count, length) = (count + 1, length + next.len());
     }
+    let mut out = BytesMut::with_capacity(length);
+    out.extend_from_slice(&first);
+    lines.drain(..count).for_each(|line| out.extend_from_slice(&line));
     Some(out.freeze())
 }
 

@@ -59,7 +59,7 @@ impl Watchers {
         let now = network.sim().now();
         let default_timeout = network.sim().between(60, 120) * SECOND;
         let timeout = plan.timeout.map_or(default_timeout, |timeout| timeout.as_micros() as Time);
-        let initial = std::mem::take(&mut plan.initial);
+        let initial = std::mem::take(&mut plan.initial).encode(&plan.output);
         let mut watcher = Watcher {
             known: plan.after,
             plan,

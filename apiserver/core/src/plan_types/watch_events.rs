@@ -6,11 +6,12 @@ use bytes::Bytes;
 use jiff::Timestamp;
 use store_core::{KvChange, KvEvent};
 
+use crate::plan_types::initial_events::InitialEvents;
 use crate::request::selectors::ObjectSelector;
 use crate::response::Response;
 use crate::response::encoder::{self, ResponseEncoder, SharedEncoding, frame};
 use crate::served_resource::ConvertedObjects;
-use crate::{json_scan, pod_identity, storage_keys};
+use crate::{json_scan, node_peer, pod_identity, storage_keys};
 
 /// Parameters of a watch.
 pub struct WatchPlan {
@@ -22,8 +23,8 @@ pub struct WatchPlan {
     pub namespace: String,
     /// Node whose pods the watch covers, if the field selector contains one.
     pub node: Option<String>,
-    /// Lines to send first: the existing objects as `ADDED` events, and the bookmark after them.
-    pub initial: Vec<Bytes>,
+    /// Events to send first.
+    pub initial: InitialEvents,
     /// The watch sends the events after this revision. It ends with a 410 if they have been compacted.
     pub after: u64,
     /// Whether to send bookmarks: about once a minute, and before the watch ends.
@@ -103,7 +104,7 @@ impl WatchPlan {
     }
 
     fn event_type_with(&self, event: &KvEvent, converted: &ConvertedObjects) -> Option<WatchEventType> {
-        if !self.covers(&event.key) {
+        if !self.covers(&event.key) || self.is_peer_view() && !node_peer::is_changed_by(event) {
             return None;
         }
         match &event.change {
@@ -129,6 +130,11 @@ impl WatchPlan {
     /// Returns the encoding if all watchers with the same encoding get the same lines from [`shared_line`].
     pub fn common(&self) -> Option<SharedEncoding> {
         self.output.shared_encoding()
+    }
+
+    /// Whether the watch gets only the changes of the peer view of Nodes.
+    pub fn is_peer_view(&self) -> bool {
+        self.common() == Some(SharedEncoding::NodePeer)
     }
 
     /// Whether an event ends the watch.
@@ -182,6 +188,7 @@ pub fn shared_line(event: &KvEvent, kind: WatchEventType, common: SharedEncoding
     match common {
         SharedEncoding::Json => frame(kind.as_str(), &object),
         SharedEncoding::PodIdentity => frame(kind.as_str(), &pod_identity::of(&object)),
+        SharedEncoding::NodePeer => frame(kind.as_str(), &node_peer::of(&object)),
         SharedEncoding::Protobuf => encoder::protobuf_frame(kind.as_str(), &object),
     }
 }

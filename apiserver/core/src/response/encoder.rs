@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use crate::response::negotiation::{Encoding, NegotiatedOutput, OutputForm};
 use crate::response::{BodyChunks, JSON, Response, table};
 use crate::served_resource::{self, ServedResource};
-use crate::{json_scan, object, pod_identity};
+use crate::{json_scan, node_peer, object, pod_identity};
 
 /// Content type of a watch in protobuf.
 const PROTOBUF_STREAM: &str = "application/vnd.kubernetes.protobuf;stream=watch";
@@ -45,6 +45,8 @@ pub enum SharedEncoding {
     Protobuf,
     /// A line of JSON with the identity of a pod.
     PodIdentity,
+    /// A line of JSON with the peer view of a Node.
+    NodePeer,
 }
 
 /// Metadata of a list.
@@ -101,6 +103,7 @@ impl ResponseEncoder {
         }
         Some(match self.encoding {
             _ if self.form == OutputForm::PodIdentity => SharedEncoding::PodIdentity,
+            _ if self.form == OutputForm::NodePeer => SharedEncoding::NodePeer,
             Encoding::Protobuf => SharedEncoding::Protobuf,
             Encoding::Json | Encoding::Yaml => SharedEncoding::Json,
         })
@@ -175,17 +178,14 @@ impl ResponseEncoder {
         self.frame(kind, &object)
     }
 
-    /// Encodes the existing objects with which a watch starts. Only the first table has the column definitions.
-    pub fn initial_events(&self, objects: &[Bytes]) -> Vec<Bytes> {
-        let encode = |(index, stored): (usize, &Bytes)| {
-            if index == 0 || self.form != OutputForm::Table {
-                return self.event("ADDED", stored, self.now);
-            }
-            let mut table = self.table(&[stored], &self.meta_of(stored), self.now);
-            table["columnDefinitions"] = Value::Null;
-            self.frame("ADDED", table.to_string().as_bytes())
-        };
-        objects.iter().enumerate().map(encode).collect()
+    /// Encodes one of the existing objects with which a watch starts. Only the first table has the column definitions.
+    pub(crate) fn initial_event(&self, stored: &Bytes, is_first: bool) -> Bytes {
+        if is_first || self.form != OutputForm::Table {
+            return self.event("ADDED", stored, self.now);
+        }
+        let mut table = self.table(&[stored], &self.meta_of(stored), self.now);
+        table["columnDefinitions"] = Value::Null;
+        self.frame("ADDED", table.to_string().as_bytes())
     }
 
     /// Encodes a watch event for a JSON document.
@@ -228,6 +228,7 @@ impl ResponseEncoder {
         match self.form {
             OutputForm::Partial => to_partial_metadata(stored, self.meta_version).into(),
             OutputForm::PodIdentity => pod_identity::of(stored).into(),
+            OutputForm::NodePeer => node_peer::of(stored),
             _ => self.current(stored),
         }
     }
@@ -381,12 +382,7 @@ fn is_older(stored: &[u8], revision: u64) -> bool {
 
 /// Returns an object's metadata as a `PartialObjectMetadata`.
 pub fn to_partial_metadata(stored: &[u8], api_version: &str) -> Vec<u8> {
-    let mut out =
-        format!(r#"{{"kind":"PartialObjectMetadata","apiVersion":"{api_version}","metadata":"#).into_bytes();
-    match json_scan::locate(stored, &["metadata"]) {
-        Some(range) => out.extend_from_slice(&stored[range]),
-        None => out.extend_from_slice(b"{}"),
-    }
-    out.push(b'}');
-    out
+    let metadata = json_scan::locate(stored, &["metadata"]).map_or(&b"{}"[..], |range| &stored[range]);
+    let head: &[u8] = br#"{"kind":"PartialObjectMetadata","apiVersion":""#;
+    [head, api_version.as_bytes(), br#"","metadata":"#, metadata, b"}"].concat()
 }

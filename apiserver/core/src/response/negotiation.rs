@@ -18,6 +18,8 @@ pub enum OutputForm {
     Partial,
     /// Identities of pods. The path selects this form, not the `Accept` header.
     PodIdentity,
+    /// The peer view of Nodes: see [`crate::node_peer`].
+    NodePeer,
     /// Aggregated discovery, version 2.
     DiscoveryV2,
     /// Aggregated discovery, version 2beta1.
@@ -63,6 +65,11 @@ pub(crate) fn accept_for(
 ) -> Result<NegotiatedOutput, ApiError> {
     let verbs = resource.subresource(subresource).map_or(&resource.verbs, |subresource| &subresource.verbs);
     choose(headers, has_protobuf(resource), *verbs != [ResourceVerb::Create])
+}
+
+/// Whether the client asks for the peer view of Nodes, which exists only as JSON.
+pub(crate) fn requests_peer_view(headers: &HeaderMap) -> bool {
+    headers.get(http::header::ACCEPT).is_some_and(|value| value == "application/json;view=peer")
 }
 
 fn choose(headers: &HeaderMap, protobuf: bool, table: bool) -> Result<NegotiatedOutput, ApiError> {

@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use crate::cluster_state::orlop_registry;
 use crate::errors::{self, ApiError};
+use crate::plan_types::initial_events::InitialEvents;
 use crate::plan_types::watch_events::{CrdDependency, WatchPlan};
 use crate::plan_types::{PlanResult, RequestPlan};
 use crate::request::QueryOptions;
@@ -25,7 +26,7 @@ pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
     let output = call.output();
     let (send_initial, after) = start_revision(call)?;
     let prefix = call.prefix();
-    let mut initial: Vec<Bytes> = Vec::new();
+    let mut initial = InitialEvents::default();
     if send_initial {
         let converted = read::convert_candidates(call, &selector, &prefix, &prefix)?;
         let mut objects: Vec<&Bytes> = Vec::new();
@@ -35,11 +36,10 @@ pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
                 objects.push(object);
             }
         }
-        initial = output.initial_events(&call.convert_to_request_version(&objects)?);
-        if options.send_initial_events == Some(true) && options.bookmarks {
-            let bookmark = output.bookmark(snapshot.revision(), true);
-            initial.push(output.frame("BOOKMARK", bookmark.to_string().as_bytes()));
-        }
+        let bookmark = (options.send_initial_events == Some(true) && options.bookmarks).then(|| {
+            output.frame("BOOKMARK", output.bookmark(snapshot.revision(), true).to_string().as_bytes())
+        });
+        initial = InitialEvents::new(call.convert_to_request_version(&objects)?, bookmark);
     }
     let single = !call.resource.namespaced() || !call.namespace().is_empty();
     let key = selector.name().filter(|_| single).map(|name| call.key(name));

@@ -389,7 +389,8 @@ impl Cluster {
                 }
                 RequestPlan::DeleteBatch(_) => panic!("no fixture has a collection of that size"),
                 RequestPlan::Watch(plan) => {
-                    let lines: Vec<Value> = plan.initial.iter().map(|line| event(line)).collect();
+                    let lines: Vec<Value> =
+                        plan.initial.encode(&plan.output).iter().map(|line| event(line)).collect();
                     return (
                         200,
                         json!({"after": plan.after.to_string(), "initial": lines, "count": lines.len()}),

@@ -15,7 +15,7 @@ fn plan(labels: &str) -> WatchPlan {
         key: None,
         namespace: "default".into(),
         node: None,
-        initial: Vec::new(),
+        initial: Default::default(),
         after: 0,
         bookmarks: false,
         timeout: None,
