@@ -2,6 +2,7 @@
 //! reports (ADR 048). Only storing a key needs a quorum.
 
 mod connection;
+mod peer_updates;
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -18,6 +19,7 @@ use parking_lot::{Mutex, RwLock};
 use store::{KvEvent, Observer, Snapshot, Store};
 use tokio::sync::{Notify, mpsc, watch};
 
+use self::peer_updates::{LastUpdate, ListRevisions};
 use crate::tls::TlsConfig;
 
 pub(crate) use connection::serve;
@@ -33,7 +35,10 @@ pub(crate) struct Relay {
     store: Store,
     /// Notified when the store has a change of the peer list.
     changed: Arc<Notify>,
+    /// The list is replaced only when its content changes. Its revision is in `revisions`.
     peers: watch::Sender<Arc<PeerList>>,
+    revisions: Arc<Mutex<ListRevisions>>,
+    last_update: Mutex<LastUpdate>,
     /// Queue of the frames for each host whose connection carries packets.
     queues: RwLock<HashMap<HostId, mpsc::Sender<Bytes>>>,
     /// Last report of each node, with the time of its arrival.
@@ -43,19 +48,24 @@ pub(crate) struct Relay {
     started_at: Instant,
 }
 
-struct ChangeObserver(Arc<Notify>);
+struct ChangeObserver {
+    changed: Arc<Notify>,
+    revisions: Arc<Mutex<ListRevisions>>,
+}
 
 // === impl Relay ===
 
 impl Relay {
     pub(crate) fn new(config: OverlayConfig, store: Store) -> Relay {
-        let changed = Arc::new(Notify::new());
-        store.observe(Box::new(ChangeObserver(changed.clone())));
+        let (changed, revisions) = (Arc::new(Notify::new()), Arc::<Mutex<ListRevisions>>::default());
+        store.observe(Box::new(ChangeObserver { changed: changed.clone(), revisions: revisions.clone() }));
         let relay = Relay {
             config,
             store,
             changed,
             peers: watch::Sender::default(),
+            revisions,
+            last_update: Mutex::default(),
             queues: RwLock::default(),
             reports: Mutex::default(),
             connections: Mutex::default(),
@@ -68,14 +78,20 @@ impl Relay {
     /// Reads the peer list from this server's state.
     fn update(&self) {
         // The state is read under the lock of the channel, so that an earlier list never replaces a later one.
-        self.peers.send_if_modified(|current| {
-            let list = overlay_hosts::peer_list(&self.store.snapshot(), &self.config, self.servers());
-            let has_changed = !list.has_content_of(current);
+        let has_changed = self.peers.send_if_modified(|current| {
+            let (snapshot, servers) = (self.store.snapshot(), self.servers());
+            let is_unchanged = self.revisions.lock().is_unchanged_at(snapshot.revision());
+            let list = (!is_unchanged || servers != current.servers)
+                .then(|| overlay_hosts::peer_list(&snapshot, &self.config, servers));
+            self.revisions.lock().current = Some(snapshot.revision());
+            let Some(list) = list.filter(|list| !list.has_content_of(current)) else { return false };
             *current = Arc::new(list);
-            has_changed
+            true
         });
-        let list = self.peers.borrow().clone();
-        self.reports.lock().retain(|name, _| list.hosts.contains_key(name));
+        if has_changed {
+            let list = self.peers.borrow().clone();
+            self.reports.lock().retain(|name, _| list.hosts.contains_key(name));
+        }
     }
 
     fn servers(&self) -> Vec<Server> {
@@ -153,13 +169,16 @@ pub(crate) async fn run(relay: &Relay, tls: &TlsConfig) {
 // === impl ChangeObserver ===
 
 impl Observer for ChangeObserver {
-    fn on_apply(&self, events: &[Arc<KvEvent>], _: &Arc<Snapshot>) {
-        if events.iter().any(|event| overlay_hosts::affects_peer_list(event)) {
-            self.0.notify_one();
+    fn on_apply(&self, events: &[Arc<KvEvent>], snapshot: &Arc<Snapshot>) {
+        let may_change_list = events.iter().any(|event| overlay_hosts::affects_peer_list(event));
+        self.revisions.lock().observe(snapshot.revision(), may_change_list);
+        if may_change_list {
+            self.changed.notify_one();
         }
     }
 
-    fn reset(&self, _: &Arc<Snapshot>) {
-        self.0.notify_one();
+    fn reset(&self, snapshot: &Arc<Snapshot>) {
+        self.revisions.lock().observe(snapshot.revision(), true);
+        self.changed.notify_one();
     }
 }

@@ -148,9 +148,15 @@ impl Connection<'_> {
                 Ok(()) = lists.changed() => false,
                 () = self.confirmed.notified() => true,
             };
-            let list = lists.borrow_and_update().clone();
+            let (list, revision) = {
+                // Both change only under the lock of the channel.
+                let list = lists.borrow_and_update();
+                (list.clone(), self.relay.revisions.lock().current.unwrap_or(list.revision))
+            };
             if self.is_admitted() {
-                let update = overlay::peers::PeerListUpdate { is_linearizable, ..list.changes_since(&sent) };
+                let shared = self.relay.last_update.lock().between(&sent, &list);
+                let mut update = Arc::unwrap_or_clone(shared);
+                (update.changed.revision, update.is_linearizable) = (revision, is_linearizable);
                 writer.send(frame(&ToHost::Peers(update))).await?;
                 sent = list;
             }

@@ -1,0 +1,99 @@
+//! Work on the peer list that all connections share. Each would otherwise read or compare all hosts by itself.
+
+use std::sync::Arc;
+
+use overlay::peers::{PeerList, PeerListUpdate};
+
+/// Revisions of the store that tell whether the peer list must be read again.
+#[derive(Debug, Default)]
+pub(super) struct ListRevisions {
+    /// Revision up to which the events of the store have been observed.
+    observed: u64,
+    /// Revision of the last event that may have changed the list.
+    changed: u64,
+    /// Revision at which the store has the content of the list. `None` before the first read.
+    pub(super) current: Option<u64>,
+}
+
+/// Last difference between two lists. Nearly all connections need the same one.
+#[derive(Default)]
+pub(super) struct LastUpdate {
+    earlier: Arc<PeerList>,
+    later: Arc<PeerList>,
+    update: Arc<PeerListUpdate>,
+}
+
+// === impl ListRevisions ===
+
+impl ListRevisions {
+    /// Records the events up to `revision`.
+    pub(super) fn observe(&mut self, revision: u64, may_change_list: bool) {
+        self.observed = revision;
+        if may_change_list {
+            self.changed = revision;
+        }
+    }
+
+    /// Whether the store is known to have the same hosts at `revision` as the list.
+    pub(super) fn is_unchanged_at(&self, revision: u64) -> bool {
+        self.current.is_some_and(|current| {
+            self.changed <= current && (current..=current.max(self.observed)).contains(&revision)
+        })
+    }
+}
+
+// === impl LastUpdate ===
+
+impl LastUpdate {
+    /// Returns the update from `earlier` to `later`.
+    pub(super) fn between(&mut self, earlier: &Arc<PeerList>, later: &Arc<PeerList>) -> Arc<PeerListUpdate> {
+        if Arc::ptr_eq(earlier, later) {
+            let PeerList { revision, key_generation, ref servers, .. } = **later;
+            let changed = PeerList { revision, key_generation, servers: servers.clone(), hosts: [].into() };
+            return Arc::new(PeerListUpdate { changed, ..PeerListUpdate::default() });
+        }
+        if !Arc::ptr_eq(earlier, &self.earlier) || !Arc::ptr_eq(later, &self.later) {
+            let update = Arc::new(later.changes_since(earlier));
+            *self = LastUpdate { earlier: earlier.clone(), later: later.clone(), update };
+        }
+        self.update.clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use overlay::peers::{Host, Server};
+
+    use super::*;
+
+    #[test]
+    fn list_is_read_again_unless_all_events_are_known_to_leave_it_alone() {
+        let mut revisions = ListRevisions::default();
+        assert!(!revisions.is_unchanged_at(0));
+        revisions.current = Some(5);
+        assert!(revisions.is_unchanged_at(5));
+        revisions.observe(7, false);
+        assert_eq!([4, 7, 8].map(|revision| revisions.is_unchanged_at(revision)), [false, true, false]);
+        revisions.observe(8, true);
+        revisions.observe(9, false);
+        assert!(!revisions.is_unchanged_at(9));
+        revisions.current = Some(8);
+        assert!(revisions.is_unchanged_at(9));
+    }
+
+    #[test]
+    fn difference_is_computed_once_for_all_connections() {
+        let list = |names: &[&str]| {
+            let hosts = names.iter().map(|name| ((*name).to_owned(), Host::default())).collect();
+            Arc::new(PeerList { revision: 3, key_generation: 2, servers: vec![Server::default()], hosts })
+        };
+        let (lists, mut last) = ([list(&["a"]), list(&["a", "b"]), list(&["c"])], LastUpdate::default());
+        let first = last.between(&lists[0], &lists[1]);
+        assert!(Arc::ptr_eq(&first, &last.between(&lists[0], &lists[1])));
+        for earlier in &lists {
+            for later in &lists {
+                assert_eq!(*last.between(earlier, later), later.changes_since(earlier));
+            }
+        }
+    }
+}
