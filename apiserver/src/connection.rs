@@ -1,6 +1,11 @@
 //! Client connections: accepting, TLS handshake, HTTP/1.1 and HTTP/2, limits and graceful shutdown.
 
-use std::{convert::Infallible, pin::Pin, sync::Arc, time::Duration};
+use std::{
+    convert::Infallible,
+    pin::Pin,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use apiserver_core::node_keys::{self, NodeAccess};
 use apiserver_core::{User, node_names};
@@ -46,6 +51,8 @@ const PING_TIMEOUT: Duration = Duration::from_secs(20);
 /// (rapid reset attack).
 const MAX_PENDING_RESETS: usize = 32;
 const MAX_ERROR_RESETS: usize = 256;
+/// Minimum time between two warnings about the limit of connections.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Settings of the HTTP/1.1 and HTTP/2 servers.
 pub(crate) struct HttpBuilders {
@@ -98,7 +105,13 @@ pub(crate) async fn accept(acceptor: Arc<ConnectionAcceptor>, listener: TcpListe
     let permits = Arc::new(Semaphore::new(acceptor.state.limits.connections));
     let state = acceptor.state.clone();
     let mut closing = std::pin::pin!(state.shutdown_delay_over());
+    let mut warned_at: Option<Instant> = None;
     loop {
+        if permits.available_permits() == 0 && warned_at.is_none_or(|at| at.elapsed() > WARNING_INTERVAL) {
+            warned_at = Some(Instant::now());
+            let limit = state.limits.connections;
+            tracing::warn!(limit, "too many open connections: new clients must wait; add memory or servers");
+        }
         let accepted = tokio::select! {
             () = &mut closing => break,
             accepted = async {

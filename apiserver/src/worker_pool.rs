@@ -1,4 +1,4 @@
-//! Threads for expensive requests, apart from the few that serve all connections. They run with a lower priority, and
+//! Threads for expensive requests, apart from those that serve all connections. They run with a lower priority, and
 //! users take turns: expensive requests of one user delay neither small requests nor those of other users for long.
 
 use std::{
@@ -10,8 +10,8 @@ use std::{
 use parking_lot::{Condvar, Mutex};
 use tokio::{runtime::Handle, sync::oneshot};
 
-/// Number of threads for all users. More could not do more work on small hosts, but need more memory.
-const SHARED_THREADS: usize = 2;
+/// Minimum number of threads for all users. A larger server has half as many as its runtime.
+const MIN_SHARED_THREADS: usize = 2;
 /// Nice value of the threads for all users.
 const NICE: i32 = 10;
 
@@ -95,9 +95,10 @@ impl Drop for WorkerPool {
 
 impl SharedQueue {
     fn start_threads(self: &Arc<Self>) {
-        for number in 0..=SHARED_THREADS {
+        let shared_threads = (Handle::current().metrics().num_workers() / 2).max(MIN_SHARED_THREADS);
+        for number in 0..=shared_threads {
             let (shared, runtime) = (self.clone(), Handle::current());
-            let only_admin = number == SHARED_THREADS;
+            let only_admin = number == shared_threads;
             let body = move || {
                 let _entered = runtime.enter();
                 if !only_admin {
@@ -240,7 +241,7 @@ mod tests {
         assert_eq!(panicked, Err(Aborted));
         let (ended, never) = std::sync::mpsc::channel::<()>();
         let never = Arc::new(Mutex::new(never));
-        let mut busy: Vec<_> = (0..SHARED_THREADS + 1)
+        let mut busy: Vec<_> = (0..MIN_SHARED_THREADS + 1)
             .map(|_| {
                 let never = never.clone();
                 Box::pin(pool.run(Some(1), move || never.lock().recv().is_err()))
