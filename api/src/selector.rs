@@ -210,6 +210,14 @@ impl Requirement {
         self.matches_value(labels.label(&self.key))
     }
 
+    /// Returns the value that the label must have, if only one matches.
+    pub fn required_value(&self) -> Option<&str> {
+        match (self.operator, self.values.as_slice()) {
+            (SelectorOperator::In, [only]) => Some(only),
+            _ => None,
+        }
+    }
+
     /// Whether the value of a label matches; `None` if the label does not exist.
     pub fn matches_value(&self, value: Option<&str>) -> bool {
         let is_listed = |value: &str| self.values.iter().any(|expected| expected == value);
@@ -255,6 +263,11 @@ impl LabelSelector {
     /// Returns a selector that matches nothing.
     pub fn nothing() -> Self {
         Self { requirements: Vec::new(), nothing: true }
+    }
+
+    /// Returns the keys and values of the labels that each matching object has.
+    pub fn required_labels(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.requirements.iter().filter_map(|it| Some((it.key.as_str(), it.required_value()?)))
     }
 
     /// Parses a string such as `app=web,tier in (a,b),!old`.

@@ -71,6 +71,12 @@ impl RequiredNodeAffinity {
         self.node_selector.iter().all(|(key, value)| labels.label(key) == Some(value))
             && self.terms.as_ref().is_none_or(|terms| terms.iter().any(|term| term.matches(name, labels)))
     }
+
+    /// Returns the name of the only node that can match, if one term names it, as for the pods of a DaemonSet.
+    pub fn only_node(&self) -> Option<&str> {
+        let [term] = self.terms.as_deref()? else { return None };
+        term.names.iter().find_map(Requirement::required_value)
+    }
 }
 
 #[cfg(test)]
