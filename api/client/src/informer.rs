@@ -15,11 +15,13 @@ use bytes::Bytes;
 use client_core::compact_meta::CompactMeta;
 use client_core::list_watch_codec::{JSON, METADATA, METADATA_LIST, decode_page, decode_watch_event};
 use client_core::object::RestMapping;
+use client_core::packed_pod::PackedPod;
 use client_core::reflector::{
     CacheChange, CacheObject, IndexFn, Indexer, ObjectPage, Reflector, ReflectorAction, ReflectorError,
     ReflectorEvent,
 };
 use client_core::transform::{MANAGED_FIELDS, Transform};
+use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -35,6 +37,9 @@ use crate::{Client, ClientError};
 /// A watch without a line for this long has lost its server, because servers send a bookmark about once a minute.
 const WATCH_IDLE_TIMEOUT: Duration = Duration::from_secs(150);
 
+/// `Accept` header for the peer view of Nodes. Servers ignore parameters that they do not know.
+const PEER_VIEW: &str = "application/json;view=peer";
+
 /// Part of a collection that is cached.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ListScope {
@@ -44,6 +49,8 @@ pub struct ListScope {
     pub label_selector: Option<String>,
     /// Field selector; `None` for all objects.
     pub field_selector: Option<String>,
+    /// Whether the peer view of Nodes is requested: see [`ListScope::peers`].
+    pub is_peer_view: bool,
 }
 
 /// Creates and shares the informers of a process. They stop after the last clone is dropped.
@@ -110,9 +117,25 @@ impl ListScope {
         Self { field_selector: Some(selector.into()), ..Self::default() }
     }
 
+    /// Returns the scope of the object with this name.
+    pub fn name(name: &str) -> Self {
+        Self::fields(format!("metadata.name={name}"))
+    }
+
+    /// Returns the scope of all Nodes as other nodes need them: with only their pod CIDRs, internal addresses, and the
+    /// conditions `Ready` and `PodNetworkUnreachable` (ADR 062). Servers of earlier versions send whole Nodes.
+    pub fn peers() -> Self {
+        Self { is_peer_view: true, ..Self::default() }
+    }
+
     /// Returns the scope of one namespace.
     pub fn namespace(namespace: impl Into<String>) -> Self {
         Self { namespace: Some(namespace.into()), ..Self::default() }
+    }
+
+    /// Returns the `Accept` header for objects that are not reduced to their metadata.
+    fn accept(&self) -> &'static str {
+        if self.is_peer_view { PEER_VIEW } else { JSON }
     }
 
     fn params(&self) -> ListParams {
@@ -178,6 +201,11 @@ impl InformerFactory {
     /// Returns the informer of a type, and starts it if necessary. Must be called within a runtime.
     pub fn get<K: TypedObject>(&self, scope: ListScope) -> SharedInformer<K> {
         self.cache(RestMapping::of::<K>(), scope, false, Saver::new)
+    }
+
+    /// Returns the informer of all pods that scheduler and controllers share.
+    pub fn packed_pods(&self) -> SharedInformer<PackedPod> {
+        self.cache(RestMapping::of::<Pod>(), ListScope::all(), false, |_, _| None)
     }
 
     /// Returns an informer that caches only the compact metadata, for a resource that is known only at run time.
@@ -530,16 +558,15 @@ impl ListWatcher {
         let mut query = Query::new(self.resource.collection_path(self.scope.namespace.as_deref()));
         params.add_to(&mut query);
         let mut request = Client::new_request(http::Method::GET, &query.finish())?;
-        if self.partial {
-            request.headers_mut().insert(http::header::ACCEPT, http::HeaderValue::from_static(METADATA_LIST));
-        }
+        let accept = if self.partial { METADATA_LIST } else { self.scope.accept() };
+        request.headers_mut().insert(http::header::ACCEPT, http::HeaderValue::from_static(accept));
         let body = self.client.request_bytes(request).await?;
         self.cache.handle_page(&body, rng).map_err(ClientError::Decode)
     }
 
     async fn watch(&self, resource_version: String, timeout: Duration, rng: &mut StdRng) -> NextStep {
         let params = ListParams { resource_version: Some(resource_version), ..self.scope.params() };
-        let accept = if self.partial { METADATA } else { JSON };
+        let accept = if self.partial { METADATA } else { self.scope.accept() };
         let namespace = self.scope.namespace.as_deref();
         let opened = self.client.watch_as(&self.resource, namespace, &params, Some(timeout), accept).await;
         let mut lines = match opened {

@@ -6,6 +6,7 @@ use client_core::object::RestMapping;
 use futures::FutureExt as _;
 use http::{Method, header};
 use http_body_util::BodyExt as _;
+use memchr::memchr;
 use serde_json::value::RawValue;
 
 use crate::params::{ListParams, Query};
@@ -96,7 +97,7 @@ impl LineStream {
     fn split(&mut self, mut data: Bytes, lines: &mut Vec<Bytes>) {
         if self.buffer.is_empty() {
             // Common case: the frame consists of complete lines, which are shared instead of copied.
-            while let Some(end) = data.iter().position(|byte| *byte == b'\n') {
+            while let Some(end) = memchr(b'\n', &data) {
                 push_line(lines, data.split_to(end + 1));
             }
             self.buffer.extend_from_slice(&data);
@@ -104,9 +105,7 @@ impl LineStream {
             return;
         }
         self.buffer.extend_from_slice(&data);
-        while let Some(offset) =
-            self.buffer.get(self.scanned..).and_then(|rest| rest.iter().position(|byte| *byte == b'\n'))
-        {
+        while let Some(offset) = self.buffer.get(self.scanned..).and_then(|rest| memchr(b'\n', rest)) {
             let line = self.buffer.split_to(self.scanned + offset + 1).freeze();
             self.scanned = 0;
             push_line(lines, line);

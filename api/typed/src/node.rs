@@ -4,6 +4,16 @@ use k8s_openapi::api::core::v1::{Node, Taint};
 
 use crate::condition::HasConditions as _;
 
+/// Annotation of a node's Lease: highest resource version of Services and EndpointSlices that its proxy and gateway have
+/// programmed.
+pub const SYNCED_REVISION_ANNOTATION: &str = "orlop.dev/proxy-synced-revision";
+
+/// Returns whether the nodes of a cluster of this size keep [`SYNCED_REVISION_ANNOTATION`] up to date. Each change of an
+/// endpoint then costs a write per node, and each of these writes an event per node (ADR 062).
+pub fn publishes_synced_revisions(nodes: usize) -> bool {
+    nodes <= 64
+}
+
 /// Returns whether a node is ready.
 pub fn is_node_ready(node: &Node) -> bool {
     node.true_condition("Ready").is_some()

@@ -10,7 +10,7 @@ use api_typed::object::ObjectKey;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference, Time};
 use serde::Deserialize;
 
-use crate::reflector::CacheObject;
+use crate::reflector::{CacheObject, Indexer};
 use crate::uid::Uid;
 
 /// Identity, resource version, owners and finalizers of an object.
@@ -125,7 +125,7 @@ impl CacheObject for CompactMeta {
         self.uid == other.uid
     }
 
-    fn share_key(&mut self, key: &ObjectKey) {
+    fn share_with_cache(&mut self, key: &ObjectKey, _: &Indexer<Self>) {
         self.key = key.clone();
     }
 }

@@ -37,8 +37,8 @@ pub trait CacheObject: FromJson + Send + Sync + 'static {
     /// Removes the managed fields, which no cache needs.
     fn strip_managed_fields(&mut self) {}
 
-    /// Shares the strings of the cache's key, if the object contains a key.
-    fn share_key(&mut self, _key: &ObjectKey) {}
+    /// Replaces parts of the object by equal ones that the cache already has, before it is stored under `key`.
+    fn share_with_cache(&mut self, _key: &ObjectKey, _cache: &Indexer<Self>) {}
 }
 
 /// Input of a [`Reflector`].
@@ -404,7 +404,7 @@ impl<T: CacheObject> Reflector<T> {
         if old.is_some_and(|old| !item.version().is_empty() && old.version() == item.version()) {
             return key;
         }
-        item.share_key(&key);
+        item.share_with_cache(&key, &self.store);
         let new = Arc::new(item);
         let mut old = self.store.insert(key.clone(), Arc::clone(&new));
         // If the object was deleted and re-created, a list contains only the new one. Report the old one as deleted.

@@ -23,7 +23,8 @@ pub struct Transform<T> {
 /// volumes that hold no state. Also frees unused list capacity.
 ///
 /// What remains is enough to schedule, count and monitor pods, but not to run them.
-pub const POD: Transform<Pod> = Transform { lists: &["\"volumeMounts\":["], object: strip_pod };
+pub const POD: Transform<Pod> =
+    Transform { lists: &["\"volumeMounts\":[", "\"sources\":["], object: strip_pod };
 
 /// Conditions that precede `Ready`. Only the pod's node needs them.
 const NODE_CONDITIONS: [&str; 3] = ["PodReadyToStartContainers", "Initialized", "ContainersReady"];
@@ -90,6 +91,8 @@ fn strip_container_status(status: &mut ContainerStatus) {
     }
     status.image = String::new();
     status.image_id = String::new();
+    // They name the volume with the token, which is different in each pod.
+    status.volume_mounts = None;
     if let Some(state) = &mut status.state {
         state.running = None;
         state.waiting.take_if(|waiting| !waiting.reason.as_deref().is_some_and(is_start_failure));
@@ -165,7 +168,8 @@ mod tests {
         let status = serde_json::json!({
             "conditions": [{"type": "Initialized", "status": "True"}, {"type": "Ready", "status": "True"}],
             "containerStatuses": [{"name": "c", "containerID": "x", "image": "i", "imageID": "i", "ready": true,
-                "restartCount": 7, "state": {"running": {}}, "resources": {"limits": {"cpu": "1"}}}]});
+                "restartCount": 7, "state": {"running": {}}, "resources": {"limits": {"cpu": "1"}},
+                "volumeMounts": [{"name": "token", "mountPath": "/token"}]}]});
         let claim = serde_json::json!({"name": "data", "persistentVolumeClaim": {"claimName": "data"}});
         let host = serde_json::json!({"name": "host", "hostPath": {"path": "/"}});
         let volumes = serde_json::json!([{"name": "token", "projected": {}}, claim, host]);

@@ -4,7 +4,6 @@ use std::convert::Infallible;
 
 use futures::StreamExt;
 use http_body_util::{BodyExt, Full, StreamBody};
-use k8s_openapi::api::core::v1::Pod;
 
 use super::*;
 use crate::ResponseBody;

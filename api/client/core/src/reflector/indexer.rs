@@ -146,6 +146,13 @@ impl<T: CacheObject> Indexer<T> {
         key
     }
 
+    /// Returns up to `count` objects before a key, and up to `count + 1` from that key on.
+    pub(crate) fn around(&self, key: &ObjectKey, count: usize) -> impl Iterator<Item = &Arc<T>> {
+        let before = self.objects.range(..key.clone()).rev().take(count);
+        let after = self.objects.range(key.clone()..).take(count + 1);
+        before.chain(after).map(|(_, object)| object)
+    }
+
     /// Inserts an object, and returns the one that it replaces.
     pub fn insert(&mut self, key: ObjectKey, object: Arc<T>) -> Option<Arc<T>> {
         let old = self.objects.insert(key.clone(), Arc::clone(&object));
