@@ -8,6 +8,7 @@ use api_typed::condition::{Condition as _, HasConditions as _};
 use api_typed::object::Object;
 use client::core::clock::MonotonicTime;
 use client::core::event_correlator::{EventInfo, EventType};
+use client::core::packed_pod::PackedPod;
 use client::core::reflector::CacheChange;
 use client::core::writes::{PatchType, Precondition};
 use client::event_recorder::EventRecorder;
@@ -39,6 +40,9 @@ use crate::{Config, Error};
 /// Number of decisions between two checks for new events.
 const MAX_BATCH: usize = 64;
 
+/// Number of pod changes after which other tasks get the thread. At the start, there is a change for each pod.
+const MAX_CHANGES_WITHOUT_YIELD: usize = 1024;
+
 /// Maximum number of concurrent status updates.
 const MAX_CONCURRENT_STATUS_UPDATES: usize = 16;
 
@@ -47,9 +51,9 @@ const MAX_CONFLICT_RETRIES: usize = 5;
 
 /// Informers of the scheduler.
 pub(crate) struct WatchSources {
-    pub(crate) pods: SharedInformer<Pod>,
+    pub(crate) pods: SharedInformer<PackedPod>,
     pub(crate) budgets: SharedInformer<PodDisruptionBudget>,
-    pub(crate) pod_changes: ChangeStream<Pod>,
+    pub(crate) pod_changes: ChangeStream<PackedPod>,
     pub(crate) node_changes: ChangeStream<Node>,
     pub(crate) namespace_changes: ChangeStream<Namespace>,
     pub(crate) storage_changes: StorageChanges,
@@ -126,7 +130,7 @@ impl Scheduler {
         shutdown: &CancellationToken,
     ) -> Result<(), Error> {
         while !shutdown.is_cancelled() {
-            self.process_pending_events(&mut sources);
+            self.process_pending_events(&mut sources).await;
             let now = clock::monotonic_now();
             let rebalancing = self.rebalancing.as_mut().filter(|it| it.poll_timeout() <= now);
             let has_pods = self.queue.has_ready() || self.queue.poll_timeout().is_some_and(|at| at <= now);
@@ -179,7 +183,7 @@ impl Scheduler {
         self.queue.has_ready() && self.in_flight < self.max_in_flight
     }
 
-    fn process_pending_events(&mut self, sources: &mut WatchSources) {
+    async fn process_pending_events(&mut self, sources: &mut WatchSources) {
         while let Some(change) = sources.node_changes.try_next() {
             self.node(change);
         }
@@ -193,8 +197,13 @@ impl Scheduler {
             let event = self.cluster.apply_devices(&change);
             self.requeue_for_devices(&event);
         }
+        let mut count = 0_usize;
         while let Some(change) = sources.pod_changes.try_next() {
             self.pod(change);
+            count += 1;
+            if count.is_multiple_of(MAX_CHANGES_WITHOUT_YIELD) {
+                tokio::task::yield_now().await;
+            }
         }
         while let Ok(outcome) = self.binding_results.try_recv() {
             self.on_binding_finished(outcome);
@@ -253,18 +262,18 @@ impl Scheduler {
         self.queue.move_to_active_or_backoff(changes, clock::monotonic_now(), |_, _| true);
     }
 
-    fn pod(&mut self, change: CacheChange<Pod>) {
+    fn pod(&mut self, change: CacheChange<PackedPod>) {
         let now = clock::monotonic_now();
         let (changes, node) = match change {
             CacheChange::Synced | CacheChange::Relisted { .. } => return,
             CacheChange::Deleted { last } => {
                 let key = last.key();
-                self.queue.remove(&key);
-                let node = self.cluster.node_of(&key).cloned();
-                (self.cluster.remove_pod(&key), node)
+                self.queue.remove(key);
+                let node = self.cluster.node_of(key).cloned();
+                (self.cluster.remove_pod(key), node)
             }
             CacheChange::Applied { new, .. } => {
-                let info = self.cluster.pod_info(&new);
+                let info = self.cluster.pod_info(&new.unpack());
                 let is_pending = info.node.is_none() && !info.terminating && !info.finished;
                 if is_pending && info.scheduler == self.name {
                     if info.may_use_claims() {
@@ -470,14 +479,15 @@ impl Scheduler {
     }
 
     /// Reports why a pod is unschedulable: with an event and the PodScheduled condition.
-    fn report_unschedulable(&self, pod: &Arc<PodInfo>, message: String, pods: &SharedInformer<Pod>) {
+    fn report_unschedulable(&self, pod: &Arc<PodInfo>, message: String, pods: &SharedInformer<PackedPod>) {
         let nominated = self.cluster.nominated_node(&pod.key).cloned();
         self.record_event(pod, EventType::Warning, "FailedScheduling", "Scheduling", message.clone());
         let Some(current) = pods.find(&pod.key) else { return };
         let (client, permits) = (self.client.clone(), Arc::clone(&self.status_updates));
         spawn_in_span(async move {
             let Ok(_permit) = permits.acquire().await else { return };
-            let result = write_condition(&client, current, &message, nominated.as_deref()).await;
+            let result =
+                write_condition(&client, Arc::new(current.unpack()), &message, nominated.as_deref()).await;
             if let Err(error) = result
                 && !error.is_not_found()
             {

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use client::event_recorder::EventRecorder;
 use client::{Client, InformerFactory, ListScope};
-use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
+use k8s_openapi::api::core::v1::{Namespace, Node};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use tokio_util::sync::CancellationToken;
 
@@ -65,7 +65,7 @@ pub async fn run(
     informers: InformerFactory,
     shutdown: CancellationToken,
 ) -> Result<(), Error> {
-    let pods = informers.get::<Pod>(ListScope::all());
+    let pods = informers.packed_pods();
     let nodes = informers.get::<Node>(ListScope::all());
     let namespaces = informers.get::<Namespace>(ListScope::all());
     let budgets = informers.get::<PodDisruptionBudget>(ListScope::all());

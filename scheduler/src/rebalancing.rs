@@ -6,6 +6,7 @@ use std::time::Duration;
 use api_typed::object::Object as _;
 use client::core::clock::MonotonicTime;
 use client::core::event_correlator::{EventInfo, EventType};
+use client::core::packed_pod::PackedPod;
 use client::core::writes::{PatchType, Precondition};
 use client::event_recorder::EventRecorder;
 use client::params::{DeleteOptions, Patch};
@@ -28,7 +29,7 @@ pub(crate) struct Rebalancing {
     core: Rebalancer,
     client: Client,
     recorder: EventRecorder,
-    pods: SharedInformer<Pod>,
+    pods: SharedInformer<PackedPod>,
     replica_sets: SharedInformer<ReplicaSet>,
     budgets: SharedInformer<PodDisruptionBudget>,
     pod_metrics: JoinSet<Value>,
@@ -49,7 +50,7 @@ impl Rebalancing {
             core: Rebalancer::new(name),
             client,
             recorder,
-            pods: informers.get(ListScope::all()),
+            pods: informers.packed_pods(),
             replica_sets: informers.get(ListScope::all()),
             budgets: informers.get(ListScope::all()),
             pod_metrics: JoinSet::new(),
@@ -69,7 +70,7 @@ impl Rebalancing {
         if let Some(list) = self.pod_metrics.try_join_next() {
             self.core.set_pod_usage(&list.unwrap_or_default(), now.moment);
         }
-        let pods: Vec<_> = self.pods.store().iter().cloned().collect();
+        let pods = || self.pods.store().iter().cloned().collect::<Vec<_>>();
         let replica_sets: Vec<_> = self.replica_sets.store().iter().cloned().collect();
         let budgets: Vec<_> = self.budgets.store().iter().cloned().collect();
         let input = RebalancerInput { pods: &pods, replica_sets: &replica_sets, budgets: &budgets, now };

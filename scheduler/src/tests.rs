@@ -119,7 +119,7 @@ async fn binds_pod_after_node_grows() {
     let client = server.client();
     let informers = InformerFactory::new(client.clone());
     let shutdown = CancellationToken::new();
-    let running = tokio::spawn(run(Config::default(), client, informers, shutdown.clone()));
+    let running = tokio::spawn(run(Config::default(), client, informers.clone(), shutdown.clone()));
     let mut recorded: BTreeMap<String, String> = BTreeMap::new();
     let deadline = Duration::from_secs(30);
     while recorded.len() < 4 {
@@ -139,6 +139,9 @@ async fn binds_pod_after_node_grows() {
             record_write(&mut recorded, &path, &body);
         }
     }
+    // An informer that is started only now cannot be synced.
+    assert!(informers.packed_pods().is_synced());
+    assert!(!informers.get::<Pod>(client::ListScope::all()).is_synced(), "the pods are cached twice");
     shutdown.cancel();
     running.await.expect("no panic").expect("a clean end");
 }

@@ -18,7 +18,7 @@ use self::volume_waits::VolumeWaits;
 pub use self::volume_waits::{VolumePatch, VolumeWaitError, VolumeWaitResult};
 use crate::cluster::{ClusterState, NodeEvent};
 use crate::diagnosis::ClusterEvents;
-use crate::equivalence::EquivalenceClasses;
+use crate::interning::SharedParts;
 use crate::node::NodeInfo;
 use crate::plugins;
 use crate::pod::PodInfo;
@@ -34,7 +34,7 @@ pub struct SchedulerCache {
     pub(crate) replacement_target: Option<(Arc<PodInfo>, Arc<str>)>,
     pub(crate) node_fits: EquivalenceCache,
     volume_waits: VolumeWaits,
-    equivalence_classes: EquivalenceClasses,
+    shared_parts: SharedParts,
 }
 
 /// Node that is reserved for a pending pod, while the pods that it has preempted terminate.
@@ -107,10 +107,10 @@ impl SchedulerCache {
         self.cluster.remove_namespace(name);
     }
 
-    /// Converts a pod to its [`PodInfo`]. Pods of the same equivalence class share its memory.
+    /// Converts a pod to its [`PodInfo`]. Pods of the same workload share most of its memory.
     pub fn pod_info(&mut self, pod: &Pod) -> Arc<PodInfo> {
         let mut info = PodInfo::read(pod);
-        info.equivalence_class = self.equivalence_classes.intern(info.equivalence_class);
+        self.shared_parts.share(&mut info);
         Arc::new(info)
     }
 

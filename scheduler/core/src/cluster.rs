@@ -1,6 +1,8 @@
 //! What the plugins see of the cluster: nodes, the pods on them, including assumed pods, and storage.
 
 mod pod_counts;
+mod pod_groups;
+mod selector_index;
 mod storage;
 mod topology;
 mod usage;
@@ -43,7 +45,7 @@ pub(crate) struct ClusterState {
     pub(crate) storage: StorageCache,
     pub(crate) devices: DeviceCache,
     usage_deadlines: UsageDeadlines,
-    /// Incremented with each change of a node.
+    /// Incremented with each change of a node that can affect cached results of plugins.
     pub(crate) version: u64,
 }
 
@@ -53,7 +55,7 @@ pub(crate) struct NodeState {
     /// Whether the node exists.
     pub(crate) live: bool,
     pub(crate) info: NodeInfo,
-    /// Cache version at the last change of `info`.
+    /// Cache version at the last change of its labels, its taints or its cordon.
     pub(crate) version: u64,
     /// Sum of the pods' requests.
     pub(crate) used: Resources,
@@ -82,12 +84,8 @@ pub(crate) struct PlacedPod {
 /// Images on the nodes, for the ImageLocality score.
 #[derive(Debug, Default)]
 pub(crate) struct ImageStates {
-    /// Size and number of nodes by image name.
-    pub(crate) known: BTreeMap<String, (i64, i64)>,
-    /// Number of all nodes.
-    pub(crate) nodes: i64,
-    /// Incremented with each change of an image.
-    pub(crate) version: u64,
+    /// Size of each image by its name, and by the indexes of the nodes that have it.
+    pub(crate) sizes: BTreeMap<String, BTreeMap<usize, i64>>,
 }
 
 /// Effect of a node change on unschedulable pods.
@@ -114,17 +112,16 @@ impl ClusterState {
         };
         let changes = changes(old, &info);
         if old.images != info.images {
-            let old = old.images.clone();
-            self.images.change(&old, &info.images);
+            self.images.change(index, &old.images, &info.images);
         }
-        if labels_changed(self.slots.get(index), &info) {
+        if old.labels != info.labels {
             self.topologies.set(index, Some(&info.labels));
         }
-        self.version += 1;
-        if let Some(slot) = self.slots.get_mut(index) {
-            slot.info = info;
-            slot.version = self.version;
+        if (&old.labels, &old.taints, old.unschedulable) != (&info.labels, &info.taints, info.unschedulable) {
+            self.version += 1;
+            self.slots[index].version = self.version;
         }
+        self.slots[index].info = info;
         NodeEvent { node: name, changes }
     }
 
@@ -133,18 +130,16 @@ impl ClusterState {
         let Some((name, index)) = self.names.remove_entry(name) else {
             return NodeEvent { node: Arc::from(name), changes: ClusterEvents::none() };
         };
-        let orphaned: Vec<ObjectKey> =
-            self.pods.iter().filter(|(_, pod)| pod.slot == Some(index)).map(|(key, _)| key.clone()).collect();
+        let orphaned: Vec<ObjectKey> = self.slots[index].pods.iter().map(|pod| pod.key.clone()).collect();
         for key in &orphaned {
             self.detach(key);
         }
         self.pods_without_node.entry(Arc::clone(&name)).or_default().extend(orphaned);
         if let Some(slot) = self.slots.get_mut(index) {
             let old = std::mem::take(slot);
-            self.images.change(&old.info.images, &BTreeMap::new());
+            self.images.change(index, &old.info.images, &BTreeMap::new());
         }
         self.topologies.set(index, None);
-        self.images.nodes -= 1;
         self.free.push(index);
         NodeEvent { node: name, changes: ClusterEvents::NODE_REMOVED }
     }
@@ -171,8 +166,7 @@ impl ClusterState {
             self.slots.len() - 1
         });
         self.version += 1;
-        self.images.change(&BTreeMap::new(), &info.images);
-        self.images.nodes += 1;
+        self.images.change(index, &BTreeMap::new(), &info.images);
         self.topologies.set(index, Some(&info.labels));
         let name = Arc::clone(&info.name);
         self.names.insert(Arc::clone(&name), index);
@@ -250,17 +244,13 @@ impl ClusterState {
 
     /// Counts the pods per node that match a selector, from now on.
     pub(crate) fn count_pods(&mut self, pods: &Arc<PodSelector>) {
-        self.counts.ensure(pods, &self.pods, &self.namespaces);
+        self.counts.ensure(pods, &self.namespaces);
     }
 
     /// Numbers the domains of a topology, from now on.
     pub(crate) fn number_domains(&mut self, topology: &Arc<str>) {
         self.topologies.ensure(topology, &self.slots);
     }
-}
-
-fn labels_changed(slot: Option<&NodeState>, new: &NodeInfo) -> bool {
-    slot.is_some_and(|slot| slot.info.labels != new.labels)
 }
 
 fn changes(old: &NodeInfo, new: &NodeInfo) -> ClusterEvents {
@@ -302,22 +292,17 @@ impl NodeState {
 // === impl ImageStates ===
 
 impl ImageStates {
-    fn change(&mut self, old: &BTreeMap<String, i64>, new: &BTreeMap<String, i64>) {
-        if old.is_empty() && new.is_empty() {
-            return;
-        }
-        self.version += 1;
-        for (name, size) in new.iter().filter(|(name, _)| !old.contains_key(*name)) {
-            let known = self.known.entry(name.clone()).or_insert((*size, 0));
-            known.0 = *size;
-            known.1 += 1;
+    fn change(&mut self, index: usize, old: &BTreeMap<String, i64>, new: &BTreeMap<String, i64>) {
+        for (name, size) in new.iter().filter(|(name, size)| old.get(*name) != Some(*size)) {
+            self.sizes.entry(name.clone()).or_default().insert(index, *size);
         }
         for name in old.keys().filter(|name| !new.contains_key(*name)) {
-            if let Some(known) = self.known.get_mut(name) {
-                known.1 -= 1;
-                if known.1 <= 0 {
-                    self.known.remove(name);
-                }
+            if self
+                .sizes
+                .get_mut(name)
+                .is_some_and(|nodes| nodes.remove(&index).is_some() && nodes.is_empty())
+            {
+                self.sizes.remove(name);
             }
         }
     }

@@ -19,7 +19,7 @@ pub mod selector;
 
 mod cluster;
 mod devices;
-mod equivalence;
+mod interning;
 mod plugins;
 mod schedule;
 mod score;

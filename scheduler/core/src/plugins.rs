@@ -5,7 +5,7 @@
 
 use std::fmt::Debug;
 
-use crate::cluster::{ClusterState, ImageStates, NodeState};
+use crate::cluster::{ClusterState, NodeState};
 use crate::diagnosis::Reason;
 use crate::node::NodeInfo;
 use crate::pod::{EquivalenceClass, PodInfo};
@@ -14,13 +14,14 @@ use crate::pod::{EquivalenceClass, PodInfo};
 pub(crate) trait Plugin {
     /// Weight of the scores.
     const WEIGHT: i64 = 1;
-    /// Results that depend only on a node and a pod's equivalence class. They are cached until the node changes.
+    /// Cached results. They may depend only on the name, labels, taints and cordon of a node, and on what
+    /// [`EquivalenceClass::node_rules_id`] contains.
     type Cached: Clone + Debug + Default;
     /// Data for one decision. The default stands for a pod without constraints relative to other pods.
     type State<'a>: Default;
 
     /// Computes the cached results, and the reason why pods of this class never fit on the node.
-    fn evaluate(_: &EquivalenceClass, _: &NodeInfo, _: &ImageStates) -> (Self::Cached, Option<Reason>) {
+    fn evaluate(_: &EquivalenceClass, _: &NodeInfo) -> (Self::Cached, Option<Reason>) {
         (Self::Cached::default(), None)
     }
 
@@ -96,11 +97,11 @@ macro_rules! plugins {
 
         impl NodeFit {
             /// Computes the results for a node. The first plugin that rejects it gives the reason.
-            pub(crate) fn of(class: &EquivalenceClass, node: &NodeInfo, images: &ImageStates) -> Self {
+            pub(crate) fn of(class: &EquivalenceClass, node: &NodeInfo) -> Self {
                 let mut reason = None;
                 let cached = CachedResults {
                     $($module: {
-                        let (cached, rejection) = $module::$plugin::evaluate(class, node, images);
+                        let (cached, rejection) = $module::$plugin::evaluate(class, node);
                         reason = reason.or(rejection);
                         cached
                     },)+
@@ -148,10 +149,10 @@ macro_rules! plugins {
 
             /// Returns the reasons of all plugins that reject a node.
             pub(crate) fn all_reasons(&self, cycle: &SchedulingCycle<'_>, node: &Candidate<'_>) -> Vec<Reason> {
-                let (class, images) = (&cycle.pod.equivalence_class, &cycle.cluster.images);
+                let class = &cycle.pod.equivalence_class;
                 let mut reasons: Vec<Reason> = Vec::new();
                 $(
-                    reasons.extend($module::$plugin::evaluate(class, &node.node.info, images).1);
+                    reasons.extend($module::$plugin::evaluate(class, &node.node.info).1);
                     $module::$plugin::filter(&self.$module, cycle.pod, node, &mut |reason: &Reason| {
                         reasons.push(reason.clone());
                     });

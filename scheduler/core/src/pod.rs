@@ -32,7 +32,7 @@ pub struct PodInfo {
     /// `metadata.generation`, for the conditions that the scheduler sets.
     pub generation: Option<i64>,
     /// Labels.
-    pub labels: Labels,
+    pub labels: Arc<Labels>,
     /// Priority; higher values are scheduled first.
     pub priority: i32,
     /// Whether the pod may preempt pods of lower priority (`preemptionPolicy`).
@@ -98,6 +98,8 @@ pub struct DeviceClaimUse {
 pub struct EquivalenceClass {
     /// Canonical text of the class.
     pub id: Arc<str>,
+    /// Canonical text of the node selector, the node affinity and the tolerations. Most workloads have the same one.
+    pub node_rules_id: Arc<str>,
     /// Node selector and required node affinity.
     pub required: RequiredNodeAffinity,
     /// Preferred node affinity terms with their weights.
@@ -147,13 +149,18 @@ impl PodInfo {
             equivalence_class: Arc::new(EquivalenceClass::read(spec)),
             affinity: PodAffinity::read(spec, Object::namespace(pod), &labels),
             spread: SpreadConstraint::read_all(spec, &pod.metadata, &labels),
-            labels,
+            labels: Arc::new(labels),
         }
     }
 
     /// Returns whether the pod has ResourceClaims, or may get one for its extended resources.
     pub fn may_use_claims(&self) -> bool {
         !self.device_claims.is_empty() || !self.extended_requests.is_empty()
+    }
+
+    /// Returns whether the pod has a preferred pod affinity or anti-affinity, or a preferred spread constraint of its own.
+    pub(crate) fn prefers_domains(&self) -> bool {
+        !self.affinity.preferred.is_empty() || self.spread.iter().any(|it| !it.required && !it.is_default)
     }
 
     /// Returns whether the pod uses resources of a node.
@@ -192,10 +199,11 @@ impl EquivalenceClass {
         let required = component::required_node_affinity(spec);
         let tolerations = spec.tolerations.clone().unwrap_or_default();
         // Serializing derived types cannot fail.
-        let id = serde_json::to_string(&(&required.node_selector, affinity, &tolerations, &images))
-            .unwrap_or_default();
+        let rules =
+            serde_json::to_string(&(&required.node_selector, affinity, &tolerations)).unwrap_or_default();
         Self {
-            id: Arc::from(id),
+            id: Arc::from(format!("{rules}{images:?}")),
+            node_rules_id: Arc::from(rules),
             required,
             preferred: preferred
                 .into_iter()

@@ -68,12 +68,12 @@ impl SchedulerCache {
         if let Some(nomination) = self.nominations.get_mut(&pod.key) {
             nomination.node = None;
         }
+        if self.cluster.counts.lowest_priority().is_none_or(|lowest| lowest >= pod.priority) {
+            return Err(NoPreemption::NoVictims);
+        }
         let has_victims =
             |index: &usize| self.cluster.slots[*index].pods.iter().any(|it| it.priority < pod.priority);
         let nodes: Vec<usize> = self.cluster.names.values().copied().filter(has_victims).collect();
-        if nodes.is_empty() {
-            return Err(NoPreemption::NoVictims);
-        }
         if !pod.may_preempt {
             return Err(NoPreemption::Never);
         }
@@ -203,7 +203,7 @@ impl<'a> Budget<'a> {
     fn counts(&self, pod: &PodInfo) -> bool {
         !pod.terminating
             && *pod.key.namespace == *self.object.namespace()
-            && self.selector.matches(&pod.labels)
+            && self.selector.matches(&*pod.labels)
     }
 
     fn disruptions_allowed(&self) -> usize {

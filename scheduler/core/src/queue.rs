@@ -27,6 +27,8 @@ pub struct SchedulingQueue {
     active: BTreeSet<(Reverse<i32>, u64, ObjectKey)>,
     backoff: BTreeSet<(MonotonicTime, ObjectKey)>,
     unschedulable: BTreeSet<(MonotonicTime, ObjectKey)>,
+    /// Superset of the changes that unschedulable pods wait for. Other changes need not look at each pod.
+    awaited: ClusterEvents,
     /// Number of pods in the state `Gated`.
     gated: usize,
     sequence: u64,
@@ -152,6 +154,7 @@ impl SchedulingQueue {
     ) {
         if let Some(entry) = self.in_flight(key, uid) {
             entry.fail(resolved_by, now);
+            self.awaited = self.awaited.with(resolved_by);
             self.move_to(key, QueueState::Unschedulable(now));
         }
     }
@@ -179,21 +182,23 @@ impl SchedulingQueue {
         now: MonotonicTime,
         mut hint: impl FnMut(&PodInfo, ClusterEvents) -> bool,
     ) {
-        if changes.is_empty() || self.unschedulable.is_empty() {
+        if !self.awaited.intersects(changes) {
             return;
         }
+        self.awaited = ClusterEvents::none();
         let mut requeued = Vec::new();
         for (_, key) in &self.unschedulable {
-            let Some(entry) = self.entries.get_mut(key).filter(|entry| entry.resolved_by.intersects(changes))
-            else {
-                continue;
-            };
-            match entry.resolved_by.intersects(ClusterEvents::FIRST_NODE)
-                || hint(&entry.pod, entry.resolved_by)
-            {
-                true => requeued.push(key.clone()),
-                false => entry.resolved_by = entry.resolved_by.with(ClusterEvents::SINGLE_NODE),
+            let Some(entry) = self.entries.get_mut(key) else { continue };
+            if entry.resolved_by.intersects(changes) {
+                if entry.resolved_by.intersects(ClusterEvents::FIRST_NODE)
+                    || hint(&entry.pod, entry.resolved_by)
+                {
+                    requeued.push(key.clone());
+                    continue;
+                }
+                entry.resolved_by = entry.resolved_by.with(ClusterEvents::SINGLE_NODE);
             }
+            self.awaited = self.awaited.with(entry.resolved_by);
         }
         for key in requeued {
             self.requeue(&key, now);

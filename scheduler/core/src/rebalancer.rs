@@ -9,7 +9,7 @@ mod node_history;
 mod search;
 mod workloads;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +18,7 @@ use api::quantity::Quantity;
 use api_typed::heartbeat::NodeUsage;
 use api_typed::object::{Object as _, ObjectKey};
 use client_core::clock::{ClockReading, MonotonicTime};
+use client_core::packed_pod::PackedPod;
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
@@ -53,8 +54,8 @@ pub struct Rebalancer {
 
 /// Objects of the cluster, and the time.
 pub struct RebalancerInput<'a> {
-    /// All pods.
-    pub pods: &'a [Arc<Pod>],
+    /// Returns all pods. This is expensive, and only needed for a search or a move.
+    pub pods: &'a dyn Fn() -> Vec<Arc<PackedPod>>,
     /// All ReplicaSets.
     pub replica_sets: &'a [Arc<ReplicaSet>],
     /// All PodDisruptionBudgets.
@@ -129,7 +130,11 @@ impl Rebalancer {
         let is_search_due = now >= self.next_search && self.nodes.has_reason_to_move(now);
         let mut actions = Vec::new();
         if is_search_due || self.moves.in_progress().next().is_some() {
-            let workloads = workloads::group(input);
+            let moving = self.moves.in_progress().map(|it| it.set.as_str()).collect();
+            let nodes =
+                cache.cluster.slots.iter().filter(|node| self.nodes.is_overloaded(&node.info.name, now));
+            let overloaded: BTreeSet<_> = nodes.flat_map(|node| &node.pods).map(|pod| &pod.key).collect();
+            let workloads = workloads::select(input, &moving, is_search_due.then_some(&overloaded), rng);
             let before = self.moves.in_progress().count();
             actions = self.moves.advance(&workloads, &self.nodes, input.now);
             if self.moves.in_progress().count() < before {

@@ -16,7 +16,12 @@ use crate::score;
 /// The search for nodes ends when this many were checked and [`MIN_FEASIBLE_NODES`] of them fit. This keeps decisions
 /// fast in large clusters, like `percentageOfNodesToScore` of kube-scheduler.
 /// <https://kubernetes.io/docs/concepts/scheduling-eviction/scheduler-perf-tuning/>
-const MIN_NODES_TO_CHECK: usize = 750;
+const MIN_NODES_TO_CHECK: usize = 200;
+/// Replaces [`MIN_NODES_TO_CHECK`] for a pod with preferences, which only a few nodes may satisfy.
+const MIN_NODES_TO_CHECK_WITH_PREFERENCES: usize = 750;
+/// Distances between the indexes of checked nodes. The nodes of a pool or zone join together and have adjacent indexes,
+/// so a search must not stay among them. A prime that does not divide the number of nodes reaches each of them once.
+const STRIDES: [usize; 3] = [101, 103, 107];
 /// Number of nodes that fit which is enough to choose from. The same as in kube-scheduler.
 const MIN_FEASIBLE_NODES: usize = 100;
 
@@ -37,6 +42,10 @@ pub enum ScheduleResult {
 impl SchedulerCache {
     /// Selects a node for a pod. Changes only cached results; call [`SchedulerCache::assume`] to apply the decision.
     pub fn schedule(&mut self, pod: &PodInfo, rng: &mut impl Rng) -> (ScheduleResult, Diagnosis) {
+        if let Some(node) = self.only_node_if_it_fits(pod) {
+            let diagnosis = Diagnosis { nodes: self.node_count(), feasible: 1, ..Diagnosis::default() };
+            return (ScheduleResult::Bind { node }, diagnosis);
+        }
         self.prepare(pod);
         let pod_reason = plugins::check_pod(&self.cluster, pod);
         let mut diagnosis = Diagnosis { nodes: self.node_count(), pod_reason, ..Diagnosis::default() };
@@ -52,7 +61,7 @@ impl SchedulerCache {
         let nominated = self.nominated_node(&pod.key).or(target.as_ref().map(|(_, node)| node));
         let nominated = nominated.and_then(|name| self.cluster.names.get(name)).copied();
         let first = match nominated {
-            _ if cycle.nodes.len() <= MIN_NODES_TO_CHECK => 0,
+            _ if cycle.nodes.len() <= min_nodes_to_check(pod) => 0,
             Some(index) => index,
             None => rng.random_range(0..cycle.nodes.len()),
         };
@@ -71,6 +80,24 @@ impl SchedulerCache {
             Some(chosen) => (ScheduleResult::Bind { node: Arc::clone(&chosen.node.info.name) }, diagnosis),
             None => (ScheduleResult::Unschedulable, diagnosis),
         }
+    }
+
+    /// Returns the node of a pod that can run on only one, without looking at other nodes. `None` if the pod does not fit
+    /// there, or if spread constraints or nominated pods must be considered.
+    fn only_node_if_it_fits(&mut self, pod: &PodInfo) -> Option<Arc<str>> {
+        let index = *self.cluster.names.get(pod.equivalence_class.required.only_node()?)?;
+        if !pod.spread.is_empty() || self.nominated_pods(pod).any(|(node, _)| node == index) {
+            return None;
+        }
+        plugins::request_counts(&mut self.cluster, pod);
+        let cycle = SchedulingCycle { node_fits: &[], ..self.cycle(pod) };
+        let node = &cycle.nodes[index];
+        let fit = NodeFit::of(&pod.equivalence_class, &node.info);
+        let candidate = Candidate { index, node, cached: &fit.cached };
+        let fits = fit.reason.is_none()
+            && plugins::check_pod(&self.cluster, pod).is_none()
+            && PluginStates::pre_filter(&cycle).filter(pod, &candidate, |_| {});
+        fits.then(|| Arc::clone(&node.info.name))
     }
 
     /// Returns the reasons of all plugins against each node, by its name. The pod fits on the nodes without any.
@@ -226,13 +253,21 @@ impl SchedulerCache {
         }
         let node = self.cluster.names.get(node).and_then(|index| self.cluster.slots.get(*index));
         node.is_some_and(|node| {
-            let fit = NodeFit::of(&pod.equivalence_class, &node.info, &self.cluster.images);
+            let fit = NodeFit::of(&pod.equivalence_class, &node.info);
             let candidate = Candidate { index: 0, node, cached: &fit.cached };
             let has_victims =
                 || pod.may_preempt && node.pods.iter().any(|other| other.priority < pod.priority);
             let plugins = PluginStates::for_queueing_hint(&self.cluster);
             fit.reason.is_none() && (plugins.filter(pod, &candidate, |_| {}) || has_victims())
         })
+    }
+}
+
+fn min_nodes_to_check(pod: &PodInfo) -> usize {
+    if pod.prefers_domains() || !pod.equivalence_class.preferred.is_empty() {
+        MIN_NODES_TO_CHECK_WITH_PREFERENCES
+    } else {
+        MIN_NODES_TO_CHECK
     }
 }
 
@@ -245,10 +280,15 @@ fn find_feasible_nodes<'a>(
     reserved: &BTreeMap<usize, Vec<Reason>>,
     diagnosis: &mut Diagnosis,
 ) -> Vec<Candidate<'a>> {
-    let mut feasible = Vec::with_capacity(cycle.nodes.len().min(MIN_NODES_TO_CHECK));
-    let indexes = (first..cycle.nodes.len()).chain(0..first).filter(|index| cycle.nodes[*index].live);
+    let (count, min_checked) = (cycle.nodes.len(), min_nodes_to_check(cycle.pod));
+    let mut feasible = Vec::with_capacity(count.min(min_checked));
+    let stride =
+        STRIDES.into_iter().find(|it| count > min_checked && !count.is_multiple_of(*it)).unwrap_or(1);
+    let next = |index: &usize| Some((index + stride).checked_sub(count).unwrap_or(index + stride));
+    let indexes =
+        std::iter::successors(Some(first), next).take(count).filter(|index| cycle.nodes[*index].live);
     for (checked, index) in indexes.enumerate() {
-        if checked >= MIN_NODES_TO_CHECK && feasible.len() >= MIN_FEASIBLE_NODES {
+        if checked >= min_checked && feasible.len() >= MIN_FEASIBLE_NODES {
             break;
         }
         let fit = &cycle.node_fits[index];

@@ -54,6 +54,11 @@ impl NamespaceSelector {
         Self { named, selected: selected.map(|selector| label_selector(Some(selector))) }
     }
 
+    /// Returns the namespace, if only one can match.
+    fn single(&self) -> Option<&str> {
+        self.named.first().filter(|_| self.named.len() == 1 && self.selected.is_none()).map(String::as_str)
+    }
+
     fn contains(&self, namespace: &str, known: &BTreeMap<String, Labels>) -> bool {
         if self.named.contains(namespace) {
             return true;
@@ -96,6 +101,18 @@ impl PodSelector {
         self.conditions
             .iter()
             .all(|(namespaces, selector)| namespaces.contains(namespace, known) && selector.matches(labels))
+    }
+
+    /// Returns the namespace of all matching pods, if there can be only one.
+    pub(crate) fn only_namespace(&self) -> Option<&str> {
+        self.conditions.iter().find_map(|(namespaces, _)| namespaces.single())
+    }
+
+    /// Returns labels that each matching pod has, as namespace, key and value. There are none for several namespaces.
+    pub(crate) fn required_labels(&self) -> impl Iterator<Item = (&str, &str, &str)> {
+        let namespace = self.only_namespace();
+        let labels = self.conditions.iter().flat_map(|(_, selector)| selector.required_labels());
+        labels.filter_map(move |(key, value)| Some((namespace?, key, value)))
     }
 
     /// Returns whether the selector depends on namespace labels.

@@ -523,8 +523,43 @@ fn large_cluster_is_used_evenly() {
         let (ScheduleResult::Bind { node }, diagnosis) = cluster.schedule(&pod, &mut rng) else {
             panic!("pod {number} was not scheduled");
         };
-        assert!(diagnosis.feasible < 1000, "checked {} nodes", diagnosis.feasible);
+        assert!(diagnosis.feasible <= 200, "checked {} nodes", diagnosis.feasible);
         cluster.assume(&pod, &node);
         assert!(used.insert(node), "pod {number} shares a node");
     }
+}
+
+#[test]
+fn large_cluster_is_sampled_across_its_pools() {
+    let pool = |name: &str, count: usize, fields: &str| -> String {
+        (0..count).map(|number| format!("node {name}{number} {fields}\n")).collect()
+    };
+    let mut cluster = SchedulerCache::new();
+    for line in [pool("spot", 900, "taint=a:b:PreferNoSchedule"), pool("n", 110, "")].concat().lines() {
+        let words: Vec<&str> = line.split_whitespace().collect();
+        cluster.set_node(&serde_json::from_value(node(words[1], &fields(&words[2..]))).expect("a node"));
+    }
+    let (mut rng, pod) = (ChaCha8Rng::seed_from_u64(1), pod("p", &Map::new()));
+    for _ in 0..20 {
+        let (result, _) = cluster.schedule(&pod, &mut rng);
+        assert!(matches!(&result, ScheduleResult::Bind { node } if node.starts_with('n')), "{result:?}");
+    }
+}
+
+#[test]
+fn pod_of_a_daemon_set_is_checked_against_its_node_only() {
+    let term = json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": ["b"]}]});
+    let affinity = json!({"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [term]}}});
+    check(
+        &format!("node a\n node b\n pod p cpu=3 affinity={affinity}\n pod q cpu=3 affinity={affinity}"),
+        "p -> b
+         q: 0/2 nodes are available: 1 Insufficient cpu, 1 node(s) didn't match Pod's node affinity/selector.",
+    );
+    let mut cluster = SchedulerCache::new();
+    for name in ["a", "b"] {
+        cluster.set_node(&serde_json::from_value(node(name, &Map::new())).expect("a node"));
+    }
+    let pod = pod("p", &fields(&[&format!("affinity={affinity}")]));
+    let (_, diagnosis) = cluster.schedule(&pod, &mut ChaCha8Rng::seed_from_u64(1));
+    assert!(diagnosis.reasons.is_empty(), "{diagnosis:?}");
 }

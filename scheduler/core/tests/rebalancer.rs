@@ -149,7 +149,7 @@ impl Cluster {
             self.measure(now);
             let wall = api::time::parse("2026-01-01T00:00:00Z").expect("a time") + now;
             let input = RebalancerInput {
-                pods: &self.pods,
+                pods: &|| self.pods.iter().map(|pod| Arc::new(Pod::clone(pod).into())).collect(),
                 replica_sets: &self.sets,
                 budgets: &self.budgets,
                 now: ClockReading { moment: now, wall },

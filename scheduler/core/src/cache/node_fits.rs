@@ -11,7 +11,7 @@ use crate::pod::EquivalenceClass;
 /// Maximum number of cached classes. The least recently used one is dropped.
 const MAX_CLASSES: usize = 256;
 
-/// Cached results by equivalence class.
+/// Cached results by [`EquivalenceClass::node_rules_id`].
 #[derive(Debug, Default)]
 pub(crate) struct EquivalenceCache {
     classes: BTreeMap<Arc<str>, CachedClass>,
@@ -21,9 +21,8 @@ pub(crate) struct EquivalenceCache {
 #[derive(Debug, Default)]
 struct CachedClass {
     per_slot: Vec<NodeFit>,
-    /// Versions of nodes and images for which the results are valid.
+    /// Version of the nodes for which the results are valid.
     nodes: u64,
-    images: u64,
     used: u64,
 }
 
@@ -32,27 +31,23 @@ struct CachedClass {
 impl EquivalenceCache {
     /// Updates the results of a class.
     pub(super) fn refresh(&mut self, class: &EquivalenceClass, cluster: &ClusterState) {
-        let (slots, version, images) = (&cluster.slots, cluster.version, &cluster.images);
+        let (slots, version, id) = (&cluster.slots, cluster.version, &class.node_rules_id);
         self.clock += 1;
-        if !self.classes.contains_key(&class.id) && self.classes.len() >= MAX_CLASSES {
+        if !self.classes.contains_key(id) && self.classes.len() >= MAX_CLASSES {
             let oldest =
                 self.classes.iter().min_by_key(|(_, cached)| cached.used).map(|(id, _)| Arc::clone(id));
             oldest.and_then(|id| self.classes.remove(&id));
         }
-        let cached = self.classes.entry(Arc::clone(&class.id)).or_default();
+        let cached = self.classes.entry(Arc::clone(id)).or_default();
         cached.used = self.clock;
-        if cached.nodes == version && cached.images == images.version {
+        if cached.nodes == version {
             return;
         }
         cached.nodes = version;
-        if cached.images != images.version {
-            cached.images = images.version;
-            cached.per_slot.clear();
-        }
         cached.per_slot.resize_with(slots.len(), NodeFit::default);
         for (fit, slot) in cached.per_slot.iter_mut().zip(slots) {
             if slot.live && fit.version != slot.version {
-                *fit = NodeFit::of(class, &slot.info, images);
+                *fit = NodeFit::of(class, &slot.info);
                 fit.version = slot.version;
             }
         }
@@ -60,6 +55,6 @@ impl EquivalenceCache {
 
     /// Returns the results of a class, by node index.
     pub(crate) fn of(&self, class: &EquivalenceClass) -> &[NodeFit] {
-        self.classes.get(&class.id).map(|cached| cached.per_slot.as_slice()).unwrap_or_default()
+        self.classes.get(&class.node_rules_id).map(|cached| cached.per_slot.as_slice()).unwrap_or_default()
     }
 }

@@ -4,9 +4,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use api_typed::object::ObjectKey;
-
-use super::PlacedPod;
+use super::pod_groups::{NodeCounts, PodGroups};
+use super::selector_index::{Bucket, SelectorIndex};
 use crate::pod::PodInfo;
 use crate::selector::{AffinityTerm, Labels, PodSelector};
 
@@ -18,16 +17,25 @@ const MAX_SELECTORS: usize = 1024;
 pub(crate) struct PodCounts {
     /// Matching pods by selector id.
     matching: BTreeMap<Arc<str>, SelectorCount>,
-    /// Pods with affinity terms, by selector id, topology key and effect.
-    term_counts: BTreeMap<(Arc<str>, Arc<str>, TermEffect), TermCount>,
+    matching_index: SelectorIndex<Arc<str>>,
+    /// Pods with affinity terms.
+    term_counts: BTreeMap<TermId, TermCount>,
+    term_index: SelectorIndex<TermId>,
+    groups: PodGroups,
+    /// Number of pods by priority.
+    priorities: BTreeMap<i32, i32>,
     clock: u64,
 }
+
+/// Selector id, topology key and effect of an affinity term.
+type TermId = (Arc<str>, Arc<str>, TermEffect);
 
 /// Number of pods that match a selector.
 #[derive(Debug)]
 struct SelectorCount {
     pods: Arc<PodSelector>,
-    per_slot: Vec<i32>,
+    per_node: NodeCounts,
+    bucket: Bucket,
     /// Time of the last use, for the LRU eviction.
     used: u64,
 }
@@ -45,8 +53,8 @@ pub(crate) enum TermEffect {
 #[derive(Debug)]
 pub(crate) struct TermCount {
     pub(crate) term: AffinityTerm,
-    pub(crate) per_slot: Vec<i32>,
-    total: i64,
+    pub(crate) per_node: NodeCounts,
+    bucket: Bucket,
 }
 
 // === impl PodCounts ===
@@ -55,107 +63,96 @@ impl PodCounts {
     /// Counts a pod that was added to (`delta` 1) or removed from (-1) a node.
     pub(super) fn update(
         &mut self,
-        pod: &PodInfo,
+        pod: &Arc<PodInfo>,
         index: usize,
         delta: i32,
         namespaces: &BTreeMap<String, Labels>,
     ) {
-        for count in self.matching.values_mut() {
-            if count.matches(pod, namespaces) {
-                add(&mut count.per_slot, index, delta);
+        self.groups.update(pod, index, delta);
+        let with_priority = self.priorities.entry(pod.priority).or_default();
+        *with_priority += delta;
+        if *with_priority == 0 {
+            self.priorities.remove(&pod.priority);
+        }
+        for id in self.matching_index.candidates(pod) {
+            if let Some(count) = self.matching.get_mut(id).filter(|it| selects(&it.pods, pod, namespaces)) {
+                count.per_node.add(index, delta);
             }
         }
         let affinity = &pod.affinity;
-        if affinity.is_empty() {
-            return;
-        }
         let forbids = affinity.anti_affinity.iter().map(|term| (TermEffect::Forbids, term));
         // A required affinity also counts as a preference of weight 1 in the other direction.
         let requires = affinity.affinity.iter().map(|term| (TermEffect::Weighs(1), term));
         let weighs = affinity.preferred.iter().map(|(weight, term)| (TermEffect::Weighs(*weight), term));
         for (effect, term) in forbids.chain(requires).chain(weighs) {
             let id = (Arc::clone(&term.pods.id), Arc::clone(&term.topology), effect);
-            let term_counts = self.term_counts.entry(id.clone()).or_insert_with(|| TermCount {
+            let count = self.term_counts.entry(id.clone()).or_insert_with(|| TermCount {
                 term: term.clone(),
-                per_slot: Vec::new(),
-                total: 0,
+                per_node: NodeCounts::default(),
+                bucket: self.term_index.insert(&term.pods, id.clone()),
             });
-            add(&mut term_counts.per_slot, index, delta);
-            term_counts.total += i64::from(delta);
-            if term_counts.total == 0 {
+            count.per_node.add(index, delta);
+            if count.per_node.as_slice().is_empty() {
+                self.term_index.remove(count.bucket, &id);
                 self.term_counts.remove(&id);
             }
         }
     }
 
     /// Counts the pods that match a selector, unless they are already counted.
-    pub(super) fn ensure(
-        &mut self,
-        pods: &Arc<PodSelector>,
-        placed: &BTreeMap<ObjectKey, PlacedPod>,
-        namespaces: &BTreeMap<String, Labels>,
-    ) {
+    pub(super) fn ensure(&mut self, pods: &Arc<PodSelector>, namespaces: &BTreeMap<String, Labels>) {
         self.clock += 1;
         if let Some(count) = self.matching.get_mut(&pods.id) {
             count.used = self.clock;
             return;
         }
         if self.matching.len() >= MAX_SELECTORS {
-            let oldest =
-                self.matching.iter().min_by_key(|(_, count)| count.used).map(|(id, _)| Arc::clone(id));
-            oldest.and_then(|id| self.matching.remove(&id));
+            let oldest = self.matching.values().map(|count| count.used).min();
+            self.remove_selectors(|count| Some(count.used) == oldest);
         }
-        let mut count = SelectorCount { pods: Arc::clone(pods), per_slot: Vec::new(), used: self.clock };
-        for pod in placed.values() {
-            if let Some(index) = pod.slot
-                && count.matches(&pod.info, namespaces)
-            {
-                add(&mut count.per_slot, index, 1);
-            }
+        let mut per_node = NodeCounts::default();
+        let groups = self.groups.of(pods.only_namespace());
+        for (_, counts) in groups.filter(|(pod, _)| selects(pods, pod, namespaces)) {
+            counts.as_slice().iter().for_each(|(index, count)| per_node.add(*index, *count));
         }
+        let bucket = self.matching_index.insert(pods, Arc::clone(&pods.id));
+        let count = SelectorCount { pods: Arc::clone(pods), per_node, bucket, used: self.clock };
         self.matching.insert(Arc::clone(&pods.id), count);
     }
 
-    /// Returns the number of matching pods per node. Nodes beyond the end have none.
-    pub(crate) fn matching(&self, pods: &PodSelector) -> &[i32] {
-        self.matching.get(&pods.id).map(|count| count.per_slot.as_slice()).unwrap_or_default()
+    /// Returns the indexes of the nodes that have matching pods, with their numbers.
+    pub(crate) fn matching(&self, pods: &PodSelector) -> &[(usize, i32)] {
+        self.matching.get(&pods.id).map(|count| count.per_node.as_slice()).unwrap_or_default()
     }
 
-    /// Returns the affinity terms of placed pods.
-    pub(crate) fn term_counts(&self) -> impl Iterator<Item = (TermEffect, &TermCount)> {
-        self.term_counts.iter().map(|((_, _, effect), term_counts)| (*effect, term_counts))
+    /// Returns the affinity terms of placed pods that select a pod.
+    pub(crate) fn terms_selecting<'a>(
+        &'a self,
+        pod: &'a PodInfo,
+        namespaces: &'a BTreeMap<String, Labels>,
+    ) -> impl Iterator<Item = (TermEffect, &'a TermCount)> {
+        let counts = self.term_index.candidates(pod).filter_map(|id| Some((id.2, self.term_counts.get(id)?)));
+        counts.filter(|(_, count)| count.term.pods.matches(&pod.key.namespace, &pod.labels, namespaces))
     }
 
-    pub(crate) fn term_topologies(&self) -> Vec<Arc<str>> {
-        let mut keys: Vec<Arc<str>> = Vec::new();
-        for (_, topology, _) in self.term_counts.keys() {
-            if !keys.contains(topology) {
-                keys.push(Arc::clone(topology));
-            }
-        }
-        keys
+    /// Returns the lowest priority of all pods.
+    pub(crate) fn lowest_priority(&self) -> Option<i32> {
+        self.priorities.keys().next().copied()
     }
 
     /// Drops all counts that depend on namespace labels. They are counted again when needed.
     pub(super) fn clear_namespace_selectors(&mut self) {
-        self.matching.retain(|_, count| !count.pods.selects_namespaces());
+        self.remove_selectors(|count| count.pods.selects_namespaces());
+    }
+
+    fn remove_selectors(&mut self, is_removed: impl Fn(&SelectorCount) -> bool) {
+        for (id, count) in self.matching.extract_if(.., |_, count| is_removed(count)) {
+            self.matching_index.remove(count.bucket, &id);
+        }
     }
 }
 
-// === impl SelectorCount ===
-
-impl SelectorCount {
-    fn matches(&self, pod: &PodInfo, namespaces: &BTreeMap<String, Labels>) -> bool {
-        !(self.pods.exclude_terminating && pod.terminating)
-            && self.pods.matches(&pod.key.namespace, &pod.labels, namespaces)
-    }
-}
-
-fn add(per_slot: &mut Vec<i32>, index: usize, delta: i32) {
-    if per_slot.len() <= index {
-        per_slot.resize(index + 1, 0);
-    }
-    if let Some(count) = per_slot.get_mut(index) {
-        *count += delta;
-    }
+fn selects(selector: &PodSelector, pod: &PodInfo, namespaces: &BTreeMap<String, Labels>) -> bool {
+    !(selector.exclude_terminating && pod.terminating)
+        && selector.matches(&pod.key.namespace, &pod.labels, namespaces)
 }

@@ -61,27 +61,22 @@ impl TopologyDomains {
         self.by_slot.get(index).copied().unwrap_or(NO_DOMAIN)
     }
 
-    /// Returns the domains of all nodes, by index.
-    pub(crate) fn domains(&self) -> &[u32] {
-        &self.by_slot
-    }
-
     /// Returns the number of domains, including unused ones.
     pub(crate) fn size(&self) -> usize {
         self.values.len()
     }
 
     /// Sums counts per node to counts per domain.
-    pub(crate) fn sum(&self, per_slot: &[i32]) -> Vec<i64> {
+    pub(crate) fn sum(&self, per_node: &[(usize, i32)]) -> Vec<i64> {
         let mut sums = vec![0; self.size()];
-        self.add_to(&mut sums, per_slot, 1);
+        self.add_to(&mut sums, per_node, 1);
         sums
     }
 
     /// Adds counts per node, times a factor, to sums per domain.
-    pub(crate) fn add_to(&self, sums: &mut [i64], per_slot: &[i32], factor: i64) {
-        for (domain, count) in self.by_slot.iter().zip(per_slot) {
-            if let Some(sum) = domain_of(sums, *domain) {
+    pub(crate) fn add_to(&self, sums: &mut [i64], per_node: &[(usize, i32)], factor: i64) {
+        for (index, count) in per_node {
+            if let Some(sum) = domain_of(sums, self.domain(*index)) {
                 *sum += i64::from(*count) * factor;
             }
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::{Candidate, Plugin, SchedulingCycle};
-use crate::cluster::{NO_DOMAIN, ClusterState, TermEffect, TopologyDomains};
+use crate::cluster::{ClusterState, NO_DOMAIN, TermEffect, TopologyDomains};
 use crate::diagnosis::{ClusterEvents, Reason, Rule};
 use crate::pod::{PodAffinity, PodInfo};
 use crate::score::add_relative_to_range;
@@ -80,9 +80,9 @@ impl Plugin for InterPodAffinity {
         }
         affinity_all.iter().for_each(|all| cluster.count_pods(all));
         affinity.iter().for_each(|term| cluster.number_domains(&term.topology));
-        for topology in cluster.counts.term_topologies() {
-            cluster.number_domains(&topology);
-        }
+        let terms = cluster.counts.terms_selecting(pod, &cluster.namespaces);
+        let topologies: Vec<_> = terms.map(|(_, placed)| Arc::clone(&placed.term.topology)).collect();
+        topologies.iter().for_each(|topology| cluster.number_domains(topology));
     }
 
     fn pre_filter<'a>(cycle: &SchedulingCycle<'a>) -> AffinityState<'a> {
@@ -107,17 +107,12 @@ impl Plugin for InterPodAffinity {
                 add(&mut state.weights, term, topology, counts, *weight);
             }
         }
-        for (effect, placed) in cluster.counts.term_counts() {
-            let term = &placed.term;
-            if term.pods.matches(&pod.key.namespace, &pod.labels, &cluster.namespaces)
-                && let Some(topology) = cluster.topologies.get(&term.topology)
-            {
-                match effect {
-                    TermEffect::Weighs(weight) => {
-                        add(&mut state.weights, term, topology, &placed.per_slot, weight)
-                    }
-                    TermEffect::Forbids => add(&mut state.excluded, term, topology, &placed.per_slot, 1),
-                }
+        for (effect, placed) in cluster.counts.terms_selecting(pod, &cluster.namespaces) {
+            let (term, counts) = (&placed.term, placed.per_node.as_slice());
+            let Some(topology) = cluster.topologies.get(&term.topology) else { continue };
+            match effect {
+                TermEffect::Weighs(weight) => add(&mut state.weights, term, topology, counts, weight),
+                TermEffect::Forbids => add(&mut state.excluded, term, topology, counts, 1),
             }
         }
         state
@@ -161,7 +156,7 @@ fn add<'a>(
     to: &mut BTreeMap<&'a str, DomainSums<'a>>,
     term: &'a AffinityTerm,
     topology: &'a TopologyDomains,
-    per_slot: &[i32],
+    per_node: &[(usize, i32)],
     factor: i64,
 ) {
     let domains = to.entry(&term.topology).or_insert_with(|| DomainSums {
@@ -169,7 +164,7 @@ fn add<'a>(
         sums: vec![0; topology.size()],
         reason: EXISTING_ANTI_AFFINITY.violated_for(Arc::clone(&term.topology)),
     });
-    topology.add_to(&mut domains.sums, per_slot, factor);
+    topology.add_to(&mut domains.sums, per_node, factor);
 }
 
 // === impl DomainSums ===

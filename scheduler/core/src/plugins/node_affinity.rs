@@ -1,7 +1,6 @@
 //! NodeAffinity: selects nodes by label, with `nodeSelector` and `nodeAffinity`.
 
 use super::{Candidate, Plugin, SchedulingCycle};
-use crate::cluster::ImageStates;
 use crate::diagnosis::{ClusterEvents, Reason, Rule};
 use crate::node::NodeInfo;
 use crate::pod::EquivalenceClass;
@@ -31,7 +30,7 @@ impl Plugin for NodeAffinity {
     type Cached = NodeMatch;
     type State<'a> = ();
 
-    fn evaluate(class: &EquivalenceClass, node: &NodeInfo, _: &ImageStates) -> (NodeMatch, Option<Reason>) {
+    fn evaluate(class: &EquivalenceClass, node: &NodeInfo) -> (NodeMatch, Option<Reason>) {
         let is_selected = class.required.matches(&node.name, &node.labels);
         let preferred = class.preferred.iter().filter(|(_, term)| term.matches(&node.name, &node.labels));
         let found = NodeMatch { is_selected, preference: preferred.map(|(weight, _)| weight).sum() };

@@ -3,7 +3,6 @@
 use api::component::taints::{NO_SCHEDULE, Taint};
 
 use super::Plugin;
-use crate::cluster::ImageStates;
 use crate::diagnosis::{ClusterEvents, Reason, Rule};
 use crate::node::NodeInfo;
 use crate::pod::EquivalenceClass;
@@ -25,7 +24,7 @@ impl Plugin for NodeUnschedulable {
     type Cached = ();
     type State<'a> = ();
 
-    fn evaluate(class: &EquivalenceClass, node: &NodeInfo, _: &ImageStates) -> ((), Option<Reason>) {
+    fn evaluate(class: &EquivalenceClass, node: &NodeInfo) -> ((), Option<Reason>) {
         let is_rejected = node.unschedulable && !class.tolerates(&TAINT);
         ((), is_rejected.then(|| CORDONED.violated()))
     }

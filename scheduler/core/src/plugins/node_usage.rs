@@ -6,7 +6,6 @@
 
 use super::{Candidate, Plugin, SchedulingCycle};
 use crate::cluster::Utilization;
-use crate::pod::PodInfo;
 
 /// Difference in utilization that has no penalty, in percentage points. Noise must not make the spreading uneven.
 const TOLERATED_DIFFERENCE: i64 = 20;
@@ -31,7 +30,7 @@ impl Plugin for NodeUsage {
         let Some(mut penalties) = penalties(nodes) else { return };
         keep_node_preferences(nodes, &mut penalties);
         keep_second_node(cycle, nodes, &mut penalties);
-        let weight = if has_preferences(cycle.pod) { WEIGHT_WITH_PREFERENCES } else { Self::WEIGHT };
+        let weight = if cycle.pod.prefers_domains() { WEIGHT_WITH_PREFERENCES } else { Self::WEIGHT };
         for (total, penalty) in totals.iter_mut().zip(penalties) {
             *total += weight * (100 - penalty);
         }
@@ -40,7 +39,8 @@ impl Plugin for NodeUsage {
 
 /// Returns the penalty of each node; `None` if no node has a measurement. A node without one gets the median.
 fn penalties(nodes: &[Candidate<'_>]) -> Option<Vec<i64>> {
-    let measured = || nodes.iter().filter_map(|it| it.node.estimated_utilization());
+    let estimates: Vec<_> = nodes.iter().map(|it| it.node.estimated_utilization()).collect();
+    let measured = || estimates.iter().flatten().copied();
     let least_cpu = measured().map(|it| it.cpu).min()?;
     let least_memory = measured().map(|it| it.memory).min()?.max(BASE_MEMORY);
     let of = |it: Utilization| penalty((it.cpu - least_cpu).max(it.memory - least_memory));
@@ -50,7 +50,7 @@ fn penalties(nodes: &[Candidate<'_>]) -> Option<Vec<i64>> {
     }
     let middle = (known.len() - 1) / 2;
     let median = *known.select_nth_unstable(middle).1;
-    Some(nodes.iter().map(|it| it.node.estimated_utilization().map_or(median, of)).collect())
+    Some(estimates.iter().map(|it| it.map_or(median, of)).collect())
 }
 
 /// Returns the penalty for a difference in utilization.
@@ -77,15 +77,9 @@ fn keep_node_preferences(nodes: &[Candidate<'_>], penalties: &mut [i64]) {
 /// the loss of a node.
 fn keep_second_node(cycle: &SchedulingCycle<'_>, nodes: &[Candidate<'_>], penalties: &mut [i64]) {
     let Some(spread) = cycle.pod.spread.iter().find(|spread| spread.is_default) else { return };
-    let counts = cycle.cluster.counts.matching(&spread.term.pods);
-    let mut used = counts.iter().enumerate().filter(|(_, count)| **count > 0);
-    let (Some((only, _)), None) = (used.next(), used.next()) else { return };
+    let &[(only, _)] = cycle.cluster.counts.matching(&spread.term.pods) else { return };
     let Some(position) = nodes.iter().position(|node| node.index == only) else { return };
     let others = penalties.iter().enumerate().filter(|(other, _)| *other != position);
     let floor = others.map(|(_, penalty)| *penalty).min().unwrap_or(0);
     penalties[position] = floor.max(penalties[position]);
-}
-
-fn has_preferences(pod: &PodInfo) -> bool {
-    !pod.affinity.preferred.is_empty() || pod.spread.iter().any(|it| !it.required && !it.is_default)
 }

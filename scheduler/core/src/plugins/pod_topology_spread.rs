@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{Candidate, Plugin, SchedulingCycle};
-use crate::cluster::{NO_DOMAIN, ClusterState, TopologyDomains, domain_of};
+use crate::cluster::{ClusterState, NO_DOMAIN, TopologyDomains, domain_of};
 use crate::diagnosis::{ClusterEvents, Reason, Rule};
 use crate::pod::{PodInfo, SpreadConstraint};
 use crate::score::percent;
@@ -33,7 +33,7 @@ struct DomainCounts<'a> {
     spread: &'a SpreadConstraint,
     topology: &'a TopologyDomains,
     counts: Vec<i64>,
-    /// Domains with at least one eligible node.
+    /// Domains with at least one eligible node. Empty for a preferred constraint.
     present: Vec<bool>,
 }
 
@@ -127,8 +127,7 @@ fn count<'a>(cycle: &SchedulingCycle<'a>, required: bool) -> Vec<DomainCounts<'a
     let mut constraints: Vec<DomainCounts<'a>> = chosen
         .filter_map(|spread| {
             let topology = cycle.cluster.topologies.get(&spread.term.topology)?;
-            let size = topology.size();
-            Some(DomainCounts { spread, topology, counts: vec![0; size], present: vec![false; size] })
+            Some(DomainCounts { spread, topology, counts: vec![0; topology.size()], present: Vec::new() })
         })
         .collect();
     let topologies: Vec<&TopologyDomains> =
@@ -138,15 +137,25 @@ fn count<'a>(cycle: &SchedulingCycle<'a>, required: bool) -> Vec<DomainCounts<'a
         let other_topologies: Vec<_> =
             topologies.iter().filter(|it| !std::ptr::eq(**it, *topology)).collect();
         // A deleted node has no domain.
-        for (index, (domain, fit)) in topology.domains().iter().zip(cycle.node_fits).enumerate() {
-            let is_eligible = other_topologies.iter().all(|topology| topology.domain(index) != NO_DOMAIN)
-                && (!spread.honor_affinity || fit.cached.node_affinity.is_selected)
-                && (!spread.honor_taints || !fit.cached.taint_toleration.forbid);
-            if is_eligible
-                && let (Some(sum), Some(present)) = (domain_of(counts, *domain), domain_of(present, *domain))
-            {
-                *sum += i64::from(pods.get(index).copied().unwrap_or(0));
-                *present = true;
+        let eligible_domain = |index: usize| {
+            let is_eligible = cycle.node_fits.get(index).is_some_and(|fit| {
+                (!spread.honor_affinity || fit.cached.node_affinity.is_selected)
+                    && (!spread.honor_taints || !fit.cached.taint_toleration.forbid)
+                    && other_topologies.iter().all(|topology| topology.domain(index) != NO_DOMAIN)
+            });
+            if is_eligible { topology.domain(index) } else { NO_DOMAIN }
+        };
+        for (index, count) in pods {
+            if let Some(sum) = domain_of(counts, eligible_domain(*index)) {
+                *sum += i64::from(*count);
+            }
+        }
+        if required {
+            *present = vec![false; topology.size()];
+            for index in 0..cycle.nodes.len() {
+                if let Some(present) = domain_of(present, eligible_domain(index)) {
+                    *present = true;
+                }
             }
         }
     }
@@ -180,12 +189,12 @@ impl<'a> DomainCounts<'a> {
     /// Adds the weight of a preferred constraint. It depends on the number of domains with nodes that fit.
     fn with_weight(self, nodes: &[Candidate<'_>]) -> (DomainCounts<'a>, f64) {
         let mut seen = vec![false; self.topology.size()];
+        let mut domains = 0_u32;
         for node in nodes {
             if let Some(seen) = domain_of(&mut seen, self.topology.domain(node.index)) {
-                *seen = true;
+                domains += u32::from(!std::mem::replace(seen, true));
             }
         }
-        let domains = u32::try_from(seen.iter().filter(|seen| **seen).count()).unwrap_or(u32::MAX);
         (self, (f64::from(domains) + 2.0).ln())
     }
 }

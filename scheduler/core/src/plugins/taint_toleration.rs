@@ -3,7 +3,6 @@
 use api::component::taints::PREFER_NO_SCHEDULE;
 
 use super::{Candidate, Plugin, SchedulingCycle};
-use crate::cluster::ImageStates;
 use crate::diagnosis::{ClusterEvents, Reason, Rule};
 use crate::node::NodeInfo;
 use crate::pod::EquivalenceClass;
@@ -33,11 +32,7 @@ impl Plugin for TaintToleration {
     type Cached = UntoleratedTaints;
     type State<'a> = ();
 
-    fn evaluate(
-        class: &EquivalenceClass,
-        node: &NodeInfo,
-        _: &ImageStates,
-    ) -> (UntoleratedTaints, Option<Reason>) {
+    fn evaluate(class: &EquivalenceClass, node: &NodeInfo) -> (UntoleratedTaints, Option<Reason>) {
         let untolerated = node.taints.iter().filter(|taint| !class.tolerates(taint));
         let (discourage, forbid): (Vec<_>, Vec<_>) =
             untolerated.partition(|taint| taint.effect == PREFER_NO_SCHEDULE);

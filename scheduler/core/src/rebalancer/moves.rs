@@ -45,7 +45,7 @@ pub(super) struct Move {
     /// Node of the replacement, once it is bound.
     pub(super) target: Option<String>,
     /// UID of the ReplicaSet.
-    set: String,
+    pub(super) set: String,
     replicas: usize,
     /// UIDs of the ReplicaSet's pods at the start.
     siblings: BTreeSet<String>,
@@ -137,7 +137,7 @@ impl Moves {
         self.all.retain_mut(|it| {
             let workload = workloads.get(it.set.as_str());
             let pod = workload.and_then(|all| all.pods.iter().find(|pod| pod.uid() == it.pod.uid()));
-            let (Some(workload), Some(&pod), None) = (workload, pod, it.ended_at) else {
+            let (Some(workload), Some(pod), None) = (workload, pod, it.ended_at) else {
                 it.ended_at.get_or_insert(now.moment);
                 return true;
             };

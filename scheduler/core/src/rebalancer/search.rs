@@ -104,7 +104,7 @@ impl Search<'_> {
     ) -> Vec<Candidate<'w>> {
         let mut candidates = Vec::new();
         for workload in workloads.values().filter(|workload| self.moves.allows(workload)) {
-            for &pod in &workload.pods {
+            for pod in &workload.pods {
                 let Some(source) = node_name(pod).filter(|node| self.nodes.is_available(node)) else {
                     continue;
                 };

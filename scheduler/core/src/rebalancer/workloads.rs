@@ -1,38 +1,66 @@
 //! ReplicaSets with their pods, and the rules for which pods may be moved.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use api_typed::component::label_selector;
-use api_typed::object::Object as _;
+use api_typed::object::{Object as _, ObjectKey};
 use api_typed::pod::{is_active, is_stateless};
 use api_typed::replica_set::{DESIRED_REPLICAS, max_surge};
+use client_core::packed_pod::PackedPod;
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use rand::Rng;
+use rand::seq::SliceRandom as _;
 
 use super::RebalancerInput;
 
 /// Annotation of a pod or a Deployment. With the value `false`, its pods are never moved.
 const REBALANCE: &str = "orlop.dev/rebalance";
 
+/// Number of pods from which a search unpacks no further workloads. Each needs about 10 KB.
+const MAX_SEARCHED_PODS: usize = 2048;
+
 /// ReplicaSet with its active pods.
 pub(super) struct Workload<'a> {
     pub(super) set: &'a ReplicaSet,
-    pub(super) pods: Vec<&'a Arc<Pod>>,
+    pub(super) pods: Vec<Arc<Pod>>,
 }
 
 /// Workloads by the UID of their ReplicaSet.
 pub(super) type Workloads<'a> = BTreeMap<&'a str, Workload<'a>>;
 
-/// Groups the active pods by their ReplicaSet.
-pub(super) fn group<'a>(input: &RebalancerInput<'a>) -> Workloads<'a> {
-    let sets = input.replica_sets.iter().map(|set| (set.uid(), Workload { set, pods: Vec::new() }));
-    let mut workloads: Workloads<'a> = sets.collect();
-    for pod in input.pods.iter().filter(|pod| is_active(pod)) {
-        if let Some(workload) = pod.controller().and_then(|owner| workloads.get_mut(owner.uid.as_str())) {
-            workload.pods.push(pod);
+/// Returns the workloads with the UIDs in `moving`. For a search, which passes the pods of `overloaded` nodes, also a
+/// random sample of the others; those with such pods come first.
+pub(super) fn select<'a>(
+    input: &RebalancerInput<'a>,
+    moving: &BTreeSet<&str>,
+    overloaded: Option<&BTreeSet<&ObjectKey>>,
+    rng: &mut impl Rng,
+) -> Workloads<'a> {
+    let all = (input.pods)();
+    let sets = input.replica_sets.iter().filter(|set| overloaded.is_some() || moving.contains(set.uid()));
+    let mut groups: BTreeMap<&str, (&ReplicaSet, Vec<&PackedPod>)> =
+        sets.map(|set| (set.uid(), (set.as_ref(), Vec::new()))).collect();
+    for pod in &all {
+        let owner = pod.shared_metadata().controller();
+        if let Some((_, pods)) = owner.and_then(|owner| groups.get_mut(owner.uid.as_str())) {
+            pods.push(pod);
+        }
+    }
+    let mut groups: Vec<_> = groups.into_values().collect();
+    if let Some(overloaded) = overloaded.filter(|_| all.len() > MAX_SEARCHED_PODS) {
+        groups.shuffle(rng);
+        groups.sort_by_cached_key(|(_, pods)| !pods.iter().any(|pod| overloaded.contains(pod.key())));
+    }
+    let (mut workloads, mut unpacked) = (Workloads::new(), 0);
+    for (set, pods) in groups {
+        if unpacked < MAX_SEARCHED_PODS || moving.contains(set.uid()) {
+            unpacked += pods.len();
+            let pods = pods.into_iter().map(PackedPod::unpack).filter(is_active).map(Arc::new).collect();
+            workloads.insert(set.uid(), Workload { set, pods });
         }
     }
     workloads
@@ -74,4 +102,34 @@ pub(super) fn is_within_budget(pod: &Pod, budgets: &[Arc<PodDisruptionBudget>]) 
     let needs_one_more = spec.min_available == Some(IntOrString::Int(status.current_healthy.unwrap_or(0)));
     // The API server refuses to evict a pod with several budgets.
     selecting.next().is_none() && (status.disruptions_allowed.unwrap_or(0) > 0 || needs_one_more)
+}
+
+#[cfg(test)]
+mod tests {
+    use client_core::clock::ClockReading;
+    use rand::SeedableRng as _;
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn large_cluster_is_sampled() {
+        let (mut replica_sets, mut pods) = (Vec::new(), Vec::new());
+        for uid in (0..40).map(|number| number.to_string()) {
+            let set = json!({"metadata": {"uid": uid}, "spec": {"selector": {}}});
+            replica_sets.push(Arc::new(from_value(set).expect("a ReplicaSet")));
+            let owner = json!({"apiVersion": "", "kind": "", "name": "", "uid": uid, "controller": true});
+            let pod: Pod =
+                from_value(json!({"metadata": {"name": uid, "ownerReferences": [owner]}})).expect("a pod");
+            pods.extend(std::iter::repeat_n(Arc::new(PackedPod::from(pod)), MAX_SEARCHED_PODS / 2));
+        }
+        let now = ClockReading { moment: std::time::Duration::ZERO, wall: Default::default() };
+        let input =
+            RebalancerInput { pods: &|| pods.clone(), replica_sets: &replica_sets, budgets: &[], now };
+        let (mut rng, moving) = (rand_chacha::ChaCha8Rng::seed_from_u64(1), BTreeSet::from(["3"]));
+        assert_eq!(Vec::from_iter(select(&input, &moving, None, &mut rng).into_keys()), ["3"]);
+        let hot = ObjectKey::new("", "7");
+        let found = select(&input, &moving, Some(&BTreeSet::from([&hot])), &mut rng);
+        assert!(found.len() <= 3 && found.contains_key("3") && found.contains_key("7"));
+    }
 }
