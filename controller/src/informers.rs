@@ -11,6 +11,7 @@ use client_core::reflector::{CacheChange, CacheObject};
 use controller_core::framework::api_resources::ApiResources;
 use controller_core::framework::manager::{CacheUpdate, InformerStarter};
 use controller_core::framework::watches::FieldSelector;
+use k8s_openapi::api::core::v1::Pod;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -56,19 +57,17 @@ struct CustomKind {
 
 impl InformerStarter for TypedInformers<'_> {
     fn start<K: TypedObject>(&mut self, selector: Option<FieldSelector>) {
+        let Self { workers, informers, pending, stop, tasks, .. } = self;
+        let resource = RestMapping::of::<K>();
+        if resource.is::<Pod>() && selector.is_none() {
+            let handler: ChangeHandler<_> = |cache, _, change| cache.apply_packed_pod(change);
+            return spawn_informer(workers, informers.packed_pods(), resource, handler, pending, stop, tasks);
+        }
         let scope = selector.map_or(ListScope::all(), |FieldSelector { path, value }| {
             ListScope::fields(format!("{path}={value}"))
         });
-        let informer = self.informers.get::<K>(scope);
-        spawn_informer(
-            self.workers,
-            informer,
-            RestMapping::of::<K>(),
-            |cache, _, change| cache.apply(change),
-            self.pending,
-            self.stop,
-            self.tasks,
-        );
+        let handler: ChangeHandler<K> = |cache, _, change| cache.apply(change);
+        spawn_informer(workers, informers.get(scope), resource, handler, pending, stop, tasks);
     }
 
     fn start_when_served<K: TypedObject>(&mut self) {
@@ -164,6 +163,10 @@ async fn process_changes<T: CacheObject>(
             is_pending = false;
             pending.0.send_modify(|count| *count = count.saturating_sub(1));
         }
+        // The first list is ready all at once, and would keep the thread from serving requests.
+        if is_pending {
+            tokio::task::yield_now().await;
+        }
     }
     if is_pending {
         pending.0.send_modify(|count| *count = count.saturating_sub(1));
@@ -190,6 +193,8 @@ impl MetadataInformers {
         let mut tasks = JoinSet::new();
         let mut first = true;
         loop {
+            // A task whose resource is no longer served keeps its memory until it is joined. A panic was logged already.
+            while tasks.try_join_next().is_some() {}
             self.update_resources(resources, &mut tasks);
             if std::mem::take(&mut first) {
                 self.pending.0.send_modify(|count| *count = count.saturating_sub(1));

@@ -15,9 +15,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use http::header::{ACCEPT, HeaderValue};
 use jiff::Timestamp;
-use rand::SeedableRng;
-use rand::rngs::StdRng;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument as _;
@@ -102,10 +100,7 @@ impl Workers {
                 context.metrics.update(|| self.manager.queue_stats(controller), Instant::now());
                 let span = tracing::error_span!("reconcile", controller = %context.name, %key);
                 let workers = Arc::clone(&self);
-                tasks.spawn(async move {
-                    workers.reconcile(controller, key).instrument(span).await;
-                    drop(permit);
-                });
+                tasks.spawn(async move { workers.reconcile(controller, key, permit).instrument(span).await });
                 continue;
             }
             drop(permit);
@@ -118,8 +113,8 @@ impl Workers {
         tasks.shutdown().await;
     }
 
-    /// Reconciles one key and returns it to the queue.
-    async fn reconcile(&self, controller: ControllerIndex, key: Key) {
+    /// Reconciles one key and returns it to the queue after its cooldown. During that, `permit` is free for other keys.
+    async fn reconcile(&self, controller: ControllerIndex, key: Key, permit: OwnedSemaphorePermit) {
         let Some(context) = self.contexts.get(controller) else { return };
         let start = Instant::now();
         let mut attempt = Attempt::new(&self.manager, controller, key);
@@ -127,7 +122,7 @@ impl Workers {
         loop {
             // One object must not stop the controller: a panic is retried like a failure.
             let next = catch_unwind(AssertUnwindSafe(|| {
-                let mut rng = StdRng::from_os_rng();
+                let mut rng = rand::rng();
                 std::iter::from_fn(|| attempt.next_request(clock::now(), &mut rng)).collect::<Vec<_>>()
             }));
             let Ok(requests) = next else {
@@ -142,8 +137,12 @@ impl Workers {
         if !attempt.reasons().is_empty() {
             tracing::debug!(reasons = ?attempt.reasons(), "reconciled");
         }
-        attempt.finish(clock::now());
         context.metrics.record_work(start.elapsed());
+        drop(permit);
+        if !attempt.cooldown().is_zero() {
+            tokio::time::sleep(attempt.cooldown()).await;
+        }
+        attempt.finish(clock::now());
         self.wake(&[controller]);
     }
 }

@@ -11,6 +11,7 @@ use http::{Method, Request, Response};
 use http_body::Frame;
 use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt, Full, StreamBody};
+use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -80,12 +81,9 @@ async fn missing_objects_are_created_once() {
     let config = controller::Config { settings, ..controller::Config::default() };
     let stop = CancellationToken::new();
     let clients = client.clone();
-    let running = tokio::spawn(controller::run(
-        config,
-        move |_| clients.clone(),
-        InformerFactory::new(client),
-        stop.clone(),
-    ));
+    let informers = InformerFactory::new(client);
+    let running =
+        tokio::spawn(controller::run(config, move |_| clients.clone(), informers.clone(), stop.clone()));
     let mut created = Vec::new();
     while created.len() < 5 {
         let (path, object) = received.recv().await.unwrap();
@@ -109,6 +107,9 @@ async fn missing_objects_are_created_once() {
             break;
         }
     }
+    // An informer that is started only now cannot be synced.
+    assert!(informers.packed_pods().is_synced());
+    assert!(!informers.get::<Pod>(client::ListScope::all()).is_synced(), "the pods are cached twice");
     stop.cancel();
     running.await.unwrap().unwrap();
 }

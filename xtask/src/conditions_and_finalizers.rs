@@ -4,6 +4,7 @@ use crate::sources::{self, Source};
 
 /// Files and folders that are not checked, with the reason.
 const EXCEPTIONS: &[(&str, &str)] = &[
+    ("api/client/core/src/packed_pod.rs", "stores the times apart from the conditions"),
     ("api/src/component/condition.rs", "sets conditions in JSON"),
     ("api/src/kinds/certificates/pod_certificate_request/status.rs", "validates the time"),
     ("api/typed/src/condition.rs", "sets typed conditions"),

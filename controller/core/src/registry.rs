@@ -25,7 +25,7 @@ pub fn register(registry: &mut impl Registry) {
     registry.add(|_| workloads::cron_job::CronJobController::default());
     registry.add(|_| workloads::ttl_after_finished::TtlAfterFinishedController::default());
     registry.add(|_| network::endpoint::EndpointController);
-    registry.add(|_| network::endpoint_slice::EndpointSliceController);
+    registry.add(|_| network::endpoint_slice::EndpointSliceController::default());
     registry.add(|_| network::scale_to_zero::ScaleToZeroController::default());
     registry.add(|_| network::dns_service::DnsServiceController);
     registry.add(network::load_balancer::LoadBalancerController::new);

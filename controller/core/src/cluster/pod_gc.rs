@@ -28,6 +28,8 @@ use crate::framework::write::PatchType;
 
 /// How long a node must be missing before its pods are deleted.
 const ORPHAN_QUARANTINE_SECONDS: i64 = 40;
+/// How long a missing node is remembered.
+const MISSING_NODE_RETENTION_SECONDS: i64 = 3600;
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
 /// Pod garbage collector.
@@ -156,6 +158,10 @@ fn plan_orphans(
         missing.remove(node);
         return plan;
     }
+    if !missing.contains_key(node) {
+        // A node is not reconciled again after its last pod is gone. Removing an entry too early only delays a deletion.
+        missing.retain(|_, since| now < after(*since, MISSING_NODE_RETENTION_SECONDS));
+    }
     let since = *missing.entry(node.to_owned()).or_insert(now);
     let deadline = after(since, ORPHAN_QUARANTINE_SECONDS);
     if now < deadline {
@@ -230,4 +236,19 @@ fn mark_failed(pod: &Pod, message: &str, now: Timestamp) -> PlannedWrite {
         {"phase": "Failed", "observedGeneration": pod.metadata.generation, "conditions": [condition]}});
     patch_with_uid::<Pod>(&pod.metadata, Some("status"), PatchType::Strategic, body)
         .ignore_missing_or_existing()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nodes_that_have_long_been_missing_are_forgotten() {
+        let mut missing = MissingNodes::new();
+        for (node, second) in [("a", 0), ("b", 3000), ("c", 4000)] {
+            let now = Timestamp::from_second(second).unwrap();
+            plan_orphans(node, &[Arc::default()], &mut missing, &LiveReadResults::default(), now);
+        }
+        assert_eq!(Vec::from_iter(missing.keys()), ["b", "c"]);
+    }
 }

@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use api::quota::{self, Quota, QuotaResource, ResourceList, counted_until};
 use api::rbac::Rule;
@@ -65,6 +66,8 @@ impl Controller for ResourceQuotaController {
         Rule { group: "*", resources: &["*"], verbs: &["list", "watch"] },
         Rule { group: "", resources: &["resourcequotas/status"], verbs: &["patch", "update"] },
     ];
+    // A reconcile converts and lists the pods of a whole namespace. Admission counts new objects without waiting for it.
+    const MAX_COOLDOWN: Duration = Duration::from_secs(1);
 
     fn watches(w: &mut impl Watches<Self>) {
         w.reconciles::<ResourceQuota>()

@@ -49,6 +49,7 @@ pub struct Attempt<'m> {
     /// `None` while the key is not planned yet.
     execution: Option<PlanExecution>,
     requeue_at: Option<Timestamp>,
+    cooldown: Duration,
     /// Detects a step of the clock between the plan and the end of the attempt.
     clock: StepDetector,
     /// Requests to send.
@@ -115,6 +116,7 @@ impl<'m> Attempt<'m> {
             rounds: LiveReadRounds::default(),
             execution: None,
             requeue_at: None,
+            cooldown: Duration::ZERO,
             clock: StepDetector::default(),
             requests: VecDeque::new(),
             operations: BTreeMap::new(),
@@ -199,6 +201,13 @@ impl<'m> Attempt<'m> {
         &self.reasons
     }
 
+    /// Returns how long to wait before [`Attempt::finish`], so that one reconcile handles all changes of that time.
+    /// Simulations need not wait.
+    pub fn cooldown(&self) -> Duration {
+        // A failed attempt has its own backoff.
+        if matches!(self.result, Some(ReconcileResult::Failed(_))) { Duration::ZERO } else { self.cooldown }
+    }
+
     /// Ends the attempt, and returns the key to the controller's queue. All responses to the controller's own writes
     /// are in the cache by now. An attempt that is not over has failed.
     pub fn finish(self, now: ClockReading) {
@@ -220,6 +229,7 @@ impl<'m> Attempt<'m> {
         }
         self.events.append(&mut plan.events);
         self.reasons = plan.reasons;
+        self.cooldown = plan.cooldown;
         if !plan.live_reads.is_empty() {
             self.result = Some(ReconcileResult::Failed(None));
             return;

@@ -3,18 +3,24 @@
 //! [`CacheSnapshot`] never changes: a change creates another version that shares nearly all memory with it. So
 //! controllers reconcile at the same time, each on its own snapshot, without a lock.
 
+mod entry;
 mod table;
 
 use std::any::{Any, TypeId};
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use api::selector::LabelSelector;
 pub use api_typed::object::ObjectKey as Key;
 use api_typed::object::TypedObject;
 use imbl::OrdMap;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Pod;
 
 pub use self::table::{ObjectChange, Table, resource_claim_reference};
 use crate::framework::api_resources::ApiResources;
+use crate::framework::selector::Labels;
 use crate::framework::write::RestMapping;
 
 /// Objects at one time, by kind. Cloning is cheap.
@@ -44,6 +50,8 @@ pub struct ReadableKinds {
 pub struct Cache<'a> {
     snapshot: &'a CacheSnapshot,
     readable: &'a ReadableKinds,
+    /// Number of objects that were returned in lists.
+    listed: Option<&'a Cell<usize>>,
 }
 
 // === impl CacheSnapshot ===
@@ -61,6 +69,26 @@ impl CacheSnapshot {
         let result = change(Arc::make_mut(&mut table));
         self.tables.insert(id, table);
         result
+    }
+
+    /// Runs a reconcile. Also returns whether it has unpacked pods: [`Self::limit_unpacked_pods`] should follow then.
+    pub(crate) fn track_unpacked_pods<R>(&self, now: Timestamp, reconcile: impl FnOnce() -> R) -> (R, bool) {
+        let Some(pods) = self.table::<Pod>() else { return (reconcile(), false) };
+        let before = pods.unpacked.lock().reads();
+        let result = reconcile();
+        let mut unpacked = pods.unpacked.lock();
+        let count = unpacked.reads().wrapping_sub(before);
+        unpacked.make_room(count, now);
+        (result, count > 0)
+    }
+
+    /// Drops the oldest unpacked copies of pods if there are too many.
+    pub(crate) fn limit_unpacked_pods(self: &mut Arc<Self>, now: Timestamp) {
+        let Some(pods) = self.table::<Pod>() else { return };
+        let excess = pods.unpacked.lock().take_excess(pods.count(), now);
+        if !excess.is_empty() {
+            Arc::make_mut(self).update(|pods: &mut Table<Pod>| pods.drop_copies(excess));
+        }
     }
 
     /// Adds a created object to the number of objects, or subtracts a deleted one.
@@ -98,7 +126,21 @@ impl CacheSnapshot {
 impl<'a> Cache<'a> {
     /// Returns the view of a controller.
     pub fn new(snapshot: &'a CacheSnapshot, readable: &'a ReadableKinds) -> Self {
-        Self { snapshot, readable }
+        Self { snapshot, readable, listed: None }
+    }
+
+    /// Returns a view that adds the number of objects which it returns in lists to `listed`.
+    pub(crate) fn counting(self, listed: &'a Cell<usize>) -> Self {
+        Self { listed: Some(listed), ..self }
+    }
+
+    fn list<I: IntoIterator>(&self, objects: Option<I>) -> impl Iterator<Item = I::Item> + use<'a, I> {
+        let listed = self.listed;
+        objects.into_iter().flatten().inspect(move |_| {
+            if let Some(listed) = listed {
+                listed.set(listed.get() + 1);
+            }
+        })
     }
 
     fn table<K: TypedObject>(&self) -> Option<&'a Table<K>> {
@@ -129,7 +171,7 @@ impl<'a> Cache<'a> {
 
     /// Returns all objects of a kind, ordered by namespace and name.
     pub fn all<K: TypedObject>(&self) -> impl Iterator<Item = &'a Arc<K>> + use<'a, K> {
-        self.table().into_iter().flat_map(Table::iter)
+        self.list(self.table().map(Table::iter))
     }
 
     /// Returns the objects of a namespace, ordered by name.
@@ -137,23 +179,23 @@ impl<'a> Cache<'a> {
         &self,
         namespace: &str,
     ) -> impl Iterator<Item = &'a Arc<K>> + use<'a, K> {
-        self.table().map(|table| table.in_namespace(namespace)).into_iter().flatten()
+        self.list(self.table().map(|table| table.in_namespace(namespace)))
     }
 
     /// Returns the objects that the controller with this uid owns.
     pub fn owned_by<K: TypedObject>(&self, owner: &str) -> impl Iterator<Item = &'a Arc<K>> + use<'a, K> {
-        self.table().map(|table| table.owned_by(owner)).into_iter().flatten()
+        self.list(self.table().map(|table| table.owned_by(owner)))
     }
 
-    /// Returns the objects that an owner may claim: its own, and those in its namespace that have no controller.
+    /// Returns the objects that an owner may claim: its own, and those without a controller that it may select.
     pub fn claimable<K: TypedObject>(&self, owner: &impl TypedObject) -> Vec<Arc<K>> {
         let Some(table) = self.table() else { return Vec::new() };
-        table.owned_by(owner.uid()).chain(table.orphans(owner.namespace())).cloned().collect()
+        self.list(Some(table.owned_by(owner.uid()).chain(table.adoptable_by(owner)))).cloned().collect()
     }
 
     /// Returns the objects that belong to a node, for example its pods.
     pub fn on_node<K: TypedObject>(&self, node: &str) -> impl Iterator<Item = &'a Arc<K>> + use<'a, K> {
-        self.table().map(|table| table.on_node(node)).into_iter().flatten()
+        self.list(self.table().map(|table| table.on_node(node)))
     }
 
     /// Returns the objects that refer to a key: pods to their claims, volumes to their claim and to their unique name.
@@ -161,7 +203,7 @@ impl<'a> Cache<'a> {
         &self,
         target: &Key,
     ) -> impl Iterator<Item = &'a Arc<K>> + use<'a, K> {
-        self.table().map(|table| table.referring_to(target)).into_iter().flatten()
+        self.list(self.table().map(|table| table.referring_to(target)))
     }
 
     /// Returns the objects of a namespace that have a label with this value.
@@ -171,7 +213,31 @@ impl<'a> Cache<'a> {
         name: &'q str,
         value: &'q str,
     ) -> impl Iterator<Item = &'a Arc<K>> + use<'a, 'q, K> {
-        self.table().map(|table| table.labeled(namespace, name, value)).into_iter().flatten()
+        self.list(self.table().map(|table| table.labeled(namespace, name, value)))
+    }
+
+    /// Returns the objects of a namespace that have all of these labels, ordered by name.
+    pub fn with_labels<K: TypedObject>(&self, namespace: &str, labels: &Labels) -> Vec<&'a Arc<K>> {
+        let labels = labels.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+        let objects =
+            self.list(self.table::<K>().map(|table| table.with_rarest_label(namespace, labels.clone())));
+        objects
+            .filter(|object| labels.clone().all(|(name, value)| object.label(name) == Some(value)))
+            .collect()
+    }
+
+    /// Returns the objects of a namespace that a selector selects, ordered by name.
+    pub fn selected<K: TypedObject>(&self, namespace: &str, selector: &LabelSelector) -> Vec<&'a Arc<K>> {
+        let objects =
+            self.table::<K>().map(|table| table.with_rarest_label(namespace, selector.required_labels()));
+        self.list(objects).filter(|object| selector.matches(&object.metadata().labels)).collect()
+    }
+
+    /// Returns the Services, workloads or PodDisruptionBudgets whose selector may select an object, ordered by name. The
+    /// caller must check the selectors.
+    pub fn selecting<K: TypedObject>(&self, object: &impl TypedObject) -> Vec<&'a Arc<K>> {
+        let labels = object.metadata().labels.as_ref();
+        self.list(self.table().map(|table| table.selecting(object.namespace(), labels))).collect()
     }
 
     /// Returns the number of objects of a resource in a namespace. Every served resource is counted, in all its

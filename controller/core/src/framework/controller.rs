@@ -1,5 +1,7 @@
 //! A controller: its name, its permissions, the changes that concern it, and how it reconciles a key.
 
+use std::time::Duration;
+
 use api::rbac::Rule;
 use client_core::clock::{ClockStep, MonotonicTime};
 use jiff::Timestamp;
@@ -22,6 +24,8 @@ pub trait Controller: Send + Sync + Sized + 'static {
     const EVENT_SOURCE: &'static str = Self::NAME;
     /// Rules of its ClusterRole. Events and Leases need no rule.
     const RULES: &'static [Rule];
+    /// Maximum of [`Plan::cooldown`]. The default is well below the time that agents wait for the removal of an endpoint.
+    const MAX_COOLDOWN: Duration = Duration::from_millis(500);
 
     /// Declares the kinds that the controller reads, and which changes require a reconcile.
     fn watches(w: &mut impl Watches<Self>);

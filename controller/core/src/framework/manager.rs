@@ -6,8 +6,10 @@
 mod cache_update;
 mod watched_kinds;
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use api::rbac::Rule;
 use client_core::clock::{ClockReading, ClockStep, MonotonicTime, StepDetector};
@@ -20,10 +22,16 @@ pub use self::watched_kinds::InformerStarter;
 use self::watched_kinds::WatchedKinds;
 use crate::framework::cache::{Cache, CacheSnapshot, Key, ReadableKinds};
 use crate::framework::controller::{Context, Controller, ControllerList, Registry};
-use crate::framework::plan::{Plan, ReconcileFailure};
+use crate::framework::plan::{LiveReadResult, Plan, ReconcileFailure};
 use crate::framework::plan_execution::{self, ReconcileResult};
 use crate::framework::settings::ControllerSettings;
 use crate::framework::write::RestMapping;
+
+/// Cooldown for each object that a reconcile has read. Without it, the start of n pods would cause n reconciles that each
+/// read n pods (ADR 061).
+const COOLDOWN_PER_OBJECT: Duration = Duration::from_millis(1);
+/// Minimum number of objects for a cooldown.
+pub(crate) const MIN_OBJECTS_FOR_COOLDOWN: usize = 20;
 
 /// All controllers, with their cache and work queues.
 pub struct ControllerManager {
@@ -45,6 +53,7 @@ pub struct RegisteredController {
     /// Its permissions.
     pub rules: &'static [Rule],
     readable: ReadableKinds,
+    max_cooldown: Duration,
     reconcile: ReconcileFunction,
     clock_stepped: Box<dyn Fn(ClockStep) + Send + Sync>,
     queue: Mutex<WorkQueue<Key>>,
@@ -89,6 +98,7 @@ impl Registry for ManagerBuilder<'_> {
             name: C::NAME,
             event_source: C::EVENT_SOURCE,
             rules: C::RULES,
+            max_cooldown: C::MAX_COOLDOWN,
             readable: ReadableKinds { controller: C::NAME, types },
             reconcile: Box::new(move |cache, key, cx| controller.reconcile(cache, key, cx)),
             clock_stepped: Box::new(move |step| stepped.clock_stepped(step)),
@@ -120,7 +130,9 @@ impl ControllerManager {
             let mut snapshot = self.snapshot.lock();
             let mut update = CacheUpdate::new(self, &mut snapshot, now);
             change(&mut update);
-            update.into_keys()
+            let keys = update.into_keys();
+            CacheSnapshot::limit_unpacked_pods(&mut snapshot, now);
+            keys
         };
         let mut ready: Vec<ControllerIndex> = Vec::new();
         for (index, key) in keys {
@@ -219,6 +231,22 @@ impl ControllerManager {
         let Some(controller) = self.controllers.get(index) else { return Plan::default() };
         self.observe_clock(ClockReading { moment: cx.moment, wall: cx.now });
         let snapshot = Arc::clone(&self.snapshot.lock());
-        (controller.reconcile)(&Cache::new(&snapshot, &controller.readable), key, cx)
+        let live = cx.live_reads.values().map(|result| match result {
+            LiveReadResult::Listed(objects) => objects.len(),
+            _ => 0,
+        });
+        let objects = Cell::new(live.sum());
+        let cache = Cache::new(&snapshot, &controller.readable).counting(&objects);
+        let (mut plan, has_unpacked) =
+            snapshot.track_unpacked_pods(cx.now, || (controller.reconcile)(&cache, key, cx));
+        drop(snapshot);
+        if has_unpacked {
+            CacheSnapshot::limit_unpacked_pods(&mut self.snapshot.lock(), cx.now);
+        }
+        if objects.get() >= MIN_OBJECTS_FOR_COOLDOWN {
+            let objects = u32::try_from(objects.get()).unwrap_or(u32::MAX);
+            plan.cooldown = COOLDOWN_PER_OBJECT.saturating_mul(objects).min(controller.max_cooldown);
+        }
+        plan
     }
 }

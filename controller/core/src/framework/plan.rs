@@ -1,6 +1,7 @@
 //! Result of a reconcile: the writes to make, the time of the next reconcile, and the reasons.
 
 use std::borrow::Cow;
+use std::time::Duration;
 
 use api_typed::finalizer;
 use api_typed::object::{Object as _, TypedObject};
@@ -29,6 +30,9 @@ pub struct Plan {
     /// Whether further writes depend on the result of these. They are planned when the watches report the changes.
     /// Without this, tests require that the next plan only updates the status.
     pub has_next_stage: bool,
+    /// Time after the writes before which the key is not reconciled again. The manager sets it, by the number of objects
+    /// that the reconcile has read.
+    pub cooldown: Duration,
 }
 
 /// Read that needs the latest state from the API server, because the cache may be stale.

@@ -1,6 +1,7 @@
 //! Declares which changes concern a controller.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::marker::PhantomData;
 use std::sync::Arc;
 
@@ -184,13 +185,13 @@ impl<'w, W: Watches<C>, C: 'static, O: TypedObject, K: TypedObject> Watch<'w, W,
     }
 
     /// Like [`Watch::owns`]. If the object has no controller, reconciles those that select it by its labels, because
-    /// they will adopt it.
+    /// they will adopt it. `O` must be a kind that [`Cache::selecting`] finds.
     pub fn adopts<T: TypedObject>(self, selects: fn(&O, Option<&Labels>) -> bool) -> Watch<'w, W, C, O, T> {
         self.maps(move |_, change: &Change<T>| {
             let mut keys = change.controllers::<O>();
             if let Some(orphan) = change.new.filter(|new| new.controller().is_none()) {
                 let labels = orphan.metadata().labels.as_ref();
-                let owners = change.cache.in_namespace::<O>(orphan.namespace());
+                let owners = change.cache.selecting::<O>(orphan.as_ref()).into_iter();
                 let adopters = owners.filter(|owner| selects(owner, labels));
                 keys.extend(adopters.map(|owner| Key::of_meta(owner.metadata())));
             }
@@ -225,6 +226,22 @@ impl<'a, K: TypedObject> Change<'a, K> {
     /// Whether a condition is true for the new state, but was not for the old one.
     pub fn has_become(&self, condition: impl Fn(&K) -> bool) -> bool {
         self.new.is_some_and(|new| condition(new)) && !self.old.is_some_and(|old| condition(old))
+    }
+
+    /// Returns the objects of kind `O` whose selector may select the object now, or may have before the change.
+    pub fn selecting<O: TypedObject>(&self) -> Vec<&'a Arc<O>> {
+        let relabeled = self.old.filter(|old| old.metadata().labels != self.object.metadata().labels);
+        let states = relabeled.into_iter().chain([self.object]);
+        states.flat_map(|state| self.cache.selecting(state.as_ref())).collect()
+    }
+
+    /// Updates a set that has the keys of the objects which satisfy a condition.
+    pub fn track(&self, keys: &mut BTreeSet<Key>, condition: impl Fn(&K) -> bool) {
+        if self.new.is_some_and(|new| condition(new)) {
+            keys.insert(self.key());
+        } else if !keys.is_empty() {
+            keys.remove(&self.key());
+        }
     }
 
     /// Returns the keys of the old and the new controller of the object, if they are of kind `O`.

@@ -6,7 +6,7 @@
 mod hints;
 mod mirror;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use api::generate_name;
@@ -23,7 +23,7 @@ use rand::RngCore;
 use serde_json::{Value, json};
 
 use crate::framework::cache::{Cache, Key};
-use crate::framework::controller::{Context, Controller};
+use crate::framework::controller::{Context, Controller, ControllerState};
 use crate::framework::merge_patch::{diff, to_json};
 use crate::framework::plan::{EventInfo, Plan, PlannedWrite, create, delete, merge_patch_at_revision};
 use crate::framework::selector::{Labels, map_matches};
@@ -45,7 +45,11 @@ pub const SERVICE_NAME: &str = "kubernetes.io/service-name";
 const ZONE: &str = "topology.kubernetes.io/zone";
 
 /// EndpointSlice controller.
-pub struct EndpointSliceController;
+#[derive(Default)]
+pub struct EndpointSliceController {
+    /// Services with Topology Aware Routing, so that a change of a node need not look at all Services.
+    topology_aware: ControllerState<BTreeSet<Key>>,
+}
 
 /// Input of [`reconcile`].
 struct EndpointSliceInput<'a> {
@@ -133,10 +137,11 @@ impl Controller for EndpointSliceController {
                 let zone = |node: Option<&Arc<Node>>| node?.label(ZONE).map(str::to_owned);
                 zone(change.old) != zone(change.new)
             })
-            .maps::<Node>(|_, change| {
-                let services = change.cache.all::<Service>().filter(|each| hints::is_topology_aware(each));
-                services.map(|service| Key::of_meta(&service.metadata)).collect()
+            .maps::<Service>(|this, change| {
+                change.track(&mut this.topology_aware.lock(), hints::is_topology_aware);
+                Vec::new()
             })
+            .maps::<Node>(|this, _| this.topology_aware.lock().iter().cloned().collect())
             .when(|change| change.differs(hints::node_capacity));
     }
 
@@ -165,7 +170,7 @@ impl Controller for EndpointSliceController {
 fn services_on_node(change: &Change<Node>) -> Vec<Key> {
     let mut keys = Vec::new();
     for pod in change.cache.on_node::<Pod>(change.object.name()) {
-        for service in change.cache.in_namespace::<Service>(pod.namespace()) {
+        for service in change.cache.selecting::<Service>(pod.as_ref()) {
             let selector = managed_selector(service);
             if selector.is_some_and(|selector| map_matches(selector, pod.metadata.labels.as_ref())) {
                 keys.push(Key::of_meta(&service.metadata));

@@ -52,6 +52,8 @@ pub struct LoadBalancerController {
     options: LoadBalancerOptions,
     /// Allocates under its own lock, because two Services must not get the same address from an old snapshot.
     allocations: ControllerState<Allocations>,
+    /// Services of the type LoadBalancer, so that a change of a node need not look at all Services.
+    load_balancers: ControllerState<BTreeSet<Key>>,
 }
 
 impl Controller for LoadBalancerController {
@@ -68,7 +70,7 @@ impl Controller for LoadBalancerController {
             .when(is_relevant)
             .maps::<Service>(Self::service_changed)
             .when(is_relevant)
-            .maps::<Node>(|_, change| services(&change.cache, is_load_balancer))
+            .maps::<Node>(|this, _| this.load_balancers.lock().iter().cloned().collect())
             .when(|change| {
                 change.differs(|node| {
                     (public_addresses::offered(node), IpFamily::ALL.map(|family| host_address(node, family)))
@@ -138,7 +140,11 @@ impl Controller for LoadBalancerController {
 impl LoadBalancerController {
     /// Creates the controller.
     pub fn new(settings: &ControllerSettings) -> Self {
-        Self { options: settings.load_balancer.clone(), allocations: ControllerState::default() }
+        Self {
+            options: settings.load_balancer.clone(),
+            allocations: ControllerState::default(),
+            load_balancers: ControllerState::default(),
+        }
     }
 
     /// Returns the origin of a Service's addresses. `None` if this controller is not responsible for it.
@@ -160,6 +166,7 @@ impl LoadBalancerController {
     /// Updates the allocations. Returns the waiting Services if an address or port has become free, and
     /// those that may share an address with the changed one.
     fn service_changed(&self, change: &Change<Service>) -> Vec<Key> {
+        change.track(&mut self.load_balancers.lock(), is_load_balancer);
         let (key, mut allocations) = (change.key(), self.allocations.lock());
         let claims = change.new.map(|service| Claim::observed(service)).unwrap_or_default();
         let mut has_released = allocations.observe(&key, claims);

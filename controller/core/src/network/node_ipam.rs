@@ -192,8 +192,15 @@ fn reconcile(node: &Node, allocators: &mut [CidrAllocator]) -> Plan {
             );
         }
         None => {
-            let message = format!("Node {} status is now: CIDRNotAvailable", node.name());
-            plan.events.push(EventInfo::normal(&subject, "CIDRNotAvailable", message));
+            let sizes = allocators
+                .iter()
+                .map(|it| format!("{} has room for {} nodes", it.cidr_set, it.cidr_set.subnet_count()));
+            let message = format!(
+                "Node {} gets no pod CIDR, and cannot run pods: {}. Delete unused Nodes, or create the cluster with a larger --cluster-cidr",
+                node.name(),
+                sizes.collect::<Vec<_>>().join(", ")
+            );
+            plan.events.push(EventInfo::warning(&subject, "CIDRNotAvailable", message));
             plan.reasons.push("the cluster CIDR has no free subnet left".into());
         }
     }
@@ -284,5 +291,6 @@ mod tests {
         let plan = reconcile(&node("c", None), from_mut(&mut allocator));
         assert!(plan.is_empty());
         assert_eq!(plan.events[0].reason, "CIDRNotAvailable");
+        assert!(plan.events[0].message.contains("10.0.0.0/24 has room for 2 nodes"));
     }
 }

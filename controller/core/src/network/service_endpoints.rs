@@ -42,18 +42,14 @@ pub fn managed_selector(service: &Service) -> Option<&Labels> {
 
 /// Returns the pods of a Service. `None` if it has no selector.
 pub fn selected_pods(cache: &Cache, service: &Service) -> Option<Vec<Arc<Pod>>> {
-    let selector = managed_selector(service)?;
-    let (first, value) = selector.first_key_value()?;
-    let pods = cache.labeled::<Pod>(service.namespace(), first, value);
-    Some(pods.filter(|pod| map_matches(selector, pod.metadata.labels.as_ref())).cloned().collect())
+    Some(cache.with_labels(service.namespace(), managed_selector(service)?).into_iter().cloned().collect())
 }
 
 /// Returns the Services that select a pod now, or did so before it changed.
 pub fn services_of(change: &Change<Pod>) -> Vec<Key> {
     let old = change.old.and_then(|pod| pod.metadata.labels.as_ref());
     let new = change.new.and_then(|pod| pod.metadata.labels.as_ref());
-    let services = change.cache.in_namespace::<Service>(change.object.namespace());
-    let selecting = services.filter(|service| {
+    let selecting = change.selecting::<Service>().into_iter().filter(|service| {
         managed_selector(service)
             .is_some_and(|selector| map_matches(selector, old) || map_matches(selector, new))
     });

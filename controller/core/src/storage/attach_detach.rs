@@ -77,7 +77,8 @@ impl Controller for AttachDetachController {
             claims.flat_map(|claim| keys_of_claim(&change.cache, &claim)).collect()
         })
         .maps::<CSIDriver>(|_, change| {
-            change.cache.all::<Pod>().flat_map(|pod| keys_of_pod(&change.cache, pod)).collect()
+            let claims = change.cache.all::<PersistentVolumeClaim>();
+            claims.flat_map(|claim| keys_of_claim(&change.cache, &claim.key())).collect()
         })
         .when(|change| change.differs(Object::uid))
         .maps::<VolumeAttachment>(|_, change| keys_of_attachment(change))

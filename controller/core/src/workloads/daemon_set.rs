@@ -31,6 +31,11 @@ use crate::framework::watches::{Change, Watches};
 use crate::workloads::controller_ref::{affects_owner, claim};
 use crate::workloads::quota_wait;
 
+/// First delay before a failed pod is replaced. It doubles with each failure on the same node.
+const INITIAL_BACKOFF_SECONDS: i64 = 1;
+/// Maximum delay before a failed pod is replaced.
+const MAX_BACKOFF_SECONDS: i64 = 15 * 60;
+
 /// DaemonSet controller.
 #[derive(Default)]
 pub struct DaemonSetController {
@@ -184,26 +189,34 @@ pub fn reconcile(
     plan
 }
 
+// === impl PodBackoff ===
+
+impl PodBackoff {
+    /// Whether no pod has failed for twice the maximum delay, which resets the backoff.
+    fn is_expired(&self, now: Timestamp) -> bool {
+        now > crate::framework::time::after(self.until, 2 * MAX_BACKOFF_SECONDS)
+    }
+}
+
 // === impl PodBackoffs ===
 
 impl PodBackoffs {
     /// Returns `Ok` if the failed `pod` may be replaced now, otherwise the time when it may.
     fn may_replace(&mut self, set: &str, node: &str, pod: &str, now: Timestamp) -> Result<(), Timestamp> {
-        const INITIAL_SECONDS: i64 = 1;
-        const MAX_SECONDS: i64 = 15 * 60;
         let key = (set.to_owned(), node.to_owned());
         match self.backoffs.get_mut(&key) {
             Some(backoff) if backoff.pod == pod => {}
             Some(backoff) => {
-                // Reset the backoff after twice the maximum delay without failures.
-                let expired = now > crate::framework::time::after(backoff.until, 2 * MAX_SECONDS);
-                backoff.seconds =
-                    if expired { INITIAL_SECONDS } else { (backoff.seconds * 2).min(MAX_SECONDS) };
+                let doubled = (backoff.seconds * 2).min(MAX_BACKOFF_SECONDS);
+                backoff.seconds = if backoff.is_expired(now) { INITIAL_BACKOFF_SECONDS } else { doubled };
                 backoff.until = crate::framework::time::after(now, backoff.seconds);
                 pod.clone_into(&mut backoff.pod);
             }
             None => {
-                let backoff = PodBackoff { seconds: INITIAL_SECONDS, until: now, pod: pod.to_owned() };
+                // Otherwise the entries of deleted nodes would stay as long as their DaemonSet.
+                self.backoffs.retain(|_, backoff| !backoff.is_expired(now));
+                let backoff =
+                    PodBackoff { seconds: INITIAL_BACKOFF_SECONDS, until: now, pod: pod.to_owned() };
                 self.backoffs.insert(key, backoff);
                 return Ok(());
             }

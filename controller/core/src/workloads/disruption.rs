@@ -53,6 +53,8 @@ impl Controller for DisruptionController {
         Rule { group: "apps", resources: &["deployments", "replicasets", "statefulsets"], verbs: READ },
         Rule { group: "*", resources: &["*/scale"], verbs: &["get"] },
     ];
+    // Evictions trust the status, so it must not lag.
+    const MAX_COOLDOWN: std::time::Duration = std::time::Duration::ZERO;
 
     fn watches(w: &mut impl Watches<Self>) {
         w.reconciles::<PodDisruptionBudget>()
@@ -68,8 +70,8 @@ impl Controller for DisruptionController {
         let Some(budget) = cache.get::<PodDisruptionBudget>(key) else { return Plan::default() };
         let spec = budget.spec.clone().unwrap_or_default();
         let selector = label_selector(spec.selector.as_ref());
-        let pods = cache.in_namespace::<Pod>(&key.namespace).map(|pod| &**pod);
-        let pods: Vec<&Pod> = pods.filter(|pod| selector.matches(&pod.metadata.labels)).collect();
+        let pods: Vec<&Pod> =
+            cache.selected::<Pod>(&key.namespace, &selector).into_iter().map(AsRef::as_ref).collect();
         let subject = InvolvedObject::of(&**budget);
         let mut plan = Plan::default();
         let mut event =
@@ -124,8 +126,7 @@ impl Controller for DisruptionController {
 
 /// Returns the budgets that select a pod before or after its change.
 fn budgets_of_pod(change: &Change<Pod>) -> Vec<Key> {
-    let budgets = change.cache.in_namespace::<PodDisruptionBudget>(change.object.namespace());
-    let selecting = budgets.filter(|budget| {
+    let selecting = change.selecting::<PodDisruptionBudget>().into_iter().filter(|budget| {
         let selector = label_selector(budget.spec.as_ref().and_then(|spec| spec.selector.as_ref()));
         change.old.into_iter().chain([change.object]).any(|pod| selector.matches(&pod.metadata.labels))
     });

@@ -237,8 +237,8 @@ impl<'a> Evaluation<'a> {
         }
         let selector = LabelSelector::parse(text)
             .map_err(|error| invalid(format!("the HPA target's scale has an invalid selector: {error}")))?;
-        let all = self.cache.in_namespace::<Pod>(&self.key.namespace).map(|pod| &**pod);
-        let pods: Vec<&Pod> = all.filter(|pod| selector.matches(&pod.metadata.labels)).collect();
+        let pods = self.cache.selected::<Pod>(&self.key.namespace, &selector);
+        let pods: Vec<&Pod> = pods.into_iter().map(AsRef::as_ref).collect();
         let mut selectors = self.controller.selectors.lock();
         selectors.insert(self.key.clone(), selector);
         let selects_pods =

@@ -23,6 +23,7 @@ use self::lost_nodes::{LostNodeTracker, LostNodes, REPLACES};
 use self::scaling::{Scaling, ScalingInput};
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller};
+use crate::framework::manager::MIN_OBJECTS_FOR_COOLDOWN;
 use crate::framework::merge_patch::to_json;
 use crate::framework::plan::{
     EventInfo, InvolvedObject, Plan, PlannedWrite, ReconcileFailure, create, delete,
@@ -139,8 +140,10 @@ pub fn reconcile<O: TypedObject>(input: &ReplicaSetInput<O>, now: Timestamp, rng
     let terminating = input.pods.iter().filter(|pod| pod.is_terminating() && !is_terminal(pod));
     let terminating = terminating.filter(|pod| pod.is_controlled_by(set.uid()));
     // Creating or deleting pods triggers another reconcile, which updates the status. Only a failure is written
-    // immediately.
-    let defer_status = is_scaling && failure.is_none() && scaling.changes() <= BURST_REPLICAS;
+    // immediately. After a cooldown, the next reconcile may have to scale again, and no status would ever be written.
+    let has_cooldown = input.pods.len() + input.related.len() >= MIN_OBJECTS_FOR_COOLDOWN;
+    let defer_status =
+        is_scaling && !has_cooldown && failure.is_none() && scaling.changes() <= BURST_REPLICAS;
     if !defer_status {
         let terminating = input.counts_terminating.then(|| terminating.count());
         let status = status::next(set, &active, terminating, failure, now);

@@ -50,19 +50,21 @@ pub struct GraphNode {
     pub owners: Vec<OwnerRef>,
 }
 
-/// Resource and namespace of an object, as indices into `resources` and `namespaces`.
-type ResourceNamespaceId = (u16, u32);
+/// Resource and namespace of an object.
+struct Location {
+    resource: RestMapping,
+    namespace: Box<str>,
+}
 
 /// Dependency graph.
 #[derive(Default)]
 pub struct DependencyGraph {
     nodes: BTreeMap<Arc<str>, GraphNode>,
     /// Objects without details. Most objects are here.
-    plain: BTreeMap<Uid, ResourceNamespaceId>,
+    plain: BTreeMap<Uid, Arc<Location>>,
     dependents: BTreeMap<Arc<str>, BTreeSet<Arc<str>>>,
-    resources: Vec<RestMapping>,
-    /// Index of each namespace.
-    namespaces: BTreeMap<Box<str>, u32>,
+    /// Locations that the objects in `plain` share, by namespace. Each is removed with its last object.
+    locations: BTreeMap<Box<str>, Vec<Arc<Location>>>,
     /// Recently deleted owners. A uid is never reused.
     deleted_owners: BTreeSet<Arc<str>>,
     deleted_order: VecDeque<Arc<str>>,
@@ -81,10 +83,8 @@ impl DependencyGraph {
 
     /// Returns whether an object with this uid, namespace and resource exists without details.
     pub fn exists(&self, uid: &str, namespace: &str, resource: &RestMapping) -> bool {
-        self.plain.get(&Uid::from(uid)).is_some_and(|(resource_index, location)| {
-            self.namespaces.get(namespace) == Some(location)
-                && self.resources.get(usize::from(*resource_index)) == Some(resource)
-        })
+        let location = self.plain.get(&Uid::from(uid));
+        location.is_some_and(|location| *location.namespace == *namespace && location.resource == *resource)
     }
 
     /// Returns the dependents of the object `uid`.
@@ -115,7 +115,6 @@ impl DependencyGraph {
 
     fn applied(&mut self, resource: &RestMapping, seen: &ObjectSummary<'_>) -> Vec<Arc<str>> {
         let (uid_text, uid) = (&*seen.uid, Uid::from(&*seen.uid));
-        let location = (self.resource_index(resource), self.namespace_index(seen.namespace));
         if let Some(old) = self.nodes.get_mut(uid_text) {
             if old.revision > seen.revision {
                 return Vec::new();
@@ -131,11 +130,12 @@ impl DependencyGraph {
         if seen.owners.is_empty() && !has_gc_finalizer {
             if !self.plain.contains_key(&uid) {
                 self.remove_details(uid_text);
+                let location = self.location(resource, seen.namespace);
                 self.plain.insert(uid, location);
             }
             return affected;
         }
-        self.plain.remove(&uid);
+        self.remove_plain(&uid);
         let old = self.nodes.get(uid_text);
         let uid: Arc<str> = uid_text.into();
         let owners: Vec<OwnerRef> = seen.owners.iter().map(|owner| self.owner(owner)).collect();
@@ -175,13 +175,11 @@ impl DependencyGraph {
             self.nodes.get(uid).is_none_or(|old| old.owners.iter().all(|each| each.uid != owner.uid))
         };
         let in_other_namespace = |location: &str| !location.is_empty() && *location != *node.key.namespace;
-        let cluster_scoped = self.namespaces.get("");
-        let own_namespace = self.namespaces.get(&*node.key.namespace);
         let needs_check = |owner: &OwnerRef| match self.nodes.get(&owner.uid) {
             Some(owner) => owner.is_terminating || in_other_namespace(&owner.key.namespace),
-            None => self.plain.get(&Uid::from(&*owner.uid)).is_none_or(|(_, location)| {
-                Some(location) != cluster_scoped && Some(location) != own_namespace
-            }),
+            None => {
+                self.plain.get(&Uid::from(&*owner.uid)).is_none_or(|it| in_other_namespace(&it.namespace))
+            }
         };
         if !node.is_terminating && node.owners.iter().any(|owner| is_new_owner(owner) && needs_check(owner)) {
             affected.push(Arc::clone(uid));
@@ -191,7 +189,7 @@ impl DependencyGraph {
 
     fn deleted(&mut self, seen: &ObjectSummary<'_>) -> Vec<Arc<str>> {
         let uid = &*seen.uid;
-        self.plain.remove(&Uid::from(uid));
+        self.remove_plain(&Uid::from(uid));
         let owners = self.terminating_owners(uid);
         self.remove_details(uid);
         let mut affected: Vec<Arc<str>> = self.dependents(uid).cloned().collect();
@@ -258,21 +256,24 @@ impl DependencyGraph {
         }
     }
 
-    fn resource_index(&mut self, resource: &RestMapping) -> u16 {
-        let position = self.resources.iter().position(|known| known == resource).unwrap_or_else(|| {
-            self.resources.push(resource.clone());
-            self.resources.len() - 1
-        });
-        u16::try_from(position).unwrap_or(u16::MAX)
+    fn location(&mut self, resource: &RestMapping, namespace: &str) -> Arc<Location> {
+        let mut known = self.locations.get(namespace).into_iter().flatten();
+        if let Some(location) = known.find(|location| location.resource == *resource) {
+            return Arc::clone(location);
+        }
+        let location = Arc::new(Location { resource: resource.clone(), namespace: namespace.into() });
+        self.locations.entry(namespace.into()).or_default().push(Arc::clone(&location));
+        location
     }
 
-    fn namespace_index(&mut self, namespace: &str) -> u32 {
-        if let Some(known) = self.namespaces.get(namespace) {
-            return *known;
+    fn remove_plain(&mut self, uid: &Uid) {
+        // The other reference of the last object's location is in `locations`.
+        let Some(unused) = self.plain.remove(uid).filter(|it| Arc::strong_count(it) == 2) else { return };
+        let Some(locations) = self.locations.get_mut(&unused.namespace) else { return };
+        locations.retain(|location| !Arc::ptr_eq(location, &unused));
+        if locations.is_empty() {
+            self.locations.remove(&unused.namespace);
         }
-        let next = u32::try_from(self.namespaces.len()).unwrap_or(u32::MAX);
-        self.namespaces.insert(namespace.into(), next);
-        next
     }
 }
 
@@ -321,5 +322,31 @@ impl OwnerRef {
             }
         }
         document
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn namespace_is_forgotten_with_its_last_object() {
+        let object = |uid: &'static str| ObjectSummary {
+            uid: uid.into(),
+            namespace: "test-1",
+            name: uid,
+            revision: 1,
+            is_terminating: false,
+            finalizers: &[],
+            owners: &[],
+        };
+        let (mut graph, pods) = (DependencyGraph::default(), RestMapping::new("", "v1", "Pod", "pods", true));
+        graph.applied(&pods, &object("a"));
+        graph.applied(&pods, &object("b"));
+        graph.deleted(&object("a"));
+        assert!(graph.exists("b", "test-1", &pods) && !graph.exists("b", "test-2", &pods));
+        assert_eq!(graph.locations["test-1"].len(), 1);
+        graph.deleted(&object("b"));
+        assert!(graph.locations.is_empty());
     }
 }

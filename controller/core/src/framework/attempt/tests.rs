@@ -123,3 +123,24 @@ fn lists_have_several_pages() {
     });
     assert_eq!(deleted, ["one", "two", "gone"], "two secrets, and the status of the namespace");
 }
+
+#[test]
+fn cooldown_grows_with_the_pods_that_a_reconcile_reads() {
+    let cooldown = |pods: usize, labels: Value| {
+        let manager = manager("replicasets", &replica_set());
+        let (resource, _) = manager.watched_kind("pods").unwrap();
+        for number in 0..pods {
+            let pod =
+                json!({"metadata": {"name": format!("p{number}"), "namespace": "default", "labels": labels}});
+            let _ = manager.update(NOW, |cache| cache.apply_document(&resource, &pod.to_string(), false));
+        }
+        let index =
+            manager.controllers().iter().position(|it| it.name == ReplicaSetController::NAME).unwrap();
+        let mut attempt = Attempt::new(&manager, index, Key::new("default", "web"));
+        let now = ClockReading { moment: MonotonicTime::ZERO, wall: NOW };
+        assert!(attempt.next_request(now, &mut StdRng::seed_from_u64(1)).is_some());
+        attempt.cooldown().as_millis()
+    };
+    assert_eq!([5, 40, 501].map(|pods| cooldown(pods, json!({"a": "b"}))), [0, 40, 500]);
+    assert_eq!(cooldown(40, json!({"a": "other"})), 0);
+}

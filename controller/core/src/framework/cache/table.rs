@@ -6,6 +6,8 @@
 //! watch events: whichever is older than the cached state is dropped. An object from a response stays until the watch
 //! or a newer list contradicts it.
 
+mod selection;
+
 use std::any::Any;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
@@ -14,11 +16,14 @@ use api_typed::devices::pod_device_claims;
 use api_typed::object::{ObjectKey as Key, TypedObject};
 use api_typed::pod::node_name;
 use api_typed::storage::{claim_key, pod_claim_keys, unique_name};
+use client_core::packed_pod::PackedPod;
 use client_core::uid::Uid;
 use imbl::{OrdMap, OrdSet};
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use k8s_openapi::api::storage::v1::VolumeAttachment;
+use parking_lot::Mutex;
 
+use super::entry::{Entry, UnpackedKeys};
 use crate::framework::selector::Labels;
 
 /// Object before and after an operation, or `None` if nothing changed.
@@ -26,13 +31,17 @@ pub type ObjectChange<K> = Option<(Option<Arc<K>>, Option<Arc<K>>)>;
 
 /// Cached objects of one kind. Cloning is cheap, and a clone does not change with the original.
 pub struct Table<K> {
-    objects: OrdMap<Key, Arc<K>>,
+    objects: OrdMap<Key, Entry<K>>,
+    /// Shared with all clones, because reading any of them can unpack an entry that they have in common.
+    pub(super) unpacked: Arc<Mutex<UnpackedKeys>>,
     /// Keys by the uid of the controller; `None` for objects without a controller.
     by_owner: OrdSet<(Option<Uid>, Key)>,
     /// Keys by the node that the object belongs to.
     by_node: OrdSet<(Arc<str>, Key)>,
     /// Keys by the hash of each label.
     by_label: OrdSet<(u64, Key)>,
+    /// Keys by the hash of one label that the object's selector requires.
+    by_selector: OrdSet<(u64, Key)>,
     /// Keys by each of the object's [`references`].
     by_reference: OrdSet<(Key, Key)>,
     /// Latest revision received from the watch.
@@ -51,9 +60,11 @@ impl<K> Default for Table<K> {
     fn default() -> Self {
         Self {
             objects: OrdMap::new(),
+            unpacked: Arc::default(),
             by_owner: OrdSet::new(),
             by_node: OrdSet::new(),
             by_label: OrdSet::new(),
+            by_selector: OrdSet::new(),
             by_reference: OrdSet::new(),
             latest_revision: 0,
             pending_writes: OrdSet::new(),
@@ -67,9 +78,11 @@ impl<K> Clone for Table<K> {
     fn clone(&self) -> Self {
         Self {
             objects: self.objects.clone(),
+            unpacked: Arc::clone(&self.unpacked),
             by_owner: self.by_owner.clone(),
             by_node: self.by_node.clone(),
             by_label: self.by_label.clone(),
+            by_selector: self.by_selector.clone(),
             by_reference: self.by_reference.clone(),
             latest_revision: self.latest_revision,
             pending_writes: self.pending_writes.clone(),
@@ -79,15 +92,36 @@ impl<K> Clone for Table<K> {
     }
 }
 
+impl Table<Pod> {
+    /// Applies a pod from the watch or a list.
+    pub fn applied_packed(&mut self, pod: Arc<PackedPod>) -> ObjectChange<Pod> {
+        self.apply_entry(pod.key().clone(), Entry::packed(pod))
+    }
+
+    /// Returns the number of pods.
+    pub(super) fn count(&self) -> usize {
+        self.objects.len()
+    }
+
+    /// Drops the unpacked copies of pods. Snapshots keep theirs.
+    pub(super) fn drop_copies(&mut self, keys: Vec<Key>) {
+        for key in keys {
+            if let Some(entry) = self.objects.get(&key).and_then(Entry::without_copy) {
+                self.objects.insert(key, entry);
+            }
+        }
+    }
+}
+
 impl<K: TypedObject> Table<K> {
     /// Returns an object by key.
     pub fn get(&self, key: &Key) -> Option<&Arc<K>> {
-        self.objects.get(key)
+        self.objects.get(key).map(|entry| self.read(entry))
     }
 
     /// Returns all objects, ordered by key.
     pub fn iter(&self) -> impl Iterator<Item = &Arc<K>> {
-        self.objects.values()
+        self.objects.values().map(|entry| self.read(entry))
     }
 
     /// Returns the objects of a namespace, ordered by name.
@@ -95,7 +129,7 @@ impl<K: TypedObject> Table<K> {
         let first = Key::new(namespace, "");
         let namespace = Arc::clone(&first.namespace);
         let objects = self.objects.range(first..).take_while(move |(key, _)| key.namespace == namespace);
-        objects.map(|(_, object)| object)
+        objects.map(|(_, entry)| self.read(entry))
     }
 
     /// Returns the objects that the controller with this uid owns.
@@ -103,16 +137,15 @@ impl<K: TypedObject> Table<K> {
         let owner = Some(Uid::from(owner));
         let first = (owner.clone(), Key::new("", ""));
         let keys = self.by_owner.range(first..).take_while(move |(each, _)| *each == owner);
-        keys.filter_map(|(_, key)| self.objects.get(key))
+        keys.filter_map(|(_, key)| self.get(key))
     }
 
-    /// Returns the objects of a namespace that have no controller.
-    pub fn orphans<'a>(&'a self, namespace: &str) -> impl Iterator<Item = &'a Arc<K>> + use<'a, K> {
+    /// Returns the keys of the objects of a namespace that have no controller.
+    fn orphan_keys<'a>(&'a self, namespace: &str) -> impl Iterator<Item = &'a Key> + use<'a, K> {
         let first = Key::new(namespace, "");
         let namespace = Arc::clone(&first.namespace);
         let keys = self.by_owner.range((None, first)..);
-        keys.take_while(move |(owner, key)| owner.is_none() && key.namespace == namespace)
-            .filter_map(|(_, key)| self.objects.get(key))
+        keys.take_while(move |(owner, key)| owner.is_none() && key.namespace == namespace).map(|(_, key)| key)
     }
 
     /// Returns the objects that belong to a node.
@@ -120,7 +153,7 @@ impl<K: TypedObject> Table<K> {
         let node: Arc<str> = node.into();
         let first = (Arc::clone(&node), Key::new("", ""));
         let keys = self.by_node.range(first..).take_while(move |(each, _)| *each == node);
-        keys.filter_map(|(_, key)| self.objects.get(key))
+        keys.filter_map(|(_, key)| self.get(key))
     }
 
     /// Returns the objects of a namespace that have a label with this value.
@@ -130,12 +163,8 @@ impl<K: TypedObject> Table<K> {
         name: &'q str,
         value: &'q str,
     ) -> impl Iterator<Item = &'a Arc<K>> + use<'a, 'q, K> {
-        let hash = label_hash(name, value);
-        let first = Key::new(namespace, "");
-        let namespace = Arc::clone(&first.namespace);
-        let keys = self.by_label.range((hash, first)..);
-        keys.take_while(move |(each, key)| *each == hash && key.namespace == namespace)
-            .filter_map(|(_, key)| self.objects.get(key))
+        selection::keys_in(&self.by_label, label_hash(name, value), namespace)
+            .filter_map(|key| self.get(key))
             .filter(move |object| object.label(name) == Some(value))
     }
 
@@ -144,7 +173,7 @@ impl<K: TypedObject> Table<K> {
         let target = target.clone();
         let first = (target.clone(), Key::new("", ""));
         let keys = self.by_reference.range(first..).take_while(move |(each, _)| *each == target);
-        keys.filter_map(|(_, key)| self.objects.get(key))
+        keys.filter_map(|(_, key)| self.get(key))
     }
 
     /// Whether objects are missing because the first list is not complete.
@@ -164,10 +193,13 @@ impl<K: TypedObject> Table<K> {
 
     /// Applies an object from the watch or a list.
     pub fn applied(&mut self, object: Arc<K>) -> ObjectChange<K> {
-        let event_revision = object.revision().unwrap_or(0);
+        self.apply_entry(object.key(), Entry::Plain(object))
+    }
+
+    fn apply_entry(&mut self, key: Key, entry: Entry<K>) -> ObjectChange<K> {
+        let event_revision = entry.revision().unwrap_or(0);
         self.latest_revision = self.latest_revision.max(event_revision);
-        let key = Key::of_meta(object.metadata());
-        let cached = self.objects.get(&key).and_then(|cached| cached.revision()).unwrap_or(0);
+        let cached = self.objects.get(&key).and_then(Entry::revision).unwrap_or(0);
         if let Some(&written) = self.deleted_writes.get(&key) {
             if event_revision >= written {
                 self.deleted_writes.remove(&key);
@@ -185,12 +217,12 @@ impl<K: TypedObject> Table<K> {
         if event_revision != 0 && event_revision == cached {
             // Keep the watch's copy: its memory is shared with the informer. The two only differ if our write has
             // removed the last finalizer: that response has the previous revision.
-            if self.objects.get(&key)?.metadata().finalizers == object.metadata().finalizers {
-                self.objects.insert(key, object);
+            if self.get(&key)?.metadata().finalizers == entry.object(|_| {}).metadata().finalizers {
+                self.store(&key, entry);
             }
             return None;
         }
-        self.insert(key, object)
+        self.insert(&key, entry)
     }
 
     /// Applies a deletion from the watch. A newer object with the same name stays.
@@ -198,7 +230,7 @@ impl<K: TypedObject> Table<K> {
         let event_revision = object.revision().unwrap_or(0);
         self.latest_revision = self.latest_revision.max(event_revision);
         let key = Key::of_meta(object.metadata());
-        let cached = self.objects.get(&key)?;
+        let cached = self.get(&key)?;
         let newer = cached.revision().is_some_and(|cached| cached > event_revision);
         if newer && cached.uid() != object.uid() {
             return None;
@@ -210,17 +242,17 @@ impl<K: TypedObject> Table<K> {
     pub fn written(&mut self, object: Arc<K>) -> ObjectChange<K> {
         let response_revision = object.revision()?;
         let key = Key::of_meta(object.metadata());
-        let cached = self.objects.get(&key).and_then(|cached| cached.revision()).unwrap_or(0);
+        let cached = self.objects.get(&key).and_then(Entry::revision).unwrap_or(0);
         if response_revision <= self.latest_revision || response_revision <= cached {
             return None;
         }
         self.pending_writes.insert(key.clone());
-        self.insert(key, object)
+        self.insert(&key, Entry::Plain(object))
     }
 
     /// Applies our own deletion, if its response says that the object is gone.
     pub fn deletion_confirmed(&mut self, key: &Key, deleted_uid: &str) -> ObjectChange<K> {
-        let cached = self.objects.get(key)?;
+        let cached = self.get(key)?;
         if cached.uid() != deleted_uid {
             return None;
         }
@@ -238,21 +270,36 @@ impl<K: TypedObject> Table<K> {
             .into_iter()
             .filter(|(_, written)| *written > revision)
             .collect();
-        let written = |key: &Key| self.objects.get(key).and_then(|object| object.revision());
+        let written = |key: &Key| self.objects.get(key).and_then(Entry::revision);
         let is_older = |key: &&Key| written(key).is_none_or(|written| written <= revision);
         let deleted: Vec<Key> = self.pending_writes.iter().filter(is_older).cloned().collect();
         deleted.iter().map(|key| self.remove(key)).collect()
     }
 
-    fn insert(&mut self, key: Key, object: Arc<K>) -> ObjectChange<K> {
-        let old = self.objects.insert(key.clone(), Arc::clone(&object));
-        self.update_indexes(&key, old.as_deref(), Some(&*object));
-        Some((old, Some(object)))
+    fn read<'a>(&self, entry: &'a Entry<K>) -> &'a Arc<K> {
+        entry.object(|key| self.unpacked.lock().add_read(key))
+    }
+
+    /// Stores an entry without changing the indexes, and returns the previous one.
+    fn store(&mut self, key: &Key, entry: Entry<K>) -> Option<Entry<K>> {
+        let is_unpacked = entry.is_unpacked();
+        let old = self.objects.insert(key.clone(), entry);
+        if is_unpacked && !old.as_ref().is_some_and(Entry::is_unpacked) {
+            self.unpacked.lock().add_changed(key);
+        }
+        old
+    }
+
+    fn insert(&mut self, key: &Key, entry: Entry<K>) -> ObjectChange<K> {
+        let new = Arc::clone(entry.object(|_| {}));
+        let old = self.store(key, entry).map(|old| Arc::clone(old.object(|_| {})));
+        self.update_indexes(key, old.as_deref(), Some(&*new));
+        Some((old, Some(new)))
     }
 
     fn remove(&mut self, key: &Key) -> ObjectChange<K> {
         self.pending_writes.remove(key);
-        let old = self.objects.remove(key)?;
+        let old = Arc::clone(self.objects.remove(key)?.object(|_| {}));
         self.update_indexes(key, Some(&*old), None);
         Some((Some(old), None))
     }
@@ -272,6 +319,7 @@ impl<K: TypedObject> Table<K> {
         for target in new.into_iter().flat_map(references) {
             self.by_reference.insert((target, key.clone()));
         }
+        self.update_selector_index(key, old, new);
         let (old_labels, new_labels) = (old.and_then(labels), new.and_then(labels));
         if old_labels == new_labels {
             return;
@@ -344,127 +392,4 @@ fn label_hash(name: &str, value: &str) -> u64 {
 }
 
 #[cfg(test)]
-mod tests {
-    use k8s_openapi::api::core::v1::ConfigMap;
-    use serde_json::json;
-
-    use super::*;
-
-    fn object(uid: &str, revision: u64) -> Arc<ConfigMap> {
-        let metadata =
-            json!({"namespace": "ns", "name": "a", "uid": uid, "resourceVersion": revision.to_string()});
-        Arc::new(serde_json::from_value(json!({"metadata": metadata})).unwrap())
-    }
-
-    /// Steps: `w` response to a write, `a` applied, `d` deleted, each followed by `uid@revision`. `l@revision` is a
-    /// relist, and `x` the response to a deletion.
-    fn check(steps: &str, expected: &str) {
-        let mut table = Table::<ConfigMap>::default();
-        for step in steps.split_whitespace() {
-            let (uid, revision) = step[1..].split_once('@').unwrap();
-            let object = object(uid, revision.parse().unwrap());
-            match &step[..1] {
-                "w" => table.written(object),
-                "x" => table.deletion_confirmed(&Key::new("ns", "a"), uid),
-                "a" => table.applied(object),
-                "l" => table.relisted(revision.parse().unwrap()).pop().flatten(),
-                _ => table.deleted(&object),
-            };
-        }
-        let revisions: Vec<String> =
-            table.iter().map(|object| object.metadata.resource_version.clone().unwrap_or_default()).collect();
-        assert_eq!(revisions.join(","), expected, "{steps}");
-    }
-
-    #[test]
-    fn writes_are_visible_immediately() {
-        check("wu@5", "5");
-        check("aa@3 wa@5 aa@4", "5");
-    }
-
-    #[test]
-    fn late_response_does_not_restore_a_deleted_object() {
-        check("au@5 du@6 wu@5", "");
-        check("au@5 du@6 wv@7", "7");
-    }
-
-    #[test]
-    fn late_event_does_not_undo_a_write() {
-        check("au@3 wu@5 xu@6 au@4", "");
-        check("au@3 wu@5 xu@6 au@4 au@5 du@6 av@7", "7");
-
-        let mut table = Table::<ConfigMap>::default();
-        table.written(object("u", 5));
-        let mut with_finalizer = object("u", 5);
-        Arc::make_mut(&mut with_finalizer).metadata.finalizers = Some(vec!["f".into()]);
-        table.applied(with_finalizer);
-        assert_eq!(table.iter().next(), Some(&object("u", 5)));
-    }
-
-    #[test]
-    fn deletion_found_by_relist_applies_at_any_revision() {
-        check("au@5 wu@9 du@5", "");
-        check("au@5 wv@9 du@8", "9");
-    }
-
-    #[test]
-    fn list_without_an_earlier_write_deletes_the_object() {
-        check("wu@5 l@6", "");
-        check("wu@5 l@4", "5");
-        check("au@5 l@6", "5");
-        check("au@3 wu@5 au@5 l@6", "5");
-        check("au@3 du@3 wv@5 l@6", "");
-        check("l@6 wu@5", "");
-    }
-
-    /// A pod as `namespace/name owner node label=value`; `-` for none.
-    fn pod(text: &str, revision: usize) -> Arc<Pod> {
-        let words: Vec<&str> = text.split_whitespace().collect();
-        let (namespace, name) = words[0].split_once('/').unwrap();
-        let mut pod = json!({
-            "metadata": {"namespace": namespace, "name": name, "uid": name, "resourceVersion": revision.to_string()},
-            "spec": {"containers": []},
-        });
-        if words[1] != "-" {
-            let owner =
-                json!({"apiVersion": "v1", "kind": "X", "name": "x", "uid": words[1], "controller": true});
-            pod["metadata"]["ownerReferences"] = json!([owner]);
-        }
-        if words[2] != "-" {
-            pod["spec"]["nodeName"] = json!(words[2]);
-        }
-        if let Some((name, value)) = words[3].split_once('=') {
-            pod["metadata"]["labels"] = json!({name: value, "common": "1"});
-        }
-        Arc::new(serde_json::from_value(pod).unwrap())
-    }
-
-    #[test]
-    fn indexes_follow_changes() {
-        let mut table = Table::<Pod>::default();
-        let pods = ["a/1 u n app=x", "a/2 - n app=x", "a/3 u - app=y", "b/4 - n app=x", "a/2 u m app=y"];
-        for (revision, text) in pods.iter().enumerate() {
-            table.applied(pod(text, revision + 1));
-        }
-        let before = table.clone();
-        table.deleted(&pod(pods[0], 9));
-        let names = |pods: Vec<&Arc<Pod>>| {
-            pods.iter().filter_map(|pod| pod.metadata.name.clone()).collect::<Vec<_>>().join(" ")
-        };
-        let show = |table: &Table<Pod>| {
-            [
-                names(table.owned_by("u").collect()),
-                names(table.orphans("a").collect()),
-                names(table.orphans("b").collect()),
-                names(table.on_node("n").collect()),
-                names(table.labeled("a", "app", "x").collect()),
-                names(table.labeled("a", "app", "y").collect()),
-                names(table.labeled("a", "common", "1").collect()),
-                names(table.in_namespace("a").collect()),
-            ]
-            .join("|")
-        };
-        assert_eq!(show(&before), "1 2 3||4|1 4|1|2 3|1 2 3|1 2 3", "a snapshot does not change");
-        assert_eq!(show(&table), "2 3||4|4||2 3|2 3|2 3");
-    }
-}
+mod tests;

@@ -5,9 +5,11 @@ use std::sync::Arc;
 use api_typed::object::TypedObject;
 use client_core::clock::MonotonicTime;
 use client_core::compact_meta::CompactMeta;
+use client_core::packed_pod::PackedPod;
 use client_core::reflector::CacheChange;
 use client_core::transform::without_managed_fields;
 use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Pod;
 
 use super::{ControllerIndex, ControllerManager};
 use crate::framework::api_resources::ApiResources;
@@ -50,6 +52,18 @@ impl<'m> CacheUpdate<'m> {
                 let deleted =
                     Arc::make_mut(self.snapshot).update(|table: &mut Table<K>| table.relisted(revision));
                 deleted.into_iter().for_each(|change| self.object_changed(change));
+            }
+        }
+    }
+
+    /// Applies a change that the informer of packed pods reports.
+    pub fn apply_packed_pod(&mut self, change: CacheChange<PackedPod>) {
+        match change {
+            CacheChange::Applied { new, .. } => self.update_table::<Pod>(|table| table.applied_packed(new)),
+            CacheChange::Deleted { last } => self.update_table::<Pod>(|table| table.deleted(&last.unpack())),
+            CacheChange::Synced => self.apply::<Pod>(CacheChange::Synced),
+            CacheChange::Relisted { resource_version } => {
+                self.apply::<Pod>(CacheChange::Relisted { resource_version });
             }
         }
     }

@@ -23,7 +23,7 @@ use crate::framework::write::{RestMapping, WriteTarget};
 /// Starts informers. The crate that has an API client implements it.
 pub trait InformerStarter {
     /// Watches a kind: all its objects, or those that the selector selects. Each change must be passed to
-    /// [`CacheUpdate::apply`].
+    /// [`CacheUpdate::apply`], or to [`CacheUpdate::apply_packed_pod`].
     fn start<K: TypedObject>(&mut self, selector: Option<FieldSelector>);
 
     /// Watches all objects of a custom resource whenever it is served. Before an informer starts and after it has
@@ -156,20 +156,23 @@ impl<K: TypedObject> WatchedKind for KindWatches<K> {
 
     #[cfg(test)]
     fn apply_document(&self, update: &mut CacheUpdate, document: &str, is_deleted: bool) {
-        let mut object = K::from_json(document).unwrap();
+        fn change<T>(object: T, is_deleted: bool) -> CacheChange<T> {
+            let new = Arc::new(object);
+            if is_deleted {
+                CacheChange::Deleted { last: new }
+            } else {
+                CacheChange::Applied { new, old: None }
+            }
+        }
+        let object = K::from_json(document).unwrap();
         if !self.is_watched(&object) {
             return;
         }
         // As in production, cached pods do not have all fields.
-        if let Some(pod) = (&mut object as &mut dyn Any).downcast_mut() {
-            (client_core::transform::POD.object)(pod);
+        match (&object as &dyn Any).downcast_ref::<k8s_openapi::api::core::v1::Pod>() {
+            Some(pod) => update.apply_packed_pod(change(pod.clone().into(), is_deleted)),
+            None => update.apply(change(object, is_deleted)),
         }
-        let object = Arc::new(object);
-        update.apply(if is_deleted {
-            CacheChange::Deleted { last: object }
-        } else {
-            CacheChange::Applied { new: object, old: None }
-        });
     }
 }
 

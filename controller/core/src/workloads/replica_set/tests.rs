@@ -104,6 +104,33 @@ fn failure_condition_is_set_and_removed() {
 }
 
 #[test]
+fn large_set_writes_its_status_while_it_replaces_pods() {
+    let writes = |pods: usize| {
+        let set: ReplicaSet = serde_json::from_value(json!({
+            "metadata": {"name": "web", "namespace": "default", "uid": "u"},
+            "spec": {"replicas": pods + 1, "selector": {"matchLabels": {"app": "web"}}},
+        }))
+        .unwrap();
+        let owner = json!({"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "web", "uid": "u", "controller": true});
+        let pod = |number| {
+            let metadata = json!({"name": format!("p{number}"), "namespace": "default", "labels": {"app": "web"}, "ownerReferences": [owner]});
+            std::sync::Arc::new(serde_json::from_value::<Pod>(json!({"metadata": metadata})).unwrap())
+        };
+        let input = ReplicaSetInput {
+            owner: &set,
+            replica_set: &set,
+            counts_terminating: true,
+            pods: (0..pods).map(pod).collect(),
+            related: Vec::new(),
+            lost_nodes: super::LostNodes::new(),
+            failure: None,
+        };
+        reconcile(&input, Timestamp::UNIX_EPOCH, &mut StdRng::seed_from_u64(1)).actions().count()
+    };
+    assert_eq!([writes(3), writes(30)], [1, 2]);
+}
+
+#[test]
 fn adopts_matching_pods_and_releases_others() {
     let mut cluster = FakeCluster::new(1, &[ReplicaSetController::NAME]);
     cluster.put(

@@ -1,0 +1,183 @@
+//! Finds the objects that a selector may select, and the objects whose selector may select some labels, without reading
+//! the whole namespace. The results are candidates: callers check the selector.
+
+use std::any::Any;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use api_typed::object::{ObjectKey as Key, TypedObject};
+use imbl::OrdSet;
+use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, ReplicaSet, StatefulSet};
+use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::core::v1::{ReplicationController, Service};
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+
+use super::{Table, label_hash};
+use crate::framework::selector::Labels;
+
+/// Replaces the hash of a label for a selector that requires none.
+const ANY_LABELS: u64 = 0;
+/// Number of selectors under one label from which further ones are not counted.
+const MAX_COUNTED_SELECTORS: usize = 16;
+
+/// Labels of a selector that has only expressions.
+static NO_LABELS: Labels = Labels::new();
+
+/// Keys in the order of their names.
+type Keys<'a> = Box<dyn Iterator<Item = &'a Key> + 'a>;
+
+// === impl Table ===
+
+impl<K: TypedObject> Table<K> {
+    /// Returns the objects of a namespace that have the rarest of these labels; all if there is none.
+    pub fn with_rarest_label<'q>(
+        &self,
+        namespace: &str,
+        labels: impl Iterator<Item = (&'q str, &'q str)>,
+    ) -> Vec<&Arc<K>> {
+        match shortest(self.keys_by_label(namespace, labels)) {
+            Some(keys) => keys.into_iter().filter_map(|key| self.get(key)).collect(),
+            None => self.in_namespace(namespace).collect(),
+        }
+    }
+
+    /// Returns the objects without a controller that the selector of `owner` may select.
+    pub fn adoptable_by(&self, owner: &impl TypedObject) -> Vec<&Arc<K>> {
+        let labels = selector_labels(owner).unwrap_or(&NO_LABELS).iter();
+        let mut lists = vec![Box::new(self.orphan_keys(owner.namespace())) as Keys];
+        lists.extend(
+            self.keys_by_label(
+                owner.namespace(),
+                labels.map(|(name, value)| (name.as_str(), value.as_str())),
+            ),
+        );
+        let objects = shortest(lists).into_iter().flatten().filter_map(|key| self.get(key));
+        objects.filter(|object| object.controller().is_none()).collect()
+    }
+
+    /// Returns the objects of a namespace whose selector may select these labels. `K` must be a kind of
+    /// [`selector_labels`].
+    pub fn selecting(&self, namespace: &str, labels: Option<&Labels>) -> Vec<&Arc<K>> {
+        if self.by_selector.is_empty() {
+            return Vec::new();
+        }
+        let hashes = labels.into_iter().flatten().map(|(name, value)| label_hash(name, value));
+        let keys = hashes.chain([ANY_LABELS]).flat_map(|hash| keys_in(&self.by_selector, hash, namespace));
+        keys.collect::<BTreeSet<_>>().into_iter().filter_map(|key| self.get(key)).collect()
+    }
+
+    /// Files an object under that label of its selector which has the fewest others. Many selectors share a label such
+    /// as `app.kubernetes.io/instance`.
+    pub(super) fn update_selector_index(&mut self, key: &Key, old: Option<&K>, new: Option<&K>) {
+        let (old, new) = (old.and_then(selector_labels), new.and_then(selector_labels));
+        if old == new {
+            return;
+        }
+        for hash in old.into_iter().flatten().map(|(name, value)| label_hash(name, value)).chain([ANY_LABELS])
+        {
+            self.by_selector.remove(&(hash, key.clone()));
+        }
+        if let Some(labels) = new {
+            let others = |hash: &u64| {
+                keys_in(&self.by_selector, *hash, &key.namespace).take(MAX_COUNTED_SELECTORS).count()
+            };
+            let hash = labels.iter().map(|(name, value)| label_hash(name, value)).min_by_key(others);
+            self.by_selector.insert((hash.unwrap_or(ANY_LABELS), key.clone()));
+        }
+    }
+
+    fn keys_by_label<'q>(
+        &self,
+        namespace: &str,
+        labels: impl Iterator<Item = (&'q str, &'q str)>,
+    ) -> Vec<Keys<'_>> {
+        let keys = labels.map(|(name, value)| keys_in(&self.by_label, label_hash(name, value), namespace));
+        keys.map(|keys| Box::new(keys) as Keys).collect()
+    }
+}
+
+/// Returns the labels that the selector of an object requires. `None` if it has no selector.
+fn selector_labels<K: TypedObject>(object: &K) -> Option<&Labels> {
+    fn of<T: Any>(object: &dyn Any, selector: fn(&T) -> Option<&LabelSelector>) -> Option<&Labels> {
+        Some(selector(object.downcast_ref()?)?.match_labels.as_ref().unwrap_or(&NO_LABELS))
+    }
+    let object = object as &dyn Any;
+    let service = object.downcast_ref::<Service>().and_then(|it| it.spec.as_ref()?.selector.as_ref());
+    service
+        .or_else(|| object.downcast_ref::<ReplicationController>()?.spec.as_ref()?.selector.as_ref())
+        .or_else(|| of::<ReplicaSet>(object, |it| Some(&it.spec.selector)))
+        .or_else(|| of::<Deployment>(object, |it| Some(&it.spec.selector)))
+        .or_else(|| of::<DaemonSet>(object, |it| Some(&it.spec.selector)))
+        .or_else(|| of::<StatefulSet>(object, |it| Some(&it.spec.selector)))
+        .or_else(|| of::<Job>(object, |it| it.spec.as_ref()?.selector.as_ref()))
+        .or_else(|| of::<PodDisruptionBudget>(object, |it| it.spec.as_ref()?.selector.as_ref()))
+}
+
+/// Returns the keys of a namespace that an index has under a hash.
+pub(super) fn keys_in<'a>(
+    index: &'a OrdSet<(u64, Key)>,
+    hash: u64,
+    namespace: &str,
+) -> impl Iterator<Item = &'a Key> + use<'a> {
+    let first = Key::new(namespace, "");
+    let namespace = Arc::clone(&first.namespace);
+    let entries = index.range((hash, first)..);
+    entries.take_while(move |(each, key)| *each == hash && key.namespace == namespace).map(|(_, key)| key)
+}
+
+/// Returns the shortest list, without reading any other one further than that. `None` if there is no list.
+fn shortest(lists: Vec<Keys<'_>>) -> Option<Vec<&Key>> {
+    let mut lists: Vec<_> = lists.into_iter().map(|unread| (unread, Vec::new())).collect();
+    while !lists.is_empty() {
+        for (unread, read) in &mut lists {
+            let Some(key) = unread.next() else { return Some(std::mem::take(read)) };
+            read.push(key);
+        }
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use api_typed::object::Object as _;
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn service(name: &str, labels: &Value, selector: &Value) -> Arc<Service> {
+        let metadata = json!({"namespace": "a", "name": name, "labels": labels});
+        Arc::new(
+            serde_json::from_value(json!({"metadata": metadata, "spec": {"selector": selector}})).unwrap(),
+        )
+    }
+
+    fn names(services: Vec<&Arc<Service>>) -> Vec<&str> {
+        services.into_iter().map(|service| service.name()).collect()
+    }
+
+    #[test]
+    fn common_label_does_not_add_candidates() {
+        let mut table = Table::default();
+        let labels = |number: usize| json!({"group": "all", "name": format!("s{number}")});
+        for number in 0..50 {
+            table.applied(service(&format!("s{number}"), &labels(number), &labels(number)));
+        }
+        let (owner, other) =
+            (service("owner", &labels(7), &labels(7)), service("s7", &labels(7), &labels(8)));
+        assert_eq!(
+            names(table.with_rarest_label("a", [("group", "all"), ("name", "s7")].into_iter())),
+            ["s7"]
+        );
+        assert_eq!(table.with_rarest_label("a", std::iter::empty()).len(), 50);
+        assert_eq!(names(table.adoptable_by(owner.as_ref())), ["s7"]);
+        assert_eq!(names(table.selecting("a", owner.metadata.labels.as_ref())), ["s0", "s7"]);
+        assert!(table.selecting("b", owner.metadata.labels.as_ref()).is_empty());
+
+        table.applied(service("s7", &labels(7), &json!({"name": "s8"})));
+        table.applied(service("any", &json!({}), &json!({})));
+        assert_eq!(names(table.selecting("a", owner.metadata.labels.as_ref())), ["any", "s0"]);
+        table.deleted(&other);
+        assert_eq!(table.by_selector.len(), 50);
+    }
+}
