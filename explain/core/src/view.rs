@@ -11,7 +11,7 @@ mod related;
 
 use std::any::Any;
 use std::borrow::Cow;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ use api_typed::object::TypedObject;
 use apiserver_core::authz::{self, AuthzAttributes};
 use apiserver_core::{ApiServerConfig, ClusterState, User, storage_keys};
 use bytes::Bytes;
-use k8s_openapi::api::core::v1::Secret;
+use k8s_openapi::api::core::v1::{Pod, Secret};
 use serde_json::Value;
 use upgrade_core::api::{Phase, REPORT_KEYS, Report};
 
@@ -34,6 +34,8 @@ use crate::object_id::ObjectId;
 const CERTIFICATE_KEYS: [&str; 2] = ["tls.crt", "ca.crt"];
 /// Work of looking at one object of a list, as [`api::work::charge`] measures it.
 const WORK_PER_OBJECT: usize = 256;
+/// Maximum size of the JSON of the objects that one answer keeps decoded. Then it starts over.
+const MAX_DECODED_BYTES: usize = 32 << 20;
 
 type Decoded = Arc<dyn Any + Send + Sync>;
 
@@ -44,6 +46,8 @@ pub struct View<'a> {
     state: ClusterState<'a>,
     user: &'a User,
     decoded: RefCell<BTreeMap<cache::Identity, Decoded>>,
+    /// Size of the JSON of `decoded`.
+    decoded_bytes: Cell<usize>,
     pub(crate) cache: Arc<ObjectCache>,
     indexes: index::Indexes,
     decisions: RefCell<BTreeMap<Permission, bool>>,
@@ -77,6 +81,7 @@ impl<'a> View<'a> {
             state,
             user,
             decoded: RefCell::default(),
+            decoded_bytes: Cell::new(0),
             cache,
             indexes: index::Indexes::default(),
             decisions: RefCell::default(),
@@ -280,22 +285,37 @@ impl<'a> View<'a> {
         }
         api::work::charge(stored.1.len());
         let object = self.decode_shared::<K>(stored)?;
-        self.decoded.borrow_mut().insert(id, object.clone());
+        let mut decoded = self.decoded.borrow_mut();
+        if self.decoded_bytes.get() > MAX_DECODED_BYTES {
+            decoded.clear();
+            self.decoded_bytes.set(0);
+        }
+        decoded.insert(id, object.clone());
+        self.decoded_bytes.set(self.decoded_bytes.get() + stored.1.len());
         Ok(object)
     }
 
     /// Like [`View::decode`], but the caller charges for the work.
     fn decode_shared<K: TypedObject>(&self, stored: Stored<'_>) -> Result<Arc<K>, Unreadable> {
         self.cache.get_or_decode(stored.1, || {
-            let json = served_json(&K::group(&()), &K::version(&()), &K::plural(&()), stored)?;
-            // Scheduling needs all pods and nodes, and nothing reads their managed fields.
-            let json = match (&*K::group(&()), &*K::plural(&())) {
-                ("", "nodes" | "pods") => client_core::transform::without_managed_fields(&json),
-                _ => Cow::Borrowed(&*json),
-            };
-            K::from_json(&json).map_err(|_| undecodable(stored.0))
+            let mut object = decode_value::<K>(stored)?;
+            // Decoded lists have room for four items, of several KB each. Those of a clone have no unused capacity.
+            if let Some(pod) = (&mut object as &mut dyn Any).downcast_mut::<Pod>() {
+                *pod = pod.clone();
+            }
+            Ok(object)
         })
     }
+}
+
+fn decode_value<K: TypedObject>(stored: Stored<'_>) -> Result<K, Unreadable> {
+    let json = served_json(&K::group(&()), &K::version(&()), &K::plural(&()), stored)?;
+    // Scheduling needs all pods and nodes, and nothing reads their managed fields.
+    let json = match (&*K::group(&()), &*K::plural(&())) {
+        ("", "nodes" | "pods") => client_core::transform::without_managed_fields(&json),
+        _ => Cow::Borrowed(&*json),
+    };
+    K::from_json(&json).map_err(|_| undecodable(stored.0))
 }
 
 /// Returns namespace and name in the key of an object.

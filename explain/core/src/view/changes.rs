@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use api_typed::object::TypedObject;
+use api_typed::object::{ObjectKey, TypedObject};
 use bytes::Bytes;
 
-use super::{Unreadable, View};
+use super::{Stored, Unreadable, View, decode_value, split_key};
 
 /// Keys and values of the last list of a kind, ordered by their keys.
 #[derive(Default)]
@@ -17,11 +17,43 @@ pub(crate) struct Change<K> {
     pub after: Option<Arc<K>>,
 }
 
+/// Key and value of an object before and after a change.
+type StoredChange<'a> = (Option<Stored<'a>>, Option<Stored<'a>>);
+
 // === impl View ===
 
 impl View<'_> {
     /// Lists a kind in the whole cluster, and returns how it differs from `listed`, which is updated on success.
     pub(crate) fn changes<K: TypedObject>(&self, listed: &mut Listed) -> Result<Vec<Change<K>>, Unreadable> {
+        let mut changes = Vec::new();
+        self.compare::<K>(listed, &mut |(before, after)| {
+            let [before, after] = [before, after].map(|stored| stored.map(|it| self.decode_shared(it)));
+            changes.push(Change { before: before.transpose()?, after: after.transpose()? });
+            Ok(())
+        })?;
+        Ok(changes)
+    }
+
+    /// Like [`View::changes`], for a kind with too many objects to have all of them decoded at once. `apply` gets the key
+    /// of each changed object, and the object unless it was deleted. After an error, it has got only some of them.
+    pub(crate) fn for_each_change<K: TypedObject>(
+        &self,
+        listed: &mut Listed,
+        mut apply: impl FnMut(ObjectKey, Option<K>),
+    ) -> Result<(), Unreadable> {
+        self.compare::<K>(listed, &mut |(before, after)| {
+            let Some((key, _)) = after.or(before) else { return Ok(()) };
+            let (namespace, name) = split_key(key);
+            apply(ObjectKey::new(namespace, name), after.map(decode_value).transpose()?);
+            Ok(())
+        })
+    }
+
+    fn compare<K: TypedObject>(
+        &self,
+        listed: &mut Listed,
+        handle: &mut dyn FnMut(StoredChange<'_>) -> Result<(), Unreadable>,
+    ) -> Result<(), Unreadable> {
         let stored = self.stored_list(&K::group(&()), &K::plural(&()), "")?;
         // The work must not depend on the questions of others.
         api::work::charge(stored.iter().map(|(_, json)| json.len()).sum());
@@ -41,14 +73,10 @@ impl View<'_> {
             }
         }
         changed.extend(known.map(|deleted| (Some(deleted), None)));
-        let mut changes = Vec::new();
-        for (before, after) in changed {
-            let [before, after] = [before, after].map(|stored| stored.map(|it| self.decode_shared(it)));
-            changes.push(Change { before: before.transpose()?, after: after.transpose()? });
-        }
-        if !changes.is_empty() {
+        if !changed.is_empty() {
+            changed.into_iter().try_for_each(handle)?;
             listed.0 = stored.into_iter().map(|(key, json)| (key.clone(), json.clone())).collect();
         }
-        Ok(changes)
+        Ok(())
     }
 }

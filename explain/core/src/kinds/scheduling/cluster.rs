@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use api_typed::object::{Object as _, ObjectKey, TypedObject};
-use jiff::SignedDuration;
+use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
 use scheduler_core::node::NodeInfo;
 use scheduler_core::selector::Labels;
@@ -45,16 +45,17 @@ pub(super) struct State {
     pub(super) namespaces: BTreeMap<String, Labels>,
     /// Whether pods were left out, because they are about to be gone.
     pub(super) has_stopping_pods: bool,
-    /// Deleted pods. Whether they count depends on the time.
-    terminating: BTreeMap<ObjectKey, Arc<Pod>>,
+    /// Deleted pods with the end of their grace period. Whether they count depends on the time.
+    terminating: BTreeMap<ObjectKey, (Arc<PodInfo>, Timestamp)>,
     cache: RefCell<SchedulerCache>,
-    /// Objects that were applied, by kind.
+    /// Pods that were applied.
+    listed_pods: Listed,
+    /// Other objects that were applied, by kind.
     listed: RefCell<BTreeMap<String, Listed>>,
 }
 
 /// Pod on a node.
 pub(super) struct PlacedPod {
-    pub(super) object: Arc<Pod>,
     pub(super) info: Arc<PodInfo>,
     pub(super) node: Arc<str>,
 }
@@ -155,22 +156,23 @@ impl State {
     }
 
     fn update_pods(&mut self, cx: &Context<'_>) -> Result<(), Unreadable> {
-        for Change { before, after } in self.changes::<Pod>(cx)? {
+        let mut listed = std::mem::take(&mut self.listed_pods);
+        cx.for_each_change::<Pod>(&mut listed, |key, pod| {
             // The scheduler would prefer the nominated node that it knows to that in the status.
-            if let Some(pod) = before {
-                self.remove_pod(&pod.key());
-                self.terminating.remove(&pod.key());
-            }
-            match after {
-                Some(pod) if pod.is_terminating() => drop(self.terminating.insert(pod.key(), pod)),
-                Some(pod) => self.add_pod(pod),
-                None => {}
-            }
-        }
-        self.has_stopping_pods = false;
-        for (key, pod) in self.terminating.clone() {
             self.remove_pod(&key);
-            if pod.metadata.deletion_timestamp.as_ref().is_some_and(|end| cx.age(end.0) < STOP_DELAY) {
+            self.terminating.remove(&key);
+            let Some(pod) = pod else { return };
+            let info = self.cache.get_mut().pod_info(&pod);
+            match pod.metadata.deletion_timestamp {
+                Some(end) => drop(self.terminating.insert(key, (info, end.0))),
+                None => self.add_pod(info),
+            }
+        })?;
+        self.listed_pods = listed;
+        self.has_stopping_pods = false;
+        for (key, (pod, end)) in self.terminating.clone() {
+            self.remove_pod(&key);
+            if cx.age(end) < STOP_DELAY {
                 self.has_stopping_pods = true;
             } else {
                 self.add_pod(pod);
@@ -179,11 +181,10 @@ impl State {
         Ok(())
     }
 
-    fn add_pod(&mut self, object: Arc<Pod>) {
-        let info = self.cache.get_mut().pod_info(&object);
+    fn add_pod(&mut self, info: Arc<PodInfo>) {
         self.cache.get_mut().set_pod(Arc::clone(&info));
         if let Some(node) = info.node.clone().filter(|_| info.uses_node_resources()) {
-            self.placed.insert(info.key.clone(), PlacedPod { object, info, node });
+            self.placed.insert(info.key.clone(), PlacedPod { info, node });
         }
     }
 

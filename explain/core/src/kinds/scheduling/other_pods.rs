@@ -3,7 +3,7 @@
 //! If those pods are the old ones of a rollout, the explanation of the Deployment adds that.
 
 use api_typed::storage::claim_access_modes;
-use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use scheduler_core::node::NodeInfo;
 use scheduler_core::selector::PodSelector;
 
@@ -167,8 +167,10 @@ impl Unschedulable<'_> {
     }
 
     fn is_of_workload(&self, pod: &PlacedPod) -> bool {
-        pod.info.key.namespace == self.info.key.namespace
-            && self.cx.pod_template(&pod.object).object == self.template.object
+        let key = &pod.info.key;
+        key.namespace == self.info.key.namespace
+            && matches!(self.cx.get::<Pod>(&key.namespace, &key.name),
+                Ok(Some(pod)) if self.cx.pod_template(&pod).object == self.template.object)
     }
 
     fn placed(&self, filter: impl Fn(&PlacedPod) -> bool) -> Vec<&PlacedPod> {
