@@ -343,13 +343,14 @@ impl PodNetwork {
     pub async fn set_routes(&self, wanted: &[PodRoute]) -> Result<(), NetworkError> {
         let (installed, foreign) =
             (routes::installed(&self.netlink).await?, routes::foreign(&self.netlink).await?);
-        let wanted =
-            Vec::from_iter(wanted.iter().filter(|route| foreign.iter().all(|it| it.cidr != route.cidr)));
+        let foreign = BTreeSet::from_iter(foreign.iter().map(|it| it.cidr));
+        let wanted = BTreeSet::from_iter(wanted.iter().copied().filter(|it| !foreign.contains(&it.cidr)));
+        let installed = BTreeSet::from_iter(installed);
         let mut outcome = Ok(());
-        for route in installed.iter().filter(|route| !wanted.contains(route)) {
+        for route in installed.difference(&wanted) {
             outcome = outcome.and(routes::delete(&self.netlink, *route).await);
         }
-        for route in wanted.into_iter().filter(|route| !installed.contains(route)) {
+        for route in wanted.difference(&installed) {
             outcome = outcome.and(routes::add(&self.netlink, *route).await);
         }
         outcome

@@ -6,12 +6,17 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::Path;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::{Context, Wake, Waker};
+use std::thread::Thread;
+use std::time::Duration;
 
 use hostnet::icmp::EchoSocket;
 use hostnet::links::{Mac, Netlink};
 use hostnet::{IpNet, NetError};
 use network_core::ipam::node_address;
-use network_core::probes::{Peer, ProbeReport, Prober, ROUND_INTERVAL, probe_address};
+use network_core::probes::{IDLE_PAUSE, Peer, ProbeReport, Prober, ROUND_INTERVAL, probe_address};
 use tokio::sync::watch;
 
 use crate::NetworkError;
@@ -20,6 +25,15 @@ use crate::NetworkError;
 pub const DEVICE: &str = "orlop-probe";
 /// MAC address of the device, which no packet ever carries.
 const MAC: Mac = [0x0a, 0x58, 0, 0, 0, 2];
+
+/// Waker that unparks a thread.
+struct Unparker(Thread);
+
+impl Wake for Unparker {
+    fn wake(self: Arc<Self>) {
+        self.0.unpark();
+    }
+}
 
 /// Creates the device with the source address of probes, and with `answers` also the probe address. Keeps a probe
 /// address that an earlier agent has added. Idempotent.
@@ -80,5 +94,34 @@ fn run(
         if *report.borrow() != current {
             report.send_replace(current);
         }
+        if prober.is_idle() {
+            wait_for_peers(peers.clone(), IDLE_PAUSE);
+        }
+    }
+}
+
+/// Blocks until there are peers or their sender is dropped, for at most `timeout`. Can return earlier.
+fn wait_for_peers(mut peers: watch::Receiver<BTreeMap<String, Peer>>, timeout: Duration) {
+    let waker = Waker::from(Arc::new(Unparker(std::thread::current())));
+    let mut has_peers = pin!(peers.wait_for(|peers| !peers.is_empty()));
+    if has_peers.as_mut().poll(&mut Context::from_waker(&waker)).is_pending() {
+        std::thread::park_timeout(timeout);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn first_peer_ends_the_pause() {
+        let (sender, peers) = watch::channel(BTreeMap::new());
+        let (started_at, timeout) = (std::time::Instant::now(), Duration::from_secs(20));
+        let prober = std::thread::spawn(move || wait_for_peers(peers, timeout));
+        std::thread::sleep(Duration::from_millis(10));
+        sender
+            .send_replace([("b".to_owned(), Peer { address: [10, 0, 1, 0].into(), is_ready: true })].into());
+        prober.join().unwrap();
+        assert!(started_at.elapsed() < timeout);
     }
 }

@@ -55,16 +55,17 @@ impl RouteProbes {
         })
     }
 
-    /// Sends a packet with pod addresses to the gateway of each route. Returns the routes that work.
+    /// Sends a packet with pod addresses to the gateways of the routes whose turn it is. Returns the routes that work.
     pub async fn round(&mut self, routes: &[PodRoute]) -> Vec<PodRoute> {
-        for route in routes {
+        let probed = self.prober.start_round(routes);
+        for route in &probed {
             if let (IpAddr::V4(to), IpAddr::V4(via)) = (probe_address(route.cidr), route.via) {
                 // A probe that cannot be sent is one without an answer.
                 let _ = self.socket.send_via(to, via);
             }
         }
         tokio::time::sleep(ROUND_INTERVAL).await;
-        self.prober.handle_round(routes, &self.socket.take_replies());
+        self.prober.handle_round(&probed, &self.socket.take_replies());
         self.prober.working()
     }
 }

@@ -83,13 +83,14 @@ impl PeerPlan {
     /// Adds the CIDRs that have the family of `cluster_cidr`. Earlier `nodes` win.
     fn add_family(&mut self, config: &NetworkConfig, cluster_cidr: IpNet, nodes: &[NodeClaim]) {
         let family = IpFamily::of(cluster_cidr);
-        let node_ips: Vec<IpAddr> = nodes.iter().filter_map(|node| family.first(&node.ips)).collect();
-        let mut used: Vec<IpNet> = Vec::new();
+        let node_ips: BTreeSet<IpAddr> = nodes.iter().filter_map(|node| family.first(&node.ips)).collect();
+        // They do not overlap, so only the last one that starts in or before a CIDR can overlap it.
+        let mut used: BTreeMap<IpAddr, IpNet> = BTreeMap::new();
         for node in nodes {
             let Some(cidr) = family.first(&node.pod_cidrs).map(|cidr| cidr.trunc()) else { continue };
             if node.name == config.node_name {
                 self.own_cidrs.push(cidr);
-                used.push(cidr);
+                used.insert(cidr.network(), cidr);
                 continue;
             }
             let Some(via) = family.first(&node.ips) else { continue };
@@ -97,14 +98,14 @@ impl PeerPlan {
                 Rejection::OutsideCluster(cidr, cluster_cidr)
             } else if let Some(services) = config.service_cidrs.iter().find(|it| overlap(cidr, **it)) {
                 Rejection::OverlapsServices(cidr, *services)
-            } else if node_ips.iter().any(|ip| cidr.contains(ip)) {
+            } else if node_ips.range(cidr.network()..=cidr.broadcast()).next().is_some() {
                 Rejection::ContainsNode(cidr)
-            } else if used.iter().any(|used| overlap(*used, cidr)) {
+            } else if used.range(..=cidr.broadcast()).next_back().is_some_and(|(_, it)| overlap(*it, cidr)) {
                 Rejection::OverlapsNode(cidr)
             } else {
                 self.routes.push(PodRoute { cidr, via });
                 self.peer_cidrs.entry(node.name.clone()).or_insert(cidr);
-                used.push(cidr);
+                used.insert(cidr.network(), cidr);
                 continue;
             };
             self.rejected.insert((node.name.clone(), rejection));
@@ -168,6 +169,8 @@ mod tests {
             ("10.244.255.0/25", Some("overlaps the service CIDR 10.244.255.0/24")),
             ("10.244.0.0/25", Some("overlaps that of another node")),
             ("10.244.1.0/24", Some("overlaps that of another node")),
+            ("10.244.1.128/25", Some("overlaps that of another node")),
+            ("10.244.0.0/22", Some("overlaps that of another node")),
             ("10.244.200.0/24", Some("contains the address of a node")),
             ("fd00:0:0:2::/64", None),
             ("::/0", Some("is not in the cluster's fd00::/48")),

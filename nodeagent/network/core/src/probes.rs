@@ -11,6 +11,8 @@ use ipnet::IpNet;
 
 /// Minimum time between sending the probes of a round and its end.
 pub const ROUND_INTERVAL: Duration = Duration::from_millis(400);
+/// Maximum pause between two rounds while [`Prober::is_idle`].
+pub const IDLE_PAUSE: Duration = Duration::from_secs(5);
 /// Maximum number of peers that one node probes.
 pub const MAX_PEERS: usize = 64;
 /// Number of consecutive rounds without an answer after which a peer is unreachable.
@@ -122,6 +124,11 @@ impl Prober {
         if self.is_blocked() {
             self.peers.values_mut().for_each(|state| *state = PeerState::new(state.peer));
         }
+    }
+
+    /// Whether the node has no peers and has answered itself, so that the next round is not urgent.
+    pub fn is_idle(&self) -> bool {
+        self.peers.is_empty() && self.own_failures == Some(0)
     }
 
     /// Returns the current results.

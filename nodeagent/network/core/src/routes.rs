@@ -19,12 +19,16 @@ use crate::probes::probe_address;
 pub const ROUND_INTERVAL: Duration = Duration::from_millis(400);
 /// Number of consecutive rounds that add or remove a route.
 const ROUNDS: u8 = 4;
+/// Maximum number of routes whose turn it is in a round. Those whose last result was a change are probed in addition.
+const ROUTES_PER_ROUND: usize = 64;
 
 /// Results of the probes of routes through trusted networks.
 #[derive(Debug, Default)]
 pub struct RouteProber {
     /// Whether each route works, and the number of consecutive rounds that say otherwise.
     routes: BTreeMap<PodRoute, (bool, u8)>,
+    /// Position of the route whose turn is next.
+    next: usize,
 }
 
 /// Returns the plain routes that a node may have. With WireGuard, each must also pass [`RouteProber`].
@@ -47,9 +51,19 @@ pub fn allowed_routes(config: &NetworkConfig, plan: &PeerPlan, nodes: &[NodeClai
 // === impl RouteProber ===
 
 impl RouteProber {
+    /// Returns those of the allowed `routes` that the next round probes. Forgets the results of routes that are not allowed.
+    pub fn start_round(&mut self, routes: &[PodRoute]) -> BTreeSet<PodRoute> {
+        let allowed = BTreeSet::from_iter(routes);
+        self.routes.retain(|route, _| allowed.contains(route));
+        let first = self.next.checked_rem(routes.len()).unwrap_or(0);
+        self.next = first + ROUTES_PER_ROUND;
+        let in_turn = routes.iter().cycle().skip(first).take(ROUTES_PER_ROUND);
+        let changing = self.routes.iter().filter(|(_, (_, rounds))| *rounds > 0).map(|(route, _)| route);
+        in_turn.chain(changing).copied().collect()
+    }
+
     /// Handles a round in which `routes` were probed, and the probe addresses in `answered` have answered.
-    pub fn handle_round(&mut self, routes: &[PodRoute], answered: &BTreeSet<IpAddr>) {
-        self.routes.retain(|route, _| routes.contains(route));
+    pub fn handle_round(&mut self, routes: &BTreeSet<PodRoute>, answered: &BTreeSet<IpAddr>) {
         for route in routes {
             let (works, rounds) = self.routes.entry(*route).or_default();
             *rounds = if answered.contains(&probe_address(route.cidr)) == *works { 0 } else { *rounds + 1 };
@@ -98,12 +112,32 @@ mod tests {
     }
 
     #[test]
+    fn probes_per_round_are_bounded_and_reach_all_routes() {
+        let route = |it: u32| PodRoute {
+            cidr: format!("10.{}.{}.0/24", it / 256, it % 256).parse().unwrap(),
+            via: [192, 0, 2, 1].into(),
+        };
+        let (routes, mut prober) = (Vec::from_iter((0..640).map(route)), RouteProber::default());
+        let all = BTreeSet::from_iter(routes.iter().map(|route| probe_address(route.cidr)));
+        for (answered, working) in [(all, 640), (BTreeSet::new(), 0)] {
+            for _ in 0..640 / 64 + 3 {
+                let probed = prober.start_round(&routes);
+                assert!(probed.len() <= 256);
+                prober.handle_round(&probed, &answered);
+            }
+            assert_eq!(prober.working().len(), working);
+        }
+        assert!(prober.start_round(&[]).is_empty());
+    }
+
+    #[test]
     fn route_is_used_only_while_its_probes_are_answered() {
         let route = PodRoute { cidr: "10.244.2.0/24".parse().unwrap(), via: [10, 0, 0, 2].into() };
         let mut prober = RouteProber::default();
         let mut round = |answer| {
             let answered = if answer == '+' { [probe_address(route.cidr)].into() } else { BTreeSet::new() };
-            prober.handle_round(&[route], &answered);
+            let probed = prober.start_round(&[route]);
+            prober.handle_round(&probed, &answered);
             if prober.working().is_empty() { '.' } else { 'P' }
         };
         assert_eq!(String::from_iter("+++-++++---+----".chars().map(&mut round)), ".......PPPPPPPP.");

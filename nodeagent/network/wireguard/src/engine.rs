@@ -124,9 +124,11 @@ pub(crate) async fn run(start: Start) -> Result<(), Error> {
     engine.set_list(engine.list.clone());
 
     let (mut from_device, mut from_socket) = (device::Reader::new(), socket::Reader::new());
-    let mut tick = tokio::time::interval(TICK);
-    tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut tick = tick_timer(engine.tick_period());
     loop {
+        if tick.period() != engine.tick_period() {
+            tick = tick_timer(engine.tick_period());
+        }
         tokio::select! {
             ready = device.readable() => if engine.at_present().read_device(&mut from_device)? {
                 ready.map_err(failed)?.clear_ready();
@@ -153,6 +155,13 @@ pub(crate) async fn run(start: Start) -> Result<(), Error> {
         // The connections to the relays run on this thread too.
         tokio::task::yield_now().await;
     }
+}
+
+fn tick_timer(period: Duration) -> tokio::time::Interval {
+    // The first tick of a host with peers is immediate.
+    let mut timer = tokio::time::interval_at(tokio::time::Instant::now() + (period - TICK), period);
+    timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    timer
 }
 
 // === impl Engine ===
@@ -273,6 +282,11 @@ impl<'a> Engine<'a> {
         }
     }
 
+    /// Returns the time between two ticks. A host without peers needs only the rounds.
+    fn tick_period(&self) -> Duration {
+        if self.peers.is_empty() { TICK * TICKS_PER_ROUND } else { TICK }
+    }
+
     fn handle_tick(&mut self, from_device: &mut device::Reader) -> Result<(), Error> {
         self.handshake_budget = HANDSHAKES_PER_TICK;
         let is_small = self.peers.len() <= peer::MAX_ALWAYS_ACTIVE;
@@ -281,7 +295,7 @@ impl<'a> Engine<'a> {
             has_changed |= peer.tick(&mut self.host, is_small, self.now);
         }
         self.ticks = self.ticks.wrapping_add(1);
-        if self.ticks.is_multiple_of(TICKS_PER_ROUND) {
+        if self.peers.is_empty() || self.ticks.is_multiple_of(TICKS_PER_ROUND) {
             // A device that was deleted never becomes readable.
             self.read_device(from_device)?;
             let Host { indexes, index_table, keys, endpoints, .. } = &mut self.host;

@@ -85,3 +85,15 @@ fn each_node_of_a_large_cluster_has_equally_many_probers() {
     }
     assert_eq!(probers.into_values().collect::<Vec<_>>(), [MAX_PEERS; 100]);
 }
+
+#[test]
+fn only_a_healthy_node_without_peers_is_idle() {
+    let mut prober = Prober::default();
+    assert!(!prober.is_idle());
+    for (answered, is_idle) in [([OWN].into(), true), (BTreeSet::new(), false), ([OWN].into(), true)] {
+        prober.handle_round(OWN, &answered);
+        assert_eq!(prober.is_idle(), is_idle);
+    }
+    prober.set_peers(&[("b".to_owned(), Peer { address: PEER, is_ready: true })].into());
+    assert!(!prober.is_idle());
+}
