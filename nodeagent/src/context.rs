@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use api_typed::object::{Object as _, ObjectKey};
 use client::event_recorder::EventRecorder;
-use client::{Client, InformerFactory, ListScope};
+use client::{Client, InformerFactory, ListScope, SharedInformer};
 use cri::ContainerRuntime;
 use hostfs::loop_volume::Freezer;
 use k8s_openapi::api::certificates::v1::ClusterTrustBundle;
@@ -162,9 +162,14 @@ impl KubeletContext {
         *self.config.stop.borrow()
     }
 
+    /// Returns the informer of this node's Node object.
+    pub(crate) fn own_node_informer(&self) -> SharedInformer<Node> {
+        self.informers.get(ListScope::name(&self.config.node_name))
+    }
+
     /// Returns the Node object from the cache, unless that was restored from the disk.
     pub(crate) fn own_node(&self) -> Option<Arc<Node>> {
-        let nodes = self.informers.get::<Node>(ListScope::all()).listed_store()?;
+        let nodes = self.own_node_informer().listed_store()?;
         nodes.get(&ObjectKey::cluster(self.config.node_name.as_str())).cloned()
     }
 

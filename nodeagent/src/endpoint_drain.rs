@@ -4,21 +4,22 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_typed::node::is_node_ready;
+use api_typed::node::{SYNCED_REVISION_ANNOTATION, is_node_ready, publishes_synced_revisions};
 use api_typed::object::Object as _;
 use client::ListScope;
+use client::core::object::RestMapping;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{self as core, Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 
 use crate::context::KubeletContext;
 
-/// Annotation of a node's Lease: revision of the Services and EndpointSlices that the node's proxy has programmed.
-const SYNCED_REVISION_ANNOTATION: &str = "orlop.dev/proxy-synced-revision";
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// Returns when the proxies of all ready nodes have removed the pod's endpoints, at the latest after
 /// `endpoint_drain_timeout`. Returns immediately if no Service selects the pod.
+///
+/// The proxies of a large cluster do not report their progress, so the pod waits for the whole timeout.
 pub(crate) async fn wait_for_proxies(node: &Arc<KubeletContext>, pod: &Pod) {
     if !has_service(node, pod) {
         return;
@@ -45,10 +46,15 @@ fn has_service(node: &KubeletContext, pod: &Pod) -> bool {
 }
 
 fn is_drained(node: &KubeletContext, pod: &Pod) -> bool {
+    let nodes = node.informers.get::<core::Node>(ListScope::peers());
+    if !nodes.is_synced() || !publishes_synced_revisions(nodes.store().len()) {
+        // The cluster may have grown since an earlier pod.
+        node.informers.forget(&RestMapping::of::<Lease>());
+        return false;
+    }
     let slices = node.informers.get::<EndpointSlice>(ListScope::all());
     let leases = node.informers.get::<Lease>(ListScope::namespace("kube-node-lease"));
-    let nodes = node.informers.get::<core::Node>(ListScope::all());
-    if !(slices.is_synced() && leases.is_synced() && nodes.is_synced()) {
+    if !(slices.is_synced() && leases.is_synced()) {
         return false;
     }
     let mut revision = 0;

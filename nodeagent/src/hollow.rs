@@ -1,27 +1,27 @@
 //! Hollow nodes for scale tests, like kubemark: real API requests and pod state machines, but no containers.
+//!
+//! All nodes share one client and one watch. `docs/guides/local-cluster.md` lists the load of agents that they leave out.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod nodes;
+
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use api_typed::heartbeat::HeartbeatReach;
 use api_typed::object::Object as _;
 use client::core::reflector::CacheChange;
 use client::core::transform::{self, Transform};
 use client::event_recorder::EventRecorder;
 use client::{Client, InformerFactory, ListScope};
 use cri::{ContainerId, ContainerState, ContainerStatus, Image, SandboxId, SandboxStatus};
-use futures::StreamExt;
 use jiff::Timestamp;
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Pod;
-use nodeagent_core::heartbeat::LEASE_RENEW_INTERVAL;
 use nodeagent_core::lifecycle::{NodeSettings, PodAction, PodEvent, PodStateMachine, RuntimePodStatus};
-use nodeagent_core::node_status::NodeHealth;
 use nodeagent_core::pod;
 use nodeagent_core::probe_worker::ProbeResult;
 use parking_lot::Mutex;
@@ -29,12 +29,9 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio_util::sync::CancellationToken;
 
 use crate::agent::KubeletError;
-use crate::config::KubeletConfig;
+use crate::executor;
 use crate::pod_worker::{ActionExecutor, EventQueue, PodHandle};
-use crate::{executor, machine, node_lease, node_status};
 
-/// Maximum number of nodes that register at the same time.
-const MAX_PARALLEL_REGISTRATIONS: usize = 16;
 /// Maximum number of parallel pod writes of all hollow nodes. Each needs a connection, and a connection costs more
 /// than many writes.
 const MAX_PARALLEL_WRITES: usize = 32;
@@ -113,7 +110,8 @@ pub async fn run(
         tasks.spawn(run_write_worker(client.clone(), queue.clone()));
     }
     let hollow = Arc::new(HollowContext { config, client, recorder, next_ip: AtomicU32::new(1), writes });
-    tasks.spawn(run_nodes(hollow.clone()));
+    let shared = hollow.clone();
+    tasks.spawn(async move { nodes::run(&shared.config, &shared.client).await });
     tasks.spawn(run_pods(hollow));
     shutdown.cancelled().await;
     tasks.shutdown().await;
@@ -139,49 +137,9 @@ fn node_ip(index: usize) -> IpAddr {
     IpAddr::V4(Ipv4Addr::from(0x0a_c0_00_01_u32.wrapping_add(index)))
 }
 
-/// Registers all nodes, and then renews their leases, evenly spread over the renew interval.
-async fn run_nodes(hollow: Arc<HollowContext>) {
-    let all = hollow.config.nodes.clone().into_iter().enumerate();
-    let registered: Vec<_> = futures::stream::iter(all)
-        .map(|(index, name)| {
-            let hollow = hollow.clone();
-            let name = name.clone();
-            async move {
-                let mut config = KubeletConfig::new(&name, PathBuf::from("/"), vec![node_ip(index)]);
-                config.cpu_milli = Some(hollow.config.cpu_milli);
-                config.memory_bytes = Some(hollow.config.memory_bytes);
-                config.max_pods = hollow.config.max_pods;
-                let machine = machine::machine_info(&config, "hollow://1");
-                let node =
-                    node_status::register(&hollow.client, &machine, &config, &NodeHealth::default(), &[])
-                        .await;
-                let uid = node.metadata.uid;
-                renew_lease(&hollow.client, &name, uid.as_deref()).await;
-                (name, uid)
-            }
-        })
-        .buffer_unordered(MAX_PARALLEL_REGISTRATIONS)
-        .collect()
-        .await;
-    let interval = LEASE_RENEW_INTERVAL / u32::try_from(registered.len().max(1)).unwrap_or(1);
-    let mut tick = tokio::time::interval(interval);
-    tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    for (name, uid) in registered.iter().cycle() {
-        tick.tick().await;
-        let (hollow, name, uid) = (hollow.clone(), name.clone(), uid.clone());
-        tokio::spawn(async move { renew_lease(&hollow.client, &name, uid.as_deref()).await });
-    }
-}
-
-/// Renews the Lease of a node, which is its only heartbeat. After a failure, the next renewal is still in time.
-async fn renew_lease(client: &Client, name: &str, uid: Option<&str>) {
-    node_lease::renew(client, name, uid, HeartbeatReach::NoServer, LEASE_RENEW_INTERVAL).await;
-}
-
 /// Runs the pods of all hollow nodes. Uses a single watch of all scheduled pods.
 async fn run_pods(hollow: Arc<HollowContext>) {
     let informers = InformerFactory::new(hollow.client.clone()).with_transform(&TRIM);
-    let names: BTreeSet<String> = hollow.config.nodes.iter().cloned().collect();
     let settings: BTreeMap<String, Arc<NodeSettings>> = hollow
         .config
         .nodes
@@ -209,7 +167,7 @@ async fn run_pods(hollow: Arc<HollowContext>) {
                 }
             }
             CacheChange::Applied { new, .. } => {
-                let Some(name) = pod::spec(&new).node_name.as_ref().filter(|name| names.contains(*name))
+                let Some(settings) = pod::spec(&new).node_name.as_ref().and_then(|name| settings.get(name))
                 else {
                     continue;
                 };
@@ -218,8 +176,7 @@ async fn run_pods(hollow: Arc<HollowContext>) {
                     handle.send(PodEvent::PodUpdated(new.clone()));
                     continue;
                 }
-                let settings = settings.get(name).cloned().unwrap_or_default();
-                let machine = PodStateMachine::new(new, settings, Timestamp::now());
+                let machine = PodStateMachine::new(new, settings.clone(), Timestamp::now());
                 let (all, removed_uid) = (workers.clone(), uid.clone());
                 let handle = PodHandle::start(machine, executor.clone(), move || {
                     all.lock().remove(&removed_uid);

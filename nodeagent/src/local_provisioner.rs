@@ -11,7 +11,6 @@ use api_typed::local_volume::{
     Space, encode,
 };
 use api_typed::object::Object;
-use client::ListScope;
 use client::core::event_correlator::EventType;
 use client::core::reflector::CacheChange;
 use client::core::writes::PatchType;
@@ -40,7 +39,7 @@ struct Snapshotter {
 
 /// Executes requests until the task is dropped, one at a time: two must not count on the same free space.
 pub(crate) async fn run(node: Arc<KubeletContext>) {
-    let mut changes = node.informers.get::<Node>(ListScope::all()).subscribe();
+    let mut changes = node.own_node_informer().subscribe();
     let mut retry_at = Instant::now() + RETRY_INTERVAL;
     let mut snapshotter = Snapshotter { freezer: node.freezer.clone(), responses: BTreeMap::new() };
     let disk = node.volumes.local_disk.clone();

@@ -7,10 +7,10 @@ use api_typed::condition::HasConditions as _;
 use api_typed::heartbeat::HeartbeatReach;
 use api_typed::json;
 use api_typed::object::Object;
+use client::Client;
 use client::core::reflector::CacheChange;
 use client::core::writes::PatchType;
 use client::params::Patch;
-use client::{Client, ListScope};
 use cri::Image;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{self as core, NodeSpec};
@@ -35,7 +35,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The node's images are listed at every this many checks.
 const CHECKS_PER_IMAGE_LIST: u32 = 3;
 /// Maximum time between two status updates, even without changes.
-const STATUS_UPDATE_INTERVAL: Duration = Duration::from_secs(300);
+pub(crate) const STATUS_UPDATE_INTERVAL: Duration = Duration::from_secs(300);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// First interval at which a node that is not ready checks its runtime. It doubles up to the maximum.
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -57,7 +57,7 @@ pub(crate) async fn run_node_status_loop(node: Arc<KubeletContext>) {
         registered.metadata.uid.clone(),
     )));
     let (mut checks, mut interval, mut acks) = (0_u32, CHECK_INTERVAL, node.acks.subscribe());
-    let mut changes = node.informers.get::<core::Node>(ListScope::all()).subscribe();
+    let mut changes = node.own_node_informer().subscribe();
     let mut has_replaced_addresses = false;
     loop {
         let mismatch = tokio::select! {
@@ -267,7 +267,12 @@ async fn try_register(
     Ok(node)
 }
 
-async fn send_status(client: &Client, name: &str, status: &core::NodeStatus) -> Option<core::NodeStatus> {
+/// Writes the status of a node. Returns the stored one, or `None` after a failure.
+pub(crate) async fn send_status(
+    client: &Client,
+    name: &str,
+    status: &core::NodeStatus,
+) -> Option<core::NodeStatus> {
     let mut body = json::to_value(status).ok()?;
     if let Some(list) = body.get_mut("addresses").and_then(Value::as_array_mut) {
         let items = std::mem::take(list);

@@ -13,7 +13,7 @@ use cri::{ContainerState, ContainerStatus, RuntimeError, SandboxStatus};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{self as core, Pod};
+use k8s_openapi::api::core::v1::Pod;
 use nodeagent_core::lifecycle::{
     NodeStopReason, PodEvent, PodStateMachine, PodWorkerState, ResizeError, RuntimePodStatus,
 };
@@ -221,13 +221,7 @@ impl PodManager {
                 message: "Pod was rejected as the node is shutting down.".to_owned(),
             });
         }
-        let name = &self.node.config.node_name;
-        let informer =
-            self.node.informers.get::<core::Node>(ListScope::fields(format!("metadata.name={name}")));
-        let Some(own_node) = informer.listed_store().and_then(|nodes| nodes.get_by_name("", name).cloned())
-        else {
-            return Ok(());
-        };
+        let Some(own_node) = self.node.own_node() else { return Ok(()) };
         let others: Vec<_> = self.workers().values().map(PodHandle::pod).collect();
         let others = others.iter().map(|it| &**it).filter(|it| !pod::is_terminal(it));
         admission::admit(new, &own_node, &node_status::allocatable(&self.node.machine), others)

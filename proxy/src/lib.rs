@@ -155,8 +155,11 @@ pub async fn run(
     let dns_server =
         serve_dns(&config, &zone).map_err(|source| Error::Open { socket: "the DNS port", source })?;
     let events = EventRecorder::new(&client, "kube-proxy", Some(&config.node_name));
+    let peers = informers.get::<Node>(ListScope::peers());
     let synced_revision =
-        sync_status::publish(client, config.node_name.clone(), config.gateway_revision.clone());
+        sync_status::publish(client, config.node_name.clone(), config.gateway_revision.clone(), move || {
+            peers.store().len()
+        });
     let host_addresses =
         hostnet::links::watch_addresses(config.netns.as_deref()).await.map_err(Error::Addresses)?;
     let families = config.cidrs.iter().map(ClusterCidrs::family);
@@ -173,7 +176,7 @@ pub async fn run(
         services: informers.get(ListScope::all()),
         slices: informers.get(ListScope::all()),
         pods: informers.get(ListScope::fields(format!("spec.nodeName={}", config.node_name))),
-        nodes: informers.get(ListScope::all()),
+        nodes: informers.get(ListScope::name(&config.node_name)),
         service_cidrs: informers.get(ListScope::all()),
         configured_ranges: config.cidrs.iter().map(|it| it.services).collect(),
         routes: AdditionalRoutes::new(links, &config.cidrs, config.node_addresses),
@@ -241,6 +244,7 @@ struct ProxyServer {
     slices: SharedInformer<EndpointSlice>,
     /// Pods of this node.
     pods: SharedInformer<Pod>,
+    /// The Node of this node.
     nodes: SharedInformer<Node>,
     service_cidrs: SharedInformer<ServiceCIDR>,
     configured_ranges: Vec<IpNet>,

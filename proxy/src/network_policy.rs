@@ -30,10 +30,11 @@ use hostnet::ruleset_monitor::RulesetMonitor;
 use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use parking_lot::Mutex;
+use proxy_core::changes::affected_objects;
 pub use proxy_core::network_policy::LocalPod;
 use proxy_core::network_policy::{
     GATEWAY_LABEL, GATEWAY_NAMESPACE, GatewayNode, Gateways, MAX_SIZE_PER_NAMESPACE, PolicyInput,
-    has_listed_policies, has_seen, reserved_addresses,
+    can_affect_filter, has_listed_policies, has_seen, reserved_addresses,
 };
 use tokio::sync::{Notify, watch};
 use tracing::warn;
@@ -111,6 +112,9 @@ struct PeerCaches {
     _informers: InformerFactory,
 }
 
+/// Changes of the caches. An item is `None` unless it is the change of a pod.
+type Changes = BoxStream<'static, Option<CacheChange<PodIdentity>>>;
+
 // === impl PolicyEnforcer ===
 
 impl PolicyEnforcer {
@@ -133,7 +137,7 @@ impl PolicyEnforcer {
             client: informers.client().clone(),
             disk_cache: informers.disk_cache().cloned(),
             policies: informers.get(ListScope::all()),
-            nodes: informers.get(ListScope::all()),
+            nodes: informers.get(ListScope::peers()),
             peers: Mutex::default(),
             blocking_gateway: Mutex::default(),
             sandboxes: Mutex::new(sandboxes),
@@ -214,7 +218,8 @@ impl PolicyEnforcer {
         let mut changes = self.changes(peers.as_deref());
         let mut gateway_endpoints = self.config.gateway_endpoints.clone();
         loop {
-            while let Some(Some(())) = changes.next().now_or_never() {}
+            // With the task's budget, this would end after 128 changes, and the rules be compiled for each such group.
+            while let Some(Some(_)) = tokio::task::unconstrained(changes.next()).now_or_never() {}
             let current = self.peers().await;
             if current.as_ref().map(Arc::as_ptr) != peers.as_ref().map(Arc::as_ptr) {
                 peers = current;
@@ -230,7 +235,7 @@ impl PolicyEnforcer {
                 continue;
             }
             tokio::select! {
-                Some(()) = changes.next() => {}
+                Some(()) = self.next_relevant(&mut changes, peers.as_deref()) => {}
                 () = self.outdated.notified() => {}
                 Ok(()) = gateway_endpoints.changed(), if peers.is_some() => {}
                 () = self.removed_by_others(&mut monitor) => {
@@ -240,23 +245,46 @@ impl PolicyEnforcer {
         }
     }
 
-    /// Returns a stream with an item for each change that can affect the rules.
-    fn changes(&self, peers: Option<&PeerCaches>) -> BoxStream<'static, ()> {
-        let mut streams = vec![self.policies.subscribe().map(drop).boxed()];
+    /// Waits for a change that can affect the rules of this node. Most pods of a large cluster cannot.
+    async fn next_relevant(&self, changes: &mut Changes, peers: Option<&PeerCaches>) -> Option<()> {
+        loop {
+            let Some(change @ (CacheChange::Applied { .. } | CacheChange::Deleted { .. })) =
+                changes.next().await?
+            else {
+                return Some(());
+            };
+            // Any change of the other inputs causes a sync, which reads the cache with this pod.
+            let (policies, name) = (self.policies.store(), &self.config.node_name);
+            let own_node = self.nodes.find(&ObjectKey::cluster(name.as_str()));
+            let is_relevant = |cidrs: &ClusterCidrs| {
+                let gateways =
+                    Gateways::new(own_node.as_deref().into_iter(), name, cidrs.pods, BTreeSet::new());
+                let input = PolicyInput { gateways, ..self.input_without_gateways(cidrs, &policies, peers) };
+                affected_objects(&change).any(|pod| can_affect_filter(&input, pod))
+            };
+            if self.config.cidrs.iter().any(is_relevant) {
+                return Some(());
+            }
+        }
+    }
+
+    /// Returns a stream with an item for each change that can affect the rules of any node.
+    fn changes(&self, peers: Option<&PeerCaches>) -> Changes {
+        let mut streams = vec![self.policies.subscribe().map(|_| None).boxed()];
         if let Some(peers) = peers {
             let pods = peers.pods.subscribe().filter(|change| {
                 ready(
                     !matches!(change, CacheChange::Applied { new, old: Some(old) } if new.is_equivalent(old)),
                 )
             });
-            streams.extend([pods.map(drop).boxed(), peers.namespaces.subscribe().map(drop).boxed()]);
+            streams.extend([pods.map(Some).boxed(), peers.namespaces.subscribe().map(|_| None).boxed()]);
             let nodes = self.nodes.subscribe().filter(|change| {
                 let is_same = |new: &Node, old: &Node| {
                     IpFamily::ALL.iter().all(|it| GatewayNode::of(new, *it) == GatewayNode::of(old, *it))
                 };
                 ready(!matches!(change, CacheChange::Applied { new, old: Some(old) } if is_same(new, old)))
             });
-            streams.push(nodes.map(drop).boxed());
+            streams.push(nodes.map(|_| None).boxed());
         }
         select_all(streams).boxed()
     }
@@ -304,25 +332,34 @@ impl PolicyEnforcer {
         policies: &Indexer<NetworkPolicy>,
         peers: Option<&PeerCaches>,
     ) -> PolicyInput {
-        let local = |(addresses, pod): &(Vec<IpAddr>, LocalPod)| {
-            Some((cidrs.family().first(addresses)?, pod.clone()))
-        };
-        let mut input = PolicyInput {
-            policies: policies.clone(),
-            namespaces: Indexer::default(),
-            pods: Indexer::default(),
-            local: self.sandboxes.lock().values().filter_map(local).collect(),
-            pod_cidr: cidrs.pods,
-            dns: cidrs.dns,
-            gateways: Gateways::default(),
-        };
-        if let Some(peers) = peers {
-            (input.pods, input.namespaces) = (peers.pods.store(), peers.namespaces.store());
+        let mut input = self.input_without_gateways(cidrs, policies, peers);
+        if peers.is_some() {
             let (nodes, endpoints) = (self.nodes.store(), self.config.gateway_endpoints.borrow().clone());
             let name = &self.config.node_name;
             input.gateways = Gateways::new(nodes.iter().map(AsRef::as_ref), name, cidrs.pods, endpoints);
         }
         input
+    }
+
+    /// Returns the part of the input that takes no work for each node.
+    fn input_without_gateways(
+        &self,
+        cidrs: &ClusterCidrs,
+        policies: &Indexer<NetworkPolicy>,
+        peers: Option<&PeerCaches>,
+    ) -> PolicyInput {
+        let local = |(addresses, pod): &(Vec<IpAddr>, LocalPod)| {
+            Some((cidrs.family().first(addresses)?, pod.clone()))
+        };
+        PolicyInput {
+            policies: policies.clone(),
+            namespaces: peers.map(|peers| peers.namespaces.store()).unwrap_or_default(),
+            pods: peers.map(|peers| peers.pods.store()).unwrap_or_default(),
+            local: self.sandboxes.lock().values().filter_map(local).collect(),
+            pod_cidr: cidrs.pods,
+            dns: cidrs.dns,
+            gateways: Gateways::default(),
+        }
     }
 
     /// Writes the rules for the current caches. `added` are the addresses of a new sandbox.

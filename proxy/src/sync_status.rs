@@ -1,9 +1,11 @@
 //! Publishes the resource version of Services that is in effect on this node, as an annotation of the node's Lease.
 //!
-//! A terminating pod gets SIGTERM only when all nodes have reached the revision that removed its endpoint.
+//! A terminating pod gets SIGTERM only when all nodes have reached the revision that removed its endpoint. In a large
+//! cluster it waits for a fixed time instead (ADR 062).
 
 use std::time::Duration;
 
+use api_typed::node::{SYNCED_REVISION_ANNOTATION, publishes_synced_revisions};
 use client::Client;
 use client::params::Patch;
 use client_core::writes::PatchType;
@@ -12,22 +14,25 @@ use serde_json::json;
 use tokio::sync::watch;
 use tracing::debug;
 
-/// Annotation of the node's Lease: highest resource version of Services and EndpointSlices that is in effect.
-pub const PROXY_SYNCED_ANNOTATION: &str = "orlop.dev/proxy-synced-revision";
 const NAMESPACE: &str = "kube-node-lease";
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Starts a task that publishes each revision sent to the returned sender, as soon as the `gateway` has reached it too.
 /// It exits when the sender is dropped.
-pub fn publish(client: Client, node_name: String, mut gateway: watch::Receiver<u64>) -> watch::Sender<u64> {
+pub fn publish(
+    client: Client,
+    node_name: String,
+    mut gateway: watch::Receiver<u64>,
+    node_count: impl Fn() -> usize + Send + 'static,
+) -> watch::Sender<u64> {
     let (sender, mut receiver) = watch::channel(0u64);
     tokio::spawn(async move {
         let mut published = 0;
         loop {
             let revision = u64::min(*receiver.borrow_and_update(), *gateway.borrow_and_update());
-            if revision != published {
+            if is_due(revision, published, node_count()) {
                 let body =
-                    json!({"metadata": {"annotations": {PROXY_SYNCED_ANNOTATION: revision.to_string()}}});
+                    json!({"metadata": {"annotations": {SYNCED_REVISION_ANNOTATION: revision.to_string()}}});
                 let patch = Patch::new(PatchType::Merge, body);
                 match client.patch::<Lease>(Some(NAMESPACE), &node_name, &patch).await {
                     Ok(_) => published = revision,
@@ -36,11 +41,30 @@ pub fn publish(client: Client, node_name: String, mut gateway: watch::Receiver<u
                 }
             }
             tokio::select! {
-                () = tokio::time::sleep(RETRY_INTERVAL), if revision != published => {}
+                () = tokio::time::sleep(RETRY_INTERVAL), if is_due(revision, published, node_count()) => {}
                 changed = receiver.changed() => if changed.is_err() { return },
                 Ok(()) = gateway.changed() => {}
             }
         }
     });
     sender
+}
+
+/// Whether `revision` must be written after `published`, which is 0 at first.
+///
+/// In a large cluster only the first one is. It makes agents that still read the Leases wait for their timeout: without
+/// it, they would take this node for one without a proxy.
+fn is_due(revision: u64, published: u64, node_count: usize) -> bool {
+    revision != published && (published == 0 || publishes_synced_revisions(node_count))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn proxy_of_a_large_cluster_writes_only_its_first_revision() {
+        assert!(is_due(2, 1, 64) && !is_due(2, 2, 64));
+        assert!(is_due(2, 0, 65) && !is_due(2, 1, 65));
+    }
 }

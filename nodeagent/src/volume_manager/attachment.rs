@@ -10,7 +10,7 @@ use api::component::storage::attachment_name;
 use api_typed::object::{Object, ObjectKey};
 use client::core::writes::PatchType;
 use client::params::Patch;
-use client::{ClientError, ListScope};
+use client::{ClientError, ListScope, SharedInformer};
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::storage::v1::VolumeAttachment;
 use nodeagent_core::volume::spec::VolumeSpec;
@@ -31,7 +31,7 @@ impl VolumeManager {
         let name = volume.unique_name();
         let mut node = self.report_volumes_in_use().await?;
         if !attached(&node).contains(&name) {
-            let mut changes = self.informers.get::<Node>(ListScope::all()).subscribe();
+            let mut changes = self.own_node().subscribe();
             let wait =
                 async { while !self.cached(attached).contains(&name) && changes.next().await.is_some() {} };
             // The Node itself tells whether the wait has succeeded.
@@ -53,7 +53,7 @@ impl VolumeManager {
 
     /// Keeps `volumesInUse` up to date, and announces new attachments.
     pub(super) async fn follow_attachments(&self) {
-        let mut changes = self.informers.get::<Node>(ListScope::all()).subscribe();
+        let mut changes = self.own_node().subscribe();
         let (mut known, mut released) = (self.cached(attached), false);
         loop {
             let before = std::mem::replace(&mut known, self.cached(attached));
@@ -76,10 +76,14 @@ impl VolumeManager {
         }
     }
 
+    fn own_node(&self) -> SharedInformer<Node> {
+        self.informers.get(ListScope::name(&self.config.node_name))
+    }
+
     /// Returns a list of volumes of the cached Node.
     fn cached(&self, list: fn(&Node) -> BTreeSet<String>) -> BTreeSet<String> {
         let key = ObjectKey::cluster(self.config.node_name.as_str());
-        self.informers.get::<Node>(ListScope::all()).find(&key).map(|node| list(&node)).unwrap_or_default()
+        self.own_node().find(&key).map(|node| list(&node)).unwrap_or_default()
     }
 
     /// Returns a version of the Node whose `volumesInUse` is that of the table.

@@ -179,7 +179,7 @@ async fn update_condition(
     mut failures: watch::Receiver<Option<Vec<ListenError>>>,
     mut lost_ports: watch::Receiver<Vec<String>>,
 ) {
-    let nodes = informers.get::<Node>(ListScope::all());
+    let nodes = informers.get::<Node>(ListScope::name(node_name));
     let mut changes = nodes.subscribe();
     loop {
         while changes.try_next().is_some() {}
@@ -220,8 +220,8 @@ impl Inputs {
             field_selector: Some(format!("type={}", fragment::SECRET_TYPE)),
             ..ListScope::namespace(fragment::NAMESPACE)
         });
-        let (nodes, slices) =
-            (informers.get::<Node>(ListScope::all()), informers.get::<EndpointSlice>(ListScope::all()));
+        let nodes = informers.get::<Node>(ListScope::name(&node_name));
+        let slices = informers.get::<EndpointSlice>(ListScope::all());
         slices.add_index(BY_SERVICE, service_of);
         tokio::join!(secrets.synced(), nodes.synced(), slices.synced(), services.synced());
         let mut inputs = Self {

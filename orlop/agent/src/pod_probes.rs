@@ -50,7 +50,7 @@ impl PodProbes {
     }
 
     async fn probe(&self) {
-        let nodes = self.informers.get::<Node>(ListScope::all());
+        let nodes = self.informers.get::<Node>(ListScope::peers());
         let peers = watch::Sender::new(self.peers(&nodes));
         let report = loop {
             match self.runtime.network().start_probes(peers.subscribe()).await {
@@ -62,7 +62,7 @@ impl PodProbes {
         let answer = async {
             self.start_answering().await;
             // Other nodes probe this one as soon as it has the condition.
-            self.update_condition(&nodes, report.clone()).await;
+            self.update_condition(report.clone()).await;
         };
         tokio::select! {
             () = self.update_peers(&nodes, &peers) => {}
@@ -125,7 +125,8 @@ impl PodProbes {
         }
     }
 
-    async fn update_condition(&self, nodes: &SharedInformer<Node>, mut report: watch::Receiver<ProbeReport>) {
+    async fn update_condition(&self, mut report: watch::Receiver<ProbeReport>) {
+        let nodes = self.informers.get::<Node>(ListScope::name(&self.name));
         let mut changes = nodes.subscribe();
         loop {
             while changes.try_next().is_some() {}

@@ -181,7 +181,7 @@ async fn follow_nodes(
     plan: &watch::Sender<PeerPlan>,
     allowed: &watch::Sender<Option<Vec<PodRoute>>>,
 ) {
-    let nodes: SharedInformer<Node> = informers.get(ListScope::all());
+    let nodes: SharedInformer<Node> = informers.get(ListScope::peers());
     let service_cidrs: SharedInformer<ServiceCIDR> = informers.get(ListScope::all());
     let mut cidr_changes = service_cidrs.subscribe();
     // With an incomplete cache, routes to existing nodes would be removed.

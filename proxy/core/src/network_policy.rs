@@ -189,6 +189,23 @@ pub fn compile(input: &PolicyInput) -> PolicyRuleset {
     ruleset
 }
 
+/// Returns `false` if the filter is the same with and without this state of a pod. Reads neither the other pods nor the
+/// other nodes, so its cost does not grow with them.
+pub fn can_affect_filter(input: &PolicyInput, pod: &PodIdentity) -> bool {
+    if input.local.values().any(|local| local.uid == pod.uid()) {
+        return true;
+    }
+    let Some(address) = pod.address(input.family()) else { return false };
+    let namespaces = BTreeSet::from_iter(input.local.values().map(|local| &*local.key.namespace));
+    let mut local_policies =
+        namespaces.into_iter().flat_map(|namespace| input.policies.in_namespace(namespace));
+    let has_gateway_source = |policy: &NetworkPolicy| {
+        input.gateways.local.is_some_and(|gateway| rules::needs_identity(input, policy, &gateway))
+    };
+    local_policies.any(|policy| rules::refers_to(input, policy, (address, pod)))
+        || input.policies.in_namespace(pod.namespace()).any(|it| selects(it, pod) && has_gateway_source(it))
+}
+
 fn gateway_source(input: &PolicyInput) -> Option<GatewaySource> {
     let gateway = input.gateways.local?;
     let mut destinations = BTreeSet::new();

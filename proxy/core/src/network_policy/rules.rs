@@ -199,6 +199,19 @@ fn select<'p>(
     found
 }
 
+/// Whether a set of a policy can have the address or a named port of a pod of another node.
+pub fn refers_to(input: &PolicyInput, policy: &NetworkPolicy, pod: AddressedPod<'_>) -> bool {
+    let pods = PodsByNamespace::from([(pod.1.namespace(), vec![pod])]);
+    let is_peer = |rule: &PolicyRule<'_>| !select(input, rule, &pods).is_empty();
+    let has_port = |rule: &PolicyRule<'_>| !rule.resolve_names(pods.values().flatten()).is_empty();
+    // The rules of an oversized policy are not compiled.
+    let compiled = |direction| {
+        if size(policy, direction) <= MAX_SIZE_PER_NAMESPACE { rules(policy, direction) } else { Vec::new() }
+    };
+    compiled(Direction::Ingress).iter().any(is_peer)
+        || compiled(Direction::Egress).iter().any(|rule| is_peer(rule) || has_port(rule))
+}
+
 /// Whether the ingress rules of a policy recognize a gateway only by its identity.
 pub fn needs_identity(input: &PolicyInput, policy: &NetworkPolicy, gateway: &GatewayNode) -> bool {
     size(policy, Direction::Ingress) <= MAX_SIZE_PER_NAMESPACE

@@ -288,6 +288,17 @@ fn any_cluster() -> impl Strategy<Value = Cluster> {
 
 proptest! {
     #[test]
+    fn pod_that_cannot_affect_the_filter_can_be_left_out(cluster in any_cluster()) {
+        let local = Some(GatewayNode { pod_cidr: "10.244.8.0/24".parse().unwrap(), address: None });
+        let input = PolicyInput { gateways: Gateways { local, ..Gateways::default() }, ..cluster.input() };
+        for pod in input.pods.iter().filter(|pod| !can_affect_filter(&input, pod)) {
+            let mut without = input.clone();
+            without.pods.remove(&pod.key());
+            prop_assert_eq!(compile(&without), compile(&input), "{}", pod.name());
+        }
+    }
+
+    #[test]
     fn filter_allows_exactly_what_the_policies_allow(cluster in any_cluster()) {
         let ruleset = compile(&cluster.input());
         let peers = (0..6).map(address).chain([DNS, IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), IpAddr::V4(Ipv4Addr::BROADCAST)]);
@@ -329,6 +340,13 @@ fn node_without_selected_pods_has_no_rules() {
     let mut cluster = clients_only(&["server", "client"]);
     cluster.policies[0]["spec"]["podSelector"] = json!({"matchLabels": {"app": "client"}});
     assert_eq!(compile(&cluster.input()), PolicyRuleset::default());
+}
+
+#[test]
+fn pods_of_other_nodes_matter_only_as_peers() {
+    let input = clients_only(&["server", "client", "other", "other"]).input();
+    let affects = Vec::from_iter(input.pods.iter().map(|pod| can_affect_filter(&input, pod)));
+    assert_eq!(affects, [true, true, true, false]);
 }
 
 #[test]
