@@ -30,6 +30,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::error;
 
 use crate::backup_metrics;
+use crate::informers::shared_informers;
 use crate::leader_election::ElectedRunner;
 use crate::record_writer;
 use crate::scheduled_backups::ScheduledBackups;
@@ -190,11 +191,6 @@ pub fn in_process_client(service: InProcessService, user: User) -> Client {
     Client::in_process(service, move |extensions| {
         extensions.insert(Identity(user.clone()));
     })
-}
-
-/// Returns the informers that scheduler and controllers share.
-pub fn shared_informers(client: Client) -> InformerFactory {
-    InformerFactory::new(client).with_transform(&client::core::transform::POD)
 }
 
 /// Returns the allocators of the nodes' pod CIDRs, one for each IP family.

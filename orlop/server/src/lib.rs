@@ -6,6 +6,7 @@
 pub mod audit;
 mod backup_metrics;
 pub mod control_plane;
+mod informers;
 pub mod kubeconfig;
 pub mod leader_components;
 mod leader_election;
@@ -92,7 +93,8 @@ pub struct ServerArgs {
     #[serde(with = "As::<Option<DisplayFromStr>>")]
     pub token: Option<JoinToken>,
     /// Pod CIDR: IPv4, IPv6, or for dual stack both, separated by a comma and the primary one first, as in
-    /// 10.244.0.0/16,fd00:10:244::/56. Can only be set when the cluster is created
+    /// 10.244.0.0/16,fd00:10:244::/56. Each node gets a /24 or a /64, so these have room for 256 nodes. Can only be
+    /// set when the cluster is created
     #[arg(long, value_name = "CIDR")]
     pub cluster_cidr: Option<String>,
     /// Service CIDR, with the IP families of --cluster-cidr in the same order, as in 10.96.0.0/16,fd00:10:96::/112.

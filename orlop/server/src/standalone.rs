@@ -18,7 +18,8 @@ use rand::RngCore;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use crate::leader_components::{self, shared_informers};
+use crate::informers::shared_informers;
+use crate::leader_components;
 use crate::leader_election::{ElectedRunner, ElectionExit};
 use crate::node_lifecycle_args::NodeLifecycleArgs;
 use crate::scheduling_args::SchedulingArgs;
