@@ -1,5 +1,7 @@
-//! Raises the resource limits of this process. Sessions, `sudo` and CI jobs often allow only 1024 open files, which is not
+//! Raises and reads the resource limits of this process. Sessions, `sudo` and CI jobs often allow only 1024 open files, which is not
 //! enough for a server with many watches, or a node with many containers.
+
+use std::path::Path;
 
 use nix::sys::resource::{Resource, getrlimit, rlim_t, setrlimit};
 
@@ -20,5 +22,52 @@ pub fn raise() {
         {
             tracing::debug!(?resource, %error, "cannot raise a resource limit");
         }
+    }
+}
+
+/// Returns the number of files that this process may open; 0 if it is unknown.
+pub fn open_files() -> u64 {
+    getrlimit(Resource::RLIMIT_NOFILE).map_or(0, |(soft, _)| soft)
+}
+
+/// Returns the memory in bytes that the host and the cgroups of this process allow; 0 if it is unknown.
+pub fn memory_bytes() -> u64 {
+    let host = nix::sys::sysinfo::sysinfo().map_or(0, |info| info.ram_total());
+    let cgroups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    cgroup_memory_limit(&cgroups, Path::new("/sys/fs/cgroup")).map_or(host, |limit| limit.min(host))
+}
+
+/// Returns the lowest limit of the cgroup and its ancestors. `cgroups` is the text of `/proc/self/cgroup`.
+fn cgroup_memory_limit(cgroups: &str, mount: &Path) -> Option<u64> {
+    let v1 = cgroups.lines().find_map(|line| Some(line.split_once(":memory:/")?.1));
+    let (root, own, file) = match v1 {
+        Some(own) => (mount.join("memory"), own, "memory.limit_in_bytes"),
+        None => (mount.to_owned(), cgroups.lines().find_map(|line| line.strip_prefix("0::/"))?, "memory.max"),
+    };
+    let limit =
+        |cgroup: &Path| std::fs::read_to_string(root.join(cgroup).join(file)).ok()?.trim().parse().ok();
+    Path::new(own).ancestors().filter_map(limit).min()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lowest_memory_limit_counts_in_both_versions_of_cgroups() -> std::io::Result<()> {
+        let mount = tempfile::tempdir()?;
+        for (cgroup, file, limit) in [
+            ("a/b", "memory.max", "max\n"),
+            ("a", "memory.max", "2000\n"),
+            ("memory/a", "memory.limit_in_bytes", "5000\n"),
+            ("memory", "memory.limit_in_bytes", "3000\n"),
+        ] {
+            std::fs::create_dir_all(mount.path().join(cgroup))?;
+            std::fs::write(mount.path().join(cgroup).join(file), limit)?;
+        }
+        let limits =
+            ["0::/a/b", "4:memory:/a\n0::/", "0::/c"].map(|it| cgroup_memory_limit(it, mount.path()));
+        assert_eq!(limits, [Some(2000), Some(3000), None]);
+        Ok(())
     }
 }

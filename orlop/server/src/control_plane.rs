@@ -139,6 +139,10 @@ impl ControlPlane {
         server_options.config.cluster_domain = networks.cluster_domain.clone();
         server_options.config.component_roles = controller_roles();
         tolerations.apply(&mut server_options.config);
+        server_options.limits = apiserver::ConnectionLimits::for_process(
+            config::resource_limits::memory_bytes(),
+            config::resource_limits::open_files(),
+        );
         server_options.issuers = issuers;
         server_options.audit = audit;
         server_options.needs_node_leases = disabled.disable_controller;
