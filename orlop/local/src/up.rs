@@ -6,6 +6,7 @@ mod nodes;
 mod pool_routes;
 mod servers;
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::Write;
 use std::net::{Ipv4Addr, TcpListener};
@@ -14,6 +15,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use clap::{Args, ValueEnum};
+use client::core::reflector::CacheChange;
 use client::{Client, InformerFactory, ListScope};
 use hostnet::Ipv4Net;
 use hostnet::ruleset_monitor::RulesetMonitor;
@@ -312,9 +314,17 @@ impl LocalCluster {
         let nodes = informers.get::<Node>(ListScope::all());
         let mut changes = nodes.subscribe();
         let all = async {
-            while nodes.store().iter().filter(|node| is_ready_since(node, since)).count() < count {
-                if changes.next().await.is_none() {
-                    break;
+            let mut ready = BTreeSet::new();
+            while ready.len() < count {
+                match changes.next().await {
+                    Some(CacheChange::Applied { new, .. }) if is_ready_since(&new, since) => {
+                        ready.insert(new.metadata.name.clone());
+                    }
+                    Some(CacheChange::Applied { new: node, .. } | CacheChange::Deleted { last: node }) => {
+                        ready.remove(&node.metadata.name);
+                    }
+                    Some(CacheChange::Synced | CacheChange::Relisted { .. }) => {}
+                    None => break,
                 }
             }
         };
