@@ -5,17 +5,15 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use agent::{doctor, kube_proxy, reset};
-use clap::{Args, Subcommand};
+use clap::{Args, Command, Subcommand};
 use config::config_file::ConfigFileArgs;
 use config::logging::{self, LogFormat, LoggingArgs, SERVICE_FILTER};
+use config::threads::{ProcessRole, ThreadArgs};
 use config::{oom_score, resource_limits, restart};
 use local::{demo, demo_server, sudo, up};
 use server::standalone;
 
 use crate::{container_init, memory};
-
-/// Number of tokio worker threads. More threads need more memory, without being faster on small hosts.
-const WORKER_THREADS: usize = 2;
 
 /// Commands that run clusters, in the order of `orlop --help`.
 #[derive(Subcommand)]
@@ -88,6 +86,8 @@ pub struct Daemon<A: Args> {
     arguments: A,
     #[command(flatten)]
     logging: LoggingArgs,
+    #[command(flatten)]
+    threads: ThreadArgs,
 }
 
 /// Arguments of a daemon that also reads them from a configuration file.
@@ -97,6 +97,20 @@ pub struct Configurable<A: Args> {
     file: ConfigFileArgs,
     #[command(flatten)]
     daemon: Daemon<A>,
+}
+
+/// Returns a command line with only the group of the command `name`, if that is a command of this file. The definitions of
+/// all commands take megabytes, of which the allocator keeps a part as long as the process runs.
+pub fn command_line(name: &str) -> Option<Command> {
+    let cli = Command::new("orlop");
+    if name == "internal" {
+        let internal = Command::new("internal").subcommand_required(true).arg_required_else_help(true);
+        Some(cli.subcommand(InternalCommand::augment_subcommands(internal)))
+    } else if ClusterCommand::has_subcommand(name) {
+        Some(ClusterCommand::augment_subcommands(cli))
+    } else {
+        ComponentCommand::has_subcommand(name).then(|| ComponentCommand::augment_subcommands(cli))
+    }
 }
 
 // === impl ClusterCommand ===
@@ -124,12 +138,17 @@ impl ClusterCommand {
             return Ok(code);
         }
         match self {
-            Self::Up(daemon) => daemon.run(up::run, "warn"),
-            Self::Server(command) => command.daemon.run(server::run, SERVICE_FILTER),
-            Self::Agent(command) => command.daemon.run(agent::run, SERVICE_FILTER),
+            Self::Up(daemon) => daemon.run(up::run, ProcessRole::ControlPlane, "warn"),
+            Self::Server(command) => {
+                command.daemon.run(server::run, ProcessRole::ControlPlane, SERVICE_FILTER)
+            }
+            Self::Agent(command) => command.daemon.run(agent::run, ProcessRole::Node, SERVICE_FILTER),
             Self::Reset(arguments) => reset::run(&arguments).map(|()| ExitCode::SUCCESS),
             Self::Doctor(arguments) => Ok(doctor::run(&arguments)),
-            Self::Demo => run_with_log(demo::run(), "error", LogFormat::from_environment()?),
+            Self::Demo => {
+                let threads = ThreadArgs::from_environment()?.apply(ProcessRole::ControlPlane);
+                run_with_log(demo::run(), threads, "error", LogFormat::from_environment()?)
+            }
         }
     }
 }
@@ -140,9 +159,13 @@ impl ComponentCommand {
     /// Runs the component until it is told to stop.
     pub fn run(self) -> anyhow::Result<ExitCode> {
         match self {
-            Self::Scheduler(daemon) => daemon.run(standalone::scheduler, SERVICE_FILTER),
-            Self::ControllerManager(daemon) => daemon.run(standalone::controller, SERVICE_FILTER),
-            Self::Proxy(daemon) => daemon.run(kube_proxy::run, SERVICE_FILTER),
+            Self::Scheduler(daemon) => {
+                daemon.run(standalone::scheduler, ProcessRole::ControlPlane, SERVICE_FILTER)
+            }
+            Self::ControllerManager(daemon) => {
+                daemon.run(standalone::controller, ProcessRole::ControlPlane, SERVICE_FILTER)
+            }
+            Self::Proxy(daemon) => daemon.run(kube_proxy::run, ProcessRole::Node, SERVICE_FILTER),
         }
     }
 }
@@ -156,10 +179,10 @@ impl InternalCommand {
             Self::Server { file } => {
                 let arguments = server::ServerArgs::read(&file)?;
                 arguments.enter_netns()?;
-                run_child(server::run(arguments))
+                run_child(server::run(arguments), ProcessRole::ControlPlane)
             }
-            Self::Agent { file } => run_child(agent::run_as_child(file)),
-            Self::ServerAgent => run_child(agent::run_for_server()),
+            Self::Agent { file } => run_child(agent::run_as_child(file), ProcessRole::Node),
+            Self::ServerAgent => run_child(agent::run_for_server(), ProcessRole::Node),
             Self::ProbeHost => Ok(doctor::probe_process::run()),
             Self::DnsSockets => {
                 Ok(agent::dns_sockets::hold().map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS))
@@ -190,21 +213,28 @@ impl<A: Args> Daemon<A> {
     fn run(
         self,
         daemon: impl AsyncFnOnce(A) -> anyhow::Result<()>,
+        role: ProcessRole,
         filter: &str,
     ) -> anyhow::Result<ExitCode> {
-        let Daemon { arguments, logging } = self;
-        run_with_log(async { daemon(arguments).await.map(|()| true) }, filter, logging.logging_format)
+        let Daemon { arguments, logging, threads } = self;
+        let task = async { daemon(arguments).await.map(|()| true) };
+        run_with_log(task, threads.apply(role), filter, logging.logging_format)
     }
 }
 
-/// Runs a server or an agent whose parent passes the settings of the log in the environment.
-fn run_child(daemon: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<ExitCode> {
-    run_with_log(async { daemon.await.map(|()| true) }, "warn", LogFormat::from_environment()?)
+/// Runs a server or an agent whose parent passes the settings of log and threads in the environment.
+fn run_child(
+    daemon: impl Future<Output = anyhow::Result<()>>,
+    role: ProcessRole,
+) -> anyhow::Result<ExitCode> {
+    let threads = ThreadArgs::from_environment()?.apply(role);
+    run_with_log(async { daemon.await.map(|()| true) }, threads, "warn", LogFormat::from_environment()?)
 }
 
 /// Runs a task with a log on stderr. The task returns whether it succeeded. `filter` is the default of `ORLOP_LOG`.
 fn run_with_log(
     task: impl Future<Output = anyhow::Result<bool>>,
+    threads: usize,
     filter: &str,
     format: LogFormat,
 ) -> anyhow::Result<ExitCode> {
@@ -212,9 +242,14 @@ fn run_with_log(
     resource_limits::raise();
     // A failure matters only on a host with pods, whose agent reports it.
     let _ = oom_score::lower();
-    let runtime =
-        tokio::runtime::Builder::new_multi_thread().worker_threads(WORKER_THREADS).enable_all().build()?;
-    let result = runtime.block_on(task);
+    let runtime = memory::runtime_builder(threads).enable_all().build()?;
+    let task = Box::pin(task);
+    let result = runtime.block_on(async {
+        tokio::select! {
+            result = task => result,
+            never = memory::release_when_idle() => match never {},
+        }
+    });
     // Do not wait longer for blocking threads, for example those that read stdin.
     runtime.shutdown_timeout(Duration::from_secs(1));
     logging::flush();
@@ -222,4 +257,26 @@ fn run_with_log(
         return if upgrade::is_watched() { Ok(upgrade::RESTART_CODE.into()) } else { Err(restart::exec()) };
     }
     result.map(|succeeded| if succeeded { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::FromArgMatches as _;
+
+    use super::*;
+
+    #[test]
+    fn daemons_are_parsed_without_the_commands_of_clients() {
+        for line in ["server --disable-agent", "up", "internal dns-sockets", "internal wireguard {}"] {
+            let words: Vec<&str> = line.split(' ').collect();
+            let cli = command_line(words[0]).unwrap().no_binary_name(true);
+            assert!(cli.find_subcommand("get").is_none());
+            assert!(
+                crate::Cli::from_arg_matches(&cli.try_get_matches_from(words).unwrap()).is_ok(),
+                "{line}"
+            );
+        }
+        assert!(command_line("kube-proxy").unwrap().find_subcommand("kube-proxy").is_some());
+        assert!(command_line("get").is_none());
+    }
 }

@@ -83,13 +83,13 @@ fn main() -> ExitCode {
     if std::env::args_os().nth(1).is_some_and(|word| word == completion::CANDIDATES_COMMAND) {
         return completion::print_candidates();
     }
-    let (cli, arguments) = (Cli::command(), kubectl::reorder_global_flags(std::env::args_os()));
+    let (cli, arguments) = (command_line(), kubectl::reorder_global_flags(std::env::args_os()));
     if let Some(code) = kubectl::plugin::dispatch(&cli, &arguments) {
         return code;
     }
     let arguments = kubectl::boolean_flags::normalize(&cli, arguments);
     let command = parse(cli, arguments).command;
-    // The definitions of all commands and flags took megabytes, which an idle process would never use again.
+    // A process that runs for long never needs the definitions of the commands again.
     #[cfg(runs_clusters)]
     memory::release();
     match run(command) {
@@ -104,9 +104,19 @@ fn main() -> ExitCode {
     }
 }
 
+/// Returns the definitions of the commands that the arguments of this process need.
+fn command_line() -> clap::Command {
+    #[cfg(runs_clusters)]
+    if let Some(cli) =
+        std::env::args_os().nth(1).and_then(|name| cluster_commands::command_line(name.to_str()?))
+    {
+        return cli;
+    }
+    help::group_commands(Cli::command())
+}
+
 /// Parses the command line and the configuration file. Prints errors and help texts, and exits.
 fn parse(cli: clap::Command, arguments: Vec<OsString>) -> Cli {
-    let cli = help::group_commands(cli);
     #[cfg(runs_clusters)]
     let matches = {
         use config::config_file;

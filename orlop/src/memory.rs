@@ -1,23 +1,57 @@
-//! Returns unused memory to the kernel, with either allocator.
+//! Keeps the memory of an idle process low, with either allocator (docs/adr/063-idle-servers.md).
 
-/// Makes the allocator return its unused pages to the kernel.
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use nix::sys::resource::{UsageWho, getrusage};
+use nix::sys::time::TimeValLike as _;
+use tokio::runtime::{Builder, Handle};
+
 #[cfg(feature = "jemalloc")]
-pub fn release() {
-    use std::ffi::{c_char, c_int, c_void};
-    use std::ptr::null_mut;
+pub use crate::allocator::release;
 
-    unsafe extern "C" {
-        #[link_name = "_rjem_mallctl"]
-        fn mallctl(
-            name: *const c_char,
-            old: *mut c_void,
-            old_size: *mut usize,
-            new: *mut c_void,
-            size: usize,
-        ) -> c_int;
+/// Interval at which a process checks whether it is idle.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// CPU time in one interval below which a process is idle.
+const IDLE_CPU_TIME: Duration = Duration::from_millis(100);
+/// Minimum CPU time between two releases. Less work leaves little to release.
+const MIN_CPU_TIME_BETWEEN_RELEASES: Duration = Duration::from_millis(250);
+/// Maximum time for which workers wait for each other during a release.
+const WORKER_TIMEOUT: Duration = Duration::from_millis(10);
+/// Time after which an unused blocking thread exits. Threads take turns, so with tokio's 10 seconds the periodic checks of
+/// an idle agent keep up to 30 of them alive, each with a stack and an allocator cache.
+const BLOCKING_THREAD_KEEP_ALIVE: Duration = Duration::from_secs(3);
+
+/// Decides from the CPU time of a process when to release memory.
+#[derive(Default)]
+struct ReleaseSchedule {
+    checked_at: Duration,
+    released_at: Option<Duration>,
+}
+
+/// Returns a builder of a runtime with this many worker threads.
+pub fn runtime_builder(workers: usize) -> Builder {
+    let mut builder = Builder::new_multi_thread();
+    builder.worker_threads(workers).thread_keep_alive(BLOCKING_THREAD_KEEP_ALIVE);
+    #[cfg(feature = "jemalloc")]
+    builder.on_thread_start(crate::allocator::arena_selector(workers));
+    builder
+}
+
+/// Releases memory whenever the process has become idle. An allocator does that only while it is used: the caches of
+/// sleeping threads and the pages that were freed last would stay.
+pub async fn release_when_idle() -> Infallible {
+    let mut schedule = ReleaseSchedule::default();
+    loop {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        if cpu_time().is_some_and(|cpu_time| schedule.is_due(cpu_time)) {
+            run_on_workers(flush_thread_cache, WORKER_TIMEOUT).await;
+            flush_thread_cache();
+            release();
+        }
     }
-    // SAFETY: this command reads and writes no value. 4096 is `MALLCTL_ARENAS_ALL` (jemalloc(3)).
-    unsafe { mallctl(c"arena.4096.purge".as_ptr(), null_mut(), null_mut(), null_mut(), 0) };
 }
 
 /// Makes the allocator return its unused pages to the kernel. That of musl does so by itself.
@@ -27,5 +61,73 @@ pub fn release() {
     // SAFETY: the function has no preconditions.
     unsafe {
         libc::malloc_trim(0);
+    }
+}
+
+/// Empties the allocator's cache of this thread. Only that of jemalloc is large.
+fn flush_thread_cache() {
+    #[cfg(feature = "jemalloc")]
+    crate::allocator::flush_thread_cache();
+}
+
+fn cpu_time() -> Option<Duration> {
+    let usage = getrusage(UsageWho::RUSAGE_SELF).ok()?;
+    let micros = (usage.user_time() + usage.system_time()).num_microseconds();
+    u64::try_from(micros).ok().map(Duration::from_micros)
+}
+
+/// Runs `work` on each worker thread that is free within `timeout`. Each task keeps its worker busy until the others have
+/// started, because tokio cannot address a worker.
+async fn run_on_workers(work: impl Fn() + Clone + Send + 'static, timeout: Duration) {
+    let (workers, deadline) = (Handle::current().metrics().num_workers(), Instant::now() + timeout);
+    let (started, mut tasks) = (Arc::new(AtomicUsize::new(0)), tokio::task::JoinSet::new());
+    for _ in 0..workers {
+        let (started, work) = (started.clone(), work.clone());
+        tasks.spawn(async move {
+            started.fetch_add(1, Ordering::Relaxed);
+            work();
+            while started.load(Ordering::Relaxed) < workers && Instant::now() < deadline {
+                std::thread::sleep(Duration::from_micros(200));
+            }
+        });
+    }
+    while tasks.join_next().await.is_some() {}
+}
+
+// === impl ReleaseSchedule ===
+
+impl ReleaseSchedule {
+    /// Returns whether to release memory now. Must be called once per [`CHECK_INTERVAL`].
+    fn is_due(&mut self, cpu_time: Duration) -> bool {
+        let previous = std::mem::replace(&mut self.checked_at, cpu_time);
+        let is_due = cpu_time.saturating_sub(previous) < IDLE_CPU_TIME
+            && self.released_at.is_none_or(|at| cpu_time >= at + MIN_CPU_TIME_BETWEEN_RELEASES);
+        if is_due {
+            self.released_at = Some(cpu_time);
+        }
+        is_due
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::HashSet;
+
+    use super::*;
+
+    #[test]
+    fn memory_is_released_once_after_work() {
+        let mut schedule = ReleaseSchedule::default();
+        let due =
+            [150, 160, 170, 3000, 6000, 6010, 6020].map(|ms| schedule.is_due(Duration::from_millis(ms)));
+        assert_eq!(due, [false, true, false, false, false, true, false]);
+    }
+
+    #[test]
+    fn release_reaches_every_worker() {
+        let (runtime, (sender, threads)) = (runtime_builder(16).build().unwrap(), std::sync::mpsc::channel());
+        let work = move || sender.send(std::thread::current().id()).unwrap();
+        runtime.block_on(run_on_workers(work, Duration::from_secs(20)));
+        assert_eq!(threads.try_iter().collect::<HashSet<_>>().len(), 16);
     }
 }

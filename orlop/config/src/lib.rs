@@ -13,3 +13,4 @@ pub mod oom_score;
 pub mod resource_limits;
 pub mod restart;
 pub mod server_discovery;
+pub mod threads;

@@ -312,6 +312,7 @@ impl AgentCommand {
             .arg(&self.file)
             .envs(self.malloc_conf.filter(|(variable, _)| std::env::var_os(variable).is_none()))
             .envs(config::logging::child_environment())
+            .envs(config::threads::child_environment())
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             // Own process group: Ctrl-C on the terminal must only reach this process, which then stops the agents.

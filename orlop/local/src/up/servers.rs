@@ -201,6 +201,7 @@ impl ServerProcess {
             .args(["internal", "server"])
             .arg(file)
             .envs(config::logging::child_environment())
+            .envs(config::threads::child_environment())
             // A server stops at end of input: when this process exits, its servers stop too.
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
