@@ -77,6 +77,7 @@ const BENCHMARKS: &[&str] = &[
     "startup",
     "pods",
     "schedule",
+    "scale",
     "custom-resources",
     "store",
     "store-size",

@@ -1,166 +1,147 @@
-//! Benchmarks of the API server, each compared with the baseline server under the same load.
+//! Loads of the API server. All servers get the same requests from the same code.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use bytes::Bytes;
 use http::Method;
 
-use crate::baseline::BaselineServer;
-use crate::load::{self, LoadStats, Request};
-use crate::process::Cluster;
+use crate::comparison::{Measurement, Role, Targets};
+use crate::load::{self, Limit, LoadStats, Request};
+use crate::peers::Peers;
+use crate::process::cpu_seconds;
 use crate::report::Row;
-use crate::target::Target;
-use crate::watchers;
+use crate::server::{QUIET, Server};
+use crate::{objects, watchers};
 
-const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
+/// Number of objects in a list, of which the controllers create one.
+const LISTED: u64 = 1000;
+const WATCHERS: usize = 100;
+/// Maximum time for a server to finish its start.
+const START_SETTLE_TIMEOUT: Duration = Duration::from_secs(15);
+/// Maximum time for a server to finish the work of a load.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Numbers of requests.
-#[derive(Clone, Copy, Debug)]
-pub struct RequestCounts {
-    /// Requests of each run with single objects.
-    pub requests: u64,
-    /// Requests of each list run.
-    pub lists: u64,
-    /// Create requests of the watch fan-out.
-    pub creates_watched: u64,
+/// Flags for the length of the loads.
+#[derive(clap::Args, Clone, Copy)]
+pub struct Loads {
+    /// Maximum number of requests of each load.
+    #[arg(long, default_value_t = 200_000)]
+    requests: u64,
+    /// Maximum duration of each load. Those that the chart does not show get a third of it.
+    #[arg(long, default_value_t = 2)]
+    seconds: u64,
 }
 
-fn constant(method: Method, path: &'static str, body: Bytes) -> Request {
-    Arc::new(move |_| (method.clone(), path.to_owned(), body.clone()))
+/// Measurements of one server so far.
+struct Recorder<'a> {
+    server: &'a Server,
+    measurements: Vec<Measurement>,
 }
 
-fn config_map(prefix: &'static str) -> impl Fn(u64) -> Bytes + Send + Sync {
-    let payload = "x".repeat(1024);
-    move |number| {
-        format!(
-            r#"{{"apiVersion":"v1","kind":"ConfigMap","metadata":{{"name":"{prefix}-{number}"}},"data":{{"payload":"{payload}"}}}}"#
-        )
-        .into()
+/// Description of a load.
+#[derive(Clone, Copy)]
+struct Load {
+    name: &'static str,
+    /// Number of results of a request: the watchers that receive it, or 1.
+    deliveries: usize,
+    targets: Targets,
+    in_chart: bool,
+}
+
+const fn secondary(name: &'static str) -> Load {
+    Load { name, deliveries: 1, targets: &[], in_chart: false }
+}
+
+const fn primary(name: &'static str, targets: Targets) -> Load {
+    Load { name, deliveries: 1, targets, in_chart: true }
+}
+
+const GET: Load = primary("GET, 64 clients", &[(Role::Baseline, 0.9)]);
+const LIST: Load = primary("LIST of 1,000 objects, 8 clients", &[(Role::Baseline, 0.8)]);
+const CACHED_LIST: Load = secondary("LIST with resourceVersion=0, 8 clients");
+const WATCH: Load =
+    Load { deliveries: WATCHERS, ..primary("100 watches, one writer", &[(Role::Kubernetes, 4.0)]) };
+const BUSY_WATCH: Load =
+    Load { deliveries: WATCHERS, targets: &[(Role::Baseline, 0.5)], ..secondary("100 watches, 8 writers") };
+const SINGLE_CREATE: Load = secondary("create, one client");
+const CREATE: Load = primary("create, 64 clients", &[(Role::Kubernetes, 15.0), (Role::Baseline, 0.35)]);
+const DELETE: Load = secondary("delete, 64 clients");
+
+/// Measures all peers.
+pub async fn run(peers: &Peers, loads: Loads) -> Result<Vec<Row>> {
+    peers.compare(None, async |server| measure(server, loads).await).await
+}
+
+async fn measure(server: &Server, loads: Loads) -> Result<Vec<Measurement>> {
+    let target = &server.target;
+    let long = Limit { count: loads.requests, time: Duration::from_secs(loads.seconds) };
+    let short = Limit { time: long.time / 3, ..long };
+    let mut connection = target.connect().await?;
+    for namespace in ["read", "watch", "write"] {
+        objects::create_namespace(&mut connection, namespace).await?;
+    }
+    let [read, watch, write] = ["read", "watch", "write"].map(|name| objects::core(name, "configmaps"));
+    load::run(target, 64, LISTED - 1, create(&read, "bench")).await?;
+    server.settle(QUIET, START_SETTLE_TIMEOUT).await;
+    let mut all = Recorder { server, measurements: Vec::new() };
+    all.record(GET, load::run_until(target, 64, long, named(Method::GET, &read, LISTED - 1))).await?;
+    all.record(LIST, load::run_until(target, 8, long, list(read.clone()))).await?;
+    let cached = list(format!("{read}?resourceVersion=0"));
+    all.record(CACHED_LIST, load::run_until(target, 8, short, cached)).await?;
+    all.record(WATCH, watchers::run(target, WATCHERS, 1, long, &watch, create(&watch, "one"))).await?;
+    all.record(BUSY_WATCH, watchers::run(target, WATCHERS, 8, short, &watch, create(&watch, "eight")))
+        .await?;
+    all.record(SINGLE_CREATE, load::run_until(target, 1, short, create(&write, "single"))).await?;
+    let count = all.record(CREATE, load::run_until(target, 64, long, create(&write, "bench"))).await?;
+    let delete = named(Method::DELETE, &write, count);
+    all.record(DELETE, load::run_until(target, 64, Limit { count, ..short }, delete)).await?;
+    Ok(all.measurements)
+}
+
+impl Recorder<'_> {
+    /// Runs a load, records its rate and CPU time, and returns its number of requests.
+    async fn record(&mut self, load: Load, run: impl Future<Output = Result<LoadStats>>) -> Result<u64> {
+        let cpu = || [self.server.cpu_seconds(), cpu_seconds(std::process::id())];
+        let before = cpu();
+        let stats = run.await.context(load.name)?;
+        self.server.settle(QUIET, SETTLE_TIMEOUT).await;
+        let after = cpu();
+        let results = (stats.requests * load.deliveries as u64) as f64;
+        let each = |index: usize| (after[index] - before[index]) * 1e6 / results;
+        let unit = if load.deliveries > 1 { "events/s" } else { "/s" };
+        let rate = Measurement::rate(load.name, results / stats.elapsed.as_secs_f64(), unit);
+        self.measurements.push(rate.with(load.targets, load.in_chart));
+        if load.in_chart {
+            self.measurements.extend([
+                Measurement::detail("… CPU of the server", each(0), "µs each"),
+                Measurement::detail("… CPU of the load generator", each(1), "µs each"),
+                Measurement::detail("… p99 of a request", stats.p99_ms, "ms"),
+                Measurement::detail("… size of a response", stats.response_bytes, "B"),
+            ]);
+        }
+        Ok(stats.requests)
     }
 }
 
-fn create(prefix: &'static str) -> Request {
-    let body = config_map(prefix);
-    Arc::new(move |number| (Method::POST, CONFIG_MAPS.to_owned(), body(number)))
-}
-
-fn named(method: Method, prefix: &'static str) -> Request {
-    Arc::new(move |number| (method.clone(), format!("{CONFIG_MAPS}/{prefix}-{number}"), Bytes::new()))
-}
-
-/// Results of the baseline server.
-struct BaselineResults {
-    get: LoadStats,
-    post: LoadStats,
-    list: LoadStats,
-    fan_out: watchers::FanOut,
-}
-
-async fn measure_baseline(target: &Target, counts: RequestCounts) -> Result<BaselineResults> {
-    let payload = config_map("baseline")(0);
-    Ok(BaselineResults {
-        get: load::run(target, 64, counts.requests, constant(Method::GET, "/object", Bytes::new())).await?,
-        post: load::run(target, 64, counts.requests, constant(Method::POST, "/object", payload.clone()))
-            .await?,
-        list: load::run(target, 8, counts.lists, constant(Method::GET, "/list", Bytes::new())).await?,
-        fan_out: watchers::run(
-            target,
-            100,
-            8,
-            counts.creates_watched,
-            "/watch",
-            constant(Method::POST, "/object", payload),
-        )
-        .await?,
+/// Returns requests that create the ConfigMaps `PREFIX-NUMBER`.
+fn create(path: &str, prefix: &'static str) -> Request {
+    let (path, template) = (path.to_owned(), objects::config_map("NAME").to_string());
+    let (start, end) = template.split_once("NAME").unwrap_or_default();
+    let (start, end) = (start.to_owned(), end.to_owned());
+    Arc::new(move |number| {
+        let body = [start.as_str(), prefix, "-", &number.to_string(), &end].concat();
+        (Method::POST, path.clone(), body.into())
     })
 }
 
-/// Measures only the baseline server.
-pub async fn baseline(counts: RequestCounts) -> Result<Vec<Row>> {
-    let folder = tempfile::tempdir()?;
-    let server = BaselineServer::start(folder.path()).await?;
-    let measured = measure_baseline(&server.target, counts).await?;
-    server.stop().await?;
-    Ok(baseline_rows(&measured))
+/// Returns requests for each of the `count` ConfigMaps with the prefix `bench` in turn.
+fn named(method: Method, path: &str, count: u64) -> Request {
+    let path = path.to_owned();
+    Arc::new(move |number| (method.clone(), format!("{path}/bench-{}", number % count), Bytes::new()))
 }
 
-fn baseline_rows(measured: &BaselineResults) -> Vec<Row> {
-    vec![
-        Row::plain("baseline GET, 64 clients", measured.get.per_second, "/s"),
-        Row::plain("baseline POST 1 KiB, 64 clients", measured.post.per_second, "/s"),
-        Row::plain("baseline LIST 1,000 objects, 8 clients", measured.list.per_second, "/s"),
-        Row::plain("baseline fan-out, 100 watchers, 8 creators", measured.fan_out.per_second, "deliveries/s"),
-    ]
-}
-
-/// Measures the baseline server and then the API server.
-pub async fn api(counts: RequestCounts, port: u16) -> Result<Vec<Row>> {
-    let folder = tempfile::tempdir()?;
-    let server = BaselineServer::start(folder.path()).await?;
-    let baseline = measure_baseline(&server.target, counts).await?;
-    server.stop().await?;
-    let cluster =
-        Cluster::start(&folder.path().join("data"), port, &["--nodes", "1", "--runtime", "hollow"]).await?;
-    let measured = measure_api(&cluster.target, counts, &baseline).await;
-    cluster.stop().await?;
-    let mut rows = baseline_rows(&baseline);
-    rows.extend(measured?);
-    Ok(rows)
-}
-
-async fn measure_api(target: &Target, counts: RequestCounts, baseline: &BaselineResults) -> Result<Vec<Row>> {
-    let mut rows = Vec::new();
-    let single = load::run(target, 1, counts.requests / 16, create("single")).await?;
-    rows.push(Row::plain("durable create, 1 client", single.per_second, "/s"));
-    rows.push(Row::plain("durable create, 1 client, p50", single.p50_ms, "ms"));
-    let created = load::run(target, 64, counts.requests, create("bench")).await?;
-    rows.push(Row::plain("durable create 1 KiB, 64 clients", created.per_second, "/s"));
-    rows.push(Row::at_least(
-        "… share of the baseline's POST",
-        created.per_second / baseline.post.per_second,
-        0.25,
-        "",
-    ));
-    rows.push(Row::plain("… p99", created.p99_ms, "ms"));
-    rows.push(Row::plain("… server CPU", created.server_cpu_s * 1e6 / created.requests as f64, "µs each"));
-    let got = load::run(target, 64, counts.requests, named(Method::GET, "bench")).await?;
-    rows.push(Row::plain("GET, 64 clients", got.per_second, "/s"));
-    rows.push(Row::at_least(
-        "… share of the baseline's GET",
-        got.per_second / baseline.get.per_second,
-        0.6,
-        "",
-    ));
-    rows.push(Row::plain("… p99", got.p99_ms, "ms"));
-    let list = format!("{CONFIG_MAPS}?limit=1000");
-    let request: Request = Arc::new(move |_| (Method::GET, list.clone(), Bytes::new()));
-    let listed = load::run(target, 8, counts.lists, request).await?;
-    rows.push(Row::plain("LIST 1,000 objects, 8 clients", listed.per_second, "/s"));
-    rows.push(Row::at_least(
-        "… share of the baseline's LIST",
-        listed.per_second / baseline.list.per_second,
-        0.6,
-        "",
-    ));
-    let watch = format!("{CONFIG_MAPS}?watch=true&resourceVersion={}", revision(target).await?);
-    let fan_out = watchers::run(target, 100, 8, counts.creates_watched, &watch, create("watched")).await?;
-    rows.push(Row::plain("fan-out, 100 watchers, 8 creators", fan_out.per_second, "deliveries/s"));
-    rows.push(Row::at_least(
-        "… share of the baseline",
-        fan_out.per_second / baseline.fan_out.per_second,
-        0.5,
-        "",
-    ));
-    let deleted = load::run(target, 64, counts.requests, named(Method::DELETE, "bench")).await?;
-    rows.push(Row::plain("delete, 64 clients", deleted.per_second, "/s"));
-    Ok(rows)
-}
-
-/// Current resourceVersion, from a list request.
-async fn revision(target: &Target) -> Result<String> {
-    let path = format!("{CONFIG_MAPS}?limit=1");
-    let body = target.connect().await?.expect(&Method::GET, &path, Bytes::new()).await?;
-    let list: serde_json::Value = serde_json::from_slice(&body)?;
-    Ok(list["metadata"]["resourceVersion"].as_str().unwrap_or_default().to_owned())
+fn list(path: String) -> Request {
+    Arc::new(move |_| (Method::GET, path.clone(), Bytes::new()))
 }

@@ -8,8 +8,8 @@ use anyhow::{Context, Result};
 use axum::Router;
 use axum::body::{Body, Bytes};
 use axum::extract::State;
-use axum::routing::{get, post};
 use futures::StreamExt;
+use http::{Method, Uri};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
 use hyper_util::service::TowerToHyperService;
@@ -18,19 +18,19 @@ use rustls::pki_types::PrivateKeyDer;
 use rustls::pki_types::pem::PemObject;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::TcpListener;
-use tokio::process::{Child, Command};
+use tokio::process::Command;
 use tokio::sync::broadcast;
 use tokio_rustls::TlsAcceptor;
 
+use crate::server::Server;
 use crate::target::Target;
 
-/// Size of the API server's response for a ConfigMap with 1 KiB of data.
-const OBJECT_BYTES: usize = 1200;
+/// Size of a ConfigMap with 1 KiB of data. API servers add about 200 bytes of managed fields.
+const OBJECT_BYTES: usize = 1400;
 /// Number of objects in a list.
 const LIST_OBJECTS: usize = 1000;
 
 /// Constant responses, and the channel that triggers watch events.
-#[derive(Clone)]
 struct Constant {
     object: Bytes,
     list: Bytes,
@@ -38,37 +38,23 @@ struct Constant {
     notify: broadcast::Sender<()>,
 }
 
-/// The baseline server as a separate process, so that its CPU time can be measured.
-pub struct BaselineServer {
-    child: Child,
-    /// Address and certificate of the server.
-    pub target: Target,
-}
-
-impl BaselineServer {
-    /// Starts this executable as a baseline server.
-    pub async fn start(folder: &Path) -> Result<BaselineServer> {
-        let mut child = Command::new(std::env::current_exe()?)
-            .args(["baseline-server", "--folder", &folder.to_string_lossy()])
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .kill_on_drop(true)
-            .spawn()?;
-        let pid = child.id().context("the baseline server exited immediately")?;
-        let stdout = child.stdout.take().context("no standard output")?;
-        let address = BufReader::new(stdout)
-            .lines()
-            .next_line()
-            .await?
-            .context("the baseline server printed no address")?;
-        let ca = std::fs::read(folder.join("baseline.crt"))?;
-        Ok(BaselineServer { child, target: Target::new(address, pid, &ca, None)? })
-    }
-
-    /// Stops the server.
-    pub async fn stop(mut self) -> Result<()> {
-        self.child.kill().await.context("stopping the baseline server")
-    }
+/// Starts this executable as a baseline server, in a separate process so that its CPU time can be measured.
+pub async fn start(folder: &Path) -> Result<Server> {
+    let mut child = Command::new(std::env::current_exe()?)
+        .args(["baseline-server", "--folder", &folder.to_string_lossy()])
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .kill_on_drop(true)
+        .spawn()?;
+    let pid = child.id().context("the baseline server exited immediately")?;
+    let stdout = child.stdout.take().context("no standard output")?;
+    let address = BufReader::new(stdout)
+        .lines()
+        .next_line()
+        .await?
+        .context("the baseline server printed no address")?;
+    let ca = std::fs::read(folder.join("baseline.crt"))?;
+    Ok(Server::new(Target::new(address, pid, &ca, None)?, vec![child]))
 }
 
 /// Prints the server's address and serves requests until the process is killed.
@@ -107,33 +93,36 @@ pub async fn serve(folder: &Path) -> Result<()> {
 }
 
 fn router() -> Router {
-    let object = vec![b'x'; OBJECT_BYTES];
-    let mut line = object.clone();
-    line.push(b'\n');
+    let json = |size: usize| {
+        let start = r#"{"metadata":{"resourceVersion":"1"},"data":""#;
+        format!("{start}{}\"}}", "x".repeat(size - start.len() - 2))
+    };
     let constant = Constant {
-        list: object.repeat(LIST_OBJECTS).into(),
-        object: object.into(),
-        line: line.into(),
+        object: json(OBJECT_BYTES).into(),
+        list: json(OBJECT_BYTES * LIST_OBJECTS).into(),
+        line: format!("{}\n", json(OBJECT_BYTES)).into(),
         notify: broadcast::channel(1 << 16).0,
     };
-    Router::new()
-        .route("/object", get(async |State(constant): State<Constant>| constant.object))
-        .route("/object", post(accept))
-        .route("/list", get(async |State(constant): State<Constant>| constant.list))
-        .route("/watch", get(watch))
-        .with_state(constant)
+    Router::new().fallback(respond).with_state(Arc::new(constant))
 }
 
-async fn accept(State(constant): State<Constant>, _body: Bytes) -> Bytes {
-    // Fails if there are no watchers, as in most runs.
-    constant.notify.send(()).ok();
-    constant.object
+/// Responds to the same requests as an API server. Each POST is an event for all watches.
+async fn respond(State(constant): State<Arc<Constant>>, method: Method, uri: Uri, _body: Bytes) -> Body {
+    if method == Method::POST {
+        // Fails if there are no watchers, as in most runs.
+        constant.notify.send(()).ok();
+    } else if uri.query().is_some_and(|query| query.starts_with("watch=true")) {
+        return watch(&constant);
+    } else if uri.path().ends_with("/configmaps") {
+        return constant.list.clone().into();
+    }
+    constant.object.clone().into()
 }
 
-async fn watch(State(constant): State<Constant>) -> Body {
+fn watch(constant: &Constant) -> Body {
     let notified = futures::stream::unfold(constant.notify.subscribe(), |mut receiver| async move {
         receiver.recv().await.ok().map(|()| ((), receiver))
     });
-    let line = constant.line;
+    let line = constant.line.clone();
     Body::from_stream(notified.map(move |()| Ok::<_, std::convert::Infallible>(line.clone())))
 }

@@ -7,19 +7,19 @@ use bytes::Bytes;
 use http::Method;
 use serde_json::{Value, json};
 
+use crate::cluster::{Cluster, Orlop};
 use crate::load::quantile_ms;
-use crate::process::{Cluster, pss_kib};
+use crate::process::pss_kib;
 use crate::report::Row;
-use crate::target::Connection;
 
 const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 /// Time for caches and indexes to settle before memory is measured.
 const SETTLE_TIME: Duration = Duration::from_secs(10);
 
 /// Creates `definitions` CRDs with `objects` objects each, and measures how much the server's memory grows.
-pub async fn run(port: u16, definitions: usize, objects: usize) -> Result<Vec<Row>> {
+pub async fn run(orlop: &Orlop, definitions: usize, objects: usize) -> Result<Vec<Row>> {
     let folder = tempfile::tempdir()?;
-    let cluster = Cluster::start(&folder.path().join("data"), port, &["--nodes", "1"]).await?;
+    let cluster = Cluster::start(&folder.path().join("data"), orlop, &["--nodes", "1"]).await?;
     tokio::time::sleep(SETTLE_TIME).await;
     let memory = || pss_kib(cluster.target.pid) as f64 * 1024.0 / 1e6;
     let idle = memory();
@@ -27,7 +27,7 @@ pub async fn run(port: u16, definitions: usize, objects: usize) -> Result<Vec<Ro
     let mut ready = Vec::new();
     for number in 0..definitions {
         let began = Instant::now();
-        create(&mut connection, CRDS, &crd(number)).await?;
+        connection.create(CRDS, &crd(number)).await?;
         let path = path(number);
         while connection.expect(&Method::GET, &path, Bytes::new()).await.is_err() {
             if began.elapsed() > Duration::from_secs(10) {
@@ -36,7 +36,7 @@ pub async fn run(port: u16, definitions: usize, objects: usize) -> Result<Vec<Ro
         }
         ready.push(began.elapsed());
         for object in 0..objects {
-            create(&mut connection, &path, &instance(number, object)).await?;
+            connection.create(&path, &instance(number, object)).await?;
         }
     }
     tokio::time::sleep(SETTLE_TIME).await;
@@ -59,11 +59,6 @@ pub async fn run(port: u16, definitions: usize, objects: usize) -> Result<Vec<Ro
     ];
     cluster.stop().await?;
     Ok(rows)
-}
-
-async fn create(connection: &mut Connection, path: &str, object: &Value) -> Result<()> {
-    connection.expect(&Method::POST, path, object.to_string().into()).await?;
-    Ok(())
 }
 
 fn path(number: usize) -> String {

@@ -4,63 +4,76 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 use http::Method;
-use serde::Serialize;
+use tokio::task::JoinSet;
 
-use crate::process::cpu_seconds;
 use crate::target::Target;
 
+/// Time after which a request has failed. Longer than the limit of an API server.
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(70);
+
 /// Results of one run.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug)]
 pub struct LoadStats {
-    /// Number of successful requests.
+    /// Number of requests. They have the numbers from 0, and all were successful.
     pub requests: u64,
-    /// Requests per second.
-    pub per_second: f64,
-    /// Median latency in milliseconds.
-    pub p50_ms: f64,
+    /// Time from the first request to the last response.
+    pub elapsed: Duration,
     /// 99th percentile of latency in milliseconds.
     pub p99_ms: f64,
-    /// CPU seconds of the server.
-    pub server_cpu_s: f64,
+    /// Mean size of a response body.
+    pub response_bytes: f64,
+}
+
+/// End of a run: whichever is reached first.
+#[derive(Clone, Copy, Debug)]
+pub struct Limit {
+    /// Number of requests.
+    pub count: u64,
+    /// Time after which no further request is sent.
+    pub time: Duration,
 }
 
 /// Creates the request with the given number.
 pub type Request = Arc<dyn Fn(u64) -> (Method, String, Bytes) + Send + Sync>;
 
-/// Sends `count` requests over `clients` connections. Opening the connections is not part of the measured time.
+/// Sends `count` requests over `clients` connections.
 pub async fn run(target: &Target, clients: usize, count: u64, request: Request) -> Result<LoadStats> {
-    let mut connections = Vec::with_capacity(clients);
-    for _ in 0..clients {
-        connections.push(target.connect().await?);
-    }
+    run_until(target, clients, Limit { count, time: Duration::MAX }, request).await
+}
+
+/// Sends requests over `clients` connections, and fails if one fails. Opening the connections is not part of the
+/// measured time.
+pub async fn run_until(target: &Target, clients: usize, limit: Limit, request: Request) -> Result<LoadStats> {
+    let connections = futures::future::try_join_all((0..clients).map(|_| target.connect())).await?;
     let next = Arc::new(AtomicU64::new(0));
-    let cpu_before = cpu_seconds(target.pid);
     let started = Instant::now();
-    let tasks: Vec<_> = connections
-        .into_iter()
-        .map(|mut connection| {
-            let (next, request) = (next.clone(), request.clone());
-            tokio::spawn(async move {
-                let mut latencies = Vec::new();
-                loop {
-                    let number = next.fetch_add(1, Ordering::Relaxed);
-                    if number >= count {
-                        return Ok::<_, anyhow::Error>(latencies);
-                    }
-                    let (method, path, body) = request(number);
-                    let sent = Instant::now();
-                    connection.expect(&method, &path, body).await?;
-                    latencies.push(sent.elapsed());
+    let mut tasks = JoinSet::new();
+    for mut connection in connections {
+        let (next, request) = (next.clone(), request.clone());
+        tasks.spawn(async move {
+            let (mut latencies, mut bytes, mut sent) = (Vec::new(), 0, Instant::now());
+            while sent - started < limit.time {
+                let number = next.fetch_add(1, Ordering::Relaxed);
+                if number >= limit.count {
+                    break;
                 }
-            })
-        })
-        .collect();
-    let mut latencies = Vec::new();
-    for task in tasks {
-        latencies.extend(task.await??);
+                let (method, path, body) = request(number);
+                let response = tokio::time::timeout(REQUEST_TIMEOUT, connection.send(&method, &path, body));
+                bytes += response.await.with_context(|| format!("{method} {path} has no response"))??;
+                let now = Instant::now();
+                latencies.push(now - std::mem::replace(&mut sent, now));
+            }
+            anyhow::Ok((latencies, bytes))
+        });
+    }
+    let (mut latencies, mut bytes) = (Vec::new(), 0);
+    while let Some(client) = tasks.join_next().await {
+        let client = client??;
+        latencies.extend(client.0);
+        bytes += client.1;
     }
     let elapsed = started.elapsed();
     if latencies.is_empty() {
@@ -69,10 +82,9 @@ pub async fn run(target: &Target, clients: usize, count: u64, request: Request) 
     latencies.sort_unstable();
     Ok(LoadStats {
         requests: latencies.len() as u64,
-        per_second: latencies.len() as f64 / elapsed.as_secs_f64(),
-        p50_ms: quantile_ms(&latencies, 0.5),
+        elapsed,
         p99_ms: quantile_ms(&latencies, 0.99),
-        server_cpu_s: cpu_seconds(target.pid) - cpu_before,
+        response_bytes: bytes as f64 / latencies.len() as f64,
     })
 }
 

@@ -2,19 +2,39 @@
 
 mod api;
 mod baseline;
+mod chart;
+mod churn;
+mod cluster;
+mod comparison;
 mod custom_resources;
+mod idle_server;
+mod kubernetes;
 mod load;
 mod network;
 mod nodes;
+mod objects;
+mod open_loop;
+mod peers;
 mod process;
 mod report;
+mod retry;
+mod scale;
+mod schedule;
+mod server;
 mod store_bench;
 mod target;
+mod tracker;
 mod watchers;
 
 use std::path::PathBuf;
 
+use anyhow::{Result, bail};
 use clap::{Parser, Subcommand};
+use tokio::signal::unix::{SignalKind, signal};
+
+use crate::cluster::Orlop;
+use crate::peers::{PeerArguments, Peers};
+use crate::report::Report;
 
 /// The same allocator as in `orlop`, for the store members and the baseline server.
 #[cfg(feature = "jemalloc")]
@@ -30,6 +50,12 @@ struct Arguments {
     /// API port of the test clusters.
     #[arg(long, global = true, default_value_t = 16443)]
     port: u16,
+    /// Binary to measure. Default: `orlop` in the folder of this executable.
+    #[arg(long, global = true, value_name = "FILE")]
+    orlop: Option<PathBuf>,
+    /// Write the ratios to Kubernetes as an SVG bar chart.
+    #[arg(long, global = true, value_name = "FILE")]
+    chart: Option<PathBuf>,
     #[command(subcommand)]
     benchmark: Benchmark,
 }
@@ -37,22 +63,41 @@ struct Arguments {
 #[derive(Subcommand)]
 enum Benchmark {
     /// Minimal HTTP server that returns constant bytes.
-    Baseline(Requests),
-    /// GET, LIST, create, delete and watch fan-out of the API server, compared with the baseline server.
-    Api(Requests),
-    /// Start time with an existing data directory; memory and CPU of an idle cluster with three nodes.
-    Startup,
+    Baseline(api::Loads),
+    /// GET, LIST, create, delete and watches, compared with the baseline server, and with Kubernetes if it is installed.
+    Api {
+        #[command(flatten)]
+        peers: PeerArguments,
+        #[command(flatten)]
+        loads: api::Loads,
+    },
+    /// Pods bound per second and memory, compared with Kubernetes if it is installed.
+    Schedule {
+        #[command(flatten)]
+        peers: PeerArguments,
+        #[command(flatten)]
+        size: schedule::Size,
+    },
+    /// Both `api` and `schedule`, for one table and one chart.
+    Compare {
+        #[command(flatten)]
+        peers: PeerArguments,
+        #[command(flatten)]
+        loads: api::Loads,
+        #[command(flatten)]
+        size: schedule::Size,
+    },
+    /// Kubernetes' largest cluster with hollow nodes: memory, CPU per pod, latency during churn, and a restart.
+    Scale(scale::Arguments),
+    /// Whether memory and data directory level off while objects are created and deleted for hours.
+    Churn(churn::Arguments),
+    /// Start time with an existing data directory; memory and CPU of an idle cluster with three nodes; then `idle`. Needs
+    /// root.
+    Startup(idle_server::Arguments),
+    /// Memory and CPU of an idle `orlop server` with its own node. Needs root.
+    Idle(idle_server::Arguments),
     /// Time from creation to Running for one pod, and for 30 pods at once. Needs root.
     Pods,
-    /// Scheduling throughput with hollow nodes.
-    Schedule {
-        /// Number of hollow nodes.
-        #[arg(long, default_value_t = 1000)]
-        nodes: usize,
-        /// Number of pods.
-        #[arg(long, default_value_t = 5000)]
-        pods: u64,
-    },
     /// Memory of custom resources, and time until a new CRD is served.
     CustomResources {
         /// Number of CRDs.
@@ -115,28 +160,24 @@ enum Benchmark {
     },
 }
 
-#[derive(clap::Args)]
-struct Requests {
-    /// Number of requests of each run.
-    #[arg(long, default_value_t = 40_000)]
-    requests: u64,
-}
-
-impl Requests {
-    fn counts(&self) -> api::RequestCounts {
-        api::RequestCounts {
-            requests: self.requests,
-            lists: self.requests / 40,
-            creates_watched: self.requests / 10,
-        }
-    }
-}
-
 #[tokio::main]
-async fn main() -> anyhow::Result<()> {
+async fn main() -> Result<()> {
     let arguments = Arguments::parse();
-    let port = arguments.port;
-    let rows = match arguments.benchmark {
+    let binary = match arguments.orlop {
+        Some(binary) => std::path::absolute(binary)?,
+        None => std::env::current_exe()?.with_file_name("orlop"),
+    };
+    let mut report = Report::default();
+    let result = run(arguments.benchmark, &Orlop { binary, port: arguments.port }, &mut report).await;
+    if !report.rows.is_empty() {
+        report::print(&report.rows, arguments.json)?;
+    }
+    result?;
+    arguments.chart.map_or(Ok(()), |file| chart::write(&report.rows, &file))
+}
+
+async fn run(benchmark: Benchmark, orlop: &Orlop, report: &mut Report) -> Result<()> {
+    let rows = match benchmark {
         Benchmark::BaselineServer { folder } => return baseline::serve(&folder).await,
         Benchmark::BackendServer => return network::backend::serve().await,
         Benchmark::StoreMember(arguments) => return store_bench::member::run(arguments).await,
@@ -145,17 +186,53 @@ async fn main() -> anyhow::Result<()> {
         }
         Benchmark::StoreSize { objects, with_etcd } => store_bench::size::run(objects, with_etcd).await?,
         Benchmark::Failover { kills } => store_bench::failover::run(kills).await?,
-        Benchmark::Baseline(requests) => api::baseline(requests.counts()).await?,
-        Benchmark::Api(requests) => api::api(requests.counts(), port).await?,
-        Benchmark::Gateway(length) => network::gateway::run(port, length).await?,
-        Benchmark::Service(length) => network::service::run(port, length).await?,
-        Benchmark::ServiceChanges { services } => network::service_changes::run(port, services).await?,
-        Benchmark::Startup => nodes::startup_and_idle(port).await?,
-        Benchmark::Pods => nodes::pods(port).await?,
-        Benchmark::CustomResources { definitions, objects } => {
-            custom_resources::run(port, definitions, objects).await?
+        Benchmark::Baseline(loads) => until_signal(api::run(&Peers::baseline(), loads)).await?,
+        Benchmark::Api { peers, loads } => {
+            until_signal(api::run(&peers.find(orlop, report).await?, loads)).await?
         }
-        Benchmark::Schedule { nodes, pods } => nodes::schedule(port, nodes, pods).await?,
+        Benchmark::Schedule { peers, size } => {
+            until_signal(schedule::run(&peers.find(orlop, report).await?, size)).await?
+        }
+        Benchmark::Compare { peers, loads, size } => {
+            let peers = peers.find(orlop, report).await?;
+            report.rows.extend(until_signal(api::run(&peers, loads)).await?);
+            until_signal(schedule::run(&peers, size)).await?
+        }
+        Benchmark::Scale(arguments) => return until_signal(scale::run(orlop, arguments, report)).await,
+        Benchmark::Churn(arguments) => return until_signal(churn::run(orlop, arguments, report)).await,
+        Benchmark::Gateway(length) => network::gateway::run(orlop, length).await?,
+        Benchmark::Service(length) => network::service::run(orlop, length).await?,
+        Benchmark::ServiceChanges { services } => network::service_changes::run(orlop, services).await?,
+        Benchmark::Startup(idle) => {
+            report.rows.extend(nodes::startup_and_idle(orlop).await?);
+            until_signal(idle_server::run(orlop, idle)).await?
+        }
+        Benchmark::Idle(idle) => until_signal(idle_server::run(orlop, idle)).await?,
+        Benchmark::Pods => nodes::pods(orlop).await?,
+        Benchmark::CustomResources { definitions, objects } => {
+            custom_resources::run(orlop, definitions, objects).await?
+        }
     };
-    report::print(&rows, arguments.json)
+    report.rows.extend(rows);
+    Ok(())
+}
+
+/// Drops a benchmark at SIGINT or SIGTERM, which kills its servers and removes their data.
+async fn until_signal<T>(benchmark: impl Future<Output = Result<T>>) -> Result<T> {
+    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    tokio::select! {
+        result = benchmark => result,
+        _ = interrupt.recv() => bail!("interrupted"),
+        _ = terminate.recv() => bail!("terminated"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory;
+
+    #[test]
+    fn flags_do_not_conflict() {
+        super::Arguments::command().debug_assert();
+    }
 }

@@ -5,14 +5,19 @@ use std::sync::Arc;
 use anyhow::{Context, Result, anyhow};
 use base64::Engine as _;
 use bytes::Bytes;
+use http::HeaderValue;
+use http::header::{ACCEPT, CONTENT_TYPE, HOST};
 use http_body_util::{BodyExt, Full};
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use serde::Deserialize;
+use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
+
+const JSON: &str = "application/json";
 
 /// Address, process and client credentials of a measured server.
 #[derive(Clone)]
@@ -27,7 +32,7 @@ pub struct Target {
 /// One open HTTP/1.1 connection.
 pub struct Connection {
     sender: SendRequest<Full<Bytes>>,
-    host: String,
+    host: HeaderValue,
 }
 
 #[derive(Deserialize)]
@@ -60,19 +65,41 @@ struct User {
     client_key_data: String,
 }
 
+/// Address of a server, and the certificates and key of a client in PEM.
+pub struct Credentials {
+    /// `host:port` of the server.
+    pub address: String,
+    /// CA of the server.
+    pub ca: Vec<u8>,
+    /// Client certificate.
+    pub certificate: Vec<u8>,
+    /// Private key of the client.
+    pub key: Vec<u8>,
+}
+
+impl Credentials {
+    /// Parses a kubeconfig with one cluster and one user.
+    pub fn from_kubeconfig(text: &str) -> Result<Credentials> {
+        let config: Kubeconfig =
+            serde_saphyr::from_str(text).map_err(|error| anyhow!("kubeconfig: {error}"))?;
+        let cluster = &config.clusters.first().context("kubeconfig contains no cluster")?.cluster;
+        let user = &config.users.first().context("kubeconfig contains no user")?.user;
+        let decode = |text: &str| base64::engine::general_purpose::STANDARD.decode(text.trim());
+        Ok(Credentials {
+            address: cluster.server.trim_start_matches("https://").trim_end_matches('/').to_owned(),
+            ca: decode(&cluster.certificate_authority_data)?,
+            certificate: decode(&user.client_certificate_data)?,
+            key: decode(&user.client_key_data)?,
+        })
+    }
+}
+
 impl Target {
     /// Reads address and credentials from a kubeconfig with one cluster and one user.
     pub fn from_kubeconfig(path: &std::path::Path, pid: u32) -> Result<Target> {
         let text = std::fs::read_to_string(path).with_context(|| format!("reading {}", path.display()))?;
-        let config: Kubeconfig =
-            serde_saphyr::from_str(&text).map_err(|error| anyhow!("kubeconfig: {error}"))?;
-        let cluster = &config.clusters.first().context("kubeconfig contains no cluster")?.cluster;
-        let user = &config.users.first().context("kubeconfig contains no user")?.user;
-        let decode = |text: &str| base64::engine::general_purpose::STANDARD.decode(text.trim());
-        let ca = decode(&cluster.certificate_authority_data)?;
-        let identity = (decode(&user.client_certificate_data)?, decode(&user.client_key_data)?);
-        let address = cluster.server.trim_start_matches("https://").trim_end_matches('/').to_owned();
-        Target::new(address, pid, &ca, Some((&identity.0, &identity.1)))
+        let Credentials { address, ca, certificate, key } = Credentials::from_kubeconfig(&text)?;
+        Target::new(address, pid, &ca, Some((&certificate, &key)))
     }
 
     /// Target whose certificate is signed by the CA `ca_pem`. `identity` is the client's certificate and key in PEM.
@@ -108,7 +135,7 @@ impl Target {
         let (sender, connection) = handshake(TokioIo::new(stream)).await?;
         // The task ends when the sender is dropped. The next request reports errors of the connection.
         tokio::spawn(async move { connection.await.ok() });
-        Ok(Connection { sender, host: self.address.clone() })
+        Ok(Connection { sender, host: self.address.parse()? })
     }
 }
 
@@ -120,12 +147,13 @@ impl Connection {
         path: &str,
         body: Bytes,
     ) -> Result<http::Response<hyper::body::Incoming>> {
+        let content_type = if method == http::Method::PATCH { "application/merge-patch+json" } else { JSON };
         let request = http::Request::builder()
             .method(method)
             .uri(path)
-            .header("host", &self.host)
-            .header("accept", "application/json")
-            .header("content-type", "application/json")
+            .header(HOST, self.host.clone())
+            .header(ACCEPT, HeaderValue::from_static(JSON))
+            .header(CONTENT_TYPE, HeaderValue::from_static(content_type))
             .body(Full::new(body))?;
         self.sender.ready().await?;
         Ok(self.sender.send_request(request).await?)
@@ -151,5 +179,35 @@ impl Connection {
             return Err(anyhow!("{method} {path}: {status}: {}", String::from_utf8_lossy(&response)));
         }
         Ok(response)
+    }
+
+    /// Like [`Connection::expect`], but discards the body without copying it. Returns its size.
+    pub async fn send(&mut self, method: &http::Method, path: &str, body: Bytes) -> Result<usize> {
+        let response = self.open(method, path, body).await?;
+        let (status, mut body) = (response.status(), response.into_body());
+        if !status.is_success() {
+            let message = body.collect().await?.to_bytes();
+            return Err(anyhow!("{method} {path}: {status}: {}", String::from_utf8_lossy(&message)));
+        }
+        let mut size = 0;
+        while let Some(frame) = body.frame().await {
+            size += frame?.data_ref().map_or(0, Bytes::len);
+        }
+        Ok(size)
+    }
+
+    /// Returns the object or list at `path`.
+    pub async fn get(&mut self, path: &str) -> Result<Value> {
+        Ok(serde_json::from_slice(&self.expect(&http::Method::GET, path, Bytes::new()).await?)?)
+    }
+
+    /// Creates an object in the collection at `path`.
+    pub async fn create(&mut self, path: &str, object: &Value) -> Result<()> {
+        self.send(&http::Method::POST, path, object.to_string().into()).await.map(drop)
+    }
+
+    /// Whether the server has closed the connection.
+    pub fn is_closed(&self) -> bool {
+        self.sender.is_closed()
     }
 }

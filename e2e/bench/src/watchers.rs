@@ -1,75 +1,73 @@
-//! Benchmark of watch fan-out: many watchers receive the objects that other clients create.
+//! Load of watch fan-out: many watchers receive the objects that other clients create.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use http::Method;
 use http_body_util::BodyExt;
-use serde::Serialize;
-use tokio::sync::Notify;
+use hyper::body::Incoming;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
 
-use crate::load::{self, Request};
-use crate::process::cpu_seconds;
+use crate::load::{self, Limit, LoadStats, Request};
 use crate::target::Target;
 
-/// Results of a fan-out.
-#[derive(Clone, Debug, Serialize)]
-pub struct FanOut {
-    /// Number of events that all watchers received together.
-    pub deliveries: u64,
-    /// Events per second, from the first create request to the last event.
-    pub per_second: f64,
-    /// CPU seconds of the server.
-    pub server_cpu_s: f64,
-}
+/// Maximum time from the last write to the last event.
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Opens `watchers` watches of `path`, sends `count` create requests with `creators` clients, and waits until every
-/// watcher has received every event.
+/// Opens `watchers` watches of the collection `path`, creates objects with `writers` clients, and waits until every
+/// watcher has received every event. The elapsed time ends with the last event.
 pub async fn run(
     target: &Target,
     watchers: usize,
-    creators: usize,
-    count: u64,
+    writers: usize,
+    limit: Limit,
     path: &str,
     create: Request,
-) -> Result<FanOut> {
-    let received = Arc::new(AtomicU64::new(0));
-    let wanted = count * watchers as u64;
-    let complete = Arc::new(Notify::new());
-    let mut tasks = Vec::with_capacity(watchers);
+) -> Result<LoadStats> {
+    let list = target.connect().await?.get(&format!("{path}?limit=1")).await?;
+    let revision = list["metadata"]["resourceVersion"].as_str().context("the list has no resourceVersion")?;
+    let path = format!("{path}?watch=true&resourceVersion={revision}");
+    let (total, expected) = watch::channel(u64::MAX);
+    let mut tasks = JoinSet::new();
     for _ in 0..watchers {
         let mut connection = target.connect().await?;
-        let response = connection.open(&Method::GET, path, Bytes::new()).await?;
-        if !response.status().is_success() {
-            bail!("GET {path}: {}", response.status());
-        }
-        let (received, complete) = (received.clone(), complete.clone());
-        tasks.push(tokio::spawn(async move {
-            let mut body = response.into_body();
-            while let Some(Ok(frame)) = body.frame().await {
-                let lines =
-                    frame.data_ref().map_or(0, |data| data.iter().filter(|byte| **byte == b'\n').count());
-                if received.fetch_add(lines as u64, Ordering::Relaxed) + lines as u64 >= wanted {
-                    complete.notify_one();
-                }
-            }
-            drop(connection);
-        }));
+        let response = connection.open(&Method::GET, &path, Bytes::new()).await?;
+        ensure!(response.status().is_success(), "GET {path}: {}", response.status());
+        let events = receive(response.into_body(), expected.clone());
+        tasks.spawn(async move { events.await.map(|()| connection) });
     }
-    let cpu_before = cpu_seconds(target.pid);
-    let started = Instant::now();
-    load::run(target, creators, count, create).await?;
-    let waited = tokio::time::timeout(Duration::from_secs(60), complete.notified()).await;
-    let elapsed = started.elapsed();
-    tasks.iter().for_each(tokio::task::JoinHandle::abort);
-    let deliveries = received.load(Ordering::Relaxed);
-    waited.with_context(|| format!("watchers received {deliveries} of {wanted} events"))?;
-    Ok(FanOut {
-        deliveries,
-        per_second: deliveries as f64 / elapsed.as_secs_f64(),
-        server_cpu_s: cpu_seconds(target.pid) - cpu_before,
-    })
+    let created = load::run_until(target, writers, limit, create).await?;
+    let written = Instant::now();
+    total.send_replace(created.requests);
+    let received = tokio::time::timeout(DELIVERY_TIMEOUT, tasks.join_all()).await;
+    let elapsed = created.elapsed + written.elapsed();
+    received.context("a watch has not received all events")?.into_iter().try_for_each(|one| one.map(drop))?;
+    Ok(LoadStats { elapsed, ..created })
+}
+
+/// Counts events until their number is the expected one, which is only known after the last write.
+async fn receive(mut body: Incoming, mut expected: watch::Receiver<u64>) -> Result<()> {
+    let (mut received, mut total) = (0, u64::MAX);
+    let known = async move { expected.changed().await.map(|()| *expected.borrow()) };
+    tokio::pin!(known);
+    while received < total {
+        tokio::select! {
+            biased;
+            frame = body.frame() => {
+                let Some(frame) = frame else { bail!("a watch has ended after {received} events") };
+                received += frame?.data_ref().map_or(0, |data| count_lines(data));
+            }
+            value = &mut known, if total == u64::MAX => total = value?,
+        }
+    }
+    ensure!(received == total, "a watch has received {received} events for {total} writes");
+    Ok(())
+}
+
+/// Counts line ends. Sums of single bytes let the compiler use wide vector instructions.
+fn count_lines(data: &[u8]) -> u64 {
+    let count = |chunk: &[u8]| chunk.iter().fold(0u8, |sum, byte| sum.wrapping_add(u8::from(*byte == b'\n')));
+    data.chunks(128).map(|chunk| u64::from(count(chunk))).sum()
 }

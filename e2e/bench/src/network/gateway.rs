@@ -10,6 +10,7 @@ use super::h2load::{self, Route, Stats, median};
 use super::idle::{Client, Connection, Protocol};
 use super::proxies::{self, HOST, Proxy};
 use super::testbed::{self, Testbed};
+use crate::cluster::Orlop;
 use crate::process::{process_tree, pss_kib};
 use crate::report::Row;
 
@@ -22,7 +23,7 @@ const LOADS: [(&str, &[&str]); 3] = [
 const IDLE_CONNECTIONS: usize = 10_000;
 
 /// Measures the gateway and the installed peers.
-pub async fn run(port: u16, length: Rounds) -> Result<Vec<Row>> {
+pub async fn run(orlop: &Orlop, length: Rounds) -> Result<Vec<Row>> {
     h2load::require()?;
     // The peers inherit this limit.
     let (_, descriptors) = getrlimit(Resource::RLIMIT_NOFILE)?;
@@ -31,10 +32,10 @@ pub async fn run(port: u16, length: Rounds) -> Result<Vec<Row>> {
         Row::plain(format!("{name} not measured: it is not installed (package {package})"), 0.0, "")
     });
     let mut rows: Vec<Row> = missing.collect();
-    rows.extend(testbed::with(port, async |testbed| requests(testbed, length).await).await?);
+    rows.extend(testbed::with(orlop, async |testbed| requests(testbed, length).await).await?);
     for (name, protocol) in [("HTTP/1.1", Protocol::Http1), ("HTTP/2", Protocol::Http2)] {
         // New processes: allocators keep memory of earlier connections.
-        rows.extend(testbed::with(port, async |testbed| idle_memory(testbed, name, protocol).await).await?);
+        rows.extend(testbed::with(orlop, async |testbed| idle_memory(testbed, name, protocol).await).await?);
     }
     Ok(rows)
 }

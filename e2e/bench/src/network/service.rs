@@ -5,15 +5,16 @@ use anyhow::Result;
 use super::backend::{DIRECT_PORT, SERVICE_PORT};
 use super::h2load::{self, Route, median};
 use super::{Rounds, testbed};
+use crate::cluster::Orlop;
 use crate::report::Row;
 
 /// Name and path of each load. The rules of a Service see only the first packet of a connection.
 const LOADS: [(&str, &str); 2] = [("keep-alive", "/"), ("a connection for each request", "/close")];
 
 /// Measures both paths. The CPU time is that of client and backend, in which the kernel forwards their packets.
-pub async fn run(port: u16, length: Rounds) -> Result<Vec<Row>> {
+pub async fn run(orlop: &Orlop, length: Rounds) -> Result<Vec<Row>> {
     h2load::require()?;
-    testbed::with(port, async |testbed| {
+    testbed::with(orlop, async |testbed| {
         let service = testbed::create_service(testbed.api, SERVICE_PORT).await?;
         let client = testbed::start_pod(testbed.api, "client").await?;
         h2load::wait_until_served(client.pid, &format!("http://{service}/")).await?;

@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 
 use super::backend::SERVICE_PORT;
 use super::testbed::{self, Testbed};
+use crate::cluster::Orlop;
 use crate::load::{self, quantile_ms};
 use crate::report::Row;
 use crate::target::Connection;
@@ -45,8 +46,8 @@ struct Samples {
 }
 
 /// Creates `count` Services with three endpoints each, and measures changes of further ones.
-pub async fn run(port: u16, count: u64) -> Result<Vec<Row>> {
-    testbed::with(port, async |testbed| {
+pub async fn run(orlop: &Orlop, count: u64) -> Result<Vec<Row>> {
+    testbed::with(orlop, async |testbed| {
         let client = testbed::start_pod(testbed.api, "client").await?;
         let probe = Probe { netns: format!("/proc/{}/ns/net", client.pid).into() };
         let (mut api, started) = (testbed.api.connect().await?, Instant::now());

@@ -3,7 +3,7 @@
 use std::ffi::OsStr;
 use std::path::Path;
 use std::process::Stdio;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 
-use crate::process::Cluster;
+use crate::cluster::{Cluster, Orlop};
 use crate::target::Target;
 
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
@@ -40,9 +40,9 @@ pub struct Pod {
 }
 
 /// Starts a testbed, calls `measure`, and stops it.
-pub async fn with<T>(port: u16, measure: impl AsyncFnOnce(&Testbed<'_>) -> Result<T>) -> Result<T> {
+pub async fn with<T>(orlop: &Orlop, measure: impl AsyncFnOnce(&Testbed<'_>) -> Result<T>) -> Result<T> {
     let folder = tempfile::tempdir()?;
-    let cluster = Cluster::start(&folder.path().join("data"), port, &[]).await?;
+    let cluster = Cluster::start(&folder.path().join("data"), orlop, &[]).await?;
     let measured = async {
         let backend = start_pod(&cluster.target, "backend").await?;
         let server = start_backend(&backend).await?;
@@ -62,14 +62,8 @@ pub fn command_beside(pid: u32, program: impl AsRef<OsStr>) -> Command {
 }
 
 /// Calls `attempt` until it succeeds. After a timeout, returns its last error.
-pub async fn eventually<T>(mut attempt: impl AsyncFnMut() -> Result<T>) -> Result<T> {
-    let deadline = Instant::now() + READY_TIMEOUT;
-    loop {
-        match attempt().await {
-            Err(_) if Instant::now() < deadline => tokio::time::sleep(Duration::from_millis(100)).await,
-            result => return result,
-        }
-    }
+pub async fn eventually<T>(attempt: impl AsyncFnMut() -> Result<T>) -> Result<T> {
+    crate::retry::within(READY_TIMEOUT, attempt).await
 }
 
 /// Creates an object in the namespace `default`, and returns it.
