@@ -45,7 +45,12 @@ async fn expensive_requests_do_not_block_other_clients() {
         }
         let mut other = cluster.admin_client().await;
         let mut answered = 0;
-        let mut expensive = std::pin::pin!(greedy.send(request));
+        let mut expensive = std::pin::pin!(async {
+            let mut response = greedy.send(request).await;
+            // A watch encodes its objects after it has sent the headers.
+            assert!(response.body_mut().frame().await.is_some_and(|frame| frame.is_ok()));
+            response
+        });
         let response = loop {
             tokio::select! {
                 biased;
