@@ -71,10 +71,10 @@ const DELETE: Load = secondary("delete, 64 clients");
 
 /// Measures all peers.
 pub async fn run(peers: &Peers, loads: Loads) -> Result<Vec<Row>> {
-    peers.compare(None, async |server| measure(server, loads).await).await
+    peers.compare(None, async |role, server| measure(role, server, loads).await).await
 }
 
-async fn measure(server: &Server, loads: Loads) -> Result<Vec<Measurement>> {
+async fn measure(role: Role, server: &Server, loads: Loads) -> Result<Vec<Measurement>> {
     let target = &server.target;
     let long = Limit { count: loads.requests, time: Duration::from_secs(loads.seconds) };
     let short = Limit { time: long.time / 3, ..long };
@@ -91,12 +91,16 @@ async fn measure(server: &Server, loads: Loads) -> Result<Vec<Measurement>> {
     let cached = list(format!("{read}?resourceVersion=0"));
     all.record(CACHED_LIST, load::run_until(target, 8, short, cached)).await?;
     all.record(WATCH, watchers::run(target, WATCHERS, 1, long, &watch, create(&watch, "one"))).await?;
-    all.record(BUSY_WATCH, watchers::run(target, WATCHERS, 8, short, &watch, create(&watch, "eight")))
-        .await?;
     all.record(SINGLE_CREATE, load::run_until(target, 1, short, create(&write, "single"))).await?;
     let count = all.record(CREATE, load::run_until(target, 64, long, create(&write, "bench"))).await?;
     let delete = named(Method::DELETE, &write, count);
     all.record(DELETE, load::run_until(target, 64, Limit { count, ..short }, delete)).await?;
+    // kube-apiserver ends watches that lag, and cannot keep up with this load on two cores. It must be the last one,
+    // because measurements are matched by their position.
+    if role != Role::Kubernetes {
+        let load = watchers::run(target, WATCHERS, 8, short, &watch, create(&watch, "eight"));
+        all.record(BUSY_WATCH, load).await?;
+    }
     Ok(all.measurements)
 }
 

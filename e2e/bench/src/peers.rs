@@ -89,7 +89,7 @@ impl Peers {
     pub async fn compare(
         &self,
         without: Option<Role>,
-        measure: impl AsyncFn(&Server) -> Result<Vec<Measurement>>,
+        measure: impl AsyncFn(Role, &Server) -> Result<Vec<Measurement>>,
     ) -> Result<Vec<Row>> {
         let mut programs: Vec<_> = self.programs.iter().filter(|(role, _)| Some(*role) != without).collect();
         let mut rounds = Rounds::new();
@@ -98,7 +98,7 @@ impl Peers {
                 let (folder, started) = (tempfile::tempdir()?, Instant::now());
                 let run = format!("{}, round {round} of {}", role.name(), self.rounds);
                 let server = program.start(folder.path()).await?;
-                let measured = measure(&server).await;
+                let measured = measure(*role, &server).await;
                 let measured = server.kill().await.and(measured);
                 if measured.is_err() {
                     eprint!("{}", kubernetes::logs(folder.path()));

@@ -40,7 +40,7 @@ pub struct Size {
 
 /// Measures all peers that have a scheduler.
 pub async fn run(peers: &Peers, size: Size) -> Result<Vec<Row>> {
-    peers.compare(Some(Role::Baseline), async |server| measure(server, size).await).await
+    peers.compare(Some(Role::Baseline), async |_, server| measure(server, size).await).await
 }
 
 async fn measure(server: &Server, size: Size) -> Result<Vec<Measurement>> {
