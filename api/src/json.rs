@@ -3,6 +3,7 @@
 use std::fmt;
 
 use serde::de::{DeserializeSeed, Deserializer, Error as _, MapAccess, SeqAccess, Visitor};
+use serde_json::map::Entry;
 use serde_json::{Map, Number, Value};
 
 use crate::work;
@@ -141,10 +142,15 @@ impl<'de> Visitor<'de> for DocumentSeed<'_> {
             let before = self.duplicates.len();
             let value = access.next_value_seed(self.nested()?)?;
             path_list::prepend(&mut self.duplicates[before..], &name);
-            if map.contains_key(&name) {
-                path_list::push_path(self.duplicates, &name);
+            match map.entry(name) {
+                Entry::Vacant(entry) => {
+                    entry.insert(value);
+                }
+                Entry::Occupied(mut entry) => {
+                    path_list::push_path(self.duplicates, entry.key());
+                    entry.insert(value);
+                }
             }
-            map.insert(name, value);
         }
         Ok(Value::Object(map))
     }

@@ -259,7 +259,7 @@ impl Kind {
 
     /// Whether both are the same kind.
     pub fn is(&self, other: &Kind) -> bool {
-        (self.names.group, self.names.kind) == (other.names.group, other.names.kind)
+        (self.names.kind, self.names.group) == (other.names.kind, other.names.group)
     }
 }
 

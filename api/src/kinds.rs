@@ -297,12 +297,19 @@ pub const VOLUME_ATTRIBUTES_CLASS: &Kind = &storage::volume_attributes_class::KI
 
 /// Returns the kind with a group and plural name, in any version.
 pub fn find(group: &str, plural: &str) -> Option<&'static Kind> {
-    static BY_PLURAL: LazyLock<BTreeMap<(&str, &str), &Kind>> = LazyLock::new(|| {
+    static BY_PLURAL: LazyLock<BTreeMap<(usize, &str, &str), &Kind>> = LazyLock::new(|| {
         let groups = |kind: &&'static Kind| {
             let others = kind.other_versions.iter().map(|other| other.group);
             std::iter::once(kind.names.group).chain(others)
         };
-        ALL.iter().flat_map(|kind| groups(kind).map(|group| ((group, kind.names.plural), *kind))).collect()
+        ALL.iter()
+            .flat_map(|kind| groups(kind).map(|group| (sort_key(group, kind.names.plural), *kind)))
+            .collect()
     });
-    BY_PLURAL.get(&(group, plural)).copied()
+    BY_PLURAL.get(&sort_key(group, plural)).copied()
+}
+
+/// Returns the key of a resource in a sorted index. The length decides most comparisons, and is the fastest to compare.
+fn sort_key<'a>(group: &'a str, name: &'a str) -> (usize, &'a str, &'a str) {
+    (name.len(), name, group)
 }

@@ -83,9 +83,9 @@ pub struct ApiGroup {
 #[derive(Clone, Debug, Default)]
 pub struct ResourceRegistry {
     resources: Vec<Resource>,
-    /// Indexes in `resources`, sorted by group, version and plural.
+    /// Indexes in `resources`, sorted by group, version and plural, in the [`index_order`].
     by_plural: Vec<usize>,
-    /// Indexes in `resources`, sorted by group, version and kind.
+    /// Indexes in `resources`, sorted by group, version and kind, in the [`index_order`].
     by_kind: Vec<usize>,
     groups: Vec<ApiGroup>,
 }
@@ -223,12 +223,12 @@ impl ResourceRegistry {
         let resources = &self.resources;
         for (index, key) in [(&mut self.by_plural, by_plural as IndexKeyFn), (&mut self.by_kind, by_kind)] {
             *index = (0..resources.len()).collect();
-            index.sort_by(|a, b| key(&resources[*a]).cmp(&key(&resources[*b])));
+            index.sort_by(|a, b| index_order(key(&resources[*a]), key(&resources[*b])));
         }
     }
 
     fn find_index(&self, index: &[usize], key: IndexKeyFn, searched: (&str, &str, &str)) -> Option<usize> {
-        let position = index.binary_search_by(|at| key(&self.resources[*at]).cmp(&searched)).ok()?;
+        let position = index.binary_search_by(|at| index_order(key(&self.resources[*at]), searched)).ok()?;
         index.get(position).copied()
     }
 
@@ -285,6 +285,11 @@ impl ResourceRegistry {
 
 /// Returns the sort key of an index.
 type IndexKeyFn = fn(&Resource) -> (&str, &str, &str);
+
+/// Compares two keys of an index. The length of the name decides most comparisons, and is the fastest to compare.
+fn index_order(a: (&str, &str, &str), b: (&str, &str, &str)) -> Ordering {
+    (a.2.len(), a.2, a.0, a.1).cmp(&(b.2.len(), b.2, b.0, b.1))
+}
 
 fn by_plural(resource: &Resource) -> (&str, &str, &str) {
     (&resource.group, &resource.version, &resource.plural)

@@ -250,7 +250,10 @@ impl ObjectType {
     }
 
     pub(crate) fn field_index(&self, name: &str) -> Option<usize> {
-        self.fields.binary_search_by(|field| (*field.name).cmp(name)).ok()
+        // Most steps are decided by the first byte, without a call of `memcmp`.
+        let order =
+            |field: &str| field.bytes().next().cmp(&name.bytes().next()).then_with(|| field.cmp(name));
+        self.fields.binary_search_by(|field| order(&field.name)).ok()
     }
 
     /// Returns the name without package, such as `Pod`.

@@ -1,5 +1,6 @@
 //! Times in API objects, and durations as kubectl prints them.
 
+use jiff::tz::Offset;
 use jiff::{SignedDuration, Timestamp};
 
 /// Parse error in the wording of Go's `time` package.
@@ -15,11 +16,30 @@ pub struct TimeError {
 /// Earliest Unix time that RFC 3339 can express in UTC. No client could read an earlier one.
 const YEAR_ZERO: i64 = -62_167_219_200;
 const LAYOUT: &str = "2006-01-02T15:04:05Z07:00";
+const STRFTIME: &str = "%Y-%m-%dT%H:%M:%SZ";
 const MICRO_LAYOUT: &str = "2006-01-02T15:04:05.000000Z07:00";
 
 /// Formats a time with second precision: `2006-01-02T15:04:05Z`.
 pub fn format(time: Timestamp) -> String {
-    time.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
+    let utc = Offset::UTC.to_datetime(time);
+    if utc.year() < 0 {
+        return time.strftime(STRFTIME).to_string();
+    }
+    // Each write formats the time, and `strftime` takes several times as long.
+    let mut text = String::with_capacity("2006-01-02T15:04:05Z".len());
+    for (number, separator) in [
+        (utc.year() / 100, ""),
+        (utc.year() % 100, "-"),
+        (utc.month().into(), "-"),
+        (utc.day().into(), "T"),
+        (utc.hour().into(), ":"),
+        (utc.minute().into(), ":"),
+        (utc.second().into(), "Z"),
+    ] {
+        text.extend([number / 10, number % 10].map(|digit| char::from(b'0' + digit as u8)));
+        text.push_str(separator);
+    }
+    text
 }
 
 /// Formats a time with microsecond precision: `2006-01-02T15:04:05.000000Z`.
@@ -159,6 +179,16 @@ mod tests {
         let expected =
             r#"parsing time "yesterday" as "2006-01-02T15:04:05Z07:00": cannot parse "yesterday" as "2006""#;
         assert_eq!(error, expected);
+    }
+
+    #[test]
+    fn formats_times_like_strftime() {
+        let seconds =
+            (YEAR_ZERO - 1..Timestamp::MAX.as_second()).step_by(987_654_321).chain([YEAR_ZERO, -1, 0]);
+        for (second, nanosecond) in seconds.flat_map(|second| [(second, 0), (second, 999_999_999)]) {
+            let time = Timestamp::new(second, nanosecond).expect("time");
+            assert_eq!(format(time), time.strftime(STRFTIME).to_string());
+        }
     }
 
     #[test]

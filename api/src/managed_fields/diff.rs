@@ -35,6 +35,14 @@ struct NodeDiff {
     removed: Option<Map<String, Value>>,
 }
 
+/// Position of an object in a document. It tells which fields have no owner, and so need no comparison.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Position {
+    Root,
+    Metadata,
+    Other,
+}
+
 /// Metadata fields that the server sets and that have no owner.
 const UNMANAGED: [&str; 8] = [
     "creationTimestamp",
@@ -50,18 +58,20 @@ const UNMANAGED: [&str; 8] = [
 /// Returns the difference between `old` and `new`.
 pub fn changes(schemas: &Schemas, id: TypeId, old: Option<&Value>, new: &Value) -> FieldDiff {
     let walker = Walker { schemas };
-    let node = walker.object(schemas.get(id), old.map_or(OldValue::Zero, OldValue::Value), new);
+    let node =
+        walker.object(schemas.get(id), old.map_or(OldValue::Zero, OldValue::Value), new, Position::Root);
     let set = |set: Option<Map<String, Value>>| FieldSet::from(remove_unowned(set.unwrap_or_default()));
     FieldDiff { changed: set(node.changed), removed: set(node.removed) }
 }
 
 /// Removes the fields that have no owner: `apiVersion`, `kind` and some metadata.
 pub(super) fn remove_unowned(mut set: Map<String, Value>) -> Map<String, Value> {
-    set.remove("f:apiVersion");
-    set.remove("f:kind");
+    let retain_owned = |set: &mut Map<String, Value>, position: Position| {
+        set.retain(|element, _| element.strip_prefix("f:").is_none_or(|name| position.has_owner(name)));
+    };
+    retain_owned(&mut set, Position::Root);
     if let Some(Value::Object(metadata)) = set.get_mut("f:metadata") {
-        metadata
-            .retain(|element, _| element.strip_prefix("f:").is_none_or(|name| !UNMANAGED.contains(&name)));
+        retain_owned(metadata, Position::Metadata);
         metadata.remove(".");
         if metadata.is_empty() {
             set.remove("f:metadata");
@@ -94,6 +104,18 @@ impl<'a> OldValue<'a> {
             OldValue::Absent => OldValue::Absent,
             OldValue::Zero => zero(),
             OldValue::Value(value) => value.get(name).map_or_else(zero, OldValue::Value),
+        }
+    }
+}
+
+// === impl Position ===
+
+impl Position {
+    fn has_owner(self, field: &str) -> bool {
+        match self {
+            Position::Root => !matches!(field, "apiVersion" | "kind"),
+            Position::Metadata => !UNMANAGED.contains(&field),
+            Position::Other => true,
         }
     }
 }
@@ -133,38 +155,44 @@ impl NodeDiff {
 // === impl Walker ===
 
 impl Walker<'_> {
-    fn object(&self, object_type: &ObjectType, old: OldValue<'_>, new: &Value) -> NodeDiff {
+    fn object(
+        &self,
+        object_type: &ObjectType,
+        old: OldValue<'_>,
+        new: &Value,
+        position: Position,
+    ) -> NodeDiff {
         let mut node = NodeDiff::default();
         let Value::Object(new) = new else { return node };
-        for (name, value) in new {
+        for (name, value) in new.iter().filter(|(name, _)| position.has_owner(name)) {
             let field = object_type.field(name);
             let old_value = match (old.field(name, field), field.and_then(|field| field.zero.as_ref())) {
                 (OldValue::Absent, Some(zero)) if !old.is_absent() => OldValue::Value(zero),
                 (old_value, _) => old_value,
             };
-            let child = match field {
-                Some(field) => self.field(field, old_value, value),
+            let is_metadata = position == Position::Root && name == "metadata" && value.is_object();
+            let child = match field.map(|field| MergeType::of_field(self.schemas, field)) {
+                Some(MergeType::Struct(metadata)) if is_metadata => {
+                    self.object(metadata, old_value, value, Position::Metadata)
+                }
+                Some(merge_type) => self.value_diff(merge_type, old_value, value),
                 None if object_type.preserve_unknown => self.value_diff(MergeType::Open, old_value, value),
                 None => leaf(old_value, value),
             };
             node.add_child(|| element("f:", name), child);
         }
         if let OldValue::Value(Value::Object(old)) = old {
-            for name in old.keys().filter(|name| !new.contains_key(*name)) {
+            for name in old.keys().filter(|name| position.has_owner(name) && !new.contains_key(*name)) {
                 node.add_removed(element("f:", name));
             }
         }
         node
     }
 
-    fn field(&self, field: &FieldDef, old: OldValue<'_>, new: &Value) -> NodeDiff {
-        self.value_diff(MergeType::of_field(self.schemas, field), old, new)
-    }
-
     fn value_diff(&self, merge_type: MergeType<'_>, old: OldValue<'_>, new: &Value) -> NodeDiff {
         match (merge_type, new) {
             (MergeType::Struct(object_type), Value::Object(_)) => {
-                self.object(object_type, old, new).with_self_if(old.is_absent())
+                self.object(object_type, old, new, Position::Other).with_self_if(old.is_absent())
             }
             (MergeType::Map(inner), Value::Object(new)) => self.map(inner, old, new),
             (MergeType::Open, Value::Object(new)) => self.map(&FieldType::Open, old, new),

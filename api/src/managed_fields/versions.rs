@@ -112,7 +112,8 @@ impl<'a> Versions<'a> {
         if own == FieldDiff::default() {
             return Ok(BTreeMap::new());
         }
-        let mut all = BTreeMap::from([(self.requested.api_version().into_owned(), own)]);
+        let mut all = BTreeMap::new();
+        all.insert(self.requested.api_version().into_owned(), own);
         for name in entries.iter().map(|entry| text(entry, "apiVersion")) {
             if !all.contains_key(name)
                 && let Some(version) = self.get(name)
