@@ -135,18 +135,20 @@ fn member(json: &str, text: &str) -> Option<Range<usize>> {
 
 /// Returns the length of the list or object at the start of `json`.
 fn nested(json: &[u8]) -> Option<usize> {
-    let (mut depth, mut is_text, mut is_escaped) = (0_usize, false, false);
-    for (index, byte) in json.iter().enumerate() {
+    let (mut depth, mut bytes) = (0_usize, json.iter());
+    while let Some(byte) = bytes.next() {
         match byte {
-            _ if is_escaped => is_escaped = false,
-            b'\\' if is_text => is_escaped = true,
-            b'"' => is_text = !is_text,
-            _ if is_text => {}
+            b'"' => {
+                // A backslash escapes the next byte.
+                while *bytes.find(|byte| matches!(byte, b'"' | b'\\'))? == b'\\' {
+                    bytes.next();
+                }
+            }
             b'[' | b'{' => depth += 1,
             b']' | b'}' => {
                 depth = depth.checked_sub(1)?;
                 if depth == 0 {
-                    return Some(index + 1);
+                    return Some(json.len() - bytes.len());
                 }
             }
             _ => {}
