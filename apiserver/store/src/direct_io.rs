@@ -20,6 +20,11 @@ const ZERO_FILL_BYTES: u64 = 256 << 10;
 /// Larger buffers are freed after a sync.
 const MAX_IDLE_BUFFER_BYTES: usize = 1 << 20;
 
+static ZERO_BLOCK: AlignedBlock = AlignedBlock([0; BLOCK]);
+
+#[repr(C, align(4096))]
+struct AlignedBlock([u8; BLOCK]);
+
 /// File that is written with direct I/O.
 pub(crate) struct DirectFile {
     file: File,
@@ -54,9 +59,7 @@ impl DirectFile {
             file => file?,
         };
         // Some file systems only reject the first write.
-        let mut first = AlignedBuffer::default();
-        first.extend_with_zeros(BLOCK);
-        match write_all(&direct, first.padded_blocks(), 0, ReadWriteFlags::empty()) {
+        match write_zeros(&direct, BLOCK, 0) {
             Err(Errno::INVAL) => return Ok(None),
             written => written?,
         }
@@ -86,7 +89,8 @@ impl DirectFile {
         if end > self.filled {
             self.zero_fill_after(end)?;
         }
-        write_all(&self.file, self.buffer.padded_blocks(), self.base, ReadWriteFlags::DSYNC)?;
+        let blocks = IoSlice::new(self.buffer.padded_blocks());
+        write_all(&self.file, &mut [blocks], self.base, ReadWriteFlags::DSYNC)?;
         self.base += self.buffer.remove_full_blocks() as u64;
         self.durable = true;
         Ok(())
@@ -96,21 +100,30 @@ impl DirectFile {
     fn zero_fill_after(&mut self, from: u64) -> Result<(), Errno> {
         let end = (from + ZERO_FILL_BYTES).min(self.capacity);
         if let Some(missing) = end.checked_sub(from.max(self.filled)).filter(|missing| *missing > 0) {
-            let mut zeros = AlignedBuffer::default();
-            zeros.extend_with_zeros(missing as usize);
-            write_all(&self.file, zeros.padded_blocks(), end - missing, ReadWriteFlags::empty())?;
+            write_zeros(&self.file, missing as usize, end - missing)?;
         }
         self.filled = self.filled.max(end).max(from);
         Ok(())
     }
 }
 
-fn write_all(file: &File, mut data: &[u8], mut at: u64, flags: ReadWriteFlags) -> Result<(), Errno> {
+/// Writes `len` zeros, rounded up to whole blocks. All come from one block, so that no memory has to be cleared.
+fn write_zeros(file: &File, len: usize, at: u64) -> Result<(), Errno> {
+    let mut blocks = vec![IoSlice::new(&ZERO_BLOCK.0); len.div_ceil(BLOCK)];
+    write_all(file, &mut blocks, at, ReadWriteFlags::empty())
+}
+
+fn write_all(
+    file: &File,
+    mut data: &mut [IoSlice<'_>],
+    mut at: u64,
+    flags: ReadWriteFlags,
+) -> Result<(), Errno> {
     while !data.is_empty() {
-        match pwritev2(file, &[IoSlice::new(data)], at, flags) {
+        match pwritev2(file, data, at, flags) {
             Ok(0) => return Err(Errno::IO),
             Ok(written) => {
-                data = &data[written..];
+                IoSlice::advance_slices(&mut data, written);
                 at += written as u64;
             }
             Err(Errno::INTR) => {}
@@ -128,13 +141,6 @@ impl AlignedBuffer {
         let end = self.start + self.len;
         self.memory[end..end + data.len()].copy_from_slice(data);
         self.len += data.len();
-    }
-
-    fn extend_with_zeros(&mut self, len: usize) {
-        self.reserve(len);
-        let end = self.start + self.len;
-        self.memory[end..end + len].fill(0);
-        self.len += len;
     }
 
     /// Ensures capacity for `additional` bytes, up to the end of the last block.
