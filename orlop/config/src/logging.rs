@@ -1,6 +1,7 @@
 //! Log of a process: its level, its format, and the variables with which its child processes inherit them.
 
 mod queue;
+mod span_fields;
 
 use std::fmt::Display;
 use std::io::{IsTerminal, Write};
@@ -10,8 +11,11 @@ use std::time::Duration;
 use anyhow::{Result, anyhow};
 use clap::{Args, ValueEnum};
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::layer::SubscriberExt as _;
+use tracing_subscriber::util::SubscriberInitExt as _;
 
 use self::queue::{LogQueue, QueueWriter};
+use self::span_fields::SpanFields;
 
 const FILTER_VARIABLE: &str = "ORLOP_LOG";
 const FORMAT_VARIABLE: &str = "ORLOP_LOG_FORMAT";
@@ -69,15 +73,20 @@ pub fn start(default_filter: &str, format: LogFormat) {
         .ok()
         .filter(|filter| !filter.is_empty() && EnvFilter::try_new(filter).is_ok());
     let filter = chosen.unwrap_or_else(|| without_libraries(default_filter));
-    let log = tracing_subscriber::fmt()
+    let lines = tracing_subscriber::fmt::layer()
         .with_writer(|| QueueWriter(&QUEUE))
         // Reports errors of stderr on stderr, which panics when the terminal was closed.
-        .log_internal_errors(false)
-        // No filter may hide why the process exits.
-        .with_env_filter(EnvFilter::new(format!("{filter},orlop::exit=error")));
+        .log_internal_errors(false);
+    // No filter may hide why the process exits.
+    let levels = EnvFilter::new(format!("{filter},orlop::exit=error"));
+    let has_colors = std::io::stderr().is_terminal();
+    let is_plain_text = format == LogFormat::Text && !has_colors;
+    let spans = tracing_subscriber::registry().with(SpanFields { is_plain_text });
     match format {
-        LogFormat::Text => log.with_ansi(std::io::stderr().is_terminal()).init(),
-        LogFormat::Json => log.json().flatten_event(true).with_current_span(false).init(),
+        LogFormat::Text => spans.with(lines.with_ansi(has_colors)).with(levels).init(),
+        LogFormat::Json => {
+            spans.with(lines.json().flatten_event(true).with_current_span(false)).with(levels).init()
+        }
     }
     STARTED.get_or_init(|| (filter, format));
     let report_panic = std::panic::take_hook();
