@@ -90,9 +90,12 @@ impl TlsCache {
         if !change.resource.is::<Secret>() && !change.resource.is::<ConfigMap>() {
             return false;
         }
+        let mut entries = self.0.lock();
+        if entries.contents.is_empty() {
+            return false;
+        }
         let key = Key::new(change.object.namespace, change.object.name);
         let object = ObjectRef { resource: change.resource.clone(), key };
-        let mut entries = self.0.lock();
         let is_used = entries.contents.contains_key(&object);
         if is_used {
             entries.changed.insert(object);
