@@ -20,7 +20,7 @@ impl IntoHttp for CoreResponse {
         *response.status_mut() = self.status;
         let headers = response.headers_mut();
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(self.content_type));
-        headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache, private"));
+        headers.insert(header::CACHE_CONTROL, const { HeaderValue::from_static("no-cache, private") });
         for (name, value) in self.headers {
             headers.append(name, value);
         }

@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::ops::Range;
 
-use memchr::memchr2;
+use memchr::{memchr, memchr2, memmem};
 
 /// Returns the byte range of the value at `path`. For a string, it includes the quotes.
 pub fn locate(bytes: &[u8], path: &[&str]) -> Option<Range<usize>> {
@@ -15,6 +15,14 @@ pub fn locate(bytes: &[u8], path: &[&str]) -> Option<Range<usize>> {
         at = FieldIter::of(bytes, at)?.find(|(key, _)| is_name(key, name))?.1;
     }
     Some(at..skip(bytes, at)?)
+}
+
+/// Whether there is a value at `path`. Faster than [`locate`] for a field that few objects have.
+pub fn has_rare_field(bytes: &[u8], path: &[&str]) -> bool {
+    let name = path.last().copied().unwrap_or_default();
+    // Without escapes, a name can be written in only one way.
+    let may_exist = memmem::find(bytes, name.as_bytes()).is_some() || memchr(b'\\', bytes).is_some();
+    may_exist && locate(bytes, path).is_some()
 }
 
 /// Returns the string at `path`.
@@ -197,7 +205,7 @@ fn is_name(quoted: &[u8], name: &str) -> bool {
 
 fn unquote(raw: &[u8]) -> Option<Cow<'_, str>> {
     let inner = raw.strip_prefix(b"\"")?.strip_suffix(b"\"")?;
-    if memchr::memchr(b'\\', inner).is_none() {
+    if memchr(b'\\', inner).is_none() {
         return std::str::from_utf8(inner).ok().map(Cow::Borrowed);
     }
     serde_json::from_slice::<String>(raw).ok().map(Cow::Owned)
@@ -231,6 +239,14 @@ mod tests {
             assert_eq!(text(document.as_bytes(), &[&name]).as_deref(), Some(&*name), "{document}");
             assert!(locate(document.as_bytes(), &["z", "y"]).is_some(), "{document}");
         }
+    }
+
+    #[test]
+    fn finds_rare_fields_only_at_their_paths() {
+        let documents =
+            [r#"{"a":{"b":1}}"#, r#"{"a":{"\u0062":1}}"#, r#"{"a":{"c":"b"},"b":1}"#, r#"{"a":{}}"#];
+        let found = documents.map(|document| has_rare_field(document.as_bytes(), &["a", "b"]));
+        assert_eq!(found, [true, true, false, false]);
     }
 
     #[test]

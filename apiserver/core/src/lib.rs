@@ -26,6 +26,7 @@ pub mod history_copies;
 pub mod id_generator;
 mod json_edit;
 pub mod json_scan;
+mod json_write;
 pub mod jwt;
 pub mod keyring;
 pub mod node_keys;

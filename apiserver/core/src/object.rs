@@ -7,7 +7,7 @@ use bytes::{Bytes, BytesMut};
 use serde_json::{Map, Value, json};
 use store_core::Value as Stored;
 
-use crate::json_scan;
+use crate::{json_scan, json_write};
 
 /// Initial buffer size for an encoded object. Most objects are smaller.
 const INITIAL_CAPACITY: usize = 2048;
@@ -118,17 +118,18 @@ pub fn encode_with_raw(object: &mut Value, members: &[(&str, &[u8])]) -> Stored 
     let mut at = None;
     for (name, piece) in pieces {
         bytes.push(if bytes.is_empty() { b'{' } else { b',' });
-        // This cannot fail: the names are strings, and the buffer is in memory.
-        let _ = serde_json::to_writer(&mut bytes, name);
+        json_write::string(&mut bytes, name);
         bytes.push(b':');
-        let begin = bytes.len();
         match piece {
             Piece::Json(json) => bytes.extend_from_slice(json),
-            Piece::Document(value) => drop(serde_json::to_writer(&mut bytes, value)),
-        }
-        if name == "metadata" {
-            let range = json_scan::locate(&bytes[begin..], &["resourceVersion"]);
-            at = range.map(|range| (begin + range.start) as u32 + 1);
+            Piece::Document(Value::Object(metadata)) if name == "metadata" => {
+                json_write::object(&mut bytes, metadata, |name, offset| {
+                    if name == "resourceVersion" {
+                        at = Some(offset as u32 + 1);
+                    }
+                });
+            }
+            Piece::Document(value) => json_write::value(&mut bytes, value),
         }
     }
     bytes.push(b'}');

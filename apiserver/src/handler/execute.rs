@@ -17,8 +17,8 @@ use apiserver_core::{
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header, request::Parts};
 use jiff::Timestamp;
-use rand::SeedableRng as _;
 use rand::rngs::StdRng;
+use rand::{Rng as _, SeedableRng as _};
 use store::{CommitError, ReadError, Snapshot, TxnOutcome};
 
 use crate::http_response::{IntoHttp as _, commit_failure};
@@ -54,7 +54,7 @@ struct AttemptState {
     progress: PlanProgress,
     /// Time and random numbers stay the same, so that the objects that webhooks have seen do not change.
     now: Timestamp,
-    rng: StdRng,
+    seed: [u8; 32],
     webhook_calls: usize,
     /// Additional permit of an expensive request.
     expensive: Option<Arc<InflightPermit>>,
@@ -366,7 +366,7 @@ impl ServerState {
         let (derived, config) = (self.derived.load(), self.config.load());
         let cluster = ClusterState { snapshot, derived: &derived, config: &config };
         let plan = || {
-            let mut rng = attempt.rng.clone();
+            let mut rng = StdRng::from_seed(attempt.seed);
             let ids = &mut IdGenerator::new(&mut rng);
             work::limited(limit, || {
                 resume_request(&cluster, request, &caller.user, attempt.now, ids, &attempt.progress)
@@ -447,11 +447,10 @@ impl ServerState {
 
 impl AttemptState {
     fn new(caller: &AuthenticatedUser) -> AttemptState {
-        let rng = StdRng::from_rng(&mut rand::rng());
         AttemptState {
             progress: PlanProgress { audit: caller.audit_annotations(), ..PlanProgress::default() },
             now: Timestamp::now(),
-            rng,
+            seed: rand::rng().random(),
             webhook_calls: 0,
             expensive: None,
             holds_lock: false,

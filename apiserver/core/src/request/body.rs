@@ -184,12 +184,15 @@ fn yaml(bytes: &[u8], warnings: &mut Vec<String>) -> Result<Value, ApiError> {
 
 /// Checks `apiVersion` and `kind`. Sets them if they are missing.
 pub(crate) fn check_type_meta(object: &mut Value, expected: ExpectedKind<'_>) -> Result<(), ApiError> {
-    let api_version = expected.api_version();
+    let api_version = api::registry::api_version(expected.group, expected.version);
     let Value::Object(map) = object else {
         return Err(errors::bad_request("the object provided is unrecognized (must be a JSON object)"));
     };
-    let text = |field: &str| map.get(field).and_then(Value::as_str).unwrap_or_default().to_owned();
+    let text = |field: &str| map.get(field).and_then(Value::as_str).unwrap_or_default();
     let (version, kind) = (text("apiVersion"), text("kind"));
+    if version == api_version && kind == expected.kind {
+        return Ok(());
+    }
     if !kind.is_empty() && kind != expected.kind {
         let found = version.rsplit('/').next().unwrap_or_default();
         return Err(errors::bad_request(&format!(

@@ -10,6 +10,8 @@ use crate::response::Response;
 
 /// Subresources of the Namespace object. Other segments after its name are resources in the namespace.
 const NAMESPACE_SUBRESOURCES: &[&str] = &["status", "finalize"];
+/// Number of segments in the path of a subresource of a namespaced object.
+const USUAL_SEGMENTS: usize = 8;
 
 /// Parses method, path and query.
 pub(super) fn parse(method: &Method, path: &str, query: &str) -> Result<RequestInfo, Box<Response>> {
@@ -34,11 +36,7 @@ pub(super) fn parse(method: &Method, path: &str, query: &str) -> Result<RequestI
         raw_query: query.to_owned(),
         query: parameters,
     };
-    let parts = path
-        .split('/')
-        .filter(|part| !part.is_empty())
-        .map(|part| if part.contains('%') { decode_segment(part).map(Cow::Owned) } else { Some(part.into()) })
-        .collect::<Option<Vec<Cow<'_, str>>>>()
+    let parts = decoded_segments(path)
         .ok_or_else(|| Box::new(Response::bad_request("the path has an invalid percent encoding")))?;
     let prefix_len = match parts.first().map(AsRef::as_ref) {
         Some("api") if parts.len() > 2 => {
@@ -56,11 +54,28 @@ pub(super) fn parse(method: &Method, path: &str, query: &str) -> Result<RequestI
     match query_error {
         // The backend of a proxied request interprets the query.
         Some(query_error) if info.subresource != "proxy" => Err(query_error),
+        _ if segments == parts.len() && !path.ends_with('/') => Ok(info),
         _ => {
             info.proxy_path = after(path, segments).to_owned();
             Ok(info)
         }
     }
+}
+
+/// Returns the segments of a path that are not empty; `None` if one has an invalid percent encoding.
+fn decoded_segments(path: &str) -> Option<Vec<Cow<'_, str>>> {
+    let is_encoded = path.contains('%');
+    let mut segments = Vec::with_capacity(USUAL_SEGMENTS);
+    let mut start = 0;
+    for end in memchr::memchr_iter(b'/', path.as_bytes()).chain([path.len()]) {
+        match &path[start..end] {
+            "" => {}
+            segment if is_encoded && segment.contains('%') => segments.push(decode_segment(segment)?.into()),
+            segment => segments.push(segment.into()),
+        }
+        start = end + 1;
+    }
+    Some(segments)
 }
 
 /// Returns the rest of a path after its first `count` segments.

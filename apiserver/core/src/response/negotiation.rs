@@ -49,6 +49,18 @@ pub enum Encoding {
     Protobuf,
 }
 
+/// Media type in an `Accept` header, with the first value of each known parameter.
+#[derive(Default)]
+struct Clause<'a> {
+    media: &'a str,
+    quality: Option<&'a str>,
+    kind: Option<&'a str>,
+    group: Option<&'a str>,
+    version: Option<&'a str>,
+}
+
+/// Quality of `q=1`.
+const MAX_QUALITY: u32 = 1000;
 const OFFERED: &str = "application/json, application/yaml, application/vnd.kubernetes.protobuf";
 
 /// Returns the supported output that the client prefers. `protobuf` tells whether the requested resource supports
@@ -73,28 +85,28 @@ pub(crate) fn requests_peer_view(headers: &HeaderMap) -> bool {
 }
 
 fn choose(headers: &HeaderMap, protobuf: bool, table: bool) -> Result<NegotiatedOutput, ApiError> {
-    let mut clauses: Vec<(u32, &str)> = headers
-        .get_all(http::header::ACCEPT)
-        .iter()
-        .filter_map(|value| value.to_str().ok())
-        .flat_map(|value| value.split(','))
-        .filter(|clause| !clause.trim().is_empty())
-        .map(|clause| (quality(clause), clause))
-        .collect();
-    if clauses.is_empty() {
-        return Ok(NegotiatedOutput::default());
-    }
-    // The sort is stable: media types of the same quality keep the order of the client.
-    clauses.sort_by_key(|(quality, _)| std::cmp::Reverse(*quality));
     let served = |accepted: &NegotiatedOutput| match accepted.form {
         OutputForm::Table => table && accepted.encoding != Encoding::Protobuf,
         _ => protobuf || accepted.encoding != Encoding::Protobuf,
     };
-    let found = clauses
-        .iter()
-        .filter(|(quality, _)| *quality > 0)
-        .find_map(|(_, clause)| form(clause).filter(served));
-    found.ok_or_else(|| errors::not_acceptable(OFFERED))
+    let values = headers.get_all(http::header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
+    let mut clauses = values.flat_map(|value| value.split(',')).filter(|it| !it.trim().is_empty()).peekable();
+    if clauses.peek().is_none() {
+        return Ok(NegotiatedOutput::default());
+    }
+    let (mut best, mut best_quality) = (None, 0);
+    for clause in clauses.map(Clause::parse) {
+        // Of media types with the same quality, the first one wins.
+        if clause.quality() > best_quality
+            && let Some(accepted) = form(&clause).filter(served)
+        {
+            (best, best_quality) = (Some(accepted), clause.quality());
+        }
+        if best_quality == MAX_QUALITY {
+            break;
+        }
+    }
+    best.ok_or_else(|| errors::not_acceptable(OFFERED))
 }
 
 /// Whether objects of a resource have a protobuf encoding.
@@ -103,28 +115,40 @@ pub fn has_protobuf(resource: &Resource) -> bool {
         && api::protobuf::MessageType::of_type(schema::builtin(), resource.schema).is_some()
 }
 
-fn quality(clause: &str) -> u32 {
-    let q = param(clause, "q").and_then(|q| q.parse::<f32>().ok()).unwrap_or(1.0);
-    (q.clamp(0.0, 1.0) * 1000.0) as u32
+// === impl Clause ===
+
+impl<'a> Clause<'a> {
+    fn parse(text: &'a str) -> Clause<'a> {
+        let mut parts = text.split(';');
+        let mut clause = Clause { media: parts.next().unwrap_or_default().trim(), ..Clause::default() };
+        for (name, value) in parts.filter_map(|pair| pair.split_once('=')) {
+            let parameter = match name.trim() {
+                "q" => &mut clause.quality,
+                "as" => &mut clause.kind,
+                "g" => &mut clause.group,
+                "v" => &mut clause.version,
+                _ => continue,
+            };
+            parameter.get_or_insert(value.trim().trim_matches('"'));
+        }
+        clause
+    }
+
+    fn quality(&self) -> u32 {
+        let quality = self.quality.and_then(|quality| quality.parse::<f32>().ok()).unwrap_or(1.0);
+        (quality.clamp(0.0, 1.0) * MAX_QUALITY as f32) as u32
+    }
 }
 
-fn param<'a>(clause: &'a str, name: &str) -> Option<&'a str> {
-    clause.split(';').skip(1).find_map(|pair| {
-        let (key, value) = pair.split_once('=')?;
-        (key.trim() == name).then(|| value.trim().trim_matches('"'))
-    })
-}
-
-fn form(clause: &str) -> Option<NegotiatedOutput> {
-    let media = clause.split(';').next().unwrap_or_default().trim();
-    let encoding = match media {
+fn form(clause: &Clause<'_>) -> Option<NegotiatedOutput> {
+    let encoding = match clause.media {
         "application/json" | "*/*" | "application/*" => Encoding::Json,
         "application/yaml" => Encoding::Yaml,
         "application/vnd.kubernetes.protobuf" => Encoding::Protobuf,
         _ => return None,
     };
-    let version = param(clause, "v").unwrap_or_default();
-    let form = match (param(clause, "as"), param(clause, "g")) {
+    let version = clause.version.unwrap_or_default();
+    let form = match (clause.kind, clause.group) {
         (None, _) => OutputForm::Plain,
         (Some("Table"), Some("meta.k8s.io")) if matches!(version, "v1" | "v1beta1") => OutputForm::Table,
         (Some("PartialObjectMetadata" | "PartialObjectMetadataList"), Some("meta.k8s.io")) => {
@@ -206,5 +230,9 @@ mod tests {
             Some(OutputForm::DiscoveryV2),
         );
         check("text/html", None);
+        check(" , ", Some(OutputForm::Plain));
+        let table = "application/json;as=Table;v=v1;g=meta.k8s.io";
+        check(&format!("text/html,{table};q=0.5,application/json;q=0.5"), Some(OutputForm::Table));
+        check(&format!("{table};q=0.5;q=1,application/json;q=0.6"), Some(OutputForm::Plain));
     }
 }

@@ -77,8 +77,8 @@ pub(crate) fn create_object(
     let name = meta(&new, "name").to_owned();
     admission.attributes.name = &name;
     let key = call.key(&name);
-    let mut txn =
-        Txn { compares: vec![Compare { key: key.clone(), expect: Condition::Absent }], ops: Vec::new() };
+    let mut txn = Txn::default();
+    txn.compares.push(Compare { key: key.clone(), expect: Condition::Absent });
     admission::update_policy_status(call, &mut new, None);
     escalation::check(call, &new, None)?;
     // Report an existing name before allocating anything for the new object.
@@ -226,11 +226,8 @@ fn assign_name(
     ids: &mut IdGenerator<'_>,
     new: &mut Value,
 ) -> Result<(), ApiError> {
-    let mut name = meta(new, "name").to_owned();
-    if name.is_empty() && !meta(new, "generateName").is_empty() {
-        name = generate_name(call, ids, meta(new, "generateName"))?;
-    }
-    if !name.is_empty() {
+    if meta(new, "name").is_empty() && !meta(new, "generateName").is_empty() {
+        let name = generate_name(call, ids, meta(new, "generateName"))?;
         meta_mut(new).insert("name".into(), name.into());
     }
     Ok(())
