@@ -10,6 +10,7 @@ use std::{
 use apiserver_core::node_keys::{self, NodeAccess};
 use apiserver_core::{User, node_names};
 use bytes::Bytes;
+use futures::TryFutureExt as _;
 use http::{Method, Request, Response, Version, header};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
@@ -53,6 +54,12 @@ const MAX_PENDING_RESETS: usize = 32;
 const MAX_ERROR_RESETS: usize = 256;
 /// Minimum time between two warnings about the limit of connections.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Rate limit of the warning that a listener has reached its limit of connections.
+#[derive(Default)]
+struct LimitWarning {
+    logged_at: Option<Instant>,
+}
 
 /// Settings of the HTTP/1.1 and HTTP/2 servers.
 pub(crate) struct HttpBuilders {
@@ -105,10 +112,9 @@ pub(crate) async fn accept(acceptor: Arc<ConnectionAcceptor>, listener: TcpListe
     let permits = Arc::new(Semaphore::new(acceptor.state.limits.connections));
     let state = acceptor.state.clone();
     let mut closing = std::pin::pin!(state.shutdown_delay_over());
-    let mut warned_at: Option<Instant> = None;
+    let mut warning = LimitWarning::default();
     loop {
-        if permits.available_permits() == 0 && warned_at.is_none_or(|at| at.elapsed() > WARNING_INTERVAL) {
-            warned_at = Some(Instant::now());
+        if warning.is_due(&permits, Instant::now()) {
             let limit = state.limits.connections;
             tracing::warn!(limit, "too many open connections: new clients must wait; add memory or servers");
         }
@@ -140,6 +146,20 @@ pub(crate) async fn accept(acceptor: Arc<ConnectionAcceptor>, listener: TcpListe
     }
 }
 
+// === impl LimitWarning ===
+
+impl LimitWarning {
+    /// Returns whether the warning must be logged now, and assumes that it is.
+    fn is_due(&mut self, permits: &Semaphore, now: Instant) -> bool {
+        let is_due =
+            permits.available_permits() == 0 && self.logged_at.is_none_or(|at| now - at > WARNING_INTERVAL);
+        if is_due {
+            self.logged_at = Some(now);
+        }
+        is_due
+    }
+}
+
 // === impl ConnectionAcceptor ===
 
 impl ConnectionAcceptor {
@@ -159,7 +179,9 @@ impl ConnectionAcceptor {
         let _ = stream.set_nodelay(true);
         // One timeout for the handshake, the request and the response, so that together they cannot delay the shutdown.
         let mut drain_timeout = std::pin::pin!(self.state.drain_timeout());
-        let handshake = tokio::time::timeout(self.state.limits.handshake, self.tls.acceptor().accept(stream));
+        // The task has the size of its largest state for as long as the connection lasts, so the large ones are boxed.
+        let handshake = Box::pin(self.tls.acceptor().accept(stream).map_ok(Box::new));
+        let handshake = tokio::time::timeout(self.state.limits.handshake, handshake);
         let stream = tokio::select! {
             () = &mut drain_timeout => return,
             () = unauthenticated.evicted() => return,
@@ -240,7 +262,7 @@ impl ConnectionAcceptor {
     /// connection when `drain_timeout` completes.
     async fn serve_http(
         &self,
-        stream: TlsStream<TcpStream>,
+        stream: Box<TlsStream<TcpStream>>,
         unauthenticated: UnauthenticatedConnection,
         drain_timeout: Pin<&mut impl Future<Output = ()>>,
     ) {
@@ -254,7 +276,7 @@ impl ConnectionAcceptor {
             return tracing::debug!("closed a resumed TLS session: the client certificate has expired");
         };
         if is_relay {
-            return self.serve_relay(stream, peer).await;
+            return Box::pin(self.serve_relay(*stream, peer)).await;
         }
         let cert_identity = match &peer {
             ConnectionIdentity::Known(caller) => CertIdentity::from_user(&caller.user),
@@ -262,7 +284,7 @@ impl ConnectionAcceptor {
         };
         if is_peer_stream {
             match cert_identity.member {
-                Some(member) => self.state.store.accept_peer(member, stream.into()),
+                Some(member) => self.state.store.accept_peer(member, (*stream).into()),
                 None => tracing::debug!("rejected peer stream: the client is not a member"),
             }
             return;
@@ -275,10 +297,11 @@ impl ConnectionAcceptor {
             let (state, peer, cert_identity) = (state.clone(), peer.clone(), cert_identity.clone());
             // With HTTP/2, hyper would send a body even in the response to a HEAD request.
             let omits_body = is_http2 && request.method() == Method::HEAD;
-            async move {
+            // The future has several kilobytes, and hyper moves it more than once.
+            Box::pin(async move {
                 let response = route(&state, &peer, cert_identity, request).await;
                 Ok::<_, Infallible>(response.map(|body| if omits_body { ServerBody::empty() } else { body }))
-            }
+            })
         });
         let io = TokioIo::new(stream);
         // A client that connects during the shutdown is about to send a request: serve one request before closing.
@@ -286,7 +309,7 @@ impl ConnectionAcceptor {
         // `biased`: read data that has already arrived before closing the connection. Otherwise the client could not
         // tell whether its request had an effect.
         let ended = if is_http2 {
-            let mut connection = std::pin::pin!(http2.serve_connection(io, service));
+            let mut connection = Box::pin(http2.serve_connection(io, service));
             tokio::select! {
                 biased;
                 ended = connection.as_mut() => ended,
@@ -298,7 +321,7 @@ impl ConnectionAcceptor {
         } else {
             let mut http1 = self.protocols.http1.clone();
             http1.keep_alive(!is_stopping);
-            let mut connection = std::pin::pin!(http1.serve_connection(io, service).with_upgrades());
+            let mut connection = Box::pin(http1.serve_connection(io, service).with_upgrades());
             tokio::select! {
                 biased;
                 ended = connection.as_mut() => ended,
@@ -387,3 +410,27 @@ const _: fn() = || {
     fn assert_yields_bytes<B: hyper::body::Body<Data = Bytes>>() {}
     assert_yields_bytes::<Incoming>();
 };
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn task_of_a_connection_is_small() {
+        fn future_size<'a, F>(
+            _: fn(&'a ConnectionAcceptor, TcpStream, UnauthenticatedConnection) -> F,
+        ) -> usize {
+            size_of::<F>()
+        }
+        let size = future_size(ConnectionAcceptor::serve);
+        assert!(size < 2048, "{size} bytes");
+    }
+
+    #[test]
+    fn full_listener_warns_once_a_minute() {
+        let (start, mut warning) = (Instant::now(), LimitWarning::default());
+        let due = [(1, 0), (0, 1), (0, 50), (0, 62), (1, 200)]
+            .map(|(free, second)| warning.is_due(&Semaphore::new(free), start + Duration::from_secs(second)));
+        assert_eq!(due, [false, true, false, true, false]);
+    }
+}
