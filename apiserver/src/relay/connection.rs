@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 
 use apiserver_core::User;
 use apiserver_core::overlay_hosts::{self, RegistrationError};
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use futures::{SinkExt as _, StreamExt as _};
 use overlay::peers::{HostId, PeerList, Registration};
 use overlay::protocol::{self, Frame, ToHost, ToServer, encode_message};
 use store::TxnOutcome;
-use tokio::io::{ReadHalf, WriteHalf};
+use tokio::io::{AsyncWrite, ReadHalf, WriteHalf};
 use tokio::net::TcpStream;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio_rustls::server::TlsStream;
@@ -93,7 +93,17 @@ fn frame(message: &ToHost) -> Bytes {
     encode_message(message).into()
 }
 
-async fn next_frame(reader: &mut Reader) -> io::Result<bytes::BytesMut> {
+/// Sends a frame that may be large. The buffer would keep its size: that of the whole peer list, in each connection.
+async fn send_and_free_buffer(
+    writer: &mut FramedWrite<impl AsyncWrite + Unpin, LengthDelimitedCodec>,
+    frame: Bytes,
+) -> io::Result<()> {
+    writer.send(frame).await?;
+    *writer.write_buffer_mut() = BytesMut::new();
+    Ok(())
+}
+
+async fn next_frame(reader: &mut Reader) -> io::Result<BytesMut> {
     tokio::time::timeout(IDLE_TIMEOUT, reader.next()).await?.ok_or(io::ErrorKind::UnexpectedEof)?
 }
 
@@ -157,7 +167,8 @@ impl Connection<'_> {
                 let shared = self.relay.last_update.lock().between(&sent, &list);
                 let mut update = Arc::unwrap_or_clone(shared);
                 (update.changed.revision, update.is_linearizable) = (revision, is_linearizable);
-                writer.send(frame(&ToHost::Peers(update))).await?;
+                let update = frame(&ToHost::Peers(update));
+                send_and_free_buffer(writer, update).await?;
                 sent = list;
             }
         }
@@ -250,5 +261,19 @@ impl Connection<'_> {
 impl Drop for Connection<'_> {
     fn drop(&mut self) {
         self.set_id(None);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn buffer_does_not_keep_the_size_of_the_peer_list() {
+        let mut writer = FramedWrite::new(Vec::new(), LengthDelimitedCodec::new());
+        send_and_free_buffer(&mut writer, vec![0; 100_000].into()).await.expect("sent");
+        writer.send(Bytes::from_static(b"next")).await.expect("sent");
+        assert_eq!(writer.get_ref().len(), 4 + 100_000 + 4 + 4);
+        assert!(!writer.write_buffer_mut().try_reclaim(10_000));
     }
 }
