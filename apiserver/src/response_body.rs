@@ -6,6 +6,7 @@ use std::{
     task::{Context, Poll},
 };
 
+use apiserver_core::BodyChunk;
 use bytes::{Bytes, BytesMut};
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 
@@ -35,7 +36,7 @@ enum BodySource {
     One(Bytes),
     /// Buffers that other responses may share, and which of them is next.
     Many {
-        chunks: Arc<[Bytes]>,
+        chunks: Arc<[BodyChunk]>,
         next: usize,
         remaining: u64,
     },
@@ -57,7 +58,7 @@ impl ServerBody {
     }
 
     /// Returns a body that consists of several buffers, sent in order.
-    pub fn many(chunks: Arc<[Bytes]>) -> ServerBody {
+    pub fn many(chunks: Arc<[BodyChunk]>) -> ServerBody {
         let remaining = chunks.iter().map(|chunk| chunk.len() as u64).sum();
         ServerBody::from_source(BodySource::Many { chunks, next: 0, remaining })
     }
@@ -165,7 +166,7 @@ impl HttpBody for ServerBody {
 }
 
 /// Returns the next buffer. Small ones are combined up to about [`CHUNK_BYTES`].
-pub(crate) fn next_chunk(chunks: &[Bytes], next: &mut usize) -> Option<Bytes> {
+pub(crate) fn next_chunk(chunks: &[BodyChunk], next: &mut usize) -> Option<Bytes> {
     let rest = chunks.get(*next..)?;
     let empty = rest.iter().take_while(|chunk| chunk.is_empty()).count();
     let rest = &rest[empty..];
@@ -178,10 +179,10 @@ pub(crate) fn next_chunk(chunks: &[Bytes], next: &mut usize) -> Option<Bytes> {
     let count = 1 + fitting.count();
     *next += empty + count;
     if count == 1 {
-        return Some(first.clone());
+        return Some(first.to_bytes());
     }
     let mut out = BytesMut::with_capacity(CHUNK_BYTES);
-    rest[..count].iter().for_each(|chunk| out.extend_from_slice(chunk));
+    rest[..count].iter().for_each(|chunk| chunk.append_to(&mut out));
     Some(out.freeze())
 }
 
@@ -201,7 +202,7 @@ mod tests {
             Bytes::from_static(b"]"),
         ];
         let expected = chunks.concat();
-        let body = ServerBody::many(chunks.into());
+        let body = ServerBody::many(chunks.into_iter().map(BodyChunk::from).collect());
         assert_eq!(body.size_hint().exact(), Some(expected.len() as u64));
         let sent = body.collect().await.expect("collected").to_bytes();
         assert_eq!(sent, expected);

@@ -47,7 +47,7 @@ pub fn without_upgrade_state(snapshot: Snapshot) -> Snapshot {
 }
 
 fn read<T: DeserializeOwned>(snapshot: &Snapshot, key: &str) -> Option<T> {
-    serde_json::from_slice(&snapshot.get(key.as_bytes())?.value).ok()
+    serde_json::from_slice(&snapshot.get(key.as_bytes())?.value()).ok()
 }
 
 /// Returns a transaction that replaces a value, unless it has changed since `snapshot`.
@@ -81,13 +81,13 @@ fn cluster(snapshot: &Snapshot, members: &[MemberStatus]) -> Cluster {
         if snapshot.get(&storage_keys::object("", "nodes", "", &node)).is_none() {
             continue;
         }
-        let (name, uid) = (format!("node/{node}"), String::from_utf8_lossy(&claim.value));
+        let (name, uid) = (format!("node/{node}"), String::from_utf8_lossy(&claim.value()).into_owned());
         let report = report_of(&name);
         // A node can report anything, but cannot choose its UID.
         let follows_server = report.as_ref().is_some_and(|report| report.follows_server)
             && node_names::server_name(&uid).is_some_and(|server| members.iter().any(|it| it.name == server));
         if !follows_server {
-            hosts.insert(name, Host { id: uid.into_owned(), member: None, report });
+            hosts.insert(name, Host { id: uid, member: None, report });
         }
     }
     Cluster { version: cluster_version(snapshot), rollout: read(snapshot, ROLLOUT_KEY), hosts }
@@ -185,7 +185,8 @@ impl ServerState {
         {
             return Err(errors::conflict("another report of this host was stored meanwhile; try again"));
         }
-        let mut rollout = snapshot.get(ROLLOUT_KEY.as_bytes()).and_then(|it| self.rollout.decode(&it.value));
+        let mut rollout =
+            snapshot.get(ROLLOUT_KEY.as_bytes()).and_then(|it| self.rollout.decode(&it.value()));
         if let Some(rollout) = &mut rollout
             && !rollout.done.contains(&name)
             && report.phase(rollout) == Some(&Phase::Done)

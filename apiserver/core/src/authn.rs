@@ -173,9 +173,9 @@ fn check_bound_object(
     now: Timestamp,
 ) -> Result<(), TokenError> {
     let name = reference["name"].as_str().unwrap_or_default();
-    let entry = snapshot.get(&storage_keys::object("", plural, namespace, name));
-    let uid = entry.and_then(|entry| json_scan::text(&entry.value, &["metadata", "uid"]));
-    let deletion = entry.and_then(|entry| json_scan::text(&entry.value, &["metadata", "deletionTimestamp"]));
+    let stored = snapshot.get(&storage_keys::object("", plural, namespace, name)).map(|entry| entry.value());
+    let uid = stored.as_ref().and_then(|json| json_scan::text(json, &["metadata", "uid"]));
+    let deletion = stored.as_ref().and_then(|json| json_scan::text(json, &["metadata", "deletionTimestamp"]));
     let deleted = deletion
         .and_then(|time| time.parse::<Timestamp>().ok())
         .is_some_and(|time| time.as_second() + LEEWAY < now.as_second());

@@ -170,7 +170,7 @@ impl BootstrapPlanner<'_, '_, '_> {
     fn delete_obsolete(&mut self) {
         for key in OBSOLETE {
             let Some(entry) = self.snapshot.get(key.as_bytes()) else { continue };
-            let stored = object::parse(&entry.value).unwrap_or_default();
+            let stored = object::parse(&entry.value()).unwrap_or_default();
             if matches!(object::items(&stored["metadata"]["managedFields"]), [only] if only["manager"] == MANAGER)
             {
                 self.delete(Bytes::from_static(key.as_bytes()), entry);
@@ -195,8 +195,9 @@ impl BootstrapPlanner<'_, '_, '_> {
     /// creates the object.
     fn add(&mut self, resource: &Resource, object: Value) {
         let namespace = storage_keys::object("", "namespaces", "", object::meta(&object, "namespace"));
-        let is_terminating =
-            |entry: &KeyValue| json_scan::locate(&entry.value, &["metadata", "deletionTimestamp"]).is_some();
+        let is_terminating = |entry: &KeyValue| {
+            json_scan::locate(&entry.value(), &["metadata", "deletionTimestamp"]).is_some()
+        };
         if self.snapshot.get(&namespace).is_some_and(is_terminating) {
             return;
         }
@@ -217,7 +218,7 @@ impl BootstrapPlanner<'_, '_, '_> {
         let Some(resource) = ResourceRegistry::builtin().by_type(api_version, kind) else { return };
         let key = system_objects::key(resource, &object);
         let Some(entry) = self.snapshot.get(&key) else { return self.add(resource, object) };
-        let Some(old) = object::parse(&entry.value) else { return };
+        let Some(old) = object::parse(&entry.value()) else { return };
         let mut new = old.clone();
         change(&mut new, &object);
         // Cannot fail for a built-in resource.
@@ -316,7 +317,8 @@ impl BootstrapPlanner<'_, '_, '_> {
         for (claim, entry) in snapshot.prefix(storage_keys::SERVICE_IPS) {
             let Some(address) = storage_keys::service_ip_of(claim) else { continue };
             let key = storage_keys::ip_address(address);
-            let owner = std::str::from_utf8(&entry.value).ok().and_then(ServiceRef::parse);
+            let owner = entry.value();
+            let owner = std::str::from_utf8(&owner).ok().and_then(ServiceRef::parse);
             let (Some(owner), None) = (owner, snapshot.get(&key)) else { continue };
             let compares = vec![
                 Compare { key: claim.clone(), expect: Condition::Revision(entry.mod_revision) },
@@ -357,7 +359,7 @@ impl BootstrapPlanner<'_, '_, '_> {
     fn dangling_conditions(&mut self, resource: &Resource) {
         let (snapshot, time) = (self.snapshot, api::time::format(self.now));
         for (_, entry) in snapshot.prefix(storage_keys::FLOW_SCHEMAS) {
-            let Some(old) = object::parse(&entry.value) else { continue };
+            let Some(old) = object::parse(&entry.value()) else { continue };
             let level = old["spec"]["priorityLevelConfiguration"]["name"].as_str().unwrap_or_default();
             let exists = snapshot.get(&[storage_keys::PRIORITY_LEVELS, level.as_bytes()].concat()).is_some();
             let mut new = old.clone();
@@ -383,7 +385,7 @@ impl BootstrapPlanner<'_, '_, '_> {
         }
         for (key, entry) in snapshot.prefix(&key("")).filter(|(key, _)| !names.contains(*key)) {
             let is_ours =
-                object::parse(&entry.value).is_some_and(|object| label(&object) == api_services::DYNAMIC);
+                object::parse(&entry.value()).is_some_and(|object| label(&object) == api_services::DYNAMIC);
             if is_ours {
                 self.delete(key.clone(), entry);
             }

@@ -138,7 +138,7 @@ impl StateIndexes {
         let mut indexes = StateIndexes { revision: snapshot.revision(), ..StateIndexes::default() };
         let mut rules = RbacIndex::default();
         for (key, entry) in snapshot.prefix(storage_keys::RBAC) {
-            rules.put(key, &entry.value);
+            rules.put(key, &entry.value());
         }
         indexes.rules = Arc::new(rules);
         indexes.crds = Arc::new(CrdIndex::build(snapshot));
@@ -150,7 +150,7 @@ impl StateIndexes {
             indexes.count(key, true);
         }
         for (key, entry) in snapshot.prefix(storage_keys::PODS) {
-            indexes.index_pod(key, &entry.value);
+            indexes.index_pod(key, &entry.value());
         }
         indexes
     }

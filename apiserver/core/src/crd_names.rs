@@ -26,7 +26,7 @@ pub(crate) fn check_definition(
     {
         let key = storage_keys::object(GROUP, PLURAL, "", &custom.definition);
         let entry = call.state.snapshot.get(&key).ok_or_else(errors::no_such_path)?;
-        if crate::json_scan::locate(&entry.value, &["metadata", "deletionTimestamp"]).is_some() {
+        if crate::json_scan::locate(&entry.value(), &["metadata", "deletionTimestamp"]).is_some() {
             let mut status = Status::method_not_allowed(call.resource, "create");
             status.message = "create not allowed while custom resource definition is terminating".into();
             return Err(status.into());
@@ -127,7 +127,7 @@ fn reassign_names(
     let mut taken = taken;
     for (key, waiting) in crds.of_group(group).filter(|(_, one)| one.names_conflict && &*one.name != except) {
         let Some(entry) = call.state.snapshot.get(key) else { continue };
-        let Some(mut object) = object::parse(&entry.value) else { continue };
+        let Some(mut object) = object::parse(&entry.value()) else { continue };
         let before = object["status"].clone();
         // `taken` may include the names that this CRD already has. Remove them, so that it does not conflict with
         // itself.

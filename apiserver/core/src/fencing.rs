@@ -7,7 +7,7 @@
 //! distributed locking": a distributed lock needs a fencing token.)
 
 use http::HeaderMap;
-use store_core::{Compare, Condition, KeyValue, Op, Snapshot, Txn, Value as Stored};
+use store_core::{Compare, Condition, Op, Snapshot, Txn, Value as Stored};
 
 use crate::errors::{self, ApiError};
 use crate::plan_types::RequestPlan;
@@ -49,7 +49,7 @@ fn update_fences(snapshot: &Snapshot, txn: &mut Txn) {
             Op::Put { key, value, .. } => {
                 let Some(fence) = storage_keys::fence_of_lease(key) else { continue };
                 let Some(term) = term(&value.bytes) else { continue };
-                if snapshot.get(&fence).is_none_or(|entry| entry.value != term.as_bytes()) {
+                if snapshot.get(&fence).is_none_or(|entry| entry.value() != term.as_bytes()) {
                     fence_ops.push(Op::Put { key: fence, value: Stored::plain(term), expires_at_ms: None });
                 }
             }
@@ -84,8 +84,8 @@ fn term_compare(snapshot: &Snapshot, headers: &HeaderMap) -> Result<Option<Compa
         ));
     };
     match snapshot.get(&key) {
-        Some(KeyValue { value, mod_revision, .. }) if value == term.as_bytes() => {
-            Ok(Some(Compare { key, expect: Condition::Revision(*mod_revision) }))
+        Some(entry) if entry.value() == term.as_bytes() => {
+            Ok(Some(Compare { key, expect: Condition::Revision(entry.mod_revision) }))
         }
         _ => Err(errors::stale_leader(lease)),
     }

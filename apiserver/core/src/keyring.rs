@@ -254,7 +254,7 @@ impl Keyring {
     /// invalid.
     pub fn read(snapshot: &Snapshot) -> Option<(u64, Keyring)> {
         let found = snapshot.get(storage_keys::KEYRING)?;
-        Some((found.mod_revision, serde_json::from_slice(&found.value).ok()?))
+        Some((found.mod_revision, serde_json::from_slice(&found.value()).ok()?))
     }
 
     /// Returns the keys after a step of the leader's clock: each overlap keeps its remaining duration.
@@ -349,12 +349,12 @@ impl KeyUsers {
     pub fn read(snapshot: &Snapshot, members: &[(u64, String)]) -> KeyUsers {
         let report = |id: u64| {
             let found = snapshot.get(&storage_keys::key_report(id))?;
-            serde_json::from_slice(&found.value).ok()
+            serde_json::from_slice(&found.value()).ok()
         };
         let server =
             |(id, name): &(u64, String)| KeyUser { name: format!("server {name}"), report: report(*id) };
         let nodes = snapshot.prefix(storage_keys::prefix("", "nodes").as_bytes()).filter_map(|(_, found)| {
-            let node: serde_json::Value = serde_json::from_slice(&found.value).ok()?;
+            let node: serde_json::Value = serde_json::from_slice(&found.value()).ok()?;
             let report = node["metadata"]["annotations"][ANNOTATION].as_str()?;
             let name = node["metadata"]["name"].as_str()?;
             Some(KeyUser { name: format!("node {name}"), report: serde_json::from_str(report).ok() })

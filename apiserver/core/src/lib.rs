@@ -65,6 +65,6 @@ pub use plan_types::deletion_batch::{DeletedObjects, DeletionBatch, DeletionCurs
 pub use plan_types::watch_events::WatchPlan;
 pub use plan_types::{CommitPlan, CommitResponse, RequestPlan, ResponseTemplate};
 pub use request::{Consistency, ParsedRequest, RequestInfo};
-pub use response::{BodyChunks, Response, errors};
+pub use response::{BodyChunk, BodyChunks, Response, errors};
 pub use user::User;
 pub use webhook_calls::{WebhookCalls, WebhookResponses};

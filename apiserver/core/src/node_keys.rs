@@ -78,7 +78,7 @@ impl NodeKeys {
     /// Returns the keys of the user, with their revision.
     fn read(snapshot: &Snapshot, user: &User) -> Option<(u64, NodeKeys)> {
         let entry = snapshot.get(&storage_keys::node_key(claimed_name(snapshot, user)?))?;
-        let keys: NodeKeys = serde_json::from_slice(&entry.value).ok()?;
+        let keys: NodeKeys = serde_json::from_slice(&entry.value()).ok()?;
         (keys.uid == user.uid).then_some((entry.mod_revision, keys))
     }
 
@@ -130,5 +130,5 @@ pub fn record_use(snapshot: &Snapshot, user: &User, key: &str) -> Option<Txn> {
 
 /// Returns the node name of a user that has the claim on it.
 fn claimed_name<'a>(snapshot: &Snapshot, user: &'a User) -> Option<&'a str> {
-    user.node().filter(|node| claimed_by(snapshot, node) == Some(user.uid.as_str()))
+    user.node().filter(|node| claimed_by(snapshot, node).is_some_and(|uid| uid == user.uid))
 }

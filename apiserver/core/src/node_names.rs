@@ -59,8 +59,8 @@ pub struct NodeRenewal {
 pub fn claim(snapshot: &Snapshot, name: &str, uid: &str) -> Result<Txn, ApiError> {
     check_name(name)?;
     let (node, key) = (node_key(name), storage_keys::node_name(name));
-    let is_same_server =
-        server_of(uid).is_some() && claimed_by(snapshot, name).and_then(server_of) == server_of(uid);
+    let is_same_server = server_of(uid).is_some()
+        && claimed_by(snapshot, name).as_deref().and_then(server_of) == server_of(uid);
     if let Some(entry) = snapshot.get(&key).filter(|_| is_same_server) {
         return Ok(Txn::put(key.clone(), uid.to_owned())
             .with_condition(key, Condition::Revision(entry.mod_revision)));
@@ -81,11 +81,11 @@ pub fn claim(snapshot: &Snapshot, name: &str, uid: &str) -> Result<Txn, ApiError
 pub fn check_renewal(snapshot: &Snapshot, name: &str, uid: &str) -> Result<NodeRenewal, ApiError> {
     let node = node_key(name);
     let entry = snapshot.get(&node).ok_or_else(|| must_join(name))?;
-    let node_uid = json_scan::text(&entry.value, &["metadata", "uid"]).unwrap_or_default().into_owned();
+    let node_uid = json_scan::text(&entry.value(), &["metadata", "uid"]).unwrap_or_default().into_owned();
     let claimed = claimed_by(snapshot, name);
     // Certificates of earlier versions have no UID: the first renewal adds that of the Node.
     let uid = if uid.is_empty() { &node_uid } else { uid };
-    match claimed {
+    match claimed.as_deref() {
         Some(claimed) if claimed == uid => Ok(NodeRenewal { uid: uid.to_owned(), claim: None }),
         None if uid == node_uid => {
             let key = storage_keys::node_name(name);
@@ -109,7 +109,7 @@ pub(crate) fn check_registration(
     }
     let key = storage_keys::node_name(name);
     match snapshot.get(&key) {
-        Some(entry) if entry.value == user.uid.as_bytes() => {
+        Some(entry) if entry.value() == user.uid.as_bytes() => {
             Ok(Some(Compare { key, expect: Condition::Revision(entry.mod_revision) }))
         }
         _ => Err(must_join(name)),
@@ -144,8 +144,8 @@ fn node_key(name: &str) -> Bytes {
 }
 
 /// Returns the UID of the host that has claimed a node name.
-pub(crate) fn claimed_by<'a>(snapshot: &'a Snapshot, name: &str) -> Option<&'a str> {
-    std::str::from_utf8(&snapshot.get(&storage_keys::node_name(name))?.value).ok()
+pub(crate) fn claimed_by(snapshot: &Snapshot, name: &str) -> Option<String> {
+    String::from_utf8(snapshot.get(&storage_keys::node_name(name))?.value().to_vec()).ok()
 }
 
 fn must_join(name: &str) -> ApiError {

@@ -149,7 +149,7 @@ pub fn peer_list(snapshot: &Snapshot, config: &OverlayConfig, servers: Vec<Serve
 /// Adds the pod CIDRs that are valid. A node can set its own when it registers.
 fn add_pod_cidrs(snapshot: &Snapshot, config: &OverlayConfig, hosts: &mut BTreeMap<String, Host>) {
     let claim = |(name, host): (&String, &Host)| {
-        let node = &snapshot.get(&storage_keys::object("", "nodes", "", name))?.value;
+        let node = &snapshot.get(&storage_keys::object("", "nodes", "", name))?.value();
         let created_at = json_scan::text(node, &["metadata", "creationTimestamp"]);
         let single = json_scan::text(node, &["spec", "podCIDR"]).and_then(|cidr| cidr.parse().ok());
         let all = json_scan::locate(node, &["spec", "podCIDRs"]);
@@ -189,12 +189,12 @@ pub fn affects_peer_list(event: &KvEvent) -> bool {
 fn records(snapshot: &Snapshot) -> impl Iterator<Item = (&str, Record)> {
     snapshot.prefix(storage_keys::OVERLAY_HOSTS).filter_map(|(key, entry)| {
         let name = std::str::from_utf8(key.strip_prefix(storage_keys::OVERLAY_HOSTS)?).ok()?;
-        Some((name, serde_json::from_slice(&entry.value).ok()?))
+        Some((name, serde_json::from_slice(&entry.value()).ok()?))
     })
 }
 
 fn read<T: DeserializeOwned>(snapshot: &Snapshot, key: &[u8]) -> Option<T> {
-    serde_json::from_slice(&snapshot.get(key)?.value).ok()
+    serde_json::from_slice(&snapshot.get(key)?.value()).ok()
 }
 
 fn unchanged(snapshot: &Snapshot, key: &[u8]) -> Condition {

@@ -106,7 +106,7 @@ impl<'a> RequestContext<'a> {
 
     /// Parses the document of a stored object.
     pub fn parsed(&self, entry: &KeyValue) -> Result<Value, ApiError> {
-        object::parse(&entry.value).ok_or_else(|| errors::internal("a stored object is not valid JSON"))
+        object::parse(&entry.value()).ok_or_else(|| errors::internal("a stored object is not valid JSON"))
     }
 
     /// Checks that the object's namespace matches the request path. Sets it if it is missing.

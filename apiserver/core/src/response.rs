@@ -1,11 +1,13 @@
 //! HTTP responses, before they are sent.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use api::schema;
 use bytes::{Bytes, BytesMut};
 use http::{HeaderName, HeaderValue, StatusCode};
 use serde_json::{Value as Json, json};
+use store_core::StoredValue;
 
 use crate::object;
 
@@ -36,7 +38,67 @@ pub enum BodyChunks {
     /// One buffer.
     One(Bytes),
     /// Several buffers. Copies of a body share the list, and its buffers can be stored values.
-    Many(Arc<[Bytes]>),
+    Many(Arc<[BodyChunk]>),
+}
+
+/// One of the buffers of a body.
+#[derive(Clone, Debug)]
+pub enum BodyChunk {
+    /// Bytes that are ready to be sent.
+    Plain(Bytes),
+    /// Part of a stored value, which is unpacked when it is sent.
+    Packed(StoredValue, Range<usize>),
+}
+
+// === impl BodyChunk ===
+
+impl BodyChunk {
+    /// Parts up to this size are copied, which is cheaper than to unpack their value again.
+    const MAX_COPIED_BYTES: usize = 64;
+
+    /// Returns a part of a packed value. It does not keep `unpacked`, the content of the value, in memory.
+    pub(crate) fn of_packed(value: &StoredValue, unpacked: &[u8], part: Range<usize>) -> BodyChunk {
+        if part.len() <= Self::MAX_COPIED_BYTES {
+            BodyChunk::Plain(Bytes::copy_from_slice(&unpacked[part]))
+        } else {
+            BodyChunk::Packed(value.clone(), part)
+        }
+    }
+
+    /// Returns the length in bytes.
+    pub fn len(&self) -> usize {
+        match self {
+            BodyChunk::Plain(bytes) => bytes.len(),
+            BodyChunk::Packed(_, part) => part.len(),
+        }
+    }
+
+    /// Whether the chunk is empty.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Returns the content.
+    pub fn to_bytes(&self) -> Bytes {
+        match self {
+            BodyChunk::Plain(bytes) => bytes.clone(),
+            BodyChunk::Packed(value, part) => value.bytes().slice(part.clone()),
+        }
+    }
+
+    /// Appends the content to a buffer.
+    pub fn append_to(&self, out: &mut BytesMut) {
+        match self {
+            BodyChunk::Plain(bytes) => out.extend_from_slice(bytes),
+            BodyChunk::Packed(value, part) => out.extend_from_slice(&value.bytes()[part.clone()]),
+        }
+    }
+}
+
+impl From<Bytes> for BodyChunk {
+    fn from(bytes: Bytes) -> BodyChunk {
+        BodyChunk::Plain(bytes)
+    }
 }
 
 // === impl BodyChunks ===
@@ -46,7 +108,7 @@ impl BodyChunks {
     pub fn len(&self) -> usize {
         match self {
             BodyChunks::One(bytes) => bytes.len(),
-            BodyChunks::Many(parts) => parts.iter().map(Bytes::len).sum(),
+            BodyChunks::Many(parts) => parts.iter().map(BodyChunk::len).sum(),
         }
     }
 
@@ -61,7 +123,7 @@ impl BodyChunks {
             BodyChunks::One(bytes) => bytes.clone(),
             BodyChunks::Many(parts) => {
                 let mut out = BytesMut::with_capacity(self.len());
-                parts.iter().for_each(|part| out.extend_from_slice(part));
+                parts.iter().for_each(|part| part.append_to(&mut out));
                 out.freeze()
             }
         }

@@ -66,7 +66,7 @@ struct ServiceRange {
 fn ranges(call: &RequestContext<'_>, family: IpFamily) -> impl Iterator<Item = ServiceRange> {
     let (configured, snapshot) = (family.first(&call.state.config.service_cidrs), call.state.snapshot);
     let additional = snapshot.prefix(SERVICE_CIDRS).filter_map(move |(key, entry)| {
-        let stored = object::parse(&entry.value).filter(|stored| !object::is_terminating(stored))?;
+        let stored = object::parse(&entry.value()).filter(|stored| !object::is_terminating(stored))?;
         let ready = condition::find(items(&stored["status"]["conditions"]), service_cidr::READY)?;
         let cidrs = items(&stored["spec"]["cidrs"]).iter().filter_map(Value::as_str);
         let cidr = family.first(&service_cidr::ranges(cidrs))?;

@@ -54,8 +54,8 @@ pub(crate) fn slices(snapshot: &Snapshot, namespace: &str, name: &str) -> Vec<Va
     let label = ["metadata", "labels", "kubernetes.io/service-name"];
     snapshot
         .prefix(prefix.as_bytes())
-        .filter(|(_, entry)| json_scan::text(&entry.value, &label).as_deref() == Some(name))
-        .filter_map(|(_, entry)| object::parse(&entry.value))
+        .filter(|(_, entry)| json_scan::text(&entry.value(), &label).as_deref() == Some(name))
+        .filter_map(|(_, entry)| object::parse(&entry.value()))
         .collect()
 }
 
@@ -92,7 +92,7 @@ fn resolve(snapshot: &Snapshot, namespace: &str, endpoint: &Value) -> Option<(Op
         return None;
     }
     let key = storage_keys::object("", "pods", namespace, target["name"].as_str()?);
-    let pod = object::parse(&snapshot.get(&key)?.value)?;
+    let pod = object::parse(&snapshot.get(&key)?.value())?;
     let has_address = pod["status"]["podIP"] == address
         || items(&pod["status"]["podIPs"]).iter().any(|ip| ip["ip"] == address);
     let node = pod["spec"]["nodeName"].as_str().filter(|node| has_address && !node.is_empty())?;

@@ -6,7 +6,7 @@ use std::{
     task::{Context, Poll},
 };
 
-use apiserver_core::BodyChunks;
+use apiserver_core::{BodyChunk, BodyChunks};
 use bytes::Bytes;
 use flate2::{Compression, write::GzEncoder};
 use futures::future::BoxFuture;
@@ -66,7 +66,7 @@ enum GzipState {
 
 /// Progress of a compression.
 struct CompressionState {
-    chunks: Arc<[Bytes]>,
+    chunks: Arc<[BodyChunk]>,
     /// Index of the next chunk.
     next: usize,
     encoder: GzEncoder<Vec<u8>>,
@@ -83,7 +83,7 @@ impl GzipStream {
         let chunks = match body {
             BodyChunks::One(bytes) => {
                 let part = |at: usize| bytes.slice(at..bytes.len().min(at + PART_BYTES));
-                (0..bytes.len()).step_by(PART_BYTES).map(part).collect::<Arc<[Bytes]>>()
+                (0..bytes.len()).step_by(PART_BYTES).map(part).map(BodyChunk::from).collect()
             }
             BodyChunks::Many(chunks) => chunks,
         };
@@ -154,7 +154,7 @@ mod tests {
     #[tokio::test]
     async fn compressed_body_can_be_decompressed() {
         let chunks = [vec![b'x'; 700_000], b",".to_vec(), vec![b'y'; 100_000], b"end".to_vec()];
-        let body = BodyChunks::Many(chunks.map(Bytes::from).into());
+        let body = BodyChunks::Many(chunks.map(Bytes::from).map(BodyChunk::from).into());
         let (pool, user) = (Arc::default(), InflightLimiter::default().user_limit(&User::anonymous()));
         let mut stream = GzipStream::new(body.clone(), pool, user);
         let (mut compressed, mut parts) = (Vec::new(), 0);

@@ -72,6 +72,8 @@ struct StoreThread {
     completions: CompletionSender,
     next_request_id: u64,
     jobs: Vec<JoinHandle<()>>,
+    /// When the next values are packed.
+    pack_at: Option<Instant>,
 }
 
 /// Shutdown in progress: its deadline and the waiting callers.
@@ -186,6 +188,7 @@ impl StoreThread {
         waiting: &mut UnboundedReceiver<StoreRequest>,
         timer: &mut WakeupTimer,
     ) -> Option<StoreRequest> {
+        self.pack_values();
         if let Ok(request) = waiting.try_recv() {
             if self.peers.is_some() {
                 // This thread did not block, so messages of other members may still be in their sockets. Let the
@@ -195,7 +198,8 @@ impl StoreThread {
             return Some(request);
         }
         loop {
-            let Some(left) = self.time_until_tick() else {
+            let until_packing = self.pack_at.map(|at| at.saturating_duration_since(Instant::now()));
+            let Some(left) = self.time_until_tick().into_iter().chain(until_packing).min() else {
                 return Some(waiting.recv().await.unwrap_or_else(close_request));
             };
             timer.set(left);
@@ -206,7 +210,20 @@ impl StoreThread {
                     return None;
                 },
             }
+            self.pack_values();
         }
+    }
+
+    /// Packs the next values if it is time, and publishes them, so that their plain copies are freed.
+    fn pack_values(&mut self) {
+        if self.pack_at.is_some_and(|at| Instant::now() < at) {
+            return;
+        }
+        let pause = self.replica.pack_values();
+        if pause.is_some() {
+            self.shared_state.replace_with_packed(self.replica.snapshot());
+        }
+        self.pack_at = pause.map(|pause| Instant::now() + pause);
     }
 
     /// Returns the time until the node needs a tick.

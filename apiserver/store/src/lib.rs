@@ -21,6 +21,7 @@ mod peer_client;
 mod peer_service;
 mod peer_stream_server;
 mod real_disk;
+mod recovery_threads;
 mod shared_state;
 mod spare_space;
 mod store_request;

@@ -60,7 +60,8 @@ pub struct Options {
     pub history: HistoryLimits,
     /// Size of a log segment in bytes.
     pub segment_bytes: u64,
-    /// Minimum log size for a checkpoint, in bytes. The log also grows at least to the size of the data.
+    /// Minimum log size for a checkpoint, in bytes. The log also grows at least to the size of the data, or to half
+    /// of it in a large store.
     pub checkpoint_log_bytes: u64,
     /// Disk space that the store holds for the time when another program has filled the disk, in bytes.
     pub spare_bytes: u64,

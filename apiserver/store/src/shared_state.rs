@@ -114,12 +114,8 @@ impl SharedState {
             return Ok(nearest);
         }
         // Copy only the stored events under the lock, so that the store thread does not wait while they are rebuilt.
-        let (slice, live) = {
-            let history = self.history.lock();
-            (history.between(revision, nearest.revision())?, self.snapshot())
-        };
-        let events = slice.events(&live);
-        let snapshot = Arc::new(nearest.rewind(&events));
+        let slice = self.history.lock().between(revision, nearest.revision())?;
+        let snapshot = Arc::new(slice.rewind(&nearest));
         let mut rewound = self.rewound.lock();
         if rewound.len() >= MAX_REWOUND_SNAPSHOTS {
             rewound.pop_front();
@@ -144,6 +140,18 @@ impl SharedState {
         }
         drop(observers);
         self.revision.send_replace(snapshot.revision());
+    }
+
+    /// Replaces the published snapshot with an equal one that needs less memory, and drops the cached snapshots of
+    /// compacted revisions. Observers get it with the next batch.
+    pub(crate) fn replace_with_packed(&self, packed: &Snapshot) {
+        // Only the store thread publishes, so `current` cannot change meanwhile.
+        let current = self.snapshot();
+        let floor = current.compacted_revision();
+        if current.revision() == packed.revision() {
+            self.current.store(Arc::new(packed.clone().with_compacted_revision(floor)));
+        }
+        self.rewound.lock().retain(|snapshot| snapshot.revision() >= floor);
     }
 
     /// Publishes a batch: first the snapshot and the history together, then to the observers, then to callers that

@@ -47,7 +47,7 @@ async fn all_members_accept_writes_and_reads() {
         assert_eq!(cluster.store(writer).snapshot().revision(), revision, "a member reads its own writes");
         for reader in 1..=3 {
             let snapshot = cluster.store(reader).linearizable_snapshot().await.unwrap();
-            assert_eq!(&snapshot.get(b"k").unwrap().value[..], writer.to_string().as_bytes());
+            assert_eq!(&snapshot.get(b"k").unwrap().value()[..], writer.to_string().as_bytes());
         }
     }
     let began = Instant::now();
@@ -88,7 +88,7 @@ async fn closing_leader_transfers_leadership() {
         put(cluster.store(other), "k", &round.to_string()).await;
         cluster.open(leader, cluster.join_options(leader)).await;
         let snapshot = cluster.store(leader).linearizable_snapshot().await.unwrap();
-        assert_eq!(&snapshot.get(b"k").unwrap().value[..], round.to_string().as_bytes());
+        assert_eq!(&snapshot.get(b"k").unwrap().value()[..], round.to_string().as_bytes());
     }
 }
 

@@ -68,7 +68,7 @@ async fn acknowledged_writes_survive_kill_9() {
         assert!(snapshot.revision() >= highest, "{} < {highest}", snapshot.revision());
         for number in highest.saturating_sub(90).max(1)..highest {
             let entry = snapshot.get(format!("k{}", number % 100).as_bytes()).expect("the key is there");
-            let text = String::from_utf8_lossy(&entry.value).into_owned();
+            let text = String::from_utf8_lossy(&entry.value()).into_owned();
             let found: u64 = text.split(':').next().and_then(|found| found.parse().ok()).expect("a number");
             assert!(found >= number, "{number} was acknowledged, {found} is there");
         }

@@ -54,7 +54,7 @@ async fn commit_is_visible_everywhere_before_response() {
     let conflict = store.commit(Txn::put("k", "x").with_condition("k", Condition::Revision(2))).await;
     assert_eq!(conflict, Ok(TxnOutcome::Conflict { compare: 0 }));
     assert_eq!(store.linearizable_snapshot().await.unwrap().revision(), 4);
-    assert_eq!(&store.snapshot_at(3).unwrap().get(b"k").unwrap().value[..], b"v3");
+    assert_eq!(&store.snapshot_at(3).unwrap().get(b"k").unwrap().value()[..], b"v3");
     assert!(store.snapshot_at(1).unwrap().is_empty());
     assert!(store.snapshot_at(0).is_err() && store.events_since(0).is_err());
     store.close().await;
@@ -217,5 +217,26 @@ async fn events_that_need_much_memory_count_as_compacted() {
     assert!(store.events_since(newest - 600).is_err());
     assert_eq!(store.events_since(newest - 5).unwrap().len(), 5);
     assert_eq!(store.matching_events_since(newest - 600, |key| key == b"other").unwrap().newest, newest);
+    store.close().await;
+}
+
+#[tokio::test]
+async fn store_without_further_writes_publishes_packed_values() {
+    let dir = dir();
+    let store = Store::open(options(&dir)).unwrap();
+    let value = |number: u32| format!("{number}{}", "x".repeat(8192));
+    for part in 0..6 {
+        let puts = (part * 100..(part + 1) * 100).map(|it| Txn::put(format!("k{it:03}"), value(it)));
+        let ops = puts.flat_map(|txn| txn.ops).collect();
+        store.commit(Txn { compares: Vec::new(), ops }).await.unwrap();
+    }
+    let packed = async {
+        while !store.snapshot().get(b"k599").unwrap().stored().is_packed() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), packed).await.expect("packed");
+    assert_eq!(store.snapshot().get(b"k599").unwrap().value(), value(599));
+    assert_eq!(store.events_since(1).unwrap().len(), 600);
     store.close().await;
 }

@@ -151,7 +151,7 @@ async fn expired_certificate_allows_only_the_renewal_and_only_with_the_current_k
     let mut admin = cluster.admin_client().await;
     let (now, weeks) = (SystemTime::now() - Duration::from_secs(60), Duration::from_secs(35 * 86_400));
     let first = certify(&mut admin, JOIN).await;
-    let claim = cluster.store.snapshot().get(b"/claims/nodename/n1").expect("a claim").value.clone();
+    let claim = cluster.store.snapshot().get(b"/claims/nodename/n1").expect("a claim").value();
     let uid = std::str::from_utf8(&claim).expect("a UID");
     assert_eq!(register(&mut connect(&cluster, uid, &first, now).await).await.0, StatusCode::CREATED);
     assert_eq!(connect(&cluster, uid, &first, now + weeks).await.get(NODE).await.0, StatusCode::OK);

@@ -31,7 +31,7 @@ pub(crate) fn of_state(state: &[u8], key: &str) -> Result<ClusterId> {
     let key = hex::decode(key)?.try_into().ok().context("invalid key")?;
     let snapshot = store_core::backup::read(Cursor::new(state), key)?.1.snapshot;
     let stored = snapshot.get(format!("/core/namespaces/{NAMESPACE}").as_bytes()).context("no namespace")?;
-    Ok(derive(&serde_json::from_slice(&stored.value)?, snapshot.revision()))
+    Ok(derive(&serde_json::from_slice(&stored.value())?, snapshot.revision()))
 }
 
 impl Cluster {

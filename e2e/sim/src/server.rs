@@ -184,7 +184,7 @@ impl SimServer {
             return Some(current.clone());
         }
         let past = running.history.between(revision, current.revision()).ok()?;
-        Some(current.rewind(&past.events(current)))
+        Some(past.rewind(current))
     }
 
     /// Calls `with` with the watchers of this server.

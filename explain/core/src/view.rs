@@ -8,6 +8,8 @@ mod changes;
 mod index;
 mod permission;
 mod related;
+#[cfg(test)]
+mod tests;
 
 use std::any::Any;
 use std::borrow::Cow;
@@ -22,6 +24,7 @@ use apiserver_core::{ApiServerConfig, ClusterState, User, storage_keys};
 use bytes::Bytes;
 use k8s_openapi::api::core::v1::{Pod, Secret};
 use serde_json::Value;
+use store_core::StoredValue;
 use upgrade_core::api::{Phase, REPORT_KEYS, Report};
 
 pub use self::cache::ObjectCache;
@@ -65,7 +68,7 @@ pub struct Visible<T> {
 }
 
 /// Key and value in the store.
-type Stored<'a> = (&'a Bytes, &'a Bytes);
+type Stored<'a> = (&'a Bytes, &'a StoredValue);
 
 // === impl View ===
 
@@ -146,7 +149,9 @@ impl<'a> View<'a> {
     pub fn secret_with_values(&self, namespace: &str, name: &str) -> Result<Option<Secret>, Unreadable> {
         let stored = self.stored("", "secrets", namespace, name)?;
         api::work::charge(stored.as_ref().map_or(0, |(_, value)| value.len()));
-        stored.map(|(key, value)| api_typed::json::decode(value).map_err(|_| undecodable(&key))).transpose()
+        let secret =
+            stored.map(|(key, json)| api_typed::json::decode(&json.bytes()).map_err(|_| undecodable(&key)));
+        secret.transpose()
     }
 
     /// Returns the resource of a stored kind, as discovery shows it to everyone.
@@ -197,7 +202,8 @@ impl<'a> View<'a> {
             return Vec::new();
         }
         let failed = self.below(REPORT_KEYS).into_iter().filter(|(_, value)| {
-            let progress = serde_json::from_slice::<Report>(value).ok().and_then(|report| report.progress);
+            let progress =
+                serde_json::from_slice::<Report>(&value.bytes()).ok().and_then(|report| report.progress);
             progress.is_some_and(|progress| matches!(progress.phase, Phase::Failed(_)))
         });
         failed.map(|(key, _)| String::from_utf8_lossy(&key[REPORT_KEYS.len()..]).into_owned()).collect()
@@ -232,7 +238,7 @@ impl<'a> View<'a> {
         plural: &str,
         namespace: &str,
         name: &str,
-    ) -> Result<Option<(Bytes, &'a Bytes)>, Unreadable> {
+    ) -> Result<Option<(Bytes, &'a StoredValue)>, Unreadable> {
         // With a slash, the key could be that of an object in a namespace that was not authorized.
         if name.contains('/') || namespace.contains('/') {
             return Ok(None);
@@ -242,7 +248,7 @@ impl<'a> View<'a> {
         }
         let key = storage_keys::object(group, plural, namespace, name);
         let snapshot = self.state.snapshot;
-        Ok(snapshot.get(&key).map(|entry| (key, &entry.value)))
+        Ok(snapshot.get(&key).map(|entry| (key, entry.stored())))
     }
 
     fn stored_list(&self, group: &str, plural: &str, namespace: &str) -> Result<Vec<Stored<'a>>, Unreadable> {
@@ -264,14 +270,14 @@ impl<'a> View<'a> {
 
     fn below(&self, prefix: &str) -> Vec<Stored<'a>> {
         let snapshot = self.state.snapshot;
-        snapshot.prefix(prefix.as_bytes()).map(|(key, entry)| (key, &entry.value)).collect()
+        snapshot.prefix(prefix.as_bytes()).map(|(key, entry)| (key, entry.stored())).collect()
     }
 
     /// Decodes only the objects whose JSON passes `filter`.
     fn list_where<K: TypedObject>(
         &self,
         namespace: &str,
-        filter: &dyn Fn(&Bytes) -> bool,
+        filter: &dyn Fn(&StoredValue) -> bool,
     ) -> Result<Vec<Arc<K>>, Unreadable> {
         let stored = self.stored_list(&K::group(&()), &K::plural(&()), namespace)?;
         stored.into_iter().filter(|(_, value)| filter(value)).map(|stored| self.decode(stored)).collect()
@@ -310,10 +316,11 @@ impl<'a> View<'a> {
 
 fn decode_value<K: TypedObject>(stored: Stored<'_>) -> Result<K, Unreadable> {
     let json = served_json(&K::group(&()), &K::version(&()), &K::plural(&()), stored)?;
+    let json = std::str::from_utf8(&json).map_err(|_| undecodable(stored.0))?;
     // Scheduling needs all pods and nodes, and nothing reads their managed fields.
     let json = match (&*K::group(&()), &*K::plural(&())) {
-        ("", "nodes" | "pods") => client_core::transform::without_managed_fields(&json),
-        _ => Cow::Borrowed(&*json),
+        ("", "nodes" | "pods") => client_core::transform::without_managed_fields(json),
+        _ => Cow::Borrowed(json),
     };
     K::from_json(&json).map_err(|_| undecodable(stored.0))
 }
@@ -328,17 +335,12 @@ fn undecodable(key: &[u8]) -> Unreadable {
     Unreadable::Undecodable(String::from_utf8_lossy(key).into_owned())
 }
 
-fn served_json<'v>(
-    group: &str,
-    version: &str,
-    plural: &str,
-    stored: Stored<'v>,
-) -> Result<Cow<'v, str>, Unreadable> {
+fn served_json(group: &str, version: &str, plural: &str, stored: Stored<'_>) -> Result<Bytes, Unreadable> {
     match ResourceRegistry::builtin().resource(group, version, plural) {
         Some(resource) if resource.is("", "secrets") || !api::conversion::is_storage_version(resource) => {
-            Ok(Cow::Owned(served_value(resource, stored)?.to_string()))
+            Ok(served_value(resource, stored)?.to_string().into())
         }
-        _ => std::str::from_utf8(stored.1).map(Cow::Borrowed).map_err(|_| undecodable(stored.0)),
+        _ => Ok(stored.1.bytes()),
     }
 }
 
@@ -348,7 +350,7 @@ fn parse(resource: &Resource, stored: Stored<'_>) -> Result<Value, Unreadable> {
 }
 
 fn served_value(resource: &Resource, (key, value): Stored<'_>) -> Result<Value, Unreadable> {
-    let mut object: Value = serde_json::from_slice(value).map_err(|_| undecodable(key))?;
+    let mut object: Value = serde_json::from_slice(&value.bytes()).map_err(|_| undecodable(key))?;
     if !api::conversion::is_storage_version(resource) {
         api::conversion::from_storage_version(resource, &mut object);
     }

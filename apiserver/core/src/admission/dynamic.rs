@@ -46,7 +46,7 @@ impl<'a> Matcher<'a> {
         Matcher {
             call,
             attributes: admission.attributes,
-            namespace: namespace.and_then(|namespace| object::parse(namespace)).unwrap_or_default(),
+            namespace: namespace.and_then(|namespace| object::parse(&namespace)).unwrap_or_default(),
             others: call.state.equivalent_resources(call.served),
         }
     }

@@ -50,7 +50,8 @@ fn classes(call: &RequestContext<'_>) -> Vec<Class> {
     let names = &kinds::INGRESS_CLASS.names;
     let prefix = storage_keys::prefix(names.group, names.plural);
     let classes = call.state.snapshot.prefix(prefix.as_bytes()).map(|(_, entry)| {
-        let text = |path: &[&str]| json_scan::text(&entry.value, path).unwrap_or_default().into_owned();
+        let class = entry.value();
+        let text = |path: &[&str]| json_scan::text(&class, path).unwrap_or_default().into_owned();
         Class {
             name: text(&["metadata", "name"]),
             controller: text(&["spec", "controller"]),

@@ -32,7 +32,7 @@ fn check_namespace(call: &RequestContext<'_>, new: &Value, txn: &mut Txn) -> Res
     let key = storage_keys::object("", "namespaces", "", name);
     let namespaces = GroupResource { group: "", resource: "namespaces" };
     let entry = call.state.snapshot.get(&key).ok_or_else(|| Status::not_found(namespaces, name))?;
-    if json_scan::locate(&entry.value, &["metadata", "deletionTimestamp"]).is_some() {
+    if json_scan::has_rare_field(&entry.value(), &["metadata", "deletionTimestamp"]) {
         let why = format!("unable to create new content in namespace {name} because it is being terminated");
         let status = Status::forbidden(call.resource, display_name(new), why).with_cause(
             "NamespaceTerminating",

@@ -23,8 +23,8 @@ fn handles(admission: &Admission<'_>) -> bool {
 fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
     let name = admission.call.namespace();
     let stored = admission.stored(kinds::NAMESPACE, name);
-    let locked = stored.filter(|it| json_scan::locate(it, &["metadata", "annotations", RESTORING]).is_some());
-    let Some(lock) = locked.and_then(|it| RestoreLock::of(&object::parse(it)?)) else { return Ok(()) };
+    let locked = stored.filter(|it| json_scan::has_rare_field(it, &["metadata", "annotations", RESTORING]));
+    let Some(lock) = locked.and_then(|it| RestoreLock::of(&object::parse(&it)?)) else { return Ok(()) };
     let what = match claims_of(admission, new).into_iter().find(|claim| lock.claims.contains(*claim)) {
         Some(claim) => format!("claim {claim} does not have its data yet"),
         None if lock.all_objects && !is_from_controller(admission, new) => {

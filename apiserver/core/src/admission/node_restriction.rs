@@ -246,8 +246,8 @@ fn create_pod(call: &RequestContext<'_>, pod: &Value) -> Result<(), ApiError> {
 
 /// The only owner of a mirror pod is its node.
 fn check_owner(call: &RequestContext<'_>, own: &str, pod: &Value) -> Result<(), ApiError> {
-    let node = call.state.snapshot.get(&storage_keys::object("", "nodes", "", own));
-    let uid = node.and_then(|entry| json_scan::text(&entry.value, &["metadata", "uid"]));
+    let node = call.state.snapshot.get(&storage_keys::object("", "nodes", "", own)).map(|it| it.value());
+    let uid = node.as_ref().and_then(|json| json_scan::text(json, &["metadata", "uid"]));
     let is_own = |owner: &Value| {
         owner["apiVersion"] == "v1"
             && owner["kind"] == kinds::NODE.names.kind
@@ -271,8 +271,8 @@ fn check_owner(call: &RequestContext<'_>, own: &str, pod: &Value) -> Result<(), 
 fn update_pod(call: &RequestContext<'_>, new: &Value, old: &Value) -> Result<(), ApiError> {
     let Some(own) = call.user.node() else { return Ok(()) };
     // Status updates do not parse the spec, so read the node name from the stored object.
-    let node = call.entry()?;
-    let node = json_scan::text(&node.value, &["spec", "nodeName"]);
+    let stored = call.entry()?.value();
+    let node = json_scan::text(&stored, &["spec", "nodeName"]);
     check_pod_access_by_node(call, node.as_deref(), meta(old, "name"), "update status for")?;
     if call.subresource() == "status" && new["metadata"]["labels"] != old["metadata"]["labels"] {
         return Err(call
@@ -421,5 +421,5 @@ fn driver_of_claim(call: &RequestContext<'_>, name: &str) -> String {
 /// Returns a stored object, or null if it does not exist.
 fn parsed(call: &RequestContext<'_>, group: &str, plural: &str, namespace: &str, name: &str) -> Value {
     let entry = call.state.snapshot.get(&storage_keys::object(group, plural, namespace, name));
-    entry.and_then(|entry| object::parse(&entry.value)).unwrap_or_default()
+    entry.and_then(|entry| object::parse(&entry.value())).unwrap_or_default()
 }

@@ -22,7 +22,7 @@ fn validate(admission: &mut Admission<'_>, claim: &Value) -> PlanResult<()> {
         return Err(admission.forbidden(claim, "Only bound persistent volume claims can be expanded"));
     }
     let name = kinds::storage_class_name(claim).filter(|name| kinds::storage_class_name(old) == Some(name));
-    let stored = |name: &str| object::parse(admission.stored(kinds::STORAGE_CLASS, name)?);
+    let stored = |name: &str| object::parse(&admission.stored(kinds::STORAGE_CLASS, name)?);
     let class = name.and_then(stored).or_else(|| {
         name.filter(|name| DEFAULT_CLASS_ALIASES.contains(name))?;
         stored(&default_class(admission.call, kinds::STORAGE_CLASS, IS_DEFAULT_CLASS)?)

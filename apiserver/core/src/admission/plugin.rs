@@ -141,9 +141,9 @@ impl<'a> Admission<'a> {
     }
 
     /// Returns the JSON of a stored cluster-scoped object.
-    pub(super) fn stored(&self, kind: &Kind, name: &str) -> Option<&'a Bytes> {
+    pub(super) fn stored(&self, kind: &Kind, name: &str) -> Option<Bytes> {
         let key = storage_keys::object(kind.names.group, kind.names.plural, "", name);
-        self.call.state.snapshot.get(&key).map(|entry| &entry.value)
+        self.call.state.snapshot.get(&key).map(|entry| entry.value())
     }
 
     /// Returns the rejection of `object`, with the code 403.

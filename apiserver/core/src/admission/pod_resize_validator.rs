@@ -47,7 +47,7 @@ pub(super) fn node_of_resized(admission: &Admission<'_>, pod: &Value) -> PlanRes
         return Ok(None);
     }
     match admission.stored(kinds::NODE, name) {
-        Some(node) => Ok(object::parse(node)),
+        Some(node) => Ok(object::parse(&node)),
         None => Err(admission.forbidden(pod, format!("node {name:?} not found"))),
     }
 }

@@ -54,8 +54,9 @@ fn namespace_policy(call: &RequestContext<'_>) -> Result<Option<NamespacePolicy>
     let key = storage_keys::object("", "namespaces", "", call.namespace());
     let Some(entry) = call.state.snapshot.get(&key) else { return Ok(None) };
     // Most namespaces have no such label. Do not parse these.
-    let labels = json_scan::locate(&entry.value, &["metadata", "labels"]);
-    let labels = labels.map(|range| &entry.value[range]).unwrap_or_default();
+    let namespace = entry.value();
+    let labels = json_scan::locate(&namespace, &["metadata", "labels"]);
+    let labels = labels.map(|range| &namespace[range]).unwrap_or_default();
     if memchr::memmem::find(labels, policy::PREFIX.as_bytes()).is_none() {
         return Ok(None);
     }

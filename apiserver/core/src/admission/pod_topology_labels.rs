@@ -20,7 +20,7 @@ fn mutate(admission: &mut Admission<'_>, new: &mut Value) -> PlanResult<()> {
         false => new["target"]["name"].as_str().filter(|_| new["target"]["kind"] == kinds::NODE.names.kind),
     };
     let Some(node) = name.and_then(|name| admission.stored(kinds::NODE, name)) else { return Ok(()) };
-    for (key, value) in json_scan::strings(node, &["metadata", "labels"]) {
+    for (key, value) in json_scan::strings(&node, &["metadata", "labels"]) {
         if LABELS.contains(&&*key) {
             object::map_field_mut(object::meta_mut(new), "labels").insert(key.into_owned(), value.into());
         }

@@ -68,7 +68,7 @@ fn set_priority(call: &RequestContext<'_>, pod: &mut Value) -> Result<(), ApiErr
 
 fn class(call: &RequestContext<'_>, name: &str) -> Option<Value> {
     let key = storage_keys::object("scheduling.k8s.io", "priorityclasses", "", name);
-    object::parse(&call.state.snapshot.get(&key)?.value)
+    object::parse(&call.state.snapshot.get(&key)?.value())
 }
 
 /// Returns the default class. If several are marked as default, the one with the lowest value counts.
@@ -76,8 +76,8 @@ fn default_class(call: &RequestContext<'_>) -> Option<Value> {
     let prefix = storage_keys::prefix("scheduling.k8s.io", "priorityclasses");
     let entries = call.state.snapshot.prefix(prefix.as_bytes());
     entries
-        .filter(|(_, entry)| json_scan::scalar(&entry.value, &["globalDefault"]).as_deref() == Some("true"))
-        .filter_map(|(_, entry)| object::parse(&entry.value))
+        .filter(|(_, entry)| json_scan::scalar(&entry.value(), &["globalDefault"]).as_deref() == Some("true"))
+        .filter_map(|(_, entry)| object::parse(&entry.value()))
         .min_by_key(|class| class["value"].as_i64().unwrap_or(0))
 }
 

@@ -62,7 +62,9 @@ fn admin_access_path(admission: &Admission<'_>, new: &Value) -> Option<String> {
 
 fn allows_admin_access(admission: &Admission<'_>) -> bool {
     let namespace = admission.stored(kinds::NAMESPACE, admission.call.namespace());
-    let label = namespace.and_then(|json| json_scan::text(json, &["metadata", "labels", ADMIN_ACCESS_LABEL]));
+    let label = namespace
+        .as_ref()
+        .and_then(|json| json_scan::text(json, &["metadata", "labels", ADMIN_ACCESS_LABEL]));
     label.as_deref() == Some("true")
 }
 

@@ -66,7 +66,7 @@ fn charge_quotas(
     let mut usage = resource.usage(new, call.now);
     if call.is(kinds::RESOURCE_CLAIM) {
         let stored = |key: bytes::Bytes| {
-            call.state.snapshot.get(&key).and_then(|entry| object::parse(&entry.value)).unwrap_or_default()
+            call.state.snapshot.get(&key).and_then(|entry| object::parse(&entry.value())).unwrap_or_default()
         };
         let class = |name: &str| stored(storage_keys::object(resource.group, "deviceclasses", "", name));
         let pod = |name: &str| stored(storage_keys::object("", "pods", call.namespace(), name));

@@ -34,7 +34,7 @@ fn class_of(admission: &Admission<'_>, pod: &Value) -> PlanResult<Value> {
     if name.is_empty() {
         return Ok(Value::Null);
     }
-    let class = admission.stored(kinds::RUNTIME_CLASS, name).and_then(|class| object::parse(class));
+    let class = admission.stored(kinds::RUNTIME_CLASS, name).and_then(|class| object::parse(&class));
     class.ok_or_else(|| admission.forbidden(pod, format!("pod rejected: RuntimeClass {name:?} not found")))
 }
 

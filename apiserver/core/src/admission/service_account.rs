@@ -108,8 +108,8 @@ fn validate(admission: &mut Admission<'_>, pod: &Value) -> PlanResult<()> {
         );
     }
     let entry = account_entry(admission, pod, name)?;
-    let enforce =
-        crate::json_scan::text(&entry.value, &["metadata", "annotations", ENFORCE_MOUNTABLE_SECRETS]);
+    let stored = entry.value();
+    let enforce = crate::json_scan::text(&stored, &["metadata", "annotations", ENFORCE_MOUNTABLE_SECRETS]);
     if !matches!(enforce.as_deref(), Some("1" | "t" | "T" | "true" | "True" | "TRUE")) {
         return Ok(());
     }

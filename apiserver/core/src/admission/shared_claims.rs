@@ -29,7 +29,7 @@ fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
         let names = &kinds::PERSISTENT_VOLUME_CLAIM.names;
         admission.warnings.extend(warning(new, |claim| {
             let key = storage_keys::object(names.group, names.plural, call.namespace(), claim);
-            let stored = call.state.snapshot.get(&key).and_then(|entry| object::parse(&entry.value));
+            let stored = call.state.snapshot.get(&key).and_then(|entry| object::parse(&entry.value()));
             stored.is_some_and(|claim| is_unshared(&claim))
         }));
     }
@@ -47,8 +47,8 @@ fn workload_warnings(call: &RequestContext<'_>, claim: &str) -> Vec<String> {
         let prefix = storage_keys::namespace_prefix(kind.names.group, kind.names.plural, call.namespace());
         for (_, entry) in call.state.snapshot.prefix(prefix.as_bytes()) {
             // Searching is much faster than parsing each workload.
-            let found = memchr::memmem::find(&entry.value, reference.as_bytes());
-            let Some(workload) = found.and_then(|_| object::parse(&entry.value)) else { continue };
+            let found = memchr::memmem::find(&entry.value(), reference.as_bytes());
+            let Some(workload) = found.and_then(|_| object::parse(&entry.value())) else { continue };
             let text = warning(&workload, |name| name == claim);
             warnings.extend(
                 text.map(|text| format!("{}/{}: {text}", kind.names.plural, meta(&workload, "name"))),

@@ -37,7 +37,7 @@ pub fn route(snapshot: &Snapshot, backend: &ServiceBackend) -> Result<WebhookRou
     let ServiceBackend { namespace, name, port, .. } = backend;
     let subject = format!("service/{name} in {namespace:?}");
     let entry = snapshot.get(&storage_keys::object("", "services", namespace, name));
-    let Some(service) = entry.and_then(|entry| object::parse(&entry.value)) else {
+    let Some(service) = entry.and_then(|entry| object::parse(&entry.value())) else {
         return Err(Unavailable { reason: "ServiceNotFound", message: format!("{subject} is not present") });
     };
     if service["spec"]["type"] == "ExternalName"
@@ -90,7 +90,7 @@ pub fn record_txn(
     };
     let mut ops = Vec::from_iter(set_condition(&stored, condition, now));
     let key = storage_keys::discovered_api(&checked.name);
-    if snapshot.get(&key).is_none_or(|entry| entry.value != discovered.0) {
+    if snapshot.get(&key).is_none_or(|entry| entry.value() != discovered.0) {
         ops.push(Op::Put { key, value: Stored::plain(discovered.0), expires_at_ms: None });
     }
     (!ops.is_empty()).then(|| Txn { compares: vec![unchanged], ops })
@@ -120,7 +120,7 @@ fn read(snapshot: &Snapshot, name: &str) -> (Value, Compare) {
     let key = storage_keys::api_service(name);
     let entry = snapshot.get(&key);
     let expect = entry.map_or(Condition::Absent, |entry| Condition::Revision(entry.mod_revision));
-    (entry.and_then(|entry| object::parse(&entry.value)).unwrap_or_default(), Compare { key, expect })
+    (entry.and_then(|entry| object::parse(&entry.value())).unwrap_or_default(), Compare { key, expect })
 }
 
 /// Returns the write that sets the condition and leaves the others; `None` if nothing changes, or `old` is null.

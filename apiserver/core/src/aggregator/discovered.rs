@@ -104,14 +104,14 @@ fn convert(api: &AggregatedApi, listed: &[ListedResource]) -> Vec<Value> {
     resources.into_values().map(join).collect()
 }
 
-fn stored<'a>(snapshot: &'a Snapshot, api: &AggregatedApi) -> Option<&'a Bytes> {
+fn stored(snapshot: &Snapshot, api: &AggregatedApi) -> Option<Bytes> {
     let entry = snapshot.get(&storage_keys::discovered_api(&api.name))?;
-    api.is_available.then_some(&entry.value)
+    api.is_available.then(|| entry.value())
 }
 
 /// Returns the entry of an API in aggregated discovery.
 pub(crate) fn version_discovery(snapshot: &Snapshot, api: &AggregatedApi) -> Value {
-    let discovered = stored(snapshot, api).and_then(|bytes| object::parse(bytes)).unwrap_or_default();
+    let discovered = stored(snapshot, api).and_then(|bytes| object::parse(&bytes)).unwrap_or_default();
     match discovered.get("resources") {
         Some(resources) => json!({"version": api.version, "resources": resources, "freshness": "Current"}),
         None => json!({"version": api.version, "freshness": "Stale"}),
@@ -121,6 +121,6 @@ pub(crate) fn version_discovery(snapshot: &Snapshot, api: &AggregatedApi) -> Val
 /// Returns path and hash of the OpenAPI v3 documents of all available APIs.
 pub fn openapi_documents(snapshot: &Snapshot, indexes: &StateIndexes) -> Vec<(String, String)> {
     let hash =
-        |api: &AggregatedApi| Some(json_scan::text(stored(snapshot, api)?, &["openapi"])?.into_owned());
+        |api: &AggregatedApi| Some(json_scan::text(&stored(snapshot, api)?, &["openapi"])?.into_owned());
     indexes.aggregated().all().filter_map(|api| Some((api.path(), hash(api)?))).collect()
 }

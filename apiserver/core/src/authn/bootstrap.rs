@@ -44,7 +44,7 @@ pub(super) fn user(
     (id, secret): (&str, &str),
     now: Timestamp,
 ) -> Result<User, TokenError> {
-    let stored = snapshot.get(&secret_key(id)).ok_or(TokenError::Bootstrap)?.value.as_ref();
+    let stored = &snapshot.get(&secret_key(id)).ok_or(TokenError::Bootstrap)?.value();
     let data = |field: &str| data(stored, field);
     let valid = json_scan::text(stored, &["type"]).as_deref() == Some(SECRET_TYPE)
         && json_scan::locate(stored, &["metadata", "deletionTimestamp"]).is_none()
@@ -77,7 +77,7 @@ pub fn consume(snapshot: &Snapshot, user: &User) -> Result<Option<Txn>, ApiError
     let id = user.name.strip_prefix(USER_PREFIX).filter(|_| user.in_group(GROUP));
     let Some(key) = id.map(secret_key) else { return Ok(None) };
     let entry = snapshot.get(&key).ok_or_else(Status::unauthorized)?;
-    if data(&entry.value, SINGLE_USE).as_deref() != Some("true") {
+    if data(&entry.value(), SINGLE_USE).as_deref() != Some("true") {
         return Ok(None);
     }
     let txn = Txn { compares: Vec::new(), ops: vec![Op::Delete { key: key.clone() }] };

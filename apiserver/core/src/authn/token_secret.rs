@@ -53,9 +53,10 @@ pub(super) fn user(
     let (namespace, secret, account, uid) =
         (claim(NAMESPACE)?, claim(SECRET)?, claim(ACCOUNT)?, claim(ACCOUNT_UID)?);
     let stored =
-        snapshot.get(&storage_keys::object("", "secrets", namespace, secret)).map(|entry| &entry.value);
-    let stored =
-        stored.filter(|secret| json_scan::text(secret, &["metadata", "deletionTimestamp"]).is_none());
+        snapshot.get(&storage_keys::object("", "secrets", namespace, secret)).map(|entry| entry.value());
+    let stored = stored
+        .as_ref()
+        .filter(|secret| json_scan::text(secret, &["metadata", "deletionTimestamp"]).is_none());
     let stored = stored.and_then(|secret| json_scan::text(secret, &["data", TOKEN]));
     if stored.as_deref() != Some(BASE64_STANDARD.encode(token).as_str()) {
         return Err(TokenError::BoundObjectGone { kind: "secret", name: secret.to_owned() });

@@ -225,7 +225,7 @@ fn names_node(state: &ClusterState<'_>, node: &str, attributes: &AuthzAttributes
     let key =
         storage_keys::object(attributes.group, attributes.resource, attributes.namespace, attributes.name);
     let stored = state.snapshot.get(&key);
-    stored.and_then(|entry| json_scan::text(&entry.value, &["spec", "nodeName"])).as_deref() == Some(node)
+    stored.is_some_and(|it| json_scan::text(&it.value(), &["spec", "nodeName"]).as_deref() == Some(node))
 }
 
 fn selects_node(selector: &str, node: &str) -> bool {
@@ -274,6 +274,7 @@ fn pods_in<'a>(
         .pods_of(node)
         .filter(move |key| key.starts_with(prefix.as_bytes()))
         .filter_map(|key| snapshot.get(key))
-        .filter(|entry| mention.find(&entry.value).is_some())
-        .filter_map(|entry| serde_json::from_slice(&entry.value).ok())
+        .map(|entry| entry.value())
+        .filter(|pod| mention.find(pod).is_some())
+        .filter_map(|pod| serde_json::from_slice(&pod).ok())
 }

@@ -66,7 +66,7 @@ impl AdmissionPolicies {
     pub fn build(snapshot: &Snapshot) -> AdmissionPolicies {
         let mut policies = AdmissionPolicies::default();
         for (key, entry) in snapshot.prefix(storage_keys::ADMISSION) {
-            policies.put(key, &entry.value);
+            policies.put(key, &entry.value());
         }
         policies
     }

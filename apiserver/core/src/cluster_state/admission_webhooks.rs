@@ -50,7 +50,7 @@ impl WebhookIndex {
     pub(crate) fn build(snapshot: &Snapshot) -> WebhookIndex {
         let mut hooks = WebhookIndex::default();
         for (key, entry) in snapshot.prefix(storage_keys::ADMISSION) {
-            hooks.put(key, &entry.value);
+            hooks.put(key, &entry.value());
         }
         hooks
     }

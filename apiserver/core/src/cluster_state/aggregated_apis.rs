@@ -105,7 +105,7 @@ impl ServiceBackend {
 impl AggregatedApis {
     pub(super) fn build(snapshot: &Snapshot) -> AggregatedApis {
         let mut index = AggregatedApis::default();
-        snapshot.prefix(storage_keys::API_SERVICES).for_each(|(key, entry)| index.put(key, &entry.value));
+        snapshot.prefix(storage_keys::API_SERVICES).for_each(|(key, entry)| index.put(key, &entry.value()));
         index
     }
 

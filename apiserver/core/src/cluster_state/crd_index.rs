@@ -28,7 +28,7 @@ impl CrdIndex {
     pub fn build(snapshot: &Snapshot) -> CrdIndex {
         let mut index = CrdIndex::default();
         for (key, entry) in snapshot.prefix(storage_keys::DEFINITIONS) {
-            index.put(key, &entry.value, None, entry.mod_revision);
+            index.put(key, &entry.value(), None, entry.mod_revision);
         }
         index
     }

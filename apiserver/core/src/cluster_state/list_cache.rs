@@ -42,12 +42,15 @@ struct CachedList {
 // === impl ListCache ===
 
 impl ListCache {
-    /// Returns the encoded page.
+    /// Returns the encoded page. At the first hit it is copied into one buffer, which is sent without further copies.
     pub fn get(&self, page: FirstPage<'_>) -> Option<BodyChunks> {
-        let is_page = |CachedList { prefix, version, limit, revision, .. }: &&CachedList| {
+        let is_page = |CachedList { prefix, version, limit, revision, .. }: &&mut CachedList| {
             page == FirstPage { prefix, version, limit: *limit, revision: *revision }
         };
-        self.bodies.lock().iter().find(is_page).map(|cached| cached.body.clone())
+        let mut bodies = self.bodies.lock();
+        let cached = bodies.iter_mut().find(is_page)?;
+        cached.body = BodyChunks::One(cached.body.to_bytes());
+        Some(cached.body.clone())
     }
 
     /// Caches a body of suitable size. If the cache is full, this replaces the oldest body.
@@ -69,6 +72,15 @@ impl ListCache {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn hits_share_one_buffer() {
+        let page = FirstPage { prefix: "/core/pods/", version: "v1", limit: 500, revision: 7 };
+        let (cache, chunk) = (ListCache::default(), bytes::Bytes::from(vec![0; MIN_BODY_BYTES]));
+        cache.put(page, &BodyChunks::Many([chunk.clone().into(), chunk.into()].into()));
+        let [first, second] = [(); 2].map(|()| cache.get(page).expect("cached").to_bytes());
+        assert_eq!((first.as_ptr(), first.len()), (second.as_ptr(), 2 * MIN_BODY_BYTES));
+    }
 
     #[test]
     fn only_the_same_page_is_found() {

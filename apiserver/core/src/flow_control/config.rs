@@ -92,7 +92,7 @@ impl FlowConfig {
     pub(crate) fn build(snapshot: &Snapshot) -> FlowConfig {
         let mut config = FlowConfig::default();
         for (key, entry) in snapshot.prefix(storage_keys::FLOW_CONTROL) {
-            config.put(key, &entry.value, snapshot.revision());
+            config.put(key, &entry.value(), snapshot.revision());
         }
         config
     }
@@ -161,10 +161,10 @@ impl Classification<'_> {
     /// Adds the UIDs of the FlowSchema and the priority level to the headers of a response.
     pub fn add_headers(&self, headers: &mut HeaderMap) {
         if let Some(uid) = self.schema_uid {
-            headers.insert(HeaderName::from_static(SCHEMA_HEADER), uid.clone());
+            headers.insert(const { HeaderName::from_static(SCHEMA_HEADER) }, uid.clone());
         }
         if let Some(uid) = self.level_uid {
-            headers.insert(HeaderName::from_static(LEVEL_HEADER), uid.clone());
+            headers.insert(const { HeaderName::from_static(LEVEL_HEADER) }, uid.clone());
         }
     }
 }

@@ -70,6 +70,6 @@ impl BatchResponse {
 
     pub fn response(&self, deleted: &DeletedObjects) -> Response {
         let meta = ListMeta { revision: deleted.newest, ..ListMeta::default() };
-        self.output.list(&deleted.objects.iter().collect::<Vec<_>>(), &meta)
+        self.output.list(&deleted.objects.iter().cloned().map(Into::into).collect::<Vec<_>>(), &meta)
     }
 }

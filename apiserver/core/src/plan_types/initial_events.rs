@@ -4,13 +4,14 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use store_core::StoredValue;
 
 use crate::response::encoder::ResponseEncoder;
 
 /// Existing objects, to be sent as `ADDED` events, and the bookmark after them.
 #[derive(Debug, Default)]
 pub struct InitialEvents {
-    objects: VecDeque<Bytes>,
+    objects: VecDeque<StoredValue>,
     /// Whether earlier objects have been split off.
     is_continued: bool,
     /// Encoded bookmark.
@@ -18,7 +19,7 @@ pub struct InitialEvents {
 }
 
 impl InitialEvents {
-    pub(crate) fn new(objects: Vec<Bytes>, bookmark: Option<Bytes>) -> InitialEvents {
+    pub(crate) fn new(objects: Vec<StoredValue>, bookmark: Option<Bytes>) -> InitialEvents {
         InitialEvents { objects: objects.into(), is_continued: false, bookmark }
     }
 
@@ -29,7 +30,7 @@ impl InitialEvents {
 
     /// Returns the size of the objects in bytes.
     pub fn bytes(&self) -> usize {
-        self.objects.iter().map(Bytes::len).sum()
+        self.objects.iter().map(StoredValue::len).sum()
     }
 
     /// Removes and returns the first events: until their objects have `max_bytes`, or all.
@@ -51,7 +52,8 @@ impl InitialEvents {
     /// Returns the lines.
     pub fn encode(&self, output: &ResponseEncoder) -> Vec<Bytes> {
         let objects = self.objects.iter().enumerate();
-        let lines = objects.map(|(at, object)| output.initial_event(object, at == 0 && !self.is_continued));
+        let lines =
+            objects.map(|(at, object)| output.initial_event(&object.bytes(), at == 0 && !self.is_continued));
         lines.chain(self.bookmark.clone()).collect()
     }
 }
@@ -70,7 +72,8 @@ mod tests {
         let table = NegotiatedOutput { form: OutputForm::Table, ..NegotiatedOutput::default() };
         let output =
             ResponseEncoder::new(ServedResource::Builtin(pods), table, None, jiff::Timestamp::UNIX_EPOCH);
-        let objects = (0..5).map(|number| format!(r#"{{"metadata":{{"name":"p{number}"}}}}"#).into());
+        let objects = (0..5).map(|number| format!(r#"{{"metadata":{{"name":"p{number}"}}}}"#));
+        let objects = objects.map(|json| Bytes::from(json).into());
         let mut events = InitialEvents::new(objects.collect(), Some("bookmark".into()));
         let whole = events.encode(&output);
         let mut parts = Vec::new();

@@ -10,9 +10,10 @@ use bytes::{Bytes, BytesMut};
 use http::StatusCode;
 use jiff::Timestamp;
 use serde_json::{Value, json};
+use store_core::StoredValue;
 
 use crate::response::negotiation::{Encoding, NegotiatedOutput, OutputForm};
-use crate::response::{BodyChunks, JSON, Response, table};
+use crate::response::{BodyChunk, BodyChunks, JSON, Response, table};
 use crate::served_resource::{self, ServedResource};
 use crate::{json_scan, node_peer, object, pod_identity};
 
@@ -21,6 +22,8 @@ const PROTOBUF_STREAM: &str = "application/vnd.kubernetes.protobuf;stream=watch"
 
 /// Larger lists consist of the stored values themselves.
 const MAX_COPIED_BYTES: usize = 64 * 1024;
+/// In larger lists, packed values stay packed until they are sent, or until the list cache has a hit.
+const MAX_UNPACKED_BYTES: usize = 256 * 1024;
 
 /// Encoder for the negotiated output of a resource.
 #[derive(Clone)]
@@ -128,19 +131,22 @@ impl ResponseEncoder {
     /// Returns a response with one object.
     pub fn object(&self, status: StatusCode, stored: &Bytes) -> Response {
         let bytes = match self.form {
-            OutputForm::Table => self.table(&[stored], &self.meta_of(stored), self.now).to_string().into(),
+            OutputForm::Table => {
+                self.table([stored.clone()], &self.meta_of(stored), self.now).to_string().into()
+            }
             _ => self.item(stored),
         };
         self.finish(Response::json(status, bytes))
     }
 
     /// Returns a response with a list.
-    pub fn list(&self, items: &[&Bytes], meta: &ListMeta) -> Response {
+    pub fn list(&self, items: &[StoredValue], meta: &ListMeta) -> Response {
         if let Some(response) = self.protobuf_list(items, meta) {
             return response;
         }
         let response = match self.form {
             OutputForm::Table => {
+                let items = items.iter().map(StoredValue::bytes);
                 Response::document(StatusCode::OK, &self.table(items, &meta.to_json(), self.now))
             }
             _ => self.json_list(items, meta),
@@ -149,7 +155,7 @@ impl ResponseEncoder {
     }
 
     /// Encodes a list as protobuf, without building its JSON.
-    fn protobuf_list(&self, items: &[&Bytes], meta: &ListMeta) -> Option<Response> {
+    fn protobuf_list(&self, items: &[StoredValue], meta: &ListMeta) -> Option<Response> {
         if self.encoding != Encoding::Protobuf {
             return None;
         }
@@ -159,7 +165,7 @@ impl ResponseEncoder {
             _ => MessageType::of_type(schemas, self.resource.schema)?,
         };
         let encoded = items.iter().filter_map(|stored| {
-            let mut object = object::parse(stored)?;
+            let mut object = object::parse(&stored.bytes())?;
             conversion::from_storage_version(&self.resource, &mut object);
             Some(message.encode(schemas, &object))
         });
@@ -172,7 +178,7 @@ impl ResponseEncoder {
     /// Encodes a watch event for a stored object. The ages in a table are those at `now`.
     pub fn event(&self, kind: &str, stored: &Bytes, now: Timestamp) -> Bytes {
         let object = match self.form {
-            OutputForm::Table => self.table(&[stored], &self.meta_of(stored), now).to_string().into(),
+            OutputForm::Table => self.table([stored.clone()], &self.meta_of(stored), now).to_string().into(),
             _ => self.item(stored),
         };
         self.frame(kind, &object)
@@ -183,7 +189,7 @@ impl ResponseEncoder {
         if is_first || self.form != OutputForm::Table {
             return self.event("ADDED", stored, self.now);
         }
-        let mut table = self.table(&[stored], &self.meta_of(stored), self.now);
+        let mut table = self.table([stored.clone()], &self.meta_of(stored), self.now);
         table["columnDefinitions"] = Value::Null;
         self.frame("ADDED", table.to_string().as_bytes())
     }
@@ -260,7 +266,7 @@ impl ResponseEncoder {
         }
     }
 
-    fn json_list(&self, items: &[&Bytes], meta: &ListMeta) -> Response {
+    fn json_list(&self, items: &[StoredValue], meta: &ListMeta) -> Response {
         let (kind, version) = self.list_kind();
         let head = format!(
             "{{\"kind\":\"{kind}\",\"apiVersion\":\"{version}\",\"metadata\":{},\"items\":[",
@@ -270,14 +276,23 @@ impl ResponseEncoder {
         if size > MAX_COPIED_BYTES {
             // Clients that read slowly must not each keep a copy.
             let mut chunks = Vec::with_capacity(4 * items.len() + 1);
-            chunks.push(Bytes::from(head));
+            chunks.push(Bytes::from(head).into());
             for (index, item) in items.iter().enumerate() {
                 if index > 0 {
-                    chunks.push(Bytes::from_static(b","));
+                    chunks.push(Bytes::from_static(b",").into());
                 }
-                self.write_list_item(item, &mut |bytes, part| chunks.push(bytes.slice(part)));
+                let stored = item.bytes();
+                let stays_packed = size > MAX_UNPACKED_BYTES && item.is_packed();
+                self.write_list_item(&stored, &mut |bytes, part| {
+                    let is_unchanged = std::ptr::eq::<[u8]>(&bytes[..], &stored[..]);
+                    chunks.push(if stays_packed && is_unchanged {
+                        BodyChunk::of_packed(item, bytes, part)
+                    } else {
+                        bytes.slice(part).into()
+                    });
+                });
             }
-            chunks.push(Bytes::from_static(b"]}\n"));
+            chunks.push(Bytes::from_static(b"]}\n").into());
             return Response {
                 body: BodyChunks::Many(chunks.into()),
                 ..Response::json(StatusCode::OK, Bytes::new())
@@ -289,7 +304,7 @@ impl ResponseEncoder {
             if index > 0 {
                 out.extend_from_slice(b",");
             }
-            self.write_list_item(item, &mut |bytes, part| out.extend_from_slice(&bytes[part]));
+            self.write_list_item(&item.bytes(), &mut |bytes, part| out.extend_from_slice(&bytes[part]));
         }
         out.extend_from_slice(b"]}\n");
         Response::json(StatusCode::OK, out.freeze())
@@ -307,9 +322,9 @@ impl ResponseEncoder {
         json_scan::without_type_meta(&item).for_each(|part| write(&item, part));
     }
 
-    fn table(&self, items: &[&Bytes], meta: &Value, now: Timestamp) -> Value {
-        let items: Vec<Bytes> = items.iter().map(|stored| self.current(stored)).collect();
-        table::render(&self.resource, &items, meta, self.include, self.meta_version, now)
+    fn table(&self, items: impl IntoIterator<Item = Bytes>, meta: &Value, now: Timestamp) -> Value {
+        let items = items.into_iter().map(|stored| self.current(&stored));
+        table::render(&self.resource, items, meta, self.include, self.meta_version, now)
     }
 
     fn meta_of(&self, stored: &[u8]) -> Value {
@@ -385,4 +400,44 @@ pub fn to_partial_metadata(stored: &[u8], api_version: &str) -> Vec<u8> {
     let metadata = json_scan::locate(stored, &["metadata"]).map_or(&b"{}"[..], |range| &stored[range]);
     let head: &[u8] = br#"{"kind":"PartialObjectMetadata","apiVersion":""#;
     [head, api_version.as_bytes(), br#"","metadata":"#, metadata, b"}"].concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use api::registry::ResourceRegistry;
+    use store_core::Txn;
+    use store_core::state::StateMachine;
+
+    use super::*;
+
+    #[test]
+    fn large_list_keeps_values_packed() {
+        let mut store = StateMachine::new();
+        let data = "x".repeat(8192);
+        for number in 0..600 {
+            let json = format!(
+                r#"{{"apiVersion":"v1","kind":"Pod","metadata":{{"name":"p{number}"}},"x":"{data}"}}"#
+            );
+            store.commit(&Txn::put(format!("/{number:03}"), json));
+        }
+        let pods = ResourceRegistry::builtin().resource("", "v1", "pods").expect("pods");
+        let output = ResponseEncoder::new(
+            ServedResource::Builtin(pods),
+            NegotiatedOutput::default(),
+            None,
+            Timestamp::UNIX_EPOCH,
+        );
+        let list = |store: &StateMachine| {
+            let items: Vec<_> =
+                store.snapshot().prefix(b"/").take(100).map(|(_, entry)| entry.stored().clone()).collect();
+            output.list(&items, &ListMeta::default()).body
+        };
+        let plain = list(&store).to_bytes();
+        while store.pack_values().is_some() {}
+        let body = list(&store);
+        assert!(body.to_bytes() == plain && body.len() == plain.len());
+        let BodyChunks::Many(chunks) = body else { panic!("one buffer") };
+        let unpacked = chunks.iter().filter(|chunk| matches!(chunk, BodyChunk::Plain(_)));
+        assert!(unpacked.map(BodyChunk::len).sum::<usize>() < plain.len() / 20);
+    }
 }

@@ -36,22 +36,21 @@ impl IncludeObject {
 /// Renders a table of stored objects.
 pub fn render(
     resource: &Resource,
-    items: &[Bytes],
+    items: impl Iterator<Item = Bytes>,
     meta: &Value,
     include: IncludeObject,
     api_version: &str,
     now: Timestamp,
 ) -> Value {
     let rows: Vec<Value> = items
-        .iter()
         .filter_map(|stored| {
-            let document = object::parse(stored)?;
+            let document = object::parse(&stored)?;
             let mut row = api::printers::row(resource, &document, now);
             match include {
                 IncludeObject::None => {}
                 IncludeObject::Metadata => {
                     row["object"] =
-                        object::parse(&encoder::to_partial_metadata(stored, api_version)).unwrap_or_default()
+                        object::parse(&encoder::to_partial_metadata(&stored, api_version)).unwrap_or_default()
                 }
                 IncludeObject::Object => row["object"] = document,
             }

@@ -43,8 +43,9 @@ pub(crate) fn plan(call: &RequestContext<'_>, _ids: &mut IdGenerator<'_>) -> Pla
     let key = storage_keys::object("", "pods", call.namespace(), &name);
     let missing = GroupResource { group: "", resource: "pods" };
     let entry = call.state.snapshot.get(&key).ok_or_else(|| Status::not_found(missing, &name))?;
-    check(&binding, &entry.value, &name)?;
-    let value = with_node(&entry.value, &binding, &node, &api::time::format(call.now))
+    let pod = entry.value();
+    check(&binding, &pod, &name)?;
+    let value = with_node(&pod, &binding, &node, &api::time::format(call.now))
         .ok_or_else(|| errors::internal("a stored object is not valid JSON"))?;
     let mut response = errors::response(&Status::success(StatusCode::CREATED.as_u16()));
     response.headers.extend(create::warnings_headers(&warnings));

@@ -143,8 +143,8 @@ fn bind(call: &RequestContext<'_>, reference: &Value, private_claims: &mut Value
 /// Adds the node of the bound pod to the claims.
 fn add_node(call: &RequestContext<'_>, pod: &Value, private_claims: &mut Value) {
     let Some(name) = pod["spec"]["nodeName"].as_str().filter(|name| !name.is_empty()) else { return };
-    let entry = call.state.snapshot.get(&storage_keys::object("", "nodes", "", name));
-    let uid = entry.and_then(|entry| crate::json_scan::text(&entry.value, &["metadata", "uid"]));
+    let stored = call.state.snapshot.get(&storage_keys::object("", "nodes", "", name)).map(|it| it.value());
+    let uid = stored.as_ref().and_then(|json| crate::json_scan::text(json, &["metadata", "uid"]));
     let mut node = json!({"name": name});
     if let Some(uid) = uid {
         node["uid"] = uid.into();

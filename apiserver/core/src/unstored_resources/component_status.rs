@@ -23,9 +23,11 @@ pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
         RequestVerb::List => {
             let selector = ObjectSelector::parse(call.resource, call.options())?;
             let selected = selector.is_everything() || selector.matches(&call.key(STORE), &bytes);
-            let items: &[&Bytes] = if selected { &[&bytes] } else { &[] };
-            call.output()
-                .list(items, &ListMeta { revision: call.state.snapshot.revision(), ..ListMeta::default() })
+            let item = selected.then(|| bytes.clone().into());
+            call.output().list(
+                item.as_slice(),
+                &ListMeta { revision: call.state.snapshot.revision(), ..ListMeta::default() },
+            )
         }
         RequestVerb::Get if call.name() == STORE => call.output().object(StatusCode::OK, &bytes),
         RequestVerb::Get => return Err(Status::not_found(call.resource, call.name()).into()),

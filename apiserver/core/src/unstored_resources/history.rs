@@ -76,8 +76,8 @@ fn parse_query(call: &RequestContext<'_>, scope: Scope) -> Result<Query, ApiErro
 /// Returns the seconds since the namespace of the request was created.
 pub(super) fn namespace_age(call: &RequestContext<'_>) -> Option<u64> {
     let key = storage_keys::object("", kinds::NAMESPACE.names.plural, "", call.namespace());
-    let entry = call.state.snapshot.get(&key)?;
-    let created = json_scan::text(&entry.value, &["metadata", "creationTimestamp"])?;
+    let namespace = call.state.snapshot.get(&key)?.value();
+    let created = json_scan::text(&namespace, &["metadata", "creationTimestamp"])?;
     u64::try_from(call.now.as_second() - api::time::parse(&created).ok()?.as_second()).ok()
 }
 
@@ -91,7 +91,7 @@ pub(super) fn texts(
     let prefix = storage_keys::namespace_prefix("", kind.names.plural, namespace);
     let mut texts = BTreeSet::new();
     for (_, entry) in call.state.snapshot.prefix(prefix.as_bytes()) {
-        texts.extend(json_scan::text(&entry.value, field).map(String::from));
+        texts.extend(json_scan::text(&entry.value(), field).map(String::from));
     }
     texts
 }

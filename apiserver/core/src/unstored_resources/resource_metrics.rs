@@ -37,7 +37,7 @@ fn selected_targets(
     let prefix = storage_keys::namespace_prefix("", &call.resource.plural, call.namespace());
     let mut targets = Vec::new();
     for (key, entry) in call.state.snapshot.prefix(prefix.as_bytes()) {
-        if selector.matches(key, &entry.value) {
+        if selector.matches(key, &entry.value()) {
             targets.extend(MetricsTarget::of(kind, &call.parsed(entry)?));
         }
     }

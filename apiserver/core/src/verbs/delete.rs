@@ -90,7 +90,7 @@ pub(crate) fn delete_stored(
         ops: vec![],
     };
     match deletion_step(call, options, &old) {
-        DeletionStep::Nothing => create::respond(call, StatusCode::OK, entry.value.clone(), Vec::new()),
+        DeletionStep::Nothing => create::respond(call, StatusCode::OK, entry.value(), Vec::new()),
         DeletionStep::Mark(marked) if options.dry_run => {
             create::respond(call, StatusCode::OK, marked.to_string().into(), Vec::new())
         }
@@ -143,7 +143,7 @@ fn remove(call: &RequestContext<'_>, last: &Value, txn: &mut Txn) {
 
 fn removed(call: &RequestContext<'_>, entry: &KeyValue, last: &Value) -> Response {
     if call.resource.behavior.returns_deleted {
-        return call.output().object(StatusCode::OK, &entry.value);
+        return call.output().object(StatusCode::OK, &entry.value());
     }
     errors::response(&Status::deleted(call.resource, meta(last, "name"), meta(last, "uid")))
 }

@@ -4,7 +4,7 @@ use api::kinds;
 use api::work;
 use bytes::Bytes;
 use http::StatusCode;
-use store_core::KeyValue;
+use store_core::{KeyValue, StoredValue};
 
 use crate::cluster_state::list_cache::FirstPage;
 use crate::errors::{self, ApiError};
@@ -23,9 +23,9 @@ const ENTRY_WORK: usize = 16;
 pub(crate) fn get(call: &RequestContext<'_>) -> PlanResult {
     let entry = call.entry()?;
     if call.is_plain() {
-        return Ok(RequestPlan::Respond(crate::Response::json(StatusCode::OK, entry.value.clone())));
+        return Ok(RequestPlan::Respond(crate::Response::json(StatusCode::OK, entry.value())));
     }
-    create::respond(call, StatusCode::OK, entry.value.clone(), Vec::new())
+    create::respond(call, StatusCode::OK, entry.value(), Vec::new())
 }
 
 /// Plans a GET of a collection.
@@ -49,14 +49,11 @@ pub(crate) fn list(call: &RequestContext<'_>) -> PlanResult {
     let token = token(call)?;
     let start = token.as_ref().map_or_else(|| prefix.clone(), |token| format!("{prefix}{}", token.start));
     let converted = convert_candidates(call, &selector, &prefix, &start)?;
-    let mut items: Vec<&Bytes> = Vec::new();
+    let mut items = Vec::new();
     let mut rest = candidates(call, &selector, &prefix, &start);
     let mut next = None;
     for (key, entry) in rest.by_ref() {
-        let object = converted.get(&entry.value).unwrap_or(&entry.value);
-        if !selector.is_everything() && !selector.matches(key, object) {
-            continue;
-        }
+        let Some(object) = selected(&selector, &converted, key, entry) else { continue };
         if items.len() == limit {
             next = Some(key);
             break;
@@ -77,13 +74,7 @@ pub(crate) fn list(call: &RequestContext<'_>) -> PlanResult {
         let token = ContinueToken { revision: snapshot.revision(), start, remaining: meta.remaining };
         meta.continue_token = token.encode();
     }
-    let served = if served_resource::uses_webhook(call.resource) {
-        call.convert_to_request_version(&items)?
-    } else {
-        Vec::new()
-    };
-    let items = if served.is_empty() { items } else { served.iter().collect() };
-    let response = call.output().list(&items, &meta);
+    let response = call.output().list(&convert_selected(call, items)?, &meta);
     if let Some(lists) = cache {
         lists.put(page, &response.body);
     }
@@ -100,10 +91,40 @@ pub(crate) fn convert_candidates(
     if !served_resource::uses_webhook(call.resource) || selector.is_by_name() {
         return Ok(ConvertedObjects::new());
     }
-    let stored: Vec<&Bytes> =
-        candidates(call, selector, prefix, start).map(|(_, entry)| &entry.value).collect();
-    let converted = call.convert_to_request_version(&stored)?;
-    Ok(stored.into_iter().cloned().zip(converted).collect())
+    let stored: Vec<Bytes> =
+        candidates(call, selector, prefix, start).map(|(_, entry)| entry.value()).collect();
+    let converted = call.convert_to_request_version(&stored.iter().collect::<Vec<_>>())?;
+    Ok(stored.into_iter().zip(converted).collect())
+}
+
+/// Returns the object of an entry if the selector matches it. It stays packed, unless it was converted.
+pub(crate) fn selected(
+    selector: &ObjectSelector,
+    converted: &ConvertedObjects,
+    key: &[u8],
+    entry: &KeyValue,
+) -> Option<StoredValue> {
+    if selector.is_everything() && converted.is_empty() {
+        return Some(entry.stored().clone());
+    }
+    let stored = entry.value();
+    match converted.get(&stored) {
+        Some(object) => selector.matches(key, object).then(|| object.clone().into()),
+        None => selector.matches(key, &stored).then(|| entry.stored().clone()),
+    }
+}
+
+/// Converts objects to the version of the request, if that needs a webhook.
+pub(crate) fn convert_selected(
+    call: &RequestContext<'_>,
+    objects: Vec<StoredValue>,
+) -> PlanResult<Vec<StoredValue>> {
+    if !served_resource::uses_webhook(call.resource) {
+        return Ok(objects);
+    }
+    let objects: Vec<Bytes> = objects.iter().map(StoredValue::bytes).collect();
+    let converted = call.convert_to_request_version(&objects.iter().collect::<Vec<_>>())?;
+    Ok(converted.into_iter().map(StoredValue::from).collect())
 }
 
 type Entries<'a> = Box<dyn Iterator<Item = (&'a Bytes, &'a KeyValue)> + 'a>;

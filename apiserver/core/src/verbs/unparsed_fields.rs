@@ -47,7 +47,7 @@ impl UnparsedFields {
         if !is_supported {
             return None;
         }
-        let (document, unparsed) = UnparsedFields::split(&entry.value)?;
+        let (document, unparsed) = UnparsedFields::split(&entry.value())?;
         // The write may remove the last finalizer of a terminating object. Then the response is the whole object.
         (!object::is_terminating(&document)).then_some((document, unparsed))
     }

@@ -166,7 +166,7 @@ pub(crate) fn replace(
     let changed = prepare_update(call, ids, (&mut new, &old), part, &mut txn, &mut warnings)?;
     let headers = warnings_headers(&warnings);
     if !changed && !is_outdated {
-        return respond(call, StatusCode::OK, entry.value.clone(), headers);
+        return respond(call, StatusCode::OK, entry.value(), headers);
     }
     if call.skips_commit() {
         return respond(call, StatusCode::OK, new.to_string().into(), headers);

@@ -5,7 +5,6 @@ use std::time::Duration;
 use api::crd;
 use api::kinds;
 use api::status::Status;
-use bytes::Bytes;
 
 use crate::cluster_state::orlop_registry;
 use crate::errors::{self, ApiError};
@@ -29,17 +28,13 @@ pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
     let mut initial = InitialEvents::default();
     if send_initial {
         let converted = read::convert_candidates(call, &selector, &prefix, &prefix)?;
-        let mut objects: Vec<&Bytes> = Vec::new();
-        for (key, entry) in read::candidates(call, &selector, &prefix, &prefix) {
-            let object = converted.get(&entry.value).unwrap_or(&entry.value);
-            if selector.is_everything() || selector.matches(key, object) {
-                objects.push(object);
-            }
-        }
+        let objects = read::candidates(call, &selector, &prefix, &prefix)
+            .filter_map(|(key, entry)| read::selected(&selector, &converted, key, entry))
+            .collect();
         let bookmark = (options.send_initial_events == Some(true) && options.bookmarks).then(|| {
             output.frame("BOOKMARK", output.bookmark(snapshot.revision(), true).to_string().as_bytes())
         });
-        initial = InitialEvents::new(call.convert_to_request_version(&objects)?, bookmark);
+        initial = InitialEvents::new(read::convert_selected(call, objects)?, bookmark);
     }
     let single = !call.resource.namespaced() || !call.namespace().is_empty();
     let key = selector.name().filter(|_| single).map(|name| call.key(name));

@@ -54,7 +54,7 @@ impl WebhookClientConfig {
             WebhookAddress::Service { namespace, name, port, .. } => {
                 let missing = |why: String| WebhookError::Call(format!("Post {url:?}: {why}"));
                 let key = storage_keys::object("", "services", namespace, name);
-                let service = snapshot.get(&key).and_then(|entry| object::parse(&entry.value));
+                let service = snapshot.get(&key).and_then(|entry| object::parse(&entry.value()));
                 let service = service.ok_or_else(|| missing(format!("service {name:?} not found")))?;
                 let port_name = service_endpoints::port_name(&service, *port)
                     .ok_or_else(|| missing(format!("no service port {port} found for service {name:?}")))?;

@@ -183,7 +183,7 @@ impl Cluster {
 
     fn strip_stored(&mut self, rest: &str) -> Result<(), String> {
         let (key, text) = rest.split_once(' ').ok_or("strip KEY TEXT")?;
-        let stored = self.machine.snapshot().get(key.as_bytes()).ok_or("no such key")?.value.clone();
+        let stored = self.machine.snapshot().get(key.as_bytes()).ok_or("no such key")?.value();
         let stored = String::from_utf8_lossy(&stored);
         let (before, after) = stored.split_once(text).ok_or("no such text")?;
         let value = store_core::Value { bytes: format!("{before}{after}").into(), revision_offset: None };

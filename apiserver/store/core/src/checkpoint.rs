@@ -10,22 +10,23 @@
 //! snapshot to another member, the chunks are sent unencrypted; the receiver encrypts them with its own key.
 
 mod chunks;
+mod reader;
 mod receiver;
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use raft::eraftpb::ConfState;
 use rand::RngCore;
 
 use crate::codec::DecodeError;
-use crate::crypt::{CryptError, EncryptionKeys, FileCipher, FileHeader, HEADER_LEN, TAG_LEN, le_u32};
-use crate::disk::{Disk, DiskError, DiskReader, read_up_to};
+use crate::crypt::{CryptError, EncryptionKeys, FileCipher, FileHeader};
+use crate::disk::{Disk, DiskError};
 use crate::membership::Membership;
-use crate::snapshot::{KeyValue, Snapshot};
+use crate::snapshot::Snapshot;
 use crate::state::{ClientSession, LogPosition, StateMachine};
 
 pub use chunks::ChunkEncoder;
+pub use reader::{read, read_with, verify};
 pub use receiver::{ReceivedSnapshot, SnapshotReceiver};
 
 /// Magic number of checkpoint files.
@@ -39,8 +40,6 @@ pub const MIN_WRITE_VERSION: u32 = VERSION - 1;
 const BLOCK: usize = 256 << 10;
 /// Bytes written between two syncs.
 const SYNC_EVERY: usize = 4 << 20;
-/// Larger block lengths count as damage.
-const BLOCK_LIMIT: usize = 64 << 20;
 
 /// Contents of a checkpoint: the state and the Raft membership at one log index. Cheap to create and to clone.
 #[derive(Clone, Debug, Default)]
@@ -190,34 +189,6 @@ impl BlockEncryptor {
     }
 }
 
-/// Reads a checkpoint and verifies its object count and state hash.
-pub fn read(
-    reader: &mut dyn DiskReader,
-    keys: &EncryptionKeys,
-) -> Result<(FileHeader, CheckpointData), CheckpointError> {
-    read_sharing(reader, keys, &Snapshot::default())
-}
-
-/// Reads a checkpoint and shares the memory of all objects that `current` contains unchanged.
-pub(crate) fn read_sharing(
-    reader: &mut dyn DiskReader,
-    keys: &EncryptionKeys,
-    current: &Snapshot,
-) -> Result<(FileHeader, CheckpointData), CheckpointError> {
-    let mut objects = Vec::new();
-    let (header, meta) = for_each_entry(reader, keys, |key, entry| objects.push(current.shared(key, entry)))?;
-    let data_bytes = objects.iter().map(|(key, entry)| (key.len() + entry.value.len()) as u64).sum();
-    let data = meta.checkpoint;
-    let snapshot = Snapshot { objects: objects.into_iter().collect(), data_bytes, ..data.snapshot };
-    Ok((header, CheckpointData { snapshot, ..data }))
-}
-
-/// Verifies a checkpoint without loading it into memory. Returns its last applied log entry.
-pub fn verify(reader: &mut dyn DiskReader, keys: &EncryptionKeys) -> Result<LogPosition, CheckpointError> {
-    let (_, meta) = for_each_entry(reader, keys, |_, _| ())?;
-    Ok(meta.checkpoint.applied)
-}
-
 /// Writes a checkpoint to a temporary file, syncs it, renames it and verifies it.
 ///
 /// After success, the log entries and older checkpoints that it covers can be deleted.
@@ -267,68 +238,6 @@ pub fn name(index: u64) -> String {
 /// Returns the name of the temporary file.
 fn partial_name(index: u64) -> String {
     format!("{}.partial", name(index))
-}
-
-fn for_each_entry(
-    reader: &mut dyn DiskReader,
-    keys: &EncryptionKeys,
-    mut object: impl FnMut(Bytes, KeyValue),
-) -> Result<(FileHeader, chunks::CheckpointMeta), CheckpointError> {
-    let mut head = [0; HEADER_LEN];
-    let len = read_up_to(reader, &mut head)?;
-    let header = FileHeader::decode(&head[..len], &MAGIC, VERSION)?;
-    let cipher = keys.open(&header)?;
-    let chunk = next_chunk(reader, &cipher, 0)?;
-    let meta = chunks::read_meta(&chunk, header.version)
-        .map_err(|source| CheckpointError::Content { block: 0, source })?;
-    let (mut block, mut count, mut hash) = (0, 0, 0u64);
-    let mut ended = false;
-    while !ended {
-        block += 1;
-        let chunk = next_chunk(reader, &cipher, block)?;
-        let mut count_entry = |key: Bytes, entry: KeyValue| {
-            count += 1;
-            hash = hash.wrapping_add(crate::hash::entry(&key, entry.mod_revision, &entry.value));
-            object(key, entry);
-        };
-        ended = chunks::read_objects(&chunk, &mut count_entry)
-            .map_err(|source| CheckpointError::Content { block, source })?;
-    }
-    let damaged = |reason| Err(CheckpointError::Damaged { block, reason });
-    if count != meta.count {
-        return damaged("object count mismatch");
-    }
-    if hash != meta.checkpoint.snapshot.hash {
-        return damaged("state hash mismatch");
-    }
-    if reader.read(&mut [0])? != 0 {
-        return damaged("trailing data after the last block");
-    }
-    Ok((header, meta))
-}
-
-fn next_chunk(
-    reader: &mut dyn DiskReader,
-    cipher: &FileCipher,
-    block: u64,
-) -> Result<Bytes, CheckpointError> {
-    let damaged = |reason| CheckpointError::Damaged { block, reason };
-    let mut head = [0; 8];
-    if read_up_to(reader, &mut head)? < head.len() {
-        return Err(damaged("file is truncated"));
-    }
-    let len = le_u32(&head) as usize;
-    if !(TAG_LEN..=BLOCK_LIMIT).contains(&len) {
-        return Err(damaged("invalid block length"));
-    }
-    let mut sealed = vec![0; len];
-    if read_up_to(reader, &mut sealed)? < len {
-        return Err(damaged("file is truncated"));
-    }
-    if crc32fast::hash(&sealed) != le_u32(&head[4..]) {
-        return Err(damaged("checksum mismatch"));
-    }
-    Ok(cipher.open_owned(block, &[], sealed)?)
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
 //! Delta compression of values: an event stores the replaced value as a delta to the new value, because most updates
-//! change little.
+//! change little. A packed value is a delta to the value of another key.
 //!
 //! A delta is an [LZ4 block](https://github.com/lz4/lz4/blob/dev/doc/lz4_Block_format.md) with the other value as its
 //! dictionary. It is fast to create, and works for any content.
@@ -33,6 +33,11 @@ impl Delta {
     /// Restores the value, or returns `None` if the delta was made from another base.
     pub(crate) fn apply(&self, base: &[u8]) -> Option<Bytes> {
         decompress_with_dict(&self.block, self.length as usize, base).ok().map(Bytes::from)
+    }
+
+    /// Returns the length of the value that this delta restores.
+    pub(crate) fn value_len(&self) -> usize {
+        self.length as usize
     }
 
     /// Returns the size in bytes.

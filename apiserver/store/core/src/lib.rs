@@ -1,8 +1,8 @@
 //! The store without I/O: transactions, the multi-version state machine, the Raft node, and the formats of
 //! write-ahead log and checkpoint.
 //!
-//! No code in this crate reads a clock, uses a global random number generator or opens a file. Time, randomness and
-//! the [`disk::Disk`] are arguments, so production and the simulator run the same code.
+//! No code in this crate reads a clock, uses a global random number generator or opens a file. Time, randomness,
+//! threads and the [`disk::Disk`] are arguments, so production and the simulator run the same code.
 
 pub mod backup;
 pub mod checkpoint;
@@ -13,20 +13,24 @@ pub mod crypt;
 mod delta;
 pub mod disk;
 pub mod event;
+pub mod executor;
 pub mod force_new_cluster;
 pub mod hash;
 pub mod history;
 pub mod manifest;
 pub mod membership;
+mod packing;
 pub mod raft_node;
 pub mod recovery;
 pub mod replica;
 pub mod snapshot;
 pub mod state;
+mod stored_value;
 pub mod txn;
 pub mod wal;
 pub mod wal_segment;
 
 pub use event::{KvChange, KvEvent};
 pub use snapshot::{KeyValue, Snapshot};
+pub use stored_value::StoredValue;
 pub use txn::{Compare, Condition, Op, Txn, TxnOutcome, Value};

@@ -14,6 +14,7 @@ mod proposals;
 mod quorum_first;
 mod read_index;
 mod ready;
+mod replay;
 mod ticks;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -80,6 +81,8 @@ pub struct RaftNode {
     tick_ms: i64,
     next_expiry_ms: i64,
     log_bytes: u64,
+    /// Index up to which the log is replayed without events: see [`RaftSettings::replay_event_bytes`].
+    last_unpublished_index: u64,
     checkpoint: CheckpointSchedule,
     overload: OverloadTransfer,
     member_info: Option<Member>,
@@ -120,6 +123,8 @@ impl RaftNode {
     ) -> raft::Result<Self> {
         let RecoveredState { checkpoint, hard_state, entries, .. } = recovered;
         let log_bytes = entries.iter().map(|entry| entry.data.len() as u64).sum();
+        let last_unpublished_index =
+            replay::last_unpublished_index(&entries, hard_state.commit, settings.replay_event_bytes);
         let (applied, conf_state) = (checkpoint.applied, checkpoint.conf_state.clone());
         let storage = EntryCache::new(applied, hard_state, conf_state, entries);
         let logger = slog::Logger::root(slog::Discard, slog::o!());
@@ -155,6 +160,7 @@ impl RaftNode {
             tick_ms: settings.tick_ms,
             next_expiry_ms: now_ms,
             log_bytes,
+            last_unpublished_index,
             checkpoint: CheckpointSchedule::default(),
             overload: OverloadTransfer::default(),
             member_info: None,
@@ -277,6 +283,11 @@ impl RaftNode {
     /// successful transfers since the process start.
     pub fn leader_transfers(&self) -> u64 {
         self.overload.leader_transfers
+    }
+
+    /// Calls [`StateMachine::pack_values`].
+    pub(crate) fn pack_values(&mut self) -> Option<std::time::Duration> {
+        self.state.pack_values()
     }
 
     /// Returns the applied state.
@@ -429,7 +440,8 @@ impl RaftNode {
     }
 
     fn maybe_checkpoint(&mut self) {
-        let min_log_bytes = self.settings.checkpoint_log_bytes.max(self.state.snapshot().data_bytes());
+        let data_bytes = self.state.snapshot().data_bytes();
+        let min_log_bytes = self.settings.checkpoint_log_bytes.max(replay::max_log_bytes(data_bytes));
         let due = self.log_bytes >= min_log_bytes.max(self.checkpoint.retry_at_bytes);
         let is_empty = self.state.applied().index == 0;
         if self.halted || is_empty || self.checkpoint.running || !(due || self.checkpoint.wanted) {

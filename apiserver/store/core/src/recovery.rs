@@ -1,17 +1,22 @@
 //! Recovery at startup: reads checkpoint and log, repairs what a crash can cause, and reports an error for any other
 //! damage.
 
+mod segment_file;
+
 use raft::eraftpb::{ConfState, Entry, HardState};
 use rand::RngCore;
 
 use crate::checkpoint::{self, CheckpointData, CheckpointError};
-use crate::crypt::{CryptError, EncryptionKeys, FileHeader, HEADER_LEN};
-use crate::disk::{Disk, DiskError, read_to_end};
+use crate::crypt::{CryptError, EncryptionKeys, FileHeader};
+use crate::disk::{Disk, DiskError};
+use crate::executor::{self, Executor, Sequential};
 use crate::manifest::{self, SegmentEntry};
 use crate::membership::{Member, Membership};
 use crate::state::LogPosition;
 use crate::wal::ClosedSegment;
 use crate::wal_segment::{self, SegmentError};
+
+use segment_file::SegmentFile;
 
 /// Log position of the first checkpoint. The log of every cluster starts after it, so a joining member always needs a
 /// snapshot first.
@@ -188,18 +193,19 @@ pub fn recover(
     member: u64,
     start: &Bootstrap,
     rng: &mut impl RngCore,
+    executor: &dyn Executor,
 ) -> Result<RecoveredState, RecoveryError> {
     let names = FileList::list(disk)?;
     for name in &names.partial {
         disk.remove(name)?;
     }
     if !names.checkpoints.is_empty() {
-        return recover_from(disk, keys, &names, Purpose::Start);
+        return recover_from(disk, keys, &names, Purpose::Start, executor);
     }
     match start {
         Bootstrap::NewCluster(member_info) if names.segments.is_empty() && !names.has_manifest => {
             bootstrap(disk, keys, member, member_info, rng)?;
-            recover_from(disk, keys, &FileList::list(disk)?, Purpose::Start)
+            recover_from(disk, keys, &FileList::list(disk)?, Purpose::Start, executor)
         }
         Bootstrap::NewCluster(_) => Err(RecoveryError::NoCheckpoint),
         Bootstrap::Join(_) => recover_uninitialized(disk, keys, &names),
@@ -208,7 +214,7 @@ pub fn recover(
 
 /// Reads the state for disaster recovery, without changing the disk. Accepts that the end of the log is lost.
 pub fn salvage(disk: &dyn Disk, keys: &EncryptionKeys) -> Result<RecoveredState, RecoveryError> {
-    recover_from(disk, keys, &FileList::list(disk)?, Purpose::Salvage)
+    recover_from(disk, keys, &FileList::list(disk)?, Purpose::Salvage, &Sequential)
 }
 
 fn bootstrap(
@@ -234,7 +240,7 @@ fn recover_uninitialized(
     names: &FileList,
 ) -> Result<RecoveredState, RecoveryError> {
     let mut notes = Vec::new();
-    let log = LogLoader::read(disk, keys, 0, names, Purpose::Start, &mut notes)?;
+    let log = LogLoader::read(disk, keys, 0, names, Purpose::Start, &Sequential, &mut notes)?;
     // A commit index is only known after the first checkpoint.
     if !log.entries.is_empty() || log.hard_state.commit > 0 {
         return Err(RecoveryError::NoCheckpoint);
@@ -257,12 +263,13 @@ fn recover_from(
     keys: &EncryptionKeys,
     names: &FileList,
     purpose: Purpose,
+    executor: &dyn Executor,
 ) -> Result<RecoveredState, RecoveryError> {
     let mut notes = Vec::new();
     let newest = names.checkpoints.first().copied().unwrap_or_default();
-    let (header, checkpoint) = load_newest(disk, keys, &names.checkpoints, &mut notes)?;
+    let (header, checkpoint) = load_newest(disk, keys, &names.checkpoints, executor, &mut notes)?;
     let index = checkpoint.applied.index;
-    let mut log = LogLoader::read(disk, keys, index, names, purpose, &mut notes)?;
+    let mut log = LogLoader::read(disk, keys, index, names, purpose, executor, &mut notes)?;
     let log_summary = LogSummary {
         span: log.entries.first().zip(log.entries.last()).map(|(first, last)| (first.index, last.index)),
         term_at_checkpoint: log.entries.iter().find(|entry| entry.index == index).map(|entry| entry.term),
@@ -320,12 +327,13 @@ fn load_newest(
     disk: &dyn Disk,
     keys: &EncryptionKeys,
     indexes: &[u64],
+    executor: &dyn Executor,
     notes: &mut Vec<String>,
 ) -> Result<(FileHeader, CheckpointData), RecoveryError> {
     let mut first_error = None;
     for index in indexes {
         let file = checkpoint::name(*index);
-        match checkpoint::read(&mut *disk.open(&file)?, keys) {
+        match checkpoint::read_with(&mut *disk.open(&file)?, keys, executor) {
             Ok(found) => return Ok(found),
             Err(CheckpointError::Disk(error)) => return Err(error.into()),
             Err(CheckpointError::Crypt(source)) if source != CryptError::Header => {
@@ -414,6 +422,7 @@ impl LogLoader {
         checkpoint: u64,
         names: &FileList,
         purpose: Purpose,
+        executor: &dyn Executor,
         notes: &mut Vec<String>,
     ) -> Result<Self, RecoveryError> {
         let mut log = Self { checkpoint, purpose, ..Self::default() };
@@ -421,8 +430,13 @@ impl LogLoader {
             log.manifest = read_manifest(disk, names, notes)?;
             log.check_manifest(disk, names)?;
         }
-        for (position, number) in names.segments.iter().enumerate() {
-            log.load(disk, keys, *number, position + 1 == names.segments.len(), notes)?;
+        let is_newest = |number: &u64| names.segments.last() == Some(number);
+        let files = executor::map(executor, names.segments.len(), names.segments.iter(), |number| {
+            let is_listed = log.manifest.iter().any(|listed| listed.number == *number);
+            segment_file::read(disk, keys, *number, is_newest(number) && !is_listed)
+        });
+        for (number, found) in names.segments.iter().zip(files) {
+            log.load(disk, *number, found?, is_newest(number), notes)?;
         }
         Ok(log)
     }
@@ -452,42 +466,25 @@ impl LogLoader {
         last.map_or(1, |last| last + 1)
     }
 
+    /// Adds the next segment; `None` for one that was never used.
     fn load(
         &mut self,
         disk: &dyn Disk,
-        keys: &EncryptionKeys,
         number: u64,
+        found: Option<SegmentFile>,
         newest: bool,
         notes: &mut Vec<String>,
     ) -> Result<(), RecoveryError> {
         let file = crate::wal::segment_name(number);
-        let data = read_to_end(&mut *disk.open(&file)?)?;
-        let len = data.len() as u64;
-        let header = match FileHeader::decode(&data, &wal_segment::MAGIC, wal_segment::VERSION) {
-            Ok(header) => header,
-            // The header is synced before the first record is written. A segment without a valid header and without
-            // data was never used.
-            Err(CryptError::Header)
-                if newest
-                    && self.manifest.iter().all(|listed| listed.number != number)
-                    && data.iter().skip(HEADER_LEN).all(|byte| *byte == 0) =>
-            {
-                notes.push(format!("{file}: removed incomplete segment"));
-                if self.purpose == Purpose::Start {
-                    disk.remove(&file)?;
-                    disk.sync_dir()?;
-                }
-                return Ok(());
+        let Some(SegmentFile { len, uses_retired_key, contents: scanned }) = found else {
+            notes.push(format!("{file}: removed incomplete segment"));
+            if self.purpose == Purpose::Start {
+                disk.remove(&file)?;
+                disk.sync_dir()?;
             }
-            Err(source) => return Err(RecoveryError::Crypt { file, source }),
+            return Ok(());
         };
-        let cipher =
-            keys.open(&header).map_err(|source| RecoveryError::Crypt { file: file.clone(), source })?;
-        self.uses_retired_key |= header.key_id != keys.active_id();
-        let scanned = match wal_segment::scan(data, &cipher) {
-            Ok(scanned) => scanned,
-            Err(source) => return Err(RecoveryError::Log { file, source }),
-        };
+        self.uses_retired_key |= uses_retired_key;
         self.join(disk, number, first_entry_index(&scanned))?;
         if scanned.torn && !newest {
             let source = SegmentError::Damaged {

@@ -11,6 +11,7 @@ use rand_chacha::ChaCha20Rng;
 use crate::checkpoint::{self, CheckpointData, CheckpointError, SnapshotReceiver};
 use crate::crypt::{self, EncryptionKey, EncryptionKeys};
 use crate::disk::{self, Disk, DiskError};
+use crate::executor::{Executor, Sequential};
 use crate::raft_node::{
     AppliedBatch, ConfChangeError, EXPIRE_BYTES, RaftAction, RaftEvent, RaftNode, RaftSettings, RequestError,
 };
@@ -149,9 +150,20 @@ impl Replica {
         settings: &ReplicaSettings,
         now_ms: i64,
     ) -> Result<(Self, Vec<String>), ReplicaOpenError> {
+        Self::open_with(disk, keys, settings, now_ms, &Sequential)
+    }
+
+    /// Opens a replica like [`Self::open`], and reads its files on the threads of `executor`.
+    pub fn open_with(
+        disk: Arc<dyn Disk>,
+        keys: EncryptionKeys,
+        settings: &ReplicaSettings,
+        now_ms: i64,
+        executor: &dyn Executor,
+    ) -> Result<(Self, Vec<String>), ReplicaOpenError> {
         let mut rng = ChaCha20Rng::from_seed(settings.seed);
         let member = settings.node.member;
-        let mut recovered = recovery::recover(&*disk, &keys, member, &settings.start, &mut rng)?;
+        let mut recovered = recovery::recover(&*disk, &keys, member, &settings.start, &mut rng, executor)?;
         let notes = std::mem::take(&mut recovered.notes);
         let mut wal = Wal::new(
             disk.clone(),
@@ -314,6 +326,11 @@ impl Replica {
     /// Returns the applied state.
     pub fn snapshot(&self) -> &Snapshot {
         self.node.state().snapshot()
+    }
+
+    /// Packs some values of the applied state: see [`pack_values`](crate::state::StateMachine::pack_values).
+    pub fn pack_values(&mut self) -> Option<std::time::Duration> {
+        self.node.pack_values()
     }
 
     fn run_actions(&mut self) -> Result<(), ReplicaFailure> {

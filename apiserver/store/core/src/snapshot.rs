@@ -1,13 +1,13 @@
 //! Immutable snapshot of all live keys at one revision. Cheap to clone.
 
 use std::ops::Bound;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use imbl::OrdMap;
 
-use crate::event::{KvChange, KvEvent, PreviousMeta};
+use crate::event::PreviousMeta;
 use crate::hash;
+use crate::stored_value::StoredValue;
 
 /// Revision of an empty store. The first write gets the next one, so 0 can mean "any".
 pub const INITIAL_REVISION: u64 = 1;
@@ -18,8 +18,7 @@ const NO_REVISION_OFFSET: u32 = u32::MAX;
 /// Live value of a key, with its metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyValue {
-    /// Value, with its revision inserted.
-    pub value: Bytes,
+    stored: StoredValue,
     /// Revision at which the key was created.
     pub create_revision: u64,
     /// Revision of the last write.
@@ -49,7 +48,7 @@ impl KeyValue {
         revision_offset: Option<u32>,
     ) -> Self {
         Self {
-            value,
+            stored: value.into(),
             create_revision,
             mod_revision,
             expires_at_ms: expires_at_ms.unwrap_or(NO_EXPIRY),
@@ -57,12 +56,36 @@ impl KeyValue {
         }
     }
 
+    /// Returns the value, with its revision inserted. This can be a copy: see [`StoredValue`].
+    pub fn value(&self) -> Bytes {
+        self.stored.bytes()
+    }
+
+    /// Returns the length of the value in bytes.
+    pub fn value_len(&self) -> usize {
+        self.stored.len()
+    }
+
+    /// Returns the value without unpacking it.
+    pub fn stored(&self) -> &StoredValue {
+        &self.stored
+    }
+
+    /// Returns this entry with another form of the same value.
+    pub(crate) fn with_stored(self, stored: StoredValue) -> Self {
+        Self { stored, ..self }
+    }
+
+    fn unpacked(self) -> Self {
+        if self.stored.is_packed() { Self { stored: self.value().into(), ..self } } else { self }
+    }
+
     /// Returns when the key expires, in milliseconds since the Unix epoch.
     pub fn expires_at_ms(&self) -> Option<i64> {
         (self.expires_at_ms != NO_EXPIRY).then_some(self.expires_at_ms)
     }
 
-    /// Returns the offset of the decimal revision in `value`.
+    /// Returns the offset of the decimal revision in the value.
     pub fn revision_offset(&self) -> Option<u32> {
         (self.revision_offset != NO_REVISION_OFFSET).then_some(self.revision_offset)
     }
@@ -76,9 +99,9 @@ impl KeyValue {
         }
     }
 
-    fn from_previous(value: Bytes, previous_meta: PreviousMeta) -> Self {
+    pub(crate) fn from_previous(value: Bytes, previous_meta: PreviousMeta) -> Self {
         Self {
-            value,
+            stored: value.into(),
             create_revision: previous_meta.create_revision,
             mod_revision: previous_meta.revision,
             expires_at_ms: previous_meta.expires_at_ms,
@@ -188,13 +211,6 @@ impl Snapshot {
         self.prefix(prefix).count()
     }
 
-    /// Returns the snapshot before `events`, which are the last events that led to this one, oldest first.
-    pub fn rewind(&self, events: &[Arc<KvEvent>]) -> Self {
-        let mut snapshot = self.clone();
-        events.iter().rev().for_each(|event| snapshot.undo(event));
-        snapshot
-    }
-
     /// Returns the key and entry of this snapshot if they are equal to the given ones, so that both snapshots share
     /// the memory.
     pub(crate) fn shared(&self, key: Bytes, entry: KeyValue) -> (Bytes, KeyValue) {
@@ -204,39 +220,26 @@ impl Snapshot {
         }
     }
 
-    /// Stores an entry and updates hash and size. Returns the replaced entry.
+    /// Stores an entry and updates hash and size. Returns the replaced entry, unpacked.
     pub(crate) fn put(&mut self, key: Bytes, entry: KeyValue) -> Option<KeyValue> {
-        self.hash = self.hash.wrapping_add(hash::entry(&key, entry.mod_revision, &entry.value));
-        self.data_bytes += (key.len() + entry.value.len()) as u64;
-        let old = self.objects.insert(key.clone(), entry)?;
+        self.hash = self.hash.wrapping_add(hash::entry(&key, entry.mod_revision, &entry.value()));
+        self.data_bytes += (key.len() + entry.value_len()) as u64;
+        let old = self.objects.insert(key.clone(), entry)?.unpacked();
         self.subtract(&key, &old);
         Some(old)
     }
 
-    /// Removes an entry and updates hash and size. Returns the removed entry.
+    /// Removes an entry and updates hash and size. Returns the removed entry, unpacked.
     pub(crate) fn remove(&mut self, key: &[u8]) -> Option<(Bytes, KeyValue)> {
         let (key, old) = self.objects.remove_with_key(key)?;
+        let old = old.unpacked();
         self.subtract(&key, &old);
         Some((key, old))
     }
 
     fn subtract(&mut self, key: &[u8], old: &KeyValue) {
-        self.hash = self.hash.wrapping_sub(hash::entry(key, old.mod_revision, &old.value));
-        self.data_bytes -= (key.len() + old.value.len()) as u64;
-    }
-
-    /// Undoes one event. Events must be undone newest first.
-    fn undo(&mut self, event: &KvEvent) {
-        match (&event.change, event.previous_meta) {
-            (KvChange::Put { previous: Some(previous), .. }, Some(previous_meta))
-            | (KvChange::Delete { previous, .. }, Some(previous_meta)) => {
-                self.put(event.key.clone(), KeyValue::from_previous(previous.clone(), previous_meta));
-            }
-            _ => {
-                self.remove(&event.key);
-            }
-        }
-        self.revision = event.revision - 1;
+        self.hash = self.hash.wrapping_sub(hash::entry(key, old.mod_revision, &old.value()));
+        self.data_bytes -= (key.len() + old.value_len()) as u64;
     }
 }
 

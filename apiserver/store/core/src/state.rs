@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -9,6 +10,7 @@ use crate::command::{Command, ProposalId, RaftRequest};
 use crate::corruption_check::CorruptionChecker;
 use crate::event::{KvChange, KvEvent};
 use crate::membership::Membership;
+use crate::packing::Sweeper;
 use crate::snapshot::{KeyValue, Snapshot};
 use crate::txn::{Compare, Condition, Op, Txn, TxnOutcome, Value};
 
@@ -21,6 +23,8 @@ pub struct StateMachine {
     pub(crate) members: Membership,
     pub(crate) corruption_checker: CorruptionChecker,
     expiries: BTreeSet<(i64, Bytes)>,
+    /// Not replicated: packing changes only how this member holds its values.
+    sweeper: Sweeper,
 }
 
 /// Position in the Raft log.
@@ -100,7 +104,19 @@ impl StateMachine {
         let expiring =
             live.objects.iter().filter_map(|(key, entry)| Some((entry.expires_at_ms()?, key.clone())));
         let expiries = expiring.collect();
-        Self { live, applied, sessions, members, corruption_checker: CorruptionChecker::default(), expiries }
+        let (corruption_checker, sweeper) = (CorruptionChecker::default(), Sweeper::after_loading(&live));
+        Self { live, applied, sessions, members, corruption_checker, expiries, sweeper }
+    }
+
+    /// Packs some of the values that have not changed for a moment, to save memory. Returns the time until the next
+    /// call, or `None` if there is nothing to do until more is written.
+    pub fn pack_values(&mut self) -> Option<Duration> {
+        self.sweeper.step(&mut self.live)
+    }
+
+    /// Packs all values at once if many were written. This takes long, so it is only for the replay of the log.
+    pub(crate) fn pack_replayed_values(&mut self) {
+        self.sweeper.catch_up(&mut self.live);
     }
 
     /// Returns the live keys. Cheap.
@@ -257,7 +273,7 @@ impl StateMachine {
             self.expiries.insert((at, key.clone()));
         }
         let previous_meta = old.as_ref().map(KeyValue::previous_meta);
-        let change = KvChange::Put { value: bytes, previous: old.map(|old| old.value) };
+        let change = KvChange::Put { value: bytes, previous: old.map(|old| old.value()) };
         KvEvent { revision, key, change, previous_meta }
     }
 
@@ -269,7 +285,8 @@ impl StateMachine {
             self.expiries.remove(&(at, key.clone()));
         }
         let previous_meta = Some(old.previous_meta());
-        let change = KvChange::Delete { final_value: replace_revision(&old, revision), previous: old.value };
+        let change =
+            KvChange::Delete { final_value: replace_revision(&old, revision), previous: old.value() };
         Some(KvEvent { revision, key, change, previous_meta })
     }
 }
@@ -287,9 +304,10 @@ fn write_revision(value: &Value, revision: u64) -> (Bytes, Option<u32>) {
 /// Returns the stored value with another revision.
 fn replace_revision(entry: &KeyValue, revision: u64) -> Bytes {
     let Some(at) = entry.revision_offset() else {
-        return entry.value.clone();
+        return entry.value();
     };
-    let (head, rest) = entry.value.split_at(at as usize);
+    let value = entry.value();
+    let (head, rest) = value.split_at(at as usize);
     join(head, revision, &rest[digits(entry.mod_revision)..])
 }
 

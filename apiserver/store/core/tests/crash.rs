@@ -9,6 +9,7 @@ use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha20Rng;
 use store_core::crypt::{EncryptionKey, EncryptionKeys};
 use store_core::disk::{Disk, DiskFaults, SimDisk};
+use store_core::executor::Sequential;
 use store_core::membership::Member;
 use store_core::raft_node::{RaftEvent, RaftSettings};
 use store_core::recovery::{self, Bootstrap};
@@ -85,7 +86,7 @@ fn check(replica: &Replica, acknowledged: &BTreeMap<String, u64>, context: &str)
     let snapshot = replica.snapshot();
     for (key, write) in acknowledged {
         let found = snapshot.get(key.as_bytes()).unwrap_or_else(|| panic!("{context}: {key} is lost"));
-        let text = String::from_utf8(found.value.to_vec()).unwrap();
+        let text = String::from_utf8(found.value().to_vec()).unwrap();
         let number: u64 = text.split(':').next().unwrap().parse().unwrap();
         assert_eq!(text, value(number), "{context}: {key}");
         assert!(number >= *write, "{context}: {key} has write {number}, but {write} was acknowledged");
@@ -93,7 +94,7 @@ fn check(replica: &Replica, acknowledged: &BTreeMap<String, u64>, context: &str)
     assert_eq!((snapshot.revision() - 1) % 3, 0, "{context}: half a batch");
     let sum = snapshot
         .prefix(b"")
-        .map(|(key, entry)| store_core::hash::entry(key, entry.mod_revision, &entry.value));
+        .map(|(key, entry)| store_core::hash::entry(key, entry.mod_revision, &entry.value()));
     assert_eq!(sum.fold(0, u64::wrapping_add), snapshot.hash(), "{context}: state hash");
 }
 
@@ -180,7 +181,7 @@ fn full_disk_rejects_writes_but_allows_reads() {
     assert!(rejected > 0);
     replica.handle(RaftEvent::Tick, 1_000_000).unwrap();
     assert!(replica.snapshot().get(b"due").is_some(), "expired keys cannot be deleted on a full disk");
-    assert_eq!(&replica.snapshot().get(b"a").unwrap().value[..], b"1");
+    assert_eq!(&replica.snapshot().get(b"a").unwrap().value()[..], b"1");
     disk.set_faults(DiskFaults::default());
     replica.commit(vec![(99, Txn::put("b", "2"))], 0).unwrap();
     replica.handle(RaftEvent::Tick, 2_000_000).unwrap();
@@ -342,7 +343,8 @@ fn lost_end_of_log_is_detected_and_can_be_accepted() {
         for left in [None, Some(0), Some(64), Some(4096), Some(60_000), Some(len - 1)] {
             let disk = disk_with_two_segments();
             if restarts > 0 {
-                recovery::recover(&disk, &keys(1), 1, &settings(2).start, &mut rand::rng()).unwrap();
+                recovery::recover(&disk, &keys(1), 1, &settings(2).start, &mut rand::rng(), &Sequential)
+                    .unwrap();
                 open(&disk, 2).unwrap();
             }
             let used = disk.content(&newest).unwrap().len() as u64;
@@ -379,7 +381,7 @@ fn data_of_releases_without_manifest_can_be_opened() {
     let replica = open(&disk, 4).unwrap();
     assert_ne!(replica.snapshot().hash(), hash);
     for (key, write) in acknowledged {
-        assert_eq!(replica.snapshot().get(key.as_bytes()).unwrap().value, value(write));
+        assert_eq!(replica.snapshot().get(key.as_bytes()).unwrap().value(), value(write));
     }
 }
 
@@ -391,4 +393,24 @@ fn empty_store_with_manifest_is_not_a_new_cluster() {
     }
     let error = open(&disk, 2).err().expect("refused").to_string();
     assert!(error.contains("no checkpoint"), "{error}");
+}
+
+#[test]
+fn restart_publishes_only_the_events_at_the_end_of_the_log() {
+    let disk = SimDisk::new();
+    let mut settings = settings(1);
+    (settings.node.checkpoint_log_bytes, settings.node.replay_event_bytes) = (u64::MAX, 2000);
+    let open = || Replica::open(Arc::new(disk.clone()), keys(1), &settings, 0).unwrap().0;
+    let mut acknowledged = BTreeMap::new();
+    write_values(&mut open(), &mut acknowledged, 0).unwrap();
+    let mut replica = open();
+    check(&replica, &acknowledged, "after the restart");
+    let mut revisions = Vec::new();
+    for output in replica.take_outputs() {
+        if let ReplicaOutput::Publish(batch) = output {
+            revisions.extend(batch.events.iter().map(|event| event.revision));
+        }
+    }
+    assert!((9..WRITES as usize / 3).contains(&revisions.len()), "{revisions:?}");
+    assert!(revisions.iter().copied().eq(revisions[0]..=WRITES + 1), "{revisions:?}");
 }

@@ -62,7 +62,7 @@ impl Model {
         let found: Vec<_> = snapshot
             .prefix(b"")
             .map(|(key, entry)| {
-                (key.to_vec(), (entry.value.to_vec(), entry.create_revision, entry.mod_revision))
+                (key.to_vec(), (entry.value().to_vec(), entry.create_revision, entry.mod_revision))
             })
             .collect();
         let expected: Vec<_> = self.live.clone().into_iter().collect();
@@ -111,7 +111,7 @@ proptest! {
         }
         for model in models {
             let models = history.between(model.revision, state.snapshot().revision()).unwrap();
-            model.check(&state.snapshot().rewind(&models.events(state.snapshot())));
+            model.check(&models.rewind(state.snapshot()));
         }
     }
 

@@ -26,6 +26,7 @@ use crate::peer_addresses::PeerAddresses;
 use crate::peer_client::{PeerClients, StoreRuntimes};
 use crate::peer_service::PeerService;
 use crate::real_disk::{DirLock, RealDisk};
+use crate::recovery_threads::RecoveryThreads;
 use crate::shared_state::SharedState;
 use crate::store_request::StoreRequest;
 use crate::{FatalError, OpenError, Options};
@@ -49,7 +50,8 @@ pub(crate) fn start(options: Options) -> Result<StoreHandles, OpenError> {
     let disk: Arc<dyn Disk> = Arc::new(disk);
     let disk = options.disk_layer.as_ref().map_or(disk.clone(), |layer| layer(disk));
     let now = now_ms();
-    let opened = Replica::open(disk, options.keys(), &replica_settings(&options, now), now);
+    let settings = replica_settings(&options, now);
+    let opened = Replica::open_with(disk, options.keys(), &settings, now, &RecoveryThreads::for_host());
     let (mut replica, notes) = opened.map_err(|error| open_error(&options, error))?;
     for note in notes {
         tracing::warn!(dir = %options.dir.display(), "{note}");
@@ -93,6 +95,7 @@ pub(crate) fn start(options: Options) -> Result<StoreHandles, OpenError> {
         completions: CompletionSender::new(client_runtime.as_ref()),
         next_request_id: 1,
         jobs: Vec::new(),
+        pack_at: None,
     };
     spawn(driver, outputs, waiting, lock, runtime, options.on_fatal)?;
     Ok(StoreHandles { shared_state, requests, leadership: leaderships, service, addresses })

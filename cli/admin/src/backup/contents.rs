@@ -27,7 +27,7 @@ impl BackupContents {
     pub fn images(&self) -> Result<Vec<Selected>> {
         let mut images = Vec::new();
         for (key, stored) in self.state.snapshot.prefix(b"/orlop.dev/images/") {
-            let image = serde_json::from_slice(&stored.value)
+            let image = serde_json::from_slice(&stored.value())
                 .and_then(|object| image::select(&StoredObject { resource: "images".to_owned(), object }));
             images.extend(image.with_context(|| format!("cannot read {}", String::from_utf8_lossy(key)))?);
         }

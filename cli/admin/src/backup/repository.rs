@@ -142,7 +142,7 @@ fn objects_for(contents: &BackupContents, name: &str) -> anyhow::Result<Vec<Stor
             ["", group, resource, namespace, _] if namespace == name && group != "claims" => resource,
             _ => continue,
         };
-        let object = serde_json::from_slice(&stored.value).with_context(|| format!("cannot read {key}"))?;
+        let object = serde_json::from_slice(&stored.value()).with_context(|| format!("cannot read {key}"))?;
         objects.push(StoredObject { resource: resource.to_owned(), object });
     }
     Ok(objects)

@@ -27,7 +27,7 @@ fn range(snapshot: &Snapshot, request: &RangeRequest) -> RangeResponse {
         create_revision: entry.create_revision.cast_signed(),
         mod_revision: entry.mod_revision.cast_signed(),
         version: 1,
-        value: entry.value.clone(),
+        value: entry.value(),
     };
     let kvs: Vec<_> = if request.range_end.is_empty() {
         snapshot.get(&request.key).map(|entry| found(&request.key, entry)).into_iter().collect()

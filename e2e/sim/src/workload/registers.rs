@@ -109,7 +109,7 @@ async fn read(
                 return None;
             }
             let view = server.view()?;
-            let found = view.snapshot.get(key.as_bytes()).map(|entry| entry.value.clone());
+            let found = view.snapshot.get(key.as_bytes()).map(|entry| entry.value());
             Some((view.snapshot.revision(), found))
         })
     };

@@ -58,7 +58,7 @@ fn read(view: &View<'_>, states: [&Snapshot; 2], id: &ObjectId) -> Option<[Optio
     let may = |verb, name| view.may(&Permission::new(verb, &id.group, plural, &id.namespace), name);
     let key = storage_keys::object(&id.group, plural, &id.namespace, &id.name);
     (may("list", "") || may("get", &id.name))
-        .then(|| states.map(|state| serde_json::from_slice(&state.get(&key)?.value).ok()))
+        .then(|| states.map(|state| serde_json::from_slice(&state.get(&key)?.value()).ok()))
 }
 
 fn object_change(

@@ -112,7 +112,7 @@ fn lasting_claims(cluster: &Cluster<'_>) -> BTreeMap<String, PersistentVolumeCla
     let claims =
         cluster.api.state().snapshot.prefix(storage_keys::prefix("", "persistentvolumeclaims").as_bytes());
     let claims =
-        claims.filter_map(|(_, entry)| api_typed::json::decode::<PersistentVolumeClaim>(&entry.value).ok());
+        claims.filter_map(|(_, entry)| api_typed::json::decode::<PersistentVolumeClaim>(&entry.value()).ok());
     claims
         .filter(|claim| !claim.is_terminating() && claim.controller().is_none_or(|owner| owner.kind != "Pod"))
         .filter(|claim| claim.status.as_ref().is_some_and(|it| it.phase.as_deref() == Some("Bound")))
@@ -123,7 +123,7 @@ fn lasting_claims(cluster: &Cluster<'_>) -> BTreeMap<String, PersistentVolumeCla
 /// Returns the reclaim policy of a claim's volume; `None` if there is no volume.
 fn reclaim_policy(cluster: &Cluster<'_>, claim: &PersistentVolumeClaim) -> Option<String> {
     let json = cluster.api.stored("", "persistentvolumes", "", storage::volume_name(claim)?)?;
-    api_typed::json::decode::<PersistentVolume>(json).ok()?.spec?.persistent_volume_reclaim_policy
+    api_typed::json::decode::<PersistentVolume>(&json).ok()?.spec?.persistent_volume_reclaim_policy
 }
 
 /// Returns the object that users manage a pod with.

@@ -122,5 +122,5 @@ fn stranded_volumes(cluster: &Cluster<'_>, name: &str) -> Vec<ObjectId> {
     };
     let volumes =
         cluster.api.state().snapshot.prefix(storage_keys::prefix("", "persistentvolumes").as_bytes());
-    volumes.filter_map(|(_, entry)| stranded_claim(&entry.value)).collect()
+    volumes.filter_map(|(_, entry)| stranded_claim(&entry.value())).collect()
 }

@@ -148,9 +148,9 @@ impl<'a> ApiServer<'a> {
     }
 
     /// Returns the stored JSON of an object.
-    pub fn stored(&self, group: &str, plural: &str, namespace: &str, name: &str) -> Option<&Bytes> {
+    pub fn stored(&self, group: &str, plural: &str, namespace: &str, name: &str) -> Option<Bytes> {
         let key = apiserver_core::storage_keys::object(group, plural, namespace, name);
-        self.store.snapshot().get(&key).map(|entry| &entry.value)
+        self.store.snapshot().get(&key).map(|entry| entry.value())
     }
 
     /// Advances both clocks.

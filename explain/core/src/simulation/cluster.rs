@@ -306,7 +306,7 @@ impl<'a> Cluster<'a> {
                 for (key, entry) in snapshot.prefix(prefix.as_bytes()) {
                     let known = decoded.get(key).cloned();
                     if let Some(object) =
-                        self.informers.apply(cache, key, &entry.value, ChangeKind::Created, known)
+                        self.informers.apply(cache, key, || entry.value(), ChangeKind::Created, known)
                     {
                         decoded.insert(key.clone(), Arc::clone(&object));
                         objects.push(object);
@@ -350,7 +350,7 @@ impl<'a> Cluster<'a> {
             };
             let mut object = None;
             self.manager.update(self.api.now.wall, |cache| {
-                object = self.informers.apply(cache, &event.key, value, kind, None);
+                object = self.informers.apply(cache, &event.key, || value, kind, None);
             });
             if let Some(object) = &object {
                 self.nodes.observe(object, kind == ChangeKind::Deleted, self.api.now.moment);

@@ -140,12 +140,13 @@ impl Informers {
     }
 
     /// Passes a change to the controllers. Returns the object if it is decoded. As in production, an object that does
-    /// not fit its type is skipped. `known` is the result of an earlier call with the same value.
-    pub fn apply(
+    /// not fit its type is skipped. `known` is the result of an earlier call with the same value; with it,
+    /// `value` is not called.
+    pub fn apply<V: AsRef<[u8]>>(
         &self,
         cache: &mut CacheUpdate<'_>,
         key: &[u8],
-        value: &[u8],
+        value: impl FnOnce() -> V,
         kind: ChangeKind,
         known: Option<Decoded>,
     ) -> Option<Decoded> {
@@ -153,12 +154,17 @@ impl Informers {
         let (end, _) = key.match_indices('/').nth(2)?;
         let prefix = key.get(..=end)?;
         if let Some(informer) = self.typed.get(prefix) {
-            let json = || std::str::from_utf8(value).ok().map(transform::without_managed_fields);
-            let object = known.or_else(|| (informer.decode)(&json()?))?;
+            let object = known.or_else(|| {
+                let value = value();
+                let json = transform::without_managed_fields(std::str::from_utf8(value.as_ref()).ok()?);
+                (informer.decode)(&json)
+            })?;
             (informer.apply)(cache, Arc::clone(&object), kind == ChangeKind::Deleted);
             return Some(object);
         }
         let resource = self.metadata.get(prefix)?;
+        let unpacked = value();
+        let value: &[u8] = unpacked.as_ref();
         let metadata = std::str::from_utf8(value.get(json_scan::locate(value, &["metadata"])?)?).ok()?;
         let object = Arc::new(CompactMeta::from_json(&format!("{{\"metadata\":{metadata}}}")).ok()?);
         let change = match kind {

@@ -4,8 +4,8 @@ use std::any::{Any, TypeId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use parking_lot::Mutex;
+use store_core::StoredValue;
 
 use super::Decoded;
 
@@ -24,7 +24,7 @@ pub struct ObjectCache(Mutex<Entries>);
 
 #[derive(Default)]
 struct Entries {
-    objects: BTreeMap<Identity, Entry<(Bytes, Decoded)>>,
+    objects: BTreeMap<Identity, Entry<(StoredValue, Decoded)>>,
     /// Size of the JSON of `objects`.
     bytes: usize,
     /// Values that are made from many objects, and that their user updates.
@@ -37,8 +37,8 @@ struct Entry<T> {
     is_used: bool,
 }
 
-pub(super) fn identity<T: Any>(json: &Bytes) -> Identity {
-    (json.as_ptr().addr(), json.len(), TypeId::of::<T>())
+pub(super) fn identity<T: Any>(json: &StoredValue) -> Identity {
+    (json.address(), json.len(), TypeId::of::<T>())
 }
 
 // === impl ObjectCache ===
@@ -56,7 +56,7 @@ impl ObjectCache {
     /// Returns the result of `decode`, which must depend only on `json` and on its type.
     pub(super) fn get_or_decode<T: Any + Send + Sync, E>(
         &self,
-        json: &Bytes,
+        json: &StoredValue,
         decode: impl FnOnce() -> Result<T, E>,
     ) -> Result<Arc<T>, E> {
         let id = identity::<T>(json);
@@ -88,7 +88,7 @@ impl ObjectCache {
         Some(Arc::clone(&entry.value.1))
     }
 
-    fn insert(&self, id: Identity, json: &Bytes, object: Decoded) {
+    fn insert(&self, id: Identity, json: &StoredValue, object: Decoded) {
         let mut entries = self.0.lock();
         if entries.bytes + json.len() <= MAX_BYTES {
             entries.bytes += json.len();
@@ -101,13 +101,17 @@ impl ObjectCache {
 mod tests {
     use super::*;
 
-    fn decode(cache: &ObjectCache, json: &Bytes, result: u8) -> u8 {
+    fn value(json: impl Into<bytes::Bytes>) -> StoredValue {
+        StoredValue::from(json.into())
+    }
+
+    fn decode(cache: &ObjectCache, json: &StoredValue, result: u8) -> u8 {
         *cache.get_or_decode(json, || Ok::<_, ()>(result)).unwrap()
     }
 
     #[test]
     fn entries_stay_while_they_are_used() {
-        let (cache, used, unused) = (ObjectCache::default(), Bytes::from("a"), Bytes::from("b"));
+        let (cache, used, unused) = (ObjectCache::default(), value("a"), value("b"));
         assert_eq!([decode(&cache, &used, 1), decode(&cache, &unused, 2)], [1, 2]);
         for _ in 0..2 {
             assert!(cache.evict_unused());
@@ -120,8 +124,8 @@ mod tests {
 
     #[test]
     fn size_is_bounded() {
-        let (cache, small) = (ObjectCache::default(), Bytes::from("a"));
-        decode(&cache, &vec![0; MAX_BYTES].into(), 1);
+        let (cache, small) = (ObjectCache::default(), value("a"));
+        decode(&cache, &value(vec![0; MAX_BYTES]), 1);
         assert_eq!([decode(&cache, &small, 2), decode(&cache, &small, 3)], [2, 3]);
     }
 }

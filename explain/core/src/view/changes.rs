@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use api_typed::object::{ObjectKey, TypedObject};
 use bytes::Bytes;
+use store_core::StoredValue;
 
 use super::{Stored, Unreadable, View, decode_value, split_key};
 
 /// Keys and values of the last list of a kind, ordered by their keys.
 #[derive(Default)]
-pub(crate) struct Listed(Vec<(Bytes, Bytes)>);
+pub(crate) struct Listed(Vec<(Bytes, StoredValue)>);
 
 /// Object that was created, updated or deleted.
 pub(crate) struct Change<K> {
@@ -57,13 +58,14 @@ impl View<'_> {
         let stored = self.stored_list(&K::group(&()), &K::plural(&()), "")?;
         // The work must not depend on the questions of others.
         api::work::charge(stored.iter().map(|(_, json)| json.len()).sum());
-        let is_same = |one: &Bytes, other: &Bytes| std::ptr::eq::<[u8]>(one.as_ref(), other.as_ref());
         let mut known = listed.0.iter().map(|(key, json)| (key, json)).peekable();
-        let mut changed = Vec::new();
+        // A value that was packed meanwhile is no change, but its plain copy must not be kept.
+        let (mut changed, mut is_outdated) = (Vec::new(), false);
         for &(key, json) in &stored {
-            if known.next_if(|(_, other)| is_same(other, json)).is_some() {
+            if known.next_if(|(_, other)| other.address() == json.address()).is_some() {
                 continue;
             }
+            is_outdated = true;
             while let Some(deleted) = known.next_if(|(other, _)| *other < key) {
                 changed.push((Some(deleted), None));
             }
@@ -73,7 +75,7 @@ impl View<'_> {
             }
         }
         changed.extend(known.map(|deleted| (Some(deleted), None)));
-        if !changed.is_empty() {
+        if is_outdated || !changed.is_empty() {
             changed.into_iter().try_for_each(handle)?;
             listed.0 = stored.into_iter().map(|(key, json)| (key.clone(), json.clone())).collect();
         }

@@ -10,6 +10,7 @@ use api_typed::object::TypedObject;
 use apiserver_core::json_scan;
 use bytes::Bytes;
 use memchr::memmem;
+use store_core::StoredValue;
 
 use super::{Stored, Unreadable, View, split_key};
 
@@ -19,7 +20,7 @@ const MAX_SEARCHES: usize = 4;
 const WORK_PER_MATCH: usize = 16;
 
 /// Keys and values of stored objects, ordered by their keys.
-type Objects = Vec<(Bytes, Bytes)>;
+type Objects = Vec<(Bytes, StoredValue)>;
 /// Keys of objects with equal labels, ordered by their first keys.
 type ByLabels = Vec<(BTreeMap<String, String>, Vec<Bytes>)>;
 
@@ -85,7 +86,7 @@ impl View<'_> {
         // Stored objects have no white space, and labels have no characters that JSON escapes.
         let member = format!("\"{key}\":\"{value}\"");
         let finder = memmem::Finder::new(&member);
-        self.list_where(namespace, &|json| finder.find(json).is_some())
+        self.list_where(namespace, &|json| finder.find(&json.bytes()).is_some())
     }
 
     /// Returns the objects for which `reference` returns `uid`. A resource must always be given the same function.
@@ -93,7 +94,7 @@ impl View<'_> {
         &self,
         namespace: &str,
         uid: &str,
-        reference: &dyn Fn(&Bytes) -> Option<String>,
+        reference: &dyn Fn(&StoredValue) -> Option<String>,
     ) -> Result<Vec<Arc<K>>, Unreadable> {
         let (group, plural) = (K::group(&()), K::plural(&()));
         let mut indexes = self.indexes.references.borrow_mut();
@@ -102,7 +103,7 @@ impl View<'_> {
             index.searches += 1;
             let finder = memmem::Finder::new(uid);
             return self.list_where(namespace, &|json| {
-                finder.find(json).is_some() && reference(json).as_deref() == Some(uid)
+                finder.find(&json.bytes()).is_some() && reference(json).as_deref() == Some(uid)
             });
         }
         if index.by_uid.is_none() {
@@ -123,7 +124,7 @@ impl View<'_> {
         &self,
         keys: impl Iterator<Item = &'k Bytes>,
     ) -> Result<Vec<Arc<K>>, Unreadable> {
-        keys.filter_map(|key| Some(self.decode((key, &self.state.snapshot.get(key)?.value)))).collect()
+        keys.filter_map(|key| Some(self.decode((key, self.state.snapshot.get(key)?.stored())))).collect()
     }
 
     /// Returns the index of a namespace.
@@ -142,17 +143,14 @@ impl View<'_> {
 
 fn group_by_labels(stored: Vec<Stored<'_>>) -> ByLabels {
     let mut index = ByLabels::new();
-    let mut positions: BTreeMap<&[u8], usize> = BTreeMap::new();
-    let mut previous = None;
+    let mut positions: BTreeMap<Vec<u8>, usize> = BTreeMap::new();
     for (key, json) in stored {
+        let json = &json.bytes();
         let text = json_scan::locate(json, &["metadata", "labels"]).and_then(|range| json.get(range));
-        // Replicas are neighbours.
-        let position = match previous {
-            Some((other, position)) if other == text => position,
-            _ => *positions.entry(text.unwrap_or_default()).or_insert(index.len()),
-        };
-        previous = Some((text, position));
+        let text = text.unwrap_or_default();
+        let position = positions.get(text).copied().unwrap_or(index.len());
         if position == index.len() {
+            positions.insert(text.to_vec(), position);
             let labels = json_scan::strings(json, &["metadata", "labels"]).into_iter();
             index.push((
                 labels.map(|(key, value)| (key.into_owned(), value.into_owned())).collect(),

@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use api_typed::object::{Object, TypedObject};
 use apiserver_core::json_scan;
-use bytes::Bytes;
 use k8s_openapi::api::core::v1::{Event, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use scheduler_core::PodInfo;
 use serde_json::Value;
+use store_core::StoredValue;
 
 use super::{Permission, Unreadable, View, Visible, split_key};
 use crate::near_match;
@@ -57,7 +57,7 @@ impl View<'_> {
     pub fn events(&self, object: &dyn Object) -> Result<Vec<Arc<Event>>, Unreadable> {
         let namespace = if object.namespace().is_empty() { "default" } else { object.namespace() };
         let mut events = self.referring_to::<Event>(namespace, object.uid(), &|json| {
-            json_scan::text(json, &["involvedObject", "uid"]).map(Cow::into_owned)
+            json_scan::text(&json.bytes(), &["involvedObject", "uid"]).map(Cow::into_owned)
         })?;
         events.sort_by_key(|event| {
             let series = event.series.as_ref().and_then(|series| series.last_observed_time.as_ref());
@@ -84,7 +84,7 @@ impl View<'_> {
         let mut incomplete = self.require(list(""), "").err();
         let mut items = Vec::new();
         for key in self.state.derived.pods_of(node).filter(|key| self.may(&list(split_key(key).0), "")) {
-            match self.state.snapshot.get(key).map(|entry| self.decode((key, &entry.value))) {
+            match self.state.snapshot.get(key).map(|entry| self.decode((key, entry.stored()))) {
                 Some(Ok(pod)) => items.push(pod),
                 Some(Err(error)) => incomplete = Some(error),
                 None => {}
@@ -111,7 +111,8 @@ impl View<'_> {
             else {
                 break;
             };
-            if json_scan::text(json, &["metadata", "uid"]).as_deref() != Some(reference.uid.as_str()) {
+            if json_scan::text(&json.bytes(), &["metadata", "uid"]).as_deref() != Some(reference.uid.as_str())
+            {
                 break;
             }
             owner.clone_from(&self.lifecycle(json).controller);
@@ -158,8 +159,9 @@ impl View<'_> {
         ids
     }
 
-    fn lifecycle(&self, json: &Bytes) -> Arc<Lifecycle> {
+    fn lifecycle(&self, json: &StoredValue) -> Arc<Lifecycle> {
         let Ok(lifecycle) = self.cache.get_or_decode(json, || {
+            let json = &json.bytes();
             let is_terminating = json_scan::text(json, &["metadata", "deletionTimestamp"]).is_some();
             Ok::<_, Infallible>(Lifecycle { controller: controller_reference(json), is_terminating })
         });

@@ -98,7 +98,7 @@ impl<'a> DryRun<'a> {
     }
 
     fn live(&self, entry: &Entry<'_>, name: &str) -> Option<Value> {
-        object::parse(&self.store.snapshot().get(&entry.key(self.call, name))?.value)
+        object::parse(&self.store.snapshot().get(&entry.key(self.call, name))?.value())
     }
 
     /// Returns the number of the next revision; for a Job, the first one whose name is free. The Jobs of a deleted App

@@ -184,7 +184,7 @@ pub(super) fn stored_spec(call: &RequestContext<'_>, revision: &Revision) -> Opt
 /// Returns an object of a group and resource in the namespace of the request.
 fn stored_in(call: &RequestContext<'_>, (group, plural): (&str, &str), name: &str) -> Option<Value> {
     let key = storage_keys::object(group, plural, call.namespace(), name);
-    object::parse(&call.state.snapshot.get(&key)?.value)
+    object::parse(&call.state.snapshot.get(&key)?.value())
 }
 
 /// Returns an error that does not repeat the value of its field.

@@ -59,14 +59,14 @@ pub(crate) fn collect(
     let found: Vec<Value> = match reference["name"].as_str().filter(|name| !name.is_empty()) {
         Some(name) => {
             let entry = snapshot.get(&storage_keys::object(group, &resource.plural, &namespace, name));
-            entry.and_then(|entry| object::parse(&entry.value)).into_iter().collect()
+            entry.and_then(|entry| object::parse(&entry.value())).into_iter().collect()
         }
         None => {
             let selector =
                 LabelSelector::from_object(&reference["selector"]).map_err(ParamsError::Selector)?;
             let prefix = storage_keys::namespace_prefix(group, &resource.plural, &namespace);
             let entries = snapshot.prefix(prefix.as_bytes());
-            let objects = entries.filter_map(|(_, entry)| object::parse(&entry.value));
+            let objects = entries.filter_map(|(_, entry)| object::parse(&entry.value()));
             objects.filter(|object| selector.matches(&object["metadata"]["labels"])).collect()
         }
     };

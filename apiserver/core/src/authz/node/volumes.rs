@@ -65,15 +65,13 @@ pub(super) fn needs_secret(state: &ClusterState<'_>, node: &str, attributes: &Au
     // Both `persistentVolumeClaim` and `volumeClaimTemplate` contain this.
     let mention = memchr::memmem::Finder::new("olumeClaim");
     let pods = state.derived.pods_of(node).filter_map(|key| state.snapshot.get(key));
-    let pods = pods.filter(|entry| mention.find(&entry.value).is_some());
-    pods.filter_map(|entry| object::parse(&entry.value)).filter(|pod| !pod_references::is_mirror(pod)).any(
-        |pod| {
-            let references = pod_references::references(&pod);
-            references
-                .iter()
-                .any(|it| it.resource == CLAIMS && claim_needs_secret(meta(&pod, "namespace"), &it.name))
-        },
-    )
+    let pods = pods.map(|entry| entry.value()).filter(|pod| mention.find(pod).is_some());
+    pods.filter_map(|pod| object::parse(&pod)).filter(|pod| !pod_references::is_mirror(pod)).any(|pod| {
+        let references = pod_references::references(&pod);
+        references
+            .iter()
+            .any(|it| it.resource == CLAIMS && claim_needs_secret(meta(&pod, "namespace"), &it.name))
+    })
 }
 
 /// VolumeAttachments: a node may read its own.
@@ -91,7 +89,7 @@ pub(super) fn authorize_attachment(
         "",
         attributes.name,
     )) {
-        Some(entry) if json_scan::text(&entry.value, &["spec", "nodeName"]).as_deref() == Some(node) => {
+        Some(entry) if json_scan::text(&entry.value(), &["spec", "nodeName"]).as_deref() == Some(node) => {
             allow()
         }
         // The agent gets a 404, and knows that it has to wait. A watch could later deliver the object of another node.
@@ -131,5 +129,5 @@ fn is_reserved_for(volume: &Value, claim: &Value) -> bool {
 /// Returns a stored object of the core group, or null if it does not exist.
 fn stored(state: &ClusterState<'_>, plural: &str, namespace: &str, name: &str) -> Value {
     let entry = state.snapshot.get(&storage_keys::object("", plural, namespace, name));
-    entry.and_then(|entry| object::parse(&entry.value)).unwrap_or_default()
+    entry.and_then(|entry| object::parse(&entry.value())).unwrap_or_default()
 }

@@ -43,7 +43,7 @@ fn add_deletion(
 ) -> (Option<usize>, Stored) {
     let op = Some(txn.ops.len());
     match step {
-        DeletionStep::Nothing => (None, Stored::plain(entry.value.clone())),
+        DeletionStep::Nothing => (None, Stored::plain(entry.value())),
         DeletionStep::Remove => {
             txn.ops.push(Op::Delete { key: key.clone() });
             allocations::release(call, &old, txn);
@@ -91,7 +91,8 @@ pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
     let mut pending = Vec::new();
     let converted = read::convert_candidates(call, &selector, &prefix, &start)?;
     for (key, entry) in read::candidates(call, &selector, &prefix, &start) {
-        let served = converted.get(&entry.value).unwrap_or(&entry.value);
+        let stored = entry.value();
+        let served = converted.get(&stored).unwrap_or(&stored);
         if entry.create_revision > from.until || !selector.matches(key, served) {
             continue;
         }

@@ -77,7 +77,7 @@ impl ChunkEncoder {
             out.varint(entry.mod_revision - entry.create_revision);
             out.optional(entry.expires_at_ms().map(|ms| ms as u64));
             out.optional(entry.revision_offset().map(u64::from));
-            out.bytes(&entry.value);
+            out.bytes(&entry.value());
             if out.len() - start_len >= BLOCK {
                 self.stage = Stage::Objects { after: Some(key.clone()) };
                 return;

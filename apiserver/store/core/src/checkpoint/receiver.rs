@@ -6,9 +6,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rand_chacha::ChaCha20Rng;
 
-use super::{BlockEncryptor, CheckpointData, CheckpointError, SYNC_EVERY, VERSION, chunks, read_sharing};
+use super::reader::read_sharing;
+use super::{BlockEncryptor, CheckpointData, CheckpointError, SYNC_EVERY, VERSION, chunks};
 use crate::crypt::{CryptError, EncryptionKeys};
 use crate::disk::{Disk, DiskFile};
+use crate::executor::Sequential;
 use crate::snapshot::Snapshot;
 
 /// Receiver for the chunks of one snapshot.
@@ -81,7 +83,8 @@ impl SnapshotReceiver {
         };
         let name = writing.name.clone();
         let verified = writing.file.sync().map_err(CheckpointError::from).and_then(|()| {
-            let (_, checkpoint) = read_sharing(&mut *self.disk.open(&name)?, &self.keys, &self.current)?;
+            let (_, checkpoint) =
+                read_sharing(&mut *self.disk.open(&name)?, &self.keys, &self.current, &Sequential)?;
             Ok(checkpoint)
         });
         match verified {

@@ -7,6 +7,7 @@ use super::*;
 use crate::crypt::EncryptionKey;
 use crate::disk::SimDisk;
 use crate::membership::Member;
+use crate::snapshot::KeyValue;
 use crate::txn::{Op, Txn, Value};
 
 fn keys(id: u64, byte: u8) -> EncryptionKeys {
@@ -75,6 +76,29 @@ fn detects_every_flipped_bit_and_truncation() {
         disk.truncate(&name(42), len).unwrap();
         assert!(load(&disk, &keys(1, 1)).is_err(), "cut at {len}");
     }
+}
+
+#[test]
+fn reports_the_first_damage_of_a_file_with_several_runs() {
+    let blocks = reader::RUN_BYTES / BLOCK as u64 + 1;
+    let (disk, _) = written(blocks as usize, BLOCK);
+    let file = disk.content(&name(42)).unwrap();
+    let check = |content: &[u8], block, reason| {
+        let found = read(&mut *disk_with(content).open(&name(42)).unwrap(), &keys(1, 1)).unwrap_err();
+        assert_eq!(found, CheckpointError::Damaged { block, reason });
+    };
+    // The last block has no object: length, checksum, two markers and the tag.
+    let mut without_end = file[..file.len() - 8 - 2 - crate::crypt::TAG_LEN].to_vec();
+    check(&without_end, blocks + 1, "file is truncated");
+    without_end[BLOCK / 2] ^= 1;
+    check(&without_end, 1, "checksum mismatch");
+    check(&[&file[..], &[0]].concat(), blocks + 1, "trailing data after the last block");
+}
+
+fn disk_with(content: &[u8]) -> SimDisk {
+    let disk = SimDisk::new();
+    disk.create(&name(42), 0).unwrap().append(content).unwrap();
+    disk
 }
 
 #[test]
@@ -150,7 +174,7 @@ fn received_snapshot_shares_memory_with_current_state() {
     for (key, entry) in &received.checkpoint.snapshot.objects {
         let before = current.get(key).unwrap();
         assert_eq!(entry, checkpoint.snapshot.get(key).unwrap());
-        assert_eq!(entry.value.as_ptr() == before.value.as_ptr(), *key != changed);
+        assert_eq!(entry.stored().address() == before.stored().address(), *key != changed);
     }
 }
 

@@ -64,6 +64,13 @@ impl RaftNode {
                 return;
             }
             self.state.advance(applied);
+            if entry.index <= self.last_unpublished_index {
+                batch.events.clear();
+            }
+        }
+        // Published events keep their values anyway, so packing them now would only delay the start.
+        if last <= self.last_unpublished_index {
+            self.state.pack_replayed_values();
         }
         let applied = self.state.applied();
         self.raft.mut_store().end_apply(applied);

@@ -214,6 +214,9 @@ pub struct RaftSettings {
     pub election_ticks: usize,
     /// Minimum log size for a checkpoint, in bytes.
     pub checkpoint_log_bytes: u64,
+    /// Size of the end of the log whose events are published again after a restart, so that watches can continue.
+    /// Earlier events would keep every replaced value in memory.
+    pub replay_event_bytes: usize,
     /// Minimum interval between two deletions of expired keys, in milliseconds.
     pub expiry_batch_ms: i64,
     /// Applied log entries to keep in memory for lagging followers, in bytes.
@@ -249,6 +252,7 @@ impl RaftSettings {
             tick_ms: 50,
             election_ticks: 6,
             checkpoint_log_bytes: 8 << 20,
+            replay_event_bytes: 128 << 20,
             expiry_batch_ms: 2000,
             catch_up_bytes: 16 << 20,
             snapshot_log_bytes: 256 << 20,

@@ -121,7 +121,7 @@ fn revision_offset_is_limited_to_value_length() {
     let mut state = StateMachine::new();
     let op = Op::Put { key: "a".into(), value: Value::with_revision_offset("xy", 99), expires_at_ms: None };
     state.commit(&Txn { compares: vec![], ops: vec![op] });
-    assert_eq!(&state.snapshot().get(b"a").unwrap().value[..], b"xy2");
+    assert_eq!(&state.snapshot().get(b"a").unwrap().value()[..], b"xy2");
 }
 
 fn send(state: &mut StateMachine, incarnation: u64, sequence: u64) -> bool {

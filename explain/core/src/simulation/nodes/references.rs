@@ -25,7 +25,7 @@ const REFERENCES: [(&str, &str, &str); 8] = [
 /// Returns why a pod cannot start. An object that the caller may not read is assumed to exist.
 pub(super) fn missing(api: &ApiServer<'_>, caller: &View<'_>, pod: &ObjectKey) -> Option<String> {
     let stored = api.stored("", "pods", &pod.namespace, &pod.name)?;
-    let spec: Value = serde_json::from_slice(stored.get(json_scan::locate(stored, &["spec"])?)?).ok()?;
+    let spec: Value = serde_json::from_slice(stored.get(json_scan::locate(&stored, &["spec"])?)?).ok()?;
     let mut holders: Vec<&Value> = Vec::new();
     for volume in items(&spec["volumes"]) {
         holders.push(volume);
@@ -47,7 +47,9 @@ pub(super) fn missing(api: &ApiServer<'_>, caller: &View<'_>, pod: &ObjectKey) -
             return Some(format!("{kind}/{name} does not exist"));
         };
         let key = reference["key"].as_str()?;
-        json_scan::locate(object, &["data", key]).is_none().then(|| format!("{kind}/{name} has no key {key}"))
+        json_scan::locate(&object, &["data", key])
+            .is_none()
+            .then(|| format!("{kind}/{name} has no key {key}"))
     };
     holders
         .into_iter()
