@@ -120,8 +120,8 @@ impl AuthenticatedUser {
 // === impl ConnectionLimits ===
 
 impl ConnectionLimits {
-    /// Returns the limits for a process that may use this memory and this number of files. An agent has about 14 connections, so the default
-    /// would not be enough for more than 1,150 nodes.
+    /// Returns the limits for a process that may use this memory and this number of files. An agent has about 5
+    /// connections, so the default would not be enough for more than 3,200 nodes.
     pub fn for_process(memory_bytes: u64, open_files: u64) -> ConnectionLimits {
         let default = ConnectionLimits::default();
         // The store must still be able to open files.

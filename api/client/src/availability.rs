@@ -23,13 +23,14 @@ const PAUSE: Duration = Duration::from_millis(500);
 #[derive(Debug, Default)]
 pub(crate) struct Availability {
     is_unavailable: watch::Sender<bool>,
-    returns: watch::Sender<()>,
+    /// Time of the last return.
+    returns: watch::Sender<Option<Instant>>,
     request_failed: Notify,
 }
 
 /// Notifications that a server is available again after an outage.
 #[derive(Debug)]
-pub struct ServerReturns(watch::Receiver<()>);
+pub struct ServerReturns(watch::Receiver<Option<Instant>>);
 
 // === impl Availability ===
 
@@ -50,6 +51,11 @@ impl Availability {
         ServerReturns(self.returns.subscribe())
     }
 
+    /// Returns the time at which the last outage ended.
+    pub(crate) fn last_return(&self) -> Option<Instant> {
+        *self.returns.borrow()
+    }
+
     /// Starts the probes, unless they are running.
     pub(crate) fn report_failure(&self) {
         self.request_failed.notify_one();
@@ -61,7 +67,7 @@ impl Availability {
             self.probe_until_available(&probe).await;
             if self.is_unavailable.send_replace(false) {
                 tracing::info!(target: "orlop::process", "an API server is available again");
-                self.returns.send_replace(());
+                self.returns.send_replace(Some(Instant::now()));
             }
             sleep(PAUSE).await;
             self.request_failed.notified().await;

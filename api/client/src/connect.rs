@@ -31,7 +31,8 @@ impl Client {
 
     /// Creates a client with its own certificate, for components of a cluster. `urls` are the servers, and
     /// `server_name` is a name in their certificates. The certificate determines which server is used first. See
-    /// [`Client::replace_identity`] for its renewal. Must be called within a runtime.
+    /// [`Client::replace_identity`] for its renewal. Its watches share one connection per server. Must be called within
+    /// a runtime.
     ///
     /// # Errors
     /// If there is no server, or an address, a certificate or the key is invalid.
@@ -48,7 +49,7 @@ impl Client {
         config.tls_server_name = Some(server_name.to_owned());
         config.root_cert = Some(parse_ca_certificates(ca_pem)?);
         config.auth_info = certificate_auth(cert_pem, key_pem)?;
-        let client = Self::from_config(config)?;
+        let client = Self::from_config(config)?.with_shared_watches();
         client.set_servers(urls)?;
         Ok(client)
     }

@@ -14,6 +14,7 @@ use kube::config::AuthInfo;
 use parking_lot::Mutex;
 
 use crate::availability::Availability;
+use crate::watch_connection::ConnectFailed;
 use crate::{ConnectError, request_metrics};
 
 /// Timeout for connecting to a server, if there are several.
@@ -265,6 +266,9 @@ fn connect(config: &kube::Config, urls: &[Uri]) -> Result<Vec<(Uri, kube::Client
 fn is_connect_error(error: &kube::Error) -> bool {
     let mut cause = error.source();
     while let Some(error) = cause {
+        if error.is::<ConnectFailed>() {
+            return true;
+        }
         if let Some(error) = error.downcast_ref::<hyper_util::client::legacy::Error>() {
             return error.is_connect();
         }

@@ -13,6 +13,7 @@ mod heartbeats;
 mod request_metrics;
 mod transport;
 mod typed;
+mod watch_connection;
 
 pub mod clock;
 pub mod disk_cache;

@@ -54,6 +54,8 @@ struct ClientInner {
     user_agent: Option<HeaderValue>,
     observer: Option<ResponseObserver>,
     request_timeout: Duration,
+    /// Whether watches share an HTTP/2 connection.
+    shares_watches: bool,
 }
 
 #[derive(Clone)]
@@ -110,6 +112,7 @@ impl Client {
             leader_term: None,
             observer: None,
             request_timeout: REQUEST_TIMEOUT,
+            shares_watches: false,
         };
         Self { inner: Arc::new(inner) }
     }
@@ -150,6 +153,15 @@ impl Client {
     #[must_use]
     pub fn with_request_timeout(&self, request_timeout: Duration) -> Self {
         Self { inner: Arc::new(ClientInner { request_timeout, ..ClientInner::clone(&self.inner) }) }
+    }
+
+    /// Returns the same client with one HTTP/2 connection per server for its watches.
+    pub(crate) fn with_shared_watches(&self) -> Self {
+        Self { inner: Arc::new(ClientInner { shares_watches: true, ..ClientInner::clone(&self.inner) }) }
+    }
+
+    pub(crate) fn shares_watches(&self) -> bool {
+        self.inner.shares_watches
     }
 
     /// Replaces the client certificate and the trusted CAs (PEM) of this client and all its clones. Pending requests

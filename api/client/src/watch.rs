@@ -9,7 +9,9 @@ use http_body_util::BodyExt as _;
 use memchr::memchr;
 use serde_json::value::RawValue;
 
+use crate::availability::Availability;
 use crate::params::{ListParams, Query};
+use crate::watch_connection::SharedWatch;
 use crate::{Client, ClientError, ResponseBody};
 
 /// Maximum number of lines per batch.
@@ -172,6 +174,10 @@ impl Client {
         let mut request = Self::new_request(Method::GET, &query.finish())?;
         let accept = http::HeaderValue::from_str(accept).map_err(ClientError::request)?;
         request.headers_mut().insert(header::ACCEPT, accept);
+        if self.shares_watches() {
+            let last_return = self.availability().and_then(Availability::last_return);
+            request.extensions_mut().insert(SharedWatch { last_return });
+        }
         Ok(LineStream::new(self.stream(request).await?.into_body()))
     }
 }
