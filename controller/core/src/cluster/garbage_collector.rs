@@ -19,7 +19,9 @@ use crate::framework::controller::{Context, Controller, ControllerState};
 use crate::framework::plan::{LiveRead, LiveReadResult, LiveReadResults, Plan, PlannedWrite};
 use crate::framework::time::after;
 use crate::framework::watches::{MetadataChange, Watches};
-use crate::framework::write::{ApiWrite, ObjectKey, ObjectRef, PatchType, Precondition, Propagation};
+use crate::framework::write::{
+    ApiWrite, ObjectKey, ObjectRef, PatchType, Precondition, Propagation, RestMapping,
+};
 
 /// Delay before a failed lookup of an owner is retried.
 const RETRY_SECONDS: i64 = 5;
@@ -76,8 +78,9 @@ impl GarbageCollector {
         }
         let graph = self.graph.lock();
         let dependents = graph.owned_by(|_| true).filter_map(|uid| graph.node(uid));
-        let owners =
-            dependents.filter(|node| removed.contains(&&node.resource)).flat_map(|node| &node.owners);
+        let owners = dependents
+            .filter(|node| removed.contains(&node.resource.as_ref()))
+            .flat_map(|node| node.owners.iter());
         owners.map(|owner| Key::cluster(owner.uid.clone())).collect()
     }
 
@@ -200,7 +203,7 @@ fn collect(
     };
     plan.push_sequential(
         PlannedWrite::from(ApiWrite::Delete {
-            target: ObjectRef { resource: node.resource.clone(), key: node.key.clone() },
+            target: ObjectRef { resource: RestMapping::clone(&node.resource), key: node.key.clone() },
             // Delete only the resourceVersion that the graph has seen, because an owner may have been added since.
             // Skipped for ownership cycles, where our own patch has just changed the version.
             precondition: Precondition {
@@ -240,7 +243,7 @@ fn owner_state(
     }
     let cached = graph.node(&owner.uid);
     if let Some(cached) =
-        cached.filter(|cached| cached.resource == resource && *cached.key.namespace == *namespace)
+        cached.filter(|cached| *cached.resource == resource && *cached.key.namespace == *namespace)
     {
         return existing_owner(cached.is_terminating, cached.has(FOREGROUND));
     }
@@ -266,7 +269,7 @@ fn owner_state(
 
 fn patch(node: &GraphNode, uid: &str, kind: PatchType, body: serde_json::Value) -> PlannedWrite {
     PlannedWrite::from(ApiWrite::Patch {
-        target: ObjectRef { resource: node.resource.clone(), key: node.key.clone() },
+        target: ObjectRef { resource: RestMapping::clone(&node.resource), key: node.key.clone() },
         subresource: None,
         precondition: Precondition {
             uid: Some(uid.to_owned()),

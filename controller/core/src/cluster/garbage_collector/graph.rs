@@ -37,7 +37,7 @@ pub struct OwnerRef {
 #[derive(Clone, Debug)]
 pub struct GraphNode {
     /// Resource.
-    pub resource: RestMapping,
+    pub resource: Arc<RestMapping>,
     /// Namespace and name.
     pub key: ObjectKey,
     /// Revision.
@@ -45,9 +45,9 @@ pub struct GraphNode {
     /// Whether it is being deleted.
     pub is_terminating: bool,
     /// Finalizers.
-    pub finalizers: Vec<Arc<str>>,
+    pub finalizers: Box<[Arc<str>]>,
     /// Owner references.
-    pub owners: Vec<OwnerRef>,
+    pub owners: Arc<[OwnerRef]>,
 }
 
 /// Resource and namespace of an object.
@@ -138,22 +138,14 @@ impl DependencyGraph {
         self.remove_plain(&uid);
         let old = self.nodes.get(uid_text);
         let uid: Arc<str> = uid_text.into();
-        let owners: Vec<OwnerRef> = seen.owners.iter().map(|owner| self.owner(owner)).collect();
-        let node = GraphNode {
-            resource: resource.clone(),
-            key: ObjectKey::new(seen.namespace, seen.name),
-            revision: seen.revision,
-            is_terminating: seen.is_terminating,
-            finalizers: seen.finalizers.iter().map(|each| Arc::from(each.as_str())).collect(),
-            owners,
-        };
+        let node = self.new_node(resource, seen);
         let old_owners: Vec<Arc<str>> =
-            old.iter().flat_map(|old| &old.owners).map(|owner| Arc::clone(&owner.uid)).collect();
+            old.iter().flat_map(|old| old.owners.iter()).map(|owner| Arc::clone(&owner.uid)).collect();
         affected.extend(self.affected(&uid, &node));
         for owner in old_owners.iter().filter(|owner| node.owners.iter().all(|new| new.uid != **owner)) {
             self.remove_dependent(owner, &uid);
         }
-        for owner in &node.owners {
+        for owner in node.owners.iter() {
             self.dependents.entry(Arc::clone(&owner.uid)).or_default().insert(Arc::clone(&uid));
         }
         self.nodes.insert(uid, node);
@@ -202,7 +194,8 @@ impl DependencyGraph {
 
     /// Returns the owners of an object that are being deleted.
     fn terminating_owners(&self, uid: &str) -> Vec<Arc<str>> {
-        let owners = self.nodes.get(uid).into_iter().flat_map(|node| &node.owners).map(|owner| &owner.uid);
+        let owners =
+            self.nodes.get(uid).into_iter().flat_map(|node| node.owners.iter()).map(|owner| &owner.uid);
         owners.filter(|uid| self.nodes.get(*uid).is_some_and(|owner| owner.is_terminating)).cloned().collect()
     }
 
@@ -220,7 +213,7 @@ impl DependencyGraph {
 
     fn remove_details(&mut self, uid: &str) {
         if let Some((uid, node)) = self.nodes.remove_entry(uid) {
-            for owner in &node.owners {
+            for owner in node.owners.iter() {
                 self.remove_dependent(&owner.uid, &uid);
             }
         }
@@ -235,24 +228,20 @@ impl DependencyGraph {
         }
     }
 
-    /// Converts an owner reference. Shares the strings with other dependents of the same owner.
-    fn owner(&self, reference: &OwnerReference) -> OwnerRef {
-        let sibling = self
-            .dependents
-            .get_key_value(reference.uid.as_str())
-            .and_then(|(_, dependents)| self.nodes.get(dependents.first()?))
-            .and_then(|node| node.owners.iter().find(|owner| *owner.uid == *reference.uid));
-        let share = |known: Option<&Arc<str>>, text: &str| match known {
-            Some(known) if **known == *text => Arc::clone(known),
-            _ => Arc::from(text),
-        };
-        OwnerRef {
-            api_version: share(sibling.map(|owner| &owner.api_version), &reference.api_version),
-            kind: share(sibling.map(|owner| &owner.kind), &reference.kind),
-            name: share(sibling.map(|owner| &owner.name), &reference.name),
-            uid: share(sibling.map(|owner| &owner.uid), &reference.uid),
-            controller: reference.controller == Some(true),
-            block_owner_deletion: reference.block_owner_deletion == Some(true),
+    /// Returns the details of an object. It shares the equal ones with another dependent of its first owner.
+    fn new_node(&self, resource: &RestMapping, seen: &ObjectSummary<'_>) -> GraphNode {
+        let sibling = seen.owners.first().and_then(|owner| self.node(self.dependents(&owner.uid).next()?));
+        let same_resource = sibling.map(|it| &it.resource).filter(|it| it.as_ref() == resource);
+        let same_namespace = sibling.map(|it| &it.key.namespace).filter(|it| it.as_ref() == seen.namespace);
+        let same_owners = sibling.filter(|it| it.has_owners(seen.owners)).map(|it| &it.owners);
+        let namespace = same_namespace.map_or_else(|| seen.namespace.into(), Arc::clone);
+        GraphNode {
+            resource: same_resource.map_or_else(|| Arc::new(resource.clone()), Arc::clone),
+            key: ObjectKey { namespace, name: seen.name.into() },
+            revision: seen.revision,
+            is_terminating: seen.is_terminating,
+            finalizers: seen.finalizers.iter().map(|each| Arc::from(each.as_str())).collect(),
+            owners: same_owners.map_or_else(|| seen.owners.iter().map(OwnerRef::from).collect(), Arc::clone),
         }
     }
 
@@ -284,8 +273,12 @@ impl GraphNode {
     fn is_unchanged(&self, seen: &ObjectSummary<'_>) -> bool {
         self.is_terminating == seen.is_terminating
             && self.finalizers.iter().map(|each| &**each).eq(seen.finalizers.iter().map(String::as_str))
-            && self.owners.len() == seen.owners.len()
-            && self.owners.iter().zip(seen.owners).all(|(old, new)| {
+            && self.has_owners(seen.owners)
+    }
+
+    fn has_owners(&self, owners: &[OwnerReference]) -> bool {
+        self.owners.len() == owners.len()
+            && self.owners.iter().zip(owners).all(|(old, new)| {
                 *old.uid == *new.uid
                     && *old.name == *new.name
                     && *old.kind == *new.kind
@@ -302,6 +295,19 @@ impl GraphNode {
 }
 
 // === impl OwnerRef ===
+
+impl From<&OwnerReference> for OwnerRef {
+    fn from(reference: &OwnerReference) -> Self {
+        Self {
+            api_version: reference.api_version.as_str().into(),
+            kind: reference.kind.as_str().into(),
+            name: reference.name.as_str().into(),
+            uid: reference.uid.as_str().into(),
+            controller: reference.controller == Some(true),
+            block_owner_deletion: reference.block_owner_deletion == Some(true),
+        }
+    }
+}
 
 impl OwnerRef {
     /// Returns the owner reference as JSON.
