@@ -7,11 +7,14 @@ use api_typed::object::TypedObject;
 use client::{ChangeStream, InformerFactory, ListScope, SharedInformer};
 use client_core::compact_meta::CompactMeta;
 use client_core::object::RestMapping;
+use client_core::packed_object::Packed;
 use client_core::reflector::{CacheChange, CacheObject};
 use controller_core::framework::api_resources::ApiResources;
 use controller_core::framework::manager::{CacheUpdate, InformerStarter};
 use controller_core::framework::watches::FieldSelector;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
+use k8s_openapi::api::core::v1::{Endpoints, Pod};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -55,14 +58,43 @@ struct CustomKind {
     reset: fn(&mut CacheUpdate, bool),
 }
 
+impl TypedInformers<'_> {
+    /// Starts the informer of a resource whose objects are cached packed. Returns false for other resources.
+    ///
+    /// These kinds are numerous, and found by indexes. Nodes and Services stay decoded, because controllers read all of
+    /// them.
+    fn start_if_packed(&mut self, resource: &RestMapping) -> bool {
+        let informers = self.informers;
+        if resource.is::<Pod>() {
+            self.start_packed(informers.packed_pods());
+        } else if resource.is::<Deployment>() {
+            self.start_packed(informers.packed::<Deployment>());
+        } else if resource.is::<ReplicaSet>() {
+            self.start_packed(informers.packed::<ReplicaSet>());
+        } else if resource.is::<EndpointSlice>() {
+            self.start_packed(informers.packed::<EndpointSlice>());
+        } else if resource.is::<Endpoints>() {
+            self.start_packed(informers.packed::<Endpoints>());
+        } else {
+            return false;
+        }
+        true
+    }
+
+    fn start_packed<K: TypedObject, P: Packed<K> + CacheObject>(&mut self, informer: SharedInformer<P>) {
+        let Self { workers, pending, stop, tasks, .. } = self;
+        let handler: ChangeHandler<P> = |cache, _, change| cache.apply_packed::<K, P>(change);
+        spawn_informer(workers, informer, RestMapping::of::<K>(), handler, pending, stop, tasks);
+    }
+}
+
 impl InformerStarter for TypedInformers<'_> {
     fn start<K: TypedObject>(&mut self, selector: Option<FieldSelector>) {
-        let Self { workers, informers, pending, stop, tasks, .. } = self;
         let resource = RestMapping::of::<K>();
-        if resource.is::<Pod>() && selector.is_none() {
-            let handler: ChangeHandler<_> = |cache, _, change| cache.apply_packed_pod(change);
-            return spawn_informer(workers, informers.packed_pods(), resource, handler, pending, stop, tasks);
+        if selector.is_none() && self.start_if_packed(&resource) {
+            return;
         }
+        let Self { workers, informers, pending, stop, tasks, .. } = self;
         let scope = selector.map_or(ListScope::all(), |FieldSelector { path, value }| {
             ListScope::fields(format!("{path}={value}"))
         });

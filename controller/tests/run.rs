@@ -109,6 +109,7 @@ async fn missing_objects_are_created_once() {
     }
     // An informer that is started only now cannot be synced.
     assert!(informers.packed_pods().is_synced());
+    assert!(informers.packed::<k8s_openapi::api::apps::v1::ReplicaSet>().is_synced());
     assert!(!informers.get::<Pod>(client::ListScope::all()).is_synced(), "the pods are cached twice");
     stop.cancel();
     running.await.unwrap().unwrap();

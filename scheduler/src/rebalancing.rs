@@ -6,6 +6,7 @@ use std::time::Duration;
 use api_typed::object::Object as _;
 use client::core::clock::MonotonicTime;
 use client::core::event_correlator::{EventInfo, EventType};
+use client::core::packed_object::PackedObject;
 use client::core::packed_pod::PackedPod;
 use client::core::writes::{PatchType, Precondition};
 use client::event_recorder::EventRecorder;
@@ -30,7 +31,7 @@ pub(crate) struct Rebalancing {
     client: Client,
     recorder: EventRecorder,
     pods: SharedInformer<PackedPod>,
-    replica_sets: SharedInformer<ReplicaSet>,
+    replica_sets: SharedInformer<PackedObject<ReplicaSet>>,
     budgets: SharedInformer<PodDisruptionBudget>,
     pod_metrics: JoinSet<Value>,
     writes: JoinSet<()>,
@@ -51,7 +52,7 @@ impl Rebalancing {
             client,
             recorder,
             pods: informers.packed_pods(),
-            replica_sets: informers.get(ListScope::all()),
+            replica_sets: informers.packed(),
             budgets: informers.get(ListScope::all()),
             pod_metrics: JoinSet::new(),
             writes: JoinSet::new(),

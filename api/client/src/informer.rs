@@ -15,6 +15,7 @@ use bytes::Bytes;
 use client_core::compact_meta::CompactMeta;
 use client_core::list_watch_codec::{JSON, METADATA, METADATA_LIST, decode_page, decode_watch_event};
 use client_core::object::RestMapping;
+use client_core::packed_object::PackedObject;
 use client_core::packed_pod::PackedPod;
 use client_core::reflector::{
     CacheChange, CacheObject, IndexFn, Indexer, ObjectPage, Reflector, ReflectorAction, ReflectorError,
@@ -25,6 +26,7 @@ use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
+use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -36,6 +38,9 @@ use crate::{Client, ClientError};
 
 /// A watch without a line for this long has lost its server, because servers send a bookmark about once a minute.
 const WATCH_IDLE_TIMEOUT: Duration = Duration::from_secs(150);
+
+/// Size from which decoding a page takes more than about two milliseconds.
+const LARGE_PAGE_BYTES: usize = 256 << 10;
 
 /// `Accept` header for the peer view of Nodes. Servers ignore parameters that they do not know.
 const PEER_VIEW: &str = "application/json;view=peer";
@@ -206,6 +211,11 @@ impl InformerFactory {
     /// Returns the informer of all pods that scheduler and controllers share.
     pub fn packed_pods(&self) -> SharedInformer<PackedPod> {
         self.cache(RestMapping::of::<Pod>(), ListScope::all(), false, |_, _| None)
+    }
+
+    /// Returns the informer that caches all objects of a kind as JSON. It shares nothing with that of [`Self::get`].
+    pub fn packed<K: TypedObject>(&self) -> SharedInformer<PackedObject<K>> {
+        self.cache(RestMapping::of::<K>(), ListScope::all(), false, |_, _| None)
     }
 
     /// Returns an informer that caches only the compact metadata, for a resource that is known only at run time.
@@ -561,7 +571,13 @@ impl ListWatcher {
         let accept = if self.partial { METADATA_LIST } else { self.scope.accept() };
         request.headers_mut().insert(http::header::ACCEPT, http::HeaderValue::from_static(accept));
         let body = self.client.request_bytes(request).await?;
-        self.cache.handle_page(&body, rng).map_err(ClientError::Decode)
+        let mut decode = || self.cache.handle_page(&body, rng).map_err(ClientError::Decode);
+        // In-process responses are ready at once, so this task would keep its worker for the whole list. A subscriber
+        // that it wakes waits for that worker, and would start only after the last page.
+        let leaves_worker = body.len() >= LARGE_PAGE_BYTES
+            && self.client.server_url().is_none()
+            && Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread;
+        if leaves_worker { tokio::task::block_in_place(decode) } else { decode() }
     }
 
     async fn watch(&self, resource_version: String, timeout: Duration, rng: &mut StdRng) -> NextStep {

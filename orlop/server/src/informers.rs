@@ -3,22 +3,18 @@
 use api_typed::object::Object;
 use client::core::transform::Transform;
 use client::{Client, InformerFactory};
-use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, ReplicaSet, StatefulSet};
+use k8s_openapi::api::apps::v1::{DaemonSet, StatefulSet};
 use k8s_openapi::api::batch::v1::{CronJob, Job};
-use k8s_openapi::api::core::v1::{Endpoints, Node, Service};
-use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::core::v1::{Node, Service};
 
-/// Returns the informers. Objects of the kinds that are numerous and have lists are cached without unused capacity.
+/// Returns the informers. Objects of the kinds that are numerous, have lists and are not packed are cached without
+/// unused capacity.
 pub(crate) fn shared_informers(client: Client) -> InformerFactory {
     InformerFactory::new(client)
         .with_transform(shrinking::<CronJob>())
         .with_transform(shrinking::<DaemonSet>())
-        .with_transform(shrinking::<Deployment>())
-        .with_transform(shrinking::<EndpointSlice>())
-        .with_transform(shrinking::<Endpoints>())
         .with_transform(shrinking::<Job>())
         .with_transform(shrinking::<Node>())
-        .with_transform(shrinking::<ReplicaSet>())
         .with_transform(shrinking::<Service>())
         .with_transform(shrinking::<StatefulSet>())
 }
@@ -38,8 +34,8 @@ mod tests {
     #[test]
     fn template_has_no_unused_capacity() {
         let json = r#"{"spec":{"selector":{},"template":{"spec":{"containers":[{"name":"c"}]}}}}"#;
-        let mut deployment = Deployment::from_json(json).unwrap();
-        (shrinking::<Deployment>().object)(&mut deployment);
-        assert_eq!(deployment.spec.template.spec.unwrap().containers.capacity(), 1);
+        let mut set = DaemonSet::from_json(json).unwrap();
+        (shrinking::<DaemonSet>().object)(&mut set);
+        assert_eq!(set.spec.template.spec.unwrap().containers.capacity(), 1);
     }
 }

@@ -18,6 +18,7 @@ use api::quantity::Quantity;
 use api_typed::heartbeat::NodeUsage;
 use api_typed::object::{Object as _, ObjectKey};
 use client_core::clock::{ClockReading, MonotonicTime};
+use client_core::packed_object::PackedObject;
 use client_core::packed_pod::PackedPod;
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::core::v1::Pod;
@@ -57,7 +58,7 @@ pub struct RebalancerInput<'a> {
     /// Returns all pods. This is expensive, and only needed for a search or a move.
     pub pods: &'a dyn Fn() -> Vec<Arc<PackedPod>>,
     /// All ReplicaSets.
-    pub replica_sets: &'a [Arc<ReplicaSet>],
+    pub replica_sets: &'a [Arc<PackedObject<ReplicaSet>>],
     /// All PodDisruptionBudgets.
     pub budgets: &'a [Arc<PodDisruptionBudget>],
     /// Current time.

@@ -8,10 +8,12 @@ use std::time::Duration;
 use api::component::disruption::SURGE_UNTIL;
 use api::component::taints::UNREACHABLE;
 use api_typed::heartbeat::{NodeHeartbeat, NodeUsage};
+use api_typed::json::FromJson as _;
 use api_typed::object::{Object as _, ObjectKey};
 use api_typed::pod::{is_ready, node_name};
 use api_typed::replica_set::{DESIRED_REPLICAS, MAX_REPLICAS};
 use client_core::clock::ClockReading;
+use client_core::packed_object::PackedObject;
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
@@ -31,6 +33,7 @@ struct Cluster {
     rng: ChaCha8Rng,
     second: u64,
     sets: Vec<Arc<ReplicaSet>>,
+    packed_sets: Vec<Arc<PackedObject<ReplicaSet>>>,
     pods: Vec<Arc<Pod>>,
     budgets: Vec<Arc<PodDisruptionBudget>>,
     created: usize,
@@ -64,6 +67,7 @@ impl Cluster {
             rng: ChaCha8Rng::seed_from_u64(1),
             second: 0,
             sets: Vec::new(),
+            packed_sets: Vec::new(),
             pods: Vec::new(),
             budgets: Vec::new(),
             created: 0,
@@ -98,6 +102,8 @@ impl Cluster {
             "metadata": {"namespace": "d", "name": name, "uid": name, "annotations": sizes},
             "spec": {"replicas": replicas, "selector": {}, "template": template},
         }))));
+        let packed = PackedObject::from_json(&json!(self.sets.last().map(Arc::as_ref)).to_string());
+        self.packed_sets.push(Arc::new(packed.expect("a ReplicaSet")));
         (0..replicas).for_each(|_| self.create_pod(name));
         std::mem::take(&mut self.starting).iter().for_each(|(_, key)| self.set_ready(key));
     }
@@ -150,7 +156,7 @@ impl Cluster {
             let wall = api::time::parse("2026-01-01T00:00:00Z").expect("a time") + now;
             let input = RebalancerInput {
                 pods: &|| self.pods.iter().map(|pod| Arc::new(Pod::clone(pod).into())).collect(),
-                replica_sets: &self.sets,
+                replica_sets: &self.packed_sets,
                 budgets: &self.budgets,
                 now: ClockReading { moment: now, wall },
             };

@@ -11,6 +11,7 @@ pub mod event_correlator;
 pub mod leader_election;
 pub mod list_watch_codec;
 pub mod object;
+pub mod packed_object;
 pub mod packed_pod;
 pub mod reflector;
 pub mod transform;

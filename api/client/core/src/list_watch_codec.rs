@@ -73,7 +73,10 @@ pub fn decode_page<T: CacheObject>(
     let mut undecodable = Vec::new();
     for item in raw {
         match T::from_json(&skip_lists(item.get(), lists)) {
-            Ok(object) => items.push(without_managed_fields(object)),
+            Ok(mut object) => {
+                object.drop_decoded_copy();
+                items.push(without_managed_fields(object));
+            }
             Err(error) => {
                 let key = PartialObjectMetadata::from_json(item.get()).ok().map(|object| object.key());
                 on_error(key.as_ref(), error);

@@ -7,20 +7,24 @@
 mod tests;
 
 use std::borrow::Cow;
-use std::mem::{swap, take};
+use std::mem::take;
 use std::sync::Arc;
 
 use api_typed::json::FromJson;
 use api_typed::object::{Object as _, ObjectKey};
-use k8s_openapi::api::core::v1::{Container, HostIP, Pod, PodIP, PodSpec, PodStatus};
+use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, PodStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 
+use crate::packed_object::Packed;
 use crate::reflector::{CacheObject, Indexer};
 use crate::transform::{POD, skip_lists};
 
 /// Number of cached pods before and after a pod with which it may share parts. The names of replicas have the same
 /// prefix, so they are neighbors in the cache, and no table of templates has to be maintained.
 const NEIGHBORS: usize = 2;
+
+/// Length of a text that a pod does not have. No text is that long.
+const MISSING: u32 = u32::MAX;
 
 /// Pod after the transform [`POD`], in parts that other pods can share. [`PackedPod::unpack`] restores it exactly.
 #[derive(Debug)]
@@ -35,20 +39,14 @@ pub struct PackedPod {
 }
 
 /// Fields in which the replicas of a template differ.
-#[derive(Clone, Debug, Default)]
+#[derive(Debug)]
 struct OwnFields {
-    name: Option<String>,
-    uid: Option<String>,
-    resource_version: Option<String>,
-    creation_timestamp: Option<Time>,
-    deletion_timestamp: Option<Time>,
-    node_name: Option<String>,
-    host_ip: Option<String>,
-    host_ips: Option<Vec<HostIP>>,
-    pod_ip: Option<String>,
-    pod_ips: Option<Vec<PodIP>>,
-    /// See [`status_times`].
-    status_times: Vec<Option<Time>>,
+    /// Concatenation of the fields of [`for_each_text`]. One allocation needs half the memory of eight.
+    texts: Box<str>,
+    /// Length of each of these fields, or [`MISSING`].
+    lengths: Box<[u32]>,
+    /// Fields of [`times`].
+    times: Box<[Option<Time>]>,
 }
 
 // === impl PackedPod ===
@@ -64,7 +62,7 @@ impl PackedPod {
         if let Some(spec) = &mut pod.spec {
             spec.containers = self.containers.to_vec();
         }
-        self.own.clone().swap_with(&mut pod);
+        self.own.restore(&mut pod);
         pod
     }
 
@@ -73,14 +71,23 @@ impl PackedPod {
         &self.key
     }
 
-    /// Returns the resource version as a number.
-    pub fn revision(&self) -> Option<u64> {
-        self.own.resource_version.as_ref()?.parse().ok()
-    }
-
     /// Returns the metadata without name, UID, resource version and times. It has the labels and the owners.
     pub fn shared_metadata(&self) -> &ObjectMeta {
         &self.metadata
+    }
+}
+
+impl Packed<Pod> for PackedPod {
+    fn key(&self) -> &ObjectKey {
+        &self.key
+    }
+
+    fn revision(&self) -> Option<u64> {
+        self.own.resource_version()?.parse().ok()
+    }
+
+    fn unpack(&self) -> Pod {
+        Self::unpack(self)
     }
 }
 
@@ -88,10 +95,8 @@ impl From<Pod> for PackedPod {
     fn from(mut pod: Pod) -> Self {
         pod.metadata.managed_fields = None;
         (POD.object)(&mut pod);
-        let (key, mut own) = (pod.key(), OwnFields::default());
-        own.swap_with(&mut pod);
-        own.host_ips.iter_mut().for_each(Vec::shrink_to_fit);
-        own.pod_ips.iter_mut().for_each(Vec::shrink_to_fit);
+        let (key, own) = (pod.key(), OwnFields::take_from(&mut pod));
+        pod.metadata.owner_references.iter_mut().for_each(Vec::shrink_to_fit);
         let containers = pod.spec.as_mut().map(|spec| take(&mut spec.containers)).unwrap_or_default();
         Self {
             key,
@@ -116,11 +121,11 @@ impl CacheObject for PackedPod {
     }
 
     fn version(&self) -> Cow<'_, str> {
-        Cow::Borrowed(self.own.resource_version.as_deref().unwrap_or_default())
+        Cow::Borrowed(self.own.resource_version().unwrap_or_default())
     }
 
     fn is_same_object(&self, other: &Self) -> bool {
-        self.own.uid == other.own.uid
+        self.own.uid() == other.own.uid()
     }
 
     fn share_with_cache(&mut self, key: &ObjectKey, cache: &Indexer<Self>) {
@@ -147,26 +152,68 @@ fn share<'a, T: PartialEq + 'a>(part: &mut Arc<T>, mut others: impl Iterator<Ite
 // === impl OwnFields ===
 
 impl OwnFields {
-    /// Exchanges the fields with those of a pod. This both packs and unpacks, so that neither can miss a field.
-    fn swap_with(&mut self, pod: &mut Pod) {
-        swap(&mut self.name, &mut pod.metadata.name);
-        swap(&mut self.uid, &mut pod.metadata.uid);
-        swap(&mut self.resource_version, &mut pod.metadata.resource_version);
-        swap(&mut self.creation_timestamp, &mut pod.metadata.creation_timestamp);
-        swap(&mut self.deletion_timestamp, &mut pod.metadata.deletion_timestamp);
-        if let Some(spec) = &mut pod.spec {
-            swap(&mut self.node_name, &mut spec.node_name);
-        }
-        let Some(status) = &mut pod.status else { return };
-        swap(&mut self.host_ip, &mut status.host_ip);
-        swap(&mut self.host_ips, &mut status.host_ips);
-        swap(&mut self.pod_ip, &mut status.pod_ip);
-        swap(&mut self.pod_ips, &mut status.pod_ips);
-        if self.status_times.is_empty() {
-            self.status_times = vec![None; status_times(status).count()];
-        }
-        self.status_times.iter_mut().zip(status_times(status)).for_each(|(own, time)| swap(own, time));
+    /// Moves the fields out of a pod.
+    fn take_from(pod: &mut Pod) -> Self {
+        let (mut texts, mut lengths) = (String::with_capacity(256), Vec::with_capacity(8));
+        for_each_text(pod, |field| {
+            let text = field.take();
+            // The API server accepts no object that comes near this size.
+            lengths.push(text.as_ref().and_then(|text| u32::try_from(text.len()).ok()).unwrap_or(MISSING));
+            texts.push_str(text.as_deref().unwrap_or_default());
+        });
+        let times = times(pod).map(Option::take).collect();
+        Self { texts: texts.as_str().into(), lengths: lengths.into(), times }
     }
+
+    /// Copies the fields into a pod that is equal to the one from which they were taken.
+    fn restore(&self, pod: &mut Pod) {
+        let mut texts = self.texts();
+        for_each_text(pod, |field| *field = texts.next().flatten().map(str::to_owned));
+        times(pod).zip(&self.times).for_each(|(field, time)| field.clone_from(time));
+    }
+
+    fn texts(&self) -> impl Iterator<Item = Option<&str>> {
+        let mut rest = &*self.texts;
+        self.lengths.iter().map(move |&length| {
+            let text;
+            (text, rest) = rest.split_at_checked(usize::try_from(length).ok()?)?;
+            Some(text)
+        })
+    }
+
+    fn resource_version(&self) -> Option<&str> {
+        self.texts().next().flatten()
+    }
+
+    fn uid(&self) -> Option<&str> {
+        self.texts().nth(1).flatten()
+    }
+}
+
+/// Visits the resource version, the UID, the name, the node and the addresses of a pod. Packing and unpacking both use
+/// it, so that neither can miss a field.
+fn for_each_text(pod: &mut Pod, mut visit: impl FnMut(&mut Option<String>)) {
+    visit(&mut pod.metadata.resource_version);
+    visit(&mut pod.metadata.uid);
+    visit(&mut pod.metadata.name);
+    if let Some(spec) = &mut pod.spec {
+        visit(&mut spec.node_name);
+    }
+    let Some(status) = &mut pod.status else { return };
+    visit(&mut status.host_ip);
+    visit(&mut status.pod_ip);
+    let hosts = status.host_ips.iter_mut().flatten().map(|host| &mut host.ip);
+    for address in hosts.chain(status.pod_ips.iter_mut().flatten().map(|pod| &mut pod.ip)) {
+        let mut field = Some(take(address));
+        visit(&mut field);
+        *address = field.unwrap_or_default();
+    }
+}
+
+/// Returns the times of a pod's creation and deletion, and those of its status.
+fn times(pod: &mut Pod) -> impl Iterator<Item = &mut Option<Time>> {
+    let metadata = [&mut pod.metadata.creation_timestamp, &mut pod.metadata.deletion_timestamp];
+    metadata.into_iter().chain(pod.status.iter_mut().flat_map(status_times))
 }
 
 /// Returns the start time of a pod, and the times of its conditions and of the containers that have exited.

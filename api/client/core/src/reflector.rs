@@ -37,6 +37,9 @@ pub trait CacheObject: FromJson + Send + Sync + 'static {
     /// Removes the managed fields, which no cache needs.
     fn strip_managed_fields(&mut self) {}
 
+    /// Frees a copy that only speeds up the first read. The objects of a list are too many to keep theirs.
+    fn drop_decoded_copy(&mut self) {}
+
     /// Replaces parts of the object by equal ones that the cache already has, before it is stored under `key`.
     fn share_with_cache(&mut self, _key: &ObjectKey, _cache: &Indexer<Self>) {}
 }

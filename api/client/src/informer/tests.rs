@@ -99,3 +99,37 @@ async fn idle_watch_is_reopened_at_the_same_version() {
     let query = tokio::time::timeout(Duration::from_secs(10), second).await.expect("another watch");
     assert!(query.contains("resourceVersion=6"), "{query}");
 }
+
+/// The second page is served, without yielding, only after the subscriber has seen the first one.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn subscribers_run_during_a_large_list() {
+    let (seen, wait_until_seen) = std::sync::mpsc::channel();
+    let wait_until_seen = Arc::new(Mutex::new(wait_until_seen));
+    let service = tower::service_fn(move |request: http::Request<kube::client::Body>| {
+        let query = request.uri().query().unwrap_or_default();
+        let page = if query.contains("continue=") {
+            let was_seen = wait_until_seen.lock().recv_timeout(Duration::from_secs(10)).is_ok();
+            let version = if was_seen { "5" } else { "late" };
+            serde_json::json!({"metadata": {"resourceVersion": version}})
+        } else {
+            let metadata =
+                serde_json::json!({"name": "a", "annotations": {"a": "x".repeat(LARGE_PAGE_BYTES)}});
+            serde_json::json!({"metadata": {"continue": "next"}, "items": [{"metadata": metadata}]})
+        };
+        let body: ResponseBody = if query.contains("watch=true") {
+            StreamBody::new(futures::stream::pending()).boxed_unsync()
+        } else {
+            Full::new(Bytes::from(page.to_string())).map_err(Into::into).boxed_unsync()
+        };
+        futures::future::ready(Ok::<_, Infallible>(http::Response::new(body)))
+    });
+    let informers = InformerFactory::new(Client::in_process(service, |_| {}));
+    let subscriber = tokio::spawn(async move {
+        let pods = informers.get::<Pod>(ListScope::all());
+        pods.subscribe().next().await.expect("a change");
+        seen.send(()).expect("the service waits");
+        pods.synced().await;
+        pods.store().resource_version().to_owned()
+    });
+    assert_eq!(subscriber.await.expect("no panic"), "5");
+}

@@ -16,8 +16,9 @@ pub use api_typed::object::ObjectKey as Key;
 use api_typed::object::TypedObject;
 use imbl::OrdMap;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Pod;
+use parking_lot::Mutex;
 
+use self::entry::UnpackedKeys;
 pub use self::table::{ObjectChange, Table, resource_claim_reference};
 use crate::framework::api_resources::ApiResources;
 use crate::framework::selector::Labels;
@@ -32,7 +33,23 @@ pub struct CacheSnapshot {
     counts: OrdMap<(String, Arc<str>), usize>,
     /// Resources that the API server serves.
     resources: Arc<ApiResources>,
+    /// Kinds whose tables have packed objects. Only appended to.
+    packed_kinds: Vec<PackedKind>,
 }
+
+/// Access to a table with packed objects, whatever its type is.
+#[derive(Clone, Copy)]
+struct PackedKind {
+    id: TypeId,
+    unpacked: fn(&CacheSnapshot) -> Option<UnpackedOfTable<'_>>,
+    drop_copies: fn(&mut CacheSnapshot, Vec<Key>),
+}
+
+/// Keys of the unpacked objects of a table, and the number of all its objects.
+type UnpackedOfTable<'a> = (&'a Mutex<UnpackedKeys>, usize);
+
+/// Number of objects that reads have unpacked so far, for each packed kind.
+pub(crate) struct UnpackCounts(Vec<usize>);
 
 /// Kinds that a controller has declared in its watches.
 #[derive(Clone, Debug, Default)]
@@ -54,6 +71,11 @@ pub struct Cache<'a> {
     listed: Option<&'a Cell<usize>>,
 }
 
+/// Returns the keys of a set that are in a namespace.
+pub fn keys_in_namespace<'a>(keys: &'a BTreeSet<Key>, namespace: &'a str) -> impl Iterator<Item = &'a Key> {
+    keys.range(Key::new(namespace, "")..).take_while(move |key| &*key.namespace == namespace)
+}
+
 // === impl CacheSnapshot ===
 
 impl CacheSnapshot {
@@ -71,23 +93,47 @@ impl CacheSnapshot {
         result
     }
 
-    /// Runs a reconcile. Also returns whether it has unpacked pods: [`Self::limit_unpacked_pods`] should follow then.
-    pub(crate) fn track_unpacked_pods<R>(&self, now: Timestamp, reconcile: impl FnOnce() -> R) -> (R, bool) {
-        let Some(pods) = self.table::<Pod>() else { return (reconcile(), false) };
-        let before = pods.unpacked.lock().reads();
-        let result = reconcile();
-        let mut unpacked = pods.unpacked.lock();
-        let count = unpacked.reads().wrapping_sub(before);
-        unpacked.make_room(count, now);
-        (result, count > 0)
+    /// Records that the table of a kind has packed objects, so that their unpacked copies are limited.
+    pub(crate) fn add_packed_kind<K: TypedObject>(&mut self) {
+        let id = TypeId::of::<K>();
+        if self.packed_kinds.iter().all(|kind| kind.id != id) {
+            self.packed_kinds.push(PackedKind {
+                id,
+                unpacked: |snapshot| snapshot.table::<K>().map(|table| (&*table.unpacked, table.count())),
+                drop_copies: |snapshot, keys| snapshot.update(|table: &mut Table<K>| table.drop_copies(keys)),
+            });
+        }
     }
 
-    /// Drops the oldest unpacked copies of pods if there are too many.
-    pub(crate) fn limit_unpacked_pods(self: &mut Arc<Self>, now: Timestamp) {
-        let Some(pods) = self.table::<Pod>() else { return };
-        let excess = pods.unpacked.lock().take_excess(pods.count(), now);
-        if !excess.is_empty() {
-            Arc::make_mut(self).update(|pods: &mut Table<Pod>| pods.drop_copies(excess));
+    /// Returns how many objects have been unpacked so far, for [`Self::make_room_since`].
+    pub(crate) fn unpack_counts(&self) -> UnpackCounts {
+        let tables = self.packed_kinds.iter().map(|kind| (kind.unpacked)(self));
+        UnpackCounts(tables.map(|table| table.map_or(0, |(unpacked, _)| unpacked.lock().reads())).collect())
+    }
+
+    /// Lets the objects that were unpacked since `before` stay so for a while. Returns whether there are any:
+    /// [`Self::limit_unpacked`] should follow then.
+    pub(crate) fn make_room_since(&self, before: &UnpackCounts, now: Timestamp) -> bool {
+        let mut has_unpacked = false;
+        for (kind, before) in self.packed_kinds.iter().zip(&before.0) {
+            let Some((unpacked, _)) = (kind.unpacked)(self) else { continue };
+            let mut unpacked = unpacked.lock();
+            let count = unpacked.reads().wrapping_sub(*before);
+            unpacked.make_room(count, now);
+            has_unpacked |= count > 0;
+        }
+        has_unpacked
+    }
+
+    /// Drops the oldest unpacked copies of each kind that has too many.
+    pub(crate) fn limit_unpacked(self: &mut Arc<Self>, now: Timestamp) {
+        for index in 0..self.packed_kinds.len() {
+            let kind = self.packed_kinds[index];
+            let Some((unpacked, objects)) = (kind.unpacked)(self) else { continue };
+            let excess = unpacked.lock().take_excess(objects, now);
+            if !excess.is_empty() {
+                (kind.drop_copies)(Arc::make_mut(self), excess);
+            }
         }
     }
 
@@ -250,4 +296,10 @@ impl<'a> Cache<'a> {
     pub fn resources(&self) -> &'a ApiResources {
         &self.snapshot.resources
     }
+}
+
+#[test]
+fn keys_of_other_namespaces_are_left_out() {
+    let keys = BTreeSet::from([Key::new("a", "x"), Key::new("b", "x"), Key::new("bb", "x")]);
+    assert_eq!(Vec::from_iter(keys_in_namespace(&keys, "b")), [&Key::new("b", "x")]);
 }

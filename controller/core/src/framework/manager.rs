@@ -128,10 +128,12 @@ impl ControllerManager {
     pub fn update(&self, now: Timestamp, change: impl FnOnce(&mut CacheUpdate)) -> Vec<ControllerIndex> {
         let keys = {
             let mut snapshot = self.snapshot.lock();
+            let before = snapshot.unpack_counts();
             let mut update = CacheUpdate::new(self, &mut snapshot, now);
             change(&mut update);
             let keys = update.into_keys();
-            CacheSnapshot::limit_unpacked_pods(&mut snapshot, now);
+            snapshot.make_room_since(&before, now);
+            CacheSnapshot::limit_unpacked(&mut snapshot, now);
             keys
         };
         let mut ready: Vec<ControllerIndex> = Vec::new();
@@ -237,11 +239,12 @@ impl ControllerManager {
         });
         let objects = Cell::new(live.sum());
         let cache = Cache::new(&snapshot, &controller.readable).counting(&objects);
-        let (mut plan, has_unpacked) =
-            snapshot.track_unpacked_pods(cx.now, || (controller.reconcile)(&cache, key, cx));
+        let before = snapshot.unpack_counts();
+        let mut plan = (controller.reconcile)(&cache, key, cx);
+        let has_unpacked = snapshot.make_room_since(&before, cx.now);
         drop(snapshot);
         if has_unpacked {
-            CacheSnapshot::limit_unpacked_pods(&mut self.snapshot.lock(), cx.now);
+            CacheSnapshot::limit_unpacked(&mut self.snapshot.lock(), cx.now);
         }
         if objects.get() >= MIN_OBJECTS_FOR_COOLDOWN {
             let objects = u32::try_from(objects.get()).unwrap_or(u32::MAX);

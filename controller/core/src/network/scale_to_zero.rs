@@ -26,7 +26,7 @@ use serde_json::json;
 
 use self::gateways::Gateways;
 use self::target::{Target, is_available, selects};
-use crate::framework::cache::{Cache, Key};
+use crate::framework::cache::{Cache, Key, keys_in_namespace};
 use crate::framework::controller::{Context, Controller, ControllerState};
 use crate::framework::plan::{EventInfo, InvolvedObject, Plan, PlannedWrite, merge_patch_at_revision};
 use crate::framework::time::{ClockSteps, after};
@@ -125,13 +125,13 @@ impl ScaleToZeroController {
         }
         // Two Services can compete for a Deployment.
         let affects_others = change.differs(|it| (it.annotation(IDLE_AFTER), &it.spec));
-        let others = in_namespace(&services, &key.namespace).filter(|_| affects_others);
+        let others = keys_in_namespace(&services, &key.namespace).filter(|_| affects_others);
         others.chain([&key]).cloned().collect()
     }
 
     fn deployment_changed(&self, change: &Change<Deployment>) -> Vec<Key> {
         let services = self.services.lock();
-        let selecting = in_namespace(&services, change.object.namespace()).filter(|key| {
+        let selecting = keys_in_namespace(&services, change.object.namespace()).filter(|key| {
             let mut versions = change.old.into_iter().chain(change.new);
             change.cache.get::<Service>(key).is_some_and(|service| versions.any(|it| selects(service, it)))
         });
@@ -142,10 +142,6 @@ impl ScaleToZeroController {
         let services = self.services.lock();
         keys.into_iter().filter(|key| services.contains(key)).collect()
     }
-}
-
-fn in_namespace<'a>(keys: &'a BTreeSet<Key>, namespace: &'a str) -> impl Iterator<Item = &'a Key> {
-    keys.range(Key::new(namespace, "")..).take_while(move |key| &*key.namespace == namespace)
 }
 
 /// Returns the Service that the record of a Deployment names, even if someone has scaled the Deployment up since.

@@ -1,6 +1,8 @@
 //! Records an event at each Deployment and DaemonSet that runs several pods on one ReadWriteOnce claim. Unlike the
 //! warning of the API server, it also reaches those whose objects a tool applies or scales.
 
+use std::collections::BTreeSet;
+
 use api::component::shared_claims::warning;
 use api::component::storage::is_read_write_once;
 use api::rbac::{READ, Rule};
@@ -8,16 +10,21 @@ use api_typed::object::{Object as _, TypedObject};
 use api_typed::storage::claim_access_modes;
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PodTemplateSpec};
+use parking_lot::Mutex;
 use serde::Serialize;
 
-use crate::framework::cache::{Cache, Key};
+use crate::framework::cache::{Cache, Key, keys_in_namespace};
 use crate::framework::controller::{Context, Controller};
 use crate::framework::merge_patch::to_json;
 use crate::framework::plan::{EventInfo, InvolvedObject, Plan};
 use crate::framework::watches::Watches;
 
 /// Controller that warns of several writers. A key stands for the Deployment and the DaemonSet with this name.
-pub struct SharedClaimController;
+#[derive(Default)]
+pub struct SharedClaimController {
+    /// Deployments that have claims. The others are not decoded when a claim is created.
+    with_claims: Mutex<BTreeSet<Key>>,
+}
 
 impl Controller for SharedClaimController {
     const NAME: &'static str = "shared-claim-controller";
@@ -27,6 +34,10 @@ impl Controller for SharedClaimController {
     ];
 
     fn watches(w: &mut impl Watches<Self>) {
+        w.maps::<Deployment>(|this, change| {
+            change.track(&mut this.with_claims.lock(), |it| claims(&it.spec.template).next().is_some());
+            Vec::new()
+        });
         w.maps::<Deployment>(|_, change| vec![change.key()])
             .when(|change| {
                 change.differs(|it| it.metadata.generation)
@@ -37,10 +48,12 @@ impl Controller for SharedClaimController {
                 change.differs(|it| it.metadata.generation)
                     && claims(&change.object.spec.template).next().is_some()
             })
-            .maps::<PersistentVolumeClaim>(|_, change| {
+            .maps::<PersistentVolumeClaim>(|this, change| {
                 let (cache, namespace) = (&change.cache, change.object.namespace());
-                let deployments =
-                    cache.in_namespace::<Deployment>(namespace).map(|it| (&it.metadata, &it.spec.template));
+                let with_claims = this.with_claims.lock();
+                let deployments = keys_in_namespace(&with_claims, namespace)
+                    .filter_map(|key| cache.get::<Deployment>(key))
+                    .map(|it| (&it.metadata, &it.spec.template));
                 let sets =
                     cache.in_namespace::<DaemonSet>(namespace).map(|it| (&it.metadata, &it.spec.template));
                 let users = deployments

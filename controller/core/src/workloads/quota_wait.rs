@@ -2,6 +2,9 @@
 //!
 //! Kubernetes waits for the end of the backoff, which grows to many minutes.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
 use api::rbac::{READ, Rule};
 use api_typed::component::amounts;
 use api_typed::condition::{Condition as _, HasConditions as _};
@@ -9,8 +12,9 @@ use api_typed::object::{Object as _, TypedObject};
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use k8s_openapi::api::core::v1::{ReplicationController, ResourceQuota};
+use parking_lot::Mutex;
 
-use crate::framework::cache::Key;
+use crate::framework::cache::{Key, keys_in_namespace};
 use crate::framework::watches::{Change, Watches};
 
 /// Permission that [`watch`] needs.
@@ -24,10 +28,15 @@ pub trait QuotaUser: TypedObject {
 
 /// Reconciles the waiting workloads of kind `K` when a quota of their namespace has more room.
 pub fn watch<C: 'static, K: QuotaUser>(w: &mut impl Watches<C>) {
-    w.maps::<ResourceQuota>(|_, change| {
-        let workloads = change.cache.in_namespace::<K>(change.object.namespace());
-        let waiting = workloads.filter(|workload| workload.may_wait());
-        waiting.map(|workload| Key::of_meta(workload.metadata())).collect()
+    // Reading all workloads of the namespace instead would decode them.
+    let waiting: Arc<Mutex<BTreeSet<Key>>> = Arc::default();
+    let tracked = Arc::clone(&waiting);
+    w.maps::<K>(move |_, change| {
+        change.track(&mut tracked.lock(), K::may_wait);
+        Vec::new()
+    })
+    .maps::<ResourceQuota>(move |_, change| {
+        keys_in_namespace(&waiting.lock(), change.object.namespace()).cloned().collect()
     })
     .when(has_more_room);
 }
@@ -97,6 +106,26 @@ mod tests {
     use serde_json::{Value, from_value, json};
 
     use super::*;
+    use crate::fake_cluster::FakeCluster;
+
+    #[test]
+    fn more_room_queues_only_the_workloads_that_still_wait() {
+        let name = "cronjob-controller";
+        let mut cluster = FakeCluster::new(1, &[name]);
+        for job in ["suspended", "waiting"] {
+            let spec = json!({"schedule": "0 0 1 1 *", "jobTemplate": {"spec": {}}});
+            cluster.put("cronjobs", json!({"metadata": {"name": job}, "spec": spec}));
+        }
+        cluster.patch("cronjobs", "suspended", json!({"spec": {"suspend": true}}));
+        cluster.settle();
+        for used in ["2", "1"] {
+            let status = json!({"used": {"pods": used}});
+            cluster.put("resourcequotas", json!({"metadata": {"name": "q", "uid": "q"}, "status": status}));
+        }
+        let index = cluster.manager.controllers().iter().position(|it| it.name == name).unwrap();
+        let next = || cluster.manager.next_key(index, std::time::Duration::from_secs(10)).0;
+        assert_eq!([next(), next()], [Some(Key::new("default", "waiting")), None]);
+    }
 
     #[test]
     fn only_a_quota_with_more_room_ends_the_wait() {

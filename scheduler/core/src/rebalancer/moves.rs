@@ -86,7 +86,7 @@ impl Moves {
     }
 
     /// Returns whether a workload may have another move: apart from replacements, it has its size and is ready.
-    pub(super) fn allows(&self, workload: &Workload<'_>) -> bool {
+    pub(super) fn allows(&self, workload: &Workload) -> bool {
         let own: Vec<&Move> = self.in_progress().filter(|it| it.set == workload.set.uid()).collect();
         let is_replacement = |pod: &Pod| own.iter().any(|it| it.replacement.as_deref() == Some(pod.uid()));
         own.len() < workload.max_moves()
@@ -103,7 +103,7 @@ impl Moves {
     /// Starts a move. Returns the time until which the replacement is needed, in RFC 3339 format.
     pub(super) fn start(
         &mut self,
-        workload: &Workload<'_>,
+        workload: &Workload,
         pod: &Arc<Pod>,
         usage: NodeUsage,
         now: ClockReading,
@@ -169,7 +169,7 @@ impl Move {
     /// Returns the next step. `evicting` are the UIDs of the pods whose eviction may have happened.
     fn next_step(
         &mut self,
-        workload: &Workload<'_>,
+        workload: &Workload,
         pod: &Pod,
         evicting: &BTreeSet<String>,
         nodes: &NodeHistories,

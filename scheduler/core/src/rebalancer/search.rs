@@ -40,7 +40,7 @@ pub(super) enum SearchResult<'w> {
 
 /// Pod that may be moved.
 pub(super) struct Candidate<'w> {
-    pub(super) workload: &'w Workload<'w>,
+    pub(super) workload: &'w Workload,
     pub(super) pod: &'w Arc<Pod>,
     pub(super) source: &'w str,
     pub(super) is_overloaded: bool,
@@ -144,7 +144,7 @@ impl Search<'_> {
     }
 
     /// Returns the number of a workload's pods and of all pods on a node, after the moves in progress.
-    fn pod_counts(&self, cache: &SchedulerCache, workload: &Workload<'_>, name: &str) -> (usize, usize) {
+    fn pod_counts(&self, cache: &SchedulerCache, workload: &Workload, name: &str) -> (usize, usize) {
         let stays = |uid: &str| !self.moves.in_progress().any(|it| it.pod.uid() == uid);
         let replicas = workload.pods.iter().filter(|pod| node_name(pod) == Some(name) && stays(pod.uid()));
         let pods = node(cache, name).into_iter().flat_map(|node| &node.pods);

@@ -7,6 +7,7 @@ use api_typed::component::label_selector;
 use api_typed::object::{Object as _, ObjectKey};
 use api_typed::pod::{is_active, is_stateless};
 use api_typed::replica_set::{DESIRED_REPLICAS, max_surge};
+use client_core::packed_object::{Packed as _, PackedObject};
 use client_core::packed_pod::PackedPod;
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::core::v1::Pod;
@@ -24,13 +25,13 @@ const REBALANCE: &str = "orlop.dev/rebalance";
 const MAX_SEARCHED_PODS: usize = 2048;
 
 /// ReplicaSet with its active pods.
-pub(super) struct Workload<'a> {
-    pub(super) set: &'a ReplicaSet,
+pub(super) struct Workload {
+    pub(super) set: ReplicaSet,
     pub(super) pods: Vec<Arc<Pod>>,
 }
 
 /// Workloads by the UID of their ReplicaSet.
-pub(super) type Workloads<'a> = BTreeMap<&'a str, Workload<'a>>;
+pub(super) type Workloads<'a> = BTreeMap<&'a str, Workload>;
 
 /// Returns the workloads with the UIDs in `moving`. For a search, which passes the pods of `overloaded` nodes, also a
 /// random sample of the others; those with such pods come first.
@@ -42,7 +43,7 @@ pub(super) fn select<'a>(
 ) -> Workloads<'a> {
     let all = (input.pods)();
     let sets = input.replica_sets.iter().filter(|set| overloaded.is_some() || moving.contains(set.uid()));
-    let mut groups: BTreeMap<&str, (&ReplicaSet, Vec<&PackedPod>)> =
+    let mut groups: BTreeMap<&str, (&PackedObject<ReplicaSet>, Vec<&PackedPod>)> =
         sets.map(|set| (set.uid(), (set.as_ref(), Vec::new()))).collect();
     for pod in &all {
         let owner = pod.shared_metadata().controller();
@@ -57,10 +58,11 @@ pub(super) fn select<'a>(
     }
     let (mut workloads, mut unpacked) = (Workloads::new(), 0);
     for (set, pods) in groups {
-        if unpacked < MAX_SEARCHED_PODS || moving.contains(set.uid()) {
+        // Most ReplicaSets are earlier revisions without pods.
+        if unpacked < MAX_SEARCHED_PODS && !pods.is_empty() || moving.contains(set.uid()) {
             unpacked += pods.len();
             let pods = pods.into_iter().map(PackedPod::unpack).filter(is_active).map(Arc::new).collect();
-            workloads.insert(set.uid(), Workload { set, pods });
+            workloads.insert(set.uid(), Workload { set: set.unpack(), pods });
         }
     }
     workloads
@@ -68,7 +70,7 @@ pub(super) fn select<'a>(
 
 // === impl Workload ===
 
-impl Workload<'_> {
+impl Workload {
     pub(super) fn replicas(&self) -> usize {
         usize::try_from(self.set.spec.replicas.unwrap_or(1)).unwrap_or(0)
     }
@@ -106,6 +108,7 @@ pub(super) fn is_within_budget(pod: &Pod, budgets: &[Arc<PodDisruptionBudget>]) 
 
 #[cfg(test)]
 mod tests {
+    use api_typed::json::FromJson as _;
     use client_core::clock::ClockReading;
     use rand::SeedableRng as _;
     use serde_json::{from_value, json};
@@ -117,7 +120,7 @@ mod tests {
         let (mut replica_sets, mut pods) = (Vec::new(), Vec::new());
         for uid in (0..40).map(|number| number.to_string()) {
             let set = json!({"metadata": {"uid": uid}, "spec": {"selector": {}}});
-            replica_sets.push(Arc::new(from_value(set).expect("a ReplicaSet")));
+            replica_sets.push(Arc::new(PackedObject::from_json(&set.to_string()).expect("a ReplicaSet")));
             let owner = json!({"apiVersion": "", "kind": "", "name": "", "uid": uid, "controller": true});
             let pod: Pod =
                 from_value(json!({"metadata": {"name": uid, "ownerReferences": [owner]}})).expect("a pod");
@@ -128,6 +131,9 @@ mod tests {
             RebalancerInput { pods: &|| pods.clone(), replica_sets: &replica_sets, budgets: &[], now };
         let (mut rng, moving) = (rand_chacha::ChaCha8Rng::seed_from_u64(1), BTreeSet::from(["3"]));
         assert_eq!(Vec::from_iter(select(&input, &moving, None, &mut rng).into_keys()), ["3"]);
+        let no_pods = RebalancerInput { pods: &Vec::new, ..input };
+        let found = select(&no_pods, &moving, Some(&BTreeSet::new()), &mut rng);
+        assert_eq!(Vec::from_iter(found.into_keys()), ["3"], "a search decodes no ReplicaSet without pods");
         let hot = ObjectKey::new("", "7");
         let found = select(&input, &moving, Some(&BTreeSet::from([&hot])), &mut rng);
         assert!(found.len() <= 3 && found.contains_key("3") && found.contains_key("7"));

@@ -1,35 +1,33 @@
-//! Entries of a table. Pods are stored packed, and only those that were used last are also stored unpacked.
+//! Entries of a table. Of the kinds that are stored packed, only the objects that were used last are also stored unpacked.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
 
 use api_typed::object::{ObjectKey as Key, TypedObject};
-use client_core::packed_pod::PackedPod;
+use client_core::packed_object::Packed;
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::Pod;
 
-/// Number of pods that stay unpacked. Each needs about 10 KB.
-const UNPACKED_PODS: usize = 512;
+/// Number of objects of a kind that stay unpacked. A pod or a workload needs 10 to 15 KB.
+const UNPACKED_OBJECTS: usize = 256;
 
-/// In a large cluster, one pod in so many stays unpacked. The replacement of a pod causes several reconciles of its
+/// In a large cluster, one object in so many stays unpacked. The replacement of a pod causes several reconciles of its
 /// workload, and many workloads change at the same time.
-const PODS_PER_UNPACKED_POD: usize = 32;
+const OBJECTS_PER_UNPACKED_OBJECT: usize = 32;
 
-/// Time for which more pods stay unpacked after a reconcile has needed more.
+/// Time for which more objects stay unpacked after a reconcile or a watch has needed more.
 const RAISED_LIMIT_DURATION: SignedDuration = SignedDuration::from_secs(10);
 
 /// Object in a table.
 pub(super) enum Entry<K> {
-    /// Object of any kind but Pod, or a pod from the response to a write.
+    /// Object of a kind that is not packed, or from the response to a write.
     Plain(Arc<K>),
-    /// Pod from the informer.
+    /// Packed object from the informer.
     Packed(Arc<PackedEntry<K>>),
 }
 
-/// Pod that is unpacked when it is first read. `K` is [`Pod`].
+/// Object that is unpacked when it is first read.
 pub(super) struct PackedEntry<K> {
-    pod: Arc<PackedPod>,
-    unpack: fn(&PackedPod) -> K,
+    packed: Arc<dyn Packed<K>>,
     object: OnceLock<Arc<K>>,
 }
 
@@ -40,16 +38,16 @@ pub(super) struct UnpackedKeys {
     keys: VecDeque<Key>,
     /// Number of entries that reads have unpacked so far.
     reads: usize,
-    /// Limit that replaces [`UNPACKED_PODS`], and when it was set.
+    /// Limit that replaces [`UNPACKED_OBJECTS`], and when it was set.
     raised_limit: Option<(usize, Timestamp)>,
 }
 
 // === impl Entry ===
 
-impl Entry<Pod> {
-    /// Returns the entry of a pod, without unpacking it.
-    pub(super) fn packed(pod: Arc<PackedPod>) -> Self {
-        Self::Packed(Arc::new(PackedEntry { pod, unpack: PackedPod::unpack, object: OnceLock::new() }))
+impl<K> Entry<K> {
+    /// Returns the entry of a packed object, without unpacking it.
+    pub(super) fn packed(packed: Arc<dyn Packed<K>>) -> Self {
+        Self::Packed(Arc::new(PackedEntry { packed, object: OnceLock::new() }))
     }
 }
 
@@ -68,8 +66,8 @@ impl<K: TypedObject> Entry<K> {
         match self {
             Self::Plain(object) => object,
             Self::Packed(entry) => entry.object.get_or_init(|| {
-                on_unpack(entry.pod.key());
-                Arc::new((entry.unpack)(&entry.pod))
+                on_unpack(entry.packed.key());
+                Arc::new(entry.packed.unpack())
             }),
         }
     }
@@ -78,11 +76,11 @@ impl<K: TypedObject> Entry<K> {
     pub(super) fn revision(&self) -> Option<u64> {
         match self {
             Self::Plain(object) => object.revision(),
-            Self::Packed(entry) => entry.pod.revision(),
+            Self::Packed(entry) => entry.packed.revision(),
         }
     }
 
-    /// Whether the entry has an unpacked copy of a packed pod.
+    /// Whether the entry has an unpacked copy of a packed object.
     pub(super) fn is_unpacked(&self) -> bool {
         matches!(self, Self::Packed(entry) if entry.object.get().is_some())
     }
@@ -90,8 +88,7 @@ impl<K: TypedObject> Entry<K> {
     /// Returns an equal entry without an unpacked copy; `None` if the object is not packed.
     pub(super) fn without_copy(&self) -> Option<Self> {
         let Self::Packed(entry) = self else { return None };
-        let (pod, unpack) = (Arc::clone(&entry.pod), entry.unpack);
-        Some(Self::Packed(Arc::new(PackedEntry { pod, unpack, object: OnceLock::new() })))
+        Some(Self::packed(Arc::clone(&entry.packed)))
     }
 }
 
@@ -114,8 +111,8 @@ impl UnpackedKeys {
         self.reads
     }
 
-    /// Makes room for the pods that one reconcile has unpacked. Otherwise each reconcile of a large workload would
-    /// unpack all its pods again.
+    /// Makes room for the objects that one reconcile has unpacked. Otherwise each reconcile of a large workload would
+    /// unpack all its pods again. The same goes for a watch that reads the workloads of a namespace.
     pub(super) fn make_room(&mut self, count: usize, now: Timestamp) {
         let needed = count.saturating_mul(2);
         if needed > self.limit(now) {
@@ -123,9 +120,9 @@ impl UnpackedKeys {
         }
     }
 
-    /// Removes and returns the oldest keys above the limit for a table with so many `pods`.
-    pub(super) fn take_excess(&mut self, pods: usize, now: Timestamp) -> Vec<Key> {
-        let limit = self.limit(now).max(pods / PODS_PER_UNPACKED_POD);
+    /// Removes and returns the oldest keys above the limit for a table with so many `objects`.
+    pub(super) fn take_excess(&mut self, objects: usize, now: Timestamp) -> Vec<Key> {
+        let limit = self.limit(now).max(objects / OBJECTS_PER_UNPACKED_OBJECT);
         let excess = self.keys.drain(..self.keys.len().saturating_sub(limit)).collect();
         self.keys.shrink_to(limit.saturating_mul(4));
         excess
@@ -135,7 +132,7 @@ impl UnpackedKeys {
         // The clock may have been set back.
         let raised =
             self.raised_limit.filter(|(_, at)| now.duration_since(*at).abs() < RAISED_LIMIT_DURATION);
-        raised.map_or(UNPACKED_PODS, |(limit, _)| limit)
+        raised.map_or(UNPACKED_OBJECTS, |(limit, _)| limit)
     }
 }
 
@@ -143,6 +140,6 @@ impl UnpackedKeys {
 fn more_pods_stay_unpacked_in_a_large_cluster() {
     let mut unpacked = UnpackedKeys::default();
     (0..1000).for_each(|_| unpacked.add_changed(&Key::new("a", "b")));
-    assert_eq!(unpacked.take_excess(900 * PODS_PER_UNPACKED_POD, Timestamp::UNIX_EPOCH).len(), 100);
-    assert_eq!(unpacked.take_excess(1000, Timestamp::UNIX_EPOCH).len(), 900 - UNPACKED_PODS);
+    assert_eq!(unpacked.take_excess(900 * OBJECTS_PER_UNPACKED_OBJECT, Timestamp::UNIX_EPOCH).len(), 100);
+    assert_eq!(unpacked.take_excess(1000, Timestamp::UNIX_EPOCH).len(), 900 - UNPACKED_OBJECTS);
 }

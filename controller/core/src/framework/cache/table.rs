@@ -16,7 +16,7 @@ use api_typed::devices::pod_device_claims;
 use api_typed::object::{ObjectKey as Key, TypedObject};
 use api_typed::pod::node_name;
 use api_typed::storage::{claim_key, pod_claim_keys, unique_name};
-use client_core::packed_pod::PackedPod;
+use client_core::packed_object::Packed;
 use client_core::uid::Uid;
 use imbl::{OrdMap, OrdSet};
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
@@ -92,18 +92,18 @@ impl<K> Clone for Table<K> {
     }
 }
 
-impl Table<Pod> {
-    /// Applies a pod from the watch or a list.
-    pub fn applied_packed(&mut self, pod: Arc<PackedPod>) -> ObjectChange<Pod> {
-        self.apply_entry(pod.key().clone(), Entry::packed(pod))
+impl<K: TypedObject> Table<K> {
+    /// Applies a packed object from the watch or a list. See [`super::CacheSnapshot::add_packed_kind`].
+    pub(crate) fn applied_packed(&mut self, packed: Arc<dyn Packed<K>>) -> ObjectChange<K> {
+        self.apply_entry(packed.key().clone(), Entry::packed(packed))
     }
 
-    /// Returns the number of pods.
+    /// Returns the number of objects.
     pub(super) fn count(&self) -> usize {
         self.objects.len()
     }
 
-    /// Drops the unpacked copies of pods. Snapshots keep theirs.
+    /// Drops the unpacked copies of objects. Snapshots keep theirs.
     pub(super) fn drop_copies(&mut self, keys: Vec<Key>) {
         for key in keys {
             if let Some(entry) = self.objects.get(&key).and_then(Entry::without_copy) {
@@ -111,9 +111,7 @@ impl Table<Pod> {
             }
         }
     }
-}
 
-impl<K: TypedObject> Table<K> {
     /// Returns an object by key.
     pub fn get(&self, key: &Key) -> Option<&Arc<K>> {
         self.objects.get(key).map(|entry| self.read(entry))

@@ -5,11 +5,10 @@ use std::sync::Arc;
 use api_typed::object::TypedObject;
 use client_core::clock::MonotonicTime;
 use client_core::compact_meta::CompactMeta;
-use client_core::packed_pod::PackedPod;
+use client_core::packed_object::Packed;
 use client_core::reflector::CacheChange;
 use client_core::transform::without_managed_fields;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Pod;
 
 use super::{ControllerIndex, ControllerManager};
 use crate::framework::api_resources::ApiResources;
@@ -56,14 +55,17 @@ impl<'m> CacheUpdate<'m> {
         }
     }
 
-    /// Applies a change that the informer of packed pods reports.
-    pub fn apply_packed_pod(&mut self, change: CacheChange<PackedPod>) {
+    /// Applies a change that an informer of packed objects reports.
+    pub fn apply_packed<K: TypedObject, P: Packed<K>>(&mut self, change: CacheChange<P>) {
         match change {
-            CacheChange::Applied { new, .. } => self.update_table::<Pod>(|table| table.applied_packed(new)),
-            CacheChange::Deleted { last } => self.update_table::<Pod>(|table| table.deleted(&last.unpack())),
-            CacheChange::Synced => self.apply::<Pod>(CacheChange::Synced),
+            CacheChange::Applied { new, .. } => {
+                Arc::make_mut(self.snapshot).add_packed_kind::<K>();
+                self.update_table::<K>(|table| table.applied_packed(new));
+            }
+            CacheChange::Deleted { last } => self.update_table::<K>(|table| table.deleted(&last.unpack())),
+            CacheChange::Synced => self.apply::<K>(CacheChange::Synced),
             CacheChange::Relisted { resource_version } => {
-                self.apply::<Pod>(CacheChange::Relisted { resource_version });
+                self.apply::<K>(CacheChange::Relisted { resource_version });
             }
         }
     }

@@ -23,7 +23,7 @@ use crate::framework::write::{RestMapping, WriteTarget};
 /// Starts informers. The crate that has an API client implements it.
 pub trait InformerStarter {
     /// Watches a kind: all its objects, or those that the selector selects. Each change must be passed to
-    /// [`CacheUpdate::apply`], or to [`CacheUpdate::apply_packed_pod`].
+    /// [`CacheUpdate::apply`], or to [`CacheUpdate::apply_packed`].
     fn start<K: TypedObject>(&mut self, selector: Option<FieldSelector>);
 
     /// Watches all objects of a custom resource whenever it is served. Before an informer starts and after it has
@@ -170,7 +170,9 @@ impl<K: TypedObject> WatchedKind for KindWatches<K> {
         }
         // As in production, cached pods do not have all fields.
         match (&object as &dyn Any).downcast_ref::<k8s_openapi::api::core::v1::Pod>() {
-            Some(pod) => update.apply_packed_pod(change(pod.clone().into(), is_deleted)),
+            Some(pod) => {
+                update.apply_packed(change(client_core::packed_pod::PackedPod::from(pod.clone()), is_deleted))
+            }
             None => update.apply(change(object, is_deleted)),
         }
     }
