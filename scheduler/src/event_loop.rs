@@ -129,6 +129,7 @@ impl Scheduler {
         mut sources: WatchSources,
         shutdown: &CancellationToken,
     ) -> Result<(), Error> {
+        shutdown.run_until_cancelled(self.load_pods(&mut sources)).await.transpose()?;
         while !shutdown.is_cancelled() {
             self.process_pending_events(&mut sources).await;
             let now = clock::monotonic_now();
@@ -176,6 +177,22 @@ impl Scheduler {
         while self.in_flight > 0 {
             let Some(outcome) = self.binding_results.recv().await else { return };
             self.on_binding_finished(outcome);
+        }
+    }
+
+    /// Processes changes until the cache has all pods of the first list. Before that, nodes would seem to have room.
+    async fn load_pods(&mut self, sources: &mut WatchSources) -> Result<(), Error> {
+        loop {
+            // An informer sends all changes of a list before it is synced.
+            let is_synced = sources.pods.is_synced();
+            self.process_pending_events(sources).await;
+            if is_synced {
+                return Ok(());
+            }
+            tokio::select! {
+                change = sources.pod_changes.next() => self.pod(change.ok_or(Error::CacheEnded("pods"))?),
+                () = sources.pods.synced() => {}
+            }
         }
     }
 

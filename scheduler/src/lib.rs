@@ -71,8 +71,8 @@ pub async fn run(
     let budgets = informers.get::<PodDisruptionBudget>(ListScope::all());
     let recorder = EventRecorder::new(&client, &config.name, None);
     let storage = StorageChanges::subscribe(&informers);
-    let synced =
-        async { tokio::join!(storage, pods.synced(), nodes.synced(), namespaces.synced(), budgets.synced()) };
+    // The event loop waits for the pods, and processes them while they are listed.
+    let synced = async { tokio::join!(storage, nodes.synced(), namespaces.synced(), budgets.synced()) };
     let (storage_changes, ..) = tokio::select! {
         synced = synced => synced,
         () = shutdown.cancelled() => return Ok(()),

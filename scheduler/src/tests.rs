@@ -55,6 +55,18 @@ impl Server {
         let _ = self.events.send((collection.to_owned(), line));
     }
 
+    /// Returns a page of a list. The collection "NAME, page 2" is a second page, which arrives late.
+    async fn list(&self, mut collection: String, is_continued: bool) -> Value {
+        if is_continued {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            collection += ", page 2";
+        }
+        let objects = self.objects.lock();
+        let token = objects.contains_key(&format!("{collection}, page 2")).then_some("next");
+        let items = objects.get(&collection).cloned().unwrap_or_default();
+        json!({"metadata": {"resourceVersion": "1", "continue": token}, "items": items})
+    }
+
     async fn serve(
         self: Arc<Self>,
         request: http::Request<client::kube::client::Body>,
@@ -66,11 +78,7 @@ impl Server {
         if request.method() == http::Method::GET {
             let collection = path.rsplit('/').next().unwrap_or_default().to_owned();
             if !query.contains("watch=true") {
-                let objects = self.objects.lock();
-                let items = objects.get(&collection).cloned().unwrap_or_default();
-                return http::Response::new(full(
-                    json!({"metadata": {"resourceVersion": "1"}, "items": items}),
-                ));
+                return http::Response::new(full(self.list(collection, query.contains("continue=")).await));
             }
             let events = self.events.subscribe();
             let lines =
@@ -144,6 +152,24 @@ async fn binds_pod_after_node_grows() {
     assert!(!informers.get::<Pod>(client::ListScope::all()).is_synced(), "the pods are cached twice");
     shutdown.cancel();
     running.await.expect("no panic").expect("a clean end");
+}
+
+/// See kubernetes/kubernetes#116717.
+#[tokio::test]
+async fn schedules_only_after_the_last_page_of_pods() {
+    let (writes, mut written) = tokio::sync::mpsc::unbounded_channel();
+    let server = Server::new(writes, false);
+    let mut bound = pod("bound", "1");
+    bound["spec"]["nodeName"] = json!("n1");
+    server.change("nodes", "ADDED", &node("n1", "1"));
+    server.change("pods", "ADDED", &pod("waiting", "1"));
+    server.change("pods, page 2", "ADDED", &bound);
+    let client = server.client();
+    let informers = InformerFactory::new(client.clone());
+    tokio::spawn(run(Config::default(), client, informers, CancellationToken::new()));
+    let first = tokio::time::timeout(Duration::from_secs(30), written.recv()).await;
+    let (path, body) = first.expect("in time").expect("runs");
+    assert!(body.to_string().contains("1 Insufficient cpu"), "{path}: {body}");
 }
 
 /// After it has exited, the scheduler must not send further requests with its old leader term.
