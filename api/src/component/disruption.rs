@@ -17,6 +17,8 @@ pub const SYNC_FAILED: &str = "SyncFailed";
 /// Annotation of a pod that is being drained, and whose budget has no pod to spare. Until the time in its value
 /// (RFC 3339), the pod's ReplicaSet runs an additional pod. Kubernetes does not have it.
 pub const SURGE_UNTIL: &str = "orlop.dev/surge-until";
+/// Annotation of a replacement: the name of the pod on a lost node for which it was created.
+pub const REPLACES: &str = "orlop.dev/replaces";
 
 /// Returns the pod condition [`DISRUPTION_TARGET`]. `generation` is that of the pod (KEP-5067).
 pub fn disruption_target(reason: &str, message: &str, generation: Option<i64>, now: Timestamp) -> Value {

@@ -196,6 +196,7 @@ impl SchedulerCache {
 fn has_same_effect(old: &PodInfo, new: &PodInfo) -> bool {
     old.uid == new.uid
         && old.terminating == new.terminating
+        && old.surge_until == new.surge_until
         && old.labels == new.labels
         && old.requests == new.requests
         && old.ports == new.ports

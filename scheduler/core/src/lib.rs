@@ -30,6 +30,7 @@ pub use self::devices::{
     ClaimPatch, DeviceChange, DeviceEvent, ExtendedClaim, Reservation, ReservationError,
 };
 pub use self::diagnosis::{ClusterEvents, Diagnosis, Reason};
+pub use self::plugins::ExceededSpread;
 pub use self::pod::PodInfo;
 pub use self::queue::{SchedulingAttempts, SchedulingQueue};
 pub use self::schedule::ScheduleResult;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use api::component::taints::Taint;
+use api::component::taints::{NOT_READY, Taint, UNREACHABLE};
 use api_typed::component;
 use api_typed::local_volume::Space;
 use api_typed::object::Object;
@@ -73,5 +73,10 @@ impl NodeInfo {
                 })
                 .collect(),
         }
+    }
+
+    /// Returns whether the node is unreachable or not ready.
+    pub(crate) fn is_lost(&self) -> bool {
+        self.taints.iter().any(|taint| taint.key == UNREACHABLE || taint.key == NOT_READY)
     }
 }

@@ -5,6 +5,8 @@
 
 use std::fmt::Debug;
 
+pub use self::pod_topology_spread::ExceededSpread;
+pub(crate) use self::pod_topology_spread::exceeded_spread;
 use crate::cluster::{ClusterState, NodeState};
 use crate::diagnosis::Reason;
 use crate::node::NodeInfo;

@@ -6,6 +6,7 @@ mod spread;
 
 use std::sync::Arc;
 
+use api::component::disruption::{REPLACES, SURGE_UNTIL};
 use api::component::host_ports::HostPort;
 use api::component::node_affinity::{NodeSelectorTerm, RequiredNodeAffinity};
 use api::component::taints::Taint;
@@ -45,6 +46,10 @@ pub struct PodInfo {
     pub node: Option<Arc<str>>,
     /// Whether the pod is being deleted.
     pub terminating: bool,
+    /// Time until which a drain or the rebalancer requests a replacement for the pod, like [`Self::created`]; or 0.
+    pub surge_until: i64,
+    /// Whether the pod was created to replace one on a lost node.
+    pub replaces_lost_pod: bool,
     /// Whether the pod has the phase Pending: its containers have not all started.
     pub starting: bool,
     /// Whether the pod has the phase Succeeded or Failed. It uses no resources any more.
@@ -120,6 +125,7 @@ impl PodInfo {
         let labels = pod.metadata.labels.clone().unwrap_or_default();
         let node = node_name(pod).map(Arc::from);
         let nominated_node = pod.status.as_ref().and_then(|status| status.nominated_node_name.as_deref());
+        let surge_until = pod.annotation(SURGE_UNTIL).and_then(|time| api::time::parse(time).ok());
         Self {
             key: Object::key(pod),
             uid: Object::uid(pod).to_owned(),
@@ -130,6 +136,8 @@ impl PodInfo {
             created: pod.creation_timestamp().as_second(),
             node,
             terminating: pod.is_terminating(),
+            surge_until: surge_until.map_or(0, |time| time.as_second()),
+            replaces_lost_pod: pod.annotation(REPLACES).is_some(),
             starting: phase(pod) == "Pending",
             finished: is_terminal(pod),
             gated: spec.scheduling_gates.as_ref().is_some_and(|gates| !gates.is_empty()),

@@ -62,7 +62,10 @@ impl SchedulerCache {
         budgets: impl IntoIterator<Item = &'a PodDisruptionBudget>,
     ) -> Result<Preemption, NoPreemption> {
         self.prepare(pod);
-        if let Some(victim) = self.terminating_victim(pod) {
+        // As in the last attempt of `schedule`.
+        let copy = self.counting_leaving_pods(pod);
+        let preemptor: &PodInfo = copy.as_ref().unwrap_or(pod.as_ref());
+        if let Some(victim) = self.terminating_victim(preemptor) {
             return Err(NoPreemption::Waiting(victim.key.to_string()));
         }
         if let Some(nomination) = self.nominations.get_mut(&pod.key) {
@@ -80,7 +83,7 @@ impl SchedulerCache {
         let budgets: Vec<Budget> = budgets.into_iter().map(Budget::new).collect();
         let mut candidates: Vec<Preemption> = Vec::new();
         for index in nodes {
-            candidates.extend(self.select_victims(pod, index, &budgets));
+            candidates.extend(self.select_victims(preemptor, index, &budgets));
             if candidates.len() >= MIN_CANDIDATES && candidates.iter().any(|it| it.budget_violations == 0) {
                 break;
             }

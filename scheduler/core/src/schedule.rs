@@ -9,7 +9,7 @@ use rand::Rng;
 
 use crate::cache::SchedulerCache;
 use crate::diagnosis::{ClusterEvents, Diagnosis, Reason};
-use crate::plugins::{self, Candidate, NodeFit, PluginStates, SchedulingCycle};
+use crate::plugins::{self, Candidate, ExceededSpread, NodeFit, PluginStates, SchedulingCycle};
 use crate::pod::PodInfo;
 use crate::score;
 
@@ -48,17 +48,46 @@ impl SchedulerCache {
         }
         self.prepare(pod);
         let pod_reason = plugins::check_pod(&self.cluster, pod);
-        let mut diagnosis = Diagnosis { nodes: self.node_count(), pod_reason, ..Diagnosis::default() };
-        if diagnosis.pod_reason.is_some() {
+        if pod_reason.is_some() {
+            let diagnosis = Diagnosis { nodes: self.node_count(), pod_reason, ..Diagnosis::default() };
             return (ScheduleResult::Unschedulable, diagnosis);
         }
-        let reserved = self.reserved_nodes(pod);
         let target = self
             .replacement_target
             .take_if(|(moved, _)| moved.key.namespace == pod.key.namespace && moved.labels == pod.labels);
+        let target = target.as_ref().map(|(_, node)| node);
+        let decision = self.select_node(pod, target, rng);
+        if decision.0 == ScheduleResult::Unschedulable
+            && let Some(pod) = self.counting_leaving_pods(pod)
+        {
+            return self.select_node(&pod, target, rng);
+        }
+        decision
+    }
+
+    /// Returns a copy of a pod for whose spread constraints the pods that are being replaced count; `None` if there are
+    /// no such pods. It is used if the pod fits on no node: the domain that they leave may have no room.
+    pub(crate) fn counting_leaving_pods(&self, pod: &PodInfo) -> Option<PodInfo> {
+        let cluster = &self.cluster;
+        let has_leaving = pod.spread.iter().filter(|spread| spread.required).any(|spread| {
+            let mut surging = cluster.counts.surging(&spread.term.pods, pod.created, &cluster.namespaces);
+            pod.replaces_lost_pod || surging.next().is_some()
+        });
+        has_leaving.then(|| replacing_none(pod))
+    }
+
+    /// Filters and scores the nodes, and prefers `target`. Call [`SchedulerCache::prepare`] first.
+    fn select_node(
+        &mut self,
+        pod: &PodInfo,
+        target: Option<&Arc<str>>,
+        rng: &mut impl Rng,
+    ) -> (ScheduleResult, Diagnosis) {
+        let mut diagnosis = Diagnosis { nodes: self.node_count(), ..Diagnosis::default() };
+        let reserved = self.reserved_nodes(pod);
         let cycle = self.cycle(pod);
         let plugins = PluginStates::pre_filter(&cycle);
-        let nominated = self.nominated_node(&pod.key).or(target.as_ref().map(|(_, node)| node));
+        let nominated = self.nominated_node(&pod.key).or(target);
         let nominated = nominated.and_then(|name| self.cluster.names.get(name)).copied();
         let first = match nominated {
             _ if cycle.nodes.len() <= min_nodes_to_check(pod) => 0,
@@ -109,6 +138,16 @@ impl SchedulerCache {
             return Err(reason);
         }
         self.prepare(pod);
+        let nodes = self.reasons_by_node(pod);
+        if !nodes.values().any(Vec::is_empty)
+            && let Some(pod) = self.counting_leaving_pods(pod)
+        {
+            return Ok(self.reasons_by_node(&pod));
+        }
+        Ok(nodes)
+    }
+
+    fn reasons_by_node(&mut self, pod: &PodInfo) -> BTreeMap<Arc<str>, Vec<Reason>> {
         let mut reserved = self.reserved_nodes(pod);
         let cycle = self.cycle(pod);
         let plugins = PluginStates::pre_filter(&cycle);
@@ -122,7 +161,14 @@ impl SchedulerCache {
             }
             nodes.insert(Arc::clone(name), reasons);
         }
-        Ok(nodes)
+        nodes
+    }
+
+    /// Returns the first required spread constraint of a placed pod that all placed pods together exceed.
+    pub fn exceeded_spread(&mut self, key: &ObjectKey) -> Option<ExceededSpread> {
+        let pod = self.unbound_copy(key)?;
+        self.prepare(&pod);
+        plugins::exceeded_spread(&self.cycle(&pod))
     }
 
     /// Returns the node that a copy of a placed pod would get. `None` also if the pod belongs to another scheduler.
@@ -185,8 +231,9 @@ impl SchedulerCache {
         score(target) > score(source)
     }
 
+    /// Returns a new pod like a placed one.
     fn unbound_copy(&self, key: &ObjectKey) -> Option<PodInfo> {
-        self.cluster.pods.get(key).map(|placed| PodInfo { node: None, ..PodInfo::clone(&placed.info) })
+        Some(PodInfo { node: None, ..replacing_none(&self.cluster.pods.get(key)?.info) })
     }
 
     fn cycle<'a>(&'a self, pod: &'a PodInfo) -> SchedulingCycle<'a> {
@@ -261,6 +308,11 @@ impl SchedulerCache {
             fit.reason.is_none() && (plugins.filter(pod, &candidate, |_| {}) || has_victims())
         })
     }
+}
+
+/// Returns a copy that replaces no pod, so that all pods count for its spread constraints.
+fn replacing_none(pod: &PodInfo) -> PodInfo {
+    PodInfo { created: i64::MAX, replaces_lost_pod: false, ..pod.clone() }
 }
 
 fn min_nodes_to_check(pod: &PodInfo) -> usize {

@@ -65,7 +65,7 @@ fn node(name: &str, fields: &Map<String, Value>) -> Value {
 }
 
 /// `pod NAME cpu=1 memory=1Gi labels=a:b select=a:b port=80 on=NODE ns=NAME image=x owner=KIND`, and as JSON
-/// `affinity=…`, `tolerations=…`, `spread=…`.
+/// `affinity=…`, `tolerations=…`, `spread=…`, `annotations=…`.
 fn pod(name: &str, fields: &Map<String, Value>) -> PodInfo {
     let mut requests = json!({});
     for resource in ["cpu", "memory", "ephemeral-storage", "example.com/gpu"] {
@@ -85,7 +85,10 @@ fn pod(name: &str, fields: &Map<String, Value>) -> PodInfo {
         .collect();
     let namespace = fields.get("ns").and_then(Value::as_str).unwrap_or("default");
     let pod = json!({
-        "metadata": {"namespace": namespace, "name": name, "uid": name, "labels": map(fields.get("labels")), "ownerReferences": owners},
+        "metadata": {
+            "namespace": namespace, "name": name, "uid": name, "labels": map(fields.get("labels")), "ownerReferences": owners,
+            "annotations": fields.get("annotations"), "creationTimestamp": "2026-01-01T12:00:00Z",
+        },
         "spec": {
             "containers": [container],
             "priority": fields.get("priority"),
@@ -353,6 +356,66 @@ fn spread_over_zones() {
          f: 0/3 nodes are available: 1 node(s) didn't match pod topology spread constraints (missing required label), 2 node(s) didn't match pod topology spread constraints.
          g -> n2",
     );
+}
+
+#[test]
+fn replacement_goes_to_the_zone_that_its_pod_leaves() {
+    let web = format!(
+        r#"labels=app:web spread=[{{"maxSkew":1,"whenUnsatisfiable":"DoNotSchedule",{ZONE},{WEB}}}]"#
+    );
+    // The scores prefer the large node `a`. The pods `x` and `y` leave the node `old`.
+    let run = |old: &str, leaving: &str, b: &str, new: &str, expected: &str| {
+        let script = format!(
+            "node a labels=zone:a cpu=64 memory=128Gi
+             node b labels=zone:b {b}
+             node old labels=zone:b {old}
+             pod v on=a {web}
+             pod w on=a {web}
+             pod x on=old {web}
+             pod y on=old {web}
+             pod x on=old {web} {leaving}
+             pod y on=old {web} {leaving}
+             pod first cpu=1 {web} {new}
+             delete-pod x
+             pod second cpu=1 {web} {new}"
+        );
+        check(&script, expected);
+    };
+    let surge = |until| format!(r#"annotations={{"orlop.dev/surge-until":"2026-01-01T{until}:00Z"}}"#);
+    let (cordoned, lost) = ("cordoned=true", "taint=node.kubernetes.io/unreachable::NoExecute");
+    let replaces = r#"annotations={"orlop.dev/replaces":"x"}"#;
+    let (same_zone, other_zone) = ("first -> b\nsecond -> b", "first -> a\nsecond -> b");
+    run(cordoned, &surge("12:02"), "", "", same_zone);
+    run(lost, "", "", replaces, same_zone);
+    run(lost, &surge("12:02"), "", replaces, same_zone);
+    // A drain that was cancelled, and a pod that replaces none.
+    run(cordoned, &surge("11:59"), "", "", other_zone);
+    run(lost, "", "", "", other_zone);
+    // Without another node in the zone, the leaving pods count, so that a replacement can start.
+    let stuck = "first -> a
+        second: 0/3 nodes are available: 1 node(s) didn't match pod topology spread constraints, 2 node(s) were unschedulable.";
+    run(cordoned, &surge("12:02"), cordoned, "", stuck);
+}
+
+#[test]
+fn replacement_goes_to_another_zone_if_its_own_is_full() {
+    let web = format!(
+        r#"labels=app:web spread=[{{"maxSkew":1,"whenUnsatisfiable":"DoNotSchedule",{ZONE},{WEB}}}]"#
+    );
+    let surge = r#"annotations={"orlop.dev/surge-until":"2026-01-01T12:02:00Z"}"#;
+    let replaces = r#"annotations={"orlop.dev/replaces":"x"}"#;
+    let lost = "taint=node.kubernetes.io/unreachable::NoExecute";
+    for (old, leaving, new) in [("cordoned=true", surge, ""), (lost, "", replaces)] {
+        let script = format!(
+            "node old labels=zone:a {old}
+             node full labels=zone:a cpu=1
+             node b labels=zone:b cpu=4
+             pod x on=old {web} {leaving}
+             pod y on=b {web}
+             pod new cpu=2 {web} {new}"
+        );
+        check(&script, "new -> b");
+    }
 }
 
 #[test]

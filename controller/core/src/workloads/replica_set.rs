@@ -9,6 +9,7 @@ mod tests;
 
 use std::sync::Arc;
 
+use api::component::disruption::REPLACES;
 use api::generate_name;
 use api::rbac::{READ, Rule};
 use api_typed::object::{Object as _, TypedObject, controller_reference};
@@ -19,7 +20,7 @@ use k8s_openapi::api::core::v1::{Node, Pod, PodTemplateSpec};
 use rand::RngCore;
 use serde_json::Value;
 
-use self::lost_nodes::{LostNodeTracker, LostNodes, REPLACES};
+use self::lost_nodes::{LostNodeTracker, LostNodes};
 use self::scaling::{Scaling, ScalingInput};
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller};

@@ -4,6 +4,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use api_typed::object::ObjectKey;
+
 use super::pod_groups::{NodeCounts, PodGroups};
 use super::selector_index::{Bucket, SelectorIndex};
 use crate::pod::PodInfo;
@@ -22,6 +24,8 @@ pub(crate) struct PodCounts {
     term_counts: BTreeMap<TermId, TermCount>,
     term_index: SelectorIndex<TermId>,
     groups: PodGroups,
+    /// Pods for which a replacement is or was requested, with the indexes of their nodes.
+    surging: BTreeMap<ObjectKey, (Arc<PodInfo>, usize)>,
     /// Number of pods by priority.
     priorities: BTreeMap<i32, i32>,
     clock: u64,
@@ -69,6 +73,11 @@ impl PodCounts {
         namespaces: &BTreeMap<String, Labels>,
     ) {
         self.groups.update(pod, index, delta);
+        if pod.surge_until > 0 && delta > 0 {
+            self.surging.insert(pod.key.clone(), (Arc::clone(pod), index));
+        } else if pod.surge_until > 0 {
+            self.surging.remove(&pod.key);
+        }
         let with_priority = self.priorities.entry(pod.priority).or_default();
         *with_priority += delta;
         if *with_priority == 0 {
@@ -123,6 +132,17 @@ impl PodCounts {
     /// Returns the indexes of the nodes that have matching pods, with their numbers.
     pub(crate) fn matching(&self, pods: &PodSelector) -> &[(usize, i32)] {
         self.matching.get(&pods.id).map(|count| count.per_node.as_slice()).unwrap_or_default()
+    }
+
+    /// Returns the node index of each matching pod for which a replacement is requested at `time`, in seconds since 1970.
+    pub(crate) fn surging<'a>(
+        &'a self,
+        pods: &'a PodSelector,
+        time: i64,
+        namespaces: &'a BTreeMap<String, Labels>,
+    ) -> impl Iterator<Item = usize> {
+        let requested = self.surging.values().filter(move |(pod, _)| pod.surge_until > time);
+        requested.filter(|(pod, _)| selects(pods, pod, namespaces)).map(|(_, index)| *index)
     }
 
     /// Returns the affinity terms of placed pods that select a pod.

@@ -66,6 +66,14 @@ impl TopologyDomains {
         self.values.len()
     }
 
+    /// Returns the label value of a domain.
+    pub(crate) fn value(&self, domain: usize) -> Option<&str> {
+        self.values
+            .iter()
+            .find(|(_, it)| usize::try_from(**it) == Ok(domain))
+            .map(|(value, _)| value.as_str())
+    }
+
     /// Sums counts per node to counts per domain.
     pub(crate) fn sum(&self, per_node: &[(usize, i32)]) -> Vec<i64> {
         let mut sums = vec![0; self.size()];

@@ -1,5 +1,6 @@
 //! PodTopologySpread: distributes matching pods evenly over the domains of a topology.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::{Candidate, Plugin, SchedulingCycle};
@@ -46,6 +47,17 @@ pub(crate) struct RequiredSpread<'a> {
     no_label: Reason,
 }
 
+/// Required spread constraint that the placed pods exceed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ExceededSpread {
+    /// Index in `topologySpreadConstraints`.
+    pub index: usize,
+    /// Domain with the most pods, and their number.
+    pub most: (String, i64),
+    /// Domain with the fewest pods, and their number; `None` if there are fewer domains than `minDomains`.
+    pub fewest: Option<(String, i64)>,
+}
+
 /// The plugin.
 pub(crate) struct PodTopologySpread;
 
@@ -63,15 +75,11 @@ impl Plugin for PodTopologySpread {
 
     fn pre_filter<'a>(cycle: &SchedulingCycle<'a>) -> Vec<RequiredSpread<'a>> {
         let constraints = count(cycle, true).into_iter().map(|domains| {
-            let present = domains.present.iter().zip(&domains.counts).filter(|(present, _)| **present);
-            let number = i64::try_from(present.clone().count()).unwrap_or(i64::MAX);
-            let min = present.map(|(_, count)| *count).min().unwrap_or(0);
-            let has_too_few_domains = domains.spread.min_domains.is_some_and(|min| number < min);
             let topology = &domains.spread.term.topology;
             RequiredSpread {
                 too_many: TOO_MANY_IN_DOMAIN.violated_for(Arc::clone(topology)),
                 no_label: NO_TOPOLOGY_LABEL.violated_for(Arc::clone(topology)),
-                min: if has_too_few_domains { 0 } else { min },
+                min: domains.fewest().map_or(0, |(_, count)| count),
                 domains,
             }
         });
@@ -121,6 +129,19 @@ impl Plugin for PodTopologySpread {
     }
 }
 
+/// Returns the first required constraint of the cycle's pod that the placed pods exceed.
+pub(crate) fn exceeded_spread(cycle: &SchedulingCycle<'_>) -> Option<ExceededSpread> {
+    count(cycle, true).into_iter().find_map(|domains| {
+        let (most, fewest) = (domains.eligible().max_by_key(|(_, count)| *count)?, domains.fewest());
+        if most.1 - fewest.map_or(0, |(_, count)| count) <= domains.spread.max_skew {
+            return None;
+        }
+        let named = |(domain, count)| (domains.topology.value(domain).unwrap_or_default().to_owned(), count);
+        let index = cycle.pod.spread.iter().position(|it| std::ptr::eq(it, domains.spread))?;
+        Some(ExceededSpread { index, most: named(most), fewest: fewest.map(named) })
+    })
+}
+
 /// Counts the pods of each required or preferred constraint on its eligible nodes.
 fn count<'a>(cycle: &SchedulingCycle<'a>, required: bool) -> Vec<DomainCounts<'a>> {
     let chosen = cycle.pod.spread.iter().filter(|spread| spread.required == required);
@@ -157,9 +178,41 @@ fn count<'a>(cycle: &SchedulingCycle<'a>, required: bool) -> Vec<DomainCounts<'a
                     *present = true;
                 }
             }
+            subtract_leaving_pods(cycle, spread, eligible_domain, counts);
         }
     }
     constraints
+}
+
+/// Subtracts the pods that are deleted when their replacements are available. If they counted, the replacements would
+/// go to all domains alike, and the domain that they leave would end with too few pods.
+///
+/// They still count in a domain without a node for the pod. No replacement could be scheduled otherwise. If its
+/// nodes only lack room, `SchedulerCache::schedule` makes a second attempt in which they count.
+fn subtract_leaving_pods(
+    cycle: &SchedulingCycle<'_>,
+    spread: &SpreadConstraint,
+    eligible_domain: impl Fn(usize) -> u32,
+    counts: &mut [i64],
+) {
+    let (cluster, pods) = (cycle.cluster, &spread.term.pods);
+    let is_lost = |index: usize| cycle.pod.replaces_lost_pod && cycle.nodes[index].info.is_lost();
+    let lost = cluster.counts.matching(pods).iter().copied().filter(|(index, _)| is_lost(*index));
+    // The request of a cancelled drain is never removed, so only those count that had not ended when the pod was created.
+    let surging = cluster.counts.surging(pods, cycle.pod.created, &cluster.namespaces);
+    let surging = surging.filter(|index| !is_lost(*index)).map(|index| (index, 1));
+    let leaving: Vec<(usize, i32)> = lost.chain(surging).collect();
+    if leaving.is_empty() {
+        return;
+    }
+    let usable = cycle.node_fits.iter().enumerate().filter(|(_, fit)| fit.reason.is_none());
+    let usable: BTreeSet<u32> = usable.map(|(index, _)| eligible_domain(index)).collect();
+    for (index, count) in leaving {
+        let domain = eligible_domain(index);
+        if let Some(sum) = domain_of(counts, domain).filter(|_| usable.contains(&domain)) {
+            *sum -= i64::from(count);
+        }
+    }
 }
 
 /// Returns the weighted number of pods in the node's domains, or `None` if the node lacks a label.
@@ -184,6 +237,19 @@ impl<'a> DomainCounts<'a> {
     fn count(&self, index: usize) -> i64 {
         let domain = usize::try_from(self.topology.domain(index)).unwrap_or(usize::MAX);
         self.counts.get(domain).copied().unwrap_or(0)
+    }
+
+    /// Returns the domains of a required constraint that have an eligible node, each with its number of pods.
+    fn eligible(&self) -> impl Iterator<Item = (usize, i64)> {
+        let domains = self.present.iter().zip(&self.counts).enumerate();
+        domains.filter(|(_, (present, _))| **present).map(|(domain, (_, count))| (domain, *count))
+    }
+
+    /// Returns the eligible domain with the fewest pods; `None` if there are fewer than `minDomains`.
+    fn fewest(&self) -> Option<(usize, i64)> {
+        let number = || i64::try_from(self.eligible().count()).unwrap_or(i64::MAX);
+        let has_enough = self.spread.min_domains.is_none_or(|min| number() >= min);
+        self.eligible().min_by_key(|(_, count)| *count).filter(|_| has_enough)
     }
 
     /// Adds the weight of a preferred constraint. It depends on the number of domains with nodes that fit.

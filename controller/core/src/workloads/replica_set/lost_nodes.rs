@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::component::disruption::REPLACES;
 use api::component::taints::{DEFAULT_TOLERATION_SECONDS, NO_EXECUTE, NOT_READY, Taint, UNREACHABLE};
 use api_typed::component::toleration;
 use api_typed::node::taints;
@@ -17,9 +18,6 @@ use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::ControllerState;
 use crate::framework::watches::Change;
 use crate::workloads::deployment::annotations::max_surge;
-
-/// Annotation of a replacement: the name of the pod on a lost node for which it was created.
-pub const REPLACES: &str = "orlop.dev/replaces";
 
 /// Time for which a node must be not ready before its pods get replacements. A starting agent is briefly not ready.
 const NOT_READY_DELAY: Duration = Duration::from_secs(10);

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use api::component::disruption::SURGE_UNTIL;
+use api::component::disruption::{REPLACES, SURGE_UNTIL};
 use api::component::taints::NO_SCHEDULE;
 use api_typed::object::Object as _;
 use api_typed::pod::{is_available, is_ready, is_stateless, node_name};
@@ -14,7 +14,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::core::v1::Pod;
 
-use super::lost_nodes::{LostNode, LostNodes, REPLACES};
+use super::lost_nodes::{LostNode, LostNodes};
 use super::rank::pods_to_delete;
 use crate::workloads::deployment::annotations::max_surge;
 
