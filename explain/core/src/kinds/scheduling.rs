@@ -9,6 +9,7 @@ mod node_rules;
 mod obstacle;
 mod other_pods;
 mod resources;
+pub mod spread;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -6,12 +6,14 @@ pub mod revisions;
 use std::cmp::Reverse;
 use std::sync::Arc;
 
+use api::component::disruption::SURGE_UNTIL;
 use api_typed::condition::{Condition as _, HasConditions as _};
 use api_typed::object::Object;
 use api_typed::pod::{container_statuses, is_active, is_available, is_ready, is_terminal, phase};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Pod, ServiceAccount};
 
+use super::scheduling::spread;
 use crate::context::Context;
 use crate::finding::{Finding, Verdict};
 use crate::fix::{Fix, Risk};
@@ -76,6 +78,15 @@ impl Replicas<'_> {
             without_cause(cx, id, self.workload, self.pods, &state)
         };
         let mut findings = vec![main];
+        if findings[0].verdict == Verdict::Healthy {
+            match spread::exceeded(cx, &self.id, self.pods) {
+                Ok(notice) => findings.extend(notice),
+                // Users of one namespace may not list nodes, and the workload runs in any case.
+                Err(error) => {
+                    findings[0].evidence.push(format!("its topology spread is not checked, because {error}"))
+                }
+            }
+        }
         findings.extend(pod_notice(&self.id, notices));
         findings.extend(self.failed_pods(cx).or_else(|| replaced::explain(cx, self)));
         findings.extend(access(cx, &self.id, self.pods));
@@ -177,6 +188,12 @@ pub fn on_delete(id: &ObjectId, outdated: usize) -> Finding {
 /// Whether a pod is terminating, and expected to be gone soon.
 pub fn is_stopping(cx: &Context<'_>, pod: &Pod) -> bool {
     pod.is_terminating() && !is_overdue(cx, pod)
+}
+
+/// Whether a drain or the rebalancer requests a replacement for an active pod.
+pub fn is_being_replaced(cx: &Context<'_>, pod: &Pod) -> bool {
+    let until = pod.annotation(SURGE_UNTIL).and_then(|time| api::time::parse(time).ok());
+    is_active(pod) && until.is_some_and(|until| until > cx.now())
 }
 
 /// Returns the finding that the API refuses requests of the pods.

@@ -220,6 +220,6 @@ impl State {
 }
 
 /// Runs a read that all namespaces share, so that it does not count as the work of the first one that needs it.
-fn with_own_limit<T>(read: impl FnOnce() -> Result<T, Unreadable>) -> Result<T, Unreadable> {
+pub(super) fn with_own_limit<T>(read: impl FnOnce() -> Result<T, Unreadable>) -> Result<T, Unreadable> {
     api::work::limited(MAX_READ_WORK, read).unwrap_or(Err(Unreadable::TooMany))
 }
