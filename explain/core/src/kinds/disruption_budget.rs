@@ -6,10 +6,13 @@ use std::sync::Arc;
 use api::component::disruption::{DISRUPTION_ALLOWED, SYNC_FAILED};
 use api_typed::component::label_selector;
 use api_typed::object::Object as _;
-use api_typed::pod::{is_active, is_ready, node_name};
+use api_typed::pod::{is_active, is_ready, is_stateless, node_name};
+use api_typed::replica_set::max_surge;
+use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use super::service::{label_list, stable_labels};
 use super::workload;
@@ -74,6 +77,13 @@ pub fn explain(cx: &Context<'_>, budget: &PodDisruptionBudget) -> ExplainResult 
     if let Some(findings) = allows {
         return Ok(findings);
     }
+    if spec.min_available == Some(IntOrString::Int(healthy))
+        && Some(healthy) == status.expected_pods
+        && would_be_replaced_first(cx, &pods)
+    {
+        let message = format!("allows a drain to evict a pod when its replacement is ready: {counts}");
+        return Ok(vec![Finding::healthy("ReplacesFirst", id, message)]);
+    }
     let drained = on_cordoned_nodes(cx, &pods);
     let mut finding = if desired >= status.expected_pods.unwrap_or(0) {
         let field = if spec.max_unavailable.is_some() { "spec.maxUnavailable" } else { "spec.minAvailable" };
@@ -92,6 +102,23 @@ pub fn explain(cx: &Context<'_>, budget: &PodDisruptionBudget) -> ExplainResult 
     };
     finding.evidence.extend(drained);
     Ok(vec![finding])
+}
+
+/// Whether a refused eviction would start a replacement for each of these pods (docs/guides/drain.md). It has not, if
+/// one is already requested and the budget counts no additional pod.
+fn would_be_replaced_first(cx: &Context<'_>, pods: &[Arc<Pod>]) -> bool {
+    let owners: BTreeSet<Option<&str>> = pods
+        .iter()
+        .map(|pod| {
+            pod.controller().filter(|owner| owner.kind == "ReplicaSet").map(|owner| owner.name.as_str())
+        })
+        .collect();
+    let may_surge = |name: Option<&str>| {
+        let set = cx.get::<ReplicaSet>(pods.first()?.namespace(), name?).ok()??;
+        max_surge(&set.metadata).filter(|surge| *surge > 0)
+    };
+    pods.iter().all(|pod| is_stateless(pod) && !workload::is_being_replaced(cx, pod))
+        && owners.into_iter().all(|name| may_surge(name).is_some())
 }
 
 /// Explains a selector that matches no pod, with the labels that are nearest to it.
