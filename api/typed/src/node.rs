@@ -7,6 +7,8 @@ use crate::condition::HasConditions as _;
 /// Annotation of a node's Lease: highest resource version of Services and EndpointSlices that its proxy and gateway have
 /// programmed.
 pub const SYNCED_REVISION_ANNOTATION: &str = "orlop.dev/proxy-synced-revision";
+/// `status.nodeInfo.containerRuntimeVersion` of a hollow node, which reports its pods as running but starts no containers.
+pub const HOLLOW_RUNTIME: &str = "hollow://1";
 
 /// Returns whether the nodes of a cluster of this size keep [`SYNCED_REVISION_ANNOTATION`] up to date. Each change of an
 /// endpoint then costs a write per node, and each of these writes an event per node (ADR 062).

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use api_typed::heartbeat::HeartbeatReach;
+use api_typed::node::HOLLOW_RUNTIME;
 use client::Client;
 use futures::StreamExt as _;
 use jiff::Timestamp;
@@ -103,7 +104,7 @@ impl Nodes<'_> {
         config.cpu_milli = Some(self.config.cpu_milli);
         config.memory_bytes = Some(self.config.memory_bytes);
         config.max_pods = self.config.max_pods;
-        let machine = machine::machine_info(&config, "hollow://1");
+        let machine = machine::machine_info(&config, HOLLOW_RUNTIME);
         (config, machine)
     }
 }

@@ -110,8 +110,15 @@ pub fn explain(cx: &Context<'_>, service: &Service) -> ExplainResult {
         }
         format!("has {} ready endpoint{}", ready.len(), if ready.len() == 1 { "" } else { "s" })
     } else {
-        findings.extend(without_selector::problem(cx, service, ports(service))?);
-        "has no selector; whether its endpoints respond is not checked".to_owned()
+        match without_selector::problem(cx, service, ports(service))? {
+            Some(_) if without_selector::has_no_clients(cx, service) => {
+                "needs no endpoints: all nodes are hollow, so no container can connect to it".to_owned()
+            }
+            problem => {
+                findings.extend(problem);
+                "has no selector; whether its endpoints respond is not checked".to_owned()
+            }
+        }
     };
     findings.extend(dns_problems(cx, service));
     warnings::add(cx, &id, service, &WARNINGS, &mut findings);

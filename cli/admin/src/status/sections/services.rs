@@ -6,6 +6,7 @@ use api::component::idle::{IDLE_AFTER, SCALED_TO_ZERO, ScaledToZero};
 use api::component::json;
 use api::selector::LabelSelector;
 use api_typed::app::{SERVICE_LABEL, WorkloadState};
+use api_typed::node::HOLLOW_RUNTIME;
 use serde_json::Value;
 
 use crate::status::fields::{self, items, number, text_at};
@@ -21,7 +22,7 @@ use crate::status::report::{Finding, Health, Section};
 pub fn check(observation: &Observation) -> Reading<Section> {
     let mut results = Vec::new();
     let (ready, index) = (with_ready_endpoint(observation), observation.objects(PODS).map(PodIndex::new));
-    for service in observation.objects(SERVICES)?.values().filter(|it| !is_cluster_dns(it)) {
+    for service in observation.objects(SERVICES)?.values().filter(|it| needs_endpoints(observation, it)) {
         let key = (fields::namespace(service), fields::name(service));
         let is_served =
             service["spec"]["type"] == "ExternalName" || ready.as_ref().map_err(Clone::clone)?.contains(&key);
@@ -32,6 +33,18 @@ pub fn check(observation: &Observation) -> Reading<Section> {
     let mut section = Section::counting(results, "ready");
     section.findings.extend(pod_health::unknown_nodes(observation));
     Ok(section)
+}
+
+fn needs_endpoints(observation: &Observation, service: &Value) -> bool {
+    let is_hollow = |node: &Value| node["status"]["nodeInfo"]["containerRuntimeVersion"] == HOLLOW_RUNTIME;
+    // Hollow nodes start no container that could connect to the API.
+    let is_unused = is_api(service)
+        && observation.objects(NODES).is_ok_and(|nodes| !nodes.is_empty() && nodes.values().all(is_hollow));
+    !is_unused && !is_cluster_dns(service)
+}
+
+fn is_api(service: &Value) -> bool {
+    (fields::namespace(service), fields::name(service)) == ("default", "kubernetes")
 }
 
 /// Returns whether a Service only names the cluster DNS, which each node serves without endpoints.
@@ -57,6 +70,9 @@ fn missing_endpoints(
     let finding = |health: Health, why: &str| {
         Ok(Some(health.finding("NoEndpoints", format!("no ready endpoint: {why}"))))
     };
+    if is_api(service) {
+        return finding(Health::Problem, "pods cannot reach the API");
+    }
     let selector = &service["spec"]["selector"];
     if selector.as_object().is_none_or(|it| it.is_empty()) {
         return finding(Health::Warning, "it has no selector");

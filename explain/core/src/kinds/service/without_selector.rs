@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use api::selector::LabelSelector;
 use api_typed::load_balancer;
+use api_typed::node::HOLLOW_RUNTIME;
 use api_typed::object::Object;
 use cidr_core::IpFamily;
-use k8s_openapi::api::core::v1::{Service, ServicePort};
+use k8s_openapi::api::core::v1::{Node, Service, ServicePort};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 use proxy_core::zone::DNS_SERVICE;
 
@@ -38,6 +39,20 @@ pub fn endpoint(
     }))
 }
 
+/// Returns whether this is the Service of the API, and no process can connect to it because all nodes are hollow. The
+/// server of such a cluster listens only on loopback, which cannot be an endpoint.
+pub(super) fn has_no_clients(cx: &Context<'_>, service: &Service) -> bool {
+    let is_hollow = |node: &Arc<Node>| {
+        let info = node.status.as_ref().and_then(|status| status.node_info.as_ref());
+        info.is_some_and(|info| info.container_runtime_version == HOLLOW_RUNTIME)
+    };
+    is_api(service) && cx.list::<Node>("").is_ok_and(|nodes| !nodes.is_empty() && nodes.iter().all(is_hollow))
+}
+
+fn is_api(service: &Service) -> bool {
+    (service.namespace(), service.name()) == ("default", "kubernetes")
+}
+
 /// Returns why one of `ports` has no endpoint.
 pub(super) fn problem(
     cx: &Context<'_>,
@@ -55,6 +70,11 @@ pub(super) fn problem(
     };
     slices.retain(|slice| slice.endpoints.iter().flatten().any(is_ready));
     let Some(first) = slices.first() else {
+        if is_api(service) {
+            let fix = "check that a server is reachable at an address other than loopback; --advertise-address sets it";
+            let message = "has no endpoints, so pods cannot reach the API";
+            return Ok(Some(Finding::broken("NoEndpoints", id, message).fix(Fix::guess(fix))));
+        }
         let fix =
             Fix::guess(format!("add a selector, or an EndpointSlice with the label {SERVICE_LABEL}={name}"));
         let message = "has no selector, and no EndpointSlice with a ready endpoint";
@@ -69,4 +89,21 @@ pub(super) fn problem(
             .field("ports")
             .evidence(format!("ports are matched by name, and its names are {published:?}"))
     }))
+}
+
+#[test]
+fn api_needs_endpoints_unless_all_nodes_are_hollow() {
+    crate::fixture::check(
+        r#"
+object {apiVersion: v1, kind: Service, metadata: {name: kubernetes}, spec: {ports: [{name: https, port: 443}]}}
+object {apiVersion: v1, kind: Node, metadata: {name: a}, status: {nodeInfo: {containerRuntimeVersion: "hollow://1"}}}
+why service/kubernetes
+verdict Healthy
+says all nodes are hollow
+object {apiVersion: v1, kind: Node, metadata: {name: b}, status: {nodeInfo: {containerRuntimeVersion: "orlop://1"}}}
+why service/kubernetes
+verdict Broken
+says pods cannot reach the API
+"#,
+    );
 }
