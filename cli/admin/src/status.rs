@@ -38,6 +38,9 @@ pub struct StatusArgs {
     /// Print the status again whenever it changes
     #[arg(short, long)]
     watch: bool,
+    /// List all nodes. By default, a cluster with more than 20 lists only those that are not healthy
+    #[arg(long)]
+    all_nodes: bool,
     /// Output format: json
     #[arg(short, long, value_parser = ["json"])]
     output: Option<String>,
@@ -60,7 +63,7 @@ pub async fn run(arguments: &StatusArgs) -> Result<()> {
     if arguments.watch {
         return arguments.print_changes(reader).await;
     }
-    let report = sections::report(&reader.observe().await);
+    let report = arguments.report(&reader.observe().await);
     match (arguments.print(&report), report.health().exit_code()) {
         // `orlop status | head` must not hide a problem.
         (Err(error), _) if !error.is_broken_pipe() => Err(error),
@@ -72,6 +75,15 @@ pub async fn run(arguments: &StatusArgs) -> Result<()> {
 // === impl StatusArgs ===
 
 impl StatusArgs {
+    fn report(&self, observation: &Observation) -> Report {
+        let mut report = sections::report(observation);
+        let nodes = report.sections.iter_mut().find(|named| named.key == sections::nodes::KEY);
+        if let Some(nodes) = nodes.filter(|_| !self.all_nodes) {
+            sections::nodes::shorten(&mut nodes.section);
+        }
+        report
+    }
+
     fn print(&self, report: &Report) -> Result<()> {
         let mut out = std::io::stdout().lock();
         let terminal = out.is_terminal();
@@ -90,7 +102,7 @@ impl StatusArgs {
     async fn print_changes(&self, reader: Reader) -> Result<()> {
         let mut watcher = watch::Watcher::start(reader, &[]);
         let mut printed = Vec::new();
-        let evaluate = |it: &Observation| (!it.awaits_problems()).then(|| sections::report(it));
+        let evaluate = |it: &Observation| (!it.awaits_problems()).then(|| self.report(it));
         while let Some(report) = watcher.next(evaluate).await {
             if let Some(report) = report.filter(|report| report.steady_sections() != printed) {
                 self.print(&report)?;

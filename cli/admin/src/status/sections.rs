@@ -31,7 +31,7 @@ const SECTIONS: &[(&str, &str, Check)] = &[
     ("apiServer", "API server", api_server::check),
     ("servers", "Servers", servers::check),
     ("components", "Components", components::check),
-    ("nodes", "Nodes", nodes::check),
+    (nodes::KEY, "Nodes", nodes::check),
     (network::KEY, "Network", network::check),
     (apps::KEY, "Apps", apps::check),
     ("workloads", "Workloads", workloads::check),

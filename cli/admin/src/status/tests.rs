@@ -9,6 +9,7 @@ use std::path::Path;
 
 use api_typed::heartbeat::NodeHeartbeat;
 use base64::Engine as _;
+use clap::{Args as _, FromArgMatches as _};
 use jiff::{SignedDuration, Timestamp};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -17,7 +18,7 @@ use super::observation::{
     Cause, IMAGES, Members, NODES, Observation, ReadFailure, Reading, SOURCES, ServerReadings,
 };
 use super::report::Health;
-use super::{fetch, sections, text};
+use super::{StatusArgs, fetch, sections, text};
 
 const NOW: &str = "2026-11-21T10:00:00Z";
 const HEALTHY: &str = "
@@ -154,6 +155,31 @@ fn cluster_without_nodes_is_a_problem() {
     let mut observation = observation("");
     observation.lists.insert(NODES, Ok(Default::default()));
     assert_eq!(sections::report(&observation).health(), Health::Problem);
+}
+
+#[test]
+fn large_cluster_lists_only_the_worst_nodes() {
+    let output = |healthy: usize, cordoned: usize, flags: &[&str]| {
+        let mut lines =
+            "nodes: {metadata: {name: z}, status: {conditions: [{type: Ready, status: 'False'}]}}".to_owned();
+        for number in 0..healthy + cordoned {
+            let (name, spec) = (format!("n{number}"), format!("{{unschedulable: {}}}", number >= healthy));
+            lines += &format!(
+                "\nnodes: {{metadata: {{name: {name}}}, spec: {spec}, status: {{conditions: [READY]}}}}\n\
+                 node-leases: {{metadata: {{name: {name}, namespace: kube-node-lease}}, spec: {{renewTime: @-9}}}}"
+            );
+        }
+        let command = StatusArgs::augment_args(clap::Command::new("status").no_binary_name(true));
+        let arguments = StatusArgs::from_arg_matches(&command.get_matches_from(flags)).unwrap();
+        let report = arguments.report(&observation(&lines));
+        let table = &report.sections.iter().find(|named| named.key == "nodes").unwrap().section.table;
+        table.iter().map(|row| row[0].clone()).collect::<Vec<_>>()
+    };
+    assert_eq!(output(18, 0, &[]).len(), 21);
+    assert_eq!(output(18, 1, &[]), ["NAME", "z", "n18", "19 nodes are not shown; --all-nodes lists all"]);
+    assert_eq!(output(18, 1, &["--all-nodes"]).len(), 22);
+    let many = output(0, 30, &[]);
+    assert_eq!((many.len(), many[1].as_str()), (22, "z"));
 }
 
 #[test]

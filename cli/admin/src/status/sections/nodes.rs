@@ -14,6 +14,10 @@ use crate::status::node_liveness::{self, MAX_HEARTBEAT_AGE, heartbeat_age};
 use crate::status::observation::{NODES, Observation, PODS, Reading};
 use crate::status::report::{Finding, Health, Section};
 
+/// Key of the section.
+pub const KEY: &str = "nodes";
+/// Maximum number of nodes in a shortened table.
+const MAX_ROWS: usize = 20;
 /// Condition of a node that cannot reach the pods of other nodes.
 const POD_NETWORK: &str = "PodNetworkUnreachable";
 /// Conditions that are a problem if they are true.
@@ -66,6 +70,23 @@ pub fn check(observation: &Observation) -> Reading<Section> {
     let mut section = Section { table, ..Section::counting(liveness, "ready") };
     section.findings.extend(others);
     Ok(section)
+}
+
+/// Reduces the table of a large cluster to the nodes with the worst findings, so that it does not hide the findings.
+pub fn shorten(section: &mut Section) {
+    let Some((header, rows)) = section.table.split_first().filter(|(_, rows)| rows.len() > MAX_ROWS) else {
+        return;
+    };
+    let mut rows: BTreeMap<&String, &Vec<String>> =
+        rows.iter().filter_map(|row| Some((row.first()?, row))).collect();
+    let worst = section.findings.iter().filter_map(|finding| rows.remove(&finding.name));
+    let mut table: Vec<Vec<String>> = worst.take(MAX_ROWS).cloned().collect();
+    if !table.is_empty() {
+        table.insert(0, header.clone());
+    }
+    let noun = if rows.len() == 1 { "node is" } else { "nodes are" };
+    table.push(vec![format!("{} {noun} not shown; --all-nodes lists all", rows.len())]);
+    section.table = table;
 }
 
 fn check_conditions(observation: &Observation, node: &Value, is_alive: bool) -> Vec<Finding> {
