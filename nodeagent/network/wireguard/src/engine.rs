@@ -157,6 +157,16 @@ pub(crate) async fn run(start: Start) -> Result<(), Error> {
     }
 }
 
+/// Returns the time between two ticks. A host without peers needs only the rounds.
+fn tick_period(peers: usize) -> Duration {
+    if peers == 0 { TICK * TICKS_PER_ROUND } else { TICK }
+}
+
+/// Returns whether the tick with this number also does what is not urgent.
+fn is_round(tick: u32, peers: usize) -> bool {
+    peers == 0 || tick.is_multiple_of(TICKS_PER_ROUND)
+}
+
 fn tick_timer(period: Duration) -> tokio::time::Interval {
     // The first tick of a host with peers is immediate.
     let mut timer = tokio::time::interval_at(tokio::time::Instant::now() + (period - TICK), period);
@@ -282,9 +292,8 @@ impl<'a> Engine<'a> {
         }
     }
 
-    /// Returns the time between two ticks. A host without peers needs only the rounds.
     fn tick_period(&self) -> Duration {
-        if self.peers.is_empty() { TICK * TICKS_PER_ROUND } else { TICK }
+        tick_period(self.peers.len())
     }
 
     fn handle_tick(&mut self, from_device: &mut device::Reader) -> Result<(), Error> {
@@ -295,7 +304,7 @@ impl<'a> Engine<'a> {
             has_changed |= peer.tick(&mut self.host, is_small, self.now);
         }
         self.ticks = self.ticks.wrapping_add(1);
-        if self.peers.is_empty() || self.ticks.is_multiple_of(TICKS_PER_ROUND) {
+        if is_round(self.ticks, self.peers.len()) {
             // A device that was deleted never becomes readable.
             self.read_device(from_device)?;
             let Host { indexes, index_table, keys, endpoints, .. } = &mut self.host;
@@ -347,5 +356,19 @@ impl<'a> Engine<'a> {
             self.host.keys = keys.0.into_iter().map(OwnKey::new).collect();
             self.update_peers();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn host_without_peers_has_fewer_ticks_and_as_many_rounds() {
+        let in_ten_seconds = |peers| {
+            let ticks = (1..).take_while(|tick| tick_period(peers) * *tick <= Duration::from_secs(10));
+            (ticks.clone().count(), ticks.filter(|tick| is_round(*tick, peers)).count())
+        };
+        assert_eq!([in_ten_seconds(0), in_ten_seconds(1)], [(10, 10), (50, 10)]);
     }
 }

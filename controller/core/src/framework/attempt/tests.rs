@@ -8,10 +8,12 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::cluster::namespace::NamespaceController;
+use crate::cluster::resource_quota::ResourceQuotaController;
 use crate::framework::api_resources::ApiResources;
 use crate::framework::controller::Controller;
 use crate::framework::settings::ControllerSettings;
 use crate::framework::write::RestMapping;
+use crate::workloads::disruption::DisruptionController;
 use crate::workloads::replica_set::ReplicaSetController;
 
 const NOW: Timestamp = Timestamp::UNIX_EPOCH;
@@ -143,4 +145,28 @@ fn cooldown_grows_with_the_pods_that_a_reconcile_reads() {
     };
     assert_eq!([5, 40, 501].map(|pods| cooldown(pods, json!({"a": "b"}))), [0, 40, 500]);
     assert_eq!(cooldown(40, json!({"a": "other"})), 0);
+}
+
+#[test]
+fn budgets_have_no_cooldown_and_quotas_a_longer_one() {
+    let cooldown = |controller: &str, plural: &str, spec: Value, pods: usize| {
+        let metadata = |name: &str| json!({"name": name, "namespace": "default", "labels": {"a": "b"}});
+        let manager = manager(plural, &json!({"metadata": metadata("web"), "spec": spec}));
+        let (resource, _) = manager.watched_kind("pods").unwrap();
+        let _ = manager.update(NOW, |cache| {
+            for number in 0..pods {
+                let pod = json!({"metadata": metadata(&format!("p{number}"))});
+                cache.apply_document(&resource, &pod.to_string(), false);
+            }
+        });
+        let index = manager.controllers().iter().position(|it| it.name == controller).unwrap();
+        let mut attempt = Attempt::new(&manager, index, Key::new("default", "web"));
+        let now = ClockReading { moment: MonotonicTime::ZERO, wall: NOW };
+        assert!(attempt.next_request(now, &mut StdRng::seed_from_u64(1)).is_some());
+        attempt.cooldown().as_millis()
+    };
+    let budget = json!({"minAvailable": 1, "selector": {"matchLabels": {"a": "b"}}});
+    assert_eq!(cooldown(DisruptionController::NAME, "poddisruptionbudgets", budget, 40), 0);
+    let quota = json!({"hard": {"pods": "5000"}});
+    assert_eq!(cooldown(ResourceQuotaController::NAME, "resourcequotas", quota, 1100), 1000);
 }
