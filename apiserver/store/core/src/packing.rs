@@ -65,7 +65,7 @@ struct Sweep {
 // === impl Packer ===
 
 impl Packer {
-    /// Creates a packer for a value of `key`. It follows the value of that key in `snapshot`, or else the one before.
+    /// Creates a packer for a value of `key`. It follows the value of that key in `snapshot`, or else the previous one.
     pub(crate) fn at(snapshot: &Snapshot, key: &Bytes) -> Self {
         Self { previous: snapshot.objects.get_prev(key).map(|(_, entry)| entry.stored().clone()) }
     }
