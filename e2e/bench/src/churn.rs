@@ -69,7 +69,7 @@ pub async fn run(orlop: &Orlop, arguments: Arguments, report: &mut Report) -> Re
         server.cpu_seconds() * 1000.0 / cycles as f64,
         "ms",
     ));
-    for (what, samples) in [("memory of the server (PSS)", memory), ("data directory", disk)] {
+    for (what, samples) in [("anonymous memory of the server", memory), ("data directory", disk)] {
         let last = samples.last().map_or(f64::NAN, |sample| sample.value);
         report.add(Row::plain(format!("{what} at the end"), last, "MB"));
         report.add(match trend::growth_per_hour(&samples) {
@@ -82,7 +82,7 @@ pub async fn run(orlop: &Orlop, arguments: Arguments, report: &mut Report) -> Re
     Ok(())
 }
 
-/// Returns samples of the server's memory and of the size of its data directory, in MB.
+/// Returns samples of the server's anonymous memory and of the size of its data directory, in MB.
 async fn sample(server: &Server, data_dir: &Path, duration: Duration) -> Result<[Vec<Sample>; 2]> {
     let (started, mut memory, mut disk) = (Instant::now(), Vec::new(), Vec::new());
     while let Some(left) = duration.checked_sub(started.elapsed()) {
@@ -94,7 +94,8 @@ async fn sample(server: &Server, data_dir: &Path, duration: Duration) -> Result<
                 "{seconds} s: memory {pss:.1} MB ({anonymous:.1} anonymous), data directory {size:.1} MB"
             );
         }
-        memory.push(Sample { at, value: used.pss });
+        // PSS falls when the kernel reclaims pages of the executable, which would hide a leak.
+        memory.push(Sample { at, value: used.anonymous });
         disk.push(Sample { at, value: size });
     }
     Ok([memory, disk])
