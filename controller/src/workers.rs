@@ -134,9 +134,6 @@ impl Workers {
             let Some((id, response)) = responses.next().await else { break };
             self.wake(&attempt.handle_response(id, response, Timestamp::now()));
         }
-        if !attempt.reasons().is_empty() {
-            tracing::debug!(reasons = ?attempt.reasons(), "reconciled");
-        }
         context.metrics.record_work(start.elapsed());
         drop(permit);
         if !attempt.cooldown().is_zero() {

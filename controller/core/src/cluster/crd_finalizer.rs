@@ -100,7 +100,7 @@ fn reconcile(
     let document = match live_read_results.get(&crd_read) {
         None => return Plan::with_live_reads(vec![crd_read]),
         Some(LiveReadResult::Document(document)) => document,
-        Some(LiveReadResult::Failed(error)) => return retry_later(error.clone(), now),
+        Some(LiveReadResult::Failed(_)) => return retry_later(now),
         Some(_) => return Plan::default(),
     };
     // A CRD that was never established has no objects.
@@ -116,18 +116,16 @@ fn reconcile(
             let to_delete = remaining.iter().filter(|meta| !meta.is_terminating());
             plan.push_parallel(to_delete.map(|meta| delete_object(&served_resource, meta)).collect());
             plan.requeue_at(after(now, RETRY_SECONDS));
-            plan.reasons.push(format!("{} objects of {served_resource} remain", remaining.len()));
             plan
         }
-        Some(LiveReadResult::Failed(error)) => retry_later(error.clone(), now),
+        Some(LiveReadResult::Failed(_)) => retry_later(now),
         Some(_) => Plan::default(),
     }
 }
 
-fn retry_later(reason: String, now: Timestamp) -> Plan {
+fn retry_later(now: Timestamp) -> Plan {
     let mut plan = Plan::default();
     plan.requeue_at(after(now, RETRY_SECONDS));
-    plan.reasons.push(reason);
     plan
 }
 

@@ -128,7 +128,6 @@ fn orphan(graph: &DependencyGraph, uid: &str, node: &GraphNode) -> Plan {
     let dependents = graph.dependents(uid).filter_map(|dependent| Some((dependent, graph.node(dependent)?)));
     plan.push_parallel(dependents.map(|(dependent, each)| remove_owners(each, dependent, &[uid])).collect());
     plan.push_sequential(remove_finalizer(node, uid, ORPHAN));
-    plan.reasons.push(format!("{} is deleted, its dependents become orphans", node.key));
     plan
 }
 
@@ -136,12 +135,12 @@ fn orphan(graph: &DependencyGraph, uid: &str, node: &GraphNode) -> Plan {
 /// deleted by their own requests; those of an unavailable API do not block, and are deleted when it returns.
 fn foreground(graph: &DependencyGraph, uid: &str, node: &GraphNode, resources: &ApiResources) -> Plan {
     let mut plan = Plan::default();
-    let blocking = graph.dependents(uid).filter_map(|dependent| graph.node(dependent)).filter(|dependent| {
-        dependent.owners.iter().any(|owner| &*owner.uid == uid && owner.block_owner_deletion)
-    });
-    match blocking.filter(|dependent| resources.serves(&dependent.resource)).count() {
-        0 => plan.push_sequential(remove_finalizer(node, uid, FOREGROUND)),
-        count => plan.reasons.push(format!("{} waits for the deletion of {count} dependents", node.key)),
+    let mut blocking =
+        graph.dependents(uid).filter_map(|dependent| graph.node(dependent)).filter(|dependent| {
+            dependent.owners.iter().any(|owner| &*owner.uid == uid && owner.block_owner_deletion)
+        });
+    if !blocking.any(|dependent| resources.serves(&dependent.resource)) {
+        plan.push_sequential(remove_finalizer(node, uid, FOREGROUND));
     }
     plan
 }
@@ -180,7 +179,6 @@ fn collect(
     if owner_states.contains(&OwnerState::Solid) {
         let removed: Vec<&str> = absent.into_iter().chain(waiting).collect();
         plan.push_sequential(remove_owners(node, uid, &removed));
-        plan.reasons.push(format!("{} still has other owners", node.key));
         return plan;
     }
     let has_dependents = graph.dependents(uid).next().is_some();
@@ -215,7 +213,6 @@ fn collect(
         })
         .ignore_missing_or_existing(),
     );
-    plan.reasons.push(format!("all owners of {} are deleted", node.key));
     plan
 }
 

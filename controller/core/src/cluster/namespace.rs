@@ -119,7 +119,6 @@ fn reconcile(
     let mut plan = Plan::default();
     if remaining.is_empty() && failures.is_empty() && discovery.failure.is_none() {
         plan.push_sequential(finalize(namespace, finalizers));
-        plan.reasons.push(format!("namespace {} is empty", namespace.name()));
         return plan;
     }
     // Delete pods first: they may need other objects while they stop.
@@ -127,9 +126,6 @@ fn reconcile(
     let to_delete = remaining.iter().filter(|remaining| !pods_left || remaining.resource.is::<Pod>());
     plan.push_parallel(to_delete.flat_map(delete_objects).collect());
     let conditions = conditions(namespace, discovery, &failures, &remaining, now);
-    plan.reasons.extend(
-        conditions.iter().filter(|each| each.status == "True").filter_map(|each| each.message.clone()),
-    );
     let mut status = namespace.status.clone().unwrap_or_default();
     status.conditions = Some(conditions);
     if let Some(body) = diff_field("status", &namespace.status, &Some(status)) {

@@ -123,9 +123,6 @@ fn reconcile(input: &NodeLifecycleInput, tracker: &mut NodeHealthTracker, now: T
     let mut plan = Plan::default();
     let responsiveness = tracker.responsiveness(node.name());
     let is_unresponsive = responsiveness.is_unresponsive();
-    if is_unresponsive {
-        plan.reasons.push(format!("node {} has sent no heartbeat within the grace period", node.name()));
-    }
     let reported = node.condition("Ready").map_or("Unknown", |ready| ready.status.as_str());
     let never_reported = node.condition("Ready").is_none() && !is_unresponsive;
     let ready = if is_unresponsive { "Unknown" } else { reported };

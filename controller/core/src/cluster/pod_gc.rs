@@ -174,7 +174,6 @@ fn plan_orphans(
     match live_read_results.get(&live_read) {
         None => return Plan::with_live_reads(vec![live_read]),
         Some(LiveReadResult::Absent) => {
-            plan.reasons.push(format!("node {node} no longer exists; removing its {} pods", pods.len()));
             force_delete(pods.iter(), "PodGC: node no longer exists", now, &mut plan);
         }
         Some(_) => plan.requeue_at(after(now, ORPHAN_QUARANTINE_SECONDS)),

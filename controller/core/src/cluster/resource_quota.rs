@@ -175,7 +175,6 @@ fn reconcile(input: &ResourceQuotaInput<'_>, live_read_results: &LiveReadResults
     }
     if !live_reads.iter().all(|live_read| caches.is_confirmed(live_read, live_read_results)) {
         plan.requeue_at(after(now, STALE_CACHE_RETRY_SECONDS));
-        plan.reasons.push("the cache is stale".to_owned());
         return plan;
     }
     if let Some(next) = caches.next_expiry(&wanted, now) {

@@ -132,13 +132,6 @@ fn reconcile(
             }
         }
     }
-    if !deletions.is_empty() {
-        plan.reasons.push(format!(
-            "{} pods do not tolerate the taints of node {}",
-            deletions.len(),
-            node.name()
-        ));
-    }
     plan.push_parallel(conditions);
     plan.push_parallel(deletions);
     plan

@@ -62,7 +62,6 @@ pub struct Attempt<'m> {
     batch: ReconcileResult,
     result: Option<ReconcileResult>,
     events: Vec<EventInfo>,
-    reasons: Vec<String>,
 }
 
 /// Request to the API server.
@@ -125,7 +124,6 @@ impl<'m> Attempt<'m> {
             batch: ReconcileResult::Done,
             result: None,
             events: Vec::new(),
-            reasons: Vec::new(),
         }
     }
 
@@ -196,11 +194,6 @@ impl<'m> Attempt<'m> {
         std::mem::take(&mut self.events)
     }
 
-    /// Returns the reasons for the plan, most important first.
-    pub fn reasons(&self) -> &[String] {
-        &self.reasons
-    }
-
     /// Returns how long to wait before [`Attempt::finish`], so that one reconcile handles all changes of that time.
     /// Simulations need not wait.
     pub fn cooldown(&self) -> Duration {
@@ -228,7 +221,6 @@ impl<'m> Attempt<'m> {
             return;
         }
         self.events.append(&mut plan.events);
-        self.reasons = plan.reasons;
         self.cooldown = plan.cooldown;
         if !plan.live_reads.is_empty() {
             self.result = Some(ReconcileResult::Failed(None));

@@ -1,4 +1,4 @@
-//! Result of a reconcile: the writes to make, the time of the next reconcile, and the reasons.
+//! Result of a reconcile: the writes to make, the events, and the time of the next reconcile.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -25,8 +25,6 @@ pub struct Plan {
     pub live_reads: Vec<LiveRead>,
     /// Events to record immediately. Those of a write belong to [`PlannedWrite`].
     pub events: Vec<EventInfo>,
-    /// Reasons for the plan, most important first, for the debug log.
-    pub reasons: Vec<String>,
     /// Whether further writes depend on the result of these. They are planned when the watches report the changes.
     /// Without this, tests require that the next plan only updates the status.
     pub has_next_stage: bool,

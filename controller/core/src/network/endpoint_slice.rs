@@ -198,7 +198,7 @@ fn reconcile(input: &EndpointSliceInput, rng: &mut dyn RngCore) -> Plan {
     let desired_slices = match &input.source {
         EndpointSource::Pods(pods) => {
             let mut desired = desired(input, pods);
-            events = hints::set_hints(input.service, &input.nodes, &input.slices, &mut desired, &mut plan);
+            events = hints::set_hints(input.service, &input.nodes, &input.slices, &mut desired);
             let owner = controller_reference(input.service);
             DesiredSlices { owner, labels: labels(input.service), annotations: None, desired }
         }

@@ -110,7 +110,6 @@ impl Controller for LoadBalancerController {
         let event = if assignment.problems.is_empty() {
             EventInfo::normal(&subject, "EnsuredLoadBalancer", "Ensured load balancer")
         } else {
-            plan.reasons.push(condition.message.clone());
             plan.requeue_at(after(cx.now, RETRY_SECONDS));
             EventInfo::warning(&subject, "SyncLoadBalancerFailed", condition.message.clone())
         };

@@ -177,7 +177,6 @@ fn reconcile(node: &Node, allocators: &mut [CidrAllocator]) -> Plan {
                 "Pod CIDR {cidr} cannot be used: {conflict}. Delete the Node object and restart its agent to get another one"
             );
             plan.events.push(EventInfo::warning(&subject, "CIDRNotAvailable", message));
-            plan.reasons.push(format!("pod CIDR {cidr} cannot be used: {conflict}"));
         }
         return plan;
     }
@@ -201,7 +200,6 @@ fn reconcile(node: &Node, allocators: &mut [CidrAllocator]) -> Plan {
                 sizes.collect::<Vec<_>>().join(", ")
             );
             plan.events.push(EventInfo::warning(&subject, "CIDRNotAvailable", message));
-            plan.reasons.push("the cluster CIDR has no free subnet left".into());
         }
     }
     plan

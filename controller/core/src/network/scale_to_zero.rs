@@ -171,7 +171,6 @@ impl Reconciler<'_> {
         let deployment = target.deployment;
         let is_idle = scaled_to_zero(deployment).is_some_and(|it| it.service == self.service.name());
         if !is_idle && deployment.spec.replicas == Some(0) {
-            self.plan.reasons.push(format!("someone else has scaled {} to zero", deployment.name()));
             return self.write_state(None);
         }
         let running = self.next_round(Phase::Running, target.idle_millis);
@@ -185,7 +184,7 @@ impl Reconciler<'_> {
         };
         let gateways =
             Gateways::read(self.cache, &self.service.key(), state.round, self.clock_steps, self.now);
-        gateways.explain(&mut self.plan);
+        gateways.requeue(&mut self.plan);
         let is_current = state.idle_millis == target.idle_millis;
         let may_stop = is_current && is_available(deployment) && !gateways.has_silent_node();
         match state.phase {
@@ -248,7 +247,6 @@ impl Reconciler<'_> {
     /// Scales up, once no EndpointSlice offers a pod that is being stopped: gateways would send the held requests to it.
     fn wake(&mut self, deployment: &Deployment, running: State, why: &str) {
         if self.slices().any(|slice| target::offers_pod_of(self.cache, slice, deployment)) {
-            self.plan.reasons.push(format!("the pods of {} are still being stopped", deployment.name()));
             return;
         }
         self.plan.push_sequential(scale_up(deployment, why));

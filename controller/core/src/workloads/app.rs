@@ -108,7 +108,6 @@ impl Controller for AppController {
             plan.push_parallel(batch);
         }
         plan.has_next_stage = !plan.is_empty();
-        plan.reasons.extend(outcome.problem);
         plan
     }
 

@@ -91,11 +91,10 @@ fn is_overdue(since: Timestamp, now: Timestamp, plan: &mut Plan) -> bool {
 // === impl ReportedBlockers ===
 
 impl ReportedBlockers {
-    /// Adds the blocker to the reasons of the plan, and to its events if it has changed.
+    /// Adds the blocker to the events of the plan if it has changed.
     pub fn report(&self, subject: &InvolvedObject, blocker: Option<Blocker>, plan: &mut Plan) {
         let key = Key::new(subject.namespace.as_str(), subject.name.as_str());
         let Some(blocker) = blocker else { return self.forget(&key) };
-        plan.reasons.push(blocker.message.clone());
         if self.0.lock().insert(key, blocker.clone()).as_ref() != Some(&blocker) {
             let Blocker { reason, message, is_warning } = blocker;
             plan.events.push(EventInfo { regarding: subject.clone(), warning: is_warning, reason, message });

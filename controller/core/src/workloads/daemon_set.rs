@@ -24,7 +24,7 @@ use rand::RngCore;
 
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, ControllerState};
-use crate::framework::plan::{EventInfo, InvolvedObject, Plan, ReconcileFailure};
+use crate::framework::plan::{EventInfo, InvolvedObject, Plan};
 use crate::framework::pod::next_available;
 use crate::framework::selector;
 use crate::framework::watches::{Change, Watches};
@@ -52,8 +52,6 @@ pub struct DaemonSetInput<'a> {
     pub revisions: Vec<Arc<ControllerRevision>>,
     /// All nodes of the cluster.
     pub nodes: Vec<Arc<Node>>,
-    /// Failure of the previous attempt.
-    pub failure: Option<&'a ReconcileFailure>,
 }
 
 /// Backoff for replacing failed pods, by DaemonSet and node. Each failure doubles the delay.
@@ -116,7 +114,6 @@ impl Controller for DaemonSetController {
             pods: cache.claimable(&**set),
             revisions: cache.claimable(&**set),
             nodes: cache.all::<Node>().cloned().collect(),
-            failure: cx.failure,
         };
         reconcile(&input, &self.backoffs, cx.now, cx.rng)
     }
@@ -147,7 +144,6 @@ pub fn reconcile(
     if selector::selects_all(&set.spec.selector) {
         let message = "This daemon set is selecting all pods. A non-empty selector is required.";
         plan.events.push(EventInfo::warning(&InvolvedObject::of(set), "SelectingAll", message));
-        plan.reasons.push(format!("{}: {message}", set.name()));
         return plan;
     }
     if set.is_terminating() {
@@ -171,11 +167,7 @@ pub fn reconcile(
     if !on_delete {
         update::rolling_update(input, &by_node, &hash, now, &mut changes);
     }
-    plan.reasons.extend(changes.reasons());
     plan.events.append(&mut changes.events);
-    if let Some(failure) = input.failure.filter(|_| !changes.is_settled()) {
-        plan.reasons.push(format!("{}: {}", failure.reason, failure.message));
-    }
     if let Some(at) = changes.requeue_at {
         plan.requeue_at(at);
     }

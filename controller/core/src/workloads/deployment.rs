@@ -167,7 +167,6 @@ pub fn reconcile(input: &DeploymentInput, now: Timestamp) -> Plan {
     if let Some(at) = next.deadline(now) {
         plan.requeue_at(at);
     }
-    plan.reasons = next.reasons();
     status::write(deployment, next, &mut plan);
     // Must follow the status patch, which requires the unchanged resourceVersion.
     write_revision(deployment, &sets, &mut plan);
@@ -195,7 +194,6 @@ fn reject_empty_selector(deployment: &Deployment) -> Plan {
     let message = "This deployment is selecting all pods. A non-empty selector is required.";
     let note = EventInfo::warning(&InvolvedObject::of(deployment), "SelectingAll", message);
     plan.events.push(note);
-    plan.reasons.push(format!("{}: {message}", deployment.name()));
     let mut next = deployment.status.clone().unwrap_or_default();
     if next.observed_generation < deployment.metadata.generation {
         next.observed_generation = deployment.metadata.generation;

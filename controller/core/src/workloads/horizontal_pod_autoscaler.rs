@@ -199,7 +199,6 @@ impl<'a> Evaluation<'a> {
 
     fn warn(&mut self, reason: &'static str, message: String) {
         self.plan.events.push(EventInfo::warning(&InvolvedObject::of(self.autoscaler), reason, &message));
-        self.plan.reasons.push(message);
     }
 
     fn read_scale(&self, cx: &Context) -> Result<ScaleTarget, Stop> {
@@ -339,7 +338,6 @@ impl<'a> Evaluation<'a> {
         let failed = EventInfo::warning(&regarding, "FailedRescale", format!("{message}; error: "));
         let succeeded = EventInfo::normal(&regarding, "SuccessfulRescale", &message);
         self.plan.push_sequential(write.on_success(succeeded).on_failure(failed));
-        self.plan.reasons.push(message);
         let message = format!("the HPA controller was able to update the target scale to {desired}");
         self.status.set(ABLE_TO_SCALE, true, "SucceededRescale", &message);
         self.status.next.last_scale_time = Some(to_api_time(cx.now));

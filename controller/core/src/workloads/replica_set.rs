@@ -135,9 +135,6 @@ pub fn reconcile<O: TypedObject>(input: &ReplicaSetInput<O>, now: Timestamp, rng
     scale(owner, &scaling_input, &scaling, &mut plan, rng);
     let is_scaling = scaling.changes() > 0;
     let failure = input.failure.filter(|_| is_scaling);
-    if let Some(failure) = failure {
-        plan.reasons.push(format!("{}: {}", failure.reason, failure.message));
-    }
     let terminating = input.pods.iter().filter(|pod| pod.is_terminating() && !is_terminal(pod));
     let terminating = terminating.filter(|pod| pod.is_controlled_by(set.uid()));
     // Creating or deleting pods triggers another reconcile, which updates the status. Only a failure is written
@@ -174,22 +171,14 @@ fn scale<O: TypedObject>(
     rng: &mut dyn RngCore,
 ) {
     let subject = InvolvedObject::of(owner);
-    let (existing, desired) = (input.active.len(), scaling.desired);
     let replaced = scaling.replaced.iter().map(|pod| {
         let message = format!("Deleted pod: {}; enough other pods are available", describe(input, pod));
         delete_pod(pod, &subject).on_success(EventInfo::normal(&subject, "SuccessfulDelete", message))
     });
     let surplus = scaling.surplus.iter().map(|pod| delete_pod(pod, &subject));
     let deletions: Vec<PlannedWrite> = replaced.chain(surplus).take(BURST_REPLICAS).collect();
-    if !deletions.is_empty() {
-        plan.reasons.push(format!("{existing} pods exist, {desired} wanted; deleting {}", deletions.len()));
-    }
     plan.push_parallel(deletions);
     let missing = scaling.missing.min(BURST_REPLICAS);
-    if missing > 0 {
-        plan.reasons
-            .push(format!("{} of {desired} pods exist; creating {missing}", desired - scaling.missing));
-    }
     let creations = (0..missing)
         .map(|index| create_pod(owner, input, scaling.to_replace.get(index).map(Arc::as_ref), &subject, rng));
     plan.push_slow_start(creations.collect());

@@ -14,7 +14,7 @@ use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointHints, EndpointSlice, ForNode, ForZone};
 
 use super::{DesiredEndpoints, MANAGED_BY, MANAGER, ZONE};
-use crate::framework::plan::{EventInfo, InvolvedObject, Plan};
+use crate::framework::plan::{EventInfo, InvolvedObject};
 use crate::network::service_endpoints::families;
 
 /// Annotation that enables Topology Aware Routing.
@@ -72,14 +72,12 @@ pub fn node_capacity(node: &Node) -> Option<NodeCapacity<'_>> {
 
 /// Sets the hints of the ready endpoints. `nodes` is only read for Topology Aware Routing.
 ///
-/// Returns an event for each address family in which Topology Aware Routing adds hints to `slices` or removes them. The
-/// reason why a family gets no hints is added to the plan.
+/// Returns an event for each address family in which Topology Aware Routing adds hints to `slices` or removes them.
 pub fn set_hints(
     service: &Service,
     nodes: &[Arc<Node>],
     slices: &[Arc<EndpointSlice>],
     desired: &mut DesiredEndpoints,
-    plan: &mut Plan,
 ) -> Vec<EventInfo> {
     let mut events = Vec::new();
     if !is_topology_aware(service) {
@@ -99,13 +97,11 @@ pub fn set_hints(
                 let message = format!("Topology Aware Routing is enabled for {family}");
                 events.push(EventInfo::normal(&subject, "TopologyAwareHintsEnabled", message));
             }
-            Err(safeguard) => {
+            Err(safeguard) if has_hints(slices, &family) => {
                 let message = format!("Topology Aware Routing is disabled for {family}: {safeguard}");
-                if has_hints(slices, &family) {
-                    events.push(EventInfo::warning(&subject, "TopologyAwareHintsDisabled", message.clone()));
-                }
-                plan.reasons.push(message);
+                events.push(EventInfo::warning(&subject, "TopologyAwareHintsDisabled", message));
             }
+            Err(_) => {}
         }
     }
     events
@@ -224,7 +220,6 @@ mod tests {
 
     use super::*;
     use crate::fake_cluster::FakeCluster;
-    use crate::framework::cache::Key;
     use crate::framework::controller::Controller;
     use crate::network::endpoint_slice::EndpointSliceController;
 
@@ -294,8 +289,8 @@ mod tests {
         }
     }
 
-    /// `zones` has one letter per endpoint: the zone of its hint, or `-` for none.
-    fn check(cluster: &mut FakeCluster, zones: &str, events: &[&str]) {
+    /// `zones` has one letter per endpoint: the zone of its hint, or `-` for none. Returns the events.
+    fn check(cluster: &mut FakeCluster, zones: &str, events: &[&str]) -> Vec<String> {
         cluster.settle();
         let slice = cluster.list("endpointslices").remove(0);
         let endpoints = slice["endpoints"].as_array().unwrap().iter();
@@ -305,6 +300,7 @@ mod tests {
         let log = std::mem::take(&mut cluster.log);
         let reasons: Vec<&str> = log.iter().map(|line| line.split_once(':').unwrap().0).collect();
         assert_eq!(reasons, events);
+        log
     }
 
     #[test]
@@ -332,9 +328,8 @@ mod tests {
 
         let not_ready = json!({"status": {"conditions": [{"type": "Ready", "status": "False"}]}});
         cluster.patch("nodes", "b", not_ready);
-        check(&mut cluster, "-----", &["TopologyAwareHintsDisabled"]);
-        let plan = cluster.plan::<EndpointSliceController>(&Key::new("default", "web"));
-        assert!(plan.reasons[0].contains("fewer than two zones"), "{:?}", plan.reasons);
+        let events = check(&mut cluster, "-----", &["TopologyAwareHintsDisabled"]);
+        assert!(events[0].contains("fewer than two zones"), "{events:?}");
 
         cluster.put("nodes", node("c", "1"));
         check(&mut cluster, "ccaa-", &["TopologyAwareHintsEnabled"]);

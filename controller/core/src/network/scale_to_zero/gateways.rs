@@ -22,23 +22,17 @@ const GONE_SECONDS: i64 = 300;
 
 /// Reports about one round of a Service.
 #[derive(Default)]
-pub struct Gateways<'a> {
+pub struct Gateways {
     /// Report of each node that sends heartbeats.
     usages: Vec<Option<Usage>>,
     is_needed: bool,
-    /// Nodes without heartbeats, each with the time at which it counts as gone.
-    silent: Vec<(&'a str, Timestamp)>,
+    /// For each node without heartbeats, the time at which it counts as gone.
+    silent: Vec<Timestamp>,
 }
 
-impl<'a> Gateways<'a> {
+impl Gateways {
     /// Reads the reports about a round of the Service with this key.
-    pub fn read(
-        cache: &Cache<'a>,
-        service: &Key,
-        round: u64,
-        steps: &ClockSteps,
-        now: Timestamp,
-    ) -> Gateways<'a> {
+    pub fn read(cache: &Cache, service: &Key, round: u64, steps: &ClockSteps, now: Timestamp) -> Gateways {
         let (name, mut gateways) = (service.to_string(), Gateways::default());
         for node in cache.all::<Node>() {
             let entry =
@@ -52,7 +46,7 @@ impl<'a> Gateways<'a> {
             };
             let gone_at =
                 after(ready.transition_time().map_or(now, |it| steps.adjust(it, now)), GONE_SECONDS);
-            gateways.silent.extend((now < gone_at).then_some((node.name(), gone_at)));
+            gateways.silent.extend((now < gone_at).then_some(gone_at));
         }
         gateways
     }
@@ -72,10 +66,9 @@ impl<'a> Gateways<'a> {
         !self.silent.is_empty()
     }
 
-    /// Adds the silent nodes to the reasons of a plan, and the time at which that changes.
-    pub fn explain(&self, plan: &mut Plan) {
-        for (name, gone_at) in &self.silent {
-            plan.reasons.push(format!("the gateway of node {name} may have requests"));
+    /// Requests a reconcile for the time at which a silent node is left out.
+    pub fn requeue(&self, plan: &mut Plan) {
+        for gone_at in &self.silent {
             plan.requeue_at(*gone_at);
         }
     }

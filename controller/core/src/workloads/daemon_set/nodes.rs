@@ -151,17 +151,6 @@ fn check_node_pods(
 // === impl PodChanges ===
 
 impl PodChanges {
-    /// Returns whether no pods must be created or deleted.
-    pub fn is_settled(&self) -> bool {
-        self.create.is_empty() && self.delete.is_empty()
-    }
-
-    /// Returns the reason in one line, if there are changes.
-    pub fn reasons(&self) -> Option<String> {
-        (!self.is_settled())
-            .then(|| format!("{} pods to create, {} to delete", self.create.len(), self.delete.len()))
-    }
-
     /// Adds the writes for these changes to the plan.
     pub fn write_into(self, set: &DaemonSet, hash: &str, rng: &mut dyn RngCore, plan: &mut Plan) {
         let subject = InvolvedObject::of(set);

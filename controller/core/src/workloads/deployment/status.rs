@@ -214,19 +214,6 @@ impl<'a> StatusBuilder<'a> {
         let since = self.clock_steps.adjust(current.last_update_time.as_ref()?.0, now);
         Some(after(since, self.deadline_seconds?.saturating_add(1))).filter(|at| *at > now)
     }
-
-    /// Returns one line per condition, problems first.
-    pub fn reasons(&self) -> Vec<String> {
-        let mut conditions: Vec<&DeploymentCondition> = self.status.conditions.iter().flatten().collect();
-        conditions.sort_by_key(|condition| {
-            condition.status.as_deref() == Some("True") && condition.type_.as_deref() != Some(REPLICA_FAILURE)
-        });
-        let line = |condition: &&DeploymentCondition| {
-            let text = |field: &Option<String>| field.clone().unwrap_or_default();
-            format!("{}: {}", text(&condition.reason), text(&condition.message))
-        };
-        conditions.iter().map(line).collect()
-    }
 }
 
 /// Adds a write for the status if it has changed.

@@ -97,7 +97,6 @@ fn failure_condition_is_set_and_removed() {
     assert_eq!(failing.actions().count(), 3);
     let write = format!("{:?}", failing.actions().last().unwrap().write);
     assert!(write.contains("ReplicaFailure") && write.contains("exceeded quota"), "{write}");
-    assert!(failing.reasons.iter().any(|line| line.contains("exceeded quota")));
     set.spec.replicas = Some(0);
     let recovered = reconcile(&input(&set, &failure), now, &mut rng);
     assert!(!format!("{recovered:?}").contains("ReplicaFailure"));
