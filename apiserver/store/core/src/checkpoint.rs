@@ -33,8 +33,9 @@ pub use receiver::{ReceivedSnapshot, SnapshotReceiver};
 pub const MAGIC: [u8; 8] = *b"ORLOPCKP";
 /// Format version that this code writes.
 pub const VERSION: u32 = 2;
-/// Oldest format version that this code can write, for a downgrade to the previous release.
-pub const MIN_WRITE_VERSION: u32 = VERSION - 1;
+/// Oldest format version that this code can read and write. A release that raises [`VERSION`] must still write the
+/// previous one, for a downgrade.
+pub const MIN_VERSION: u32 = 2;
 
 /// A chunk ends when it has at least this size.
 const BLOCK: usize = 256 << 10;
@@ -120,7 +121,7 @@ impl CheckpointEncoder {
         Self::with_version(checkpoint, VERSION, keys, rng)
     }
 
-    /// Creates an encoder that writes an older format version, for a previous release.
+    /// Creates an encoder that writes this format version.
     ///
     /// # Errors
     /// Returns an error if this code cannot write the version.
@@ -130,15 +131,15 @@ impl CheckpointEncoder {
         keys: &EncryptionKeys,
         rng: &mut impl RngCore,
     ) -> Result<Self, CryptError> {
-        if !(MIN_WRITE_VERSION..=VERSION).contains(&version) {
+        if !(MIN_VERSION..=VERSION).contains(&version) {
             return Err(CryptError::UnsupportedWriteVersion {
                 version,
-                oldest: MIN_WRITE_VERSION,
+                oldest: MIN_VERSION,
                 newest: VERSION,
             });
         }
         let encryptor = BlockEncryptor::new(checkpoint.applied.index, version, keys, rng)?;
-        Ok(Self { chunks: ChunkEncoder::with_version(checkpoint, version), encryptor })
+        Ok(Self { chunks: ChunkEncoder::new(checkpoint), encryptor })
     }
 
     /// Returns the next block, or `None` at the end.

@@ -8,8 +8,6 @@ use crate::txn::{Compare, Condition, Op, Txn, Value};
 
 /// Format version that this code writes.
 pub const FORMAT: u8 = 2;
-/// Previous format version: each transaction has its own proposal id.
-const FORMAT_SINGLE: u8 = 1;
 
 /// Data of one Raft entry. A command is applied at most once, even if it is in the log several times.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,27 +74,18 @@ pub fn encode(command: &Command) -> Vec<u8> {
 }
 
 /// Decodes the data of a Raft entry; keys and values are slices of `data`.
-pub fn decode(data: &Bytes) -> Result<Vec<Command>, DecodeError> {
+pub fn decode(data: &Bytes) -> Result<Command, DecodeError> {
     let mut input = ByteReader::new(data);
-    let commands = match input.u8()? {
-        FORMAT => {
-            let origin = decode_id(&mut input)?;
-            let count = input.count(1)?;
-            let requests = (0..count).map(|_| decode_request(&mut input)).collect::<Result<_, _>>()?;
-            vec![Command { origin, requests }]
-        }
-        FORMAT_SINGLE => {
-            let count = input.count(4)?;
-            let single = |_| {
-                let origin = decode_id(&mut input)?;
-                Ok(Command { origin, requests: vec![decode_request(&mut input)?] })
-            };
-            (0..count).map(single).collect::<Result<_, DecodeError>>()?
-        }
-        found => return Err(DecodeError::Version { found: found.into() }),
-    };
+    let format = input.u8()?;
+    if format != FORMAT {
+        return Err(DecodeError::Version { found: format.into() });
+    }
+
+    let origin = decode_id(&mut input)?;
+    let count = input.count(1)?;
+    let requests = (0..count).map(|_| decode_request(&mut input)).collect::<Result<_, _>>()?;
     input.end()?;
-    Ok(commands)
+    Ok(Command { origin, requests })
 }
 
 fn encode_id(out: &mut ByteWriter, origin: ProposalId) {
@@ -263,23 +252,7 @@ mod tests {
     #[test]
     fn encode_decode_round_trip() {
         let data = Bytes::from(encode(&sample()));
-        assert_eq!(decode(&data).unwrap(), [sample()]);
-    }
-
-    #[test]
-    fn decodes_previous_format_version() {
-        let mut out = ByteWriter::default();
-        out.u8(FORMAT_SINGLE);
-        out.varint(2);
-        for sequence in [3, 4] {
-            encode_id(&mut out, ProposalId { sequence, ..ORIGIN });
-            encode_request(&mut out, &RaftRequest::Txn(Txn::put("k", "v")));
-        }
-        let single = |sequence| Command {
-            origin: ProposalId { sequence, ..ORIGIN },
-            requests: vec![RaftRequest::Txn(Txn::put("k", "v"))],
-        };
-        assert_eq!(decode(&out.finish().into()).unwrap(), [single(3), single(4)]);
+        assert_eq!(decode(&data).unwrap(), sample());
     }
 
     #[test]

@@ -34,12 +34,10 @@ pub fn replay(recovered: RecoveredState) -> Result<CheckpointData, ReplayError> 
     {
         // Skip membership changes: they belong to the old cluster.
         if entry.entry_type == EntryType::EntryNormal && !entry.data.is_empty() {
-            let commands = command::decode(&entry.data)
+            let command = command::decode(&entry.data)
                 .map_err(|error| ReplayError { index: entry.index, reason: error.to_string() })?;
-            for command in &commands {
-                // No client waits for the outcome.
-                let _ = state.apply(command, entry.index, &mut Vec::new());
-            }
+            // No client waits for the outcome.
+            let _ = state.apply(&command, entry.index, &mut Vec::new());
         }
         state.advance(LogPosition { index: entry.index, term: entry.term });
     }

@@ -74,7 +74,7 @@ fn replace(disk: &dyn Disk, segments: &[SegmentEntry]) -> Result<(), DiskError> 
     disk.sync_dir()
 }
 
-/// Reads the manifest. Returns `None` if there is none: the log was never written, or only by an older release.
+/// Reads the manifest. Returns `None` if there is none: the log was never written.
 pub fn read(disk: &dyn Disk) -> Result<Option<Result<Vec<SegmentEntry>, DecodeError>>, DiskError> {
     match disk.open(NAME) {
         Ok(mut file) => Ok(Some(decode(&Bytes::from(read_to_end(&mut *file)?)))),

@@ -563,7 +563,7 @@ impl LogLoader {
 }
 
 /// Returns the segments that must exist. The manifest says nothing if there is a newer segment: the process ended before
-/// it could list that one, or an older release, which writes no manifest, has used the disk since.
+/// it could list that one.
 fn read_manifest(
     disk: &dyn Disk,
     names: &FileList,

@@ -369,14 +369,14 @@ fn lost_end_of_log_is_detected_and_can_be_accepted() {
 }
 
 #[test]
-fn data_of_releases_without_manifest_can_be_opened() {
+fn data_with_missing_or_outdated_manifest_can_be_opened() {
     let disk = disk_with_two_segments();
     let outdated = disk.content(manifest::NAME).unwrap();
     disk.remove(manifest::NAME).unwrap();
     let hash = open(&disk, 2).unwrap().snapshot().hash();
     let mut acknowledged = BTreeMap::new();
     write_values(&mut open(&disk, 3).unwrap(), &mut acknowledged, 0).unwrap();
-    // As if an older release had written since the first start.
+    // The manifest does not list the newest segments.
     replace_file(&disk, manifest::NAME, &outdated);
     let replica = open(&disk, 4).unwrap();
     assert_ne!(replica.snapshot().hash(), hash);

@@ -6,7 +6,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 use raft::eraftpb::ConfState;
 
-use super::{BLOCK, CheckpointData, VERSION};
+use super::{BLOCK, CheckpointData};
 use crate::codec::{ByteReader, ByteWriter, DecodeError};
 use crate::membership::Membership;
 use crate::snapshot::{KeyValue, Snapshot};
@@ -15,13 +15,10 @@ use crate::state::{ClientSession, LogPosition};
 const META: u8 = 1;
 const OBJECTS: u8 = 2;
 const END: u8 = 3;
-/// First format version with the names and addresses of members.
-const VERSION_WITH_MEMBER_INFO: u32 = 2;
 
 /// Encodes a checkpoint, one chunk at a time.
 pub struct ChunkEncoder {
     checkpoint: CheckpointData,
-    version: u32,
     stage: Stage,
 }
 
@@ -43,14 +40,9 @@ pub(super) struct CheckpointMeta {
 // === impl ChunkEncoder ===
 
 impl ChunkEncoder {
-    /// Creates an encoder for the current format version.
+    /// Creates an encoder.
     pub fn new(checkpoint: CheckpointData) -> Self {
-        Self::with_version(checkpoint, VERSION)
-    }
-
-    /// Creates an encoder for an older format version. Fields that the version does not have are left out.
-    pub(super) fn with_version(checkpoint: CheckpointData, version: u32) -> Self {
-        Self { checkpoint, version, stage: Stage::Meta }
+        Self { checkpoint, stage: Stage::Meta }
     }
 
     /// Appends the next chunk to `start` and returns it, or `None` at the end.
@@ -58,7 +50,7 @@ impl ChunkEncoder {
         let mut out = ByteWriter::append_to(start);
         match std::mem::replace(&mut self.stage, Stage::Done) {
             Stage::Meta => {
-                write_meta(&mut out, &self.checkpoint, self.checkpoint.snapshot.len() as u64, self.version);
+                write_meta(&mut out, &self.checkpoint, self.checkpoint.snapshot.len() as u64);
                 self.stage = Stage::Objects { after: None };
             }
             Stage::Objects { after } => self.objects(&mut out, after),
@@ -89,14 +81,14 @@ impl ChunkEncoder {
 
 /// Sets `from_leader` in a received metadata chunk. Returns the applied index and the new chunk.
 pub(super) fn mark_from_leader(chunk: &Bytes) -> Result<(u64, Vec<u8>), DecodeError> {
-    let mut meta = read_meta(chunk, VERSION)?;
+    let mut meta = read_meta(chunk)?;
     meta.checkpoint.from_leader = true;
     let mut out = ByteWriter::with_capacity(chunk.len() + 16);
-    write_meta(&mut out, &meta.checkpoint, meta.count, VERSION);
+    write_meta(&mut out, &meta.checkpoint, meta.count);
     Ok((meta.checkpoint.applied.index, out.finish()))
 }
 
-fn write_meta(out: &mut ByteWriter, checkpoint: &CheckpointData, count: u64, version: u32) {
+fn write_meta(out: &mut ByteWriter, checkpoint: &CheckpointData, count: u64) {
     let CheckpointData { applied, conf_state, sessions, members, from_leader, snapshot } = checkpoint;
     out.u8(META);
     out.varint(applied.index);
@@ -114,13 +106,11 @@ fn write_meta(out: &mut ByteWriter, checkpoint: &CheckpointData, count: u64, ver
     out.varint(snapshot.compacted_revision);
     out.varint(snapshot.hash);
     out.varint(count);
-    if version >= VERSION_WITH_MEMBER_INFO {
-        out.u8(u8::from(*from_leader));
-        members.encode(out);
-    }
+    out.u8(u8::from(*from_leader));
+    members.encode(out);
 }
 
-pub(super) fn read_meta(chunk: &Bytes, version: u32) -> Result<CheckpointMeta, DecodeError> {
+pub(super) fn read_meta(chunk: &Bytes) -> Result<CheckpointMeta, DecodeError> {
     let mut input = ByteReader::new(chunk);
     expect(input.u8()?, META)?;
     let applied = LogPosition { index: input.varint()?, term: input.varint()? };
@@ -146,11 +136,8 @@ pub(super) fn read_meta(chunk: &Bytes, version: u32) -> Result<CheckpointMeta, D
         ..Snapshot::default()
     };
     let count = input.varint()?;
-    let (from_leader, members) = if version >= VERSION_WITH_MEMBER_INFO {
-        (input.u8()? != 0, Membership::decode(&mut input)?)
-    } else {
-        (false, Membership::of(&conf_state.voters))
-    };
+    let from_leader = input.u8()? != 0;
+    let members = Membership::decode(&mut input)?;
     input.end()?;
     Ok(CheckpointMeta {
         checkpoint: CheckpointData { applied, conf_state, sessions, members, from_leader, snapshot },

@@ -3,7 +3,8 @@
 use bytes::Bytes;
 
 use super::chunks::{self, CheckpointMeta};
-use super::{CheckpointData, CheckpointError, MAGIC, VERSION};
+use super::{CheckpointData, CheckpointError, MAGIC, MIN_VERSION, VERSION};
+use crate::codec::DecodeError;
 use crate::crypt::{EncryptionKeys, FileCipher, FileHeader, HEADER_LEN, TAG_LEN, le_u32};
 use crate::disk::{DiskReader, read_up_to};
 use crate::executor::{self, Executor, Sequential};
@@ -105,12 +106,18 @@ fn decode_file<T: Send, F: FnMut(Bytes, KeyValue) -> T>(
     let mut head = [0; HEADER_LEN];
     let len = read_up_to(reader, &mut head)?;
     let header = FileHeader::decode(&head[..len], &MAGIC, VERSION)?;
+    if header.version < MIN_VERSION {
+        return Err(CheckpointError::Content {
+            block: 0,
+            source: DecodeError::Version { found: header.version },
+        });
+    }
+
     let cipher = keys.open(&header)?;
     let max_threads = usize::try_from(reader.len().div_ceil(RUN_BYTES)).unwrap_or(usize::MAX);
     let mut file = BlockReader { reader, next_number: 0, offset: 0, has_failed: false };
     let chunk = file.read_block()?.ok_or(truncated(0))?.decrypt(&cipher)?;
-    let meta = chunks::read_meta(&chunk, header.version)
-        .map_err(|source| CheckpointError::Content { block: 0, source })?;
+    let meta = chunks::read_meta(&chunk).map_err(|source| CheckpointError::Content { block: 0, source })?;
     let runs = std::iter::from_fn(|| file.next_run());
     let decoded = executor::map(executor, max_threads, runs, |(offset, run)| {
         let mut load = load_run(offset);

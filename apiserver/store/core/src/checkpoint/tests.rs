@@ -112,17 +112,6 @@ fn distinguishes_wrong_and_missing_key() {
     assert!(load(&disk, &rotated).is_ok());
 }
 
-#[test]
-fn previous_format_version_has_only_member_ids() {
-    let plain = CheckpointData { members: Membership::default(), ..checkpoint(0, 0) };
-    let mut chunk = ChunkEncoder::new(plain).next_chunk(Vec::new()).unwrap();
-    let new_fields = [0, 0, 0];
-    assert!(chunk.ends_with(&new_fields));
-    chunk.truncate(chunk.len() - new_fields.len());
-    let found = chunks::read_meta(&chunk.into(), 1).unwrap().checkpoint;
-    assert_eq!((found.members, found.from_leader), (Membership::of(&[1, 2]), false));
-}
-
 /// Sends a snapshot to a member with another key. `change` can modify or drop each chunk.
 fn transfer(
     checkpoint: CheckpointData,

@@ -55,7 +55,7 @@ impl RaftNode {
             let applied = LogPosition { index: entry.index, term: entry.term };
             let result = match entry.entry_type {
                 EntryType::EntryNormal if entry.data.is_empty() => Ok(()),
-                EntryType::EntryNormal => self.apply_commands(&entry, &mut batch),
+                EntryType::EntryNormal => self.apply_command(&entry, &mut batch),
                 EntryType::EntryConfChange => self.apply_change(&entry),
                 EntryType::EntryConfChangeV2 => Err(ApplyError::JointConsensus),
             };
@@ -89,16 +89,15 @@ impl RaftNode {
         }
     }
 
-    fn apply_commands(&mut self, entry: &Entry, batch: &mut ApplyResult) -> Result<(), ApplyError> {
-        let commands = command::decode(&entry.data)?;
-        for command in &commands {
-            // No outcomes: this command is a duplicate. Its clients got their response when it was applied first, or
-            // never will.
-            let Some(outcomes) = self.state.apply(command, entry.index, &mut batch.events) else { continue };
-            batch.outcomes.extend(self.proposals.on_applied(command.origin).into_iter().zip(outcomes));
-            self.handle_hash_requests(command, entry.index, batch)?;
-        }
-        Ok(())
+    fn apply_command(&mut self, entry: &Entry, batch: &mut ApplyResult) -> Result<(), ApplyError> {
+        let command = command::decode(&entry.data)?;
+        // No outcomes: this command is a duplicate. Its clients got their response when it was applied first, or
+        // never will.
+        let Some(outcomes) = self.state.apply(&command, entry.index, &mut batch.events) else {
+            return Ok(());
+        };
+        batch.outcomes.extend(self.proposals.on_applied(command.origin).into_iter().zip(outcomes));
+        self.handle_hash_requests(&command, entry.index, batch)
     }
 
     /// Handles hash requests and hash reports of the corruption check.

@@ -127,7 +127,7 @@ impl ReadIndexContext {
         [self.number, self.incarnation, self.member, self.term].map(u64::to_le_bytes).concat()
     }
 
-    /// Returns `None` for a request of an older release, which has no term.
+    /// Returns `None` if the context has another length.
     fn decode(context: &[u8]) -> Option<Self> {
         let words: &[u8; 32] = context.try_into().ok()?;
         let word = |index: usize| le_u64(&words[index * 8..]);

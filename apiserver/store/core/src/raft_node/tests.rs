@@ -257,8 +257,8 @@ fn proposals_during_inflight_rounds_share_next_round() {
     assert_eq!(group.outcomes.len(), 6);
     let log = group.nodes[&leader].raft.store();
     let entries = log.entries(before + 1, before + 2, None, GetEntriesContext::empty(false)).unwrap();
-    let commands = command::decode(&entries[0].data).unwrap();
-    assert_eq!(commands[0].requests.len(), 6 - appended.len(), "waiting transactions become one command");
+    let command = command::decode(&entries[0].data).unwrap();
+    assert_eq!(command.requests.len(), 6 - appended.len(), "waiting transactions become one command");
 }
 
 #[test]
