@@ -81,7 +81,6 @@ impl Connector for PeerConnector {
     fn is_other_member(&self, certificate: &CertificateDer<'_>, member: u64) -> bool {
         let Ok((_, parsed)) = x509_parser::parse_x509_certificate(certificate) else { return true };
         let extension = parsed.subject_alternative_name().ok().flatten();
-        // The certificates of earlier versions name no member.
         extension.iter().flat_map(|it| &it.value.general_names).any(|name| {
             matches!(name, GeneralName::DNSName(name) if name.ends_with(MEMBER_SUFFIX) && *name != member_name(member))
         })

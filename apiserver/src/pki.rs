@@ -306,7 +306,7 @@ fn generate_token_key() -> Result<Zeroizing<Vec<u8>>, PkiError> {
     Ok(Zeroizing::new(key.serialize_der()))
 }
 
-/// Returns the token signing key for a private key in a format of [`SigningKey::parse`].
+/// Returns the token signing key for a private key in the format of [`SigningKey::parse`].
 ///
 /// # Errors
 /// If the key is invalid.

@@ -25,8 +25,6 @@ const RELEASES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/releases");
 /// Columns of `objects.txt`.
 const COLUMNS: &str =
     "-o=custom-columns=KIND:.kind,NAMESPACE:.metadata.namespace,NAME:.metadata.name,UID:.metadata.uid";
-/// Names of bootstrap objects that an upgrade deletes.
-const OBSOLETE: [&str; 2] = ["v1beta1.metrics.k8s.io", "system:aggregated-metrics-reader"];
 
 fn main() -> ExitCode {
     harness::run_sequentially(&[
@@ -76,9 +74,7 @@ fn check_objects(dir: &ClusterDir, release: &Path) -> Result<()> {
     let kinds: BTreeSet<&str> = expected.iter().map(|row| row[0].as_str()).collect();
     let kinds = kinds.into_iter().collect::<Vec<_>>().join(",");
     let found = rows(&orlop(&kubeconfig, &["get", &kinds, "--all-namespaces", COLUMNS])?);
-    let is_obsolete = |row: &Vec<String>| OBSOLETE.contains(&row[2].as_str());
-    ensure!(!found.iter().any(is_obsolete), "one of {OBSOLETE:?} still exists");
-    let missing: Vec<_> = expected.difference(&found).filter(|row| !is_obsolete(row)).collect();
+    let missing: Vec<_> = expected.difference(&found).collect();
     ensure!(missing.is_empty(), "missing objects: {missing:?}");
 
     for file in ["objects.yaml", "later.yaml"] {

@@ -128,7 +128,7 @@ impl ListScope {
     }
 
     /// Returns the scope of all Nodes as other nodes need them: with only their pod CIDRs, internal addresses, and the
-    /// conditions `Ready` and `PodNetworkUnreachable` (ADR 062). Servers of earlier versions send whole Nodes.
+    /// conditions `Ready` and `PodNetworkUnreachable` (ADR 062).
     pub fn peers() -> Self {
         Self { is_peer_view: true, ..Self::default() }
     }

@@ -108,10 +108,8 @@ pub struct BackupMetadata {
     /// Creation time of the backup.
     pub created: String,
     /// CA certificate, PEM.
-    #[serde(alias = "authority")]
     pub ca: String,
     /// Private key of the CA, PEM.
-    #[serde(alias = "authorityKey")]
     pub ca_key: String,
     /// Private key that signs tokens, base64.
     pub token_seed: String,

@@ -28,13 +28,6 @@ mod rbac_policy;
 
 const NAMESPACES: &[&str] = &["default", "kube-node-lease", "kube-public", "kube-system"];
 
-/// Keys of objects that version 0.1.0 has created, and that metrics-server brings too. Helm refuses to install a chart
-/// whose objects exist.
-const OBSOLETE: &[&str] = &[
-    "/apiregistration.k8s.io/apiservices/v1beta1.metrics.k8s.io",
-    "/rbac.authorization.k8s.io/clusterroles/system:aggregated-metrics-reader",
-];
-
 /// Prefixes below which a created or deleted object can require reconciliation.
 const WATCHED: &[&str] = &[
     "/apiregistration.k8s.io/apiservices/",
@@ -102,7 +95,6 @@ pub fn bootstrap_txns(
 ) -> Vec<Txn> {
     let mut planner = BootstrapPlanner { snapshot, now, ids, txns: Vec::new() };
     planner.common_objects(config);
-    planner.delete_obsolete();
     for class in priority_classes() {
         planner.create("scheduling.k8s.io/v1", "PriorityClass", class);
     }
@@ -164,18 +156,6 @@ impl BootstrapPlanner<'_, '_, '_> {
         self.kubernetes_service(config);
         self.service_range(config);
         self.flow_control();
-    }
-
-    /// Deletes the [`OBSOLETE`] objects, unless a client has created or changed them.
-    fn delete_obsolete(&mut self) {
-        for key in OBSOLETE {
-            let Some(entry) = self.snapshot.get(key.as_bytes()) else { continue };
-            let stored = object::parse(&entry.value()).unwrap_or_default();
-            if matches!(object::items(&stored["metadata"]["managedFields"]), [only] if only["manager"] == MANAGER)
-            {
-                self.delete(Bytes::from_static(key.as_bytes()), entry);
-            }
-        }
     }
 
     fn delete(&mut self, key: Bytes, entry: &KeyValue) {

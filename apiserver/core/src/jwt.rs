@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum JwtError {
     /// The private key is invalid.
-    #[error("the signing key is neither a P-256 key in PKCS#8 format nor a 32 byte Ed25519 seed")]
+    #[error("the signing key is not a P-256 key in PKCS#8 format")]
     Key,
     /// The source of random numbers has failed.
     #[error("cannot sign the token: no random numbers are available")]
@@ -41,7 +41,7 @@ pub struct SigningKey {
 enum KeyPair {
     /// ECDSA with P-256. Each signature needs a random number.
     Es256(Box<EcdsaKeyPair>, Box<dyn SecureRandom + Send + Sync>),
-    /// Ed25519, which many OpenID Connect libraries reject. Clusters of version 0.1.0 have such a key.
+    /// Ed25519, for the simulator and tests. Many OpenID Connect libraries reject it.
     EdDsa(Ed25519KeyPair),
 }
 
@@ -59,15 +59,14 @@ impl KeyPair {
 // === impl SigningKey ===
 
 impl SigningKey {
-    /// Parses a private key: P-256 in PKCS#8 format (DER), or an Ed25519 seed. `random` is used for signatures.
+    /// Parses a private key: P-256 in PKCS#8 format (DER). `random` is used for signatures.
     pub fn parse(
         private_key: &[u8],
         random: impl SecureRandom + Send + Sync + 'static,
     ) -> Result<SigningKey, JwtError> {
-        match EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, private_key, &random) {
-            Ok(pair) => Ok(SigningKey::new(KeyPair::Es256(Box::new(pair), Box::new(random)))),
-            Err(_) => SigningKey::from_seed(private_key),
-        }
+        let pair = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, private_key, &random)
+            .map_err(|_| JwtError::Key)?;
+        Ok(SigningKey::new(KeyPair::Es256(Box::new(pair), Box::new(random))))
     }
 
     /// Creates an Ed25519 key from a 32 byte seed. Its signatures are deterministic.

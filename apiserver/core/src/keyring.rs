@@ -26,7 +26,6 @@ pub const NO_EXPIRY: Timestamp = Timestamp::constant(253_370_764_800, 0);
 #[serde(rename_all = "camelCase")]
 pub struct Keyring {
     /// CA that signs certificates.
-    #[serde(alias = "authority")]
     pub ca: KeyRotation<CaKey>,
     /// Key that signs service account tokens.
     pub token_key: KeyRotation<TokenKey>,
@@ -45,7 +44,6 @@ pub struct KeyRotation<K> {
     pub next: Option<PendingKey<K>>,
     /// Keys that are still accepted, but not used any more; the newest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[serde(alias = "former")]
     pub retired: Vec<RetiredKey<K>>,
 }
 
@@ -56,7 +54,6 @@ pub struct PendingKey<K> {
     /// The key.
     pub key: K,
     /// Seconds for which the previous key stays valid after this one is in use.
-    #[serde(alias = "keepOldSeconds")]
     pub overlap_seconds: u64,
 }
 
@@ -83,7 +80,6 @@ pub struct CaKey {
     /// Certificate of the same public key, signed by the previous CA (PEM). With it, clients that trust only the
     /// previous CA can verify the current one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[serde(alias = "voucher")]
     pub cross_signed: Option<String>,
 }
 
@@ -109,7 +105,6 @@ pub trait KeyId {
 #[serde(rename_all = "camelCase")]
 pub struct KeyReport {
     /// Ids of the CAs that it trusts.
-    #[serde(alias = "accepts")]
     pub trusted_cas: Vec<String>,
     /// Id of the CA that issued its certificate.
     pub issuer: String,

@@ -117,14 +117,10 @@ pub fn record_certified(node: &str, uid: &str, presented: Option<&str>, certifie
 /// access. `None` if nothing changes.
 pub fn record_use(snapshot: &Snapshot, user: &User, key: &str) -> Option<Txn> {
     let node = claimed_name(snapshot, user)?;
-    let condition = match NodeKeys::read(snapshot, user) {
-        Some((revision, keys)) if keys.next.as_deref() == Some(key) => Condition::Revision(revision),
-        // Earlier versions did not record keys.
-        None if snapshot.get(&storage_keys::node_key(node)).is_none() => Condition::Absent,
-        _ => return None,
-    };
+    let (revision, _) =
+        NodeKeys::read(snapshot, user).filter(|(_, keys)| keys.next.as_deref() == Some(key))?;
     let keys = NodeKeys { uid: user.uid.clone(), current: key.to_owned(), next: None };
-    let txn = keys.write(node).with_condition(storage_keys::node_key(node), condition);
+    let txn = keys.write(node).with_condition(storage_keys::node_key(node), Condition::Revision(revision));
     Some(txn.with_condition(storage_keys::node_name(node), Condition::Present))
 }
 

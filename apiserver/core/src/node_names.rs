@@ -83,7 +83,7 @@ pub fn check_renewal(snapshot: &Snapshot, name: &str, uid: &str) -> Result<NodeR
     let entry = snapshot.get(&node).ok_or_else(|| must_join(name))?;
     let node_uid = json_scan::text(&entry.value(), &["metadata", "uid"]).unwrap_or_default().into_owned();
     let claimed = claimed_by(snapshot, name);
-    // Certificates of earlier versions have no UID: the first renewal adds that of the Node.
+    // Certificates of the nodes of a local cluster have no UID: the first renewal adds that of the Node.
     let uid = if uid.is_empty() { &node_uid } else { uid };
     match claimed.as_deref() {
         Some(claimed) if claimed == uid => Ok(NodeRenewal { uid: uid.to_owned(), claim: None }),

@@ -63,8 +63,8 @@ pub fn is_admitted(snapshot: &Snapshot, user: &User) -> bool {
     user.node().is_some_and(|name| has_name(snapshot, name, &user.uid))
 }
 
-/// Returns whether the host with this UID is the node `name`. A certificate of an earlier version has no UID, and so no
-/// claim: it counts while the Node exists.
+/// Returns whether the host with this UID is the node `name`. In a local cluster, its first certificate has no UID, and so
+/// no claim: it counts while the Node exists.
 fn has_name(snapshot: &Snapshot, name: &str, uid: &str) -> bool {
     match node_names::claimed_by(snapshot, name) {
         Some(claim) => claim == uid,

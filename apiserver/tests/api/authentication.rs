@@ -163,24 +163,6 @@ async fn server_reports_port_in_use() {
     cluster.stop().await;
 }
 
-#[test]
-fn tokens_of_an_ed25519_key_stay_valid_during_the_rotation_to_es256() {
-    use apiserver::pki::{CertificateAuthority, new_token_key};
-    use apiserver_core::jwt::{JwtError, verify};
-
-    let dir = tempfile::tempdir().expect("temporary folder");
-    std::fs::write(dir.path().join("sa.key"), [7; 32]).expect("written");
-    let ca = CertificateAuthority::load_or_create(dir.path()).expect("loaded");
-    let mut keyring = ca.keyring();
-    keyring.token_key.stage(new_token_key().expect("created"), 0);
-    ca.apply_keyring(&keyring).expect("applied");
-    let (keys, claims) = (ca.signing_keys(), json!({"sub": "robot"}));
-    assert_eq!([keys[0].algorithm(), keys[1].algorithm()], ["EdDSA", "ES256"]);
-    let tokens: Vec<String> = keys.iter().map(|key| key.sign(&claims).expect("signed")).collect();
-    assert!(tokens.iter().all(|token| verify(&keys, token).as_ref() == Ok(&claims)));
-    assert_eq!(verify(&keys[1..], &tokens[0]), Err(JwtError::Algorithm));
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn published_key_verifies_tokens() {
     use base64::Engine as _;

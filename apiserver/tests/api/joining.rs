@@ -94,7 +94,7 @@ async fn host_joins_again_after_its_node_was_deleted() {
     cluster.stop().await;
 }
 
-/// Agents of local clusters, and those that joined earlier versions, have certificates without UID.
+/// Agents of local clusters have certificates without UID.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn certificate_without_uid_gets_one_when_it_is_renewed() {
     let cluster = Cluster::start().await;

@@ -55,8 +55,7 @@ impl Server {
 
     /// Starts `orlop server` without a node, and waits until it is ready.
     pub async fn start(orlop: &Orlop, data_dir: &Path) -> Result<Server> {
-        let mut process =
-            Server::command(orlop, data_dir).await?.spawn().context("cannot start orlop server")?;
+        let mut process = Server::command(orlop, data_dir)?.spawn().context("cannot start orlop server")?;
         let pid = process.id().context("orlop server exited immediately")?;
         let ready = retry::within(START_TIMEOUT, async || {
             let target = Target::from_kubeconfig(&data_dir.join("kubeconfig"), pid)?;
@@ -74,24 +73,21 @@ impl Server {
     pub async fn restart(self, orlop: &Orlop, data_dir: &Path) -> Result<(Server, Instant)> {
         let mut target = self.target.clone();
         self.kill().await?;
-        let mut command = Server::command(orlop, data_dir).await?;
+        let mut command = Server::command(orlop, data_dir)?;
         let started = Instant::now();
         let process = command.spawn().context("cannot start orlop server")?;
         target.pid = process.id().context("orlop server exited immediately")?;
         Ok((Server::new(target, vec![process]), started))
     }
 
-    async fn command(orlop: &Orlop, data_dir: &Path) -> Result<Command> {
+    fn command(orlop: &Orlop, data_dir: &Path) -> Result<Command> {
         let port = orlop.port;
         TcpListener::bind(("127.0.0.1", port))
             .with_context(|| format!("cannot listen on port {port}; choose another one with --port"))?;
-        // Earlier versions have no node of their own, and no flag for it.
-        let has_agent =
-            output(orlop.command()?.args(["server", "--help"])).await?.contains("--disable-agent");
         let mut command = orlop.command()?;
         command.args(["server", "--bind-address", "127.0.0.1", "--port", &port.to_string()]);
         command.args(["--cluster-cidr", CLUSTER_CIDR]).arg("--data-dir").arg(data_dir);
-        command.args(has_agent.then_some("--disable-agent")).stdout(Stdio::null()).kill_on_drop(true);
+        command.arg("--disable-agent").stdout(Stdio::null()).kill_on_drop(true);
         Ok(command)
     }
 
@@ -155,7 +151,7 @@ impl HollowNodes {
             "key": write("agent.key", &credentials.key)?,
             "networks": {
                 "cluster_cidr": CLUSTER_CIDR, "service_cidr": SERVICE_CIDR,
-                "cluster_dns": "10.96.0.10", "cluster_domain": "cluster.local",
+                "cluster_dns": "10.96.0.10", "cluster_domain": "cluster.local", "overlay_cidr": "10.243.0.0/16",
             },
             "role": {"Hollow": {"names": names}},
         });

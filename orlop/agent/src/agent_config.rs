@@ -19,7 +19,6 @@ pub struct AgentConfig {
     /// `HOST:PORT` of each server.
     pub servers: Vec<String>,
     /// Bundle of the cluster's CA certificates, PEM.
-    #[serde(alias = "authority")]
     pub ca_file: PathBuf,
     /// Client certificate of the agent, PEM.
     pub certificate: PathBuf,

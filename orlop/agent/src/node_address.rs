@@ -128,7 +128,7 @@ mod tests {
 
     use super::*;
 
-    /// Returns the file that an earlier version has written for a node at 192.0.2.1.
+    /// Returns the file of a node at 192.0.2.1.
     fn node() -> AgentConfig {
         let role =
             json!({"name": "n", "address": "192.0.2.1", "cgroup_root": "", "state_dir": "", "images": ""});

@@ -25,19 +25,14 @@ pub fn node_prefix(family: IpFamily) -> u8 {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterNetwork {
     /// Pod CIDRs; every node gets a /24 (IPv4) or a /64 (IPv6) of each.
-    #[serde(alias = "pods")]
     pub cluster_cidr: String,
     /// Service CIDRs.
-    #[serde(alias = "services")]
     pub service_cidr: String,
     /// Service IP of the cluster DNS in the primary family.
-    #[serde(alias = "dns")]
     pub cluster_dns: IpAddr,
     /// DNS domain of the cluster.
-    #[serde(alias = "domain")]
     pub cluster_domain: String,
     /// CIDRs of the nodes' addresses in the overlay network. A family without one has a default.
-    #[serde(default = "default_overlay_cidr")]
     pub overlay_cidr: String,
 }
 

@@ -32,7 +32,7 @@ pub struct OwnNodeArgs {
     /// Run only the control plane on this host, and no pods
     #[arg(long)]
     pub disable_agent: bool,
-    /// Run pods although this server was created by an earlier version, or the host had a separate agent
+    /// Run pods although this host had a separate agent
     #[arg(long, conflicts_with = "disable_agent")]
     pub enable_agent: bool,
 }
@@ -81,7 +81,7 @@ fn decide(flags: OwnNodeArgs, is_default: bool, node: &HostNode) -> Decision {
         }
         HostNode::None if is_default => Decision::Run,
         HostNode::None => skip(
-            "this server runs no pods, because an earlier version created it or this host had a separate agent. Set --enable-agent to run pods, or --disable-agent to keep it that way",
+            "this server runs no pods, because this host had a separate agent. Set --enable-agent to run pods, or --disable-agent to keep it that way",
         ),
     }
 }

@@ -32,7 +32,6 @@ struct Mutant {
 /// Result of one search.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 struct SearchResult {
-    #[serde(alias = "bug")]
     mutant: String,
     /// Flags of the simulator. Results with other flags are not comparable.
     run: String,

@@ -60,7 +60,7 @@ fn namespace_policy(call: &RequestContext<'_>) -> Result<Option<NamespacePolicy>
     if memchr::memmem::find(labels, policy::PREFIX.as_bytes()).is_none() {
         return Ok(None);
     }
-    // Invalid labels count as the strictest level: they may have been written before labels were validated.
+    // Invalid labels count as the strictest level.
     let (policy, _) = NamespacePolicy::of(&call.parsed(entry)?);
     Ok(Some(policy))
 }

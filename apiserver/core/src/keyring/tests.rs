@@ -107,7 +107,7 @@ fn token_key_is_used_when_all_servers_accept_it() {
 
 #[test]
 fn reads_reports_of_servers_and_nodes() {
-    let report = r#"{"accepts":["a"],"issuer":"a","expires":"2026-01-01T00:00:00Z","storeKeys":[1]}"#;
+    let report = r#"{"trustedCas":["a"],"issuer":"a","expires":"2026-01-01T00:00:00Z","storeKeys":[1]}"#;
     let node =
         serde_json::json!({"metadata": {"name": "n1", "annotations": {ANNOTATION: report}}}).to_string();
     let other = serde_json::json!({"metadata": {"name": "n2"}}).to_string();

@@ -33,7 +33,7 @@ pub fn check(observation: &Observation, node: &Value) -> Option<Finding> {
     let has_fresh_lease = observation.age(renewed).abs() <= MAX_LEASE_AGE;
     match heartbeat_age(observation, name) {
         Some(age) if age <= MAX_HEARTBEAT_AGE => None,
-        // The Lease was renewed after the last heartbeat, for example by an agent of the previous version.
+        // The Lease was renewed after the last heartbeat, for example because the node reaches only other servers.
         Some(age) if age > MAX_LEASE_AGE + MAX_HEARTBEAT_AGE && has_fresh_lease => None,
         Some(age) => {
             Some(Health::Problem.finding("Silent", format!("no heartbeat for {}", human_duration(age))))

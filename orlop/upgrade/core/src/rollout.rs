@@ -16,7 +16,7 @@ pub enum Obstacle {
     Unreachable(String),
     /// A host has never sent a report.
     #[error(
-        "{0} has not reported its version. Wait until it has started, or upgrade by hand if it belongs to `orlop up` or is too old"
+        "{0} has not reported its version. Wait until it has started, or upgrade by hand if it belongs to `orlop up`"
     )]
     Unknown(String),
     /// A host has another architecture.

@@ -23,8 +23,6 @@ type Limits = [SignedDuration; 2];
 const EXPIRY: Limits = [SignedDuration::from_hours(90 * 24), SignedDuration::from_hours(14 * 24)];
 /// Node certificates are valid for 30 days, and are renewed at least 10 days before they expire.
 const NODE_EXPIRY: Limits = [SignedDuration::from_hours(9 * 24), SignedDuration::from_hours(2 * 24)];
-/// Only certificates of servers of earlier versions expire. They are renewed 8 hours before that.
-const SERVER_EXPIRY: Limits = [SignedDuration::from_hours(7), SignedDuration::from_hours(2)];
 /// Time in which an issuer is expected to deliver a certificate.
 const ISSUE_TIME: SignedDuration = SignedDuration::from_mins(5);
 
@@ -117,13 +115,11 @@ fn check_keyring(observation: &Observation, keys: &KeyringStatus, section: &mut 
         section.table.push(vec![line]);
     }
     for (owner, end) in &keys.certificates {
-        let (kind, name, limits) = match owner.strip_prefix("node ") {
-            Some(name) => ("Node", name, NODE_EXPIRY),
-            None => ("Server", owner.strip_prefix("server ").unwrap_or(owner), SERVER_EXPIRY),
-        };
-        if let (text, Some(finding)) = check_expiry(observation, *end, limits) {
+        // The certificates of servers do not expire.
+        let Some(name) = owner.strip_prefix("node ") else { continue };
+        if let (text, Some(finding)) = check_expiry(observation, *end, NODE_EXPIRY) {
             let message = format!("its certificate is not being renewed, and {text}");
-            section.findings.push(Finding { message, ..finding }.named(kind, name));
+            section.findings.push(Finding { message, ..finding }.named("Node", name));
         }
     }
     for (name, key) in
