@@ -59,7 +59,7 @@ fn main() -> ExitCode {
             check_all(&TestNodes::create()?)
         }),
         test("pod_cannot_send_from_other_addresses", &[], forged_sources),
-        test("pods_stay_connected_when_the_agent_is_upgraded", &[IP], upgraded_agent),
+        test("pods_stay_connected_when_the_agent_is_restarted", &[IP], restarted_agent),
         firewall("packets_pass_beside_docker", IPTABLES, DOCKER, false),
         firewall("packets_pass_beside_docker_with_br_netfilter", IPTABLES, DOCKER, true),
         firewall("packets_pass_beside_docker_with_ip_tables", IPTABLES_LEGACY, DOCKER, true),
@@ -203,11 +203,8 @@ fn forged_sources() -> Result<(), Failed> {
     Ok(())
 }
 
-fn upgraded_agent() -> Result<(), Failed> {
+fn restarted_agent() -> Result<(), Failed> {
     let mut nodes = TestNodes::create()?;
-    nodes.upgrade_agent()?;
-    check_all(&nodes)?;
-    let links = nodes.links(0)?;
-    assert!(!links.iter().any(|link| link == "orlop-pods"), "the bridge is left: {links:?}");
-    Ok(())
+    nodes.restart_agent()?;
+    check_all(&nodes)
 }

@@ -25,7 +25,7 @@ use crate::watchdog::Watchdog;
 const MAX_UNREACHABLE_NODES: usize = 64;
 /// Time after the last acknowledgement at which a connection is given up as half-open.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Interval of attempts with a server that refuses heartbeats, such as one of an earlier version.
+/// Interval of attempts with a server that refuses heartbeats.
 const REFUSED_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Inputs and output of the heartbeats to all servers.

@@ -21,8 +21,6 @@ const SUFFIX: &str = ".log";
 pub(crate) struct PodLogs {
     /// Path of the node's `/var/log` on the host.
     root: PathBuf,
-    /// Directory with the logs of pods that an earlier version of the agent has started.
-    former: PathBuf,
 }
 
 /// Removes the logs of all pods that the node with this state directory has on a host of its own.
@@ -37,7 +35,7 @@ pub fn remove_pod_logs(state_dir: &Path) -> io::Result<()> {
 
 impl PodLogs {
     pub(crate) fn new(config: &KubeletConfig) -> Self {
-        Self { root: config.host_path(Path::new(VAR_LOG)), former: config.data_dir.join("logs") }
+        Self { root: config.host_path(Path::new(VAR_LOG)) }
     }
 
     /// Returns the directories that must exist before a pod starts.
@@ -49,10 +47,7 @@ impl PodLogs {
     pub(crate) fn path(&self, pod: &Pod, container: &str, attempt: u32) -> PathBuf {
         let uid = format!("_{}", pod.uid());
         let name = shortened(&format!("{}_{}", pod.namespace(), pod.name()), &uid);
-        let dir = Some(self.former.join(&name)).filter(|dir| dir.exists());
-        dir.unwrap_or_else(|| self.root.join("pods").join(name))
-            .join(container)
-            .join(format!("{attempt}{SUFFIX}"))
+        self.root.join("pods").join(name).join(container).join(format!("{attempt}{SUFFIX}"))
     }
 
     /// Creates the link `POD_NAMESPACE_CONTAINER-ID.log` to the log of a container.
@@ -78,7 +73,7 @@ impl PodLogs {
     /// Removes all logs and links of a pod. Blocks.
     pub(crate) fn remove_pod(&self, uid: &str) -> io::Result<()> {
         let suffix = format!("_{uid}");
-        let dirs = entries(&self.root.join("pods")).chain(entries(&self.former));
+        let dirs = entries(&self.root.join("pods"));
         for dir in dirs.filter(|dir| dir.to_string_lossy().ends_with(&suffix)) {
             self.remove_links(&dir)?;
             ignore_not_found(hostfs::remove_tree(&dir))?;

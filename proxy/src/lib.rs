@@ -69,7 +69,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// Maximum time to wait for the ports of the gateway at the start.
 const GATEWAY_WAIT: Duration = Duration::from_secs(2);
-/// Maximum time to wait for the ServiceCIDRs at the start. Servers of the previous version do not let nodes read them.
+/// Maximum time to wait for the ServiceCIDRs at the start.
 pub const SERVICE_CIDR_WAIT: Duration = Duration::from_secs(2);
 
 /// Configuration of a node's proxy.

@@ -70,11 +70,6 @@ fn sandbox(number: usize) -> String {
     format!("{number:012x}")
 }
 
-/// Returns the name of the node's end of a pod's veth pair.
-fn link_name(number: usize) -> String {
-    format!("orp{}", sandbox(number))
-}
-
 fn cidrs() -> ClusterCidrs {
     ClusterCidrs {
         pods: Ipv4Net::new_assert(Ipv4Addr::new(10, 244, 0, 0), 16).into(),
@@ -254,38 +249,15 @@ impl TestNodes {
         Ok(local_network::firewall_exceptions(&self.network, self.api_port).remove()?)
     }
 
-    /// Connects the first pod to a bridge, as earlier versions did. Then restarts the agent of its node.
-    pub fn upgrade_agent(&mut self) -> Result<(), Failed> {
-        let link = link_name(0);
-        let pod = &self.pods[0];
-        let commands = [
-            (self.netns(0), "ip link add orlop-pods type bridge".to_owned()),
-            (self.netns(0), "ip address add 10.244.0.1/24 dev orlop-pods".to_owned()),
-            (self.netns(0), "ip link set orlop-pods up".to_owned()),
-            (self.netns(0), format!("ip link set {link} down")),
-            (self.netns(0), format!("ip address flush dev {link}")),
-            (self.netns(0), format!("ip link set {link} arp on master orlop-pods up")),
-            (pod.netns.as_path(), "ip address flush dev eth0".to_owned()),
-            (pod.netns.as_path(), format!("ip address add {}/24 dev eth0", pod.ip)),
-            (pod.netns.as_path(), "ip route replace default via 10.244.0.1".to_owned()),
-        ];
-        for (space, command) in commands {
-            shell(space, &command)?;
-        }
-        let existing = self.pods[..2].iter().enumerate().map(|(number, pod)| ExistingPod {
-            sandbox: sandbox(number),
-            ips: vec![pod.ip.into()],
-            netns: pod.netns.clone(),
-        });
+    /// Restarts the agent of the first node.
+    pub fn restart_agent(&mut self) -> Result<(), Failed> {
+        let existing = self.pods[..2]
+            .iter()
+            .enumerate()
+            .map(|(number, pod)| ExistingPod { sandbox: sandbox(number), ips: vec![pod.ip.into()] });
         self.pod_networks[0] =
             self.runtime.block_on(PodNetwork::open(Some(self.netns(0)), existing.collect()))?;
         Ok(self.runtime.block_on(self.pod_networks[0].set_pod_cidrs(&[pod_cidr(0).into()]))?)
-    }
-
-    /// Returns the names of a node's network devices.
-    pub fn links(&self, node: usize) -> Result<Vec<String>, Failed> {
-        let links = self.runtime.block_on(async { Netlink::open(Some(self.netns(node)))?.links().await })?;
-        Ok(links.into_iter().map(|link| link.name).collect())
     }
 
     /// Gives a pod another address, without the node's consent.

@@ -13,7 +13,6 @@
 mod cluster_filter;
 pub mod docker_dns;
 mod firewall;
-mod former;
 pub mod forwarding;
 pub mod local_network;
 mod probes;
@@ -74,8 +73,6 @@ pub struct ExistingPod {
     pub sandbox: String,
     /// Pod IPs.
     pub ips: Vec<IpAddr>,
-    /// Path of the pod's network namespace.
-    pub netns: PathBuf,
 }
 
 /// Pod network of one node.
@@ -126,12 +123,10 @@ impl PodNetwork {
         self.restore_source_filter().await?;
         let existing = std::mem::take(&mut *self.existing.lock());
         for pod in existing {
-            if let Err(error) = self.reconnect_pod(cidrs, &pod).await {
+            if let Err(error) = self.connect_node_end(cidrs, &link_name(&pod.sandbox), &pod.ips).await {
                 tracing::warn!(sandbox = pod.sandbox, %error, "cannot connect a running pod to the network again");
             }
         }
-        former::remove_bridge(&self.netlink).await?;
-        former::remove_vxlan(self.netns.as_deref(), &self.netlink).await?;
         self.ensure_probe_device(cidrs).await?;
         *current = cidrs.to_vec();
         Ok(())
@@ -211,19 +206,6 @@ impl PodNetwork {
         for ip in ips {
             self.netlink.set_neighbour(index, *ip, mac(ips)).await?;
             self.netlink.set_host_route(index, *ip, ROUTE_PROTOCOL).await?;
-        }
-        Ok(())
-    }
-
-    /// Connects a pod of an earlier agent. Pods that are still ports of the former bridge become routed; their
-    /// connections survive.
-    async fn reconnect_pod(&self, cidrs: &[IpNet], pod: &ExistingPod) -> Result<(), NetworkError> {
-        let name = link_name(&pod.sandbox);
-        let links = self.netlink.links().await?;
-        let was_bridged = links.iter().any(|link| link.name == name && link.bridge.is_some());
-        self.connect_node_end(cidrs, &name, &pod.ips).await?;
-        if was_bridged {
-            connect_pod_end(&Netlink::open(Some(&pod.netns))?, &pod.ips).await?;
         }
         Ok(())
     }
@@ -309,7 +291,7 @@ impl PodNetwork {
             }
         }
         self.ensure_probe_device(&cidrs).await?;
-        Ok(former::remove_bridge(&self.netlink).await?)
+        Ok(())
     }
 
     /// Probes `peers` until their sender is dropped. Returns the results.
@@ -389,7 +371,6 @@ pub async fn remove_leftovers(netns: Option<&Path>) -> Result<(), NetworkError> 
             netlink.delete_link(&link.name).await?;
         }
     }
-    former::remove_vxlan(netns, &netlink).await?;
     SourceFilter::open(netns)?.remove().await?;
     ClusterFilter::open(netns)?.remove().await?;
     remove_exceptions_and_routes(netns, &netlink).await
@@ -399,7 +380,6 @@ async fn remove_exceptions_and_routes(netns: Option<&Path>, netlink: &Netlink) -
     for route in routes::installed(netlink).await? {
         routes::delete(netlink, route).await?;
     }
-    netlink.delete_link(former::BRIDGE).await?;
     netlink.delete_link(probes::DEVICE).await?;
     let firewall = firewall::exceptions(netns, &[]);
     let removed = tokio::task::spawn_blocking(move || firewall.remove()).await;

@@ -169,11 +169,7 @@ impl EmbeddedRuntime {
         cgroups.create(&shims_cgroup, &CgroupResources::default()).map_err(io::Error::other)?;
         let default_pids_limit = cgroups.limit_processes(&config.cgroup_root);
         let alive = sandboxes.iter().filter(|sandbox| paths.is_alive(sandbox, &boot_id));
-        let pods = alive.map(|sandbox| ExistingPod {
-            sandbox: sandbox.id.clone(),
-            ips: sandbox.ips.clone(),
-            netns: paths.namespaces_dir(&sandbox.id).join("net"),
-        });
+        let pods = alive.map(|sandbox| ExistingPod { sandbox: sandbox.id.clone(), ips: sandbox.ips.clone() });
         let network = PodNetwork::open(config.netns.as_deref(), pods.collect()).await?;
         let runtime = Arc::new_cyclic(|weak_self| EmbeddedRuntime {
             weak_self: weak_self.clone(),

@@ -21,8 +21,8 @@ const PROBES_BLOCKED: &str = "ProbesBlocked";
 /// Maximum number of peers that the message names.
 const MAX_NAMES: usize = 10;
 
-/// Returns the peers that the node `own_name` probes. Only nodes with the condition answer probes: hollow nodes and
-/// agents of earlier versions do not have it.
+/// Returns the peers that the node `own_name` probes. Only nodes with the condition answer probes: hollow nodes do
+/// not have it.
 pub fn peers<'a>(
     own_name: &str,
     plan: &PeerPlan,

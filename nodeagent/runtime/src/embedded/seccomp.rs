@@ -66,9 +66,7 @@ pub fn runtime_default(dir: &Path, capabilities: u64) -> Result<Vec<PathBuf>, Se
     let native = name("native");
     let compat = name("32-bit");
     let unknown = dir.join(format!("unknown-{version}.bpf"));
-    // Earlier versions did not sync the files, so a power failure may have left them empty.
-    let is_empty = |path: &PathBuf| fs::metadata(path).is_ok_and(|file| file.len() == 0);
-    if !native.exists() || [&native, &compat, &unknown].into_iter().any(is_empty) {
+    if !native.exists() {
         fs::create_dir_all(dir)?;
         let rules = RuleSet {
             matched: SeccompAction::Allow,
@@ -261,17 +259,6 @@ mod tests {
     fn default_profile_has_only_known_syscalls() {
         for rule in rules(u64::MAX).unwrap().iter().chain(&rules(0).unwrap()) {
             assert!(compiler::is_known(&rule.syscall), "{}", rule.syscall);
-        }
-    }
-
-    #[test]
-    fn empty_filter_is_compiled_again() {
-        let dir = tempfile::tempdir().unwrap();
-        let files = runtime_default(dir.path(), 0).unwrap();
-        let filters = load(&files);
-        for file in &files {
-            fs::write(file, "").unwrap();
-            assert_eq!(load(&runtime_default(dir.path(), 0).unwrap()), filters, "{}", file.display());
         }
     }
 

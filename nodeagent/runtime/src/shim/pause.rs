@@ -13,7 +13,7 @@ use nix::sched::CloneFlags;
 
 use super::fork::{self, Fork};
 use super::pid_namespace::set_namespaces;
-use super::{bundle, credentials, mounts, syscalls, user_namespace};
+use super::{bundle, credentials, syscalls, user_namespace};
 
 /// User and group of the pause process, as in the pause image of Kubernetes.
 const USER: u32 = 65535;
@@ -59,18 +59,6 @@ pub fn start(pin: &Path, cgroups: &[PathBuf]) -> io::Result<i32> {
         unsafe { libc::kill(pid, libc::SIGKILL) };
     }
     pinned.map(|()| pid)
-}
-
-/// Mounts the procfs of a pod whose pause process an earlier version has started, in the mount namespace of the calling
-/// process. Does nothing if there is one.
-pub fn ensure_procfs(pin: &Path) -> io::Result<()> {
-    let target = pin.with_file_name(bundle::PROCFS_DIR);
-    if mounts::is_file_system(&target, libc::PROC_SUPER_MAGIC).unwrap_or(false) {
-        return Ok(());
-    }
-    let own = File::open("/proc/self/ns/pid")?;
-    mount_procfs(pin, &target)?;
-    set_namespaces(own.as_raw_fd(), libc::CLONE_NEWPID)
 }
 
 /// Mounts the procfs of a PID namespace. Containers cannot mount it themselves: it shows the PID namespace of the process

@@ -23,7 +23,7 @@ use super::container_init::{ContainerInit, RootSettings};
 use super::error_log::ErrorLog;
 use super::fork::{self, Fork};
 use super::syscalls::{self, check};
-use super::{mount_points, mounts, pause, pid_namespace};
+use super::{mount_points, mounts, pid_namespace};
 pub use error::StartError;
 
 /// Shim's ends of a process's streams.
@@ -233,7 +233,6 @@ fn create(
             (PidNamespace::Container(_), Some(init)) => {
                 pid_namespace::attach_procfs(init, &dir.join(bundle::PROCFS_DIR)).map(|()| joined)
             }
-            (PidNamespace::Pod(pin), _) => pause::ensure_procfs(pin).map(|()| joined),
             _ => Ok(joined),
         })
         .map_err(StartError::step("open the PID namespace"))?;
