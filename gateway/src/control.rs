@@ -55,7 +55,7 @@ pub(crate) enum Command {
     Metrics,
     /// Replies with the last [`BackendError`] of the Service `NAMESPACE/NAME` as JSON, or with `null`.
     LastError(String),
-    /// Replies with a [`Report`] as JSON. A process of an earlier version closes the connection.
+    /// Replies with a [`Report`] as JSON.
     RouteErrors(Query),
     /// Turns the connection into a stream of messages about the use of Services that can be scaled to zero.
     WatchIdle,

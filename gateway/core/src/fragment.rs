@@ -3,7 +3,7 @@
 //! Controllers translate each Ingress, Gateway, ListenerSet and route into a [`Fragment`], and publish it in a Secret of
 //! its own. Nodes read only these Secrets, and add the endpoints of Services (docs/adr/018-gateway-fragments.md).
 
-mod compatibility;
+mod stored_attachment;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -87,7 +87,7 @@ pub enum Address {
 
 /// Routes with the virtual hosts and route tables that get a copy of them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "compatibility::Serialized", into = "compatibility::Serialized")]
+#[serde(from = "stored_attachment::StoredAttachment")]
 pub struct Attachment {
     /// Values of [`Host::id`]. Unknown ones are ignored.
     pub hosts: Vec<String>,

@@ -241,7 +241,7 @@ impl VirtualHost {
 // === impl ClientValidation ===
 
 impl From<ClientCertificate> for ClientValidation {
-    /// Returns the validation with this policy. Nodes of the previous version ignore it, and validate in the handshake.
+    /// Returns the validation with this policy.
     fn from(policy: ClientCertificate) -> ClientValidation {
         let insecure_fallback = policy.verification != Verification::Required;
         ClientValidation { ca_pem: policy.ca_pem.clone(), insecure_fallback, policy: Some(policy) }

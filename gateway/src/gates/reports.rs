@@ -68,7 +68,6 @@ impl IdleReports {
             processes.send_modify(|all| drop(all.insert(pid, None)));
             self.tasks.spawn(async move {
                 let record = |status| processes.send_modify(|all| drop(all.insert(pid, Some(status))));
-                // A process of the previous version closes the connection.
                 let error = follow(channel, record).await;
                 debug!(%error, pid, "a gateway process no longer reports idle Services");
                 processes.send_modify(|all| drop(all.remove(&pid)));
