@@ -69,7 +69,7 @@ pub fn create(
     let attempt = |repository: &mut Repository| {
         let catalog = repository.catalog();
         let earlier = catalog.manifests();
-        let mut manifest = Manifest { cluster: Some(identity.clone()), ..Manifest::default() };
+        let mut manifest = Manifest { cluster: identity.clone(), ..Manifest::default() };
         // Images are first: they must still have the content that `state` lists.
         for image in images {
             let registry: Arc<dyn Registry> = Arc::new(ClusterRegistry::new(cluster, &image.name));
@@ -182,7 +182,6 @@ fn read_group(
             let archived = repository.write_volume(volume.name(), &claim, time, files)?;
             is_complete &= archived.is_complete;
             let Size { bytes, journal_blocks, inodes_per_group } = listing.size;
-            let inodes_per_group = Some(inodes_per_group);
             read.push(VolumeBackup {
                 tree: archived.tree(),
                 time,

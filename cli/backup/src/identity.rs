@@ -1,8 +1,6 @@
-//! Determines the identity of a running cluster, and that of the cluster in a backup of an earlier release.
+//! Determines the identity of a running cluster.
 //!
 //! Each restore of the store adds [`REVISION_BUMP`] to its revision, so the revision tells whether a cluster was restored.
-
-use std::io::Cursor;
 
 use anyhow::{Context as _, Result};
 use api_typed::object::Object as _;
@@ -24,14 +22,6 @@ fn derive(namespace: &Namespace, revision: u64) -> ClusterId {
         restores => format!("{restores}-{origin}"),
     };
     ClusterId { id, origin }
-}
-
-/// Returns the cluster whose store is in the backup file `state`. `key` is the text of the key file.
-pub(crate) fn of_state(state: &[u8], key: &str) -> Result<ClusterId> {
-    let key = hex::decode(key)?.try_into().ok().context("invalid key")?;
-    let snapshot = store_core::backup::read(Cursor::new(state), key)?.1.snapshot;
-    let stored = snapshot.get(format!("/core/namespaces/{NAMESPACE}").as_bytes()).context("no namespace")?;
-    Ok(derive(&serde_json::from_slice(&stored.value())?, snapshot.revision()))
 }
 
 impl Cluster {

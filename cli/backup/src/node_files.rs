@@ -54,10 +54,10 @@ pub(crate) fn existing_name(client: &mut Client, id: &VolumeId) -> io::Result<Op
     Ok(None)
 }
 
-/// Fails if a node would delete a file that is replaced.
+/// Fails unless a node can be reached, and can list the replaced files of a volume.
 pub(crate) fn require_replaced_files(cluster: &Cluster, node: &str, id: &VolumeId) -> Result<()> {
     let listed = cluster.connect(node)?.replaced(id);
-    listed.map(drop).with_context(|| format!("node {node} cannot keep a replaced file; upgrade it first"))
+    listed.map(drop).with_context(|| format!("node {node} cannot keep a replaced file"))
 }
 
 // === impl NodeFiles ===

@@ -28,7 +28,6 @@ use rustic_core::{
 use transfer::{Entry, FileType, Upload};
 
 pub(crate) use self::images::StoredImage;
-use crate::identity;
 use crate::storage::{Backend, Location};
 use crate::tree::to_entry;
 pub(crate) use archive::{Archived, Files};
@@ -61,7 +60,6 @@ pub enum Mode {
 pub struct Repository {
     backend: Arc<Backend>,
     /// Text of the key file.
-    password: String,
     /// Shows a line to the user.
     report: fn(&str),
     inner: rustic_core::Repository<IndexedFullStatus>,
@@ -140,7 +138,7 @@ fn tree_of(snapshot: &SnapshotFile) -> String {
 impl Backup {
     /// Returns the short ID of its cluster.
     pub fn cluster(&self) -> &str {
-        self.manifest.cluster.as_ref().map_or("<unknown>", |cluster| cluster.short())
+        self.manifest.cluster.short()
     }
 }
 
@@ -182,7 +180,7 @@ impl Repository {
                     failed(error)
                 }
             })?)?;
-            Ok(Self { backend, password: password.to_owned(), report, inner, snapshots })
+            Ok(Self { backend, report, inner, snapshots })
         };
         open().with_context(|| format!("cannot open repository {location}"))
     }
@@ -312,17 +310,9 @@ impl Repository {
     }
 
     fn read_backup(&self, snapshot: &SnapshotFile) -> Result<Backup> {
-        let read = |name: &str| -> Result<Vec<u8>> {
-            let mut data = Vec::new();
-            self.dump(&self.node(snapshot.tree, &format!("{CLUSTER_DIR}/{name}"))?, &mut data)?;
-            Ok(data)
-        };
-        let mut manifest: Manifest = serde_json::from_slice(&read(MANIFEST_FILE)?)?;
-        if manifest.cluster.is_none() {
-            // If the state is damaged, the backup belongs to no cluster. Its volumes can still be restored.
-            manifest.cluster =
-                read(STATE_FILE).and_then(|state| identity::of_state(&state, &self.password)).ok();
-        }
+        let mut data = Vec::new();
+        self.dump(&self.node(snapshot.tree, &format!("{CLUSTER_DIR}/{MANIFEST_FILE}"))?, &mut data)?;
+        let manifest = serde_json::from_slice(&data)?;
         let (id, time) = (snapshot.id.to_string(), snapshot.time.timestamp());
         Ok(Backup { id, time, manifest, snapshot: snapshot.clone() })
     }

@@ -52,7 +52,6 @@ pub fn restore_namespace(restore: &Restore, objects: &[StoredObject], name: &str
             "warning: backup {id} was made while namespace {name} was being deleted, and may lack objects"
         ));
     }
-    lock::require_support(cluster)?;
     let (mut report, plans) = plan(restore, objects, stored, &created)?;
     let order = without_replaced_revisions(objects, name, &created, &mut report)?;
     if restore.dry_run {

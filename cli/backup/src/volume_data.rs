@@ -230,7 +230,7 @@ impl Restore<'_> {
         Size {
             bytes: data.bytes.max(storage::capacity_bytes(volume).unsigned_abs()),
             journal_blocks: data.journal_blocks,
-            inodes_per_group: data.inodes_per_group.unwrap_or_else(transfer::default_inodes_per_group),
+            inodes_per_group: data.inodes_per_group,
         }
     }
 

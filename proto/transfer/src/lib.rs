@@ -46,13 +46,7 @@ pub struct Size {
     pub journal_blocks: u32,
     /// Number of inodes in each 128 MiB of a file system; 0 lets the node choose. With fewer or more than the original,
     /// a copy might not fit.
-    #[serde(default = "default_inodes_per_group")]
     pub inodes_per_group: u32,
-}
-
-/// Returns [`Size::inodes_per_group`] for the volumes of releases that do not state it.
-pub fn default_inodes_per_group() -> u32 {
-    8192
 }
 
 /// Contents of a volume at one point in time.

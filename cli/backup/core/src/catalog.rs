@@ -27,7 +27,7 @@ pub enum NewestError {
 }
 
 /// Returns the position of a snapshot in the order of creation, after that of the `previous` one. It is a Lamport clock:
-/// the `time` of the snapshot, unless that is not later. Earlier releases sort by the same value.
+/// the `time` of the snapshot, unless that is not later.
 pub fn next_position(previous: Option<Timestamp>, time: Timestamp) -> Timestamp {
     match previous {
         Some(previous) if previous >= time => {

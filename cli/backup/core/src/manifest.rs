@@ -8,9 +8,8 @@ use serde::{Deserialize, Serialize};
 /// Volumes and images of a backup. It is written last, so it refers only to complete data.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
-    /// Cluster that has created the backup. Earlier releases do not write it.
-    #[serde(default)]
-    pub cluster: Option<ClusterId>,
+    /// Cluster that has created the backup.
+    pub cluster: ClusterId,
     /// Data by the name of the PersistentVolume.
     pub volumes: BTreeMap<String, VolumeBackup>,
     /// Why volumes could not be read, by the name of the PersistentVolume.
@@ -28,7 +27,7 @@ pub struct Manifest {
 }
 
 /// Identity of a cluster. A cluster that is restored from a backup gets another one, because the original may still run.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ClusterId {
     /// Unique ID. It equals `origin` unless the cluster was restored.
     pub id: String,
@@ -47,9 +46,8 @@ pub struct VolumeBackup {
     pub bytes: u64,
     /// Number of blocks of the journal of its file system.
     pub journal_blocks: u32,
-    /// Number of inodes in each 128 MiB of its file system. Releases without this field always made 8192.
-    #[serde(default)]
-    pub inodes_per_group: Option<u32>,
+    /// Number of inodes in each 128 MiB of its file system.
+    pub inodes_per_group: u32,
     /// Namespace and name of its claim, for users.
     pub claim: String,
 }
@@ -81,12 +79,12 @@ impl ClusterId {
 impl Manifest {
     /// Returns whether this cluster has created the backup.
     pub fn is_of(&self, cluster: &ClusterId) -> bool {
-        self.cluster.as_ref() == Some(cluster)
+        self.cluster == *cluster
     }
 
     /// Returns whether the backup is one of this cluster, or of another one with the same origin.
     pub fn is_related_to(&self, cluster: &ClusterId) -> bool {
-        self.cluster.as_ref().is_some_and(|it| it.origin == cluster.origin)
+        self.cluster.origin == cluster.origin
     }
 
     /// Records that a volume could not be read. It keeps its newest data in the `earlier` backups, which are sorted from
@@ -111,7 +109,7 @@ impl Manifest {
         earlier: &[&'a Self],
         data: impl Fn(&'a Self) -> Option<&'a T>,
     ) -> Option<&'a T> {
-        let cluster = self.cluster.as_ref()?;
+        let cluster = &self.cluster;
         let related = earlier.iter().copied().filter(|it| it.is_related_to(cluster) && data(it).is_some());
         // `max_by_key` returns the last of equal elements.
         data(related.max_by_key(|it| it.is_of(cluster))?)
@@ -127,7 +125,7 @@ pub(crate) mod tests {
         ClusterId { id: name.to_owned(), origin: name[..1].to_owned() }
     }
 
-    /// Parses `CLUSTER VOLUME=TREE ..., ...`. The cluster `?` is unknown, the volume `scratch` is ephemeral, and a name with a slash
+    /// Parses `CLUSTER VOLUME=TREE ..., ...`. The volume `scratch` is ephemeral, and a name with a slash
     /// is an image.
     pub fn manifests(text: &str) -> Vec<Manifest> {
         let volume = |word: &str| {
@@ -135,7 +133,7 @@ pub(crate) mod tests {
             let (tree, time, claim) = (tree.to_owned(), Timestamp::UNIX_EPOCH, format!("shop/{name}"));
             (
                 name.to_owned(),
-                VolumeBackup { tree, time, bytes: 1, journal_blocks: 0, inodes_per_group: None, claim },
+                VolumeBackup { tree, time, bytes: 1, journal_blocks: 0, inodes_per_group: 0, claim },
             )
         };
         let image = |word: &str| {
@@ -145,7 +143,7 @@ pub(crate) mod tests {
         let manifest = |text: &str| {
             let mut words = text.split_whitespace();
             Manifest {
-                cluster: words.next().filter(|name| *name != "?").map(cluster),
+                cluster: cluster(words.next().unwrap()),
                 images: words.clone().filter(|word| word.contains('/')).map(image).collect(),
                 volumes: words.filter(|word| !word.contains('/')).map(volume).collect(),
                 ephemeral: ["scratch".to_owned()].into(),
@@ -164,11 +162,6 @@ pub(crate) mod tests {
         };
         assert_eq!(carried("a2 db=1, a2 db=2, a2, a db=3").as_deref(), Some("2"));
         assert_eq!(carried("a db=1, b db=2").as_deref(), Some("1"));
-        assert_eq!(carried("b db=1, ? db=2"), None);
-    }
-
-    #[test]
-    fn manifest_of_an_earlier_release_has_no_cluster() {
-        assert_eq!(serde_json::from_str::<Manifest>(r#"{"volumes": {}}"#).unwrap(), Manifest::default());
+        assert_eq!(carried("b db=1, c db=2"), None);
     }
 }

@@ -71,10 +71,7 @@ pub fn losses(
         let remaining: Vec<_> =
             own().filter(|(index, _)| !selected.contains(index)).map(|(_, it)| it).collect();
         if remaining.is_empty() {
-            losses.push(format!(
-                "the last backup of cluster {}",
-                cluster.as_ref().map_or("<unknown>", ClusterId::short)
-            ));
+            losses.push(format!("the last backup of cluster {}", cluster.short()));
         }
         let mut seen = BTreeSet::new();
         for (_, backup) in own() {
@@ -116,7 +113,8 @@ pub fn image_losses(
     selected: &BTreeSet<usize>,
     mut is_intact: impl FnMut(&str, &ImageBackup) -> bool,
 ) -> Vec<String> {
-    let clusters: BTreeSet<_> = selected.iter().filter_map(|it| backups.get(*it)?.cluster.as_ref()).collect();
+    let clusters: BTreeSet<_> =
+        selected.iter().filter_map(|it| backups.get(*it)).map(|it| &it.cluster).collect();
     let mut losses = Vec::new();
     for cluster in clusters {
         for (name, newest) in newest_intact(backups, cluster, &mut is_intact) {
@@ -164,7 +162,7 @@ mod tests {
     fn only_backups_of_the_cluster_are_counted_and_deleted() {
         check("a db=1, a db=2, a db=3", 2, "expired recent recent");
         check("b db=1, a", 1, "other recent");
-        check("a db=1, a2 db=2, ?, a db=3, b", 1, "expired other other recent other");
+        check("a db=1, a2 db=2, c, a db=3, b", 1, "expired other other recent other");
     }
 
     #[test]

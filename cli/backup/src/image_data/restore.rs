@@ -31,12 +31,7 @@ pub(crate) fn add_linked_images(restore: &Restore, report: &mut Report) -> Resul
         let reason = "it no longer exists; use `orlop backup restore-namespace`";
         report.set(format!("image {name}"), Outcome::LeftOut, reason);
     }
-    let present = cluster.block_on(images::list_images(&cluster.client, None));
-    let present = present.or_else(|error| {
-        // A server of an earlier release does not have the kind.
-        let code = error.downcast_ref::<client::ClientError>().and_then(client::ClientError::code);
-        if code == Some(404) && stored.is_empty() { Ok(Vec::new()) } else { Err(error) }
-    })?;
+    let present = cluster.block_on(images::list_images(&cluster.client, None))?;
     for name in present.iter().filter(|it| !it.status.blobs.is_empty()).filter_map(|it| it.name()) {
         let (outcome, reason) = restore_image(restore, &name, None);
         report.set(format!("image {}", name.path()), outcome, reason);

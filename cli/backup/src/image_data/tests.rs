@@ -90,7 +90,7 @@ fn create() -> (tempfile::TempDir, Repository, Arc<MemoryRegistry>) {
 fn back_up(repository: &mut Repository, registry: &Arc<MemoryRegistry>) -> Backup {
     let (image, time) = (Selected { name: name(), content: registry.status().unwrap() }, Timestamp::now());
     let (mut manifest, catalog) =
-        (Manifest { cluster: Some(cluster()), ..Manifest::default() }, repository.catalog());
+        (Manifest { cluster: cluster(), ..Manifest::default() }, repository.catalog());
     let registry: Arc<dyn Registry> = registry.clone();
     super::back_up(&registry, repository, (&image, time), &mut manifest, &catalog.manifests()).unwrap();
     let backup = repository.write_backup("state".into(), manifest, time).unwrap();

@@ -38,14 +38,11 @@ fn back_up(repository: &mut Repository, files: Files) -> Option<Vec<u8>> {
         time,
         bytes: 1,
         journal_blocks: 0,
-        inodes_per_group: None,
+        inodes_per_group: 0,
         claim: String::new(),
     };
-    let manifest = Manifest {
-        cluster: Some(cluster("a")),
-        volumes: [("pvc-1".into(), volume)].into(),
-        ..Manifest::default()
-    };
+    let manifest =
+        Manifest { cluster: cluster("a"), volumes: [("pvc-1".into(), volume)].into(), ..Manifest::default() };
     repository.write_backup("state".into(), manifest, time).unwrap();
     repository.reload().unwrap();
     let mut data = Vec::new();
@@ -79,16 +76,6 @@ fn write(repository: &mut Repository, state: Vec<u8>, manifest: Manifest) -> Str
     id
 }
 
-/// Returns a backup file of a store whose namespace `kube-system` has this UID.
-fn state(uid: &str) -> Vec<u8> {
-    use store_core::backup::{BackupEncoder, FORMAT};
-    let namespace = serde_json::json!({"metadata": {"uid": uid}}).to_string();
-    let snapshot = store_core::snapshot::Snapshot::for_tests([("/core/namespaces/kube-system", namespace)]);
-    let checkpoint = store_core::checkpoint::CheckpointData { snapshot, ..Default::default() };
-    let mut encoder = BackupEncoder::new(checkpoint, FORMAT, b"{}", [7; 32], [0; 32]).unwrap();
-    std::iter::from_fn(|| encoder.next_chunk().unwrap()).flatten().collect()
-}
-
 #[test]
 fn backups_are_incremental_and_expire() {
     let (_directory, mut repository) = create();
@@ -113,9 +100,11 @@ fn backups_are_incremental_and_expire() {
     let latest = [write(&mut repository, b"later".into(), manifest)];
     assert_eq!(keep(&mut repository, 1), latest);
 
-    // Backups of earlier releases belong to the cluster in their state.
-    let [_, foreign] = ["a", "b"].map(|uid| write(&mut repository, state(uid), Manifest::default()));
-    let empty = Manifest { cluster: Some(cluster("a")), ..Manifest::default() };
+    // Backups of other clusters do not expire.
+    let [_, foreign] = ["a", "b"].map(|id| {
+        write(&mut repository, id.into(), Manifest { cluster: cluster(id), ..Manifest::default() })
+    });
+    let empty = Manifest { cluster: cluster("a"), ..Manifest::default() };
     let newest = write(&mut repository, b"empty".into(), empty);
     assert_eq!(keep(&mut repository, 1), [&*latest[0], &*foreign, &*newest]);
     let ambiguous = repository.find(None, Wanted::default()).err().unwrap().to_string();

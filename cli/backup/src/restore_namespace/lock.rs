@@ -1,11 +1,9 @@
 //! Sets and removes the annotation by which the API server locks a namespace that is being restored.
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result};
 use api_typed::object::TypedObject;
-use apiserver_core::restore::{RESTORE, RESTORING, RestoreLock};
+use apiserver_core::restore::{RESTORING, RestoreLock};
 use backup_core::namespace::StoredObject;
-use client::core::object::RestMapping;
-use client::params::WriteParams;
 use k8s_openapi::api::apps::v1::{DaemonSet, ReplicaSet, StatefulSet};
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Namespace;
@@ -16,23 +14,6 @@ use crate::cluster::Cluster;
 
 /// Annotation that a workload has for a moment, so that its controller reconciles it.
 const WAKE: &str = "backup.orlop.dev/unlocked";
-
-/// Fails unless the server obeys locks. An earlier release would also run finished Jobs again.
-pub(super) fn require_support(cluster: &Cluster) -> Result<()> {
-    let probe = json!({"metadata": {"generateName": "restore-", "annotations": {RESTORE: "true"}}});
-    let (resource, params) =
-        (RestMapping::of::<Namespace>(), WriteParams { dry_run: true, ..WriteParams::default() });
-    match cluster.block_on(cluster.client.create_object(&resource, None, &probe, &params)) {
-        Ok(response) => ensure!(
-            response["metadata"]["annotations"][RESTORE].is_null(),
-            "the server cannot lock a namespace during its restore; upgrade all servers first"
-        ),
-        // Policies may reject this namespace. The server checks the permission to restore again for each object.
-        Err(error) if matches!(error.code(), Some(400 | 403 | 422)) => {}
-        Err(error) => return Err(error.into()),
-    }
-    Ok(())
-}
 
 /// Creates a namespace with a lock, or locks the `present` one.
 pub(super) fn acquire<'a>(

@@ -29,7 +29,7 @@ impl World {
     }
 
     pub fn back_up(&mut self, keep: usize) -> Outcome {
-        let mut manifest = Manifest { cluster: Some(self.cluster.clone()), ..Manifest::default() };
+        let mut manifest = Manifest { cluster: self.cluster.clone(), ..Manifest::default() };
         for (claim, volume) in self.objects.clone() {
             let Some(data) = self.live_data(claim).filter(|_| volume.moving_from.is_none()) else {
                 manifest.add_failure(&volume.id.to_string(), "it cannot be read", &self.manifests());
@@ -39,8 +39,7 @@ impl World {
             let (tree, claim) = (data.version.to_string(), format!("{NAMESPACE}/{claim}"));
             self.snapshots.insert(tree.clone(), data);
             let time = self.clock;
-            let data =
-                VolumeBackup { tree, time, bytes: 1, journal_blocks: 0, inodes_per_group: None, claim };
+            let data = VolumeBackup { tree, time, bytes: 1, journal_blocks: 0, inodes_per_group: 0, claim };
             manifest.volumes.insert(volume.id.to_string(), data);
         }
         self.effect()?;
@@ -65,7 +64,7 @@ impl World {
             verdicts.iter().enumerate().rev().filter(|(_, verdict)| **verdict == Verdict::Expired)
         {
             self.effect()?;
-            let is_own = self.backups.remove(index).manifest.cluster.as_ref() == Some(&self.cluster);
+            let is_own = self.backups.remove(index).manifest.cluster == self.cluster;
             require(is_own, Stop::Violation("retention has deleted a backup of another cluster"))?;
         }
         self.free_space()
@@ -96,7 +95,7 @@ impl World {
             Stop::Violation("a backup lacks its data"),
         )?;
         for ((cluster, volume), tree) in &self.last_good {
-            let own = self.backups.iter().filter(|it| it.manifest.cluster.as_ref() == Some(cluster));
+            let own = self.backups.iter().filter(|it| it.manifest.cluster == *cluster);
             let newest = own.filter_map(|it| Some((it.number, &it.manifest.volumes.get(volume)?.tree))).max();
             let is_kept = newest.is_some_and(|(_, found)| found == tree);
             require(is_kept, Stop::Violation("the last good backup of a volume is lost"))?;

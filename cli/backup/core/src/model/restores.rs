@@ -50,7 +50,7 @@ impl World {
     pub fn restore_cluster(&mut self, pick: Option<usize>) -> Outcome {
         let (index, id) = (self.select(pick, Wanted::default())?, self.next_number().to_string());
         let backup = &self.backups[index];
-        self.cluster = ClusterId { id, ..backup.manifest.cluster.clone().unwrap() };
+        self.cluster = ClusterId { id, ..backup.manifest.cluster.clone() };
         self.objects = backup.objects.clone();
         Ok(())
     }
