@@ -18,10 +18,10 @@ use nix::unistd::Pid;
 
 /// Root folder of the workspace.
 const WORKSPACE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
-/// The only command that does not run. The binary under test is put at [`BUILT`] instead.
-const BUILD: &str = "cargo build";
+/// Beginning of the command that builds and installs the binary. The test has the binary already, and runs the rest.
+const BUILD: &str = "cargo build --release --locked && ";
 /// Result of [`BUILD`], relative to the checkout.
-const BUILT: &str = "target/debug/orlop";
+const BUILT: &str = "target/release/orlop";
 /// Part of the command that runs the cluster until Ctrl-C.
 const UP: &str = "orlop up";
 /// Part of the other command that runs until Ctrl-C.
@@ -63,7 +63,7 @@ fn lock_default_cluster() -> Result<Vec<File>> {
 
 /// Creates a home directory, a checkout with the binary, and a `sudo` that only runs its arguments.
 fn create_files(root: &Path) -> Result<()> {
-    for folder in ["home", "bin", "lib", "checkout/target/debug"] {
+    for folder in ["home", "bin", "lib", "checkout/target/release"] {
         std::fs::create_dir_all(root.join(folder))?;
     }
     std::fs::copy(binary::path()?, root.join("checkout").join(BUILT))?;
@@ -99,8 +99,8 @@ fn follow(page: &str, root: &Path) -> Result<()> {
     for (index, part) in page.split("```").enumerate() {
         let is_code = index % 2 == 1;
         if is_code {
-            for step in steps(part)?.into_iter().filter(|step| step.command != BUILD) {
-                let command = format!("{exports}{}", step.command);
+            for step in steps(part)? {
+                let command = format!("{exports}{}", step.command.trim_start_matches(BUILD));
                 if step.command.starts_with("export ") {
                     exports = format!("{command}\n");
                 } else if step.command.contains(UP) || step.command.contains(PORT_FORWARD) {
