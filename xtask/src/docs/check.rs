@@ -1,4 +1,4 @@
-//! Checks that each page is in the table of contents, and that its links, anchors and paths lead somewhere.
+//! Checks that each page is in the table of contents and in its index, and that its links, anchors and paths lead somewhere.
 
 use std::collections::BTreeSet;
 
@@ -9,6 +9,8 @@ use crate::sources::{self, Source};
 
 /// Extensions by which a text in backticks is recognized as a path, even if its first folder does not exist.
 const SOURCE_EXTENSIONS: [&str; 5] = ["rs", "md", "toml", "proto", "patch"];
+/// Folders whose `README.md` must link to each of their pages.
+const INDEXED_FOLDERS: [&str; 2] = ["docs/adr", "docs/guides"];
 
 /// Returns all violations, one line each.
 pub fn check() -> Result<Vec<String>> {
@@ -19,7 +21,8 @@ pub fn check() -> Result<Vec<String>> {
 fn violations(sources: &[Source], exists: impl Fn(&str) -> bool) -> Vec<String> {
     let summary = sources.iter().find(|source| source.path == SUMMARY);
     let listed: BTreeSet<String> = summary.map(super::chapters).unwrap_or_default().into_iter().collect();
-    let mut found = Vec::new();
+    let mut found: Vec<String> =
+        INDEXED_FOLDERS.iter().flat_map(|folder| missing_from_index(folder, sources)).collect();
     for page in sources.iter().filter(|source| source.path.ends_with(".md")) {
         if page.path != SUMMARY && !listed.contains(&page.path) {
             found.push(format!("{}: add this page to {SUMMARY}", page.path));
@@ -40,6 +43,21 @@ fn violations(sources: &[Source], exists: impl Fn(&str) -> bool) -> Vec<String> 
         }
     }
     found
+}
+
+/// Returns a violation for each page of a folder that its index does not link to.
+fn missing_from_index(folder: &str, sources: &[Source]) -> Vec<String> {
+    let index_path = format!("{folder}/README.md");
+    let index = sources.iter().find(|source| source.path == index_path);
+    let listed = index.map(super::chapters).unwrap_or_default();
+
+    let prefix = format!("{folder}/");
+    let paths = sources.iter().map(|source| &source.path);
+    paths
+        .filter(|path| path.starts_with(&prefix) && path.ends_with(".md"))
+        .filter(|path| **path != index_path && !listed.contains(path))
+        .map(|path| format!("{path}: add this page to {index_path}"))
+        .collect()
 }
 
 /// Returns why a link of `page` does not work, in the repository or on the site. `listed` are the chapters of the site.
@@ -130,6 +148,16 @@ mod tests {
         ] {
             assert_eq!(check_page(&format!("\n{text}")), [format!("docs/a.md:2: {expected}")]);
         }
+    }
+
+    #[test]
+    fn finds_pages_that_are_not_in_their_index() {
+        let sources = [("docs/adr/README.md", "[1](1.md)"), ("docs/adr/1.md", ""), ("docs/adr/2.md", "")];
+        let sources = sources.map(|(path, text)| Source { path: path.to_owned(), text: text.to_owned() });
+        assert_eq!(
+            missing_from_index("docs/adr", &sources),
+            ["docs/adr/2.md: add this page to docs/adr/README.md"]
+        );
     }
 
     #[test]
