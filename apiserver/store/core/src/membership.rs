@@ -46,6 +46,7 @@ pub struct ConfChangeContext {
 
 impl Membership {
     /// Creates a membership with ids only.
+    #[cfg(test)]
     pub(crate) fn of(ids: &[u64]) -> Self {
         Self { known: ids.iter().map(|id| (*id, Member::default())).collect(), removed: BTreeSet::new() }
     }
