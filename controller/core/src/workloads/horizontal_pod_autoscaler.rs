@@ -198,7 +198,7 @@ impl<'a> Evaluation<'a> {
     }
 
     fn warn(&mut self, reason: &'static str, message: String) {
-        self.plan.events.push(EventInfo::warning(&InvolvedObject::of(self.autoscaler), reason, &message));
+        self.plan.events.push(EventInfo::warning(&InvolvedObject::of(self.autoscaler), reason, message));
     }
 
     fn read_scale(&self, cx: &Context) -> Result<ScaleTarget, Stop> {
