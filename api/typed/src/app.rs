@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::apps::v1::ControllerRevision;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use kube_derive::CustomResource;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -44,41 +45,50 @@ pub const MAX_REVISIONS: usize = 10;
 /// Condition: the revision that `spec` describes is rolled out, and all its workloads are ready.
 pub const READY: &str = "Ready";
 
-/// Specification of an [`App`]. Each change is a revision.
-#[derive(Clone, CustomResource, Debug, Default, Deserialize, PartialEq, Serialize)]
+/// Desired state of the application. Each change is a revision.
+#[derive(Clone, CustomResource, Debug, Default, Deserialize, JsonSchema, PartialEq, Serialize)]
 #[kube(group = "orlop.dev", version = "v1", kind = "App", plural = "apps", namespaced)]
 #[kube(status = "AppStatus", derive = "Default", doc = "Application that is rolled out and back as a whole.")]
 #[kube(schema = "disabled", crates(kube_core = "kube_core"))]
 #[serde(default, rename_all = "camelCase")]
 pub struct AppSpec {
-    /// Complete objects of namespaced kinds, in the namespace of the App.
+    /// Complete objects of namespaced kinds, in the namespace of the App. Secrets have no data here, but the annotation
+    /// app.orlop.dev/data-from. Claims are never deleted.
+    #[schemars(length(max = 500))]
+    #[schemars(extend("items" = {"type": "object", "x-kubernetes-preserve-unknown-fields": true}))]
     pub objects: Vec<Value>,
-    /// Names of the immutable Secrets that the objects need. They have [`APP_LABEL`], are created before the revision,
-    /// and are deleted when no kept revision names them.
+    /// Names of the immutable Secrets that the objects need. They have the label app.orlop.dev/name, are created before
+    /// the revision, and are deleted when no kept revision names them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 500))]
     pub secrets: Vec<String>,
     /// For each reference to an image in the project, the reference with a digest that the objects use.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(extend("maxProperties" = 500, "x-kubernetes-map-type" = "atomic"))]
     pub images: BTreeMap<String, String>,
     /// When a rollout has failed, and what happens then.
     pub rollout: RolloutPolicy,
-    /// Number of the revision that `rollout undo` has copied. No Job runs in such a revision.
+    /// Number of the revision that `orlop rollout undo` has copied. No Job runs in such a revision.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = i32::MAX))]
     pub rollback_to: Option<i64>,
     /// Counter that is raised to try the objects of a failed revision again.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 0, max = i32::MAX))]
     pub retry: Option<i64>,
 }
 
 /// Limits of a rollout.
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[derive(Clone, Debug, Deserialize, Eq, JsonSchema, PartialEq, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct RolloutPolicy {
-    /// Whether a failed revision is replaced by the last successful one.
+    /// Whether a failed revision is replaced by the last successful one. Defaults to true.
     pub auto_rollback: bool,
-    /// Time within which a workload must be ready after it was applied.
+    /// Time within which a workload must be ready after it was applied. Defaults to 300.
+    #[schemars(range(min = 1, max = 86_400))]
     pub progress_deadline_seconds: u32,
-    /// Time for which a ready revision is observed for crashes and errors at the gateway.
+    /// Time for which a ready revision is observed for crashes and errors at the gateway. Defaults to 60.
+    #[schemars(range(max = 86_400))]
     pub observation_seconds: u32,
 }
 

@@ -5,6 +5,7 @@ pub mod placement;
 pub mod pod;
 
 use jiff::Timestamp;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::digest::Digest;
@@ -26,18 +27,22 @@ pub struct Build {
     pub status: BuildStatus,
 }
 
-/// What is built. Arguments and secrets are not recorded.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// What is built. Arguments and secrets are not recorded. Cannot be updated.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
+#[schemars(extend("x-kubernetes-validations" = [{"rule": "self == oldSelf", "message": "field is immutable"}]))]
 pub struct BuildSpec {
-    /// Full names that the image gets.
+    /// Full names that the image gets, with their tags.
     #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 64), inner(length(max = 512)))]
     pub tags: Vec<String>,
-    /// The stage to build, if not the last one.
+    /// Stage of the Dockerfile. Defaults to the last one.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 512))]
     pub target: Option<String>,
-    /// The platform to build for, such as `linux/arm64`.
+    /// Platform of the image, such as linux/arm64. Defaults to that of the node.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 512))]
     pub platform: Option<String>,
 }
 

@@ -8,6 +8,7 @@ use api::registry::{Resource, ResourceRegistry, ResourceScope};
 use api::schema::TypeId;
 
 mod definitions;
+mod spec_schema;
 
 /// API group of the resources.
 pub const GROUP: &str = "orlop.dev";
