@@ -153,7 +153,8 @@ impl Relay {
 /// Updates the peer list, and the overlay addresses in the server's certificate. Never returns.
 pub(crate) async fn run(relay: &Relay, tls: &TlsConfig) {
     loop {
-        let (list, member) = (relay.peers.borrow().clone(), relay.store.leadership().borrow().member);
+        let list = relay.peers.borrow().clone();
+        let member = relay.store.leadership().borrow().member;
         let own = list.servers.iter().find(|server| server.member == member);
         if let Some((_, host)) = own.and_then(|server| list.node_of_server(&server.name))
             && let Err(error) = tls.set_overlay_addresses(&host.addresses)

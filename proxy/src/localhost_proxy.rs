@@ -82,7 +82,8 @@ async fn accept(
             continue;
         };
         has_warned &= CONNECTIONS.available_permits() < MAX_CONNECTIONS / 2;
-        let (target, netns) = (SocketAddr::from((*node_address.borrow(), port)), netns.clone());
+        let target = SocketAddr::from((*node_address.borrow(), port));
+        let netns = netns.clone();
         connections.spawn(async move {
             if let Err(error) = forward(&mut client, target, netns.as_deref()).await {
                 debug!(port, %error, "connection to a node port on 127.0.0.1 failed");

@@ -41,7 +41,9 @@ fn without_forwarding() -> Result<(), Failed> {
 /// Checks that the neighbour reaches everything at first, and after `close` only published ports.
 fn check_neighbour(close: fn(&TestNodes) -> Result<(), Failed>) -> Result<(), Failed> {
     let nodes = TestNodes::create()?;
-    let ([pod, ..], node, host) = (nodes.pods(), nodes.address(0), nodes.host_netns());
+    let [pod, ..] = nodes.pods();
+    let node = nodes.address(0);
+    let host = nodes.host_netns();
     let private = nodes.netns(0).with_file_name("private");
     netns::create(&[(CloneFlags::CLONE_NEWNET, &private)], || Ok(()))?;
     let link = format!("ip link add eth1 up type veth peer name eth0 netns {}", private.display());

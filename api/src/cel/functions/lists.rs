@@ -26,12 +26,14 @@ pub(super) const FUNCTIONS: &[FunctionDef] = &[
         Ok(CelValue::Bool(contains(list(&a[0])?, list(&a[1])?)))
     }),
     ("sets.equivalent(list<T>, list<T>) bool", Cost::Pairs { times: 2.0 }, |a| {
-        let (a, b) = (list(&a[0])?, list(&a[1])?);
-        Ok(CelValue::Bool(contains(a, b) && contains(b, a)))
+        let left = list(&a[0])?;
+        let right = list(&a[1])?;
+        Ok(CelValue::Bool(contains(left, right) && contains(right, left)))
     }),
     ("sets.intersects(list<T>, list<T>) bool", Cost::Pairs { times: 1.0 }, |a| {
-        let (a, b) = (list(&a[0])?, list(&a[1])?);
-        Ok(CelValue::Bool(a.iter().any(|one| b.iter().any(|other| one.equals(&other)))))
+        let left = list(&a[0])?;
+        let right = list(&a[1])?;
+        Ok(CelValue::Bool(left.iter().any(|one| right.iter().any(|other| one.equals(&other)))))
     }),
 ];
 

@@ -53,7 +53,8 @@ pub fn stalls(sim: &Sim, options: Options) -> u64 {
     // Virtual machines on one host share a disk.
     let shares_disk = sim.chance(0.5);
     for server in targets.cluster.servers() {
-        let (sim, offset) = (sim.clone(), if shares_disk { 0 } else { sim.between(0, 60 * SECOND) });
+        let offset = if shares_disk { 0 } else { sim.between(0, 60 * SECOND) };
+        let sim = sim.clone();
         targets.cluster.sim.spawn(injector, async move {
             sim.sleep(offset).await;
             loop {

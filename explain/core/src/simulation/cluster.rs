@@ -298,7 +298,8 @@ impl<'a> Cluster<'a> {
 
     fn load(&mut self) {
         self.discover();
-        let (snapshot, now) = (self.api.state().snapshot.clone(), self.api.now);
+        let snapshot = self.api.state().snapshot.clone();
+        let now = self.api.now;
         let (caller, mut objects) = (self.caller, Vec::new());
         let mut decoded = caller.simulation_cache.borrow_mut();
         self.manager.update(now.wall, |cache| {

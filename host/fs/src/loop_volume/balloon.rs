@@ -149,7 +149,8 @@ impl Balloon {
         while size < wanted {
             // Fails before anything is allocated if the process may not grow a file system.
             ext4::grow_mounted(&self.root, size)?;
-            let (file, added) = (self.lock()?, size..(size + 1).next_multiple_of(GROUP_BYTES).min(wanted));
+            let file = self.lock()?;
+            let added = size..(size + 1).next_multiple_of(GROUP_BYTES).min(wanted);
             let free = self.usage()?.free;
             extents::allocate(&self.image, slice::from_ref(&added))?;
             ext4::grow_mounted(&self.root, added.end)?;

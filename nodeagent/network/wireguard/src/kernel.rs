@@ -68,7 +68,8 @@ pub(crate) async fn keep(
             changed = desired.changed() => if changed.is_err() { return },
             _ = check.tick() => firewall.restore().await,
         }
-        let (wanted, mut state) = (desired.borrow_and_update().clone(), applied.borrow().clone());
+        let wanted = desired.borrow_and_update().clone();
+        let mut state = applied.borrow().clone();
         state.error = apply(&netlink, &wanted, &mut state).await.err().map(|error| error.to_string());
         if *applied.borrow() != state {
             state.error.iter().for_each(|error| tracing::warn!("{error}; will retry"));

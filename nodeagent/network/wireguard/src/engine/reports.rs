@@ -110,8 +110,8 @@ impl Engine<'_> {
     fn publish_report(&mut self) {
         let has_symmetric_nat = self.host.endpoints.advertisement().has_symmetric_nat;
         let outputs = &self.outputs;
-        let (of_kernel, of_disk) =
-            (outputs.applied.borrow().error.clone(), outputs.disk_error.borrow().clone());
+        let of_kernel = outputs.applied.borrow().error.clone();
+        let of_disk = outputs.disk_error.borrow().clone();
         let errors = [of_kernel, of_disk, outputs.key_error.clone(), outputs.rejection.clone()];
         let report = HostReport {
             peers: self.peers.values().filter_map(|peer| self.peer_report(peer, has_symmetric_nat)).collect(),
