@@ -23,14 +23,14 @@ pub(super) fn load(text: &'static str) -> Schemas {
         schemas.by_name.insert(name.clone(), TypeId(schemas.types.len() as u32));
         schemas.types.push(ObjectType { name, atomic, ..ObjectType::default() });
     }
-    let (mut current, mut descriptions) = (0usize, 0usize);
+    let mut current = 0usize;
     let mut in_type = false;
-    for line in text.lines() {
+    for (number, line) in text.lines().enumerate() {
         match line.strip_prefix(' ') {
             None => {
                 current = if in_type { current + 1 } else { 0 };
                 in_type = true;
-                schemas.types[current].doc = descriptions;
+                schemas.types[current].doc = number;
             }
             Some(line) => {
                 if let Some((field, numbers)) = field(&schemas, line) {
@@ -42,7 +42,6 @@ pub(super) fn load(text: &'static str) -> Schemas {
                 }
             }
         }
-        descriptions += 1;
     }
     schemas.types.iter_mut().for_each(|object_type| object_type.fields.shrink_to_fit());
     mark_defaults(&mut schemas);

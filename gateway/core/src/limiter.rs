@@ -53,7 +53,8 @@ impl Limiter {
 
     /// Records the end of a request in flight.
     pub fn release(&mut self, zone: &str, client: IpAddr) {
-        let (Some(zone), client) = (self.zones.get_mut(zone), ClientKey::from(client)) else { return };
+        let Some(zone) = self.zones.get_mut(zone) else { return };
+        let client = ClientKey::from(client);
         if let Some(count @ 2..) = zone.in_flight.remove(&client) {
             zone.in_flight.insert(client, count - 1);
         }

@@ -153,7 +153,8 @@ async fn search(file: &AgentConfig, initial: &[String], client: &Client) -> Vec<
 
 /// Warns if no address of `--join` is a server of this node's cluster, although others are available.
 async fn check_join(file: AgentConfig, client: Client) {
-    let (Some(join), further) = (&file.addresses.join, file.further_join_addresses()) else { return };
+    let Some(join) = &file.addresses.join else { return };
+    let further = file.further_join_addresses();
     if further.len() < join.split(',').count() {
         return;
     }

@@ -81,7 +81,8 @@ fn nothing_found(arguments: &LsArgs, namespace: &str) -> String {
 
 /// Returns the names of a repository's images with their digests, the newest first.
 fn entries(image: &Image, with_untagged: bool) -> Vec<(ImageName, &Digest)> {
-    let (Some(name), status) = (image.name(), &image.status) else { return Vec::new() };
+    let Some(name) = image.name() else { return Vec::new() };
+    let status = &image.status;
     let tagged = status
         .tags
         .iter()

@@ -432,7 +432,8 @@ fn host_devices() -> Vec<Value> {
     let mut pending = vec![PathBuf::from("/dev")];
     while let Some(dir) = pending.pop() {
         for entry in fs::read_dir(&dir).into_iter().flatten().flatten() {
-            let (path, Ok(meta)) = (entry.path(), entry.metadata()) else { continue };
+            let path = entry.path();
+            let Ok(meta) = entry.metadata() else { continue };
             let kind = meta.file_type();
             if kind.is_dir() {
                 if !["/dev/pts", "/dev/shm", "/dev/mqueue", "/dev/fd"]

@@ -40,7 +40,8 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for SpanFields {
 
 impl Visit for FieldText {
     fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
-        let (Some(text), name) = (&mut self.0, field.name()) else { return };
+        let Some(text) = &mut self.0 else { return };
+        let name = field.name();
         if !text.is_empty() {
             text.push(' ');
         }

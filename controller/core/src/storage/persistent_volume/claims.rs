@@ -162,7 +162,8 @@ impl ClaimSync<'_> {
 
     /// Copies the properties of the volume to the status. Later, resizers update capacity and attributes class.
     fn set_bound(&mut self, volume: &PersistentVolume) {
-        let (Some(spec), modes) = (&volume.spec, volume_access_modes(volume)) else { return };
+        let Some(spec) = &volume.spec else { return };
+        let modes = volume_access_modes(volume);
         let mut status = json!({"phase": "Bound", "accessModes": modes});
         if claim_phase(self.claim) != "Bound" {
             status["capacity"] = match volume.annotation(PRE_RESIZE_CAPACITY) {

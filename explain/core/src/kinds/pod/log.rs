@@ -163,7 +163,8 @@ fn read_only(subject: &Subject<'_>, container: &PodContainer<'_>, line: &str) ->
 fn not_permitted(subject: &Subject<'_>, container: &PodContainer<'_>, line: &str) -> Option<Finding> {
     let (of_pod, own) = (subject.spec.security_context.as_ref(), container.spec.security_context.as_ref());
     let user = own.and_then(|it| it.run_as_user).or(of_pod.and_then(|it| it.run_as_user));
-    let (Some(user), path) = (user.filter(|user| *user != 0), path_in(line)) else {
+    let path = path_in(line);
+    let Some(user) = user.filter(|user| *user != 0) else {
         let dropped = own?.capabilities.as_ref()?.drop.as_ref().filter(|dropped| !dropped.is_empty())?;
         let message = format!("may need a capability that it drops: {}", dropped.join(", "));
         let finding = subject.broken("CapabilityDropped", container, &message);

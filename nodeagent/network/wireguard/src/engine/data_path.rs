@@ -112,7 +112,8 @@ impl Engine<'_> {
 
     fn receive_verified(&mut self, origin: Origin, message: WgKind, own_key: Option<usize>) {
         let Some((id, keys)) = self.session_of(&message, own_key) else { return };
-        let (Some(peer), now) = (self.peers.get_mut(&id), self.now) else { return };
+        let Some(peer) = self.peers.get_mut(&id) else { return };
+        let now = self.now;
         let is_initiation = matches!(message, WgKind::HandshakeInit(_));
         if is_initiation {
             peer.activate(&mut self.host, now);
@@ -149,7 +150,8 @@ impl Engine<'_> {
 
     /// Handles what a peer has sent in its session: an IP packet, a probe or a keep-alive.
     fn receive_payload(&mut self, id: HostId, keys: KeyPair, origin: Origin, mut payload: Packet) {
-        let (Some(peer), now) = (self.peers.get_mut(&id), self.now) else { return };
+        let Some(peer) = self.peers.get_mut(&id) else { return };
+        let now = self.now;
         let Some(active) = &mut peer.active else { return };
         if let Some(header) = addresses(&payload) {
             let is_for_this_host =

@@ -168,7 +168,8 @@ impl Peer {
 
     /// Sends the probes and handshakes that the path selection asks for, and the packets that have waited.
     pub(super) fn send_due(&mut self, host: &mut Host<'_>, now: Duration) {
-        let (Some(active), id) = (&mut self.active, self.host.id) else { return };
+        let Some(active) = &mut self.active else { return };
+        let id = self.host.id;
         for action in active.paths.handle_tick(now) {
             match action {
                 Action::Handshake => {
