@@ -1,6 +1,7 @@
 //! Executes the actions of pod state machines with the container runtime, the disk and the API.
 
 mod container_options;
+mod sandbox;
 mod status_writer;
 
 use std::ffi::OsString;
@@ -17,27 +18,21 @@ use cri::{ContainerId, Image, Mount, MountPropagation, RuntimeError, SandboxStat
 use futures::future::BoxFuture;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod, Service};
-use k8s_openapi::api::node::v1::RuntimeClass;
-use nodeagent_core::container_options::{docker_dns, limit_resources};
+use nodeagent_core::container_options::limit_resources;
 use nodeagent_core::cri_config::{self, RunContainerOptions};
 use nodeagent_core::lifecycle::{
     CreateContainerError, LifecycleHook, PodAction, PodEvent, PodEventInfo, ReleaseVolumesError, ResizeError,
-    RunSandboxError, RuntimePodStatus,
+    RuntimePodStatus,
 };
 use nodeagent_core::network_files::{self, DnsConfig};
 use nodeagent_core::{dra, env, pod, pod_fields, qos, security_context};
 
+use self::sandbox::run_sandbox;
 pub(crate) use self::status_writer::{delete_pod, patch_status};
 use crate::context::KubeletContext;
-use crate::image_manager::ImageManager;
+use crate::image_manager::{self, ImageManager};
 use crate::pod_worker::{ActionExecutor, EventQueue};
-use crate::{container_file, container_log, endpoint_drain, prober, userns_manager, volumes};
-
-/// Wait before a missing pod network is reported as an event. A new node gets its pod CIDR shortly after registration.
-const NETWORK_READY_TIMEOUT: Duration = Duration::from_secs(2);
-/// First interval at which the network is checked. It doubles up to the maximum.
-const NETWORK_POLL_INTERVAL: Duration = Duration::from_millis(20);
-const MAX_NETWORK_POLL_INTERVAL: Duration = Duration::from_secs(1);
+use crate::{container_file, container_log, endpoint_drain, prober, volumes};
 
 /// Entries of a pod's directory that containers can write: `/etc/hosts`, `/etc/resolv.conf`, `/etc/hostname`, and the
 /// directory of termination messages.
@@ -73,14 +68,18 @@ impl KubeletContext {
             return Err(config_error(refused));
         }
         self.pod_ips.lock().insert(pod.uid().to_owned(), sandbox.ips.clone());
-        let (extra, profiles) =
-            (container_options::read(pod, container)?, self.config.data_dir.join("seccomp"));
+
+        // Resolve what the spec refers to: security profiles, environment, volumes and devices.
+        let extra = container_options::read(pod, container)?;
+        let profiles = self.config.data_dir.join("seccomp");
         let security =
             security_context::effective_security_context(pod, spec, &image, &profiles, extra.user.is_some())
                 .map_err(config_error)?;
         let env = self.environment(pod, spec, &sandbox.ips, first_seen).await?;
         let mut mounts = volumes::container_mounts(self, pod, spec, &env).await.map_err(config_error)?;
         let devices = volumes::container_devices(self, pod, spec).map_err(config_error)?;
+
+        // Create the files that the kubelet manages, and the directory of the log.
         self.managed_files(pod, spec, attempt, &sandbox.ips, &mut mounts).map_err(|error| {
             CreateContainerError::Runtime(format!(
                 "cannot write the pod's hosts, hostname, resolv.conf or termination message file: {error}"
@@ -95,6 +94,8 @@ impl KubeletContext {
                 ))
             })?;
         }
+
+        // Build the configuration for the runtime, and add what device plugins and DRA drivers provide.
         let node_memory = self.machine.memory_bytes;
         let options =
             RunContainerOptions { attempt, image, env, mounts, devices, log_path, security, node_memory };
@@ -104,10 +105,12 @@ impl KubeletContext {
         allocations.map_err(config_error)?.into_iter().for_each(|allocation| allocation.apply(&mut config));
         config.cdi_devices.add(self.dra.cdi_devices(pod, spec).await.map_err(config_error)?);
         config.cdi_devices.node_dirs = self.config.node_dirs();
+
         let id = self.runtime.create_container(&sandbox.id, config).await.map_err(|error| match error {
             RuntimeError::InvalidConfig(message) => CreateContainerError::Config(message),
             error => CreateContainerError::Runtime(error.to_string()),
         })?;
+
         if let Err(error) = self.logs.link(pod, container, attempt, &id) {
             tracing::warn!(id = id.0, %error, "cannot create the link to a log in /var/log/containers");
         }
@@ -121,9 +124,11 @@ impl KubeletContext {
         ips: &[IpAddr],
         first_seen: Instant,
     ) -> Result<Vec<(String, OsString)>, CreateContainerError> {
-        let (namespace, since) = (pod.namespace(), Some(first_seen));
+        let namespace = pod.namespace();
+        let since = Some(first_seen);
         let (maps, secrets) = env::referenced_objects(spec);
         let mut sources = env::EnvSources::default();
+
         for name in maps {
             let object =
                 self.objects.config_maps.get(pod, namespace, name, since).await.map_err(config_error)?;
@@ -134,6 +139,8 @@ impl KubeletContext {
             sources.secrets.insert(name.to_owned(), object);
         }
         volumes::read_env_files(&self.pod_dir(pod.uid()), pod, spec, &mut sources).map_err(config_error)?;
+
+        // Each Service of the namespace adds variables with its address.
         let informer = self.informers.get::<Service>(ListScope::all());
         informer.synced().await;
         let store = informer.store();
@@ -178,6 +185,7 @@ impl KubeletContext {
     ) -> io::Result<()> {
         let dir = self.pod_dir(pod.uid());
         std::fs::create_dir_all(&dir)?;
+
         let settings = DnsConfig {
             cluster_dns: self.config.cluster_dns.clone(),
             cluster_domain: self.config.cluster_domain.clone(),
@@ -202,7 +210,9 @@ impl KubeletContext {
             (dir.join("hostname"), self.uts_hostname(pod) + "\n", "/etc/hostname"),
             (message.clone(), String::new(), message_target),
         ];
+
         for (host_path, content, container_path) in files {
+            // A volume that the container mounts at the same path takes precedence.
             if mounts.iter().any(|it| it.container_path == std::path::Path::new(container_path)) {
                 continue;
             }
@@ -220,6 +230,7 @@ impl KubeletContext {
                 propagation: MountPropagation::None,
             });
         }
+
         // The container's user must be able to write the termination message.
         if message.exists() {
             std::fs::set_permissions(&message, std::os::unix::fs::PermissionsExt::from_mode(0o666))?;
@@ -238,10 +249,14 @@ pub(crate) struct PodActionExecutor {
 
 impl ActionExecutor for PodActionExecutor {
     fn perform(&self, pod: &Arc<Pod>, action: PodAction, events: &EventQueue) {
-        let (node, pods, pod, events) = (self.node.clone(), self.pods.clone(), pod.clone(), events.clone());
+        let node = self.node.clone();
+        let pods = self.pods.clone();
+        let pod = pod.clone();
+        let events = events.clone();
         if let PodAction::RecordEvent(event_info) = action {
             return record_event(&node.recorder, &pod, event_info);
         }
+
         let first_seen = self.first_seen;
         let needs_disk = !matches!(
             action,
@@ -250,12 +265,14 @@ impl ActionExecutor for PodActionExecutor {
                 | PodAction::DeletePod { .. }
                 | PodAction::WaitForEndpointDrain
         );
+
         let run = async move {
             if let Some(event) = execute(&node, &pods, &pod, action, &events, first_seen).await {
                 node.pod_starts.lock().count(&pod, &event);
                 events.send(event);
             }
         };
+
         let run = tracing::Instrument::in_current_span(run);
         if needs_disk {
             tokio::spawn(hostfs::blocking::may_block(run));
@@ -296,9 +313,7 @@ async fn execute(
             PodEvent::Unmounted(clean_up_pod(node, pod.uid()).await.map_err(Arc::new))
         }
         PodAction::PullImage { container } => {
-            let on_pull = || events.send(PodEvent::Pulling { container: container.clone() });
-            let images = ImageManager { node, pod, since: first_seen };
-            let outcome = images.ensure_images(&container, on_pull).await;
+            let outcome = pull_image(node, pod, &container, events, first_seen).await;
             PodEvent::ImagePulled { container, outcome }
         }
         PodAction::RunSandbox { attempt } => {
@@ -322,10 +337,7 @@ async fn execute(
             PodEvent::Started { container, outcome: start_container(node, id, events).await }
         }
         PodAction::StopContainer { id, grace } => {
-            let outcome = ignore_not_found(node.runtime.stop_container(&id, grace).await);
-            if let Some(pods) = pods.upgrade() {
-                pods.relist_pod(pod.uid()).await;
-            }
+            let outcome = stop_container(node, pods, pod, &id, grace).await;
             PodEvent::Stopped { id, outcome }
         }
         PodAction::RemoveContainer { id } => {
@@ -361,6 +373,33 @@ async fn execute(
     })
 }
 
+/// Pulls the images of a container, unless the node has them and may use them.
+async fn pull_image(
+    node: &KubeletContext,
+    pod: &Pod,
+    container: &str,
+    events: &EventQueue,
+    first_seen: Instant,
+) -> image_manager::Outcome {
+    let on_pull = || events.send(PodEvent::Pulling { container: container.to_owned() });
+    ImageManager { node, pod, since: first_seen }.ensure_images(container, on_pull).await
+}
+
+/// Stops a container, and relists its pod, so that the worker has the exit status before it gets the result.
+async fn stop_container(
+    node: &KubeletContext,
+    pods: &Weak<dyn NodePods>,
+    pod: &Pod,
+    id: &ContainerId,
+    grace: Duration,
+) -> Result<(), RuntimeError> {
+    let outcome = ignore_not_found(node.runtime.stop_container(id, grace).await);
+    if let Some(pods) = pods.upgrade() {
+        pods.relist_pod(pod.uid()).await;
+    }
+    outcome
+}
+
 /// Starts a container, and reports its user.
 async fn start_container(
     node: &KubeletContext,
@@ -381,6 +420,7 @@ async fn remove_container(node: &KubeletContext, id: &ContainerId) {
     if let Err(error) = node.runtime.remove_container(id).await {
         tracing::debug!(id = id.0, %error, "cannot remove an exited container");
     }
+
     if let Some(exited) = containers.iter().find(|it| it.id == *id)
         && let Err(error) =
             container_log::remove(&exited.log_path).and(node.logs.remove_links(&exited.log_path))
@@ -406,7 +446,10 @@ pub(crate) async fn clean_up_pod(node: &KubeletContext, uid: &str) -> io::Result
     node.objects.saved.forget(uid);
     node.certificates.forget(uid);
     node.pod_ips.lock().remove(uid);
-    let (dir, logs, uid) = (node.pod_dir(uid), node.logs.clone(), uid.to_owned());
+
+    let dir = node.pod_dir(uid);
+    let logs = node.logs.clone();
+    let uid = uid.to_owned();
     let outcome = tokio::task::spawn_blocking(move || {
         if let Err(error) = logs.remove_pod(&uid) {
             tracing::warn!(uid, %error, "cannot remove the logs of a pod");
@@ -419,62 +462,6 @@ pub(crate) async fn clean_up_pod(node: &KubeletContext, uid: &str) -> io::Result
 /// Whether the kernel of this node uses SELinux.
 fn has_selinux() -> bool {
     std::path::Path::new("/sys/fs/selinux/enforce").exists()
-}
-
-/// Checks that the node has the container runtime of the pod's RuntimeClass.
-async fn check_runtime_class(node: &KubeletContext, pod: &Pod) -> Result<(), RunSandboxError> {
-    let Some(name) = pod::spec(pod).runtime_class_name.as_deref().filter(|name| !name.is_empty()) else {
-        return Ok(());
-    };
-    let request = async { Ok(node.client.get_opt::<RuntimeClass>(None, name).await?.map(Arc::new)) };
-    let class = node.objects.saved.fetch_optional(pod, (None, name), request).await;
-    let class = class.map_err(|error| RunSandboxError::ReadRuntimeClass(Arc::new(error)))?;
-    let class = class.ok_or_else(|| RunSandboxError::RuntimeClassNotFound(name.to_owned()))?;
-    if nodeagent_core::node_status::RUNTIME_HANDLERS.contains(&class.handler.as_str()) {
-        Ok(())
-    } else {
-        Err(RunSandboxError::UnknownHandler(class.handler.clone()))
-    }
-}
-
-/// Waits for the pod network, prepares the pod's ResourceClaims, and creates a sandbox.
-async fn run_sandbox(
-    node: &KubeletContext,
-    pods: &Weak<dyn NodePods>,
-    pod: &Pod,
-    attempt: u32,
-) -> Result<SandboxStatus, RunSandboxError> {
-    if let Some(refused) = pod_fields::refused_pod_field(pod, has_selinux()) {
-        return Err(RunSandboxError::RefusedField(refused));
-    }
-    check_runtime_class(node, pod).await?;
-    if !pod::host_network(pod) {
-        wait_for_network(node, pods, pod).await?;
-    }
-    let settings = &node.config;
-    network_files::check_uts_hostname(pod, &settings.node_name, &settings.cluster_domain)?;
-    let mut config = cri_config::sandbox_config(
-        pod,
-        attempt,
-        &settings.node_name,
-        &settings.cluster_domain,
-        settings.pod_pids_limit,
-    );
-    if config.host_network && node.is_local_node() {
-        config.hostname.clone_from(&settings.node_name);
-    }
-    config.docker_dns = docker_dns(pod, &settings.cluster_dns).unwrap_or_else(|error| {
-        node.recorder.event(pod, EventType::Warning, "DockerDNSUnavailable", error.to_string());
-        None
-    });
-    let pod_dir = node.pod_dir(pod.uid());
-    config.user_namespace = userns_manager::id_mapping(&pod_dir, pod)
-        .map_err(|error| RunSandboxError::UserIds(Arc::new(error)))?;
-    node.dra.prepare(pod).await.map_err(|error| RunSandboxError::ResourceClaims(Arc::new(error)))?;
-    let status = node.runtime.run_sandbox(config).await?;
-    let mut ips = node.pod_ips.lock();
-    ips.insert(pod.uid().to_owned(), status.ips.clone());
-    Ok(status)
 }
 
 /// Resizes a container in place to the resources in its spec, if the node has enough resources.
@@ -492,43 +479,18 @@ async fn resize(
     if admit_only {
         return Ok(());
     }
+
     let failed = |error: String| ResizeError::Failed(error);
     let spec = pod::container(pod, container).ok_or_else(|| failed("no such container".to_owned()))?;
     let mut resources = qos::container_resources(pod, spec, node.machine.memory_bytes);
     // The container would not run with invalid options.
     limit_resources(&container_options::read(pod, container).unwrap_or_default(), &mut resources);
     let pod_resources = qos::pod_resources(pod, node.config.pod_pids_limit);
+
     node.runtime
         .resize_container(id, resources, pod_resources)
         .await
         .map_err(|error| failed(error.to_string()))
-}
-
-/// Waits until the pod network is ready. Returns an error if the pod is terminated meanwhile.
-async fn wait_for_network(
-    node: &KubeletContext,
-    pods: &Weak<dyn NodePods>,
-    pod: &Pod,
-) -> Result<(), RunSandboxError> {
-    let (started_at, mut reported, mut poll_interval) = (Instant::now(), false, NETWORK_POLL_INTERVAL);
-    while let Some(problem) = node.runtime.network_not_ready().await {
-        if !pods.upgrade().is_some_and(|pods| pods.is_syncing(pod.uid())) {
-            return Err(RunSandboxError::NetworkNotReady(problem));
-        }
-        if !reported && started_at.elapsed() >= NETWORK_READY_TIMEOUT {
-            reported = true;
-            let event_info = PodEventInfo {
-                warning: true,
-                reason: "NetworkNotReady".into(),
-                message: format!("network is not ready: {problem}"),
-                field_path: String::new(),
-            };
-            record_event(&node.recorder, pod, event_info);
-        }
-        tokio::time::sleep(poll_interval).await;
-        poll_interval = (poll_interval * 2).min(MAX_NETWORK_POLL_INTERVAL);
-    }
-    Ok(())
 }
 
 fn ignore_not_found(outcome: Result<(), RuntimeError>) -> Result<(), RuntimeError> {

@@ -15,7 +15,7 @@ use registry_core::isolation;
 use crate::context::KubeletContext;
 
 /// The image, and the duration of its pull if there was one.
-type Outcome = Result<(Image, Option<Duration>), ImagePullError>;
+pub(crate) type Outcome = Result<(Image, Option<Duration>), ImagePullError>;
 
 /// Pulls images for one pod.
 pub(crate) struct ImageManager<'a> {

@@ -8,6 +8,7 @@ mod clock_step;
 mod container;
 mod interface;
 mod offline;
+mod probes;
 mod relist;
 mod resize;
 mod restart_all;
@@ -26,7 +27,7 @@ use std::sync::Arc;
 
 use api_typed::object::Object as _;
 use client_core::clock::StepDetector;
-use cri::{ContainerStatus, SandboxStatus};
+use cri::{ContainerStatus, SandboxId, SandboxStatus};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 
@@ -283,12 +284,15 @@ impl PodStateMachine {
     fn reconcile(&mut self, now: Timestamp) {
         self.wake = None;
         self.update_state(now);
+
         match self.state {
             PodWorkerState::Restoring | PodWorkerState::Removed => {}
             PodWorkerState::Syncing => self.sync_running_pod(now),
             PodWorkerState::Terminating => self.stop_containers(now),
             PodWorkerState::CleaningUp | PodWorkerState::Terminated => {}
         }
+
+        // The step above may have changed the state.
         if matches!(self.state, PodWorkerState::CleaningUp | PodWorkerState::Terminated) {
             self.clean_up(now);
         }
@@ -310,22 +314,12 @@ impl PodStateMachine {
             PodEvent::Unmounted(outcome) => self.unmount.complete(outcome.is_ok(), now),
             PodEvent::SandboxStarted(outcome) => self.sandbox_started(outcome, now),
             PodEvent::SandboxStopped(id, outcome) => {
-                if let Some(sandbox) = self
-                    .sandboxes
-                    .iter_mut()
-                    .chain(&mut self.replaced_sandboxes)
-                    .find(|sandbox| sandbox.status.id == id)
-                {
+                if let Some(sandbox) = self.find_sandbox_mut(&id) {
                     sandbox.stopped.complete(outcome.is_ok(), now);
                 }
             }
             PodEvent::SandboxRemoved(id, outcome) => {
-                if let Some(sandbox) = self
-                    .sandboxes
-                    .iter_mut()
-                    .chain(&mut self.replaced_sandboxes)
-                    .find(|sandbox| sandbox.status.id == id)
-                {
+                if let Some(sandbox) = self.find_sandbox_mut(&id) {
                     sandbox.removed.complete(outcome.is_ok(), now);
                 }
             }
@@ -340,25 +334,35 @@ impl PodStateMachine {
         }
     }
 
+    /// Returns the sandbox with this ID, also if it was replaced.
+    fn find_sandbox_mut(&mut self, id: &SandboxId) -> Option<&mut Sandbox> {
+        let mut sandboxes = self.sandboxes.iter_mut().chain(&mut self.replaced_sandboxes);
+        sandboxes.find(|sandbox| sandbox.status.id == *id)
+    }
+
     fn pod_updated(&mut self, pod: Arc<Pod>) {
         self.confirm(&pod);
+
+        // The cache has caught up with the last status that the API server acknowledged.
         if let Some((revision, _)) = self.acknowledged
             && pod.revision().is_none_or(|seen| seen >= revision)
         {
             self.acknowledged = None;
         }
-        let count = self
-            .containers
-            .iter()
-            .filter(|managed| managed.role == container::ContainerType::Ephemeral)
-            .count();
-        self.containers.extend(container::ephemeral(&pod, count));
+
+        // Ephemeral containers are only ever appended.
+        let known =
+            self.containers.iter().filter(|managed| managed.role == container::ContainerType::Ephemeral);
+        self.containers.extend(container::ephemeral(&pod, known.count()));
+
         // The downward API has labels, annotations and resources. The generation counts changes of the latter.
-        let (old, new) = (&self.pod.metadata, &pod.metadata);
-        self.volumes_outdated |= pod::spec(&pod).volumes.is_some()
-            && (old.labels != new.labels
-                || old.annotations != new.annotations
-                || old.generation != new.generation);
+        let old = &self.pod.metadata;
+        let new = &pod.metadata;
+        let has_changed = old.labels != new.labels
+            || old.annotations != new.annotations
+            || old.generation != new.generation;
+        self.volumes_outdated |= has_changed && pod::spec(&pod).volumes.is_some();
+
         self.terminal_phase = self.terminal_phase.take().or_else(|| TerminalPhase::of(&pod));
         self.pod = pod;
     }
@@ -389,6 +393,7 @@ impl PodStateMachine {
                 if self.state != PodWorkerState::Syncing {
                     return;
                 }
+
                 let (reason, message) = match error {
                     RunSandboxError::ResourceClaims(_) => {
                         ("FailedPrepareDynamicResources", error.to_string())
@@ -405,6 +410,7 @@ impl PodStateMachine {
         if self.sandboxes.iter().any(|sandbox| sandbox.status.id == status.id) {
             return;
         }
+
         self.next_sandbox = self.next_sandbox.max(status.attempt.saturating_add(1));
         // Few pods ever get a second sandbox.
         self.sandboxes.reserve_exact(1);

@@ -19,6 +19,7 @@ mod seccomp;
 mod seed;
 mod shim_client;
 mod signals;
+mod stop;
 mod streaming;
 mod user_namespace;
 
@@ -149,11 +150,14 @@ impl EmbeddedRuntime {
         let config = EmbeddedRuntimeConfig { state_dir: config.state_dir.canonicalize()?, ..config };
         let paths = RuntimePaths::new(&config.state_dir);
         let boot_id = metadata::boot_id()?;
+
         for dir in [paths.containers(), paths.sandboxes()] {
             std::fs::create_dir_all(&dir)?;
             // Container files include setuid programs and secrets: keep other users of the host out.
             std::fs::set_permissions(&dir, std::os::unix::fs::PermissionsExt::from_mode(0o700))?;
         }
+
+        // Load the records, and delete the directories that have no valid one.
         let (sandboxes, broken) = paths.load_sandboxes()?;
         let (containers, broken_containers) = paths.load_containers()?;
         for dir in broken.iter().chain(&broken_containers) {
@@ -161,13 +165,17 @@ impl EmbeddedRuntime {
             // The deletion of a container may have been interrupted after that of its record.
             hostfs::remove_tree(dir)?;
         }
+
         let state_file =
             RuntimeStateFile { netns: config.netns.clone(), cgroup_root: config.cgroup_root.clone() };
         metadata::write_if_changed(&config.state_dir.join(STATE_FILE), &state_file)?;
+
         let cgroups = CgroupManager::detect()?;
         let shims_cgroup = format!("{}/shims", config.cgroup_root);
         cgroups.create(&shims_cgroup, &CgroupResources::default()).map_err(io::Error::other)?;
         let default_pids_limit = cgroups.limit_processes(&config.cgroup_root);
+
+        // The pod network takes over the addresses of the sandboxes that still exist.
         let alive = sandboxes.iter().filter(|sandbox| paths.is_alive(sandbox, &boot_id));
         let pods = alive.map(|sandbox| ExistingPod {
             sandbox: sandbox.id.clone(),
@@ -175,6 +183,7 @@ impl EmbeddedRuntime {
             netns: paths.namespaces_dir(&sandbox.id).join("net"),
         });
         let network = PodNetwork::open(config.netns.as_deref(), pods.collect()).await?;
+
         let runtime = Arc::new_cyclic(|weak_self| EmbeddedRuntime {
             weak_self: weak_self.clone(),
             zygote: shim_client::ZygoteClient::new(cgroups.dirs(&shims_cgroup)),
@@ -192,6 +201,7 @@ impl EmbeddedRuntime {
             kills_unresponsive: AtomicBool::new(false),
             changes: watch::channel(0).0,
         });
+
         runtime.restore(sandboxes, containers).await;
         Ok(runtime)
     }
@@ -206,6 +216,7 @@ impl EmbeddedRuntime {
             }
             self.lock().sandboxes.insert(sandbox.id.clone(), sandbox);
         }
+
         for record in containers {
             let id = record.id.clone();
             let phase = match self.paths.phase(&id, &self.boot_id) {
@@ -219,6 +230,7 @@ impl EmbeddedRuntime {
                 self.watch_exit(id);
             }
         }
+
         self.remove_build_steps().await;
         self.update_class_weights().await;
     }
@@ -257,14 +269,18 @@ impl EmbeddedRuntime {
                 }
             }
         }
+
         self.zygote.stop();
         if keep_containers {
             return;
         }
+
         if let Err(error) = self.network.remove().await {
             tracing::warn!(%error, "cannot remove the pod network");
         }
-        let (cgroups, root) = (self.cgroups.clone(), self.config.cgroup_root.clone());
+
+        let cgroups = self.cgroups.clone();
+        let root = self.config.cgroup_root.clone();
         let removed = blocking(move || {
             cleanup::remove_cgroups(&cgroups, &root).map_err(internal("cannot remove the cgroups"))
         })
@@ -376,13 +392,9 @@ impl ContainerRuntime for EmbeddedRuntime {
     }
 
     fn list_containers(&self) -> BoxFuture<'_, Result<Vec<ContainerStatus>, RuntimeError>> {
-        let list = self
-            .lock()
-            .containers
-            .values()
-            .filter(|it| !it.record.is_build_step)
-            .map(container::status)
-            .collect();
+        let state = self.lock();
+        let containers = state.containers.values().filter(|it| !it.record.is_build_step);
+        let list = containers.map(container::status).collect();
         futures::future::ready(Ok(list)).boxed()
     }
 
@@ -445,6 +457,7 @@ impl ContainerRuntime for EmbeddedRuntime {
             .filter(|container| matches!(container.phase, ContainerPhase::Running { .. }))
             .map(|container| (container.record.id.clone(), container.record.cgroup_path.clone()))
             .collect();
+
         let cgroups = self.cgroups.clone();
         blocking(move || {
             Ok(running
@@ -553,10 +566,8 @@ impl ContainerRuntime for EmbeddedRuntime {
 
     fn list_images(&self) -> BoxFuture<'_, Result<Vec<Image>, RuntimeError>> {
         // The index of the images can be locked by a thread that waits for the disk.
-        let list = hostfs::blocking::run(|| self.config.images.list())
-            .iter()
-            .map(|record| Image::from(&**record))
-            .collect();
+        let records = hostfs::blocking::run(|| self.config.images.list());
+        let list = records.iter().map(|record| Image::from(record.as_ref())).collect();
         futures::future::ready(Ok(list)).boxed()
     }
 
@@ -564,6 +575,7 @@ impl ContainerRuntime for EmbeddedRuntime {
         async move {
             let found = self.config.images.find(id).map_err(|error| error.into_runtime(id))?;
             let Some(record) = found else { return Ok(()) };
+
             let uses_image = |container: &&ContainerEntry| {
                 container.record.image_id == record.id || container.record.volume_images.contains(&record.id)
             };
@@ -573,7 +585,9 @@ impl ContainerRuntime for EmbeddedRuntime {
                     container.record.id
                 )));
             }
-            let (images, id) = (Arc::clone(&self.config.images), id.to_owned());
+
+            let images = Arc::clone(&self.config.images);
+            let id = id.to_owned();
             blocking(move || match images.remove(&id) {
                 Err(ImageError::NotFound(_)) | Ok(()) => Ok(()),
                 Err(error) => Err(error.into_runtime(&id)),

@@ -1,4 +1,4 @@
-//! Syncs a running pod: volumes, sandbox, images, then containers in order; restarts and probes.
+//! Syncs a running pod: volumes, sandbox, images, then containers in order, and their restarts.
 
 use std::time::Duration;
 
@@ -11,7 +11,6 @@ use super::{
     CreateContainerError, HookError, ImagePullError, LifecycleHook, PodAction, PodEvent, PodStateMachine,
     PodWorkerState,
 };
-use crate::probe_worker::{ProbeResult, ProbeType};
 use crate::{backoff, pod, saturating_time};
 
 /// How long `ErrImagePull` is shown before it changes to `ImagePullBackOff`.
@@ -143,7 +142,8 @@ impl PodStateMachine {
         managed.start_phase = StartPhase::Creating;
         let resources = managed.resize.kept_resources().cloned();
         managed.resize = managed.resize.after_creation(managed.spec(&self.pod));
-        let (container, attempt) = (managed.name.to_string(), managed.next_attempt);
+        let container = managed.name.to_string();
+        let attempt = managed.next_attempt;
         self.actions.push_back(PodAction::CreateContainer { container, attempt, sandbox, image, resources });
     }
 
@@ -151,10 +151,8 @@ impl PodStateMachine {
     fn check_running_container(&mut self, index: usize, now: Timestamp) {
         let pod = self.pod.clone();
         let managed = &mut self.containers[index];
-        let (image, current) = (
-            managed.spec(&pod).and_then(|spec| spec.image.as_deref()),
-            managed.current.as_ref().and_then(|it| it.status.labels.get(pod::LABEL_IMAGE)),
-        );
+        let image = managed.spec(&pod).and_then(|spec| spec.image.as_deref());
+        let current = managed.current.as_ref().and_then(|it| it.status.labels.get(pod::LABEL_IMAGE));
         let changed = matches!((image, current), (Some(image), Some(current)) if image != current);
         if changed && !managed.restarting && !self.is_unconfirmed {
             let message = format!("Container {} definition changed, will be restarted", managed.name);
@@ -183,7 +181,8 @@ impl PodStateMachine {
     fn record_backoff_event(&mut self, index: usize) {
         let managed = &mut self.containers[index];
         if !std::mem::replace(&mut managed.backoff_event_sent, true) {
-            let (path, name) = (managed.field_path(), managed.name.clone());
+            let path = managed.field_path();
+            let name = managed.name.clone();
             let message =
                 format!("Back-off restarting failed container {name} in pod {}", pod::full_name(&self.pod));
             self.record_event(true, "BackOff", message, path);
@@ -193,7 +192,8 @@ impl PodStateMachine {
     /// Returns the image of a container, or requests to pull it.
     fn ensure_image(&mut self, index: usize, now: Timestamp) -> Option<Image> {
         let managed = &mut self.containers[index];
-        let (name, path) = (managed.name.to_string(), managed.field_path());
+        let name = managed.name.to_string();
+        let path = managed.field_path();
         let image = managed.spec(&self.pod).and_then(|spec| spec.image.clone()).unwrap_or_default();
         managed.set_image(&image);
         let mut backoff_message = None;
@@ -237,7 +237,8 @@ impl PodStateMachine {
                     let managed = &self.containers[index];
                     let image =
                         managed.spec(&self.pod).and_then(|it| it.image.as_deref()).unwrap_or_default();
-                    let (message, path) = (format!("Pulling image \"{image}\""), managed.field_path());
+                    let message = format!("Pulling image \"{image}\"");
+                    let path = managed.field_path();
                     self.record_event(false, "Pulling", message, path);
                 }
             }
@@ -483,7 +484,8 @@ impl PodStateMachine {
                 if !managed.is_running() {
                     return;
                 }
-                let (path, name) = (managed.field_path(), managed.name.clone());
+                let path = managed.field_path();
+                let name = managed.name.clone();
                 self.record_event(
                     true,
                     "FailedPostStartHook",
@@ -494,80 +496,6 @@ impl PodStateMachine {
                     self.restart(index, grace, format!("FailedPostStartHook: container {name}"), now);
                 }
             }
-        }
-    }
-
-    /// Starts the probes that are due.
-    pub(super) fn probe(&mut self, now: Timestamp) {
-        let stopping = self.state == PodWorkerState::Terminating;
-        for managed in &mut self.containers {
-            let Some(id) = managed.current.as_ref().map(|it| it.status.id.clone()) else { continue };
-            if managed.probe_workers.is_empty()
-                || !managed.is_running()
-                || managed.restarting
-                || managed.start_phase.is_in_flight()
-            {
-                continue;
-            }
-            let starting = managed
-                .probe_workers
-                .iter()
-                .any(|it| it.kind() == ProbeType::Startup && it.result() != Some(true));
-            for worker in &mut managed.probe_workers {
-                let kind = worker.kind();
-                let enabled = match kind {
-                    ProbeType::Startup => starting && !stopping,
-                    ProbeType::Liveness => !starting && !stopping,
-                    ProbeType::Readiness => !starting,
-                };
-                if !enabled {
-                    continue;
-                }
-                if worker.begin(now) {
-                    let (container, timeout) = (managed.name.to_string(), worker.timeout());
-                    self.actions.push_back(PodAction::Probe { container, id: id.clone(), kind, timeout });
-                }
-                self.wake = saturating_time::earliest(self.wake, worker.next_at());
-            }
-        }
-    }
-
-    fn probe_finished(&mut self, id: &ContainerId, kind: ProbeType, outcome: &ProbeResult, now: Timestamp) {
-        let Some(index) = self.find_instance(id) else { return };
-        let pod = self.pod.clone();
-        let managed = &mut self.containers[index];
-        let Some(worker) = managed.probe_workers.iter_mut().find(|worker| worker.kind() == kind) else {
-            return;
-        };
-        let (result, is_retry) = (worker.report(outcome, now), worker.is_retry());
-        managed.update_readiness();
-        let (path, name) = (managed.field_path(), managed.name.clone());
-        let needs_restart = result == Some(false) && kind != ProbeType::Readiness && !managed.restarting;
-        let probe_spec = managed.spec(&pod).and_then(|spec| match kind {
-            ProbeType::Startup => spec.startup_probe.as_ref(),
-            _ => spec.liveness_probe.as_ref(),
-        });
-        let grace = probe_spec
-            .and_then(|probe| probe.termination_grace_period_seconds)
-            .map_or_else(|| pod::termination_grace_period(&pod), pod::seconds);
-        let event = match outcome {
-            ProbeResult::Success => None,
-            ProbeResult::Warning(detail) => Some(("ProbeWarning", "warning", detail)),
-            _ if is_retry => None,
-            ProbeResult::Failure(detail) => Some(("Unhealthy", "failed", detail)),
-            ProbeResult::Unknown(detail) => Some(("ProbeError", "errored", detail)),
-        };
-        if let Some((reason, verb, detail)) = event {
-            self.record_event(true, reason, format!("{} probe {verb}: {detail}", kind.as_str()), path);
-        }
-        if needs_restart && self.state == PodWorkerState::Syncing {
-            let probe_name = kind.as_str().to_lowercase();
-            self.restart(
-                index,
-                grace,
-                format!("Container {name} failed {probe_name} probe, will be restarted"),
-                now,
-            );
         }
     }
 }

@@ -1,9 +1,8 @@
-//! Container lifecycle: create, start through a shim, detect the exit, resize, stop and remove.
+//! Container lifecycle: create, start through a shim, detect the exit, and resize.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cri::build::PAUSE_IMAGE;
@@ -20,19 +19,12 @@ use super::metadata::{ContainerPhase, ContainerRecord, SandboxRecord, write};
 use super::root_fs::RootFs;
 use super::shim_client::{self, ShimConnection, ShimError};
 use super::{
-    ContainerEntry, EmbeddedRuntime, blocking, internal, oci_spec, seccomp, signals, streaming,
-    user_namespace,
+    ContainerEntry, EmbeddedRuntime, blocking, internal, oci_spec, seccomp, streaming, user_namespace,
 };
 use crate::shim::UserNamespace;
 use crate::shim::bundle::{self, ExitRecord, ImageVolume, PidNamespace, ProcessSpec, Purpose, ShimConfig};
 use crate::shim::protocol::FrameType;
 use image::ImageRecord;
-
-/// Maximum time between SIGKILL and the exit of a container.
-const KILL_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Maximum time until a shim confirms a signal. It may be waiting for the container.
-const SIGNAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns the CRI status of a container.
 pub(super) fn status(container: &ContainerEntry) -> ContainerStatus {
@@ -303,7 +295,8 @@ impl EmbeddedRuntime {
         pod: CgroupResources,
     ) -> Result<(), RuntimeError> {
         let record = self.container(id)?.record;
-        let (cgroups, path) = (self.cgroups.clone(), record.cgroup_path);
+        let cgroups = self.cgroups.clone();
+        let path = record.cgroup_path;
         let pod_shares = pod.cpu_shares;
         let exited = self.exited_cgroups(&record.pod_uid);
         blocking(move || {
@@ -439,7 +432,7 @@ impl EmbeddedRuntime {
     }
 
     /// Stores a container's phase and reports a change.
-    fn set_phase(&self, container: &ContainerEntry, phase: ContainerPhase) {
+    pub(super) fn set_phase(&self, container: &ContainerEntry, phase: ContainerPhase) {
         if phase == container.phase {
             return;
         }
@@ -466,7 +459,7 @@ impl EmbeddedRuntime {
 
     /// Writes the exit record that the shim did not write, and returns the new phase. On a full disk, only this agent
     /// knows the exit code.
-    fn record_exit(&self, record: &ContainerRecord, code: i32, lost: bool) -> ContainerPhase {
+    pub(super) fn record_exit(&self, record: &ContainerRecord, code: i32, lost: bool) -> ContainerPhase {
         let dir = self.paths.container(&record.id);
         let started: Option<bundle::StartRecord> = super::metadata::read(&dir.join(bundle::STARTED_FILE));
         let exited = ExitRecord { code, at: now_ns(), oom_killed: false, start_error: None, lost };
@@ -478,7 +471,8 @@ impl EmbeddedRuntime {
 
     /// Starts a task that waits until a running container exits.
     pub(super) fn watch_exit(&self, id: String) {
-        let (this, dir) = (self.weak_self.clone(), self.paths.container(&id));
+        let this = self.weak_self.clone();
+        let dir = self.paths.container(&id);
         tokio::spawn(hostfs::blocking::may_block(async move {
             loop {
                 // If the connection broke, `update_phase` finds the phase in the container's files.
@@ -495,94 +489,6 @@ impl EmbeddedRuntime {
             }
             cdi::hooks::run_poststop(&dir, &id).await;
         }));
-    }
-
-    /// Sends the stop signal, waits for `grace`, then kills.
-    pub(super) async fn stop_container_inner(&self, id: &str, grace: Duration) -> Result<(), RuntimeError> {
-        let Ok(container) = self.container(id) else { return Ok(()) };
-        let dir = self.paths.container(id);
-        let is_futile = match container.phase {
-            ContainerPhase::Exited { .. } => return Ok(()),
-            ContainerPhase::Created => {
-                // Usually there is no shim. But a previous agent may have launched one, which may be starting the
-                // container right now.
-                if !shim_client::signal(&dir, libc::SIGKILL, SIGNAL_TIMEOUT).await {
-                    self.cgroups.kill(&container.record.cgroup_path);
-                }
-                // Its program has not run, so it has not succeeded.
-                let phase = self.record_exit(&container.record, 128 + libc::SIGKILL, false);
-                self.set_phase(&container, phase);
-                return Ok(());
-            }
-            ContainerPhase::Running { pid, .. } => self.is_grace_period_futile(pid, &container),
-        };
-        if !grace.is_zero()
-            && !is_futile
-            && shim_client::signal(&dir, container.record.stop_signal, SIGNAL_TIMEOUT.min(grace)).await
-            && self.wait_for_exit(id, grace).await
-        {
-            return Ok(());
-        }
-        if !shim_client::signal(&dir, libc::SIGKILL, SIGNAL_TIMEOUT).await {
-            // Also ends what the shim may be waiting for.
-            self.cgroups.kill(&container.record.cgroup_path);
-        }
-        if self.wait_for_exit(id, KILL_TIMEOUT).await {
-            return Ok(());
-        }
-        let phase = self.handle_lost_shim(&container.record);
-        self.set_phase(&container, phase);
-        Ok(())
-    }
-
-    /// Whether waiting for a container's grace period is useless (see [`EmbeddedRuntime::kill_unresponsive_containers`]).
-    fn is_grace_period_futile(&self, pid: i32, container: &ContainerEntry) -> bool {
-        self.kills_unresponsive.load(Ordering::Relaxed)
-            && signals::is_ignored(pid, container.record.stop_signal)
-    }
-
-    /// Waits until a container has exited. Returns false after the timeout.
-    pub(super) async fn wait_for_exit(&self, id: &str, timeout: Duration) -> bool {
-        let mut changes = self.changes.subscribe();
-        let exited = async {
-            loop {
-                changes.borrow_and_update();
-                match self.container(id) {
-                    Ok(container) if matches!(container.phase, ContainerPhase::Running { .. }) => {}
-                    _ => return,
-                }
-                if changes.changed().await.is_err() {
-                    return;
-                }
-            }
-        };
-        tokio::time::timeout(timeout, exited).await.is_ok()
-    }
-
-    /// Kills and removes a container. Its log stays.
-    pub(super) async fn remove_container_inner(&self, id: &str) -> Result<(), RuntimeError> {
-        self.stop_container_inner(id, Duration::ZERO).await?;
-        let Ok(container) = self.container(id) else { return Ok(()) };
-        let (cgroups, dir) = (self.cgroups.clone(), self.paths.container(id));
-        // The container may have exited while no agent ran.
-        cdi::hooks::run_poststop(&dir, id).await;
-        blocking(move || {
-            // This comes first: `container_files` must not return a container of which files are missing.
-            let _ = fs::remove_file(dir.join("config.json"));
-            cgroups
-                .remove(&container.record.cgroup_path)
-                .map_err(internal("cannot remove the container's cgroup"))?;
-            hostfs::mounts::unmount(&dir.join("rootfs"))
-                .map_err(internal("cannot unmount the container's root file system"))?;
-            if container.record.is_build_step || !container.record.volume_images.is_empty() {
-                hostfs::mounts::unmount_below(&dir)
-                    .map_err(internal("cannot unmount the container's image volumes"))?;
-            }
-            remove_tree(&dir).map_err(internal("cannot remove the container directory"))
-        })
-        .await?;
-        self.lock().containers.remove(id);
-        Ok(())
     }
 
     /// Makes the shim reopen the log file after a log rotation.

@@ -1,0 +1,98 @@
+//! Starts the probes of a pod's containers, and acts on their results.
+
+use cri::ContainerId;
+use jiff::Timestamp;
+
+use super::{PodAction, PodStateMachine, PodWorkerState};
+use crate::probe_worker::{ProbeResult, ProbeType};
+use crate::{pod, saturating_time};
+
+impl PodStateMachine {
+    /// Starts the probes that are due.
+    pub(super) fn probe(&mut self, now: Timestamp) {
+        let stopping = self.state == PodWorkerState::Terminating;
+        for managed in &mut self.containers {
+            let Some(id) = managed.current.as_ref().map(|it| it.status.id.clone()) else { continue };
+            if managed.probe_workers.is_empty()
+                || !managed.is_running()
+                || managed.restarting
+                || managed.start_phase.is_in_flight()
+            {
+                continue;
+            }
+
+            // Until the startup probe has succeeded, no other probe runs.
+            let starting = managed
+                .probe_workers
+                .iter()
+                .any(|it| it.kind() == ProbeType::Startup && it.result() != Some(true));
+            for worker in &mut managed.probe_workers {
+                let kind = worker.kind();
+                let enabled = match kind {
+                    ProbeType::Startup => starting && !stopping,
+                    ProbeType::Liveness => !starting && !stopping,
+                    ProbeType::Readiness => !starting,
+                };
+                if !enabled {
+                    continue;
+                }
+                if worker.begin(now) {
+                    let container = managed.name.to_string();
+                    let timeout = worker.timeout();
+                    self.actions.push_back(PodAction::Probe { container, id: id.clone(), kind, timeout });
+                }
+                self.wake = saturating_time::earliest(self.wake, worker.next_at());
+            }
+        }
+    }
+
+    pub(super) fn probe_finished(
+        &mut self,
+        id: &ContainerId,
+        kind: ProbeType,
+        outcome: &ProbeResult,
+        now: Timestamp,
+    ) {
+        let Some(index) = self.find_instance(id) else { return };
+        let pod = self.pod.clone();
+        let managed = &mut self.containers[index];
+        let Some(worker) = managed.probe_workers.iter_mut().find(|worker| worker.kind() == kind) else {
+            return;
+        };
+        let result = worker.report(outcome, now);
+        let is_retry = worker.is_retry();
+        managed.update_readiness();
+
+        let path = managed.field_path();
+        let name = managed.name.clone();
+        let needs_restart = result == Some(false) && kind != ProbeType::Readiness && !managed.restarting;
+        let probe_spec = managed.spec(&pod).and_then(|spec| match kind {
+            ProbeType::Startup => spec.startup_probe.as_ref(),
+            _ => spec.liveness_probe.as_ref(),
+        });
+        let grace = probe_spec
+            .and_then(|probe| probe.termination_grace_period_seconds)
+            .map_or_else(|| pod::termination_grace_period(&pod), pod::seconds);
+
+        let event = match outcome {
+            ProbeResult::Success => None,
+            ProbeResult::Warning(detail) => Some(("ProbeWarning", "warning", detail)),
+            _ if is_retry => None,
+            ProbeResult::Failure(detail) => Some(("Unhealthy", "failed", detail)),
+            ProbeResult::Unknown(detail) => Some(("ProbeError", "errored", detail)),
+        };
+        if let Some((reason, verb, detail)) = event {
+            self.record_event(true, reason, format!("{} probe {verb}: {detail}", kind.as_str()), path);
+        }
+
+        if needs_restart && self.state == PodWorkerState::Syncing {
+            let probe_name = kind.as_str().to_lowercase();
+            self.restart(
+                index,
+                grace,
+                format!("Container {name} failed {probe_name} probe, will be restarted"),
+                now,
+            );
+        }
+    }
+}
