@@ -79,12 +79,7 @@ fn run(words: &[&str]) -> Result<u8> {
         ["maps"] => print!("{}", std::fs::read_to_string("/proc/self/maps")?),
         ["exit", code] => return Ok(code.parse()?),
         ["sleep", seconds] => std::thread::sleep(Duration::from_secs_f64(seconds.parse()?)),
-        ["await-sigterm"] => {
-            let terminate = SigSet::from_iter([Signal::SIGTERM]);
-            terminate.thread_block()?;
-            println!("waiting for SIGTERM");
-            terminate.wait()?;
-        }
+        ["await-sigterm"] => await_sigterm()?,
         ["count", until] => {
             for number in 1..=until.parse::<u64>()? {
                 println!("line {number}");
@@ -95,21 +90,9 @@ fn run(words: &[&str]) -> Result<u8> {
                 println!("{}", line?.to_uppercase());
             }
         }
-        ["resolve", name] => {
-            let mut found: Vec<String> =
-                (*name, 0).to_socket_addrs()?.map(|one| one.ip().to_string()).collect();
-            found.sort();
-            found.dedup();
-            println!("{}", found.join(" "));
-        }
+        ["resolve", name] => println!("{}", resolve(name)?.join(" ")),
         ["send", address, text] => drop(UdpSocket::bind("0.0.0.0:0")?.send_to(text.as_bytes(), address)?),
-        ["connect", address, seconds] => {
-            let address =
-                address.to_socket_addrs()?.next().with_context(|| format!("{address} has no address"))?;
-            return Ok(u8::from(
-                TcpStream::connect_timeout(&address, Duration::from_secs(seconds.parse()?)).is_err(),
-            ));
-        }
+        ["connect", address, seconds] => return Ok(u8::from(!can_connect(address, seconds.parse()?)?)),
         ["fetch", url] => print!("{}", fetch(url)?),
         ["api", host, path] => {
             let api = RawClient::new(host, 443, &std::fs::read(CA_FILE)?, None)?;
@@ -126,6 +109,27 @@ fn run(words: &[&str]) -> Result<u8> {
         other => bail!("unknown command {other:?}"),
     }
     Ok(0)
+}
+
+fn await_sigterm() -> Result<()> {
+    let terminate = SigSet::from_iter([Signal::SIGTERM]);
+    terminate.thread_block()?;
+    println!("waiting for SIGTERM");
+    terminate.wait()?;
+    Ok(())
+}
+
+/// Returns the addresses of a name, sorted.
+fn resolve(name: &str) -> Result<Vec<String>> {
+    let mut found: Vec<String> = (name, 0).to_socket_addrs()?.map(|one| one.ip().to_string()).collect();
+    found.sort();
+    found.dedup();
+    Ok(found)
+}
+
+fn can_connect(address: &str, seconds: u64) -> Result<bool> {
+    let address = address.to_socket_addrs()?.next().with_context(|| format!("{address} has no address"))?;
+    Ok(TcpStream::connect_timeout(&address, Duration::from_secs(seconds)).is_ok())
 }
 
 /// Writes to a file until there is no space left, at most 1 GiB. Returns the number of bytes.

@@ -68,6 +68,7 @@ pub async fn handle_request(
     if !server.is_ready() {
         return unavailable("the server is not ready");
     }
+
     let (path, query) = request.target.split_once('?').unwrap_or((&request.target, ""));
     let info = match RequestInfo::parse(&request.method, path, query) {
         Ok(info) => info,
@@ -81,13 +82,9 @@ pub async fn handle_request(
         return response
             .map_or_else(|| unavailable("the server is shutting down"), |response| respond(&response));
     }
-    let mut headers = HeaderMap::new();
-    headers.insert(header::ACCEPT, HeaderValue::from_static(request.accept));
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(request.content_type));
-    if let Some(term) = request.fence.as_deref().and_then(|term| HeaderValue::from_str(term).ok()) {
-        headers.insert(fencing::HEADER, term);
-    }
-    let core = ParsedRequest { info, headers, body: request.body.clone() };
+
+    let core = ParsedRequest { info, headers: headers_of(&request), body: request.body.clone() };
+
     let mut consistency = core.required_consistency();
     for _ in 0..MAX_PLANS {
         let snapshot = match snapshot(&server, consistency).await {
@@ -138,6 +135,16 @@ pub async fn handle_request(
         }
     }
     failure(409, "Conflict", "too many conflicts")
+}
+
+fn headers_of(request: &ApiRequest) -> HeaderMap {
+    let mut headers = HeaderMap::new();
+    headers.insert(header::ACCEPT, HeaderValue::from_static(request.accept));
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(request.content_type));
+    if let Some(term) = request.fence.as_deref().and_then(|term| HeaderValue::from_str(term).ok()) {
+        headers.insert(fencing::HEADER, term);
+    }
+    headers
 }
 
 /// Authorizes and answers a request for the heartbeats of nodes.

@@ -458,10 +458,17 @@ fn payload(register: u32, base: u32, offset: u32, length: u32) -> (&'static str,
     )
 }
 
+/// Keys of a conntrack entry for its destination address.
+const NFT_CT_DST_IP: u32 = 20;
+const NFT_CT_DST_IP6: u32 = 22;
+
 fn encode(expression: &NftExpr, family: u8) -> (&'static str, Option<NlAttributes>) {
     let attributes = NlAttributes::default();
-    // `NFT_CT_DST_IP6` or `NFT_CT_DST_IP`, and the ICMP code of "port unreachable".
-    let (destination_key, port_unreachable) = if family == FAMILY_IPV6 { (22, 4) } else { (20, 3) };
+    let destination_key = if family == FAMILY_IPV6 { NFT_CT_DST_IP6 } else { NFT_CT_DST_IP };
+    // The ICMP code of "port unreachable".
+    let port_unreachable = if family == FAMILY_IPV6 { 4 } else { 3 };
+    let nat = |kind: u32| NlAttributes::default().number(1, kind).number(2, u32::from(family));
+
     let (name, data) = match expression {
         NftExpr::NetworkHeader { register, offset, length } => payload(*register, 1, *offset, *length),
         NftExpr::TransportHeader { register, offset, length } => payload(*register, 2, *offset, *length),
@@ -510,23 +517,14 @@ fn encode(expression: &NftExpr, family: u8) -> (&'static str, Option<NlAttribute
         }
         NftExpr::RecordKey { set, key, timeout_seconds } => {
             let timeout_ms = u64::from(*timeout_seconds) * 1000;
-            (
-                "dynset",
-                attributes.text(1, set).number(3, 1).number(4, *key).bytes(6, &timeout_ms.to_be_bytes()),
-            )
+            let update = attributes.text(1, set).number(3, 1).number(4, *key);
+            ("dynset", update.bytes(6, &timeout_ms.to_be_bytes()))
         }
         NftExpr::DeleteElement { set, key, value } => ("dynset", dynamic_set(set, 2, *key, *value)),
         NftExpr::Return => immediate(VERDICT, verdict(VERDICT_RETURN, None)),
-        NftExpr::DestinationNat { address, port } => {
-            let to = attributes.number(1, 1).number(2, u32::from(family));
-            ("nat", to.number(3, *address).number(5, *port))
-        }
-        NftExpr::DestinationAddressNat { address } => {
-            ("nat", attributes.number(1, 1).number(2, u32::from(family)).number(3, *address))
-        }
-        NftExpr::SourceNat { address } => {
-            ("nat", attributes.number(1, 0).number(2, u32::from(family)).number(3, *address))
-        }
+        NftExpr::DestinationNat { address, port } => ("nat", nat(1).number(3, *address).number(5, *port)),
+        NftExpr::DestinationAddressNat { address } => ("nat", nat(1).number(3, *address)),
+        NftExpr::SourceNat { address } => ("nat", nat(0).number(3, *address)),
         NftExpr::Masquerade => return ("masq", None),
         NftExpr::RejectTcp => ("reject", attributes.number(1, 1).bytes(2, &[0])),
         NftExpr::RejectIcmp => ("reject", attributes.number(1, 0).bytes(2, &[port_unreachable])),

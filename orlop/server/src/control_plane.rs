@@ -120,6 +120,7 @@ impl ControlPlane {
         } = options;
         let backups = backups.backups(&layout.kubeconfig())?;
         let load_balancer = services.load_balancer.options(&networks)?;
+
         check_store_not_lost(&layout)?;
         let ca = Arc::new(CertificateAuthority::load_or_create(&layout.pki())?);
         let (InitialCluster::New { name, .. } | InitialCluster::Join { name, .. }) = &start;
@@ -128,32 +129,28 @@ impl ControlPlane {
         if let Some(discovery) = discovery {
             tokio::spawn(discovery.run(store.clone()));
         }
+
         let mut server_options = apiserver::ServerOptions::new(listen, store.clone(), ca.clone());
         server_options.config.advertise = advertise.iter().map(|at| (at.ip(), at.port())).collect();
         server_options.tls_names = [tls_names, vec![url.ip().to_string()]].concat();
-        server_options.join_info = serde_json::to_value(&networks)?;
-        server_options.overlay.overlay_cidrs = networks.overlay_cidrs()?;
-        server_options.overlay.pod_cidrs = networks.pod_cidrs()?;
-        server_options.config.service_cidrs = networks.service_cidrs()?;
+        set_networks(&mut server_options, &networks)?;
         server_options.config.allowed_external_ips = services.allow_external_ips;
-        server_options.config.cluster_domain = networks.cluster_domain.clone();
         server_options.config.component_roles = controller_roles();
         tolerations.apply(&mut server_options.config);
-        server_options.limits = apiserver::ConnectionLimits::for_process(
-            config::resource_limits::memory_bytes(),
-            config::resource_limits::open_files(),
-        );
+        server_options.limits = connection_limits();
         server_options.issuers = issuers;
         server_options.audit = audit;
         server_options.needs_node_leases = disabled.disable_controller;
         server_options.binaries_dir = Some(upgrade::binaries_dir(layout.root()));
         set_image_grace_period(&mut server_options)?;
+
         let server = Server::start(server_options).await?;
         upgrade::check_cluster_version(apiserver::cluster_version(&store.snapshot()))?;
         create_store_marker(&layout)?;
         std::fs::create_dir_all(&manifests).with_context(|| format!("creating {}", manifests.display()))?;
         let url = format!("https://{url}");
         write_kubeconfig(&layout, &url, &ca)?;
+
         let components = LeaderComponents {
             service: server.service(),
             registry: server.registry().clone(),
@@ -168,13 +165,10 @@ impl ControlPlane {
             manifests,
             backups,
         };
-        let (stopping, failed) = (CancellationToken::new(), CancellationToken::new());
+
+        let stopping = CancellationToken::new();
         tokio::spawn(update_kubeconfig(layout, url, ca.clone(), stopping.clone()));
-        let (components_stopping, exited) = (stopping.clone(), failed.clone().drop_guard());
-        let components = tokio::spawn(async move {
-            components.run(components_stopping).await;
-            drop(exited);
-        });
+        let (components, failed) = spawn_components(components, stopping.clone());
         Ok(ControlPlane { server, store, ca, components, stopping, failed })
     }
 
@@ -203,6 +197,36 @@ impl ControlPlane {
         self.server.shutdown().await;
         self.store.close().await;
     }
+}
+
+/// Passes the networks of the cluster to the API server.
+fn set_networks(options: &mut apiserver::ServerOptions, networks: &ClusterNetwork) -> Result<()> {
+    options.join_info = serde_json::to_value(networks)?;
+    options.overlay.overlay_cidrs = networks.overlay_cidrs()?;
+    options.overlay.pod_cidrs = networks.pod_cidrs()?;
+    options.config.service_cidrs = networks.service_cidrs()?;
+    options.config.cluster_domain = networks.cluster_domain.clone();
+    Ok(())
+}
+
+/// Returns the limits that fit the memory and the file descriptors of this process.
+fn connection_limits() -> apiserver::ConnectionLimits {
+    let memory_bytes = config::resource_limits::memory_bytes();
+    apiserver::ConnectionLimits::for_process(memory_bytes, config::resource_limits::open_files())
+}
+
+/// Starts the task of the components. The returned token is cancelled when that task ends, also by a panic.
+fn spawn_components(
+    components: LeaderComponents,
+    stopping: CancellationToken,
+) -> (JoinHandle<()>, CancellationToken) {
+    let ended = CancellationToken::new();
+    let guard = ended.clone().drop_guard();
+    let task = tokio::spawn(async move {
+        components.run(stopping).await;
+        drop(guard);
+    });
+    (task, ended)
 }
 
 fn set_image_grace_period(options: &mut apiserver::ServerOptions) -> Result<()> {

@@ -201,23 +201,23 @@ fn rules_of_role(role: DefaultRole) -> Vec<Value> {
 }
 
 fn cluster_roles() -> Vec<(&'static str, Value)> {
+    let roles = user_facing_roles().into_iter().chain(system_roles());
+    roles.map(|(name, rules, labels)| ("ClusterRole", cluster_role(name, rules, labels))).collect()
+}
+
+/// Returns name, rules and labels of the roles for people, and of those that are aggregated into them.
+fn user_facing_roles() -> Vec<(&'static str, Vec<Value>, Value)> {
     let metrics = || METRICS.iter().map(rule).collect::<Vec<_>>();
     let view = [rules_of_role(DefaultRole::View), vec![rule(&registry::VIEW)]].concat();
     let admin = rules_of_role(DefaultRole::Admin);
     let edit = [rules_of_role(DefaultRole::Edit), vec![rule(&IMPERSONATE), rule(&registry::EDIT)]].concat();
-    let rules_of =
-        |rules: &[&[RoleRuleSpec]]| rules.iter().flat_map(|rules| rules.iter()).map(rule).collect::<Vec<_>>();
     let all_rules = vec![
         json!({"apiGroups": ["*"], "resources": ["*"], "verbs": ["*"]}),
         json!({"nonResourceURLs": ["*"], "verbs": ["*"]}),
     ];
-    let basic = vec![
-        json!({"apiGroups": ["authorization.k8s.io"], "verbs": ["create"],
-            "resources": ["selfsubjectaccessreviews", "selfsubjectrulesreviews"]}),
-        json!({"apiGroups": ["authentication.k8s.io"], "resources": ["selfsubjectreviews"], "verbs": ["create"]}),
-    ];
     let aggregate = |to: &str| json!({format!("rbac.authorization.k8s.io/aggregate-to-{to}"): "true"});
-    [
+
+    vec![
         ("cluster-admin", all_rules, json!({})),
         ("admin", [view.clone(), edit.clone(), admin.clone(), metrics()].concat(), json!({})),
         ("edit", [view.clone(), edit.clone(), metrics()].concat(), aggregate("admin")),
@@ -234,6 +234,20 @@ fn cluster_roles() -> Vec<(&'static str, Value)> {
                 "rbac.authorization.k8s.io/aggregate-to-view": "true",
             }),
         ),
+    ]
+}
+
+/// Returns name, rules and labels of the roles for components, and of those that all clients have.
+fn system_roles() -> Vec<(&'static str, Vec<Value>, Value)> {
+    let rules_of =
+        |rules: &[&[RoleRuleSpec]]| rules.iter().flat_map(|rules| rules.iter()).map(rule).collect::<Vec<_>>();
+    let basic = vec![
+        json!({"apiGroups": ["authorization.k8s.io"], "verbs": ["create"],
+            "resources": ["selfsubjectaccessreviews", "selfsubjectrulesreviews"]}),
+        json!({"apiGroups": ["authentication.k8s.io"], "resources": ["selfsubjectreviews"], "verbs": ["create"]}),
+    ];
+
+    vec![
         ("system:discovery", vec![paths(DISCOVERY)], json!({})),
         (
             "system:public-info-viewer",
@@ -281,9 +295,6 @@ fn cluster_roles() -> Vec<(&'static str, Value)> {
         ),
         ("system:hollow-nodes", rules_of(&[HOLLOW_NODES]), json!({})),
     ]
-    .into_iter()
-    .map(|(name, rules, labels)| ("ClusterRole", cluster_role(name, rules, labels)))
-    .collect()
 }
 
 fn bindings() -> Vec<(&'static str, Value)> {

@@ -85,15 +85,7 @@ impl FaultProfile {
     pub fn schedule(self, sim: &Sim) -> FaultSchedule {
         use Fault::*;
         let (kinds, min_interval, max_interval, bias): (&[Fault], Time, Time, FaultBias) = match self {
-            FaultProfile::Anything => {
-                let mut kinds: Vec<Fault> = super::ALL.into_iter().filter(|_| sim.chance(0.5)).collect();
-                if kinds.is_empty() {
-                    kinds.extend(super::ALL);
-                }
-                let bias = [FaultBias::Anyone, FaultBias::Anyone, FaultBias::Leader, FaultBias::Manager]
-                    [sim.index(4)];
-                return FaultSchedule { kinds, interval: sim.between(SECOND, 8 * SECOND), bias };
-            }
+            FaultProfile::Anything => return random_schedule(sim),
             FaultProfile::Leaders => {
                 (&[Pause, Pause, Isolate, OneWay, Transfer, Kill], SECOND, 5 * SECOND, FaultBias::Leader)
             }
@@ -157,4 +149,16 @@ impl FaultProfile {
         };
         FaultSchedule { kinds: kinds.to_vec(), interval: sim.between(min_interval, max_interval), bias }
     }
+}
+
+/// Returns a schedule with a random half of all faults.
+fn random_schedule(sim: &Sim) -> FaultSchedule {
+    let mut kinds: Vec<Fault> = super::ALL.into_iter().filter(|_| sim.chance(0.5)).collect();
+    if kinds.is_empty() {
+        kinds.extend(super::ALL);
+    }
+
+    let biases = [FaultBias::Anyone, FaultBias::Anyone, FaultBias::Leader, FaultBias::Manager];
+    let bias = biases[sim.index(biases.len())];
+    FaultSchedule { kinds, interval: sim.between(SECOND, 8 * SECOND), bias }
 }
