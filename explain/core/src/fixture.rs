@@ -57,6 +57,7 @@ pub fn check(fixture: &str) {
 
 /// Runs a fixture with other explanations.
 pub fn check_with(registry: &Registry, fixture: &str) {
+    // A line that starts with a space continues the previous step.
     let mut steps: Vec<(usize, String)> = Vec::new();
     for (index, line) in fixture.lines().enumerate() {
         match steps.last_mut() {
@@ -65,7 +66,9 @@ pub fn check_with(registry: &Registry, fixture: &str) {
             _ => steps.push((index + 1, line.to_owned())),
         }
     }
-    let (mut cluster, mut common) = (Cluster::default(), None);
+
+    let mut cluster = Cluster::default();
+    let mut common = None;
     cluster.put(json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "default"}}));
     for (number, step) in steps {
         let (verb, rest) = step.split_once(' ').unwrap_or((step.as_str(), ""));
@@ -124,16 +127,19 @@ impl Cluster {
 
     fn put(&mut self, mut object: Value) {
         let text = |value: &Value| value.as_str().expect("apiVersion, kind and name").to_owned();
-        let (version, kind, name) =
-            (text(&object["apiVersion"]), text(&object["kind"]), text(&object["metadata"]["name"]));
+        let version = text(&object["apiVersion"]);
+        let kind = text(&object["kind"]);
+        let name = text(&object["metadata"]["name"]);
         let resource = ResourceRegistry::builtin().by_type(&version, &kind);
         let is_namespaced = resource.map_or(!kind.ends_with("Class"), |resource| resource.namespaced());
+
         let metadata = object["metadata"].as_object_mut().expect("metadata");
         metadata.entry("uid").or_insert(format!("uid-{}-{name}", kind.to_lowercase()).into());
         metadata.entry("creationTimestamp").or_insert("2026-01-01T00:00:00Z".into());
         if is_namespaced {
             metadata.entry("namespace").or_insert("default".into());
         }
+
         match resource {
             Some(resource) => api::defaults::apply(resource, &mut object).expect("defaults"),
             None if version == registry_core::API_VERSION => {}
@@ -145,7 +151,8 @@ impl Cluster {
 
     /// Adds the CRD of a kind.
     fn define(&mut self, api_version: &str, kind: &str, is_namespaced: bool) {
-        let ((group, version), plural) = (split_api_version(api_version), plural(api_version, kind));
+        let (group, version) = split_api_version(api_version);
+        let plural = plural(api_version, kind);
         let name = format!("{plural}.{group}");
         let names = json!({"kind": kind, "plural": plural, "singular": kind.to_lowercase()});
         let schema =
@@ -168,7 +175,9 @@ impl Cluster {
             let (resource, group) = resource.split_once('.').unwrap_or((resource, ""));
             json!({"verbs": verbs, "apiGroups": [group], "resources": [resource]})
         });
-        let (name, group) = (format!("allowed-{}", self.objects.len()), "rbac.authorization.k8s.io");
+
+        let name = format!("allowed-{}", self.objects.len());
+        let group = "rbac.authorization.k8s.io";
         let (kind, metadata) = match namespace {
             "*" => ("ClusterRole", json!({"name": name})),
             _ => ("Role", json!({"name": name, "namespace": namespace})),
@@ -190,7 +199,9 @@ impl Cluster {
             (storage_keys::object(&id.group, &plural, &id.namespace, &id.name), object.to_string())
         });
         let snapshot = Snapshot::for_tests(objects.chain(reports));
-        let (derived, mut config) = (StateIndexes::build(&snapshot), ApiServerConfig::new(Vec::new()));
+        let derived = StateIndexes::build(&snapshot);
+
+        let mut config = ApiServerConfig::new(Vec::new());
         // As in a cluster, the default ServiceCIDR has the configured ranges.
         if let Some(default) =
             self.objects.get(&ObjectId::new("networking.k8s.io", "ServiceCIDR", "", "kubernetes"))
@@ -198,6 +209,7 @@ impl Cluster {
             let cidrs = default["spec"]["cidrs"].as_array().into_iter().flatten().filter_map(Value::as_str);
             config.service_cidrs = api::component::service_cidr::ranges(cidrs);
         }
+
         let groups =
             if self.is_restricted { Vec::new() } else { vec![apiserver_core::user::MASTERS.to_owned()] };
         read(
@@ -229,7 +241,8 @@ impl Cluster {
 
     fn ask_with(&self, cache: &Arc<ObjectCache>, registry: &Registry, question: &Question) -> Answer {
         self.with_state(|state, user| {
-            let (now, mut observations) = (NOW.parse().expect("time"), Observations::new());
+            let now = NOW.parse().expect("time");
+            let mut observations = Observations::new();
             loop {
                 let input = Input { state, user, now, observations: &observations, can_observe: true, cache };
                 match answer::answer_with(registry, input, question).expect("valid question") {
@@ -254,6 +267,7 @@ impl Cluster {
             ObservationRequest::Upgrade => other == "hosts",
             _ => other == name,
         };
+
         let found = self.observed.iter().rev().find(|(other, observation)| {
             is_named(other) && variant(format!("{observation:?}")) == variant(format!("{request:?}"))
         });

@@ -35,77 +35,106 @@ struct Set {
     pods: Vec<Arc<Pod>>,
 }
 
+/// Explains a Deployment by its pods, its ReplicaSets and the state of its rollout.
 pub fn explain(cx: &Context<'_>, deployment: &Deployment) -> ExplainResult {
-    let (id, spec) = (ObjectId::of(deployment), &deployment.spec);
+    let id = ObjectId::of(deployment);
+    let spec = &deployment.spec;
+    let is_paused = spec.paused == Some(true);
+
     let owned = cx.controlled_by::<ReplicaSet>(deployment)?;
     let rollout = workload_rules::rollout(deployment, owned.clone());
-    let (mut current, mut old) = (None, Vec::new());
+
+    // Separate the ReplicaSet of the current template from the earlier ones, which are sorted newest first.
+    let mut current = None;
+    let mut old = Vec::new();
     for object in owned {
         let mut set = Set { pods: cx.controlled_by::<Pod>(&*object)?, object };
         if rollout.current.as_ref().is_some_and(|current| current.name() == set.object.name()) {
             current = Some(set);
         } else {
-            // Failures of earlier templates are history.
+            // Pods of earlier templates that have ended say nothing about the present.
             set.pods.retain(|pod| !is_terminal(pod));
             old.push(set);
         }
     }
     old.sort_by_key(|set| std::cmp::Reverse(set.revision()));
+
     let sets = || current.iter().chain(&old);
     let pods: Vec<Arc<Pod>> = sets().flat_map(|set| set.pods.iter().cloned()).collect();
     let outdated: usize = old.iter().map(|set| workload::active(&set.pods)).sum();
-    let (is_paused, min_ready_seconds) = (spec.paused == Some(true), spec.min_ready_seconds.unwrap_or(0));
 
+    // Collect the reasons why pods do not work, or do not exist.
     let mut causes = workload::pod_findings(cx, &pods);
     causes.extend(sets().filter_map(|set| replica_set::refused(cx, &set.object, &set.pods)));
-    let failure = deployment.condition("Progressing").filter(|progressing| !progressing.is_true());
-    let failure = failure.and_then(|failure| failure.reason.as_deref().zip(failure.message.as_deref()));
-    if let (None, Some(("ReplicaSetCreateError", message))) = (&current, failure) {
+    let failure = progress_failure(deployment);
+    if current.is_none()
+        && let Some(("ReplicaSetCreateError", message)) = failure
+    {
         causes.extend(refusal::of_message(cx, &id, "a ReplicaSet", message));
     }
     if let Some(current) = current.as_ref().filter(|_| !is_paused) {
         check_lack_of_room(cx, deployment, rollout.needs_surge, current, &old, &mut causes);
     }
+
+    // Compare the replicas with the spec. A paused rollout is expected to have outdated pods.
     let replicas = Replicas {
         id: id.clone(),
         workload: deployment,
         wanted: workload::count(spec.replicas.unwrap_or(1)),
         pods: &pods,
-        min_ready_seconds,
+        min_ready_seconds: spec.min_ready_seconds.unwrap_or(0),
         outdated: if is_paused { 0 } else { outdated },
     };
     let mut findings = replicas.findings(cx, causes);
+
+    // Add to the main finding what only a Deployment knows.
     if let Some(main) = findings.first_mut() {
-        if let Some(idle) = scaled_to_zero(deployment).filter(|_| main.verdict == Verdict::Healthy) {
+        if main.verdict == Verdict::Healthy
+            && let Some(idle) = scaled_to_zero(deployment)
+        {
             main.message =
                 format!("is idle; the next request for service/{} at the gateway starts it", idle.service);
         }
-        if matches!(failure, Some(("ProgressDeadlineExceeded", _))) && main.verdict > Verdict::Healthy {
+
+        let is_past_deadline = matches!(failure, Some(("ProgressDeadlineExceeded", _)));
+        if is_past_deadline && main.verdict > Verdict::Healthy {
             main.verdict = Verdict::Broken;
             main.evidence.push("it has made no progress within spec.progressDeadlineSeconds".to_owned());
         }
+
         if let Some(earlier) = current.as_ref().and_then(|current| earlier_revision(cx, current, &old)) {
             revisions::compare(main, &spec.template, earlier);
         }
     }
+
     if is_paused {
-        // It explains why pods are missing.
+        // The pause explains why pods are missing.
         findings.retain(|finding| finding.reason != "NoProgress");
-        findings.push(paused(id.clone(), current.is_none() || outdated > 0));
+        let has_changes = current.is_none() || outdated > 0;
+        findings.push(paused(id.clone(), has_changes));
     }
+
     autoscaler::add_to_target(cx, &id, deployment, &mut findings);
     add_failed_rollout(deployment, &mut findings);
     Ok(findings)
+}
+
+/// Returns the reason and the message of the condition `Progressing`, unless it is true.
+fn progress_failure(deployment: &Deployment) -> Option<(&str, &str)> {
+    let condition = deployment.condition("Progressing").filter(|progressing| !progressing.is_true())?;
+    condition.reason.as_deref().zip(condition.message.as_deref())
 }
 
 /// Adds that the last rollout has failed its observation. After an automatic rollback, the pods do not show that.
 fn add_failed_rollout(deployment: &Deployment, findings: &mut Vec<Finding>) {
     let condition = deployment.condition(auto_rollback::CONDITION);
     let Some(failure) = condition.filter(|it| it.status.as_deref() == Some("False")) else { return };
+
     let finding =
         Finding::broken("RolloutFailed", ObjectId::of(deployment), "has failed in its last rollout")
             .evidence(failure.message.clone().unwrap_or_default())
             .fix(Fix::guess("remove the cause, and roll out again"));
+
     findings.retain(|other| other.verdict != Verdict::Healthy);
     // Findings about current failures stay ahead of this one.
     let position = findings.iter().take_while(|other| other.verdict == Verdict::Broken).count();
@@ -130,28 +159,34 @@ fn paused(id: ObjectId, has_changes: bool) -> Finding {
     } else {
         "a change will not be rolled out"
     };
+
     let fix = Fix::simulated("resume the rollout")
         .write(Write::set(id.clone(), "spec.paused", false))
         .command(format!("orlop rollout resume {}", id.arguments()));
     let fix = if has_changes { fix.risk(Risk::RestartsPods) } else { fix };
+
     Finding::notice("Paused", id, format!("is paused, so {effect}")).field("spec.paused").fix(fix)
 }
 
 /// Returns the revision to compare with, if the current one does not work.
 fn earlier_revision(cx: &Context<'_>, current: &Set, old: &[Set]) -> Option<Revision> {
     let wanted = workload::count(current.object.spec.replicas.unwrap_or(1));
-    if current.active().filter(|pod| is_ready(pod)).count() >= wanted {
+    let ready = current.active().filter(|pod| is_ready(pod)).count();
+    if ready >= wanted {
         return None;
     }
+
+    // Prefer a revision that still has ready pods. The previous one is of interest only shortly after a rollout.
     let working = old.iter().find(|set| set.active().any(|pod| is_ready(pod)));
     let is_recent = cx.age(current.object.creation_timestamp()) < RECENT_ROLLOUT;
     let set = working.or(old.first().filter(|_| is_recent))?;
+
     let template = json!(set.object.spec.template);
     Some(Revision { number: set.revision()?, template, works: working.is_some() })
 }
 
-/// Handles new pods that lack a node or quota while old pods hold them. That is temporary while the rollout moves,
-/// and never if no old pod may stop first.
+/// Handles new pods that lack a node or quota while old pods hold them. That is temporary while the rollout makes
+/// progress, and permanent if no old pod may stop first.
 fn check_lack_of_room(
     cx: &Context<'_>,
     deployment: &Deployment,
@@ -165,6 +200,7 @@ fn check_lack_of_room(
             .is_some_and(|scheduled| scheduled.reason.as_deref() == Some("Unschedulable"))
     });
     let unschedulable: BTreeSet<&str> = unschedulable.map(|pod| pod.name()).collect();
+
     let lacks_room = |cause: &Finding| {
         (cause.object.is::<Pod>() && unschedulable.contains(cause.object.name.as_str()))
             || cause.causes.iter().any(|cause| cause.reason == refusal::QUOTA_EXCEEDED)
@@ -172,6 +208,8 @@ fn check_lack_of_room(
     if !causes.iter().any(lacks_room) {
         return;
     }
+
+    // The rollout makes progress if an old pod is stopping, or will stop once a new one is available.
     let min_ready = deployment.spec.min_ready_seconds.unwrap_or(0);
     let is_starting = |pod: &Arc<Pod>| {
         node_name(pod).is_some()
@@ -186,6 +224,8 @@ fn check_lack_of_room(
         causes.push(Finding::starting("WaitsForRoom", ObjectId::of::<ReplicaSet>(&current.object), message));
         return;
     }
+
+    // Stopping an old pod first helps only if a new pod can take its place.
     let needs = placement(Some(&deployment.spec.template));
     let mut alike = old.iter().filter(|set| placement(set.object.spec.template.as_ref()) == needs);
     if needs_surge && alike.any(|set| set.active().any(|pod| leaves_room(cx, pod))) {
@@ -199,10 +239,12 @@ fn check_lack_of_room(
 /// Returns the parts of a template that decide where its pods fit, and what quota they use.
 fn placement(template: Option<&PodTemplateSpec>) -> Value {
     let Some(spec) = template.and_then(|template| template.spec.as_ref()) else { return Value::Null };
+
     let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
     let resources: Vec<_> = containers.map(|container| &container.resources).collect();
     let claims: Vec<_> =
         spec.volumes.iter().flatten().filter_map(|volume| volume.persistent_volume_claim.as_ref()).collect();
+
     json!([resources, claims, spec.resources, spec.affinity, spec.node_selector, spec.tolerations])
 }
 
@@ -210,6 +252,7 @@ fn placement(template: Option<&PodTemplateSpec>) -> Value {
 fn leaves_room(cx: &Context<'_>, pod: &Pod) -> bool {
     let Some(name) = node_name(pod) else { return false };
     let Ok(node) = cx.get::<Node>("", name) else { return true };
+
     let tolerations = pod.spec.as_ref().and_then(|spec| spec.tolerations.as_deref()).unwrap_or_default();
     node.is_some_and(|node| {
         node.spec.as_ref().and_then(|spec| spec.unschedulable) != Some(true)

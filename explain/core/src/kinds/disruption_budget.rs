@@ -27,7 +27,10 @@ const MAX_NAMED: usize = 3;
 
 pub fn explain(cx: &Context<'_>, budget: &PodDisruptionBudget) -> ExplainResult {
     let id = ObjectId::of(budget);
-    let (spec, status) = (budget.spec.clone().unwrap_or_default(), budget.status.clone().unwrap_or_default());
+    let spec = budget.spec.clone().unwrap_or_default();
+    let status = budget.status.clone().unwrap_or_default();
+
+    // The status counts only if the controller has computed it for this spec.
     let allowed = status.conditions.iter().flatten().find(|condition| condition.type_ == DISRUPTION_ALLOWED);
     if let Some(failure) = allowed.filter(|condition| condition.reason == SYNC_FAILED) {
         let message = format!("allows no eviction, because its pods cannot be counted: {}", failure.message);
@@ -40,7 +43,9 @@ pub fn explain(cx: &Context<'_>, budget: &PodDisruptionBudget) -> ExplainResult 
             "allows no eviction until its pods are counted",
         )]);
     }
-    let (healthy, desired) = (status.current_healthy.unwrap_or(0), status.desired_healthy.unwrap_or(0));
+
+    let healthy = status.current_healthy.unwrap_or(0);
+    let desired = status.desired_healthy.unwrap_or(0);
     let counts =
         format!("it has {} and requires {desired}", workload::counted(workload::count(healthy), "ready pod"));
     let allows = status.disruptions_allowed.filter(|allowed| *allowed > 0).map(|allowed| {
@@ -50,33 +55,26 @@ pub fn explain(cx: &Context<'_>, budget: &PodDisruptionBudget) -> ExplainResult 
             format!("allows {}: {counts}", workload::counted(workload::count(allowed), "eviction")),
         )]
     });
+
     let rivals = may_overlap(cx, budget);
     // Selecting the pods of every budget would be slow.
     if let Some(findings) = allows.as_ref().filter(|_| rivals.is_empty()) {
         return Ok(findings.clone());
     }
+
+    // The API server refuses to evict a pod that has two budgets, whatever they allow.
     let mut pods = cx.select::<Pod>(&id.namespace, &label_selector(spec.selector.as_ref()))?;
     pods.retain(|pod| is_active(pod));
     let Some(first) = pods.first() else {
         return Ok(vec![without_pods(cx, id, spec.selector.as_ref())]);
     };
-    for other in &rivals {
-        let selector = label_selector(selector_of(other));
-        if let Some(pod) = pods.iter().find(|pod| selector.matches(&pod.metadata.labels)) {
-            let (pod, other) = (pod.name(), other.name());
-            let message = format!(
-                "selects pod/{pod}, and so does the budget {other}; a pod with two budgets cannot be evicted"
-            );
-            return Ok(vec![
-                Finding::broken("Overlaps", id, message)
-                    .field("spec.selector")
-                    .fix(Fix::guess("delete one of the budgets, or narrow its selector")),
-            ]);
-        }
+    if let Some(finding) = overlap(&id, &pods, &rivals) {
+        return Ok(vec![finding]);
     }
     if let Some(findings) = allows {
         return Ok(findings);
     }
+
     if spec.min_available == Some(IntOrString::Int(healthy))
         && Some(healthy) == status.expected_pods
         && would_be_replaced_first(cx, &pods)
@@ -84,6 +82,8 @@ pub fn explain(cx: &Context<'_>, budget: &PodDisruptionBudget) -> ExplainResult 
         let message = format!("allows a drain to evict a pod when its replacement is ready: {counts}");
         return Ok(vec![Finding::healthy("ReplacesFirst", id, message)]);
     }
+
+    // A budget that requires all of its pods never allows an eviction. Any other is used up for the moment.
     let drained = on_cordoned_nodes(cx, &pods);
     let mut finding = if desired >= status.expected_pods.unwrap_or(0) {
         let field = if spec.max_unavailable.is_some() { "spec.maxUnavailable" } else { "spec.minAvailable" };
@@ -104,6 +104,21 @@ pub fn explain(cx: &Context<'_>, budget: &PodDisruptionBudget) -> ExplainResult 
     Ok(vec![finding])
 }
 
+/// Returns the finding that another budget selects one of the pods too.
+fn overlap(id: &ObjectId, pods: &[Arc<Pod>], rivals: &[Arc<PodDisruptionBudget>]) -> Option<Finding> {
+    let (pod, other) = rivals.iter().find_map(|other| {
+        let selector = label_selector(selector_of(other));
+        let pod = pods.iter().find(|pod| selector.matches(&pod.metadata.labels))?;
+        Some((pod.name(), other.name()))
+    })?;
+
+    let message = format!(
+        "selects pod/{pod}, and so does the budget {other}; a pod with two budgets cannot be evicted"
+    );
+    let fix = Fix::guess("delete one of the budgets, or narrow its selector");
+    Some(Finding::broken("Overlaps", id.clone(), message).field("spec.selector").fix(fix))
+}
+
 /// Whether a refused eviction would start a replacement for each of these pods (docs/guides/drain.md). It has not, if
 /// one is already requested and the budget counts no additional pod.
 fn would_be_replaced_first(cx: &Context<'_>, pods: &[Arc<Pod>]) -> bool {
@@ -117,6 +132,7 @@ fn would_be_replaced_first(cx: &Context<'_>, pods: &[Arc<Pod>]) -> bool {
         let set = cx.get::<ReplicaSet>(pods.first()?.namespace(), name?).ok()??;
         max_surge(&set.metadata).filter(|surge| *surge > 0)
     };
+
     pods.iter().all(|pod| is_stateless(pod) && !workload::is_being_replaced(cx, pod))
         && owners.into_iter().all(|name| may_surge(name).is_some())
 }
@@ -126,6 +142,7 @@ fn without_pods(cx: &Context<'_>, id: ObjectId, selector: Option<&LabelSelector>
     let mut finding =
         Finding::notice("NoPods", id.clone(), "selects no pods, and protects nothing").field("spec.selector");
     let Some(written) = selector else { return finding.evidence("it has no selector") };
+
     let wanted = written.match_labels.clone().unwrap_or_default();
     let mut terms: Vec<String> = wanted.iter().map(|(key, value)| format!("{key}={value}")).collect();
     terms.extend(written.match_expressions.iter().flatten().map(|term| {
@@ -134,6 +151,8 @@ fn without_pods(cx: &Context<'_>, id: ObjectId, selector: Option<&LabelSelector>
     if !terms.is_empty() {
         finding = finding.evidence(format!("its selector is {}", terms.join(",")));
     }
+
+    // Show the labels that differ least from the selector.
     let pods = cx.one_per_label_set::<Pod>(&id.namespace).unwrap_or_default();
     let mut others: Vec<_> = pods.iter().map(|pod| (stable_labels(pod), pod)).collect();
     others.sort_by_cached_key(|(labels, _)| {
@@ -149,10 +168,12 @@ fn without_pods(cx: &Context<'_>, id: ObjectId, selector: Option<&LabelSelector>
             label_list(labels)
         ));
     }
+
     let elsewhere = cx.other_namespace_with_pods(&id.namespace, &label_selector(selector));
     finding.evidence.extend(elsewhere.map(|namespace| {
         format!("pods in namespace {namespace} match, but a budget selects only in its own namespace")
     }));
+
     finding.fix(Fix::guess("select the labels of the pods that it is meant to protect"))
 }
 
@@ -188,6 +209,7 @@ fn unavailable(cx: &Context<'_>, pods: &[Arc<Pod>]) -> Vec<Finding> {
     if !unready.is_empty() {
         return workload::pod_findings(cx, &unready);
     }
+
     let workloads: BTreeSet<ObjectId> = pods.iter().map(|pod| cx.pod_template(pod).object).collect();
     workloads.iter().take(MAX_NAMED).flat_map(|workload| cx.causes(workload)).collect()
 }

@@ -35,41 +35,44 @@ struct Served<'a> {
 }
 
 pub fn explain(cx: &Context<'_>, ingress: &Ingress, to: &Destination) -> ExplainResult {
-    let (id, classes) = (ObjectId::of(ingress), classes(cx)?);
+    let id = ObjectId::of(ingress);
+    let classes = classes(cx)?;
     if let Err(reason) = dialect(&classes, ingress) {
         return Ok(vec![not_served(ingress, &reason, &classes)]);
     }
+
     let is_tls = matches!(&*to.scheme, "https" | "wss") || (to.scheme.is_empty() && to.port == 443);
-    if to.port != if is_tls { 443 } else { 80 } {
+    let served_port = if is_tls { 443 } else { 80 };
+    if to.port != served_port {
         let message = format!("does not get {to}: Ingresses have HTTP on port 80, and HTTPS on port 443");
         return Ok(vec![Finding::broken("PortNotServed", id, message)]);
     }
+
     let mut all = cx.list::<Ingress>(ingress.namespace())?;
     all.sort_by_key(|each| each.creation_timestamp());
-    let mut served = Vec::new();
-    for each in &all {
-        if let Ok(dialect) = dialect(&classes, each) {
-            served.push(Served { ingress: each, dialect, reading: reading(each, dialect) });
-        }
-    }
+    let mut served: Vec<Served<'_>> = all
+        .iter()
+        .filter_map(|each| {
+            let dialect = dialect(&classes, each).ok()?;
+            Some(Served { ingress: each, dialect, reading: reading(each, dialect) })
+        })
+        .collect();
     served.retain(|each| !each.reading.settings.canary.is_enabled);
+
     let mut findings = published::problems(cx, ingress, Some(&to.host), true);
     findings.extend(gateway::port_problem(cx, &id, &[to.port]));
     if is_tls {
         findings.extend(tls_problems(cx, &id, &served, &to.host));
     }
-    let fragments = fragments(cx, &id.namespace, &all)?;
-    let select = |to: &Destination| routing::select(fragments.clone(), to).map(|it| it.outcome);
-    let outcome = match select(&Destination { scheme: String::new(), ..to.clone() }) {
-        // With TLS passthrough, the backend of the path `/` gets the connection.
-        Some(Outcome::Relayed) => select(&Destination::tcp(&to.host, 80)),
-        outcome => outcome,
-    };
-    let route = match outcome {
+
+    // Select the route as the gateway does.
+    let route = match select(&fragments(cx, &id.namespace, &all)?, to) {
         Some(Outcome::Route(route)) => Some(route),
         Some(Outcome::BadRequest(reason)) => return Ok(vec![routing::bad_request(id, to, reason)]),
         _ => None,
     };
+
+    // The route may belong to another Ingress of the namespace.
     let named = |name: &str| served.iter().find(|each| each.ingress.name() == name);
     let winner = route.as_ref().and_then(|route| named(route.name.rsplit('/').next()?));
     let Some((route, winner)) = route.zip(winner) else {
@@ -77,22 +80,23 @@ pub fn explain(cx: &Context<'_>, ingress: &Ingress, to: &Destination) -> Explain
         findings.push(omitted.unwrap_or_else(|| no_rule(ingress, &to.host, gateway::request_path(to))));
         return Ok(findings);
     };
+
     let owner = ObjectId::of(winner.ingress);
     if owner != id {
-        findings.push(Finding::notice(
-            "OtherIngress",
-            id.clone(),
-            format!("does not get {to}: {owner} has precedence for it"),
-        ));
+        let message = format!("does not get {to}: {owner} has precedence for it");
+        findings.push(Finding::notice("OtherIngress", id.clone(), message));
     }
     let blocks = annotation_problems(winner.ingress, winner.dialect);
     findings.extend(blocks.into_iter().filter(|finding| finding.verdict == Verdict::Broken));
+
     let is_redirect =
         route.backends.is_empty() && matches!(route.filters.last(), Some(Filter::RedirectTo(_)));
     if is_redirect {
         let healthy = Finding::healthy("Redirected", id, format!("responds to {to} with a redirect"));
         return Ok(or_healthy(findings, Finding { evidence: effects::evidence(winner.ingress), ..healthy }));
     }
+
+    // Follow the route to its backend.
     let Some((field, backend)) = origin(winner, &route) else {
         let message = format!("sends {to} to none of its backends; its events have the reason");
         findings.push(Finding::unknown("NoBackend", owner, message));
@@ -100,15 +104,31 @@ pub fn explain(cx: &Context<'_>, ingress: &Ingress, to: &Destination) -> Explain
     };
     findings.extend(backend_problem(cx, &owner, &field, backend));
     let name = backend.service.as_ref().map_or("", |service| service.name.as_str());
-    let published =
-        ingress.status.iter().flat_map(|it| &it.load_balancer).flat_map(|it| it.ingress.iter().flatten());
-    let addresses = Vec::from_iter(published.filter_map(|it| it.ip.as_deref()));
+    let addresses = published_addresses(ingress);
     let service = ObjectId::named::<Service>(&owner.namespace, name);
     findings.extend(overlay_network::to_backend(cx, &owner, &addresses, &service));
+
     let healthy =
         Finding::healthy("Routed", id, format!("sends {to} to service/{name}, which has ready endpoints"));
     findings.extend(effects::notices(winner.ingress, &winner.reading));
     Ok(or_healthy(findings, Finding { evidence: effects::evidence(winner.ingress), ..healthy.field(field) }))
+}
+
+/// Returns what the gateway does with a request.
+fn select(fragments: &[Fragment], to: &Destination) -> Option<Outcome> {
+    let outcome = |to: &Destination| routing::select(fragments.to_vec(), to).map(|it| it.outcome);
+    match outcome(&Destination { scheme: String::new(), ..to.clone() }) {
+        // With TLS passthrough, the backend of the path `/` gets the connection.
+        Some(Outcome::Relayed) => outcome(&Destination::tcp(&to.host, 80)),
+        other => other,
+    }
+}
+
+/// Returns the IP addresses in the status of an Ingress.
+fn published_addresses(ingress: &Ingress) -> Vec<&str> {
+    let load_balancers = ingress.status.iter().flat_map(|status| &status.load_balancer);
+    let entries = load_balancers.flat_map(|load_balancer| load_balancer.ingress.iter().flatten());
+    entries.filter_map(|entry| entry.ip.as_deref()).collect()
 }
 
 /// Translates the Ingresses of a namespace with the objects that the caller may read.
@@ -118,7 +138,8 @@ fn fragments(
     ingresses: &[Arc<Ingress>],
 ) -> Result<Vec<Fragment>, Unreadable> {
     let read = |object: &ObjectRef| {
-        let (namespace, name) = (&*object.key.namespace, &*object.key.name);
+        let namespace = &*object.key.namespace;
+        let name = &*object.key.name;
         if !cx.may(&Permission::new("get", "", &object.resource.plural, namespace), name) {
             None
         } else if object.resource.is::<Secret>() {
@@ -127,12 +148,14 @@ fn fragments(
             cx.get_json(&ObjectId::named::<ConfigMap>(namespace, name)).ok()?
         }
     };
+
     let may_list = cx.may(&Permission::new("list", traefik::GROUP, "middlewares", namespace), "");
     let middlewares =
         if may_list { cx.list::<Middleware>(namespace).unwrap_or_default() } else { Vec::new() };
     // The answer names the permission if it is missing.
     let services = &cx.list::<Service>(namespace).unwrap_or_default();
     let classes = &cx.list::<IngressClass>("")?;
+
     Ok(IngressObjects { ingresses, classes, services, middlewares: &middlewares, read: &read }
         .fragments(cx.now()))
 }
@@ -145,10 +168,12 @@ fn origin<'a>(served: &Served<'a>, route: &Route) -> Option<(String, &'a Ingress
             served.ingress.spec.as_ref()?.default_backend.as_ref()?,
         ));
     };
+
     let mut all = paths(served.ingress);
     all.retain(|path| path.host == route.hostnames.first().map_or("", String::as_str));
     let uses_regex = matches!(condition.path, PathMatch::RegexPrefix(_));
     let translated = |path: &Path<'_>| path_match_in(path.spec, &served.reading, served.dialect, uses_regex);
+
     // The path of cert-manager's solver is exact, whatever its type is.
     let exact =
         || all.iter().find(|path| PathMatch::Exact(path_text(path.spec).to_owned()) == condition.path);
@@ -176,9 +201,11 @@ fn tls_problems(cx: &Context<'_>, id: &ObjectId, served: &[Served<'_>], host: &s
             names => names.iter().any(|name| ingress_host_covers(name, host)),
         })
     };
+
     let is_passthrough = served
         .iter()
         .any(|each| each.reading.settings.backend.is_passthrough && each.ingress.name() == id.name);
+
     match served.iter().find(has_entry) {
         _ if is_passthrough => Vec::new(),
         Some(each) => certificate_problems(cx, each.ingress, Some(host)),
@@ -199,9 +226,11 @@ fn tls_problems(cx: &Context<'_>, id: &ObjectId, served: &[Served<'_>], host: &s
 }
 
 fn no_rule(ingress: &Ingress, host: &str, request: &str) -> Finding {
-    let (id, all) = (ObjectId::of(ingress), paths(ingress));
+    let id = ObjectId::of(ingress);
+    let all = paths(ingress);
     let of_host: Vec<&Path<'_>> =
         all.iter().filter(|path| path.host.is_empty() || ingress_host_covers(path.host, host)).collect();
+
     if of_host.is_empty() {
         let mut hosts: Vec<&str> = all.iter().map(|path| path.host).collect();
         hosts.dedup();
@@ -214,6 +243,7 @@ fn no_rule(ingress: &Ingress, host: &str, request: &str) -> Finding {
         );
         return finding;
     }
+
     let would_match = |path: &&&Path<'_>| {
         path.spec.path_type == "Exact" && PathMatch::Prefix(path_text(path.spec).to_owned()).matches(request)
     };
@@ -225,6 +255,7 @@ fn no_rule(ingress: &Ingress, host: &str, request: &str) -> Finding {
             .write(Write::set(id.clone(), field.as_str(), "Prefix"));
         return Finding::broken("ExactPath", id, message).field(field).fix(fix);
     }
+
     let listed: Vec<String> =
         of_host.iter().map(|path| format!("{} ({})", path_text(path.spec), path.spec.path_type)).collect();
     Finding::broken(
