@@ -112,9 +112,12 @@ impl StoreThread {
         loop {
             let first = self.wait(waiting, &mut timer).await;
             let mut batch = self.drain_requests(first, waiting);
-            let (now, began) = (now_ms(), Instant::now());
+            let now = now_ms();
+            let began = Instant::now();
             let rekey = std::mem::take(&mut batch.rekey);
-            let mut done = self.begin_batch(batch, now).map(|()| true);
+
+            // Alternate between executing outputs and syncing, until nothing is left to sync.
+            let mut progress = self.begin_batch(batch, now).map(|()| true);
             loop {
                 // Also deliver the outputs of a replica that has failed: they are valid.
                 let outputs = self.replica.take_outputs();
@@ -123,13 +126,17 @@ impl StoreThread {
                     // same time.
                     yield_now().await;
                 }
-                if !done? {
+                let may_have_more = progress?;
+                if !may_have_more {
                     break;
                 }
-                done = self.replica.sync(now);
+                progress = self.replica.sync(now);
             }
+
             self.finish_batch(began.elapsed(), rekey, now)?;
             self.jobs.retain(|job| !job.is_finished());
+
+            // When closing, wait for the leadership transfer, but not beyond the deadline.
             if let Some(closing) = self.closing.take_if(|closing| Instant::now() >= closing.deadline) {
                 return Ok(closing.done);
             }
@@ -163,6 +170,7 @@ impl StoreThread {
         if !is_slow && rekey.is_empty() {
             return Ok(());
         }
+
         if is_slow {
             self.replica.handle(RaftEvent::SlowDisk, now)?;
         }
@@ -171,6 +179,7 @@ impl StoreThread {
             // An error means that the caller has stopped waiting.
             let _ = reply.send(());
         }
+
         let outputs = self.replica.take_outputs();
         self.run_outputs(outputs, now);
         Ok(())
@@ -197,6 +206,8 @@ impl StoreThread {
             }
             return Some(request);
         }
+
+        // Sleep until a request arrives, a tick is due, or values are to be packed.
         loop {
             let until_packing = self.pack_at.map(|at| at.saturating_duration_since(Instant::now()));
             let Some(left) = self.time_until_tick().into_iter().chain(until_packing).min() else {
@@ -219,6 +230,7 @@ impl StoreThread {
         if self.pack_at.is_some_and(|at| Instant::now() < at) {
             return;
         }
+
         let pause = self.replica.pack_values();
         if pause.is_some() {
             self.shared_state.replace_with_packed(self.replica.snapshot());
@@ -245,9 +257,11 @@ impl StoreThread {
         if let Some(request) = first {
             self.add_request(request, &mut batch);
         }
+
         if waited || self.is_due() {
             batch.events.push(RaftEvent::Tick);
         }
+
         while batch.bytes < BATCH_BYTES && batch.txns.len() < BATCH_COUNT && batch.closing.is_empty() {
             let Ok(request) = waiting.try_recv() else { break };
             self.add_request(request, &mut batch);
@@ -265,6 +279,7 @@ impl StoreThread {
     fn add_request(&mut self, request: StoreRequest, batch: &mut RequestBatch) {
         let request_id = self.next_request_id;
         self.next_request_id += 1;
+
         match request {
             // The store is closing: reject new requests.
             StoreRequest::Commit { reply, .. } if self.closing.is_some() => {
@@ -298,7 +313,7 @@ impl StoreThread {
                 drop(reply.send(self.replica.receiver(version)))
             }
             StoreRequest::Rekey { key, reply } => batch.rekey.push((key, reply)),
-            StoreRequest::KeyIds { reply } => drop(reply.send(key_ids(&**self.replica.disk()))),
+            StoreRequest::KeyIds { reply } => drop(reply.send(key_ids(self.replica.disk().as_ref()))),
             StoreRequest::RaftEvent(event) => batch.events.push(event),
             StoreRequest::Close { done } => batch.closing.push(done),
         }
@@ -342,6 +357,7 @@ impl StoreThread {
                 }
             }
         }
+
         self.completions.deliver();
         self.publish_membership();
         self.shared_state.set_up_to_date(self.replica.node().is_up_to_date());
@@ -362,7 +378,9 @@ impl StoreThread {
     /// Publishes the leader and the members, if they have changed.
     fn publish_membership(&mut self) {
         let node = self.replica.node();
-        let (leader, term, leader_transfers) = (node.leader(), node.term(), node.leader_transfers());
+        let leader = node.leader();
+        let term = node.term();
+        let leader_transfers = node.leader_transfers();
         let members = node.state().members();
         let status = LeaderStatus {
             member: self.member,
@@ -373,6 +391,7 @@ impl StoreThread {
         };
         self.leadership.send_if_modified(|current| std::mem::replace(current, status) != status);
         self.cluster_log.update(status, members, &node.conf_state().learners);
+
         if **self.members.load() != *members {
             self.members.store(Arc::new(members.clone()));
             self.addresses.set_from_log(members);
@@ -393,13 +412,11 @@ impl StoreThread {
 
     fn reject(&mut self, request_id: u64, error: RequestError) {
         self.answer_read(request_id, Err(ReadError::Unconfirmed));
-        self.reply(
-            request_id,
-            Err(match error {
-                RequestError::NotLeader { leader } => CommitError::NotLeader { leader },
-                RequestError::Unknown => CommitError::Unknown,
-            }),
-        );
+        let error = match error {
+            RequestError::NotLeader { leader } => CommitError::NotLeader { leader },
+            RequestError::Unknown => CommitError::Unknown,
+        };
+        self.reply(request_id, Err(error));
     }
 
     fn reply(&mut self, request_id: u64, result: Result<TxnOutcome, CommitError>) {
@@ -420,6 +437,7 @@ impl StoreThread {
             // A job that panicked leaves at most a partial file, which the next start deletes.
             let _ = job.join();
         }
+
         while let Ok(request) = waiting.try_recv() {
             match request {
                 StoreRequest::Commit { reply, .. } => drop(reply.send(Err(CommitError::Closed))),

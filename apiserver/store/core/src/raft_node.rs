@@ -125,16 +125,21 @@ impl RaftNode {
         let log_bytes = entries.iter().map(|entry| entry.data.len() as u64).sum();
         let last_unpublished_index =
             replay::last_unpublished_index(&entries, hard_state.commit, settings.replay_event_bytes);
-        let (applied, conf_state) = (checkpoint.applied, checkpoint.conf_state.clone());
+
+        let applied = checkpoint.applied;
+        let conf_state = checkpoint.conf_state.clone();
         let storage = EntryCache::new(applied, hard_state, conf_state, entries);
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         let raft = RawNode::new(&config(&settings, applied.index), storage, &logger)?;
         let state = checkpoint.into_state();
+
+        // The incarnation must exceed those of all earlier processes of this member.
         let mut rng = ChaCha20Rng::seed_from_u64(seed);
         let min = start_time
             .saturating_mul(INCARNATIONS_PER_START_TIME)
             .max(state.next_incarnation(settings.member));
         let incarnation = new_incarnation(min, &mut rng);
+
         let mut node = Self {
             raft,
             state,
@@ -167,10 +172,12 @@ impl RaftNode {
             removed_at_tick: None,
             halted: false,
         };
+
         if node.state.members().was_removed(settings.member) {
             node.fail(REMOVED_MESSAGE.into());
             return Ok(node);
         }
+
         node.randomize_election();
         // Apply committed entries first: they may remove the other members, and only then can this member elect
         // itself.
@@ -228,6 +235,7 @@ impl RaftNode {
         if self.halted {
             return self.actions.pop_front();
         }
+
         self.advance();
         if self.actions.is_empty() {
             // Handle follow-up work immediately, too.
@@ -244,6 +252,7 @@ impl RaftNode {
             self.propose_waiting();
             self.maybe_notify_commit();
         }
+
         self.process_ready();
         self.propose_waiting();
         self.send_read_index();
@@ -346,7 +355,8 @@ impl RaftNode {
             MessageType::MsgSnapshot => return,
             MessageType::MsgHeartbeat if message.commit > self.raft.raft.raft_log.last_index() => {
                 if message.term >= self.term() {
-                    let (last, commit) = (self.raft.raft.raft_log.last_index(), message.commit);
+                    let last = self.raft.raft.raft_log.last_index();
+                    let commit = message.commit;
                     self.fail(format!(
                         "this member lost acknowledged log entries: the log ends at {last}, but {commit} is \
                          committed. Remove it from the cluster, rename its data directory, which may have local volumes, and join again"
@@ -356,8 +366,10 @@ impl RaftNode {
             }
             _ => {}
         }
+
         self.on_transferee_vote(&message);
-        let (from, responds) = (message.from, message.get_msg_type() == MessageType::MsgAppendResponse);
+        let from = message.from;
+        let responds = message.get_msg_type() == MessageType::MsgAppendResponse;
         let Some(message) =
             self.add_forwarded(message).and_then(|message| self.answer_two_member_quorum(message))
         else {
@@ -367,6 +379,7 @@ impl RaftNode {
             self.flush_before_resend();
         }
         self.record_read_index_response(&message);
+
         // Raft returns an error for messages that it ignores.
         drop(self.raft.step(message));
         if responds && let Some(progress) = self.raft.raft.mut_prs().get_mut(from) {
@@ -400,6 +413,7 @@ impl RaftNode {
         self.flush_before_resend();
         self.raft.report_unreachable(member);
         self.leader_state.learner_checks.remove(&member);
+
         if self.leader() == Some(member) && !self.is_leader() {
             let min = self.settings.election_ticks;
             self.raft.raft.election_elapsed = self.raft.raft.election_elapsed.max(min);
@@ -447,6 +461,7 @@ impl RaftNode {
         if self.halted || is_empty || self.checkpoint.running || !(due || self.checkpoint.wanted) {
             return;
         }
+
         self.checkpoint = CheckpointSchedule {
             running: true,
             wanted: false,

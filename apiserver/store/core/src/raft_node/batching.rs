@@ -63,6 +63,7 @@ impl RaftNode {
         if !self.may_propose() {
             return;
         }
+
         while self.leader().is_some()
             && let Some((sequence, data)) = self.proposals.next_proposal(self.tick)
         {
@@ -91,6 +92,7 @@ impl RaftNode {
             self.batcher.push([entry]);
             return true;
         }
+
         let mut message = Message { from: self.settings.member, ..Message::default() };
         message.set_msg_type(MessageType::MsgPropose);
         message.set_entries(vec![entry].into());
@@ -102,6 +104,7 @@ impl RaftNode {
         if !self.is_leader() || !proposes_only_commands(&message) {
             return Some(message);
         }
+
         self.batcher.push(message.take_entries());
         self.batcher.notify_now = true;
         None
@@ -112,6 +115,7 @@ impl RaftNode {
         let raft = &self.raft.raft;
         let committed = raft.raft_log.committed;
         while self.batcher.rounds.pop_front_if(|last| *last <= committed).is_some() {}
+
         // Raft rejects proposals during a leadership transfer.
         !self.is_leader()
             || (self.batcher.rounds.len() < self.settings.max_inflight_appends
@@ -123,10 +127,12 @@ impl RaftNode {
         if self.batcher.waiting.is_empty() || !self.is_leader() {
             return;
         }
+
         let mut message = Message { from: self.settings.member, ..Message::default() };
         message.set_msg_type(MessageType::MsgPropose);
         message.set_entries(std::mem::take(&mut self.batcher.waiting).into());
         self.batcher.bytes = 0;
+
         // Fails only if this member was removed. Then another member becomes leader.
         if self.raft.step(message).is_ok() {
             let last = self.raft.raft.raft_log.last_index();
@@ -134,6 +140,7 @@ impl RaftNode {
             if std::mem::take(&mut self.batcher.notify_now) {
                 self.batcher.urgent_index = last;
             }
+
             let gap_ms = self.now_ms - self.batcher.proposed_at_ms;
             self.batcher.is_busy = (0..=self.settings.commit_notify_delay_ms).contains(&gap_ms);
             self.batcher.proposed_at_ms = self.now_ms;
@@ -143,6 +150,7 @@ impl RaftNode {
     /// Sends the commit index to followers. Under load this waits a few milliseconds for the next append, which
     /// carries the index anyway, unless a client waits for it.
     pub(super) fn maybe_notify_commit(&mut self) {
+        // Find the lowest commit index that a replicating follower was sent.
         let raft = &self.raft.raft;
         let committed = raft.raft_log.committed;
         let sent_commits = &self.leader_state.sent_commits;
@@ -155,9 +163,10 @@ impl RaftNode {
             self.batcher.commit_notify_at_ms = None;
             return;
         };
+
         let is_urgent = self.batcher.urgent_index > min_sent;
-        let latest =
-            self.now_ms + if self.batcher.is_busy { self.settings.commit_notify_delay_ms } else { 0 };
+        let delay_ms = if self.batcher.is_busy { self.settings.commit_notify_delay_ms } else { 0 };
+        let latest = self.now_ms + delay_ms;
         // If the clock was set back, do not wait longer.
         let at = latest.min(*self.batcher.commit_notify_at_ms.get_or_insert(latest));
         if is_urgent || self.now_ms >= at {

@@ -79,6 +79,7 @@ impl ConfChangeQueue {
             let result = Err(ConfChangeError::TimedOut);
             actions.push_back(RaftAction::ConfChangeDone { request_id: pending.request_id, result });
         }
+
         for pending in &mut self.queue {
             pending.proposed.take_if(|at| tick >= *at + RETRY_TICKS);
         }
@@ -158,6 +159,7 @@ impl RaftNode {
             (None, _) => Err(ConfChangeError::NoSuchMember),
             (Some(_), _) => Ok(id),
         };
+
         match pending.change {
             ConfChangeRequest::Add(_) => match pending.id {
                 Some(id) if pending.added => ConfChangeStep::Done(Ok(id)),
@@ -193,9 +195,10 @@ impl RaftNode {
 
     /// Returns the voter that becomes leader instead of `id`.
     fn transferee_for(&self, id: u64) -> Option<u64> {
-        match self.is_leader() {
-            true => self.transferee_candidate(),
-            false => self.conf_state().voters.iter().copied().find(|voter| *voter != id),
+        if self.is_leader() {
+            self.transferee_candidate()
+        } else {
+            self.conf_state().voters.iter().copied().find(|voter| *voter != id)
         }
     }
 
@@ -211,11 +214,14 @@ impl RaftNode {
     pub(super) fn apply_change(&mut self, entry: &Entry) -> Result<(), ApplyError> {
         let mut change = ConfChange::default();
         change.merge_from_bytes(&entry.data)?;
-        let context = match change.context.is_empty() {
-            true => ConfChangeContext::default(),
-            false => ConfChangeContext::decode(&change.context)?,
+        let context = if change.context.is_empty() {
+            ConfChangeContext::default()
+        } else {
+            ConfChangeContext::decode(&change.context)?
         };
-        let (id, kind) = (change.node_id, change.get_change_type());
+
+        let id = change.node_id;
+        let kind = change.get_change_type();
         let is_valid = self.is_valid_change(kind, id, &context.member);
         if is_valid {
             let conf_state = self.raft.apply_conf_change(&change)?;
@@ -226,6 +232,7 @@ impl RaftNode {
                 ConfChangeType::RemoveNode => self.state.members.remove(id),
             }
         }
+
         if context.proposer == (self.settings.member, self.incarnation) {
             self.conf_changes.applied(context.number, id, is_valid);
         }

@@ -98,21 +98,25 @@ impl RaftNode {
     fn maybe_promote_learners(&mut self) {
         let learners = self.conf_state().learners.clone();
         self.leader_state.learner_checks.retain(|learner, _| learners.contains(learner));
+
+        // A learner has caught up if it now has what was committed at its previous check.
         let raft = &self.raft.raft;
         let committed = raft.raft_log.committed;
         let mut ready = None;
         for learner in learners {
             let Some(progress) = raft.prs().get(learner) else { continue };
             let check = self.leader_state.learner_checks.entry(learner).or_insert((committed, self.tick));
+            let (checked_commit, checked_at) = *check;
             // An unreachable learner must not become a voter: the quorum would grow without it.
-            if self.tick < check.1 + PROMOTION_CHECK_TICKS || !progress.recent_active {
+            if self.tick < checked_at + PROMOTION_CHECK_TICKS || !progress.recent_active {
                 continue;
             }
-            if progress.matched >= check.0 {
+            if progress.matched >= checked_commit {
                 ready = Some(learner);
             }
             *check = (committed, self.tick);
         }
+
         if let Some(learner) = ready {
             self.propose_change(ConfChangeType::AddNode, learner, &ConfChangeContext::default());
         }
@@ -123,6 +127,7 @@ impl RaftNode {
         if !self.is_leader() || self.is_only_member() {
             return;
         }
+
         let is_repeated = self.overload.slow_at.is_some_and(|at| self.tick <= at + SLOW_DISK_WINDOW_TICKS);
         self.overload.slow_at = Some(self.tick);
         if is_repeated {
@@ -134,7 +139,8 @@ impl RaftNode {
     /// the leader transfers leadership only if the other active voters form a majority without it. Otherwise it stays
     /// leader: reads keep working, and writes resume as soon as space is free.
     pub(super) fn on_disk_full(&mut self) {
-        let (prs, voters) = (self.raft.raft.prs(), &self.conf_state().voters);
+        let prs = self.raft.raft.prs();
+        let voters = &self.conf_state().voters;
         let others = voters.iter().filter(|voter| **voter != self.settings.member);
         let active = others.filter(|voter| prs.get(**voter).is_some_and(|progress| progress.recent_active));
         if active.count() > voters.len() / 2 {
@@ -147,6 +153,7 @@ impl RaftNode {
         if !self.is_leader() || self.is_only_member() {
             return;
         }
+
         let is_too_early =
             self.overload.transferred_at.is_some_and(|at| self.tick < at + MIN_TRANSFER_INTERVAL_TICKS);
         let raft = &self.raft.raft;
@@ -155,6 +162,7 @@ impl RaftNode {
             progress
                 .is_some_and(|progress| progress.recent_active && progress.matched >= raft.raft_log.committed)
         };
+
         if !is_too_early && let Some(transferee) = self.transferee_candidate().filter(is_up_to_date) {
             self.overload.slow_at = None;
             self.overload.transferred_at = Some(self.tick);
@@ -180,8 +188,8 @@ impl RaftNode {
         let Some((transferee, term)) = self.overload.transferee_vote else { return };
         if self.term() > term || (self.term() == term && self.leader().is_some()) {
             self.overload.transferee_vote = None;
-            self.overload.leader_transfers +=
-                u64::from((self.leader(), self.term()) == (Some(transferee), term));
+            let is_elected = self.leader() == Some(transferee) && self.term() == term;
+            self.overload.leader_transfers += u64::from(is_elected);
         }
     }
 
@@ -192,6 +200,7 @@ impl RaftNode {
         let is_idle = revision.abs_diff(checked_revision) < IDLE_REVISIONS;
         let interval =
             if is_idle { self.settings.idle_hash_check_ticks } else { self.settings.hash_check_ticks };
+
         if self.tick >= at + interval && revision != checked_revision {
             self.leader_state.last_hash_check = Some((self.tick, revision));
             self.propose_once(vec![RaftRequest::ComputeHash]);
@@ -207,6 +216,7 @@ impl RaftNode {
         if is_pending || self.leader().is_none() || known.is_none_or(|known| known == member_info) {
             return;
         }
+
         self.leader_state.published_at = Some(self.tick);
         self.propose_once(vec![RaftRequest::SetMemberInfo(member_info.clone())]);
     }
@@ -215,18 +225,18 @@ impl RaftNode {
     /// `snapshot_log_bytes` for members that are receiving a snapshot.
     pub(super) fn trim(&mut self, last: u64) {
         let keep = if self.is_only_member() { 0 } else { self.settings.catch_up_bytes };
-        let (prs, log, tick) = (self.raft.raft.prs(), self.raft.store(), self.tick);
+
+        // Forget the snapshot transfers that no longer need the log. The others limit how much is dropped.
+        let prs = self.raft.raft.prs();
+        let log = self.raft.store();
+        let tick = self.tick;
         let is_near = |index| log.bytes_after(index) <= keep / 2;
         self.leader_state.transfers.retain(|member, transfer| {
             prs.get(*member).is_some_and(|progress| transfer.needs_log(progress.matched, tick, is_near))
         });
-        let floor = self
-            .leader_state
-            .transfers
-            .values()
-            .map(|transfer| transfer.needs_after)
-            .min()
-            .unwrap_or(u64::MAX);
+        let needed_after = self.leader_state.transfers.values().map(|transfer| transfer.needs_after);
+        let floor = needed_after.min().unwrap_or(u64::MAX);
+
         let snapshot_keep = self.settings.snapshot_log_bytes;
         let log = self.raft.mut_store();
         log.trim(last.min(floor), keep);

@@ -67,12 +67,14 @@ impl RaftNode {
         {
             return messages;
         }
+
         let DeferredAppends { held, flush_at_ms, preferred } = &mut self.leader_state.deferred;
         for message in
             messages.extract_if(.., |message| may_wait(message) && !preferred.contains(&message.to))
         {
             merge_or_push(held, message);
         }
+
         if !held.is_empty() {
             flush_at_ms.get_or_insert(self.now_ms + self.settings.commit_notify_delay_ms);
         }
@@ -84,6 +86,7 @@ impl RaftNode {
         if messages.is_empty() {
             return;
         }
+
         let has_receiver = |held: &mut Message| messages.iter().any(|message| message.to == held.to);
         let mut all: Vec<_> = self.leader_state.deferred.held.extract_if(.., has_receiver).collect();
         all.extend(messages);
@@ -92,7 +95,8 @@ impl RaftNode {
 
     /// Sends the deferred messages when their delay has ended.
     pub(super) fn flush_deferred(&mut self) {
-        let (now_ms, longest) = (self.now_ms, self.settings.commit_notify_delay_ms);
+        let now_ms = self.now_ms;
+        let longest = self.settings.commit_notify_delay_ms;
         // If the clock was set back, do not wait longer.
         let is_due = |until: &mut i64| *until <= now_ms || *until > now_ms + longest;
         if self.leader_state.deferred.flush_at_ms.take_if(is_due).is_some()
@@ -110,6 +114,7 @@ impl RaftNode {
         let needed = members.voters.len() / 2;
         let has_simple_quorum =
             members.voters_outgoing.is_empty() && members.voters.contains(&self.settings.member);
+
         let mut candidates: Vec<(u64, u64)> = Vec::new();
         for (id, progress) in self.raft.raft.prs().iter() {
             let is_replicating = progress.state == ProgressState::Replicate && progress.recent_active;
@@ -117,9 +122,11 @@ impl RaftNode {
                 candidates.push((*id, progress.matched));
             }
         }
+
         let preferred = &self.leader_state.deferred.preferred;
         candidates.sort_unstable_by_key(|(id, matched)| (Reverse(*matched), !preferred.contains(id), *id));
         candidates.truncate(needed);
+
         let is_quorum = has_simple_quorum && candidates.len() == needed;
         self.leader_state.deferred.preferred = candidates.into_iter().map(|(id, _)| id).collect();
         is_quorum

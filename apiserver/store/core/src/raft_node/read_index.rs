@@ -151,6 +151,7 @@ impl RaftNode {
         if !self.read_queue.needs_request() {
             return;
         }
+
         let can_request = match self.leader() {
             // Raft ignores read requests of a leader that has not committed an entry in its term.
             Some(_) => !self.is_leader() || self.raft.raft.commit_to_current_term(),
@@ -159,13 +160,17 @@ impl RaftNode {
         if !can_request {
             return;
         }
-        let (incarnation, member, term) = (self.incarnation, self.settings.member, self.term());
+
+        let incarnation = self.incarnation;
+        let member = self.settings.member;
+        let term = self.term();
         let context = self.read_queue.start_request(self.tick, |number| ReadIndexContext {
             number,
             incarnation,
             member,
             term,
         });
+
         let other_messages = self.raft.raft.msgs.len();
         self.raft.read_index(context.encode());
         if self.is_leader() {
@@ -182,6 +187,7 @@ impl RaftNode {
         let preferred =
             self.read_queue.recent_responders.iter().copied().filter(|member| voters.contains(member));
         let quorum: Vec<u64> = preferred.take(needed).collect();
+
         if quorum.len() == needed && self.conf_state().voters_outgoing.is_empty() {
             let mut index = 0;
             self.raft.raft.msgs.retain(|message| {
@@ -208,15 +214,18 @@ impl RaftNode {
         if !is_read_index || !self.is_leader() || !self.raft.raft.commit_to_current_term() {
             return Some(message);
         }
+
         let context = message.entries.first().map(|entry| entry.data.clone()).unwrap_or_default();
         let is_current =
             |request: ReadIndexContext| request.term == self.term() && request.member == message.from;
         if !ReadIndexContext::decode(&context).is_some_and(is_current) || !self.is_quorum_with(message.from) {
             return Some(message);
         }
+
         let mut response = Message { to: message.from, entries: message.entries, ..Message::default() };
         response.set_msg_type(MessageType::MsgReadIndexResp);
-        (response.from, response.term) = (self.settings.member, self.term());
+        response.from = self.settings.member;
+        response.term = self.term();
         response.index = self.raft.raft.raft_log.committed;
         self.send_with_deferred(vec![response]);
         None
