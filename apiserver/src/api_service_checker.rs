@@ -46,10 +46,14 @@ pub(crate) async fn run(state: Arc<ServerState>) {
             () = state.stop.cancelled() => return,
             () = tokio::time::sleep(POLL_INTERVAL) => {}
         }
+
+        // Dropping a task aborts it: a server that is not the leader keeps none.
         let mut previous = std::mem::take(&mut tasks);
         if !state.store.leadership().borrow().leads() {
             continue;
         }
+
+        // Keep the task of each API whose check has not changed.
         for api in state.derived.load().aggregated().all() {
             let check =
                 Check { api: api.clone(), route: availability::route(&state.store.snapshot(), &api.service) };
@@ -59,6 +63,7 @@ pub(crate) async fn run(state: Arc<ServerState>) {
             };
             tasks.insert(api.name.clone(), (check, task));
         }
+
         if let Err(error) =
             commit_until_done(&state, |snapshot, now, _| availability::cleanup_txns(snapshot, now)).await
         {
@@ -80,18 +85,16 @@ impl Check {
             if let Err(error) = &recorded {
                 tracing::debug!(%error, name = self.api.name, "cannot update the APIService, will retry");
             }
-            tokio::time::sleep(if result.is_ok() && recorded.is_ok() {
-                CHECK_INTERVAL
-            } else {
-                RETRY_INTERVAL
-            })
-            .await;
+
+            let is_done = result.is_ok() && recorded.is_ok();
+            tokio::time::sleep(if is_done { CHECK_INTERVAL } else { RETRY_INTERVAL }).await;
         }
     }
 
     async fn discover(&self, state: &ServerState) -> Result<DiscoveredApi, Unavailable> {
         let route = self.route.clone()?;
         let url = self.api.service.url(&format!("/{}", self.api.path()));
+
         let mut attempts = 1;
         let resources = loop {
             match self.get(state, &route, &url).await {
@@ -100,8 +103,10 @@ impl Check {
                 Err(error) => return Err(Unavailable::failed_discovery(&url, &error.to_string())),
             }
         };
+
         // OpenAPI is optional.
         let openapi = self.get(state, &route, &self.api.service.url("/openapi/v3")).await.unwrap_or_default();
+
         let api = self.api.clone();
         let converted = state.workers.run(None, move || DiscoveredApi::new(&api, &resources, &openapi)).await;
         converted.map_err(|error| Unavailable::failed_discovery(&url, &error.to_string()))
@@ -111,6 +116,7 @@ impl Check {
         let headers = availability::check_headers();
         let request =
             ForwardedRequest { api: self.api.clone(), route: route.clone(), url: url.to_owned(), headers };
+
         let exchange = async {
             let response = state
                 .aggregator
@@ -118,11 +124,9 @@ impl Check {
                 .await?;
             let status = response.status();
             let body = Limited::new(response.into_body(), MAX_DOCUMENT_BYTES).collect().await?;
-            match status.is_success() {
-                true => Ok(body.to_bytes()),
-                false => Err(format!("bad status {status}").into()),
-            }
+            if status.is_success() { Ok(body.to_bytes()) } else { Err(format!("bad status {status}").into()) }
         };
+
         tokio::time::timeout(REQUEST_TIMEOUT, exchange).await?
     }
 }

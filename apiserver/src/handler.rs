@@ -93,6 +93,7 @@ impl ServerState {
         // The query is left out, because it can contain the arguments of a command.
         let span = tracing::error_span!("request", method = %request.method(), path = %request.uri().path());
         let mut response = self.serve_request(request, peer, &mut audited).instrument(span).await;
+
         if let Some(audited) = &audited {
             Box::pin(self.audit_response(audited, &mut response)).await;
         }
@@ -113,6 +114,8 @@ impl ServerState {
         let start = Instant::now();
         let (mut parts, body) = request.into_parts();
         let path = parts.uri.path();
+
+        // Health checks are answered while the server starts, and without authentication.
         if health::is_health(path) {
             return Box::pin(self.health(path, parts.uri.query().unwrap_or_default())).await;
         }
@@ -123,6 +126,8 @@ impl ServerState {
             let body = ServerBody::stream(body.map_err(Into::into));
             return Box::pin(self.serve_distribution(parts, body, peer, audited)).await;
         }
+
+        // Find out who the caller is, and what the request is for.
         let has_certificate = !matches!(peer, ConnectionIdentity::Unknown(_));
         if let Err(error) = authn::websocket::prepare(&mut parts.headers, has_certificate) {
             return error.into_http();
@@ -135,6 +140,8 @@ impl ServerState {
             Ok(info) => info,
             Err(error) => return error.into_http(),
         };
+
+        // Apply the limits on concurrent requests.
         let flows = self.derived.load().flow_control().clone();
         let class = flows.classify(&caller.user, &info);
         // Watches are exempt: they have their own timeout.
@@ -173,11 +180,9 @@ impl ServerState {
                 self.execute(&mut request, parts, ServerBody::empty(), &caller).await
             })
             .await;
-            result.unwrap_or_else(|_| {
-                let message = "Timeout: request did not complete within the allotted timeout";
-                CoreResponse::failure(StatusCode::GATEWAY_TIMEOUT, "Timeout", message).into_http()
-            })
+            result.unwrap_or_else(|_| timed_out().into_http())
         };
+
         if response.status() == StatusCode::FORBIDDEN {
             explanations::record_denial(self, &caller.user, &request);
         }
@@ -206,6 +211,7 @@ impl ServerState {
             let audit = Box::pin(audit::begin(log, parts, caller.map(|caller| &*caller.user))).await;
             *audited = audit.map(|audit| (audit, caller.and_then(|caller| caller.limit.user_key())));
         }
+
         let audit = audited.as_ref().map(|(audit, _)| audit.clone());
         self.impersonate(&parts.headers, AuthenticatedUser { audit, ..caller? })
     }
@@ -220,6 +226,7 @@ impl ServerState {
         if let ConnectionIdentity::OutOfDateNode(caller, unauthenticated) = peer {
             self.check_out_of_date_node(parts, caller, unauthenticated)?;
         }
+
         let result = match self.authenticate(parts, peer) {
             Err(AuthFailure::RetryAfterKeyRefresh) => {
                 // Fetch the issuer's latest keys before rejecting the token.
@@ -235,6 +242,7 @@ impl ServerState {
             }
             result => result,
         };
+
         result.map_err(|_| Status::unauthorized().into())
     }
 
@@ -248,11 +256,13 @@ impl ServerState {
         let (Some(node), Some(certificate)) = (caller.user.node(), &caller.node_certificate) else {
             return Err(Status::unauthorized().into());
         };
+
         let now = Timestamp::now();
         let access = node_keys::access(&self.store.snapshot(), &caller.user, certificate, now);
         if access != NodeAccess::Denied {
             unauthenticated.mark_authenticated();
         }
+
         match (access, parts.uri.path()) {
             (NodeAccess::Full, _) => Ok(()),
             (NodeAccess::Renewal, admin_handlers::CERTIFICATE) | (_, admin_handlers::CA)
@@ -277,6 +287,7 @@ impl ServerState {
             }
             ConnectionIdentity::Unknown(unauthenticated) => unauthenticated,
         };
+
         if !parts.headers.contains_key(header::AUTHORIZATION) {
             // Health checks were handled before.
             return match parts.uri.path().trim_end_matches('/') {
@@ -284,6 +295,8 @@ impl ServerState {
                 _ => Err(AuthFailure::Final),
             };
         }
+
+        // Try the OIDC issuer first, then the tokens of the cluster.
         let token = bearer_token(&parts.headers).ok_or(AuthFailure::Final)?;
         match self.oidc.authenticate(token, Timestamp::now()) {
             Some(Ok(user)) => {
@@ -296,6 +309,7 @@ impl ServerState {
             }
             None => {}
         }
+
         match authn::authenticate(&self.store.snapshot(), &self.config.load(), token, Timestamp::now()) {
             Ok(user) => {
                 unauthenticated.mark_authenticated();
@@ -324,10 +338,13 @@ impl ServerState {
         if !impersonation::is_requested(headers) {
             return Ok(caller);
         }
+
         let snapshot = self.store.snapshot();
-        let (derived, config) = (self.derived.load(), self.config.load());
+        let derived = self.derived.load();
+        let config = self.config.load();
         let cluster = ClusterState { snapshot: &snapshot, derived: &derived, config: &config };
         let user = impersonation::impersonated_user(&cluster, &caller.user, headers)?;
+
         if let Some(audit) = &caller.audit {
             audit.event().set_impersonated_user(&user);
         }
@@ -358,7 +375,8 @@ impl ServerState {
         let is_heartbeat_path = heartbeats::is_heartbeat_path(&info.path);
         let allowed = {
             let snapshot = self.store.snapshot();
-            let (derived, config) = (self.derived.load(), self.config.load());
+            let derived = self.derived.load();
+            let config = self.config.load();
             let cluster = ClusterState { snapshot: &snapshot, derived: &derived, config: &config };
             let audit = caller.audit_annotations();
             let verb = info.method_verb();
@@ -372,28 +390,36 @@ impl ServerState {
         if let Err(error) = allowed {
             return error.into_http();
         }
+
         if is_heartbeat_path {
             return self.heartbeats.respond(info).into_http();
         }
+
         if info.path == "/metrics" {
             let raft = *self.store.leadership().borrow();
             let levels = self.flow_control.metrics(self.derived.load().flow_control());
             let text = CoreResponse::text(StatusCode::OK, crate::metrics::text(raft) + &levels);
             return CoreResponse { content_type: metrics::CONTENT_TYPE, ..text }.into_http();
         }
+
         if info.path == health::METRICS_PATH {
             let text = CoreResponse::text(StatusCode::OK, health::metrics_text(self.check_health().await));
             return CoreResponse { content_type: metrics::CONTENT_TYPE, ..text }.into_http();
         }
+
         if admin_handlers::is_admin_path(&info.path) {
             return self.handle_admin(request, caller).await;
         }
-        let (state, path) = (self.clone(), info.path.clone());
+
+        // What remains is OpenAPI, whose documents are expensive to render.
+        let state = self.clone();
+        let path = info.path.clone();
         let headers = std::mem::take(&mut request.headers);
         let crds = self.derived.load().crds().clone();
         let aggregated = discovered::openapi_documents(&self.store.snapshot(), &self.derived.load());
         let respond =
             move || state.openapi.respond(&state.config.load(), &crds, &aggregated, &path, &headers);
+
         let Some(permit) = caller.limit.acquire_expensive().await else {
             return self.too_many_requests().into_http();
         };
@@ -401,6 +427,11 @@ impl ServerState {
         let response = response.unwrap_or_else(|error| *errors::internal(&error.to_string())).into_http();
         response.map(|body| body.with_expensive_permit(Some(Arc::new(permit))))
     }
+}
+
+fn timed_out() -> CoreResponse {
+    let message = "Timeout: request did not complete within the allotted timeout";
+    CoreResponse::failure(StatusCode::GATEWAY_TIMEOUT, "Timeout", message)
 }
 
 /// Returns the response for a body that cannot be read. `limit` is its maximum size.

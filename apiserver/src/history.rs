@@ -46,8 +46,11 @@ impl Histories {
     pub(crate) async fn respond(&self, tunnels: &TunnelRegistry, plan: HistoryPlan) -> Response {
         // The semaphore is never closed.
         let _permit = self.queries.acquire().await;
-        let (query, deadline) = (&plan.query, tokio::time::Instant::now() + QUERY_TIMEOUT);
-        let (mut totals, mut silent) = (Totals::default(), BTreeSet::new());
+        let query = &plan.query;
+        let deadline = tokio::time::Instant::now() + QUERY_TIMEOUT;
+
+        let mut totals = Totals::default();
+        let mut silent = BTreeSet::new();
         let mut answers = futures::stream::iter(plan.nodes.clone())
             .map(|node: String| async move {
                 let answer = ask(tunnels, &node, query, deadline).await;
@@ -60,11 +63,14 @@ impl Histories {
             }
             totals.add_node(self.copies.lock().complete(self.now(), &node, query, answer));
         }
+
+        // Nodes that were not asked contribute the totals that were copied from them.
         let copies = self.copies.lock();
         for node in copies.nodes().filter(|node| !plan.nodes.contains(*node)) {
             totals.add_node(copies.complete(self.now(), node, query, None));
         }
         drop(copies);
+
         plan.render(&totals, &silent)
     }
 
@@ -101,6 +107,7 @@ async fn ask(
     if !tunnels.is_connected(node) || tokio::time::Instant::now() >= deadline {
         return None;
     }
+
     let error = match tokio::time::timeout_at(deadline, fetch(tunnels, node, query)).await {
         Ok(Ok(report)) => return Some(report),
         Ok(Err(error)) => error.to_string(),

@@ -57,8 +57,10 @@ struct ChangeObserver {
 
 impl Relay {
     pub(crate) fn new(config: OverlayConfig, store: Store) -> Relay {
-        let (changed, revisions) = (Arc::new(Notify::new()), Arc::<Mutex<ListRevisions>>::default());
+        let changed = Arc::new(Notify::new());
+        let revisions = Arc::<Mutex<ListRevisions>>::default();
         store.observe(Box::new(ChangeObserver { changed: changed.clone(), revisions: revisions.clone() }));
+
         let relay = Relay {
             config,
             store,
@@ -79,15 +81,18 @@ impl Relay {
     fn update(&self) {
         // The state is read under the lock of the channel, so that an earlier list never replaces a later one.
         let has_changed = self.peers.send_if_modified(|current| {
-            let (snapshot, servers) = (self.store.snapshot(), self.servers());
+            let snapshot = self.store.snapshot();
+            let servers = self.servers();
             let is_unchanged = self.revisions.lock().is_unchanged_at(snapshot.revision());
             let list = (!is_unchanged || servers != current.servers)
                 .then(|| overlay_hosts::peer_list(&snapshot, &self.config, servers));
             self.revisions.lock().current = Some(snapshot.revision());
+
             let Some(list) = list.filter(|list| !list.has_content_of(current)) else { return false };
             *current = Arc::new(list);
             true
         });
+
         if has_changed {
             let list = self.peers.borrow().clone();
             self.reports.lock().retain(|name, _| list.hosts.contains_key(name));
@@ -161,6 +166,7 @@ pub(crate) async fn run(relay: &Relay, tls: &TlsConfig) {
         {
             tracing::warn!(%error, "cannot add the overlay addresses to the server certificate");
         }
+
         relay.changed.notified().await;
         relay.update();
         tokio::time::sleep(UPDATE_DELAY).await;

@@ -50,6 +50,7 @@ impl StatsCache {
             .filter_map(futures::future::ready)
             .collect()
             .await;
+
         let now = Instant::now();
         self.0.lock().retain(|_, (fetched_at, _)| now.saturating_duration_since(*fetched_at) < CACHE_TTL);
         plan.render(&stats)
@@ -61,10 +62,12 @@ impl StatsCache {
         {
             return Some(summary.clone());
         }
+
         // Hollow nodes have no agent.
         if !tunnels.is_connected(node) {
             return None;
         }
+
         let summary = match tokio::time::timeout(REQUEST_TIMEOUT, fetch(tunnels, node)).await {
             Ok(Ok(summary)) => Arc::new(summary),
             Ok(Err(error)) => {
@@ -76,6 +79,7 @@ impl StatsCache {
                 return None;
             }
         };
+
         self.0.lock().insert(node.to_owned(), (Instant::now(), summary.clone()));
         Some(summary)
     }
@@ -123,6 +127,7 @@ pub(crate) async fn send(
     let session = tunnels.open(node, session_request::Request::KubeletApi(KubeletApi {})).await?;
     let (mut sender, connection) = http1::handshake(TokioIo::new(session.into_pipe())).await?;
     let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
+
     let request =
         Request::builder().method(method).uri(path).header(header::HOST, node).body(Empty::<Bytes>::new())?;
     let response = sender.send_request(request).await?;

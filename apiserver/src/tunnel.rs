@@ -153,6 +153,8 @@ impl TunnelRegistry {
     ) -> Result<TunnelSession, SessionOpenError> {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let (reply, opened) = oneshot::channel();
+
+        // Register the session before the agent is asked, so that its connection finds it.
         let requests = {
             let mut state = self.state.lock();
             let Some((name, listeners)) = state.listeners.get_key_value(node) else {
@@ -161,12 +163,14 @@ impl TunnelRegistry {
             let Some(newest) = listeners.last() else {
                 return Err(SessionOpenError::NoTunnel { node: node.into() });
             };
-            let (name, requests) = (name.clone(), newest.requests.clone());
+            let name = name.clone();
+            let requests = newest.requests.clone();
             state.pending.insert(id, PendingSession { node: name, reply });
             requests
         };
         let _guard = PendingGuard { registry: self, id };
 
+        // Ask the agent to connect, and wait until it has.
         let dial = async {
             let closed = || SessionOpenError::Closed { node: node.into() };
             requests
@@ -178,6 +182,7 @@ impl TunnelRegistry {
         let mut session = tokio::time::timeout(DIAL_TIMEOUT, dial)
             .await
             .map_err(|_| SessionOpenError::Timeout { node: node.into(), after: DIAL_TIMEOUT })??;
+
         tokio::time::timeout(READY_TIMEOUT, session.ready(node))
             .await
             .map_err(|_| SessionOpenError::Timeout { node: node.into(), after: READY_TIMEOUT })??;
@@ -231,6 +236,7 @@ impl Drop for ListenerGuard {
             }
         }
         drop(state);
+
         tracing::info!(target: "orlop::membership", node = &*self.node, "node agent disconnected");
     }
 }
@@ -325,6 +331,7 @@ impl tunnel_server::Tunnel for TunnelService {
     ) -> Result<Response<Self::RegisterStream>, Status> {
         let node = authenticated_node(&request)?;
         check_version(&request)?;
+
         let mut heartbeats = request.into_inner();
         let heartbeat = heartbeats
             .message()
@@ -336,9 +343,12 @@ impl tunnel_server::Tunnel for TunnelService {
                 heartbeat.node
             )));
         }
+
         let stop = self.tunnels.stop.clone();
         let (listener, mut requests) = self.tunnels.add_listener(node);
         let (responses, stream) = mpsc::channel(REQUEST_BUFFER);
+
+        // Forward requests for sessions until either side ends the stream.
         tokio::spawn(async move {
             let _listener = listener;
             loop {
@@ -365,10 +375,12 @@ impl tunnel_server::Tunnel for TunnelService {
             .get(SESSION_KEY)
             .and_then(|value| value.to_str().ok()?.parse::<u64>().ok())
             .ok_or_else(|| Status::invalid_argument("missing or invalid orlop-session metadata"))?;
+
         let pending = self
             .tunnels
             .take_pending(id, &node)
             .ok_or_else(|| Status::not_found(format!("no pending session {id} for node {node:?}")))?;
+
         let (outgoing, stream) = mpsc::channel(SESSION_BUFFER);
         let session = TunnelSession { incoming: request.into_inner(), outgoing };
         pending.reply.send(session).map_err(|_| Status::cancelled("session was cancelled"))?;
@@ -381,6 +393,7 @@ impl tunnel_server::Tunnel for TunnelService {
     ) -> Result<Response<Self::HeartbeatsStream>, Status> {
         let user = request.extensions().get::<Arc<User>>().cloned().ok_or_else(not_a_node)?;
         let heartbeats = self.heartbeats.clone();
+
         let acks = request
             .into_inner()
             .map(move |heartbeat| heartbeats.record(&user, heartbeat?).ok_or_else(not_a_node));

@@ -71,6 +71,7 @@ impl WorkerPool {
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Aborted> {
         self.threads.get_or_init(|| self.shared.start_threads());
+
         let (done, result) = oneshot::channel();
         let work: Work = Box::new(move || {
             // An error means that the caller has stopped waiting.
@@ -78,6 +79,7 @@ impl WorkerPool {
         });
         let job = Arc::new(Job(Mutex::new(Some(work))));
         let _guard = RemoveOnDrop(job.clone());
+
         self.shared.queue.lock().push(user, job);
         self.shared.added.notify_all();
         result.await.map_err(|_| Aborted)
@@ -96,8 +98,11 @@ impl Drop for WorkerPool {
 impl SharedQueue {
     fn start_threads(self: &Arc<Self>) {
         let shared_threads = (Handle::current().metrics().num_workers() / 2).max(MIN_SHARED_THREADS);
+
+        // The last thread is reserved for administrators.
         for number in 0..=shared_threads {
-            let (shared, runtime) = (self.clone(), Handle::current());
+            let shared = self.clone();
+            let runtime = Handle::current();
             let only_admin = number == shared_threads;
             let body = move || {
                 let _entered = runtime.enter();
@@ -107,6 +112,7 @@ impl SharedQueue {
                 }
                 shared.work(only_admin);
             };
+
             if let Err(error) = std::thread::Builder::new().name("expensive".into()).spawn(body) {
                 tracing::error!(%error, "cannot start a thread for expensive requests");
             }
@@ -121,12 +127,15 @@ impl SharedQueue {
                 self.added.wait(&mut queue);
                 continue;
             };
+
+            // Run the job without the lock.
             drop(queue);
             if let Some(work) = job.take()
                 && catch_unwind(AssertUnwindSafe(work)).is_err()
             {
                 tracing::error!("an expensive request panicked");
             }
+
             queue = self.queue.lock();
             if let Some(user) = user {
                 queue.finished(user);
@@ -155,14 +164,19 @@ impl JobQueue {
         if admin.is_some() || only_admin {
             return admin.map(|job| (job, None));
         }
+
         let next = self.turns.iter().position(|user| !self.running.contains(user))?;
         let user = self.turns.remove(next)?;
         let waiting = self.users.get_mut(&user)?;
         let job = waiting.pop_front()?;
-        match waiting.is_empty() {
-            true => drop(self.users.remove(&user)),
-            false => self.turns.push_back(user),
+
+        // A user with more jobs goes to the end of the line.
+        if waiting.is_empty() {
+            self.users.remove(&user);
+        } else {
+            self.turns.push_back(user);
         }
+
         self.running.push(user);
         Some((job, Some(user)))
     }

@@ -47,16 +47,21 @@ pub fn plan(
     let info = &request.info;
     let Some((group, version, query)) = requested_version(info) else { return Ok(None) };
     let Some(api) = state.derived.aggregated().get(group, version) else { return Ok(None) };
+
     authz::check_audited(state, user, &AuthzAttributes::of(info, &info.method_verb()), audit)?;
     check_path(info)?;
+
     let route = availability::route(state.snapshot, &api.service).ok().filter(|_| api.is_available);
     let route = route.ok_or_else(|| {
         let name = &api.name;
         Status::unavailable(format!("service unavailable: see the condition Available of APIService {name}"))
     })?;
+
+    // The other server gets the authenticated user in the headers of a front proxy.
     let mut headers = headers::forwarded_request_headers(&request.headers);
     headers.remove(header::HOST);
     front_proxy::set_user(&mut headers, user)?;
+
     let separator = if query.is_empty() { "" } else { "?" };
     let url = api.service.url(&format!("{}{separator}{query}", info.path));
     Ok(Some(ForwardedRequest { api: api.clone(), route, url, headers }))
@@ -90,8 +95,8 @@ fn check_path(info: &RequestInfo) -> Result<(), ApiError> {
     let authorized = info.path.strip_suffix(&*info.proxy_path).unwrap_or(&info.path).to_ascii_lowercase();
     let decoded = info.path.to_ascii_lowercase().replace("%2e", ".").replace("%2f", "/");
     let has_dots = decoded.split('/').any(|segment| matches!(segment, "." | ".."));
-    match has_dots || authorized.contains("%2f") || authorized.contains("//") {
-        true => Err(errors::bad_request("path segments may not be empty, '.' or '..', or contain '/'")),
-        false => Ok(()),
+    if has_dots || authorized.contains("%2f") || authorized.contains("//") {
+        return Err(errors::bad_request("path segments may not be empty, '.' or '..', or contain '/'"));
     }
+    Ok(())
 }

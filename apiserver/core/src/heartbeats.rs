@@ -140,9 +140,12 @@ impl HeartbeatTable {
             self.entries.remove(node);
             return false;
         }
+
+        // Limit the memory that a node can make the server hold.
         heartbeat.unreachable_nodes.retain(|name| name.len() <= MAX_NAME_BYTES && name != node);
         heartbeat.unreachable_nodes.truncate(MAX_UNREACHABLE_NODES);
         heartbeat.unreachable_nodes.shrink_to_fit();
+
         let entry = Entry { heartbeat, received_at: server.now, available_at: self.clock.now };
         if let Some(previous) = self.entries.get_mut(node) {
             *previous = entry;
@@ -157,6 +160,7 @@ impl HeartbeatTable {
         if method != Method::GET {
             return *errors::ApiError::from(api::status::Status::method_not_allowed_here());
         }
+
         self.advance(server);
         let body = if path == SILENCE {
             serde_json::to_vec(&self.silence(server))
@@ -184,6 +188,7 @@ impl HeartbeatTable {
         let heard = self.entries.iter().filter(|(_, entry)| entry.available_at >= self.clock.up_since);
         let current = self.entries.values().filter(|entry| entry.age(server.now) <= MAX_CURRENT_AGE);
         let unreachable = current.flat_map(|entry| &entry.heartbeat.unreachable_nodes);
+
         SilenceReport {
             has_quorum: server.has_quorum,
             uptime_millis: since(self.clock.up_since),
@@ -194,6 +199,7 @@ impl HeartbeatTable {
 
     fn advance(&mut self, server: ServerStatus<'_>) {
         self.clock.advance(server.now, server.has_quorum);
+
         if server.now.saturating_sub(self.pruned_at) >= PRUNE_INTERVAL {
             self.pruned_at = server.now;
             // `record` has just checked the nodes with a current heartbeat.

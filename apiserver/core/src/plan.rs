@@ -69,10 +69,12 @@ fn is_protobuf(request: &ParsedRequest) -> bool {
     if !requested || !info.is_resource {
         return false;
     }
+
     let resource = ResourceRegistry::builtin().resource(&info.group, &info.version, &info.resource);
     if resource.is_some_and(|resource| is_stream(resource, &info.subresource)) {
         return false;
     }
+
     let accepted = negotiation::accept(&request.headers, resource.is_some_and(negotiation::has_protobuf));
     accepted.is_ok_and(|accepted| accepted.encoding == Encoding::Protobuf)
 }
@@ -96,11 +98,9 @@ pub fn resume_request(
             PlanError::Rejected(rejection) => RequestPlan::Respond(*rejection),
             PlanError::NeedsWebhooks(webhooks) => RequestPlan::CallWebhooks(webhooks),
         });
+
     let planned = planned.warn(&progress.webhook_responses.warnings());
-    match is_protobuf(request) {
-        true => planned.into_protobuf(),
-        false => planned,
-    }
+    if is_protobuf(request) { planned.into_protobuf() } else { planned }
 }
 
 fn plan(
@@ -117,31 +117,40 @@ fn plan(
     if progress.deletion_cursor.is_none() {
         progress.audit.clear();
     }
+
     authz::check_audited(state, user, &AuthzAttributes::of(info, &method), &progress.audit)?;
     if request.body.len() > state.config.max_body {
         return Err(Status::too_large(state.config.max_body).into());
     }
+
     if !info.is_resource {
         option_validation::check_timeout(info)?;
         return Ok(discovery::respond(state, request).map(RequestPlan::Respond)?);
     }
-    let served = match reads_pod_identities(info) {
-        true => state.resource(kinds::POD.names.group, kinds::POD.names.version, kinds::POD.names.plural),
-        false => state.resource(&info.group, &info.version, &info.resource),
+
+    // Find the resource that the path names.
+    let served = if reads_pod_identities(info) {
+        state.resource(kinds::POD.names.group, kinds::POD.names.version, kinds::POD.names.plural)
+    } else {
+        state.resource(&info.group, &info.version, &info.resource)
     };
     let served = served.ok_or_else(errors::no_such_path)?;
     let resource: &Resource = &served;
     if !scope_matches(resource, request) {
         return Err(errors::no_such_path().into());
     }
+
+    // Validate the options, and select the form of the response.
     if !is_stream(resource, &info.subresource) {
         option_validation::check_timeout(info)?;
         option_validation::check(request)?;
     }
+
     let accepted = negotiate(request, resource)?;
     if accepted.form == OutputForm::Table {
         option_validation::check_table(info)?;
     }
+
     let deletion_cursor = progress.deletion_cursor.as_ref();
     let webhook_responses = &progress.webhook_responses;
     let call = RequestContext {
@@ -159,6 +168,7 @@ fn plan(
         is_nested: false,
         plan_object: object,
     };
+
     let planned = if info.subresource.is_empty() { object(&call, ids) } else { subresource(&call, ids) };
     match &resource.deprecation {
         Some(warning) => planned.map(|prepared| prepared.warn(&[warning])),
@@ -184,7 +194,8 @@ fn negotiate(request: &ParsedRequest, resource: &Resource) -> Result<NegotiatedO
 /// Whether the request lists or watches all Nodes in the peer view. With a selector it gets whole Nodes, because a change
 /// outside the view could change what matches.
 fn reads_node_peers(request: &ParsedRequest, resource: &Resource) -> bool {
-    let (info, options) = (&request.info, &request.info.options);
+    let info = &request.info;
+    let options = &request.info.options;
     matches!(info.verb, RequestVerb::List | RequestVerb::Watch)
         && resource.behavior.is(kinds::NODE)
         && [&info.name, &options.label_selector, &options.field_selector].iter().all(|it| it.is_empty())
@@ -228,10 +239,8 @@ fn allowed(verb: RequestVerb) -> Option<Allowed> {
 }
 
 fn check_verb(verbs: &[Allowed], verb: RequestVerb) -> Result<(), ApiError> {
-    match allowed(verb).is_some_and(|verb| verbs.contains(&verb)) {
-        true => Ok(()),
-        false => Err(Status::method_not_allowed_here().into()),
-    }
+    let is_allowed = allowed(verb).is_some_and(|verb| verbs.contains(&verb));
+    if is_allowed { Ok(()) } else { Err(Status::method_not_allowed_here().into()) }
 }
 
 fn object(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> PlanResult {
@@ -240,6 +249,7 @@ fn object(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> PlanResult {
     if let Some(action) = call.resource.behavior.computed_by {
         return run(action, call, ids);
     }
+
     let is_collection = call.name().is_empty() && matches!(verb, RequestVerb::Update | RequestVerb::Patch);
     match verb {
         // Collections cannot be replaced or patched.
@@ -269,6 +279,7 @@ fn subresource(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> PlanResu
     if !action.is_proxy() {
         check_verb(&declared.verbs, info.verb)?;
     }
+
     run(action, call, ids)
 }
 

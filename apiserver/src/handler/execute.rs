@@ -8,11 +8,12 @@ use api::kinds;
 use api::status::Status;
 use api::work::{self, LimitExceeded};
 use apiserver_core::errors::{self, ApiError};
+use apiserver_core::plan_types::explain_plan::ExplainPlan;
 use apiserver_core::request::continue_token;
 use apiserver_core::{
-    BodyChunks, ClusterState, CommitResponse, Consistency, DeletedObjects, DeletionBatch, IdGenerator,
-    ParsedRequest, PlanProgress, RequestPlan, Response as CoreResponse, WatchPlan, WebhookCalls,
-    contended_key, resume_request,
+    BodyChunks, ClusterState, CommitPlan, CommitResponse, Consistency, DeletedObjects, DeletionBatch,
+    IdGenerator, ParsedRequest, PlanProgress, RequestInfo, RequestPlan, Response as CoreResponse, WatchPlan,
+    WebhookCalls, contended_key, resume_request,
 };
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header, request::Parts};
@@ -65,13 +66,14 @@ struct AttemptState {
 // === impl ServerState ===
 
 impl ServerState {
-    /// Plans and executes a request, again after write conflicts. `body` is the body of a proxied request.
+    /// Executes a request: forwards it to an aggregated API, responds from the state of this server, or plans it.
+    /// `body` is the body of a proxied request.
     ///
     /// The futures of rare steps are boxed: this future has the size of its largest step, and each request copies it.
     pub(super) async fn execute(
         self: &Arc<Self>,
         request: &mut ParsedRequest,
-        mut parts: Parts,
+        parts: Parts,
         body: ServerBody,
         caller: &AuthenticatedUser,
     ) -> Response<ServerBody> {
@@ -82,19 +84,29 @@ impl ServerState {
             Ok(None) => {}
             Err(error) => return error.into_http(),
         }
-        let info = &request.info;
-        let is_server_endpoint = info.path == "/metrics"
-            || info.path == health::METRICS_PATH
-            || openapi::is_openapi(&info.path)
-            || admin_handlers::is_admin_path(&info.path);
-        if !info.is_resource && is_server_endpoint {
+
+        if is_server_endpoint(&request.info) {
             return Box::pin(self.server_endpoint(request, caller)).await;
         }
+        self.plan_and_execute(request, parts, body, caller).await
+    }
+
+    /// Plans a request and executes the plan, again after write conflicts.
+    async fn plan_and_execute(
+        self: &Arc<Self>,
+        request: &mut ParsedRequest,
+        mut parts: Parts,
+        body: ServerBody,
+        caller: &AuthenticatedUser,
+    ) -> Response<ServerBody> {
         let mut consistency = request.required_consistency();
         let mut attempt = AttemptState::new(caller);
-        let (mut write_lock, mut attempts) = (None, 0);
+        let mut write_lock = None;
+        let mut attempts = 0;
+
         while attempts < MAX_PLANS {
             attempts += 1;
+
             let snapshot = match self.snapshot(consistency, request, caller).await {
                 Ok(snapshot) => snapshot,
                 Err(error) => return error.into_http(),
@@ -104,10 +116,10 @@ impl ServerState {
                 consistency = Consistency::Latest;
                 continue;
             }
-            match plan {
-                RequestPlan::Respond(response) => {
-                    return self.respond(response, &request.headers, caller, attempt);
-                }
+
+            // Each arm yields the response, or continues with another plan.
+            return match plan {
+                RequestPlan::Respond(response) => self.respond(response, &request.headers, caller, attempt),
                 RequestPlan::Commit(commit) => {
                     // Other requests may have written the key in the meantime: plan again.
                     if write_lock.is_none()
@@ -117,33 +129,22 @@ impl ServerState {
                         attempt.holds_lock = true;
                         continue;
                     }
-                    // Plan the other requests that are ready on this thread first, so that all share one sync. An
-                    // idle thread continues immediately.
-                    tokio::task::yield_now().await;
-                    match self.store.commit(commit.txn).await {
-                        Ok(outcome) => {
-                            let render = move || commit.reply.render(&outcome);
-                            match self.run_like_plan(caller, &attempt, render).await {
-                                Ok(CommitResponse::Respond(response)) => return response.into_http(),
-                                Ok(CommitResponse::Retry) => {}
-                                // It was committed.
-                                Err(Aborted) => return commit_failure(&CommitError::Unknown).into_http(),
-                            }
-                        }
-                        Err(error) => return commit_failure(&error).into_http(),
-                    }
+
+                    let Some(response) = self.commit_plan(commit, caller, &attempt).await else { continue };
+                    response
                 }
                 RequestPlan::CallWebhooks(calls) => {
                     if !Box::pin(self.call_webhooks(calls, &mut attempt)).await {
                         break;
                     }
                     attempts -= 1;
+                    continue;
                 }
                 RequestPlan::DeleteBatch(batch) => {
-                    return Box::pin(self.delete_collection(request, caller, *batch, attempt)).await;
+                    Box::pin(self.delete_collection(request, caller, *batch, attempt)).await
                 }
                 // The watch would end immediately, and the client would retry.
-                RequestPlan::Watch(_) if self.stop.is_cancelled() => return errors::stopping().into_http(),
+                RequestPlan::Watch(_) if self.stop.is_cancelled() => errors::stopping().into_http(),
                 RequestPlan::Watch(plan) => {
                     let starting = self.start_watch(plan, snapshot.revision(), request, caller, &mut attempt);
                     let response = match Box::pin(starting).await {
@@ -151,40 +152,76 @@ impl ServerState {
                         Ok(None) => continue,
                         Err(error) => return error.into_http(),
                     };
-                    let (limit, headers) = (&caller.limit, &request.headers);
-                    return streams::watch::upgrade_if_requested(self, limit, headers, parts, response);
+                    let headers = &request.headers;
+                    streams::watch::upgrade_if_requested(self, &caller.limit, headers, parts, response)
                 }
                 RequestPlan::QueryHistory(plan) => {
-                    return Box::pin(self.histories.respond(&self.tunnels, *plan)).await.into_http();
+                    Box::pin(self.histories.respond(&self.tunnels, *plan)).await.into_http()
                 }
                 RequestPlan::QueryRouteErrors(plan) => {
-                    return Box::pin(crate::route_errors::respond(&self.tunnels, *plan)).await.into_http();
+                    Box::pin(crate::route_errors::respond(&self.tunnels, *plan)).await.into_http()
                 }
                 RequestPlan::QueryMetrics(plan) => {
-                    return Box::pin(self.stats.respond(&self.tunnels, *plan)).await.into_http();
-                }
-                RequestPlan::Explain(plan) if plan.is_simulation => {
-                    // A plan that waits for its turn must not keep the user's expensive writes waiting.
-                    attempt.expensive = None;
-                    let response = Box::pin(crate::plans::respond(self, caller, snapshot, *plan)).await;
-                    return self.respond(response, &request.headers, caller, attempt);
+                    Box::pin(self.stats.respond(&self.tunnels, *plan)).await.into_http()
                 }
                 RequestPlan::Explain(plan) => {
-                    if let Err(error) = self.mark_expensive(caller, &mut attempt).await {
-                        return error.into_http();
-                    }
-                    let response =
-                        Box::pin(crate::explanations::respond(self, caller, snapshot, *plan)).await;
-                    return self.respond(response, &request.headers, caller, attempt);
+                    Box::pin(self.explain_plan(*plan, snapshot, request, caller, attempt)).await
                 }
                 RequestPlan::Connect(plan) => {
                     let guard = self.metrics.long_running(&request.info, caller.audit.clone());
                     parts.headers = std::mem::take(&mut request.headers);
-                    return Box::pin(streams::serve_stream(self, *plan, parts, body, guard)).await;
+                    Box::pin(streams::serve_stream(self, *plan, parts, body, guard)).await
                 }
-            }
+            };
         }
+
         too_many_conflicts().into_http()
+    }
+
+    /// Commits the transaction of a plan. Returns `None` if the request must be planned again.
+    async fn commit_plan(
+        self: &Arc<Self>,
+        commit: CommitPlan,
+        caller: &AuthenticatedUser,
+        attempt: &AttemptState,
+    ) -> Option<Response<ServerBody>> {
+        // Plan the other requests that are ready on this thread first, so that all share one sync. An idle thread
+        // continues immediately.
+        tokio::task::yield_now().await;
+        let outcome = match self.store.commit(commit.txn).await {
+            Ok(outcome) => outcome,
+            Err(error) => return Some(commit_failure(&error).into_http()),
+        };
+
+        let render = move || commit.reply.render(&outcome);
+        match self.run_like_plan(caller, attempt, render).await {
+            Ok(CommitResponse::Respond(response)) => Some(response.into_http()),
+            Ok(CommitResponse::Retry) => None,
+            // It was committed.
+            Err(Aborted) => Some(commit_failure(&CommitError::Unknown).into_http()),
+        }
+    }
+
+    /// Computes an explanation or a simulation.
+    async fn explain_plan(
+        self: &Arc<Self>,
+        plan: ExplainPlan,
+        snapshot: Arc<Snapshot>,
+        request: &ParsedRequest,
+        caller: &AuthenticatedUser,
+        mut attempt: AttemptState,
+    ) -> Response<ServerBody> {
+        let response = if plan.is_simulation {
+            // A simulation that waits for its turn must not keep the user's expensive writes waiting.
+            attempt.expensive = None;
+            crate::plans::respond(self, caller, snapshot, plan).await
+        } else {
+            if let Err(error) = self.mark_expensive(caller, &mut attempt).await {
+                return error.into_http();
+            }
+            crate::explanations::respond(self, caller, snapshot, plan).await
+        };
+        self.respond(response, &request.headers, caller, attempt)
     }
 
     /// Starts a watch that was planned at `revision`. Returns `None` if it must be planned again.
@@ -198,21 +235,26 @@ impl ServerState {
     ) -> Result<Option<Response<ServerBody>>, ApiError> {
         let guard = self.metrics.long_running(&request.info, caller.audit.clone());
         let needs_conversion = plan.output.needs_webhook_conversion();
+
+        // Catching up on many revisions is expensive.
         if revision.saturating_sub(plan.after) > MAX_INLINE_REVISIONS {
             self.mark_expensive(caller, attempt).await?;
         }
+
         let hub = self.hub.clone();
         let started = self.run_like_plan(caller, attempt, move || hub.watch(*plan)).await;
         let watcher = match started.map_err(|Aborted| errors::stopping())? {
             Ok(watcher) => watcher,
             Err(error) => return Ok(Some(watch_error(error))),
         };
+
         if attempt.expensive.is_none() && watcher.start_bytes() > MAX_INLINE_START_BYTES {
             // Free the memory while waiting for the permit.
             drop(watcher);
             self.mark_expensive(caller, attempt).await?;
             return Ok(None);
         }
+
         let watcher = if needs_conversion { watcher.with_converter(self.clone()) } else { watcher };
         let watcher = watcher
             .with_workers(self.workers.clone(), caller.limit.clone())
@@ -229,17 +271,22 @@ impl ServerState {
         mut batch: DeletionBatch,
         mut attempt: AttemptState,
     ) -> Response<ServerBody> {
-        let (mut deleted, mut attempts) = (DeletedObjects::default(), 1);
+        let mut deleted = DeletedObjects::default();
+        let mut attempts = 1;
         let mut position = batch.from.clone();
+
         loop {
             let txn = std::mem::take(&mut batch.txn);
-            let outcome = match txn.ops.is_empty() {
-                true => TxnOutcome::Committed { revisions: Vec::new() },
-                false => match self.store.commit(txn).await {
+            let outcome = if txn.ops.is_empty() {
+                TxnOutcome::Committed { revisions: Vec::new() }
+            } else {
+                match self.store.commit(txn).await {
                     Ok(outcome) => outcome,
                     Err(error) => return commit_failure(&error).into_http(),
-                },
+                }
             };
+
+            // After a commit, respond if this was the last batch, or else move on. After a conflict, stay.
             if matches!(outcome, TxnOutcome::Committed { .. }) {
                 let next = batch.next.clone();
                 let record = move || (batch.record(&outcome, &mut deleted), deleted);
@@ -250,8 +297,11 @@ impl ServerState {
                     return response.into_http().map(|body| body.with_expensive_permit(attempt.expensive));
                 }
                 deleted = all;
-                (position, attempts) = (next.unwrap_or(position), 0);
+                position = next.unwrap_or(position);
+                attempts = 0;
             }
+
+            // Plan the batch that starts at `position`.
             if attempts >= MAX_PLANS {
                 return too_many_conflicts().into_http();
             }
@@ -278,6 +328,7 @@ impl ServerState {
         if attempt.webhook_calls > MAX_WEBHOOK_CALLS {
             return false;
         }
+
         self.webhooks.call_all(&self.tunnels, calls, &mut attempt.progress.webhook_responses).await;
         true
     }
@@ -293,6 +344,7 @@ impl ServerState {
         if request.info.method == Method::DELETE && request.info.resource == kinds::NODE.names.plural {
             attempt.progress.protected_nodes = self.relay.protected_nodes();
         }
+
         if attempt.expensive.is_none() && request.body.len() as u64 <= MAX_INLINE_WORK {
             let planned = self.plan_within(MAX_INLINE_WORK, snapshot, request, caller, attempt);
             if let Ok(plan) = planned {
@@ -313,6 +365,7 @@ impl ServerState {
         if let Err(error) = self.mark_expensive(caller, attempt).await {
             return RequestPlan::Respond(*error);
         }
+
         let input = (self.clone(), snapshot.clone(), request.clone(), caller.clone(), attempt.clone());
         let plan = move || {
             let (state, snapshot, request, caller, attempt) = input;
@@ -363,8 +416,10 @@ impl ServerState {
         caller: &AuthenticatedUser,
         attempt: &AttemptState,
     ) -> Result<RequestPlan, LimitExceeded> {
-        let (derived, config) = (self.derived.load(), self.config.load());
+        let derived = self.derived.load();
+        let config = self.config.load();
         let cluster = ClusterState { snapshot, derived: &derived, config: &config };
+
         let plan = || {
             let mut rng = StdRng::from_seed(attempt.seed);
             let ids = &mut IdGenerator::new(&mut rng);
@@ -372,6 +427,7 @@ impl ServerState {
                 resume_request(&cluster, request, &caller.user, attempt.now, ids, &attempt.progress)
             })
         };
+
         // A panic in the planner must not affect other requests on the same connection.
         catch_unwind(AssertUnwindSafe(plan)).unwrap_or_else(|_| {
             tracing::error!(method = %request.info.method, path = request.info.path, "request planning panicked");
@@ -390,6 +446,7 @@ impl ServerState {
         let compressed = response.status == StatusCode::OK
             && compression::should_compress(headers, response.body.len())
             && !caller.audit.as_ref().is_some_and(|audit| audit.event().needs_response_body(200));
+
         let response = if compressed {
             let body = std::mem::replace(&mut response.body, BodyChunks::One(Bytes::new()));
             let stream = GzipStream::new(body, self.workers.clone(), caller.limit.clone());
@@ -421,9 +478,10 @@ impl ServerState {
                         // Rebuilding an old state can take long.
                         let store = self.store.clone();
                         let rebuild = move || store.snapshot_at(revision);
-                        let rebuilt = match current.revision() == revision {
-                            true => Ok(rebuild()),
-                            false => self.workers.run(caller.limit.user_key(), rebuild).await,
+                        let rebuilt = if current.revision() == revision {
+                            Ok(rebuild())
+                        } else {
+                            self.workers.run(caller.limit.user_key(), rebuild).await
                         };
                         return rebuilt
                             .map_err(|Aborted| errors::stopping())?
@@ -433,6 +491,7 @@ impl ServerState {
                 }
             }
         };
+
         result.map_err(|error| {
             let requested = match consistency {
                 Consistency::NotOlderThan(revision) | Consistency::Exact(revision) => revision,
@@ -462,6 +521,13 @@ impl AttemptState {
     fn queue(&self, caller: &AuthenticatedUser) -> Option<UserKey> {
         caller.limit.user_key().filter(|_| !self.holds_lock)
     }
+}
+
+/// Whether a request is for a path that this server answers without a plan.
+fn is_server_endpoint(info: &RequestInfo) -> bool {
+    let path = &info.path;
+    let is_metrics = path == "/metrics" || path == health::METRICS_PATH;
+    !info.is_resource && (is_metrics || openapi::is_openapi(path) || admin_handlers::is_admin_path(path))
 }
 
 /// Returns the response for a watch that cannot start.

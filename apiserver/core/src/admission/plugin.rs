@@ -101,7 +101,8 @@ impl<'a> Admission<'a> {
         name: &'a str,
         old: &'a Value,
     ) -> Self {
-        let (resource, subresource) = (call.resource, call.subresource());
+        let resource = call.resource;
+        let subresource = call.subresource();
         Admission {
             call,
             attributes: AdmissionAttributes { operation, resource, subresource, name, old },

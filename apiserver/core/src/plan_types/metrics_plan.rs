@@ -97,6 +97,7 @@ impl MetricsTarget {
             MetricsKind::Pods if object["status"]["phase"] != "Running" => return None,
             MetricsKind::Pods => object["spec"]["nodeName"].as_str().filter(|node| !node.is_empty())?,
         };
+
         let mut metadata = json!({"name": meta(object, "name")});
         if kind == MetricsKind::Pods {
             metadata["namespace"] = meta(object, "namespace").into();
@@ -104,6 +105,7 @@ impl MetricsTarget {
         if let Some(labels) = object["metadata"]["labels"].as_object() {
             metadata["labels"] = json!(labels);
         }
+
         Some(MetricsTarget { node: node.to_owned(), uid: meta(object, "uid").to_owned(), metadata })
     }
 }
@@ -135,24 +137,22 @@ impl MetricsPlan {
             MetricsKind::Nodes => ("NodeMetrics", node_metrics),
             MetricsKind::Pods => ("PodMetrics", pod_metrics),
         };
+
         let mut items =
             self.targets.iter().filter_map(|target| to_metrics(target, summaries.get(&target.node)?));
-        match self.not_found {
-            Some(missing) => match items.next() {
-                Some(mut item) => {
-                    item["kind"] = kind_name.into();
-                    item["apiVersion"] = self.api_version.into();
-                    Response::document(StatusCode::OK, &item)
-                }
-                None => *missing,
-            },
-            None => {
-                let items: Vec<Value> = items.collect();
-                let list = json!({"kind": format!("{kind_name}List"), "apiVersion": self.api_version, "metadata": {},
-                    "items": items});
-                Response::document(StatusCode::OK, &list)
-            }
+
+        // A request for one object gets its metrics, or the prepared error.
+        if let Some(missing) = self.not_found {
+            let Some(mut item) = items.next() else { return *missing };
+            item["kind"] = kind_name.into();
+            item["apiVersion"] = self.api_version.into();
+            return Response::document(StatusCode::OK, &item);
         }
+
+        let items: Vec<Value> = items.collect();
+        let kind = format!("{kind_name}List");
+        let list = json!({"kind": kind, "apiVersion": self.api_version, "metadata": {}, "items": items});
+        Response::document(StatusCode::OK, &list)
     }
 }
 
@@ -166,11 +166,13 @@ fn node_metrics(target: &MetricsTarget, summary: &StatsSummary) -> Option<Value>
 fn pod_metrics(target: &MetricsTarget, summary: &StatsSummary) -> Option<Value> {
     let pod = summary.pods.iter().find(|pod| pod.pod_ref.uid == target.uid)?;
     let at = pod.containers.iter().filter_map(|container| container.cpu.time).min()?;
+
     let containers: Option<Vec<Value>> = pod
         .containers
         .iter()
         .map(|container| Some(json!({"name": container.name, "usage": usage(container)?})))
         .collect();
+
     let mut item = metrics_item(target, summary, at);
     item["containers"] = Value::Array(containers?);
     Some(item)
@@ -184,7 +186,8 @@ fn metrics_item(target: &MetricsTarget, summary: &StatsSummary, at: Timestamp) -
 }
 
 fn usage(stats: &ResourceStats) -> Option<Value> {
-    let (cpu, memory) = (stats.cpu.usage_nano_cores?, stats.memory.working_set_bytes?);
+    let cpu = stats.cpu.usage_nano_cores?;
+    let memory = stats.memory.working_set_bytes?;
     Some(json!({"cpu": format!("{cpu}n"), "memory": format!("{}Ki", memory / 1024)}))
 }
 

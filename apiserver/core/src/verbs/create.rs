@@ -47,9 +47,13 @@ pub(crate) fn create_object(
         let kind = call.resource.qualified_plural();
         warnings.push(format!("no controller handles {kind} yet: the object is stored but has no effect"));
     }
+
+    // Bring the object into the form in which it is stored.
     call.check_namespace(&mut new)?;
     conversion::to_storage_version(call.resource, &mut new);
     resource_ops::default(resource, &mut new)?;
+
+    // A restore keeps the status, which is dropped from any other new object.
     let is_restore = take_restore_annotation(call, &mut new)?;
     // The status of a CertificateSigningRequest has its approval, which needs a permission for the signer.
     // That of a ResourceClaim has devices that another claim may have by now.
@@ -57,6 +61,8 @@ pub(crate) fn create_object(
         is_restore && !call.is(kinds::CERTIFICATE_SIGNING_REQUEST) && !call.is(kinds::RESOURCE_CLAIM);
     let status = new.get("status").filter(|_| keeps_status).cloned();
     track_fields(call, &mut new, &mut warnings)?;
+
+    // Run mutating admission, which may change the name.
     let requested_name = meta(&new, "name").to_owned();
     let mut admission = Admission::create(call, &requested_name);
     admission.is_restore = is_restore;
@@ -64,6 +70,8 @@ pub(crate) fn create_object(
     if admission.mutate(&mut new)? && !call.name().is_empty() {
         call.check_name(&new)?;
     }
+
+    // Fill in what the server owns: name, UID, creation time and initial status.
     let has_resource_version = !meta(&new, "resourceVersion").is_empty();
     assign_name(call, ids, &mut new)?;
     resource_ops::before_create(resource, &mut new, &ids.uid(), call.now);
@@ -74,6 +82,8 @@ pub(crate) fn create_object(
     if call.is(kinds::CERTIFICATE_SIGNING_REQUEST) {
         set_requestor(call, &mut new);
     }
+
+    // The transaction commits only if the name is still free.
     let name = meta(&new, "name").to_owned();
     admission.attributes.name = &name;
     let key = call.key(&name);
@@ -81,12 +91,17 @@ pub(crate) fn create_object(
     txn.compares.push(Compare { key: key.clone(), expect: Condition::Absent });
     admission::update_policy_status(call, &mut new, None);
     escalation::check(call, &new, None)?;
+
     // Report an existing name before allocating anything for the new object.
     if !has_resource_version && call.state.snapshot.get(&key).is_some() {
         return Err(Status::already_exists(call.resource, &name).into());
     }
+
+    // Allocate what must be unique in the cluster, such as the cluster IP of a Service.
     let mut claims = Txn::default();
     allocations::create(call, ids, &mut new, &mut txn.compares, &mut claims)?;
+
+    // Validate the complete object, then run validating admission.
     let errors = resource_ops::validate_create(resource, &new);
     if !errors.is_empty() {
         let name_or_base = if name.is_empty() { meta(&new, "generateName") } else { &name };
@@ -94,20 +109,26 @@ pub(crate) fn create_object(
     }
     warnings.extend(api::validation::warnings(resource, &new, None));
     warnings.extend(admission.validate(&new)?);
+
     // Kubernetes finds this in its storage layer, so denials of admission come first.
     if has_resource_version {
         return Err(errors::bad_request("resourceVersion should not be set on objects to be created").into());
     }
     admission.append_to(&mut claims);
+
     if resource.crd_version.is_some() && resource.has_status() {
         // The status of the request was dropped. Clients read a missing status with its defaults.
         resource_ops::default(resource, &mut new)?;
     }
+
+    // A dry run ends here.
     let headers = warnings_headers(&warnings);
     if call.skips_commit() {
         meta_mut(&mut new).remove("resourceVersion");
         return respond(call, StatusCode::CREATED, new.to_string().into(), headers);
     }
+
+    // Store the object and its allocations in one transaction.
     call.convert_to_storage_version(&mut new)?;
     let value = object::encode(&mut new);
     txn.ops.push(Op::Put { key, value: value.clone(), expires_at_ms: expiry(call) });
@@ -122,10 +143,12 @@ fn take_restore_annotation(call: &RequestContext<'_>, new: &mut Value) -> Result
     if new["metadata"]["annotations"][RESTORE].is_null() {
         return Ok(false);
     }
+
     let resource = kinds::NAMESPACE.names.plural;
     let attributes =
         AuthzAttributes { verb: "restore", is_resource: true, resource, ..AuthzAttributes::default() };
     authz::check(&call.state, call.user, &attributes)?;
+
     let annotations = object::map_field_mut(meta_mut(new), "annotations");
     annotations.remove(RESTORE);
     if annotations.is_empty() {
@@ -155,6 +178,7 @@ pub(crate) fn stored(
     if call.is_plain() {
         return Ok(ResponseTemplate::stored(op, value, status, headers));
     }
+
     let value = to_response_version(call, value)?;
     let output = call.output();
     Ok(ResponseTemplate::from_revisions(move |revisions| {
@@ -196,6 +220,7 @@ pub(crate) fn respond(
 pub(crate) fn warnings_headers(warnings: &[String]) -> Vec<(HeaderName, HeaderValue)> {
     const MAX_WARNINGS: usize = 32;
     const MAX_BYTES: usize = 4096;
+
     let mut total = 0;
     let fits = |text: &&String| {
         total += text.len();
@@ -214,7 +239,8 @@ pub(crate) fn expiry(call: &RequestContext<'_>) -> Option<i64> {
 
 /// Records the requesting user in the spec of a CertificateSigningRequest.
 fn set_requestor(call: &RequestContext<'_>, new: &mut Value) {
-    let (spec, user) = (object::object_field_mut(new, "spec"), call.user.to_json());
+    let spec = object::object_field_mut(new, "spec");
+    let user = call.user.to_json();
     for field in ["username", "groups", "uid", "extra"] {
         object::set_or_remove(spec, field, user[field].clone());
     }
@@ -239,9 +265,11 @@ fn generate_name(
     ids: &mut IdGenerator<'_>,
     base: &str,
 ) -> Result<String, ApiError> {
-    let end =
-        base.char_indices().map(|(at, c)| at + c.len_utf8()).take_while(|end| *end <= MAX_BASE_LENGTH).last();
+    // Shorten the base at a character boundary, so that the suffix fits.
+    let char_ends = base.char_indices().map(|(at, c)| at + c.len_utf8());
+    let end = char_ends.take_while(|end| *end <= MAX_BASE_LENGTH).last();
     let base = &base[..end.unwrap_or(0)];
+
     let mut name = String::new();
     for _ in 0..NAME_ATTEMPTS {
         name = format!("{base}{}", ids.suffix(SUFFIX_LENGTH));
