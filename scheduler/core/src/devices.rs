@@ -148,19 +148,22 @@ impl DeviceCache {
     }
 
     fn set_claim(&mut self, object: &Arc<ResourceClaim>) -> DeviceEvent {
-        let (key, json) = (object.key(), json_of::<ResourceClaim>(object));
+        let key = object.key();
+        let json = json_of::<ResourceClaim>(object);
         let mut claim = CachedClaim {
             object: Arc::clone(object),
             spec: json["spec"]["devices"].clone(),
             allocation: json["status"]["allocation"].clone(),
             assumed: None,
         };
+
         let mut has_released = false;
         if let Some(old) = self.claims.remove(&key) {
             has_released = !old.allocation.is_null() && old.allocation != claim.allocation;
             claim.assumed = old.assumed.filter(|_| may_be_same(old.object.uid(), object.uid()));
         }
         has_released |= claim.expire_assumed();
+
         self.claims.insert(key.clone(), claim);
         if has_released { DeviceEvent::All } else { DeviceEvent::Claim(key) }
     }
@@ -178,10 +181,12 @@ impl DeviceCache {
         else {
             return false;
         };
+
         if let Some(assumed) = &mut claim.assumed {
             assumed.writers = assumed.writers.saturating_sub(1);
             assumed.settled_at = assumed.settled_at.max(reservation.settled_at);
         }
+
         if claim.will_never_be_seen(self.relisted_at) {
             self.claims.remove(&reservation.claim);
             return true;

@@ -46,16 +46,20 @@ impl SchedulerCache {
             let diagnosis = Diagnosis { nodes: self.node_count(), feasible: 1, ..Diagnosis::default() };
             return (ScheduleResult::Bind { node }, diagnosis);
         }
+
         self.prepare(pod);
         let pod_reason = plugins::check_pod(&self.cluster, pod);
         if pod_reason.is_some() {
             let diagnosis = Diagnosis { nodes: self.node_count(), pod_reason, ..Diagnosis::default() };
             return (ScheduleResult::Unschedulable, diagnosis);
         }
+
+        // A pod that replaces one that is being moved prefers the node that was chosen for the move.
         let target = self
             .replacement_target
             .take_if(|(moved, _)| moved.key.namespace == pod.key.namespace && moved.labels == pod.labels);
         let target = target.as_ref().map(|(_, node)| node);
+
         let decision = self.select_node(pod, target, rng);
         if decision.0 == ScheduleResult::Unschedulable
             && let Some(pod) = self.counting_leaving_pods(pod)
@@ -87,6 +91,8 @@ impl SchedulerCache {
         let reserved = self.reserved_nodes(pod);
         let cycle = self.cycle(pod);
         let plugins = PluginStates::pre_filter(&cycle);
+
+        // Filter the nodes. In a large cluster only some are checked, from the preferred or a random one on.
         let nominated = self.nominated_node(&pod.key).or(target);
         let nominated = nominated.and_then(|name| self.cluster.names.get(name)).copied();
         let first = match nominated {
@@ -96,6 +102,8 @@ impl SchedulerCache {
         };
         let feasible = find_feasible_nodes(&cycle, &plugins, first, &reserved, &mut diagnosis);
         diagnosis.feasible = feasible.len();
+
+        // The preferred node wins if the pod fits there. Scores are needed only to choose among several.
         let nominated = nominated.and_then(|index| feasible.iter().find(|each| each.index == index));
         let chosen = match feasible.as_slice() {
             _ if nominated.is_some() => nominated,
@@ -105,6 +113,7 @@ impl SchedulerCache {
                 nodes.get(position)
             }),
         };
+
         match chosen {
             Some(chosen) => (ScheduleResult::Bind { node: Arc::clone(&chosen.node.info.name) }, diagnosis),
             None => (ScheduleResult::Unschedulable, diagnosis),
@@ -118,6 +127,7 @@ impl SchedulerCache {
         if !pod.spread.is_empty() || self.nominated_pods(pod).any(|(node, _)| node == index) {
             return None;
         }
+
         plugins::request_counts(&mut self.cluster, pod);
         let cycle = SchedulingCycle { node_fits: &[], ..self.cycle(pod) };
         let node = &cycle.nodes[index];
@@ -137,6 +147,7 @@ impl SchedulerCache {
         if let Some(reason) = plugins::check_pod(&self.cluster, pod) {
             return Err(reason);
         }
+
         self.prepare(pod);
         let nodes = self.reasons_by_node(pod);
         if !nodes.values().any(Vec::is_empty)
@@ -151,6 +162,7 @@ impl SchedulerCache {
         let mut reserved = self.reserved_nodes(pod);
         let cycle = self.cycle(pod);
         let plugins = PluginStates::pre_filter(&cycle);
+
         let mut nodes = BTreeMap::new();
         for (name, &index) in &self.cluster.names {
             let candidate =
@@ -201,12 +213,16 @@ impl SchedulerCache {
         let (Some(pod), Some((_, source))) = (self.unbound_copy(key), placement(key)) else { return false };
         let absent: Vec<_> = leaving.iter().chain([key]).filter_map(placement).collect();
         self.prepare(&pod);
+
+        // Take the pods and the measured usage off their nodes for the comparison.
         absent.iter().for_each(|(other, index)| self.cluster.subtract_usage(other, *index));
         let measured = self.cluster.slots[source].measured;
         self.cluster.slots[source].measured = measured.map(|all| NodeUsage {
             cpu_millis: all.cpu_millis.saturating_sub(usage.cpu_millis),
             memory_bytes: all.memory_bytes.saturating_sub(usage.memory_bytes),
         });
+
+        // Compare, and restore the cache.
         let target = self.cluster.names.get(target).copied();
         let is_better = target.is_some_and(|target| self.scores_higher(&pod, target, source));
         self.cluster.slots[source].measured = measured;
@@ -224,8 +240,10 @@ impl SchedulerCache {
             node: &cycle.nodes[index],
             cached: &cycle.node_fits[index].cached,
         };
+
         let candidates = (0..cycle.nodes.len()).filter(fits).map(candidate);
         let feasible: Vec<_> = candidates.filter(|node| plugins.filter(pod, node, |_| {})).collect();
+
         let scores = plugins.scores(&cycle, &feasible);
         let score = |index: usize| feasible.iter().position(|node| node.index == index).map(|at| scores[at]);
         score(target) > score(source)
@@ -269,6 +287,8 @@ impl SchedulerCache {
         if nominated.is_empty() || !reasons.is_empty() {
             return reasons;
         }
+
+        // Check again with the nominated pods on the node.
         for other in &nominated {
             other.affinity.anti_affinity.iter().for_each(|term| self.cluster.number_domains(&term.topology));
             self.cluster.add_usage(other, index);
@@ -280,7 +300,8 @@ impl SchedulerCache {
 
     fn run_filters(&self, pod: &PodInfo, index: usize) -> Vec<Reason> {
         let cycle = self.cycle(pod);
-        let (node, fit) = (&cycle.nodes[index], &cycle.node_fits[index]);
+        let node = &cycle.nodes[index];
+        let fit = &cycle.node_fits[index];
         let reason = fit.reason.as_deref().cloned().or_else(|| plugins::check_pod(&self.cluster, pod));
         let mut reasons: Vec<Reason> = reason.into_iter().collect();
         if reasons.is_empty() {
@@ -298,6 +319,7 @@ impl SchedulerCache {
         if resolved_by.intersects(ClusterEvents::NODE_REMOVED) {
             return true;
         }
+
         let node = self.cluster.names.get(node).and_then(|index| self.cluster.slots.get(*index));
         node.is_some_and(|node| {
             let fit = NodeFit::of(&pod.equivalence_class, &node.info);
@@ -332,17 +354,21 @@ fn find_feasible_nodes<'a>(
     reserved: &BTreeMap<usize, Vec<Reason>>,
     diagnosis: &mut Diagnosis,
 ) -> Vec<Candidate<'a>> {
-    let (count, min_checked) = (cycle.nodes.len(), min_nodes_to_check(cycle.pod));
+    let count = cycle.nodes.len();
+    let min_checked = min_nodes_to_check(cycle.pod);
     let mut feasible = Vec::with_capacity(count.min(min_checked));
+
     let stride =
         STRIDES.into_iter().find(|it| count > min_checked && !count.is_multiple_of(*it)).unwrap_or(1);
     let next = |index: &usize| Some((index + stride).checked_sub(count).unwrap_or(index + stride));
     let indexes =
         std::iter::successors(Some(first), next).take(count).filter(|index| cycle.nodes[*index].live);
+
     for (checked, index) in indexes.enumerate() {
         if checked >= min_checked && feasible.len() >= MIN_FEASIBLE_NODES {
             break;
         }
+
         let fit = &cycle.node_fits[index];
         let candidate = Candidate { index, node: &cycle.nodes[index], cached: &fit.cached };
         if let Some(reason) = &fit.reason {
