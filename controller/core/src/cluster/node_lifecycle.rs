@@ -129,10 +129,13 @@ fn reconcile(input: &NodeLifecycleInput, tracker: &mut NodeHealthTracker, now: T
     let reported = node.condition("Ready").map_or("Unknown", |ready| ready.status.as_str());
     let never_reported = node.condition("Ready").is_none() && !is_unresponsive;
     let ready = if is_unresponsive { "Unknown" } else { reported };
+
     if tracker.update_readiness(node.name(), ready == "True") {
         let message = format!("Node {} status is now: NodeNotReady", node.name());
         plan.events.push(EventInfo::normal(&InvolvedObject::of(node), "NodeNotReady", message));
     }
+
+    // Decide on the taints. The one that evicts pods is rate limited.
     let mut desired = taints::desired_taints(node, ready, never_reported, is_unresponsive);
     let previous_denial = tracker.withdraw_request(node.name());
     let is_failing = is_unresponsive || ready == "False";
@@ -142,15 +145,15 @@ fn reconcile(input: &NodeLifecycleInput, tracker: &mut NodeHealthTracker, now: T
     {
         plan.events.extend(eviction_withheld(node, denial, is_unresponsive));
     }
+
     // Taints first, because their patch requires the unchanged resourceVersion.
     taints::sync(node, &desired, now, &mut plan);
     if is_unresponsive {
         plan.push_parallel(set_conditions_unknown(node, now).into_iter().collect());
     }
     if reported == "False" || responsiveness == Responsiveness::Lost {
-        plan.push_parallel(
-            input.pods.iter().filter(|pod| is_ready(pod)).map(|pod| set_pod_not_ready(pod, now)).collect(),
-        );
+        let ready_pods = input.pods.iter().filter(|pod| is_ready(pod));
+        plan.push_parallel(ready_pods.map(|pod| set_pod_not_ready(pod, now)).collect());
     }
     plan
 }
@@ -170,6 +173,7 @@ fn limit_eviction(
     if desired.is_none() || *desired == current {
         return None;
     }
+
     let permit = is_failing.then(|| tracker.request_permit(node.name()));
     if permit != Some(Ok(())) {
         *desired = current;
@@ -187,8 +191,9 @@ fn eviction_withheld(node: &Node, denial: Denial, is_unresponsive: bool) -> Opti
         }
         Denial::NotAssessed | Denial::RateLimit => return None,
     };
-    let (object, message) =
-        (InvolvedObject::of(node), format!("Pods of node {} are not evicted yet: {why}", node.name()));
+
+    let object = InvolvedObject::of(node);
+    let message = format!("Pods of node {} are not evicted yet: {why}", node.name());
     Some(if is_unresponsive {
         EventInfo::warning(&object, "EvictionWithheld", message)
     } else {
@@ -222,6 +227,7 @@ fn set_conditions_unknown(node: &Node, now: Timestamp) -> Option<PlannedWrite> {
     if changed.is_empty() {
         return None;
     }
+
     let body = json!({"status": {"conditions": to_json(&changed)}});
     Some(patch_with_uid::<Node>(&node.metadata, Some("status"), PatchType::Strategic, body))
 }

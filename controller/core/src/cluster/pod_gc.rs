@@ -61,16 +61,19 @@ impl Controller for PodGarbageCollector {
     }
 
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
+        // A key with a namespace is a pod, the empty key stands for all finished pods, and any other key is a node.
         if !key.namespace.is_empty() {
             return cache.get::<Pod>(key).map_or_else(Plan::default, |pod| delete_unscheduled(pod));
         }
+
         if key.name.is_empty() {
             let finished = self.finished.lock();
             let surplus = finished.len().saturating_sub(self.threshold);
             return delete_finished(finished.iter().take(surplus).filter_map(|(_, key)| cache.get(key)));
         }
+
         let pods: Vec<Arc<Pod>> = cache.on_node(&key.name).cloned().collect();
-        let node = cache.get::<Node>(key).map(|node| &**node);
+        let node = cache.get::<Node>(key).map(Arc::as_ref);
         plan_node(&key.name, node, &pods, &mut self.missing_nodes.lock(), cx.live_reads, cx.now)
     }
 
@@ -109,13 +112,16 @@ impl PodGarbageCollector {
         if is_terminal(new) {
             finished.insert((new.creation_timestamp(), change.key()));
         }
+
         if new.is_terminating() && node_name(new).is_none() {
             return vec![change.key()];
         }
+
         let mut keys = Vec::new();
         if change.has_become(is_terminal) && finished.len() > self.threshold {
             keys.push(Key::cluster(""));
         }
+
         let Some(node) = node_name(new).map(Key::cluster) else { return keys };
         let is_affected = match change.cache.get::<Node>(&node) {
             None => change.has_become(|pod| node_name(pod).is_some()),
@@ -137,6 +143,7 @@ fn plan_node(
 ) -> Plan {
     let Some(node) = node else { return plan_orphans(node_name, pods, missing, live_read_results, now) };
     missing.remove(node_name);
+
     let mut plan = Plan::default();
     let out_of_service = taints(node).iter().any(|taint| taint.key == OUT_OF_SERVICE);
     if out_of_service && !is_node_ready(node) {
@@ -158,6 +165,8 @@ fn plan_orphans(
         missing.remove(node);
         return plan;
     }
+
+    // Wait some time after the node was first missed: it may be about to register.
     if !missing.contains_key(node) {
         // A node is not reconciled again after its last pod is gone. Removing an entry too early only delays a deletion.
         missing.retain(|_, since| now < after(*since, MISSING_NODE_RETENTION_SECONDS));
@@ -168,6 +177,8 @@ fn plan_orphans(
         plan.requeue_at(deadline);
         return plan;
     }
+
+    // The cache may lag behind, so confirm with the API server that the node is gone.
     let mut node_object = Node::default();
     node_object.metadata.name = Some(node.to_owned());
     let live_read = LiveRead::Get(target_of::<Node>(&node_object.metadata));
@@ -199,13 +210,11 @@ fn delete_unscheduled(pod: &Pod) -> Plan {
 
 /// Deletes finished pods, oldest first.
 fn delete_finished<'a>(oldest: impl Iterator<Item = &'a Arc<Pod>>) -> Plan {
+    let deletable = oldest.filter(|pod| is_terminal(pod) && !pod.is_terminating());
+    let deletions = deletable.map(|pod| delete_with::<Pod>(&pod.metadata, Some(0), None));
+
     let mut plan = Plan::default();
-    plan.push_parallel(
-        oldest
-            .filter(|pod| is_terminal(pod) && !pod.is_terminating())
-            .map(|pod| delete_with::<Pod>(&pod.metadata, Some(0), None))
-            .collect(),
-    );
+    plan.push_parallel(deletions.collect());
     plan
 }
 
@@ -232,6 +241,7 @@ fn mark_failed(pod: &Pod, message: &str, now: Timestamp) -> PlannedWrite {
         ..PodCondition::default()
     };
     let condition = condition.replacing(pod.condition(DISRUPTION_TARGET), now);
+
     let body = json!({"status":
         {"phase": "Failed", "observedGeneration": pod.metadata.generation, "conditions": [condition]}});
     patch_with_uid::<Pod>(&pod.metadata, Some("status"), PatchType::Strategic, body)

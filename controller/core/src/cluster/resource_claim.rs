@@ -61,8 +61,12 @@ impl Controller for ResourceClaimController {
 
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
         let mut plan = Plan::default();
-        let Some(claim) = cache.get::<ResourceClaim>(key).map(|claim| &**claim) else { return plan };
-        let (mut remaining, mut missing) = (Vec::new(), Vec::new());
+        let Some(claim) = cache.get::<ResourceClaim>(key) else { return plan };
+        let claim: &ResourceClaim = claim;
+
+        // Find the consumers that still need the claim.
+        let mut remaining = Vec::new();
+        let mut missing = Vec::new();
         for consumer in consumers(claim) {
             let pod_key = Key::new(claim.namespace(), consumer.name.as_str());
             let is_released = match cache.get::<Pod>(&pod_key).filter(|pod| pod.uid() == consumer.uid) {
@@ -90,6 +94,8 @@ impl Controller for ResourceClaimController {
         if !missing.is_empty() {
             return Plan::with_live_reads(missing);
         }
+
+        // Remove the others from the status, and deallocate the claim if none is left.
         let has_released = remaining.len() < consumers(claim).len();
         // Without the finalizer, something other than the scheduler has allocated the claim.
         let is_unused = remaining.is_empty() && is_allocated(claim) && claim.has_finalizer(FINALIZER);
@@ -98,6 +104,7 @@ impl Controller for ResourceClaimController {
         } else {
             has_released.then(|| json!({"reservedFor": remaining}))
         };
+
         let write = match status {
             Some(status) => Some(merge_patch_at_revision::<ResourceClaim>(
                 &claim.metadata,
@@ -109,6 +116,7 @@ impl Controller for ResourceClaimController {
             None if claim.is_terminating() => set_finalizer(claim, FINALIZER, false),
             None => is_owner_done(cache, claim).then(|| delete::<ResourceClaim>(&claim.metadata)),
         };
+
         if let Some(write) = write {
             plan.push_sequential(write);
             plan.has_next_stage = true;

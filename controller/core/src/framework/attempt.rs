@@ -141,6 +141,7 @@ impl<'m> Attempt<'m> {
             if self.in_flight > 0 || self.result.is_some() {
                 return None;
             }
+
             match self.execution.take() {
                 None => self.plan(now, rng),
                 Some(execution) => self.continue_execution(execution),
@@ -158,15 +159,13 @@ impl<'m> Attempt<'m> {
     ) -> Vec<ControllerIndex> {
         let Some(operation) = self.operations.remove(&id) else { return Vec::new() };
         self.in_flight -= 1;
+
         match operation {
             Operation::LiveRead(read, items) => self.handle_live_read(read, items, response),
             Operation::CheckGuard(write) => {
                 let live = metadata_in(response);
-                let holds = write
-                    .guard
-                    .as_ref()
-                    .zip(live.ok())
-                    .is_some_and(|(guard, live)| guard.holds(live.as_ref()));
+                let guard = write.guard.as_ref().zip(live.ok());
+                let holds = guard.is_some_and(|(guard, live)| guard.holds(live.as_ref()));
                 if holds { self.send_write(write) } else { self.write_ended(ReconcileResult::Failed(None)) }
             }
             Operation::Write(write, mut retry) => match response {
@@ -212,7 +211,8 @@ impl<'m> Attempt<'m> {
     /// are in the cache by now. An attempt that is not over has failed.
     pub fn finish(self, now: ClockReading) {
         let result = self.result.unwrap_or(ReconcileResult::Failed(None));
-        let (mut clock, mut requeue_at) = (self.clock, self.requeue_at);
+        let mut clock = self.clock;
+        let mut requeue_at = self.requeue_at;
         if let Some((step, time)) = clock.observe(now).zip(requeue_at.as_mut()) {
             step.shift(time);
         }
@@ -220,9 +220,12 @@ impl<'m> Attempt<'m> {
     }
 
     fn plan(&mut self, now: ClockReading, rng: &mut dyn RngCore) {
-        let (live_reads, failure) = (&self.live_reads, self.failure.as_ref());
+        let live_reads = &self.live_reads;
+        let failure = self.failure.as_ref();
         let mut cx = Context { now: now.wall, moment: now.moment, rng, live_reads, failure };
         let mut plan = self.manager.plan(self.controller, &self.key, &mut cx);
+
+        // A plan that asks for live reads is discarded, and made again with their results.
         if let Some(live_reads) = self.rounds.next_live_reads(&mut plan) {
             live_reads.into_iter().for_each(|read| self.send_live_read(read, Vec::new(), None));
             return;
@@ -234,6 +237,7 @@ impl<'m> Attempt<'m> {
             self.result = Some(ReconcileResult::Failed(None));
             return;
         }
+
         self.requeue_at = plan.requeue_at;
         self.clock.observe(now);
         self.execution = Some(PlanExecution::new(plan.steps));
@@ -247,6 +251,7 @@ impl<'m> Attempt<'m> {
             return;
         };
         self.execution = Some(execution);
+
         for write in writes {
             match &write.guard {
                 Some(guard) => {
@@ -361,6 +366,7 @@ impl<'m> Attempt<'m> {
                 Err(error) => Err(error),
             },
         };
+
         let result = result.unwrap_or_else(|error| LiveReadResult::Failed(error.to_string()));
         self.live_reads.insert(read, result);
     }

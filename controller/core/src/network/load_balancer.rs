@@ -92,7 +92,8 @@ impl Controller for LoadBalancerController {
         let mut plan = Plan::default();
         let mut allocations = self.allocations.lock();
         let service = cache.get::<Service>(key);
-        let Some((service, source)) = service.and_then(|service| Some((&**service, self.source(service)?)))
+        let Some((service, source)) =
+            service.and_then(|service| Some((service.as_ref(), self.source(service)?)))
         else {
             allocations.reserve(key, BTreeSet::new());
             if let Some(service) = service.filter(|service| ready_condition(service).is_some()) {
@@ -100,6 +101,7 @@ impl Controller for LoadBalancerController {
             }
             return plan;
         };
+
         let request = Request { cache, key, service, pool: &self.options.pool, allocations: &allocations };
         let assignment = request.assign(source);
         allocations.reserve(key, assignment.claims.clone());
@@ -120,6 +122,7 @@ impl Controller for LoadBalancerController {
         if source == AddressSource::Nodes && !is_gateway(service) {
             conditions.extend(assignment.ports.iter().map(|port| condition_of_port(service, port, cx.now)));
         }
+
         if has_changed {
             plan.events.extend(assignment.owners.iter().map(|((protocol, port), owner)| {
                 let message = format!(
@@ -167,12 +170,15 @@ impl LoadBalancerController {
     /// those that may share an address with the changed one.
     fn service_changed(&self, change: &Change<Service>) -> Vec<Key> {
         change.track(&mut self.load_balancers.lock(), is_load_balancer);
-        let (key, mut allocations) = (change.key(), self.allocations.lock());
+
+        let key = change.key();
+        let mut allocations = self.allocations.lock();
         let claims = change.new.map(|service| Claim::observed(service)).unwrap_or_default();
         let mut has_released = allocations.observe(&key, claims);
         if change.is_deleted() {
             has_released |= allocations.reserve(&key, BTreeSet::new());
         }
+
         let is_waiting =
             |service: &Service| ready_condition(service).is_some_and(|ready| ready.status != "True");
         let mut keys = if has_released { services(&change.cache, is_waiting) } else { Vec::new() };
@@ -239,6 +245,7 @@ fn set_status(service: &Service, ingress: &[LoadBalancerIngress], own: &[Conditi
     let conditions: Vec<&Condition> = others.chain(own).collect();
     let conditions = (!conditions.is_empty()).then(|| to_json(&conditions));
     let ingress = (!ingress.is_empty()).then(|| to_json(&ingress));
+
     let body = json!({"status": {"loadBalancer": {"ingress": ingress}, "conditions": conditions}});
     merge_patch_at_revision::<Service>(&service.metadata, Some("status"), body)
 }

@@ -85,6 +85,7 @@ impl Controller for ScaleToZeroController {
         let target = service.map_or(Ok(None), |service| Target::of(cache, service));
         let kept = target.as_ref().ok().and_then(Option::as_ref).map(|it| it.deployment);
         let mut plan = Plan::default();
+
         // Nothing else would scale up a Deployment that the Service no longer stands for.
         for deployment in cache.in_namespace::<Deployment>(&key.namespace) {
             let is_kept =
@@ -93,6 +94,7 @@ impl Controller for ScaleToZeroController {
                 plan.push_sequential(scale_up(deployment, "the Service no longer keeps it at zero"));
             }
         }
+
         let Some(service) = service else { return plan };
         let state = State::parse(service.annotation(STATE_ANNOTATION));
         let mut reconciler =
@@ -117,12 +119,14 @@ impl ScaleToZeroController {
     fn service_changed(&self, change: &Change<Service>) -> Vec<Key> {
         let is_managed =
             |it: &Service| it.annotation(IDLE_AFTER).or(it.annotation(STATE_ANNOTATION)).is_some();
-        let (key, mut services) = (change.key(), self.services.lock());
+        let key = change.key();
+        let mut services = self.services.lock();
         if change.new.is_some_and(|it| is_managed(it)) {
             services.insert(key.clone());
         } else if !services.remove(&key) {
             return Vec::new();
         }
+
         // Two Services can compete for a Deployment.
         let affects_others = change.differs(|it| (it.annotation(IDLE_AFTER), &it.spec));
         let others = keys_in_namespace(&services, &key.namespace).filter(|_| affects_others);
@@ -156,6 +160,7 @@ fn scale_up(deployment: &Deployment, why: &str) -> PlannedWrite {
     let Some(ScaledToZero { replicas, .. }) = scaled_to_zero(deployment) else {
         return merge_patch_at_revision::<Deployment>(&deployment.metadata, None, body);
     };
+
     body["spec"] = json!({"replicas": replicas});
     let regarding = InvolvedObject::of(deployment);
     merge_patch_at_revision::<Deployment>(&deployment.metadata, None, body)
@@ -174,6 +179,7 @@ impl Reconciler<'_> {
             self.plan.reasons.push(format!("someone else has scaled {} to zero", deployment.name()));
             return self.write_state(None);
         }
+
         let running = self.next_round(Phase::Running, target.idle_millis);
         let Some(state) = self.state.filter(|it| is_idle == (it.phase == Phase::Zero)) else {
             // The Deployment was scaled by someone else, or only one of two writes was made.
@@ -188,6 +194,7 @@ impl Reconciler<'_> {
         gateways.explain(&mut self.plan);
         let is_current = state.idle_millis == target.idle_millis;
         let may_stop = is_current && is_available(deployment) && !gateways.has_silent_node();
+
         match state.phase {
             Phase::Zero if gateways.is_needed() => self.wake(deployment, running, "a request has arrived"),
             Phase::Zero if gateways.all(Usage::Unrouted) => {
@@ -221,6 +228,7 @@ impl Reconciler<'_> {
             let available = it.status.as_ref().and_then(|status| status.available_replicas).unwrap_or(0);
             scaled_to_zero(it).is_some() || (it.spec.replicas != Some(0) && available == 0)
         };
+
         let mut deployments = self.cache.in_namespace::<Deployment>(self.service.namespace());
         match self.state.filter(|_| deployments.any(|it| selects(self.service, it) && is_starting(it))) {
             Some(state) if state.phase == Phase::Running => {}
@@ -231,12 +239,14 @@ impl Reconciler<'_> {
     fn scale_down(&mut self, deployment: &Deployment, state: State) {
         // First, because its precondition proves that the confirmed round is not over.
         self.write_state(Some(State { phase: Phase::Zero, ..state }));
+
         let service = self.service.name().to_owned();
         let message =
             format!("Scaled to 0: the Service {service} had no request for {}s", state.idle_millis / 1000);
         let record =
             json!(ScaledToZero { replicas: deployment.spec.replicas.unwrap_or(1), service }).to_string();
         let body = json!({"metadata": {"annotations": {SCALED_TO_ZERO: record}}, "spec": {"replicas": 0}});
+
         let regarding = InvolvedObject::of(deployment);
         self.plan.push_sequential(
             merge_patch_at_revision::<Deployment>(&deployment.metadata, None, body)

@@ -91,9 +91,11 @@ impl Controller for AttachDetachController {
     }
 
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
+        // A key without a namespace is a volume to attach. Any other is a node, from which volumes may be detached.
         if key.namespace.is_empty() {
             return attach::reconcile(cache, key, cx);
         }
+
         let mut pending = self.detaches.lock().remove(key).unwrap_or_default();
         let plan = detach::reconcile(cache, &key.name, &mut pending, cx);
         if !pending.is_empty() {
@@ -125,11 +127,8 @@ fn keys_of_claim(cache: &Cache, claim: &Key) -> Vec<Key> {
 
 fn keys_of_attachment(change: &Change<VolumeAttachment>) -> Vec<Key> {
     let spec = &change.object.spec;
-    let volume = spec
-        .source
-        .persistent_volume_name
-        .as_deref()
-        .and_then(|it| change.cache.named::<PersistentVolume>("", it));
+    let name = spec.source.persistent_volume_name.as_deref();
+    let volume = name.and_then(|name| change.cache.named::<PersistentVolume>("", name));
     let volume = volume.and_then(|volume| unique_name(volume)).map(Key::cluster);
     volume.into_iter().chain([Key::new(NODE_KEYS, &*spec.node_name)]).collect()
 }
@@ -146,6 +145,7 @@ fn needs_of<'a>(cache: Cache<'a>, pod: &'a Pod) -> impl Iterator<Item = Need<'a>
         let claim = cache.named::<PersistentVolumeClaim>(pod.namespace(), &used.name)?;
         let volume = cache.named::<PersistentVolume>("", bound_volume_name(claim)?)?;
         let source = csi_source(volume)?;
+
         let may_use = is_bound_to(volume, claim) && (!used.is_ephemeral || claim.is_controlled_by(pod.uid()));
         let need = Need { pod, node, volume, driver: &source.driver, handle: &source.volume_handle };
         (may_use && requires_attach(&cache, need.driver)).then_some(need)

@@ -85,7 +85,7 @@ impl Controller for LocalVolumeController {
             })
             .maps::<VolumeSnapshot>(|_, change| {
                 let content = change.cache.get::<VolumeSnapshotContent>(&change.object.content_key());
-                keys_of_snapshot(&change.cache, &change.key(), content.map(|content| &**content))
+                keys_of_snapshot(&change.cache, &change.key(), content.map(AsRef::as_ref))
             })
             .reads::<VolumeSnapshotClass>()
             .reads::<Pod>();
@@ -97,12 +97,16 @@ impl Controller for LocalVolumeController {
                 .get::<PersistentVolumeClaim>(key)
                 .map_or_else(Plan::default, |claim| reconcile_claim(cache, claim, cx));
         }
+
+        // The key is a node. Provision the claims that wait for it.
         let mut work = NodeWork::new(cache, key, cx.now);
         for claim in cache.all::<PersistentVolumeClaim>() {
             if storage::selected_node(claim) == Some(&key.name) && provision::is_waiting(claim) {
                 provision::provision(cache, claim, &mut work);
             }
         }
+
+        // Expand its bound volumes, and reclaim those that neither a claim nor a snapshot needs.
         let snapshot_sources = snapshot::reconcile(cache, &mut work);
         for volume in cache.all::<PersistentVolume>().filter(|volume| node_of(volume) == Some(&key.name)) {
             match bound_claim(cache, volume) {
@@ -111,6 +115,7 @@ impl Controller for LocalVolumeController {
                 None => delete::reclaim(volume, &mut work),
             }
         }
+
         work.into_plan(cache, cx)
     }
 }
@@ -121,6 +126,7 @@ fn keys_of(cache: &Cache, claim: &PersistentVolumeClaim) -> Vec<Key> {
         storage::volume_name(claim).and_then(|name| cache.get::<PersistentVolume>(&Key::cluster(name)));
     let selected = storage::selected_node(claim).filter(|_| provision::is_waiting(claim));
     let node = volume.and_then(|volume| node_of(volume)).or(selected);
+
     let is_relevant = provision::is_waiting(claim) || claim.annotation(PLACEMENT).is_some();
     node.map(Key::cluster).into_iter().chain(is_relevant.then(|| claim.key())).collect()
 }
@@ -149,10 +155,10 @@ fn bound_claim<'a>(cache: &Cache<'a>, volume: &PersistentVolume) -> Option<&'a P
 fn reconcile_claim(cache: &Cache, claim: &PersistentVolumeClaim, cx: &Context) -> Plan {
     let mut plan = Plan::default();
     if provision::is_waiting(claim) && storage::selected_node(claim).is_none() {
-        plan.events.extend(
-            provision::check(cache, claim).err().map(|error| provision::failure(claim, error.to_string())),
-        );
+        let error = provision::check(cache, claim).err();
+        plan.events.extend(error.map(|error| provision::failure(claim, error.to_string())));
     }
+
     let Some(placement) = Placement::of(claim) else { return plan };
     if storage::volume_name(claim).is_some() || plan.is_due(placement.until, cx.now) {
         let body = json!({"metadata": {"annotations": {PLACEMENT: null}}});

@@ -61,6 +61,7 @@ impl Controller for PersistentVolumeBinder {
     }
 
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
+        // Claims have a namespace, and volumes have none.
         let plan = match key.namespace_opt() {
             Some(_) => {
                 cache.get::<PersistentVolumeClaim>(key).map(|claim| claims::reconcile(cache, claim, cx.now))
@@ -75,6 +76,7 @@ impl Controller for PersistentVolumeBinder {
 fn keys_of_volume(change: &Change<PersistentVolume>) -> Vec<Key> {
     let mut keys = vec![change.key()];
     keys.extend(change.old.into_iter().chain(change.new).filter_map(|volume| claim_key(volume)));
+
     let is_free = change.new.is_some_and(|volume| is_available(volume));
     if is_free || change.differs(claim_ref) {
         keys.extend(claims_where(&change.cache, |claim| {

@@ -112,6 +112,8 @@ impl Controller for VolumeSnapshotController {
             plan.requeue_at(after(cx.now, 1));
             return plan;
         }
+
+        // The key is a snapshot, a content, or stands for the default class.
         let write = if let Some(snapshot) = cache.get::<VolumeSnapshot>(key) {
             if snapshot.is_terminating() {
                 finalize(cache, snapshot, &mut plan)
@@ -126,6 +128,7 @@ impl Controller for VolumeSnapshotController {
         } else {
             None
         };
+
         plan.has_next_stage = write.is_some();
         plan.push_parallel(write.into_iter().collect());
         plan
@@ -153,11 +156,14 @@ fn bind(
     if !content.is_local() {
         return Ok(None);
     }
+
     let is_unbound = content.spec.volume_snapshot_ref.uid.as_deref().is_none_or(str::is_empty);
     let is_reserved = is_unbound && content.snapshot_key() == snapshot.key();
     if !is_reserved && !content.is_bound_to(snapshot) {
         return Err(SnapshotError::ForeignContent(key.name.to_string()));
     }
+
+    // One write per reconcile: the finalizer, then the binding, and from then on the status.
     Ok(set_finalizer(snapshot, FINALIZER, true).or_else(|| {
         if !is_unbound {
             return copy_status(snapshot, content, now);
@@ -188,6 +194,7 @@ fn create_content(
 
         return if may_be_local { Err(SnapshotError::UnboundClaim(claim.to_owned())) } else { Ok(None) };
     };
+
     let class = find_class(cache, named)?;
     class.freeze_timeout()?;
     let mode = volume.spec.as_ref().and_then(|spec| spec.volume_mode.as_deref());
@@ -208,6 +215,7 @@ fn create_content(
             },
         },
     });
+
     Ok(set_finalizer(snapshot, FINALIZER, true)
         .or_else(|| Some(create::<VolumeSnapshotContent>(None, content))))
 }
@@ -242,6 +250,7 @@ fn copy_status(
     if let Some(error) = &content.status().error {
         status["error"] = error.clone();
     }
+
     let write = patch_status(snapshot, diff(snapshot.status(), &status)?);
     let subject = InvolvedObject::of(snapshot);
     Some(match status["error"]["message"].as_str() {
@@ -274,11 +283,8 @@ fn finalize(cache: &Cache, snapshot: &VolumeSnapshot, plan: &mut Plan) -> Option
         if let Some(claim) = restoring_claim(snapshot, cache).filter(|_| content.handle().is_some()) {
             let message =
                 format!("waiting until claim {:?} is restored from the snapshot, or deleted", claim.name());
-            plan.events.push(EventInfo::warning(
-                &InvolvedObject::of(snapshot),
-                "SnapshotDeletePending",
-                message,
-            ));
+            let subject = InvolvedObject::of(snapshot);
+            plan.events.push(EventInfo::warning(&subject, "SnapshotDeletePending", message));
             return None;
         }
         if content.deletes_data() {
@@ -295,15 +301,19 @@ fn reconcile_content(cache: &Cache, content: &VolumeSnapshotContent, now: Timest
         return set_finalizer(content, CONTENT_FINALIZER, false)
             .filter(|_| is_released(content, cache) && !must_delete_file);
     }
+
     if let Some(write) = set_finalizer(content, CONTENT_FINALIZER, true) {
         return Some(write);
     }
+
     if let Some(name) = content.pending_volume() {
         let exists =
             cache.named::<PersistentVolume>("", name).is_some_and(|volume| node_of(volume).is_some());
         return (!exists)
             .then(|| fail_content(content, &format!("the local volume {name} does not exist"), now));
     }
+
+    // A content that a user has created for an existing snapshot is ready if its handle is valid.
     let is_new = content.status().snapshot_handle.is_none() && content.status().error.is_none();
     let handle = content.spec.source.snapshot_handle.as_deref().filter(|_| is_new)?;
     Some(match Handle::parse(handle) {
@@ -318,6 +328,7 @@ fn default_class(cache: &Cache) -> Option<PlannedWrite> {
         && cache
             .all::<VolumeSnapshotClass>()
             .all(|class| class.spec.driver != DRIVER && class.name() != CLASS);
+
     let metadata = json!({"name": CLASS, "annotations": {IS_DEFAULT_CLASS: "true"}});
     let class = json!({"metadata": metadata, "driver": DRIVER, "deletionPolicy": "Delete"});
     is_missing.then(|| create::<VolumeSnapshotClass>(None, class).ignore_missing_or_existing())

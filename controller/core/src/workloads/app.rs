@@ -85,10 +85,13 @@ impl Controller for AppController {
             self.live.forget(key);
             return plan;
         };
+
         let mut status = app.status.clone().unwrap_or_default();
         history::begin_revision(app, &mut status, cx.now);
         self.correct_times(&mut status, cx.now);
         history::store_revision(cache, app, &status, &mut plan);
+
+        // A revision that cannot be applied at all fails like one that does not become ready.
         let outcome = history::target_spec(cache, app, &status)
             .and_then(|spec| self.roll_out(cache, app, &spec, &mut status, cx, &mut plan))
             .unwrap_or_else(|message| {
@@ -100,6 +103,7 @@ impl Controller for AppController {
         if !plan.live_reads.is_empty() {
             return Plan::with_live_reads(plan.live_reads);
         }
+
         set_ready_condition(&mut status, outcome.problem.as_deref(), cx.now);
         let expired = history::delete_expired(cache, app, &status);
         write_status(app, status, &mut plan);
@@ -124,6 +128,7 @@ impl AppController {
         if matches!(Stage::of(status), Stage::Settled | Stage::Stopped) {
             return;
         }
+
         let last =
             status.revisions.last_mut().map(|it| [&mut it.started_at, &mut it.ready_at, &mut it.failed_at]);
         let times =
@@ -144,24 +149,33 @@ impl AppController {
         cx: &Context,
         plan: &mut Plan,
     ) -> Result<Outcome, String> {
+        // Read the objects of the App. If that needs live reads, continue when their results are there.
         let workloads = spec.workloads().map_err(|error| error.to_string())?;
         let ids = objects::relevant(spec, status).into_iter().chain(jobs::uncached(cache, app, status));
         let live = self.live.read(cache, app, ids.collect(), cx.live_reads, plan);
         if !plan.live_reads.is_empty() {
             return Ok(Outcome::default());
         }
-        let (stage, target) = (Stage::of(status), status.target_revision);
+
+        let stage = Stage::of(status);
+        let target = status.target_revision;
         let is_rollback = spec.rollback_to.is_some() || history::is_rolled_back(status);
-        let (now, reads, write_error) = (cx.now, cx.live_reads, cx.failure.map(|it| it.message.as_str()));
+        let now = cx.now;
+        let reads = cx.live_reads;
+        let write_error = cx.failure.map(|it| it.message.as_str());
         let view = View { cache, app, spec, live, now, reads, write_error, stage, target, is_rollback };
+
+        // Bring the status up to date, and advance the rollout.
         objects::update_inventory(&view, status);
         jobs::record(&view, status);
+
         let mut rollout = Rollout::plan(&view, &workloads, status, plan);
         let removed = objects::removed(&view, status, &rollout.replaced, plan);
         let phases = Phases { controller: self, view: &view, rollout: &rollout, removed: &removed };
         let failure = phases.advance(status, plan);
         let problem = rollout.problem(&view);
         status.workloads = rollout.workloads.iter().map(|each| each.status.clone()).collect();
+
         if let Some(failure) = failure {
             let is_cause =
                 |it: &&mut WorkloadStatus| failure.workload == Some(format!("{}/{}", it.kind, it.name));
@@ -173,6 +187,8 @@ impl AppController {
         if stage == Stage::Stopped {
             return Ok(Outcome { writes: Vec::new(), problem });
         }
+
+        // Objects that the revision no longer has are deleted only after the rollout, unless they must be replaced.
         let may_prune = Stage::of(status) != Stage::Progressing;
         let mut deletions = jobs::clean_up(&view, status, may_prune);
         let removed = removed.into_iter().filter(|(id, _)| may_prune || rollout.replaced.contains(id));
@@ -189,7 +205,8 @@ fn observing_app(cache: &Cache, pod: &Pod) -> Option<Key> {
 }
 
 fn set_ready_condition(status: &mut AppStatus, problem: Option<&str>, now: Timestamp) {
-    let (phase, number) = (status.phase.unwrap_or_default(), status.target_revision);
+    let phase = status.phase.unwrap_or_default();
+    let number = status.target_revision;
     let reason = format!("{phase:?}");
     let (value, reason, message) = match (status.failure(), problem) {
         (Some(failure), Some(problem)) if history::is_rolled_back(status) => {
@@ -203,6 +220,7 @@ fn set_ready_condition(status: &mut AppStatus, problem: Option<&str>, now: Times
         (None, Some(problem)) => ("False", "Degraded", problem.to_owned()),
         (None, None) => ("True", reason.as_str(), format!("revision {number} is ready")),
     };
+
     let mut ready = condition::standard(READY, value, reason, message);
     ready.observed_generation = Some(status.observed_generation);
     condition::set(&mut status.conditions, ready, now);
@@ -221,8 +239,10 @@ fn write_status(app: &App, status: AppStatus, plan: &mut Plan) {
 
 /// Returns the event for the phase of the last revision.
 fn event(app: &App, status: &AppStatus) -> Option<EventInfo> {
-    let (app, last) = (InvolvedObject::of(app), status.revisions.last()?);
+    let app = InvolvedObject::of(app);
+    let last = status.revisions.last()?;
     let text = |text: &str| format!("revision {} {text}", last.number);
+
     Some(match (last.phase, &last.message) {
         (Phase::Progressing, _) => EventInfo::normal(&app, "RolloutStarted", text("is being rolled out")),
         (Phase::Observing, _) => {

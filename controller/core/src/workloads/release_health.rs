@@ -86,11 +86,14 @@ pub fn check_routes(release: &Release, now: Timestamp, reads: &LiveReadResults) 
             RouteVerdict::Observing(release.observed_until)
         };
     }
+
     let poll = after(now, POLL_SECONDS);
     let next = RouteVerdict::Observing(if is_over { poll } else { poll.min(release.observed_until) });
     if !is_over && now < after(release.observed_from, SETTLE_SECONDS) {
         return next;
     }
+
+    // Read the counts of the gateways. If that fails, retry until the grace period is over.
     let may_wait = now < after(release.observed_until, GRACE_SECONDS);
     let summary = match release.result(ERRORS_RESOURCE, reads).map(parse) {
         None => return RouteVerdict::Read(release.read(ERRORS_RESOURCE, release.routes, now)),
@@ -100,10 +103,13 @@ pub fn check_routes(release: &Release, now: Timestamp, reads: &LiveReadResults) 
             return RouteVerdict::Passed(Some(format!("errors at the gateway were not observed: {error}")));
         }
     };
+
     let suspects = match find_suspects(&summary) {
         Ok(suspects) => suspects,
         Err(message) => return RouteVerdict::Failed(message),
     };
+
+    // A rise that comes from one client counts only if the cluster's own probes confirm it.
     let with_fewer_probes = |limit: u64| {
         let routes = suspects.iter().filter(move |(_, counts)| counts.during.probes.requests() < limit);
         routes.map(|(name, _)| (*name).clone()).take(MAX_PROBED_ROUTES).collect::<Vec<_>>()
@@ -116,6 +122,7 @@ pub fn check_routes(release: &Release, now: Timestamp, reads: &LiveReadResults) 
         }
         return RouteVerdict::Read(release.read(PROBES_RESOURCE, &routes, now));
     }
+
     let warnings: Vec<_> =
         suspects.first().map(unconfirmed).into_iter().chain(gaps(release, &summary)).collect();
     RouteVerdict::Passed((!warnings.is_empty()).then(|| warnings.join("; ")))
@@ -158,7 +165,8 @@ fn parse(result: &LiveReadResult) -> Result<Summary, String> {
 
 /// Returns the routes whose errors have risen because of one client. The error is the message of a failed release.
 fn find_suspects(summary: &Summary) -> Result<Vec<(&String, &RouteCounts)>, String> {
-    let (mut suspects, mut sum) = (Vec::new(), RouteCounts::default());
+    let mut suspects = Vec::new();
+    let mut sum = RouteCounts::default();
     for (name, counts) in &summary.routes {
         sum.add(counts);
         match error_rate::rise(counts) {
@@ -167,6 +175,8 @@ fn find_suspects(summary: &Summary) -> Result<Vec<(&String, &RouteCounts)>, Stri
             Rise::OneClient => suspects.push((name, counts)),
         }
     }
+
+    // Errors can be too few on each route, and still have risen in total.
     match error_rate::rise(&sum) {
         Rise::SeveralClients(before, during) => return Err(describe("its routes", before, during)),
         Rise::OneClient if suspects.is_empty() => {
@@ -174,11 +184,14 @@ fn find_suspects(summary: &Summary) -> Result<Vec<(&String, &RouteCounts)>, Stri
         }
         _ => {}
     }
+
     let is_confirmed = |it: &RouteCounts| error_rate::is_higher(it.before.probed_path, it.during.probes);
     let Some((name, counts)) = suspects.iter().find(|(_, counts)| is_confirmed(counts)) else {
         return Ok(suspects);
     };
-    let (rise, probes) = (describe(name, counts.before.total(), counts.during.total()), counts.during.probes);
+
+    let rise = describe(name, counts.before.total(), counts.during.total());
+    let probes = counts.during.probes;
     Err(format!(
         "{rise}; {} of {} requests of the cluster itself failed too",
         probes.errors,
@@ -192,7 +205,10 @@ fn describe(subject: &str, before: Tally, during: Tally) -> String {
         0 => "with no requests to compare".to_owned(),
         _ => format!("against {:.0}%", percent(before)),
     };
-    let (errors, requests, now) = (during.errors, during.requests(), percent(during));
+
+    let errors = during.errors;
+    let requests = during.requests();
+    let now = percent(during);
     format!("{errors} of {requests} requests to {subject} failed ({now:.0}%), {before} before the release")
 }
 
@@ -206,6 +222,7 @@ fn unconfirmed(&(name, counts): &(&String, &RouteCounts)) -> String {
     } else {
         format!("only {} of {} requests of the cluster itself failed", probes.errors, probes.requests())
     };
+
     let rise = describe(name, counts.before.total(), counts.during.total());
     format!("{rise}; not rolled back, because the rise depends on one client, and {result}")
 }
@@ -216,6 +233,7 @@ fn gaps(release: &Release, summary: &Summary) -> Vec<String> {
         Some((first, rest)) if !rest.is_empty() => format!("{} and {} more", first.join(", "), rest.len()),
         _ => names.join(", "),
     };
+
     let mut warnings = Vec::new();
     if summary.incomplete {
         let nodes =
@@ -224,6 +242,7 @@ fn gaps(release: &Release, summary: &Summary) -> Vec<String> {
             "errors at the gateway were not observed completely: {nodes} did not answer, or restarted its gateway"
         ));
     }
+
     let (asked, omitted) = release.routes.split_at(release.routes.len().min(MAX_ROUTES));
     let unserved: Vec<_> = asked.iter().filter(|name| !summary.routes.contains_key(*name)).cloned().collect();
     if !unserved.is_empty() {

@@ -53,9 +53,12 @@ impl Controller for ReplicationManager {
 
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
         let Some(controller) = cache.get::<ReplicationController>(key) else { return Plan::default() };
-        let pods = cache.claimable(&**controller);
+        let controller: &ReplicationController = controller;
+
+        // Reconcile it as a ReplicaSet with the same spec.
+        let pods = cache.claimable(controller);
         let input = ReplicaSetInput {
-            owner: &**controller,
+            owner: controller,
             replica_set: &as_replica_set(controller),
             counts_terminating: false,
             lost_nodes: self.nodes.lost_nodes(cache, &pods, cx.moment),

@@ -39,6 +39,7 @@ pub(super) fn reconcile(cache: &Cache, work: &mut NodeWork) -> BTreeSet<String> 
         work.requeue_at(after(work.now, 1));
         return sources;
     }
+
     let mut groups: BTreeMap<&str, Vec<(&VolumeSnapshotContent, &PersistentVolume)>> = BTreeMap::new();
     for content in cache.all::<VolumeSnapshotContent>() {
         if node_of_content(cache, content) != Some(work.name) || !content.has_finalizer(CONTENT_FINALIZER) {
@@ -50,6 +51,8 @@ pub(super) fn reconcile(cache: &Cache, work: &mut NodeWork) -> BTreeSet<String> 
             reclaim(cache, content, work);
             continue;
         };
+
+        // The volumes of a pod with several claims are collected in a group, so that their snapshots are consistent.
         sources.insert(volume.name().to_owned());
         let requested = work.requested_snapshots().find(|request| request.content == content.name()).cloned();
         match (requested, pod_with_other_claims(cache, volume)) {
@@ -58,6 +61,7 @@ pub(super) fn reconcile(cache: &Cache, work: &mut NodeWork) -> BTreeSet<String> 
             (None, None) => take(content, volume, new_request(cache, content, volume, volume.name()), work),
         }
     }
+
     // The requests of a group reach the node in one write.
     for (group, members) in groups {
         let newest = members.iter().map(|(content, _)| content.creation_timestamp()).max();
@@ -75,7 +79,7 @@ pub(super) fn reconcile(cache: &Cache, work: &mut NodeWork) -> BTreeSet<String> 
 
 /// Returns the pod with the most claims that uses a volume, if it has more than one.
 fn pod_with_other_claims<'a>(cache: &Cache<'a>, volume: &PersistentVolume) -> Option<&'a Pod> {
-    let pods = cache.referring_to::<Pod>(&storage::claim_key(volume)?).map(|pod| &**pod);
+    let pods = cache.referring_to::<Pod>(&storage::claim_key(volume)?).map(AsRef::as_ref);
     let active = pods.filter(|pod| node_name(pod).is_some() && !is_terminal(pod));
     let counted = active.map(|pod| (storage::pod_claims(pod).count(), pod));
     counted
@@ -108,7 +112,9 @@ fn take(
     request: SnapshotRequest,
     work: &mut NodeWork,
 ) {
-    let (file, node) = (format!("{SNAPSHOT_PREFIX}{}", content.uid()), work.name);
+    let file = format!("{SNAPSHOT_PREFIX}{}", content.uid());
+    let node = work.name;
+
     let write = match work.request(&file, Request::Snapshot(request)) {
         None if work.node.is_none() => {
             fail_content(content, &format!("node {node} does not exist"), work.now)
@@ -136,6 +142,7 @@ fn reclaim(cache: &Cache, content: &VolumeSnapshotContent, work: &mut NodeWork) 
     else {
         return;
     };
+
     match work.request(handle.file, Request::Delete) {
         None if work.node.is_some() => {}
         None => {
@@ -147,11 +154,8 @@ fn reclaim(cache: &Cache, content: &VolumeSnapshotContent, work: &mut NodeWork) 
         Some(Ok(())) => work.writes.extend(set_finalizer(content, CONTENT_FINALIZER, false)),
         Some(Err(why)) => {
             let message = format!("cannot delete the snapshot on node {}: {why}", work.name);
-            work.events.push(EventInfo::warning(
-                &InvolvedObject::of(content),
-                "SnapshotDeleteError",
-                message,
-            ));
+            let subject = InvolvedObject::of(content);
+            work.events.push(EventInfo::warning(&subject, "SnapshotDeleteError", message));
         }
     }
 }
