@@ -49,10 +49,14 @@ pub(crate) async fn start(
     watchdog: Watchdog,
     acks: watch::Sender<Acks>,
 ) -> std::io::Result<DropGuard> {
-    let (usage, unreachable_nodes) = (config.usage.clone(), config.unreachable_nodes.clone());
+    let usage = config.usage.clone();
+    let unreachable_nodes = config.unreachable_nodes.clone();
     let sender = HeartbeatSender { usage, unreachable_nodes, watchdog, acks };
-    let (servers, stop) = (config.tunnels.clone(), CancellationToken::new());
+    let servers = config.tunnels.clone();
+
+    let stop = CancellationToken::new();
     let guard = stop.clone().drop_guard();
+
     let (started, has_started) = oneshot::channel();
     std::thread::Builder::new().name("heartbeat".into()).spawn(move || {
         // Sending fails only if the agent has stopped meanwhile.
@@ -65,6 +69,7 @@ pub(crate) async fn start(
             Err(error) => drop(started.send(Err(error))),
         }
     })?;
+
     has_started.await.map_err(std::io::Error::other)??;
     Ok(guard)
 }
@@ -96,16 +101,20 @@ impl HeartbeatSender {
         let closed = CancellationToken::new();
         let _close = closed.clone().drop_guard();
         let heartbeats = self.clone().heartbeats().take_until(closed.cancelled_owned());
+
         let mut client = TunnelClient::new(channel);
         let response = timeout(RECONNECT_TIMEOUT, client.heartbeats(heartbeats)).await.map_err(timed_out)?;
         let mut acks = response?.into_inner();
+
         let entry = AckEntry { acks: &self.acks, address };
         loop {
             let mut message = timeout(ACK_TIMEOUT, acks.message()).await;
+            // A late acknowledgement stops counting at once, but the connection gets more time.
             if message.is_err() {
                 entry.set(None);
                 message = timeout(RECONNECT_TIMEOUT - ACK_TIMEOUT, acks.message()).await;
             }
+
             let Some(ack) = message.map_err(timed_out)?? else { return Ok(()) };
             entry.set(Some(Ack { server: ack.server, servers: ack.servers, needs_lease: ack.needs_lease }));
         }

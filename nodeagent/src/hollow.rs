@@ -140,21 +140,13 @@ fn node_ip(index: usize) -> IpAddr {
 /// Runs the pods of all hollow nodes. Uses a single watch of all scheduled pods.
 async fn run_pods(hollow: Arc<HollowContext>) {
     let informers = InformerFactory::new(hollow.client.clone()).with_transform(&TRIM);
-    let settings: BTreeMap<String, Arc<NodeSettings>> = hollow
-        .config
-        .nodes
-        .iter()
-        .enumerate()
-        .map(|(index, name)| {
-            (
-                name.clone(),
-                Arc::new(NodeSettings {
-                    host_ips: vec![node_ip(index)],
-                    endpoint_drain_timeout: Duration::ZERO,
-                }),
-            )
-        })
-        .collect();
+    let settings_of = |index: usize| {
+        Arc::new(NodeSettings { host_ips: vec![node_ip(index)], endpoint_drain_timeout: Duration::ZERO })
+    };
+    let nodes = hollow.config.nodes.iter().enumerate();
+    let settings: BTreeMap<String, Arc<NodeSettings>> =
+        nodes.map(|(index, name)| (name.clone(), settings_of(index))).collect();
+
     let workers: Arc<Mutex<BTreeMap<String, PodHandle>>> = Arc::default();
     let executor: Arc<dyn ActionExecutor> = Arc::new(HollowExecutor(hollow));
     let mut changes = informers.get::<Pod>(ListScope::fields("spec.nodeName!=")).subscribe();
@@ -176,8 +168,10 @@ async fn run_pods(hollow: Arc<HollowContext>) {
                     handle.send(PodEvent::PodUpdated(new.clone()));
                     continue;
                 }
+
                 let machine = PodStateMachine::new(new, settings.clone(), Timestamp::now());
-                let (all, removed_uid) = (workers.clone(), uid.clone());
+                let all = workers.clone();
+                let removed_uid = uid.clone();
                 let handle = PodHandle::start(machine, executor.clone(), move || {
                     all.lock().remove(&removed_uid);
                 });
@@ -293,7 +287,8 @@ impl ActionExecutor for HollowExecutor {
             PodAction::StartContainer { container, id } => {
                 let exited = exits_by_itself(pod, &container).then(|| exited_status(&container, id));
                 let started = PodEvent::Started { container, outcome: Ok(()) };
-                let (delay, events) = (hollow.config.start_delay, events.clone());
+                let delay = hollow.config.start_delay;
+                let events = events.clone();
                 if delay.is_zero() {
                     return [started].into_iter().chain(exited).for_each(|event| events.send(event));
                 }

@@ -25,6 +25,7 @@ impl PodManager {
     pub(crate) async fn stop_all(&self, reason: NodeStopReason) {
         let workers: Vec<PodHandle> = self.workers().values().cloned().collect();
         let periods = self.node.config.shutdown_grace_periods;
+
         let orphans = self.stop_orphans(periods.total.saturating_sub(periods.critical));
         let pods = async {
             for (grace, group) in shutdown_groups(workers.clone(), |it| shutdown_priority(&it.pod()), periods)
@@ -36,6 +37,7 @@ impl PodManager {
                 }
             }
         };
+
         let status = async {
             if reason == NodeStopReason::HostShutdown {
                 // Nothing can be done if no API server is reachable.
@@ -43,6 +45,8 @@ impl PodManager {
             }
         };
         tokio::join!(pods, orphans, status);
+
+        // Give the workers time to report the last status.
         if !wait_until(|| workers.iter().all(|it| it.state_machine().is_reported()), REPORT_TIMEOUT).await {
             tracing::warn!("the API server does not know the last status of some pods");
         }
@@ -58,6 +62,7 @@ impl PodManager {
             .iter()
             .filter(|it| matches!(it.state, ContainerState::Running { .. }) && is_orphan(&it.labels))
             .collect();
+
         let stops = orphans.iter().map(|it| self.node.runtime.stop_container(&it.id, grace));
         for error in futures::future::join_all(stops).await.into_iter().filter_map(Result::err) {
             tracing::warn!(%error, "cannot stop a container");

@@ -74,6 +74,7 @@ impl PodManager {
             let pod = handle.pod();
             pod.namespace() == namespace && pod.name() == name
         };
+
         match workers.get(uid) {
             Some(handle) => Some(handle.clone()),
             None if uid.is_empty() => workers.values().find(has_name).cloned(),
@@ -91,6 +92,7 @@ impl PodManager {
             self.amend_saved_endpoints(&pods).await;
             std::future::pending().await
         };
+
         tokio::select! {
             () = self.follow(&pods, &runs_saved_pods) => {}
             () = amend_endpoints => {}
@@ -106,11 +108,15 @@ impl PodManager {
         let mut synced = false;
         let mut relist_timer = tokio::time::interval(RELIST_INTERVAL);
         relist_timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+
         loop {
             tokio::select! {
                 change = changes.next() => {
                     let Some(change) = change else { return };
-                    let (mut new_uids, mut is_complete) = (BTreeSet::new(), false);
+
+                    // Apply all waiting changes first, so that one relist serves them all.
+                    let mut new_uids = BTreeSet::new();
+                    let mut is_complete = false;
                     self.apply(change, &sandbox_uids, &mut new_uids, &mut is_complete);
                     while let Some(change) = changes.try_next() {
                         self.apply(change, &sandbox_uids, &mut new_uids, &mut is_complete);
@@ -172,6 +178,8 @@ impl PodManager {
                 if let Some(handle) = self.workers().get(&uid) {
                     return handle.send(PodEvent::PodUpdated(new));
                 }
+
+                // A new pod needs a relist only if it already has a sandbox.
                 self.add(new, &uid);
                 if sandbox_uids.contains(&uid) {
                     new_uids.insert(uid);
@@ -187,20 +195,24 @@ impl PodManager {
         let is_saved = is_saved(&new);
         let machine = PodStateMachine::new(new, self.node.settings.clone(), Timestamp::now());
         let machine = if is_saved { machine.unconfirmed() } else { machine };
+
         let executor = Arc::new(PodActionExecutor {
             node: self.node.clone(),
             pods: self.weak_self.clone(),
             first_seen: Instant::now(),
         });
-        let (weak_self, removed_uid) = (self.weak_self.clone(), uid.to_owned());
+        let weak_self = self.weak_self.clone();
+        let removed_uid = uid.to_owned();
         let handle = PodHandle::start(machine, executor, move || {
             if let Some(pods) = weak_self.upgrade() {
                 pods.workers().remove(&removed_uid);
             }
         });
+
         if let Some(rejection) = rejection {
             handle.send(PodEvent::Rejected { reason: rejection.reason, message: rejection.message });
         }
+
         self.workers().insert(uid.to_owned(), handle.clone());
         // Check this after the insertion: `stop_all` then sees the pod, or this does.
         if let Some(reason) = self.node.stop_reason() {
@@ -213,6 +225,7 @@ impl PodManager {
         if has_started || pod::is_terminal(new) || is_saved(new) {
             return Ok(());
         }
+
         admission::check_os(new)?;
         eviction::admit(new, &self.node.pressure.borrow())?;
         if self.node.stop_reason() == Some(NodeStopReason::HostShutdown) {
@@ -221,9 +234,11 @@ impl PodManager {
                 message: "Pod was rejected as the node is shutting down.".to_owned(),
             });
         }
+
+        // Check that the pod fits beside the others.
         let Some(own_node) = self.node.own_node() else { return Ok(()) };
         let others: Vec<_> = self.workers().values().map(PodHandle::pod).collect();
-        let others = others.iter().map(|it| &**it).filter(|it| !pod::is_terminal(it));
+        let others = others.iter().map(Arc::as_ref).filter(|it| !pod::is_terminal(it));
         admission::admit(new, &own_node, &node_status::allocatable(&self.node.machine), others)
     }
 
@@ -239,9 +254,12 @@ impl PodManager {
                 return BTreeSet::new();
             }
         };
+
         if only.is_none() {
             self.node.watchdog.relisted();
         }
+
+        // Group the sandboxes and containers by pod.
         let mut by_pod: BTreeMap<String, (Vec<SandboxStatus>, Vec<ContainerStatus>)> = BTreeMap::new();
         let pod_uids: BTreeMap<_, _> =
             sandboxes.iter().map(|it| (it.id.clone(), it.pod_uid.clone())).collect();
@@ -254,6 +272,8 @@ impl PodManager {
             }
         }
         let uids: BTreeSet<String> = by_pod.keys().cloned().collect();
+
+        // Pass each worker its part.
         let workers = self.workers().clone();
         for (uid, handle) in &workers {
             if only.as_ref().is_some_and(|only| !only.contains(uid)) {
@@ -269,6 +289,8 @@ impl PodManager {
             }
             handle.send(PodEvent::Relisted(RuntimePodStatus { began, sandboxes, containers }));
         }
+
+        // What no worker has taken belongs to orphaned pods.
         if synced && only.is_none() {
             // A pod can have volumes without a sandbox.
             for entry in std::fs::read_dir(self.node.pods_dir()).into_iter().flatten().flatten() {
@@ -297,11 +319,13 @@ impl PodManager {
         let Some(spec) = pod::find_container(pod, &status.name).filter(|_| message.is_empty()) else {
             return;
         };
+
         let path = self.node.termination_message_path(pod, &status.name, status.attempt);
         // Limit the read, because the container controls the file's size.
         if let Ok(content) = crate::container_file::read(&path, MAX_TERMINATION_MESSAGE_BYTES) {
             *message = String::from_utf8_lossy(&content).into_owned();
         }
+
         let falls_back = spec.termination_message_policy.as_deref() == Some("FallbackToLogsOnError");
         if message.is_empty() && falls_back && *exit_code != 0 {
             let log = self.node.logs.path(pod, &status.name, status.attempt);
@@ -314,7 +338,8 @@ impl PodManager {
     /// Stops and removes a pod that does not exist in the API.
     fn remove_orphan(&self, uid: &str, sandboxes: Vec<SandboxStatus>) {
         tracing::info!(uid, "removing a pod that does not exist in the API");
-        let (node, uid) = (self.node.clone(), uid.to_owned());
+        let node = self.node.clone();
+        let uid = uid.to_owned();
         tokio::spawn(hostfs::blocking::may_block(async move {
             for sandbox in &sandboxes {
                 if let Err(error) = node.runtime.stop_sandbox(&sandbox.id).await {
@@ -323,6 +348,7 @@ impl PodManager {
                     return;
                 }
             }
+
             let clean_up = async {
                 let has_claims = node.dra.pod_uids().contains(&uid);
                 release(&node, &uid, has_claims).await?;
@@ -333,6 +359,7 @@ impl PodManager {
                 tracing::warn!(%error, "cannot release the volumes or devices of an orphaned pod");
                 return;
             }
+
             for sandbox in sandboxes {
                 if let Err(error) = node.runtime.remove_sandbox(&sandbox.id).await {
                     tracing::warn!(sandbox = sandbox.id.0, %error, "cannot remove the sandbox of an orphaned pod");
@@ -350,7 +377,7 @@ impl NodePods for PodManager {
 
     fn fits(&self, pod: &Pod) -> Result<(), ResizeError> {
         let others: Vec<_> = self.workers().values().map(PodHandle::pod).collect();
-        let others = others.iter().map(|it| &**it);
+        let others = others.iter().map(Arc::as_ref);
         let others = others.filter(|it| !pod::is_terminal(it) && it.uid() != pod.uid());
         admission::can_resize(pod, &node_status::allocatable(&self.node.machine), others)
     }

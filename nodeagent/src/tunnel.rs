@@ -85,6 +85,7 @@ async fn accept_sessions(channel: Channel, pods: &Arc<PodManager>) -> Result<(),
     let node = pods.node.config.node_name.clone();
     let mut acks = pods.node.acks.subscribe();
     acks.mark_changed();
+
     // A keep-alive is also sent when the acknowledgements of heartbeats change. A server that has rebooted answers it
     // with a reset, which ends the half-open connection.
     let heartbeats = futures::stream::unfold((node, acks), |(node, mut acks)| async move {
@@ -92,12 +93,15 @@ async fn accept_sessions(channel: Channel, pods: &Arc<PodManager>) -> Result<(),
         let has_stopped = matches!(change, Ok(Err(_)));
         (!has_stopped).then(|| (Heartbeat { node: node.clone() }, (node, acks)))
     });
+
     let mut client = TunnelClient::new(channel);
     let mut request = Request::new(heartbeats);
     request.metadata_mut().insert(version::METADATA_KEY, version::own().protocol.into());
     let mut session_requests = client.register(request).await?.into_inner();
+
     while let Some(session_request) = session_requests.message().await? {
-        let (client, pods) = (client.clone(), pods.clone());
+        let client = client.clone();
+        let pods = pods.clone();
         tokio::spawn(async move {
             if let Err(status) = serve_session(client, session_request, pods).await {
                 tracing::debug!(%status, "a session failed");
@@ -116,6 +120,7 @@ async fn serve_session(
     let mut request = Request::new(receiver(out));
     request.metadata_mut().insert("orlop-session", session_request.session.into());
     let mut incoming = client.session(request).await?.into_inner();
+
     let (inbound, frames_in) = mpsc::channel(16);
     // Read the stream to its end, even if its frames are not needed any more: dropping it earlier resets the stream
     // and loses sent frames.
@@ -125,11 +130,13 @@ async fn serve_session(
             let _ = inbound.send(frame).await;
         }
     });
+
     if let Err(HttpError(code, message)) =
         serve_request(session_request.request, frames_in, &frames, &pods).await
     {
         send(&frames, frame::Frame::Error(SessionError { code, message })).await;
     }
+
     drop(frames);
     if tokio::time::timeout(CLOSE_TIMEOUT, relay).await.is_err() {
         tracing::debug!("the server did not close a session in time");
@@ -171,12 +178,8 @@ async fn serve_request(
                 .parse()
                 .map_err(|_| HttpError(400, format!("{:?} is not an IP address", dial.address)))?;
             let port = u16::try_from(dial.port).map_err(|_| HttpError(400, "invalid port".into()))?;
-            copy_bidirectional(
-                netns_tcp::connect(netns, SocketAddr::new(ip, port), CONNECT_TIMEOUT).await,
-                incoming,
-                frames,
-            )
-            .await
+            let stream = netns_tcp::connect(netns, SocketAddr::new(ip, port), CONNECT_TIMEOUT).await;
+            copy_bidirectional(stream, incoming, frames).await
         }
         Some(session_request::Request::PortForward(forward)) => {
             let handle = pods
@@ -256,6 +259,7 @@ fn find_running_container(
         let state_machine = handle.state_machine();
         state_machine.container_instances(&container).and_then(|(current, _)| current.cloned())
     };
+
     match status {
         Some(status) if matches!(status.state, ContainerState::Running { .. }) => Ok((handle, status)),
         _ => Err(HttpError(500, format!("container not found (\"{container}\")"))),
@@ -269,6 +273,7 @@ async fn connect_to_pod(pods: &PodManager, handle: &PodHandle, port: u16) -> Res
     let netns = pods.node.runtime.network_namespace(&sandbox).await.map_err(to_http_error)?;
     let connect_to =
         |ip: IpAddr| netns_tcp::connect(netns.as_deref(), SocketAddr::new(ip, port), CONNECT_TIMEOUT);
+
     let ipv4_error = match connect_to(Ipv4Addr::LOCALHOST.into()).await {
         Ok(stream) => return Ok(stream),
         Err(error) => error,
@@ -293,6 +298,7 @@ async fn copy_bidirectional(
 ) -> Result<(), HttpError> {
     let stream = stream.map_err(|error| HttpError(502, error.to_string()))?;
     send(frames, frame::Frame::Ready(true)).await;
+
     let (mut read, mut write) = tokio::io::split(stream);
     let inbound = async move {
         let mut open = true;
@@ -309,6 +315,7 @@ async fn copy_bidirectional(
             }
         }
     };
+
     let outbound = async {
         let mut chunk = vec![0; CHUNK_BYTES];
         loop {
@@ -326,6 +333,7 @@ async fn copy_bidirectional(
         // The server may still send data.
         std::future::pending().await
     };
+
     tokio::select! {
         result = outbound => result,
         () = inbound => Ok(()),

@@ -186,6 +186,7 @@ impl VolumeContext<'_> {
         if in_memory {
             tmpfs::mount_for_files(&self.dir)?;
         }
+
         let ids = self.ids.filter(|_| in_memory);
         atomic_writer::write(&self.dir, &files, self.fs_group(), ids)?;
         Ok(())
@@ -212,16 +213,14 @@ pub(crate) async fn set_up(
     let dir = node.pod_dir(pod.uid());
     record_volumes(&dir, pod::spec(pod).volumes.as_deref().unwrap_or_default())
         .map_err(|error| MountVolumesError { volume: String::new(), cause: Arc::new(error) })?;
+
     // Continue after an error: a deleted ConfigMap must not prevent the renewal of a token.
     let mut outcome = Ok(());
     for volume in pod::spec(pod).volumes.iter().flatten() {
         if is_used(pod, &volume.name) {
             let set_up = set_up_volume(node, pod, volume, &dir, since).await;
-            outcome =
-                outcome.and(set_up.map_err(|error| MountVolumesError {
-                    volume: volume.name.clone(),
-                    cause: Arc::new(error),
-                }));
+            let with_name = |error| MountVolumesError { volume: volume.name.clone(), cause: Arc::new(error) };
+            outcome = outcome.and(set_up.map_err(with_name));
         } else if !has_driver(volume) {
             // No container needs it, so an error must not delay the pod. An ephemeral container may mount it later,
             // and waits only for the volumes of drivers.
@@ -239,7 +238,8 @@ async fn set_up_volume(
     since: Option<Instant>,
 ) -> Result<(), VolumeError> {
     let source = source(volume).ok_or_else(|| VolumeError::Unsupported("the volume type".to_owned()))?;
-    let (dir, ids) = (volume_dir(pod_dir, &volume.name), userns_manager::id_mapping(pod_dir, pod)?);
+    let dir = volume_dir(pod_dir, &volume.name);
+    let ids = userns_manager::id_mapping(pod_dir, pod)?;
     source.set_up(&VolumeContext { node, pod, name: &volume.name, dir, ids, since }).await
 }
 
@@ -250,6 +250,7 @@ fn record_volumes(pod_dir: &Path, volumes: &[Volume]) -> io::Result<()> {
     if fs::metadata(&path).is_ok_and(|file| file.len() > 0) {
         return Ok(());
     }
+
     fs::create_dir_all(pod_dir.join("volumes"))?;
     hostfile::write(&path, &serde_json::to_vec(volumes)?, Access::Umask, Durability::Unsynced)
 }
@@ -274,6 +275,7 @@ pub(crate) async fn release(node: &KubeletContext, pod_uid: &str) -> Result<(), 
     });
     let unmounted = unmounted.await.unwrap_or_else(|error| Err(error.into()));
     unmounted.map_err(|error| ReleaseVolumesError::SubPaths(Arc::new(error)))?;
+
     node.volumes.release(pod_uid).await
 }
 
@@ -296,6 +298,7 @@ fn delete_pod_dir(dir: &Path) -> io::Result<()> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(error),
     };
+
     hostfs::mounts::unmount_below(&real_dir)?;
     userns_manager::release(dir)?;
     hostfs::remove_tree(&real_dir)

@@ -101,6 +101,7 @@ impl Builder {
     ) {
         let cancelled = CancellationToken::new();
         let _cancel_on_drop = cancelled.clone().drop_guard();
+
         // A task of its own cleans up also after this future is dropped.
         let session = async move {
             // The first frame selects the cache.
@@ -109,11 +110,13 @@ impl Builder {
             // A panic must not leave the items pinned.
             let connection = futures::FutureExt::catch_unwind(std::panic::AssertUnwindSafe(connection));
             cancelled.run_until_cancelled(connection).await;
+
             if let Some(lease) = lease.into_inner() {
                 lease.release().await;
             }
             self.build_ended.notify_one();
         };
+
         if let Err(error) = tokio::spawn(session.in_current_span()).await {
             tracing::warn!(%error, "a build has ended abnormally");
         }
@@ -128,6 +131,7 @@ impl Builder {
         let (reader, writer) = tokio::io::split(io);
         let mut reader = FrameReader::new(reader);
         let (sender, receiver) = mpsc::channel(QUEUED_EVENTS);
+
         let run = async {
             let last = match self.request(pod, lease, &mut reader, sender.clone()).await {
                 Ok(manifest) => Event::Built(manifest),
@@ -142,6 +146,7 @@ impl Builder {
             while let Ok(Some(_)) = reader.read::<Request>().await {}
             std::future::pending().await
         };
+
         tokio::select! {
             () = run => {}
             () = write_events(writer, receiver) => {}
@@ -161,6 +166,7 @@ impl Builder {
         else {
             return Err(BuildError::new("the client has not started a build"));
         };
+
         let lease =
             Arc::clone(lease.get_or_init(|| Lease::new(&self.cache, pod.namespace(), &start.namespace_uid)));
         start.options.secret_ids = start.secrets.keys().cloned().collect();
@@ -168,10 +174,13 @@ impl Builder {
         let events = Events::new(sender, Arc::clone(&secrets));
         let transfer = Arc::new(Transfer::new(Arc::clone(&lease), events.clone()));
         let session = Session { builder: self, pod, lease, events, secrets, transfer };
+
         let result = tokio::select! {
             result = session.build(*start) => result,
             Err(error) = read_requests(reader, &session.transfer) => Err(error),
         };
+
+        // No secret may reach the client in an error.
         result.map_err(|BuildError(failure)| {
             let mask = |text: &str| session.secrets.mask(text).chars().take(16 << 10).collect();
             let instruction = failure.instruction.as_deref().map(mask);
@@ -224,9 +233,11 @@ impl Session<'_> {
         if !registry_core::name::is_namespace(self.pod.namespace()) {
             return Err(BuildError::new(format!("invalid namespace {:?}", self.pod.namespace())));
         }
+
         let _turn = self.wait_for_turn().await;
         self.lease.blocking(|lease| lease.prepare().cannot(WRITE)).await?;
         eviction::require_room(&self.lease.cache, START_TIMEOUT).await?;
+
         let (plan, images) = self.plan(start.dockerfile, start.options, start.pull).await?;
         for warning in &plan.warnings {
             self.events.send(Event::Warning(self.secrets.mask(&warning.to_string()))).await;
@@ -237,6 +248,7 @@ impl Session<'_> {
             );
             self.events.send(Event::Warning(warning)).await;
         }
+
         let build = Build {
             stages: plan.stages.iter().map(|_| SetOnce::new()).collect(),
             plan,
@@ -261,6 +273,7 @@ impl Session<'_> {
         if let Some(claim) = claims.try_claim(&wants) {
             return claim;
         }
+
         self.events.send(Event::Status("waiting for other builds on the node to end".to_owned())).await;
         claims.claim(&wants).await
     }
@@ -272,9 +285,12 @@ impl Session<'_> {
         options: BuildOptions,
         pull: bool,
     ) -> Result<(Plan, BTreeMap<String, BaseImage>)> {
-        let (store, pod) = (Arc::clone(&self.builder.images), Arc::clone(&self.pod));
+        let store = Arc::clone(&self.builder.images);
+        let pod = Arc::clone(&self.pod);
         let registries = Arc::new(Registries::new(store, pod, Arc::clone(&self.lease), self.events.clone()));
         let request = Arc::new((dockerfile, options));
+
+        // Planning is repeated until it has the configurations of all images that it names.
         let mut images: BTreeMap<String, BaseImage> = BTreeMap::new();
         let plan = loop {
             let configs =
@@ -290,6 +306,7 @@ impl Session<'_> {
                     "a build can use at most {MAX_IMAGES} different images"
                 )));
             }
+
             let resolving = FuturesUnordered::new();
             for needed in needed {
                 let image = Arc::clone(&registries).image(needed.name.clone(), needed.line, pull);
@@ -297,6 +314,7 @@ impl Session<'_> {
             }
             images.extend(resolving.try_collect::<Vec<(String, BaseImage)>>().await?);
         };
+
         for stage in &plan.stages {
             if let Base::Image(name) = &stage.base
                 && let Some(image) = images.get_mut(name)

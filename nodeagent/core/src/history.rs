@@ -84,25 +84,33 @@ impl Recorder {
         if !self.is_due(now) {
             return;
         }
-        let (mut values, node, usage) = (Values::default(), Subject::node(&sample.node), sample.stats.node);
+
+        let mut values = Values::default();
+        let node = Subject::node(&sample.node);
+        let usage = sample.stats.node;
         let last = self.last.replace((now, usage.cpu_usage));
         let window = last.map(|(at, _)| now.saturating_sub(at).as_secs_f64());
         values.add(&node, Metric::MemoryBytes, usage.memory_working_set_bytes as f64);
         if let Some((used, window)) = last.and_then(|it| usage.cpu_usage.checked_sub(it.1)).zip(window) {
             values.add(&node, Metric::CpuCores, used.as_secs_f64() / window);
         }
+
         self.add_usage(sample, window, &mut values);
         self.add_restarts(sample, &mut values);
+
         for (claim, usage) in &sample.volumes {
             let Some(bytes) = usage.bytes else { continue };
-            let (namespace, name) = (claim.namespace.to_string(), claim.name.to_string());
+            let namespace = claim.namespace.to_string();
+            let name = claim.name.to_string();
             let volume = Subject { scope: Scope::Volume, namespace, name, ..Subject::default() };
             values.add(&volume, Metric::UsedBytes, bytes.used as f64);
             values.add(&volume, Metric::CapacityBytes, bytes.total as f64);
         }
+
         for (route, metric, value) in self.routes.increases(sample.gateway.as_deref()) {
             values.add(&route, metric, value);
         }
+
         for ((subject, metric), value) in values.0 {
             self.history.record(now.as_secs(), subject, metric, value as f32);
         }
@@ -134,6 +142,7 @@ impl Recorder {
                 }
             }
         }
+
         let previous = std::mem::take(&mut self.containers);
         for (id, stats) in running {
             let before = previous.get(id).copied().unwrap_or_default();
@@ -187,6 +196,7 @@ fn workload(pod: &Pod) -> (&str, &str) {
     use k8s_openapi::Resource as _;
     use k8s_openapi::api::apps::v1::ReplicaSet;
     use k8s_openapi::api::batch::v1::Job;
+
     let Some(owner) = pod.controller() else { return ("Pod", pod.name()) };
     let is_schedule = |suffix: &str| {
         let now = pod.creation_timestamp().as_second() / 60;

@@ -204,10 +204,12 @@ impl PodNetwork {
         let Some(index) = self.netlink.index_of(link).await? else { return Ok(()) };
         self.netlink.set_routed(index, GATEWAY_MAC).await?;
         route_loopback(self.netns.as_deref(), link);
+
         for cidr in cidrs {
             // All devices have the same address: it is the source of the node's own connections to its pods.
             self.netlink.add_address(index, node_address(*cidr)?, cidr.max_prefix_len()).await?;
         }
+
         for ip in ips {
             self.netlink.set_neighbour(index, *ip, mac(ips)).await?;
             self.netlink.set_host_route(index, *ip, ROUTE_PROTOCOL).await?;
@@ -273,6 +275,7 @@ impl PodNetwork {
             Some(host_ip) if !routes.is_empty() => self.netlink.link_with_address(host_ip).await?,
             _ => None,
         };
+
         for family in IpFamily::ALL {
             if let Some(filter) =
                 FilterConfig::new(family, config, routes, closed_links, &links, trusted_link)
@@ -280,6 +283,7 @@ impl PodNetwork {
                 self.cluster_filter.lock().await.set(filter).await?;
             }
         }
+
         let exceptions = firewall::exceptions(self.netns.as_deref(), &pod_traffic(config));
         let mut firewall = self.firewall.write().await;
         if firewall.as_ref().is_none_or(|current| !current.has_rules_of(&exceptions)) {
@@ -300,6 +304,7 @@ impl PodNetwork {
             firewall.restore().await;
         }
         enable_forwarding(self.netns.as_deref(), &cidrs)?;
+
         let routes = self.netlink.routes(ROUTE_PROTOCOL).await?;
         let pods = self.pod_addresses();
         for (link, ip) in &pods {
@@ -415,6 +420,7 @@ async fn connect_pod_end(inside: &Netlink, ips: &[IpAddr]) -> Result<(), NetErro
     let eth0 = eth0.ok_or_else(|| NetError::new("connect the pod", "its interface eth0 was removed"))?;
     inside.up(1).await?;
     inside.up(eth0).await?;
+
     for ip in ips {
         let gateway = if ip.is_ipv4() { GATEWAY_V4 } else { GATEWAY_V6 };
         inside.set_only_address(eth0, *ip, IpNet::from(*ip).prefix_len()).await?;

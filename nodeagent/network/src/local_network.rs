@@ -128,6 +128,7 @@ pub async fn up(config: &LocalNetworkConfig) -> Result<LocalNetwork, LocalNetwor
     }
     cleanup_leftovers(&config.state_dir).await?;
     let host = Netlink::open(None)?;
+
     // Clusters that start at the same time must not select the same subnet.
     let lock = host_settings::lock().await?;
     let (bridge, subnet) = select_subnet(&host, config.service_cidr).await?;
@@ -135,6 +136,7 @@ pub async fn up(config: &LocalNetworkConfig) -> Result<LocalNetwork, LocalNetwor
     save(&network)?;
     let bridge = create_bridge(&host, &network).await;
     drop(lock);
+
     let created = match bridge {
         Ok(bridge) => create(&host, &network, bridge, config.service_cidr).await,
         Err(error) => Err(error.into()),
@@ -159,6 +161,7 @@ pub async fn down(network: &LocalNetwork) -> Result<(), LocalNetworkError> {
             outcome = result;
         }
     };
+
     for node in &network.nodes {
         keep_first_error(host.delete_link(&node.link).await.map_err(Into::into));
         keep_first_error(
@@ -166,15 +169,18 @@ pub async fn down(network: &LocalNetwork) -> Result<(), LocalNetworkError> {
                 .map_err(io_error(format!("remove the network namespace of node {}", node.name))),
         );
     }
+
     keep_first_error(host.delete_link(&network.bridge).await.map_err(Into::into));
     let exceptions = FirewallExceptions::new(None, &network.bridge, Vec::new());
     let removed = tokio::task::spawn_blocking(move || exceptions.remove()).await;
     keep_first_error(removed.map_err(NetError::of("remove accept rules")).flatten().map_err(Into::into));
     keep_first_error(host_settings::remove_cluster(&host, &network.cluster).await);
+
     for dir in [run_dir(&network.cluster).join("netns"), run_dir(&network.cluster), PathBuf::from(RUN_DIR)] {
         // Fails if other clusters still use the directory.
         let _ = fs::remove_dir(dir);
     }
+
     if outcome.is_ok() {
         let _ = fs::remove_file(network.state_dir.join(STATE_FILE));
     }
@@ -236,6 +242,7 @@ async fn select_subnet(host: &Netlink, service: IpNet) -> Result<(String, Ipv4Ne
             used.push(network);
         }
     }
+
     let names = (0u32..).map(|number| format!("{BRIDGE_PREFIX}{number}"));
     let free_name = names.into_iter().find(|name| !links.iter().any(|link| link.name == *name));
     free_name.zip(free_subnet(&used)).ok_or(LocalNetworkError::SubnetsInUse)
@@ -259,6 +266,7 @@ fn plan(
     let address =
         |number: usize| subnet.hosts().nth(number - 1).ok_or(LocalNetworkError::TooMany(config.nodes.len()));
     let bridge_number = bridge.trim_start_matches(BRIDGE_PREFIX).to_owned();
+
     let mut nodes = Vec::new();
     for (index, name) in config.nodes.iter().enumerate() {
         nodes.push(NodeNetns {
@@ -268,6 +276,7 @@ fn plan(
             link: format!("orl{bridge_number}n{}", index + 1),
         });
     }
+
     Ok(LocalNetwork {
         cluster: config.cluster.clone(),
         bridge_ip: address(1)?,
@@ -304,6 +313,7 @@ async fn create(
     let dir = run_dir(&network.cluster).join("netns");
     fs::create_dir_all(&dir).map_err(io_error(format!("create {}", dir.display())))?;
     let runtime = tokio::runtime::Handle::current();
+
     for node in &network.nodes {
         netns::remove_pin(&node.netns)
             .map_err(io_error(format!("remove the old network namespace of node {}", node.name)))?;
@@ -313,10 +323,12 @@ async fn create(
             Netlink::in_current_namespace(&runtime)
         })
         .map_err(io_error(format!("create the network namespace of node {}", node.name)))?;
+
         let file = File::open(&node.netns)
             .map_err(io_error(format!("open the network namespace of node {}", node.name)))?;
         let link = VethEnd { name: &node.link, mac: None };
         host.add_veth(link, Some(bridge), VethEnd { name: "eth0", mac: None }, file.as_raw_fd()).await?;
+
         let eth0 = inside.index_of("eth0").await?.unwrap_or(0);
         inside.up(1).await?;
         inside.add_address(eth0, node.ip, network.prefix).await?;

@@ -70,6 +70,7 @@ pub fn plan_peers(config: &NetworkConfig, nodes: impl IntoIterator<Item = NodeCl
     let mut nodes: Vec<NodeClaim> = nodes.into_iter().collect();
     // The oldest node wins, after this node itself.
     nodes.sort_by_cached_key(|node| (node.name != config.node_name, node.created_at, node.name.clone()));
+
     let mut plan = PeerPlan::default();
     for cluster_cidr in &config.cluster_cidrs {
         plan.add_family(config, *cluster_cidr, &nodes);
@@ -84,6 +85,7 @@ impl PeerPlan {
     fn add_family(&mut self, config: &NetworkConfig, cluster_cidr: IpNet, nodes: &[NodeClaim]) {
         let family = IpFamily::of(cluster_cidr);
         let node_ips: BTreeSet<IpAddr> = nodes.iter().filter_map(|node| family.first(&node.ips)).collect();
+
         // They do not overlap, so only the last one that starts in or before a CIDR can overlap it.
         let mut used: BTreeMap<IpAddr, IpNet> = BTreeMap::new();
         for node in nodes {
@@ -93,6 +95,8 @@ impl PeerPlan {
                 used.insert(cidr.network(), cidr);
                 continue;
             }
+
+            // Reject a CIDR whose route would redirect the traffic of others.
             let Some(via) = family.first(&node.ips) else { continue };
             let rejection = if !cluster_cidr.contains(&cidr) {
                 Rejection::OutsideCluster(cidr, cluster_cidr)

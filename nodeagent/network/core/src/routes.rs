@@ -36,6 +36,7 @@ pub fn allowed_routes(config: &NetworkConfig, plan: &PeerPlan, nodes: &[NodeClai
     let Some(overlay) = &config.overlay else { return plan.routes.clone() };
     let trusted: Vec<&IpNet> =
         overlay.trusted_networks.iter().filter(|it| it.contains(&overlay.host_ip)).collect();
+
     let route = |node: &NodeClaim| {
         let cidr = *plan.peer_cidrs.get(&node.name)?;
         let is_trusted = |ip: &IpAddr| {
@@ -45,6 +46,7 @@ pub fn allowed_routes(config: &NetworkConfig, plan: &PeerPlan, nodes: &[NodeClai
         let via = IpFamily::of(cidr).first(&Vec::from_iter(node.ips.iter().copied().filter(is_trusted)))?;
         Some(PodRoute { cidr, via })
     };
+
     nodes.iter().filter_map(route).collect()
 }
 
@@ -55,6 +57,8 @@ impl RouteProber {
     pub fn start_round(&mut self, routes: &[PodRoute]) -> BTreeSet<PodRoute> {
         let allowed = BTreeSet::from_iter(routes);
         self.routes.retain(|route, _| allowed.contains(route));
+
+        // Probe the next routes in turn, and all whose result is about to change.
         let first = self.next.checked_rem(routes.len()).unwrap_or(0);
         self.next = first + ROUTES_PER_ROUND;
         let in_turn = routes.iter().cycle().skip(first).take(ROUTES_PER_ROUND);
@@ -66,9 +70,13 @@ impl RouteProber {
     pub fn handle_round(&mut self, routes: &BTreeSet<PodRoute>, answered: &BTreeSet<IpAddr>) {
         for route in routes {
             let (works, rounds) = self.routes.entry(*route).or_default();
-            *rounds = if answered.contains(&probe_address(route.cidr)) == *works { 0 } else { *rounds + 1 };
+            let agrees = answered.contains(&probe_address(route.cidr)) == *works;
+            *rounds = if agrees { 0 } else { *rounds + 1 };
+
+            // The result changes only after several rounds in a row have contradicted it.
             if *rounds == ROUNDS {
-                (*works, *rounds) = (!*works, 0);
+                *works = !*works;
+                *rounds = 0;
             }
         }
     }
@@ -117,7 +125,8 @@ mod tests {
             cidr: format!("10.{}.{}.0/24", it / 256, it % 256).parse().unwrap(),
             via: [192, 0, 2, 1].into(),
         };
-        let (routes, mut prober) = (Vec::from_iter((0..640).map(route)), RouteProber::default());
+        let routes = Vec::from_iter((0..640).map(route));
+        let mut prober = RouteProber::default();
         let all = BTreeSet::from_iter(routes.iter().map(|route| probe_address(route.cidr)));
         for (answered, working) in [(all, 640), (BTreeSet::new(), 0)] {
             for _ in 0..640 / 64 + 3 {

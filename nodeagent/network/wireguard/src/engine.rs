@@ -93,15 +93,20 @@ struct Host<'a> {
 pub(crate) async fn run(start: Start) -> Result<(), Error> {
     let failed = |error: io::Error| Error::Io("wait for packets", error);
     let settings = Arc::new(start.settings);
+
     // SAFETY: the device keeps its descriptor open, and always names the same one.
     let device = unsafe { AsyncFd::register_with_interest(start.device, Interest::READABLE) }
         .map_err(|it| failed(it.into()))?;
     // SAFETY: the same holds for the socket.
     let socket = unsafe { AsyncFd::register_with_interest(start.socket, Interest::READABLE) }
         .map_err(|it| failed(it.into()))?;
+
     let mut local = watch_addresses(None).await?;
     let outputs = Outputs::new(start.launch, SavedPeers::load(&settings.dir));
-    let (mut applied, mut given_servers) = (outputs.applied.subscribe(), watch::channel(Vec::new()));
+    let mut applied = outputs.applied.subscribe();
+    let mut given_servers = watch::channel(Vec::new());
+
+    // Start the tasks that serve the agent, configure the kernel, and save the peers.
     let listener = tokio::net::UnixListener::from_std(start.listener).map_err(failed)?;
     tokio::spawn(control::serve(listener, outputs.status.subscribe(), given_servers.0.clone()));
     tokio::spawn(kernel::keep(
@@ -115,15 +120,18 @@ pub(crate) async fn run(start: Start) -> Result<(), Error> {
         outputs.saved.subscribe(),
         outputs.disk_error.clone(),
     ));
+
     let (sender, mut events) = mpsc::channel(EVENT_QUEUE);
-    let (registration, report) = (outputs.registration.subscribe(), outputs.report.subscribe());
+    let registration = outputs.registration.subscribe();
+    let report = outputs.report.subscribe();
     let context =
         relay_client::Context { settings, events: sender, registration, report, local: local.clone() };
     let mut engine = Engine::new(context, start.keys, device.get_ref(), socket.get_ref(), outputs);
     engine.host.endpoints.set_local(&local.borrow());
     engine.set_list(engine.list.clone());
 
-    let (mut from_device, mut from_socket) = (device::Reader::new(), socket::Reader::new());
+    let mut from_device = device::Reader::new();
+    let mut from_socket = socket::Reader::new();
     let mut tick = tick_timer(engine.tick_period());
     loop {
         if tick.period() != engine.tick_period() {
@@ -150,6 +158,7 @@ pub(crate) async fn run(start: Start) -> Result<(), Error> {
             Ok(()) = applied.changed() => engine.at_present().publish(),
             Some(Ok(saved)) = engine.saving.join_next() => engine.at_present().handle_saved_keys(saved),
         }
+
         engine.to_device.flush(engine.device);
         engine.host.to_socket.flush(engine.host.socket);
         // The connections to the relays run on this thread too.
@@ -184,7 +193,8 @@ impl<'a> Engine<'a> {
         socket: &'a Socket,
         outputs: Outputs,
     ) -> Engine<'a> {
-        let (settings, list) = (context.settings.clone(), outputs.saved.borrow().list.clone());
+        let settings = context.settings.clone();
+        let list = outputs.saved.borrow().list.clone();
         let host = Host {
             keys: keys.0.into_iter().map(OwnKey::new).collect(),
             endpoints: Endpoints::new(
@@ -198,6 +208,7 @@ impl<'a> Engine<'a> {
             indexes: HashMap::new(),
             settings,
         };
+
         Engine {
             started_at: Instant::now(),
             now: Duration::ZERO,
@@ -248,6 +259,7 @@ impl<'a> Engine<'a> {
             Event::Rejected(reason) => self.outputs.rejection = Some(reason),
             Event::Revoked => self.handle_revocation(),
         }
+
         self.update_peers();
     }
 
@@ -264,6 +276,8 @@ impl<'a> Engine<'a> {
     fn set_list(&mut self, list: Arc<PeerList>) {
         self.own_id = list.hosts.get(&self.host.settings.node).map(|host| host.id);
         self.allowed_ips = AllowedIps::new(list.hosts.values());
+
+        // Peers that stay in the list keep their sessions.
         let mut previous = std::mem::take(&mut self.peers);
         for (name, host) in list.hosts.iter().filter(|(_, host)| Some(host.id) != self.own_id) {
             let kept = previous.remove(&host.id).filter(|peer| peer.name == *name);
@@ -272,6 +286,7 @@ impl<'a> Engine<'a> {
             peer.host = host.clone();
             self.peers.insert(host.id, peer);
         }
+
         self.list = list;
         self.update_peers();
     }
@@ -303,6 +318,7 @@ impl<'a> Engine<'a> {
         for peer in self.peers.values_mut() {
             has_changed |= peer.tick(&mut self.host, is_small, self.now);
         }
+
         self.ticks = self.ticks.wrapping_add(1);
         if is_round(self.ticks, self.peers.len()) {
             // A device that was deleted never becomes readable.
@@ -314,6 +330,7 @@ impl<'a> Engine<'a> {
             self.rotate_keys();
             has_changed = true;
         }
+
         if has_changed {
             self.publish();
         }
@@ -336,6 +353,7 @@ impl<'a> Engine<'a> {
             is_published: self.is_published(),
             is_previous_key_needed: self.peers.values().any(|peer| peer.needs_earlier_key(newest.public)),
         };
+
         let newest = newest.key.clone();
         match self.rotation.poll(state, self.now) {
             Some(Step::AddKey) => self.save_keys(Keys(vec![newest, Key::generate(self.list.key_generation)])),

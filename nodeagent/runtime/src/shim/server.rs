@@ -36,12 +36,16 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 pub fn run(dir: &Path, listener: UnixListener) -> io::Result<()> {
     listener.set_nonblocking(true)?;
     let signals = open_sigchld_fd()?;
+
+    // Leave the agent's session, and become the parent of orphaned processes of the container.
     let _ = nix::unistd::setsid();
     // SAFETY: prctl with integer arguments.
     syscalls::check(unsafe { libc::prctl(libc::PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) })?;
+
     let text = std::fs::read(dir.join(bundle::TASK_FILE))?;
     let config: ShimConfig = serde_json::from_slice(&text).map_err(io::Error::other)?;
     drop(text);
+
     let mut server = ShimServer {
         dir: dir.to_owned(),
         log: CriLogWriter::open(config.log_path.clone())?,
@@ -145,6 +149,7 @@ impl ShimServer {
             if ready < 0 && io::Error::last_os_error().raw_os_error() != Some(libc::EINTR) {
                 return Err(io::Error::last_os_error());
             }
+
             for (fd, token) in fds.iter().zip(&tokens) {
                 if fd.revents == 0 {
                     continue;
@@ -162,9 +167,12 @@ impl ShimServer {
                     PollToken::Input(number) => self.write_stdin(number),
                 }
             }
+
             self.finish_exited(&mut buffer);
-            self.clients
-                .retain(|client| !(client.state == ConnectionState::Done && client.outbox.is_empty()));
+            let is_finished = |client: &ShimClientConnection| {
+                client.state == ConnectionState::Done && client.outbox.is_empty()
+            };
+            self.clients.retain(|client| !is_finished(client));
             if self.should_exit() {
                 return Ok(());
             }
@@ -172,13 +180,16 @@ impl ShimServer {
     }
 
     fn poll_fds(&self) -> (Vec<libc::pollfd>, Vec<PollToken>) {
-        let (mut fds, mut tokens) = (Vec::new(), Vec::new());
+        let mut fds = Vec::new();
+        let mut tokens = Vec::new();
         let mut add = |fd: i32, events: i16, token: PollToken| {
             fds.push(libc::pollfd { fd, events, revents: 0 });
             tokens.push(token);
         };
+
         add(self.listener.as_raw_fd(), libc::POLLIN, PollToken::Listener);
         add(self.signals.as_raw_fd(), libc::POLLIN, PollToken::Signals);
+
         for (index, client) in self.clients.iter().enumerate() {
             let mut events = 0;
             if !client.outbox.is_empty() {
@@ -189,6 +200,7 @@ impl ShimServer {
             }
             add(client.fd.as_raw_fd(), events, PollToken::Client(index));
         }
+
         for process in &self.processes {
             if self.may_read_output(process.number) {
                 if let Some(fd) = &process.streams.stdout {
@@ -198,10 +210,13 @@ impl ShimServer {
                     add(fd.as_raw_fd(), libc::POLLIN, PollToken::Output(process.number, Stream::Stderr));
                 }
             }
-            if let (Some(fd), false) = (&process.streams.stdin, process.pending_stdin.is_empty()) {
+            if let Some(fd) = &process.streams.stdin
+                && !process.pending_stdin.is_empty()
+            {
                 add(fd.as_raw_fd(), libc::POLLOUT, PollToken::Input(process.number));
             }
         }
+
         (fds, tokens)
     }
 
@@ -262,11 +277,13 @@ impl ShimServer {
         if events & (libc::POLLIN | libc::POLLHUP | libc::POLLERR) == 0 {
             return;
         }
+
         let Some(client) = self.clients.get_mut(index) else { return };
         if client.state == ConnectionState::Done {
             client.outbox.clear();
             return;
         }
+
         match syscalls::read_some(&client.fd, buffer) {
             Ok(None) => {}
             Ok(Some(0)) | Err(_) => self.on_disconnect(index),
@@ -283,12 +300,14 @@ impl ShimServer {
             if client.state == ConnectionState::Done {
                 return;
             }
+
             let (kind, payload, used) = match protocol::parse(&client.inbox) {
                 ParseResult::Incomplete => return,
                 ParseResult::Malformed => return self.on_disconnect(index),
                 ParseResult::Frame(kind, payload, used) => (kind, payload.to_vec(), used),
             };
             client.inbox.drain(..used);
+
             let state = client.state;
             match state {
                 ConnectionState::Request => self.handle_request(index, kind, &payload),
@@ -308,16 +327,21 @@ impl ShimServer {
             if pid <= 0 {
                 return;
             }
+
             let code = if libc::WIFSIGNALED(wait_status) {
                 128 + libc::WTERMSIG(wait_status)
             } else {
                 libc::WEXITSTATUS(wait_status)
             };
+
             let Some(process) = self.processes.iter_mut().find(|process| process.pid == pid) else {
                 continue;
             };
+
             process.exit_code = Some(code);
             process.drain_until = Some(Instant::now() + DRAIN_TIMEOUT);
+
+            // Process 0 is the main one. Only in its own PID namespace does the kernel kill the others with it.
             if process.number == 0 {
                 self.exit_code = Some(code);
                 if self.config.pid_namespace != PidNamespace::New {
@@ -340,9 +364,11 @@ impl ShimServer {
                 index += 1;
                 continue;
             };
+
             let number = process.number;
             self.read_remaining_output(number, buffer);
             self.processes.remove(index);
+
             if number == 0 {
                 self.log.finish(Stream::Stdout, syscalls::now_ns());
                 self.log.finish(Stream::Stderr, syscalls::now_ns());
@@ -371,6 +397,7 @@ impl ShimServer {
                 Durability::Unsynced,
             );
         }
+
         self.exit_code = Some(exited.code);
         self.exit_recorded_at = Some(Instant::now());
         self.send_exit_code(ConnectionState::Wait, exited.code);
@@ -406,6 +433,7 @@ fn flush(client: &mut ShimClientConnection) -> io::Result<()> {
             None => break,
         }
     }
+
     if client.outbox.is_empty() && client.outbox.capacity() > EXEC_BACKLOG {
         client.outbox = Vec::new();
     }
@@ -417,6 +445,7 @@ fn oom_killed(config: &ShimConfig) -> bool {
     let counted = |text: &str| {
         text.lines().filter_map(|line| line.strip_prefix("oom_kill ")).any(|count| count.trim() != "0")
     };
+
     config.cgroups.iter().any(|dir| {
         ["memory.events", "memory.oom_control"]
             .iter()

@@ -135,10 +135,12 @@ impl PathSelector {
         for (path, candidate) in &mut self.candidates {
             candidate.is_listed = paths.contains(path);
         }
+
         // A peer can name other endpoints in each ping.
         if self.candidates.len() > MAX_CANDIDATES {
             self.candidates.retain(|path, it| it.is_listed || self.selected == Some(*path));
         }
+
         for path in paths {
             self.candidates.entry(*path).or_insert_with(|| Candidate::new(*path, true, now));
         }
@@ -181,18 +183,23 @@ impl PathSelector {
 
     /// Returns what is to be sent now. It may be called more often than every [`TICK`].
     pub fn handle_tick(&mut self, now: Duration) -> Vec<Action> {
+        // Drop what has expired, and select again.
         self.in_flight.retain(|_, ping| now - ping.sent_at < ANSWER_TIMEOUT);
         self.candidates
             .retain(|_, it| it.is_listed || it.is_usable() || now - it.heard_at < LEARNED_LIFETIME);
         self.candidates.values_mut().for_each(|candidate| candidate.expire(now));
         self.select(now);
+
         let is_direct = self.working(now).is_some_and(Path::is_direct);
         if is_direct {
             self.search_since = now;
         }
+
         let search_interval =
             if now - self.search_since < SEARCH_TIME { PROBE_INTERVAL } else { SLOW_INTERVAL };
         let mut actions = Vec::from_iter(self.poll_handshake(search_interval, now));
+
+        // Probe each candidate. Those that are not needed now are probed less often.
         for (path, candidate) in &mut self.candidates {
             let is_selected = self.selected == Some(*path);
             let interval = if is_selected || candidate.is_recent(now) {
@@ -219,6 +226,7 @@ impl PathSelector {
         if !is_silent || !is_due || self.candidates.is_empty() {
             return None;
         }
+
         self.last_handshake = Some(now);
         Some(Action::Handshake)
     }
@@ -237,6 +245,8 @@ impl PathSelector {
         };
         let rank = |(path, it): &(&Path, &Candidate)| (it.is_held_back(now), !path.is_direct(), it.min_rtt);
         let best = others().min_by_key(rank);
+
+        // Leave a usable path only for a direct one, or for a clearly faster one of the same sort.
         let next = match (current, best) {
             (Some((path, current)), Some((other, candidate))) => {
                 let is_faster = candidate.min_rtt + MIN_RTT_GAIN.max(current.min_rtt / 3) < current.min_rtt;
@@ -250,10 +260,14 @@ impl PathSelector {
             (Some((path, _)), None) => Some(path),
             (None, best) => best.map(|(path, _)| *path),
         };
+
         let second = best.map(|(path, _)| *path);
         if next != self.selected {
-            (self.selected, self.selected_at) = (next, now);
+            self.selected = next;
+            self.selected_at = now;
         }
+
+        // While the selected path is in doubt, packets also go over another one.
         self.send_paths.clear();
         self.send_paths.extend(next);
         if self.working(now).is_none() {
