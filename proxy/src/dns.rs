@@ -119,6 +119,7 @@ impl RequestHandler for DnsHandler {
             std::iter::empty(),
             &sections.additionals,
         );
+
         match response.send_response(message).await {
             Ok(info) => info,
             Err(error) => {
@@ -139,7 +140,8 @@ impl DnsHandler {
     async fn response_message(&self, request: &Request) -> Message {
         let (metadata, edns, sections) = self.respond(request).await;
         let mut message = Message::response(metadata.id, metadata.op_code);
-        (message.metadata, message.edns) = (metadata, edns);
+        message.metadata = metadata;
+        message.edns = edns;
         message.queries.extend(request.request_info().ok().map(|info| info.query.original().clone()));
         message.answers = sections.answers;
         message.authorities = sections.authorities;
@@ -152,8 +154,10 @@ impl DnsHandler {
         self.activity.received.fetch_add(1, Ordering::Relaxed);
         let sections = self.resolve(request).await;
         self.activity.answered.fetch_add(1, Ordering::Relaxed);
+
         if let Ok(info) = request.request_info() {
-            let (query, is_empty) = (info.query.original(), sections.answers.is_empty());
+            let query = info.query.original();
+            let is_empty = sections.answers.is_empty();
             self.lookups.record(
                 request.src().ip(),
                 query.name(),
@@ -162,6 +166,7 @@ impl DnsHandler {
                 is_empty,
             );
         }
+
         let query = Query {
             is_udp: request.protocol() == Protocol::Udp,
             kind: request.request_info().ok().map(|info| info.query.query_type()),
@@ -169,6 +174,7 @@ impl DnsHandler {
             forwarded: sections.forwarded,
         };
         query.record(request.as_slice().len(), start.elapsed());
+
         let mut metadata = Metadata::response_from_request(&request.metadata);
         metadata.response_code = sections.code;
         metadata.authoritative = sections.authoritative;
@@ -177,6 +183,7 @@ impl DnsHandler {
         metadata.authentic_data =
             sections.authentic_data && (flags.authentic_data || flags.dnssec_ok == Some(true));
         metadata.recursion_available = true;
+
         // The size of a UDP response is limited to what the client accepts, which is 512 bytes without EDNS (RFC 6891).
         let edns = request.edns.as_ref().map(|requested| {
             let mut edns = Edns::new();
@@ -196,14 +203,17 @@ impl DnsHandler {
         let Ok(info) = request.request_info() else {
             return DnsResponse { code: ResponseCode::FormErr, ..DnsResponse::default() };
         };
+
         let query = info.query.original();
         let (mut local, external_name) = self.local(request.src().ip(), query.name(), query.query_type());
         let Some(external_name) = external_name else { return local };
+
         let mut question =
             Question { query: query.clone(), flags: flags(request), is_udp: info.protocol == Protocol::Udp };
         if local.answers.is_empty() {
             return DnsResponse { forwarded: true, ..self.forward(&question, request.src().ip()).await };
         }
+
         // The name is an alias of one outside the cluster.
         question.query.set_name(external_name);
         question.flags.recursion_desired = true;
@@ -220,6 +230,8 @@ impl DnsHandler {
         let zone = self.zone.load();
         let mut sections = DnsResponse { authoritative: true, ..DnsResponse::default() };
         let mut name = name.clone();
+
+        // Follow CNAMEs until a name has records of its own, or is outside the cluster.
         for _ in 0..MAX_CNAME_LOOKUPS {
             let records = match zone.answer_client(client, &name.to_ascii(), query_type(kind)) {
                 LookupResult::NotAuthoritative => return (sections, Some(name)),
@@ -233,6 +245,7 @@ impl DnsHandler {
                 }
                 LookupResult::Records(records) => records,
             };
+
             let next = records.iter().find_map(|record| match record {
                 Record::Cname(target) if kind != RecordType::CNAME => Name::from_ascii(target).ok(),
                 _ => None,
@@ -253,10 +266,12 @@ impl DnsHandler {
         let name = question.query.name();
         let stub_servers = self.zone.load().custom().stub_servers(&name.to_ascii()).map(<[_]>::to_vec);
         let servers = stub_servers.unwrap_or_else(|| self.upstream.borrow().clone());
+
         let mut message = match self.forwarder.resolve(question, servers, client).await {
             Ok(message) => message,
             Err(code) => return DnsResponse { code, ..DnsResponse::default() },
         };
+
         // Some clients compare the case of names, and a cached response has that of another query.
         for record in message.answers.iter_mut().filter(|record| record.name == *name) {
             record.name = name.clone();

@@ -75,7 +75,9 @@ impl LoadBalancers {
     ) -> LoadBalancers {
         let start = |family| {
             let (sender, candidates) = watch::channel(Candidates::default());
-            let (node_name, netns, events) = (node_name.clone(), netns.clone(), events.clone());
+            let node_name = node_name.clone();
+            let netns = netns.clone();
+            let events = events.clone();
             let task = AnnouncerTask { family, node_name, netns, events, candidates };
             (family, sender, AbortOnDropHandle::new(tokio::spawn(task.run())))
         };
@@ -93,6 +95,7 @@ impl LoadBalancers {
         let Some(due) = self.retry_at else { return std::future::pending().await };
         tokio::time::sleep_until(due).await;
         self.retry_at = None;
+
         let waiting = self
             .ports
             .iter()
@@ -126,6 +129,7 @@ impl LoadBalancers {
         let key = (service.namespace().to_owned(), service.name().to_owned());
         let addresses = announceable_addresses(service, slices, node);
         self.set_candidate(&key, Some((&addresses, service)), node);
+
         let mut unavailable = Vec::new();
         for frontend in needed_ports(service, node) {
             let previous = self.ports.get_mut(&key).and_then(|ports| ports.remove(&frontend));
@@ -157,9 +161,10 @@ impl LoadBalancers {
             // A host can be in an IPv6 network without having an address in it.
             let mut node_addresses = node.load_balancer_addresses.clone();
             node_addresses.sort_by_key(|address| !family.has(*address));
+
             sender.send_if_modified(|candidates| {
-                let (has_moved, count) =
-                    (candidates.node_addresses != node_addresses, candidates.services.len());
+                let has_moved = candidates.node_addresses != node_addresses;
+                let count = candidates.services.len();
                 candidates.node_addresses = node_addresses;
                 candidates.services.retain(|_, services| {
                     services.retain(|service| service.namespace() != key.0 || service.name() != key.1);
@@ -187,22 +192,27 @@ impl LoadBalancers {
             Some(port) if pod.is_none() => return port,
             _ => None,
         };
+
         let opened = match pod {
             Some(pod) => {
                 Err(io::Error::other(format!("it is a host port of pod {}/{}", pod.namespace, pod.name)))
             }
             None => self.bind(service, frontend, node),
         };
+
         opened.unwrap_or_else(|error| {
-            Port::Unavailable(reported.filter(|at| at.elapsed() < REPORT_INTERVAL).unwrap_or_else(|| {
-                self.report(service.clone(), frontend, error);
-                Instant::now()
-            }))
+            // Report the failure, unless that was done recently.
+            if let Some(at) = reported.filter(|at| at.elapsed() < REPORT_INTERVAL) {
+                return Port::Unavailable(at);
+            }
+            self.report(service.clone(), frontend, error);
+            Port::Unavailable(Instant::now())
         })
     }
 
     fn bind(&self, service: &Service, frontend: Frontend, node: &LocalNode) -> io::Result<Port> {
         let socket = netns::run_in(self.netns.as_deref(), || open_socket(frontend))??;
+
         if let Some(target) = node.address.filter(|_| localhost_frontends(service, node).contains(&frontend))
         {
             return LocalhostProxy::start(socket.into(), target, self.netns.clone()).map(Port::Localhost);
@@ -215,14 +225,18 @@ impl LoadBalancers {
 
     /// Records an event about an unavailable port, in the background: finding the program that has it takes a while.
     fn report(&self, service: Arc<Service>, frontend: Frontend, error: io::Error) {
-        let (node, netns, events) = (self.node_name.clone(), self.netns.clone(), self.events.clone());
+        let node = self.node_name.clone();
+        let netns = self.netns.clone();
+        let events = self.events.clone();
+
         tokio::task::spawn_blocking(move || {
-            let (transport, address) =
-                (transport(frontend), SocketAddr::new(frontend.address, frontend.port));
+            let transport = transport(frontend);
+            let address = SocketAddr::new(frontend.address, frontend.port);
             let is_in_use = error.kind() == io::ErrorKind::AddrInUse;
             let owner = is_in_use.then(|| port_owner::find(netns.as_deref(), transport, address)).flatten();
             let why = owner.map_or_else(|| error.to_string(), |owner| format!("it is used by {owner}"));
             let protocol = if transport == Transport::Udp { "UDP" } else { "TCP" };
+
             let message = format!(
                 "Node {node} cannot serve port {}/{protocol} on {}: {why}; free the port, or choose another one",
                 frontend.port, frontend.address
@@ -234,14 +248,17 @@ impl LoadBalancers {
 
 /// Binds the address of a frontend. A socket on `::` leaves the port to that on 0.0.0.0.
 fn open_socket(frontend: Frontend) -> io::Result<OwnedFd> {
-    let (is_tcp, is_ipv6) = (transport(frontend) == Transport::Tcp, frontend.address.is_ipv6());
+    let is_tcp = transport(frontend) == Transport::Tcp;
+    let is_ipv6 = frontend.address.is_ipv6();
     let family = if is_ipv6 { AddressFamily::INET6 } else { AddressFamily::INET };
     let kind = if is_tcp { SocketType::STREAM } else { SocketType::DGRAM };
     let socket = rustix::net::socket_with(family, kind, SocketFlags::CLOEXEC, None)?;
+
     if is_ipv6 {
         sockopt::set_ipv6_v6only(&socket, true)?;
     }
     sockopt::set_socket_reuseaddr(&socket, is_tcp)?;
+
     rustix::net::bind(&socket, &SocketAddr::new(frontend.address, frontend.port))?;
     if is_tcp {
         rustix::net::listen(&socket, TCP_BACKLOG)?;

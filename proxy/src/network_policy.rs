@@ -159,6 +159,8 @@ impl PolicyEnforcer {
                 let Some(peers) = self.peers().await else { return Ok(BTreeSet::new()) };
                 return Ok(reserved_addresses(&peers.pods.store(), &self.config.node_name, &pod.uid));
             }
+
+            // Wait until the cache has the policies that the API server lists now.
             let listed =
                 self.client.list(Some(namespace), &ListParams::all()).await.map_err(PolicyError::Read)?;
             self.policies.synced().await;
@@ -170,6 +172,8 @@ impl PolicyEnforcer {
                 )
             })
             .await;
+
+            // If there is a policy, also wait for the current labels of the pod.
             let Some(peers) = self.peers().await else { return Ok(BTreeSet::new()) };
             if !listed.items.is_empty() {
                 let latest: Pod =
@@ -217,6 +221,7 @@ impl PolicyEnforcer {
         let mut peers = self.peers().await;
         let mut changes = self.changes(peers.as_deref());
         let mut gateway_endpoints = self.config.gateway_endpoints.clone();
+
         loop {
             // With the task's budget, this would end after 128 changes, and the rules be compiled for each such group.
             while let Some(Some(_)) = tokio::task::unconstrained(changes.next()).now_or_never() {}
@@ -226,6 +231,7 @@ impl PolicyEnforcer {
                 changes = self.changes(peers.as_deref());
                 continue;
             }
+
             if let Err(error) = self.sync(&[]).await {
                 warn!(
                     error = &error as &dyn std::error::Error,
@@ -234,6 +240,7 @@ impl PolicyEnforcer {
                 tokio::time::sleep(RETRY_INTERVAL).await;
                 continue;
             }
+
             tokio::select! {
                 Some(()) = self.next_relevant(&mut changes, peers.as_deref()) => {}
                 () = self.outdated.notified() => {}
@@ -253,8 +260,10 @@ impl PolicyEnforcer {
             else {
                 return Some(());
             };
+
             // Any change of the other inputs causes a sync, which reads the cache with this pod.
-            let (policies, name) = (self.policies.store(), &self.config.node_name);
+            let policies = self.policies.store();
+            let name = &self.config.node_name;
             let own_node = self.nodes.find(&ObjectKey::cluster(name.as_str()));
             let is_relevant = |cidrs: &ClusterCidrs| {
                 let gateways =
@@ -278,6 +287,7 @@ impl PolicyEnforcer {
                 )
             });
             streams.extend([pods.map(Some).boxed(), peers.namespaces.subscribe().map(|_| None).boxed()]);
+
             let nodes = self.nodes.subscribe().filter(|change| {
                 let is_same = |new: &Node, old: &Node| {
                     IpFamily::ALL.iter().all(|it| GatewayNode::of(new, *it) == GatewayNode::of(old, *it))
@@ -319,7 +329,8 @@ impl PolicyEnforcer {
         } else if peers.is_none() {
             let informers =
                 InformerFactory::new(self.client.clone()).with_disk_cache(self.disk_cache.clone());
-            let (pods, namespaces) = (informers.get(ListScope::all()), informers.get(ListScope::all()));
+            let pods = informers.get(ListScope::all());
+            let namespaces = informers.get(ListScope::all());
             *peers = Some(Arc::new(PeerCaches { pods, namespaces, _informers: informers }));
         }
         (policies, peers.clone())
@@ -334,7 +345,8 @@ impl PolicyEnforcer {
     ) -> PolicyInput {
         let mut input = self.input_without_gateways(cidrs, policies, peers);
         if peers.is_some() {
-            let (nodes, endpoints) = (self.nodes.store(), self.config.gateway_endpoints.borrow().clone());
+            let nodes = self.nodes.store();
+            let endpoints = self.config.gateway_endpoints.borrow().clone();
             let name = &self.config.node_name;
             input.gateways = Gateways::new(nodes.iter().map(AsRef::as_ref), name, cidrs.pods, endpoints);
         }
@@ -370,12 +382,16 @@ impl PolicyEnforcer {
         if let Some(peers) = &peers {
             tokio::join!(peers.pods.synced(), peers.namespaces.synced(), self.nodes.synced());
         }
+
         let inputs: Vec<_> =
             self.config.cidrs.iter().map(|it| self.input(it, &policies, peers.as_deref())).collect();
-        let (reported, added) = (filters.iter().flat_map(PolicyFilter::oversized).collect(), added.to_vec());
+        let reported = filters.iter().flat_map(PolicyFilter::oversized).collect();
+        let added = added.to_vec();
+
         let apply = move || {
-            let (mut result, mut oversized, mut blocking_gateway) =
-                (Ok(()), BTreeSet::new(), BTreeSet::new());
+            let mut result = Ok(());
+            let mut oversized = BTreeSet::new();
+            let mut blocking_gateway = BTreeSet::new();
             // A failure in one family must not leave the other one open.
             for (filter, input) in filters.iter_mut().zip(&inputs) {
                 result = result.and(filter.apply(input, input.family().first(&added)));
@@ -385,6 +401,7 @@ impl PolicyEnforcer {
             result.map(|()| (oversized, blocking_gateway))
         };
         let (oversized, blocking_gateway) = blocking(apply).await?;
+
         self.report_blocked_gateway(&policies, &blocking_gateway);
         for policy in oversized.difference(&reported).filter_map(|key| policies.get(key)) {
             let message = format!(

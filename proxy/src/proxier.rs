@@ -120,6 +120,8 @@ impl Proxier {
             changes.extend(transaction.changes);
             self.stale_udp_frontends.extend(transaction.stale_udp_frontends);
         }
+
+        // If the state of the kernel is unknown, replace the whole table instead of sending changes.
         let is_new = !self.in_sync;
         let new_table = is_new.then(|| (self.cidrs, self.additional_ranges.clone()));
         if is_new {
@@ -127,6 +129,7 @@ impl Proxier {
             changes = rebuilt.changes;
             self.stale_udp_frontends.extend(rebuilt.stale_udp_frontends);
         }
+
         if is_new || !changes.is_empty() {
             self.in_sync = false;
             self.blocking(move |socket, family| {
@@ -138,6 +141,7 @@ impl Proxier {
             }
             self.in_sync = true;
         }
+
         self.delete_stale_entries().await
     }
 
@@ -155,10 +159,12 @@ impl Proxier {
             .await?;
             self.unreachable_backends.clear();
         }
+
         if self.stale_udp_frontends.is_empty() {
             return Ok(());
         }
-        let (stale_udp_frontends, backends) = (self.stale_udp_frontends.clone(), self.ruleset.udp_backends());
+        let stale_udp_frontends = self.stale_udp_frontends.clone();
+        let backends = self.ruleset.udp_backends();
         self.blocking(move |socket, family| {
             conntrack::delete_stale_udp_entries(socket, family, &stale_udp_frontends, &backends)
         })
@@ -171,7 +177,8 @@ impl Proxier {
         &self,
         work: impl FnOnce(&Socket, IpFamily) -> Result<T, nfnetlink::NetlinkError> + Send + 'static,
     ) -> Result<T, nfnetlink::NetlinkError> {
-        let (socket, family) = (self.socket.clone(), self.cidrs.family());
+        let socket = self.socket.clone();
+        let family = self.cidrs.family();
         let done = tokio::task::spawn_blocking(move || work(&socket, family)).await;
         // `work` does not panic, but a runtime that is shutting down drops it.
         done.unwrap_or(Err(nfnetlink::NetlinkError::Socket(nix::errno::Errno::ECANCELED)))

@@ -104,6 +104,7 @@ impl Announcer {
             });
             self.candidates.insert(address, candidate);
         }
+
         let active = previous.iter().filter(|(_, candidate)| candidate.state == State::Active);
         self.actions.extend(active.map(|(address, _)| (*address, Action::Withdraw)));
     }
@@ -113,6 +114,7 @@ impl Announcer {
         let Some(candidate) = self.candidates.get_mut(&claim.address).filter(|_| claim.sender != own) else {
             return;
         };
+
         match candidate.state {
             // Both took the address at once, or in two parts of the network. The lower MAC address keeps it.
             State::Active if claim.is_announcement && claim.sender < own => {
@@ -128,7 +130,9 @@ impl Announcer {
                 }
             }
         }
-        (candidate.state, candidate.due) = (State::Standby(0), now + SILENCE + candidate.skew);
+
+        candidate.state = State::Standby(0);
+        candidate.due = now + SILENCE + candidate.skew;
     }
 
     /// Returns the time at which [`Announcer::poll_actions`] must be called, even without other events.
@@ -151,7 +155,9 @@ impl Announcer {
                 }
                 State::Standby(sent) => (State::Standby(sent + 1), PROBE_TIMEOUT, &[Action::Probe]),
             };
-            (candidate.state, candidate.due) = (state, now + delay);
+
+            candidate.state = state;
+            candidate.due = now + delay;
             self.actions.extend(actions.iter().map(|action| (*address, *action)));
         }
         std::mem::take(&mut self.actions)

@@ -151,6 +151,8 @@ type AddressedPod<'a> = (IpAddr, &'a PodIdentity);
 /// Returns the packet filter of the node. It is empty if no policy selects a pod or the gateway of the node.
 pub fn compile(input: &PolicyInput) -> PolicyRuleset {
     let mut ruleset = PolicyRuleset { gateway_source: gateway_source(input), ..PolicyRuleset::default() };
+
+    // Isolate each local pod in the directions of the policies that select it.
     let mut selected: BTreeMap<(ObjectKey, Direction), Vec<AddressedPod<'_>>> = BTreeMap::new();
     for (address, local) in &input.local {
         let pod = input.identity(local);
@@ -172,11 +174,14 @@ pub fn compile(input: &PolicyInput) -> PolicyRuleset {
     if selected.is_empty() {
         return ruleset;
     }
+
+    // Compile a chain for each of these policies. One that exceeds the limit of its namespace allows nothing.
     let compiler = rules::RuleCompiler::new(input);
     let mut sizes = BTreeMap::<&str, usize>::new();
     for ((key, direction), pods) in &selected {
         let Some(policy) = input.policies.get(key) else { continue };
-        let (name, total) = (chain_name(policy, *direction), sizes.entry(policy.namespace()).or_default());
+        let name = chain_name(policy, *direction);
+        let total = sizes.entry(policy.namespace()).or_default();
         let sum = *total + rules::size(policy, *direction);
         if sum <= MAX_SIZE_PER_NAMESPACE {
             *total = sum;
@@ -196,6 +201,7 @@ pub fn can_affect_filter(input: &PolicyInput, pod: &PodIdentity) -> bool {
         return true;
     }
     let Some(address) = pod.address(input.family()) else { return false };
+
     let namespaces = BTreeSet::from_iter(input.local.values().map(|local| &*local.key.namespace));
     let mut local_policies =
         namespaces.into_iter().flat_map(|namespace| input.policies.in_namespace(namespace));
@@ -225,6 +231,7 @@ fn gateway_source(input: &PolicyInput) -> Option<GatewaySource> {
             destinations.extend(selected.filter_map(|pod| pod.address(input.family())));
         }
     }
+
     destinations.retain(|address| input.pod_cidr.contains(address) && !input.local.contains_key(address));
     (!destinations.is_empty()).then(|| GatewaySource { address: gateway.identity(), destinations })
 }
@@ -233,7 +240,8 @@ fn gateway_source(input: &PolicyInput) -> Option<GatewaySource> {
 pub fn policies_blocking_gateway(ruleset: &PolicyRuleset, input: &PolicyInput) -> BTreeSet<(ObjectKey, u16)> {
     let mut blocking = BTreeSet::new();
     for endpoint in &input.gateways.endpoints {
-        let (address, port) = (endpoint.ip(), endpoint.port());
+        let address = endpoint.ip();
+        let port = endpoint.port();
         let flow =
             Flow { direction: Direction::Ingress, pod: address, peer: None, protocol: Protocol::Tcp, port };
         blocking.extend(blocking_policies(ruleset, input, &flow).into_iter().map(|policy| (policy, port)));
@@ -250,6 +258,7 @@ pub fn departed_peers(previous: &PolicyRuleset, input: &PolicyInput) -> BTreeSet
             departed.extend(addresses);
         }
     }
+
     for (address, _) in input.addressed_pods() {
         departed.remove(&address);
     }

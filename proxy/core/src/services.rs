@@ -176,6 +176,7 @@ impl LocalNode {
         let serving = node.filter(|node| !is_excluded(node));
         let entries = serving.and_then(|node| node.status.as_ref()?.addresses.as_ref()).into_iter().flatten();
         let entries = entries.filter(|entry| matches!(&*entry.type_, "InternalIP" | "ExternalIP"));
+
         LocalNode {
             name: name.to_owned(),
             zone: node.and_then(|node| node.label(ZONE_LABEL)).map(str::to_owned),
@@ -236,6 +237,7 @@ pub fn build_service_rules(service: &Service, slices: &[&EndpointSlice], node: &
     if service.label(PROXY_NAME_LABEL).is_some() {
         return rules;
     }
+
     let slices =
         &Vec::from_iter(slices.iter().copied().filter(|slice| slice.label(HEADLESS_LABEL).is_none()));
     let plain = BackendPool { selection: session_affinity(spec), ..BackendPool::default() };
@@ -246,16 +248,18 @@ pub fn build_service_rules(service: &Service, slices: &[&EndpointSlice], node: &
         else {
             continue;
         };
+
         let frontend = |address| Frontend { address, protocol, port: number };
         let endpoints = PortEndpoints::new(port.name.as_deref().unwrap_or_default(), family, slices, node);
-        let external = match has_local_policy(service) {
-            true => BackendPool {
-                backends: endpoints.local(),
-                internal_backends: endpoints.all(),
-                ..plain.clone()
-            },
-            false => BackendPool { backends: endpoints.all(), masquerade: true, ..plain.clone() },
+
+        // Traffic from outside the cluster follows `externalTrafficPolicy`.
+        let external = if has_local_policy(service) {
+            BackendPool { backends: endpoints.local(), internal_backends: endpoints.all(), ..plain.clone() }
+        } else {
+            BackendPool { backends: endpoints.all(), masquerade: true, ..plain.clone() }
         };
+
+        // Add a frontend for each external IP, load balancer address, node port and cluster IP.
         for address in addresses(spec.external_ips.iter().flatten()).filter(|it| family.has(*it)) {
             rules.entry(frontend(address)).or_insert_with(|| external.clone());
         }
@@ -268,6 +272,7 @@ pub fn build_service_rules(service: &Service, slices: &[&EndpointSlice], node: &
             rules.insert(frontend(address), cluster_ip_pool(service, spec, &endpoints));
         }
     }
+
     for address in cluster_ips(service).filter(|_| has_all_ports(service)) {
         let pool =
             cluster_ip_pool(service, spec, &PortEndpoints::any_port(IpFamily::of(address), slices, node));
@@ -298,6 +303,7 @@ fn session_affinity(spec: &ServiceSpec) -> SessionAffinity {
     if spec.session_affinity.as_deref() != Some("ClientIP") {
         return SessionAffinity::None;
     }
+
     let config = spec.session_affinity_config.as_ref().and_then(|config| config.client_ip.as_ref());
     let seconds = config.and_then(|config| u32::try_from(config.timeout_seconds?).ok());
     SessionAffinity::ClientIp(seconds.filter(|seconds| *seconds > 0).unwrap_or(DEFAULT_AFFINITY_SECONDS))

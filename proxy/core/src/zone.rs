@@ -163,9 +163,12 @@ impl ClusterZone {
             let custom = service.as_ref().map(|(service, _)| CustomRecords::parse(service, &self.domain));
             self.custom = Arc::new(custom.unwrap_or_default());
         }
+
         let key = (namespace.to_owned(), name.to_owned());
         let base = format!("{name}.{namespace}.svc.{}.", self.domain);
         let alias_key = |alias: &String| (namespace.to_owned(), alias.clone(), name.to_owned());
+
+        // Remove the previous records, then add the current ones.
         let previous = self.services.remove(&key).unwrap_or_default();
         for alias in &previous.aliases {
             self.aliases.remove(&alias_key(alias));
@@ -177,6 +180,7 @@ impl ClusterZone {
                 self.addresses.remove(&address);
             }
         }
+
         let Some((service, slices)) = service else { return };
         let names = ServiceRecords { aliases: dns_aliases(service), ..names(service, slices) };
         self.aliases.extend(names.aliases.iter().map(alias_key));
@@ -200,6 +204,7 @@ impl ClusterZone {
         else {
             return result;
         };
+
         let name = name.trim_end_matches('.');
         let below = |label| self.answer(&format!("{name}.{namespace}.{label}.{}", self.domain), query_type);
         let mut found = ["svc", ALIAS_SUBDOMAIN].into_iter().map(below);
@@ -212,6 +217,7 @@ impl ClusterZone {
         if let Some(host) = self.custom.hosts.get(&name) {
             return LookupResult::Records(addresses(host, query_type));
         }
+
         if let Some(address) = parse_reverse_name(&name) {
             let custom = || Some(vec![Record::Ptr(format!("{}.", self.custom.names.get(&address)?))]);
             return match self.addresses.get(&address).map(ptr).or_else(custom) {
@@ -220,6 +226,7 @@ impl ClusterZone {
                 None => LookupResult::NotAuthoritative,
             };
         }
+
         if name == self.domain {
             return LookupResult::Records(Vec::new());
         }
@@ -229,6 +236,8 @@ impl ClusterZone {
         if self.is_partial {
             return LookupResult::NotSynced;
         }
+
+        // Names in the cluster domain are matched from the last label to the first.
         let labels: Vec<&str> = inner.split('.').rev().collect();
         match labels.as_slice() {
             ["dns-version"] if query_type == QueryType::Txt => {
@@ -282,6 +291,7 @@ impl ClusterZone {
         let key = (namespace.to_owned(), service.to_owned());
         let Some(names) = self.services.get(&key) else { return LookupResult::NxDomain };
         let base = format!("{service}.{namespace}.svc.{}.", self.domain);
+
         match prefix {
             _ if names.headless && names.addresses.is_empty() => LookupResult::NxDomain,
             [] => LookupResult::Records(match (&names.external, query_type) {
@@ -317,27 +327,22 @@ fn names(service: &Service, slices: &mut dyn Iterator<Item = &EndpointSlice>) ->
         names.external = spec.external_name.as_ref().map(|name| name.trim_end_matches('.').to_owned());
         return names;
     }
+
+    // A Service with a cluster IP resolves to that address.
     names.headless = spec.cluster_ip.as_deref() == Some("None");
     if !names.headless {
-        names.addresses = spec
-            .cluster_ips
-            .iter()
-            .flatten()
-            .chain(&spec.cluster_ip)
-            .filter_map(|ip| ip.parse().ok())
-            .collect();
+        let cluster_ips = spec.cluster_ips.iter().flatten().chain(&spec.cluster_ip);
+        names.addresses = cluster_ips.filter_map(|ip| ip.parse().ok()).collect();
         for port in spec.ports.iter().flatten() {
             if let Ok(number) = u16::try_from(port.port) {
-                names.ports.insert((
-                    port_label(port.name.as_deref()),
-                    protocol_label(port.protocol.as_deref()),
-                    number,
-                    None,
-                ));
+                let protocol = protocol_label(port.protocol.as_deref());
+                names.ports.insert((port_label(port.name.as_deref()), protocol, number, None));
             }
         }
         return names;
     }
+
+    // A headless Service resolves to its ready endpoints, each of which also has a name of its own.
     let publish_not_ready = spec.publish_not_ready_addresses == Some(true);
     for slice in slices {
         for endpoint in slice.endpoints.iter().flatten() {
@@ -345,18 +350,15 @@ fn names(service: &Service, slices: &mut dyn Iterator<Item = &EndpointSlice>) ->
             if !ready && !publish_not_ready {
                 continue;
             }
+
             for address in endpoint.addresses.iter().filter_map(|text| text.parse::<IpAddr>().ok()) {
                 let host = endpoint.hostname.clone().unwrap_or_else(|| address_host_name(address));
                 names.addresses.insert(address);
                 for port in slice.ports.iter().flatten() {
                     if let Some(number) = port.port.and_then(|port| u16::try_from(port).ok()) {
+                        let name = port_label(port.name.as_deref());
                         let protocol = protocol_label(port.protocol.as_deref());
-                        names.ports.insert((
-                            port_label(port.name.as_deref()),
-                            protocol,
-                            number,
-                            Some(host.clone()),
-                        ));
+                        names.ports.insert((name, protocol, number, Some(host.clone())));
                     }
                 }
                 // The members of a StatefulSet find each other by SRV records, also if the service has no ports.
@@ -431,6 +433,7 @@ fn pod(label: &str, query_type: QueryType) -> LookupResult {
     if let Ok(address) = label.replace('-', ".").parse::<Ipv4Addr>() {
         return LookupResult::Records(addresses(&BTreeSet::from([IpAddr::V4(address)]), query_type));
     }
+
     match label.replace('-', ":").parse::<Ipv6Addr>() {
         Ok(address) => LookupResult::Records(addresses(&BTreeSet::from([IpAddr::V6(address)]), query_type)),
         Err(_) => LookupResult::NxDomain,
@@ -441,10 +444,10 @@ fn parse_reverse_name(name: &str) -> Option<IpAddr> {
     if let Some(labels) = name.strip_suffix(".ip6.arpa") {
         let digit = |label: &str| u8::from_str_radix(label, 16).ok().filter(|_| label.len() == 1);
         let digits: [u8; 32] = labels.rsplit('.').map(digit).collect::<Option<Vec<_>>>()?.try_into().ok()?;
-        return Some(
-            Ipv6Addr::from_bits(digits.iter().fold(0, |bits, digit| bits << 4 | u128::from(*digit))).into(),
-        );
+        let bits = digits.iter().fold(0, |bits, digit| bits << 4 | u128::from(*digit));
+        return Some(Ipv6Addr::from_bits(bits).into());
     }
+
     let labels = name.strip_suffix(".in-addr.arpa")?;
     let mut bytes: Vec<u8> = labels.split('.').map(|label| label.parse().ok()).collect::<Option<_>>()?;
     bytes.reverse();
