@@ -51,6 +51,7 @@ fn restriction(name: &str, reason: &'static str) -> Option<Entry> {
         let is_host_wide = of_nginx.is_some_and(|entry| entry.is_host_wide);
         return Some(Entry { is_host_wide, ..block("", reason) });
     }
+
     // Snippets and the web application firewall.
     let blocking =
         of_nginx.filter(|entry| matches!(entry.handling, Handling::Block | Handling::BlockUnless(_)));

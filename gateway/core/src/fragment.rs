@@ -125,6 +125,7 @@ pub fn combine<'a>(
     let mut attachments: Vec<&Attachment> =
         fragments.iter().flat_map(|fragment| &fragment.attachments).collect();
     attachments.sort_by_key(|attachment| attachment.is_fallback);
+
     let hosts = virtual_hosts(&fragments, &attachments);
     let mut config = Config {
         route_tables: route_tables(&hosts, &attachments),
@@ -132,6 +133,8 @@ pub fn combine<'a>(
         node_address: Some(node),
         ..Config::default()
     };
+
+    // Merge the rest. The endpoints of a namespace are limited, but each Service keeps at least one.
     let mut remaining = BTreeMap::<&str, usize>::new();
     for fragment in fragments {
         config.certificates.extend(fragment.certificates.clone());
@@ -158,6 +161,7 @@ pub fn combine<'a>(
 
 /// Returns the virtual hosts of all fragments, with their routes.
 fn virtual_hosts(fragments: &[&Fragment], attachments: &[&Attachment]) -> Vec<Host> {
+    // Several fragments can have the same host. The first one gets the users and certificates of the others.
     let mut hosts: BTreeMap<&str, Host> = BTreeMap::new();
     for host in fragments.iter().flat_map(|fragment| &fragment.hosts) {
         let Some(first) = hosts.get_mut(&*host.id) else {
@@ -169,6 +173,7 @@ fn virtual_hosts(fragments: &[&Fragment], attachments: &[&Attachment]) -> Vec<Ho
                 first.host.users.push(user.clone());
             }
         }
+
         if let (Protocol::Https(first, _), Protocol::Https(tls, _)) =
             (&mut first.host.protocol, &host.host.protocol)
         {
@@ -179,6 +184,7 @@ fn virtual_hosts(fragments: &[&Fragment], attachments: &[&Attachment]) -> Vec<Ho
                 first.client_validation.take().or_else(|| tls.client_validation.clone());
         }
     }
+
     for attachment in attachments {
         for id in &attachment.hosts {
             match hosts.get_mut(&**id).map(|host| &mut host.host.protocol) {
@@ -203,6 +209,7 @@ fn virtual_hosts(fragments: &[&Fragment], attachments: &[&Attachment]) -> Vec<Ho
 fn route_tables(hosts: &[Host], attachments: &[&Attachment]) -> BTreeMap<String, Vec<Route>> {
     let names = hosts.iter().filter_map(|host| host.host.route_table.clone());
     let mut tables: BTreeMap<_, _> = names.map(|name| (name, Vec::new())).collect();
+
     for attachment in attachments {
         for name in &attachment.route_tables {
             if let Some(routes) = tables.get_mut(name) {
@@ -219,6 +226,7 @@ fn listeners(hosts: Vec<Host>, node: IpAddr) -> Vec<Listener> {
     for host in hosts {
         add_if_compatible(sockets.entry(host.socket(node)).or_default(), host.host);
     }
+
     // A socket with the node's address receives the connections that the one for all addresses would get.
     let shadowing: Vec<SocketAddr> = sockets.keys().copied().filter(|socket| socket.ip() == node).collect();
     for socket in shadowing {
@@ -227,6 +235,7 @@ fn listeners(hosts: Vec<Host>, node: IpAddr) -> Vec<Listener> {
             add_if_compatible(sockets.entry(socket).or_default(), host);
         }
     }
+
     sockets.into_iter().map(|(address, hosts)| Listener { address, hosts }).collect()
 }
 
@@ -268,8 +277,8 @@ mod tests {
                 ServicePort { namespace: namespace.into(), ..ServicePort::default() },
             )
         });
-        let (fragment, node) =
-            (Fragment { services: ports.into(), ..Fragment::default() }, IpAddr::from([192, 0, 2, 1]));
+        let fragment = Fragment { services: ports.into(), ..Fragment::default() };
+        let node = IpAddr::from([192, 0, 2, 1]);
         let config = combine([&fragment], node, |_| vec![SocketAddr::new(node, 80); 30_000]);
         let counts: Vec<usize> = config.services.values().map(|service| service.endpoints.len()).collect();
         assert_eq!(counts, [30_000, 20_000, 1, 30_000]);

@@ -97,6 +97,8 @@ pub fn node_reports<'a>(
     for (name, state) in unrouted {
         current.insert(name.clone(), Report { round: state.round, usage: Usage::Unrouted });
     }
+
+    // Limit the number of reports. They are sorted first, so that the least important ones are dropped.
     let mut reports = Vec::from_iter(current);
     reports.sort_by_key(|(_, report)| report.usage);
     let mut counts = BTreeMap::<String, usize>::new();

@@ -150,15 +150,22 @@ impl<'a> Plan<'a> {
         let (host, sent) = message::normalize_request(request)?;
         let host_name = message::host_name(&host).ok_or(Failure::BadRequest("the host is malformed"))?;
         let scheme = if connection.tls.is_some() { "https" } else { "http" };
-        let (proxies, port) = (context.trusted_proxies, connection.listener.port());
+
+        // Determine the client. Forwarding headers count only if a trusted proxy has sent them.
+        let proxies = context.trusted_proxies;
+        let port = connection.listener.port();
         let trusted = proxies.sends_headers(connection.peer.address).then_some(&request.headers);
         let is_forwarded_https = trusted.and_then(https_redirect::is_forwarded_https);
         self.client = proxies.set_headers(&mut request.headers, &connection.peer, scheme, &host, port);
+
+        // ACME challenges are answered before any route is considered.
         if let Some(token) = request.uri.path().strip_prefix(ACME_PATH)
             && let Some(authorization) = context.acme.http01.get(&*host_name).and_then(|it| it.get(token))
         {
             return Ok(Action::Respond(message::text_response(StatusCode::OK, authorization.clone())));
         }
+
+        // Select the route.
         let virtual_host = virtual_host(context.router, connection, &host_name)?;
         let candidate = virtual_host.find(&host_name, request).ok_or(Failure::NoRoute)?;
         let route: &'a Route = &candidate.route;
@@ -166,6 +173,7 @@ impl<'a> Plan<'a> {
         let selection = Selection { host: virtual_host, host_name: &host_name, request, candidate };
         let sent = selection.uri_to_forward(&sent)?;
         let uri = std::mem::replace(&mut request.uri, sent.clone());
+
         let filters = https_redirect::filters(
             route,
             context.router,
@@ -173,6 +181,7 @@ impl<'a> Plan<'a> {
             &host_name,
             is_forwarded_https,
         );
+
         let matched = Matched {
             scheme,
             forwarded_scheme: is_forwarded_https.map(|is_https| if is_https { "https" } else { "http" }),
@@ -185,11 +194,19 @@ impl<'a> Plan<'a> {
             client: self.client,
             certificate: connection.tls.as_ref().and_then(|handshake| handshake.certificate.clone()),
         };
+
+        // Run the filters of the virtual host, then those of the route.
         self.effects.prepare(filters, request);
         let filters = virtual_host.filters.iter().chain(filters);
-        let (listener, host) = (connection.listener, virtual_host);
-        let cursor =
-            Cursor { context, listener, host, candidate, is_auth_request: false, backend: None, filters };
+        let cursor = Cursor {
+            context,
+            listener: connection.listener,
+            host: virtual_host,
+            candidate,
+            is_auth_request: false,
+            backend: None,
+            filters,
+        };
         self.run(cursor, matched, request, random)
     }
 
@@ -201,8 +218,10 @@ impl<'a> Plan<'a> {
         request: &mut Parts,
         random: &mut impl FnMut() -> u64,
     ) -> Result<Action<'a>, Failure> {
-        let (context, candidate) = (cursor.context, cursor.candidate);
+        let context = cursor.context;
+        let candidate = cursor.candidate;
         let route: &'a Route = &candidate.route;
+
         let backend = loop {
             if let Some(filter) = cursor.filters.next() {
                 let check = match self.effects.run(filter, &matched, request, random)? {
@@ -217,6 +236,8 @@ impl<'a> Plan<'a> {
             if let Some(backend) = cursor.backend {
                 break backend;
             }
+
+            // All filters of the route have passed. Select a backend, and continue with its filters.
             if route.max_body_bytes.is_some_and(|limit| content_length(request).is_some_and(|it| it > limit))
             {
                 return Err(Failure::BodyTooLarge);
@@ -233,14 +254,17 @@ impl<'a> Plan<'a> {
             };
             let backend = backend.ok_or(Failure::InvalidRoute)?;
             self.effects.prepare(&backend.filters, request);
-            (cursor.backend, cursor.filters) =
-                (Some(backend), backend.filters.iter().chain(slice::Iter::default()));
+            cursor.backend = Some(backend);
+            cursor.filters = backend.filters.iter().chain(slice::Iter::default());
         };
+
         if request.uri.path() != matched.sent.path() {
             let selection =
                 Selection { host: cursor.host, host_name: &matched.host_name, request, candidate };
             selection.check_rewrite(matched.uri.path())?;
         }
+
+        // Forward to the service of the backend, or to the fallback if that service is unavailable.
         let service = backend.service.as_deref().ok_or(Failure::InvalidRoute)?;
         let fallback = self
             .effects
@@ -263,6 +287,7 @@ impl<'a> Plan<'a> {
             let has_endpoint = |name: &str| session.endpoint(name, context.endpoints(name)).is_some();
             route.backends.iter().find(|backend| backend.service.as_deref().is_some_and(has_endpoint))
         });
+
         let is_ready =
             |backend: &&Backend| backend.service.as_deref().is_some_and(|it| context.is_available(it));
         by_session
@@ -293,6 +318,7 @@ fn virtual_host<'a>(
 ) -> Result<&'a VirtualHost, Failure> {
     let host = router.listener(connection.listener).and_then(|it| it.host(name));
     let host = host.filter(|host| host.admits(connection.peer.address)).ok_or(Failure::NoRoute)?;
+
     let is_same = match (&connection.tls, host.tls.and_then(|index| router.server_tls.get(index))) {
         (None, None) => true,
         (Some(handshake), Some(settings)) => {

@@ -75,7 +75,7 @@ pub fn plan(snapshot: &Snapshot<'_>, now: Timestamp) -> Plan {
     let mut records: BTreeMap<&str, (&Secret, Record)> =
         secrets.map(|secret| (secret.name(), (&**secret, Record::decode(secret)))).collect();
     let mut planner = Planner::new(snapshot, records.values().map(|(_, record)| record), now);
-    let mut conditions = BTreeMap::new();
+
     // Without a record, the Ingress is that of another controller.
     let own = |source: &Source| {
         if source.is_implicit && !planner.owners.has_record(source.uid()) {
@@ -85,6 +85,9 @@ pub fn plan(snapshot: &Snapshot<'_>, now: Timestamp) -> Plan {
         }
     };
     let sources: Vec<Source> = snapshot.sources.iter().map(own).collect();
+
+    // Decide on each certificate that is asked for, and report the results at its sources.
+    let mut conditions = BTreeMap::new();
     for (secret, request) in request::collect(&sources, snapshot.storage) {
         let record =
             records.remove(&*record::secret_name(&secret)).map(|(_, record)| record).unwrap_or_default();
@@ -95,9 +98,12 @@ pub fn plan(snapshot: &Snapshot<'_>, now: Timestamp) -> Plan {
         let message = format!("Secret {}: {message}", secret.name.chars().take(253).collect::<String>());
         conditions.insert(secret, Condition { reason, message });
     }
+
     for source in &sources {
         planner.report(source, &conditions);
     }
+
+    // Nothing asks for the remaining records. Delete them once they are no longer needed.
     for (secret, record) in records.into_values().filter(|_| snapshot.is_complete) {
         if record.needed_until().is_none_or(|time| planner.is_due(time)) {
             planner.plan.writes.push((ApiWrite::delete(secret), None));
@@ -123,6 +129,7 @@ impl<'a> Planner<'a> {
         claims.filter_map(|json| serde_json::from_str(json).ok()).for_each(|record| owners.add(&record));
         let unserved: Vec<_> =
             snapshot.sources.iter().filter(|source| !owners.has_record(source.uid())).collect();
+
         let mut planner = Self {
             snapshot,
             now,
@@ -131,11 +138,13 @@ impl<'a> Planner<'a> {
             orders: Vec::new(),
             plan: Plan::default(),
         };
+
         for source in unserved {
             for hostname in &source.hostnames {
                 planner.unserved.entry(parent(hostname)).or_default().push((hostname, source));
             }
         }
+
         for record in records {
             let counted = record.counted_until().filter(|until| crate::record::is_counted(*until, now));
             planner.orders.extend(counted.map(|until| (record.namespace.clone(), until)));
@@ -151,15 +160,20 @@ impl<'a> Planner<'a> {
             Contents::Missing => return self.order(&record, request),
             Contents::Certificate(certificate) => certificate,
         };
+
         let valid = format!("the certificate is valid until {}", certificate.not_after);
         if !self.is_due(certificate.renew_at) {
             let problem = self.clean_up(&record, request).map(|it| format!("; {it}")).unwrap_or_default();
             return (Reason::Issued, format!("{valid}, and is renewed at {}{problem}", certificate.renew_at));
         }
-        match (self.order(&record, request), self.is_due(certificate.not_after)) {
-            ((reason, why), true) => (reason, format!("the certificate has expired; {why}")),
-            ((Reason::Pending, why), false) => (Reason::Issued, format!("{valid}; {why}")),
-            ((_, why), false) => (Reason::RenewalFailed, format!("{valid}; {why}")),
+
+        let (reason, why) = self.order(&record, request);
+        if self.is_due(certificate.not_after) {
+            (reason, format!("the certificate has expired; {why}"))
+        } else if reason == Reason::Pending {
+            (Reason::Issued, format!("{valid}; {why}"))
+        } else {
+            (Reason::RenewalFailed, format!("{valid}; {why}"))
         }
     }
 
@@ -172,6 +186,7 @@ impl<'a> Planner<'a> {
             let why = "waiting for an IP address in the status; check that the class is served by Orlop";
             return (Reason::Pending, why.to_owned());
         }
+
         // Only the other challenges show that the requests for a name reach the cluster.
         let needs_claims = request.dns().is_some() && !request.issuer.allows_shared_hostnames;
         let is_unclaimed =
@@ -180,6 +195,7 @@ impl<'a> Planner<'a> {
             let why = format!("waiting until {name} is served; check that the class is served by Orlop");
             return (Reason::Pending, why);
         }
+
         if self.may_start(record, &request) {
             if let Some(until) =
                 self.limited_until(&request.secret.namespace).filter(|_| record.order.is_none())
@@ -192,6 +208,7 @@ impl<'a> Planner<'a> {
             }
             self.start(request);
         }
+
         let Some((failure, retry_at)) = record.failure() else {
             return (Reason::Pending, "a certificate is being ordered".to_owned());
         };
@@ -233,6 +250,7 @@ impl<'a> Planner<'a> {
                     "{owner} has used a name of {hostname} first; its annotation {SHARE_ANNOTATION} can allow this namespace"
                 ));
             }
+
             // The hostnames of the last certificate are exempt, so that nobody can prevent its renewal.
             let unserved =
                 self.unserved.get(parent(hostname)).filter(|_| !record.issued.contains(hostname))?;
@@ -271,10 +289,8 @@ impl<'a> Planner<'a> {
     /// Updates the condition of a source from those of the certificates.
     fn report(&mut self, source: &Source, certificates: &BTreeMap<ObjectKey, Condition>) {
         let condition = source.has_issuer().then(|| {
-            let secrets = source
-                .secrets
-                .keys()
-                .map(|name| ObjectKey::new(source.target.key.namespace.clone(), &**name));
+            let namespace = &source.target.key.namespace;
+            let secrets = source.secrets.keys().map(|name| ObjectKey::new(namespace.clone(), name.as_str()));
             let worst = secrets
                 .filter_map(|secret| certificates.get(&secret))
                 .max_by_key(|condition| condition.reason);
@@ -283,6 +299,7 @@ impl<'a> Planner<'a> {
                 message: "the TLS settings name no Secret of this namespace for the certificate".to_owned(),
             })
         });
+
         if let Some(write) = condition::write(source, condition.as_ref(), self.now) {
             self.plan.writes.push((write, condition.map(|condition| condition.event(source))));
         }
