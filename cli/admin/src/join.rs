@@ -126,13 +126,15 @@ pub(crate) fn is_same_cluster(first: &str, second: &str) -> bool {
 /// Returns a warning if this host's clock differs much from that of a server.
 pub fn clock_skew_warning(here: Timestamp, there: Timestamp) -> Option<String> {
     let skew = here.duration_since(there);
-    let (seconds, direction) = (skew.as_secs().abs(), if skew.is_negative() { "behind" } else { "ahead of" });
+    let seconds = skew.as_secs().abs();
+    let direction = if skew.is_negative() { "behind" } else { "ahead of" };
     let amount = match seconds {
         seconds if seconds <= MAX_CLOCK_SKEW_SECONDS => return None,
         seconds if seconds < 7200 => format!("{} minutes", seconds / 60),
         seconds if seconds < 172_800 => format!("{} hours", seconds / 3600),
         seconds => format!("{} days", seconds / 86_400),
     };
+
     Some(format!(
         "clock skew: this host's clock is {amount} {direction} the server's ({here:.0} here, {there:.0} there). Timestamps, schedules and tokens depend on them; synchronize the clocks"
     ))
@@ -165,6 +167,7 @@ impl BootstrapClient {
         if url.port().is_none() {
             bail!("invalid server address {server:?}: the port is missing");
         }
+
         let mut config = kube::Config::new(url.clone());
         // This request sends no secret. The response is not trusted: its CA must match the token's hash.
         config.accept_invalid_certs = true;
@@ -177,9 +180,12 @@ impl BootstrapClient {
                 "the CA of server {server} does not match the token. Check the address, or create a new token with `orlop token create`"
             );
         };
+
         if let Some(warning) = date.and_then(|date| clock_skew_warning(Timestamp::now(), date)) {
             tracing::warn!("{warning}");
         }
+
+        // From here on, the server is verified with that CA, so the token may be sent.
         let mut config = kube::Config::new(url);
         config.root_cert = Some(vec![ca.to_vec()]);
         config.tls_server_name = Some(SERVER_NAME.to_owned());
@@ -262,7 +268,8 @@ mod tests {
             let key = rcgen::KeyPair::generate().unwrap();
             rcgen::CertificateParams::default().self_signed(&key).unwrap().pem()
         };
-        let (ours, theirs) = (ca(), ca());
+        let ours = ca();
+        let theirs = ca();
         let token = JoinToken::new("abcdef.0123456789abcdef".to_owned(), &ours).unwrap();
         assert!(token.is_for(&format!("{theirs}{ours}")));
         assert!(!token.is_for(&theirs));

@@ -73,14 +73,10 @@ pub fn create(
         // Images are first: they must still have the content that `state` lists.
         for image in images {
             let registry: Arc<dyn Registry> = Arc::new(ClusterRegistry::new(cluster, &image.name));
-            (cluster.report)(&image_data::back_up(
-                &registry,
-                repository,
-                (image, time),
-                &mut manifest,
-                &earlier,
-            )?);
+            let report = image_data::back_up(&registry, repository, (image, time), &mut manifest, &earlier)?;
+            (cluster.report)(&report);
         }
+
         read_volumes(cluster, repository, options.freeze_timeout, &mut manifest, &earlier)?;
         require_data(repository, &manifest)?;
         repository.write_backup(state.clone(), manifest, time)
@@ -95,12 +91,15 @@ fn read_volumes(
     manifest: &mut Manifest,
     earlier: &[&Manifest],
 ) -> Result<()> {
-    let (volumes, claims) = (cluster.list::<PersistentVolume>(None)?, cluster.list(None)?);
+    let volumes = cluster.list::<PersistentVolume>(None)?;
+    let claims = cluster.list(None)?;
     manifest.ephemeral = ephemeral(&claims);
+
     for group in groups(&volumes, &claims, &cluster.list(None)?) {
         let mut attempts = Vec::new();
         let read = read_group(cluster, repository, &group, freeze_timeout, &mut attempts);
         repository.check_writes()?;
+
         match read {
             Ok(read) => {
                 for (index, (volume, data)) in group.volumes.iter().zip(read).enumerate() {
@@ -117,9 +116,11 @@ fn read_volumes(
                 }
             }
         }
+
         repository
             .delete_attempts(&attempts, &Vec::from_iter(manifest.volumes.values().map(|it| &*it.tree)))?;
     }
+
     let others = volumes.iter().filter(|volume| node_of(volume).is_none()).count();
     if others > 0 {
         (cluster.report)(&format!(
@@ -134,6 +135,7 @@ fn require_data(repository: &mut Repository, manifest: &Manifest) -> Result<()> 
     // A backup does not write data again that was in the index at its start.
     repository.reload()?;
     let mut verifier = Verifier::new(repository)?;
+
     for (name, data) in manifest.volumes.iter().filter(|(name, _)| !manifest.failed.contains_key(*name)) {
         verifier.volume(name, data).map_err(|error| {
             anyhow!("the repository lacks data of {}: {error:#}; {REPAIR_ADVICE}", data.claim)
@@ -160,16 +162,20 @@ fn read_group(
     if let Some(volume) = group.volumes.iter().find(|volume| volume.annotation(MOVING_FROM).is_some()) {
         bail!("{} is being moved; finish or cancel `orlop volume move`", claim_of(volume));
     }
+
     let connection = Arc::new(Mutex::new(Connection { client: cluster.connect(group.node)?, error: None }));
     let ids: Vec<_> = group.volumes.iter().copied().map(id_of).collect();
     for _ in 0..MAX_ATTEMPTS {
         let listings = connection.lock().client.list(&ids, freeze_timeout)?;
-        let (time, mut read, mut is_complete) = (Timestamp::now(), Vec::new(), true);
+        let time = Timestamp::now();
+        let mut read = Vec::new();
+        let mut is_complete = true;
         for (index, (volume, listing)) in group.volumes.iter().zip(listings).enumerate() {
-            let (sizes, shared) =
-                (Vec::from_iter(listing.entries.iter().map(|it| it.size)), connection.clone());
+            let sizes = Vec::from_iter(listing.entries.iter().map(|it| it.size));
+            let shared = connection.clone();
             let open = move |entry: usize| -> Box<dyn Read + Send> {
-                let (connection, position) = (shared.clone(), (index, entry));
+                let connection = shared.clone();
+                let position = (index, entry);
                 Box::new(FileReader {
                     connection,
                     position,
@@ -178,9 +184,12 @@ fn read_group(
                     buffer: Bytes::new(),
                 })
             };
-            let (files, claim) = (Files { entries: listing.entries, open: Box::new(open) }, claim_of(volume));
+
+            let files = Files { entries: listing.entries, open: Box::new(open) };
+            let claim = claim_of(volume);
             let archived = repository.write_volume(volume.name(), &claim, time, files)?;
             is_complete &= archived.is_complete;
+
             let Size { bytes, journal_blocks, inodes_per_group } = listing.size;
             let inodes_per_group = Some(inodes_per_group);
             read.push(VolumeBackup {
@@ -194,6 +203,7 @@ fn read_group(
             attempts.push(archived);
             connection.lock().error.take().map_or(Ok(()), Err)?;
         }
+
         if is_complete {
             return Ok(read);
         }
@@ -224,6 +234,7 @@ impl Read for FileReader {
                 self.buffer = data.ok_or_else(|| io::Error::other("the file cannot be read"))?.into();
                 self.received += self.buffer.len() as u64;
             }
+
             let part = self.buffer.split_to(self.buffer.len().min(output.len() - filled));
             output[filled..][..part.len()].copy_from_slice(&part);
             filled += part.len();

@@ -110,6 +110,7 @@ async fn build_context(
 ) -> Result<BuiltImage> {
     let (namespace, tags) = request.names(namespace)?;
     display.context_read(context);
+
     let start = Start {
         dockerfile: request.dockerfile.text.clone(),
         dockerfile_name: request.dockerfile.name.clone(),
@@ -122,6 +123,7 @@ async fn build_context(
         context: context.root().clone(),
         namespace_uid: String::new(),
     };
+
     let connection = session::connect(client, &namespace).await?;
     match session::run(connection, start, context, display).await? {
         Ok(image) => Ok(image),

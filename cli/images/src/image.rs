@@ -69,6 +69,7 @@ async fn run_and_print(
     let session = CliSession::open(connection, "orlop").await?;
     let mut report = Report::default();
     let result = until_signal(command(&session, &mut report)).await;
+
     // An error must not look like an empty list.
     if result.is_err() && report.items.is_empty() {
         return result;

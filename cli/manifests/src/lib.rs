@@ -91,16 +91,19 @@ impl ManifestApplier {
         let Ok(listing) = tokio::task::spawn_blocking(move || directory::scan(&directory)).await else {
             return;
         };
+
         let existing: BTreeSet<String> = listing.keys().cloned().collect();
         let due = self.queue.due(listing, Instant::now());
         if due.is_empty() {
             return;
         }
+
         let mut errors: BTreeMap<String, Vec<String>> =
             due.iter().map(|file| (file.clone(), Vec::new())).collect();
         if let Err(error) = self.apply_files(&mut errors, &existing).await {
             errors.values_mut().for_each(|errors| errors.push(error.clone()));
         }
+
         for (file, errors) in errors {
             self.report(&file, &errors.join("; "));
         }
@@ -116,6 +119,7 @@ impl ManifestApplier {
         let mut pending = self.read_files(errors).await;
         let mut applied: BTreeMap<String, BTreeSet<ObjectId>> =
             errors.keys().map(|file| (file.clone(), BTreeSet::new())).collect();
+
         let mut discovery;
         // An object can need others that follow it, such as its namespace or CRD: repeat this while it helps.
         loop {
@@ -126,9 +130,12 @@ impl ManifestApplier {
                 break;
             }
         }
+
         for PendingObject { file, error, .. } in pending {
             errors.entry(file).or_default().push(error);
         }
+
+        // Prune only for files that were applied without an error.
         for (file, errors) in errors.iter_mut().filter(|(_, errors)| errors.is_empty()) {
             let objects = applied.remove(file).unwrap_or_default();
             for object in self.inventory().await?.vanished(file, &objects, existing) {
@@ -179,6 +186,7 @@ impl ManifestApplier {
                 Err(error) => failed.push(PendingObject { error, ..object }),
             }
         }
+
         // Record the objects first, so that they can be found if this process exits while it applies them. Record
         // those of all files before any is pruned, because objects can move from one file to another.
         self.update_inventory(|inventory| {
@@ -187,6 +195,7 @@ impl ManifestApplier {
             }
         })
         .await?;
+
         for (object, target) in resolved {
             let mut patch = Patch::new(PatchType::Apply, object.value.clone());
             patch.params = WriteParams {
@@ -213,6 +222,8 @@ impl ManifestApplier {
         let Some(resource) = resource else { return Ok(()) };
         let key = ObjectKey::new(&*object.namespace, &*object.name);
         let target = ObjectRef { resource: resource.resource.clone(), key };
+
+        // Only an object that this component manages is deleted, and only the one with this UID.
         let found = match self.client.get_object(&target).await {
             Err(error) if error.is_not_found() => return Ok(()),
             found => found?,
@@ -221,6 +232,7 @@ impl ManifestApplier {
         if !managers.into_iter().flatten().any(|entry| text_at(entry, "/manager") == NAME) {
             return Ok(());
         }
+
         let options = DeleteOptions {
             precondition: Precondition {
                 uid: Some(text_at(&found, "/metadata/uid").to_owned()),
@@ -261,6 +273,7 @@ impl ManifestApplier {
         if stored.inventory == before && !stored.uid.is_empty() {
             return Ok(());
         }
+
         let body = json!({
             "apiVersion": "v1",
             "kind": "ConfigMap",
@@ -292,12 +305,14 @@ impl ManifestApplier {
                 error => warn!("cannot apply the manifest {path}: {error}"),
             }
         }
+
         let (kind, reason, message) = match error {
             "" => (EventType::Normal, "AppliedManifest", format!("Applied manifest {path}")),
             error => {
                 (EventType::Warning, "ApplyManifestFailed", format!("Cannot apply manifest {path}: {error}"))
             }
         };
+
         let regarding = ObjectReference {
             api_version: Some("v1".to_owned()),
             kind: Some("ConfigMap".to_owned()),
@@ -306,7 +321,8 @@ impl ManifestApplier {
             uid: self.inventory.as_ref().map(|stored| stored.uid.clone()),
             ..ObjectReference::default()
         };
-        let (reason, action) = (reason.to_owned(), "Apply".to_owned());
+        let reason = reason.to_owned();
+        let action = "Apply".to_owned();
         self.events.record(EventInfo { regarding, kind, reason, action, message });
     }
 }
@@ -319,7 +335,8 @@ fn config_map() -> ObjectRef {
 
 /// Finds the resource of an object, and sets its namespace. Returns the reference to the object.
 fn resolve(value: &mut Value, discovery: &Discovery) -> Result<ObjectRef, String> {
-    let (version, kind) = (text_at(value, "/apiVersion"), text_at(value, "/kind"));
+    let version = text_at(value, "/apiVersion");
+    let kind = text_at(value, "/kind");
     let name = text_at(value, "/metadata/name").to_owned();
     let Some(found) = discovery.by_kind(version, kind) else {
         return Err(format!(
@@ -329,12 +346,14 @@ fn resolve(value: &mut Value, discovery: &Discovery) -> Result<ObjectRef, String
     if name.is_empty() {
         return Err(format!("{kind}: metadata.name is missing"));
     }
+
     let resource = found.resource.clone();
     let namespace = match (resource.namespaced, text_at(value, "/metadata/namespace")) {
         (false, _) => String::new(),
         (true, "") => DEFAULT_NAMESPACE.to_owned(),
         (true, own) => own.to_owned(),
     };
+
     if let Some(Value::Object(metadata)) = value.get_mut("metadata") {
         match namespace.as_str() {
             "" => metadata.remove("namespace"),

@@ -112,7 +112,8 @@ pub async fn run(stream: &mut Stream) -> Result<()> {
 }
 
 fn id_of(found: &ResourceInfo) -> ObjectId {
-    let (resource, key) = (&found.target.resource, &found.target.key);
+    let resource = &found.target.resource;
+    let key = &found.target.key;
     ObjectId::new(&resource.group, &resource.kind, &key.namespace, &key.name)
 }
 
