@@ -54,6 +54,8 @@ pub async fn prepare(host: &JoinArgs, node: &NodeArgs) -> Result<PathBuf> {
         finish_interrupted(&existing.file)?;
         existing.file.addresses.join = host.join.clone();
     }
+
+    // A host that is already a node stays it, unless its Node was deleted and it has a token to join again.
     if let Some(existing) = &existing
         && has_certificate(&existing.file)
         && !(host.join.is_some() && host.token.is_some() && was_deleted(existing).await)
@@ -61,6 +63,7 @@ pub async fn prepare(host: &JoinArgs, node: &NodeArgs) -> Result<PathBuf> {
         warn_if_join_is_ignored(host, existing);
         return Ok(existing.path.clone());
     }
+
     let (Some(server), Some(token)) = (&host.join, &host.token) else {
         match &existing {
             Some(existing) => bail!("{}", certificate_unreadable(&existing.name)),
@@ -70,6 +73,7 @@ pub async fn prepare(host: &JoinArgs, node: &NodeArgs) -> Result<PathBuf> {
             ),
         }
     };
+
     let existing_name = existing.as_ref().map(|existing| existing.name.as_str());
     let name = node_name_for_join(node.node_name.as_deref(), existing_name)?;
     let joined = join(&layout, node.node_ip, name, server, token, existing.as_ref()).await;
@@ -137,14 +141,18 @@ async fn join(
             .await
             .context("cannot detect this host's address; set it with --node-ip")?,
     };
+
     let (key, request) = signing_request(&name)?;
     let response: JoinNodeResponse = bootstrap
         .post(JOIN_NODE, &request)
         .await
         .with_context(|| format!("joining the cluster of {server} as node {name:?}"))?;
+
+    // The previous identity is deleted only after the server has issued another one.
     if let Some(existing) = existing {
         existing.file.delete_identity(&existing.path)?;
     }
+
     let mut file = node_config(layout, name, address, &response)?;
     // The addresses that the servers announce may be private ones of other networks.
     file.servers.retain(|announced| announced != server);
@@ -184,12 +192,15 @@ pub fn node_config(
 pub fn save_node(file: &AgentConfig, key: &str, response: &JoinNodeResponse) -> Result<PathBuf> {
     let dir = file.key.parent().context("the node has no directory")?;
     std::fs::create_dir_all(dir).with_context(|| format!("creating {}", dir.display()))?;
+
     // It may have the objects of another cluster.
     crate::disk_cache::delete(dir)?;
     wireguard::delete_state(&wireguard::dir(dir)).context("deleting the previous WireGuard key")?;
+
     write_private(&file.ca_file, response.ca_bundle.as_bytes())?;
     write_private(&file.key, key.as_bytes())?;
     write_private(&file.certificate, response.certificate.as_bytes())?;
+
     let path = dir.join(data_dir::AGENT_FILE);
     // Written last: once this file exists, the host has joined.
     file.write(&path)?;
@@ -205,6 +216,7 @@ pub fn existing_node(layout: &DataDir) -> Result<Option<ExistingNode>> {
         .filter(|path| path.exists())
         .collect();
     let Some(path) = files.first() else { return Ok(None) };
+
     let file = AgentConfig::read(path)?;
     match &file.role {
         NodeKind::Embedded { name, netns: None, .. } if files.len() == 1 => {

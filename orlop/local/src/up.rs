@@ -158,6 +158,7 @@ impl UpArgs {
 pub async fn run(arguments: UpArgs) -> Result<()> {
     let mut signals = StopSignals::new()?;
     let cluster = LocalCluster::start(&arguments).await?;
+
     let ready = async {
         match cluster.wait_until_ready().await {
             Ok(line) => {
@@ -175,6 +176,7 @@ pub async fn run(arguments: UpArgs) -> Result<()> {
         }
         std::future::pending::<()>().await;
     };
+
     let mut failed = false;
     tokio::select! {
         () = signals.recv() => {}
@@ -182,6 +184,7 @@ pub async fn run(arguments: UpArgs) -> Result<()> {
         () = reconcile_host_rules(cluster.local_network(), arguments.port) => {}
         () = cluster.plane.failed() => failed = true,
     }
+
     stop(cluster, &mut signals).await?;
     if failed {
         bail!("a control plane component exited unexpectedly; see the log");
@@ -194,10 +197,12 @@ async fn stop(cluster: LocalCluster, signals: &mut StopSignals) -> Result<()> {
     // Fails if the terminal was closed.
     let print = |message: &str| drop(writeln!(std::io::stderr(), "{message}"));
     print("stopping");
+
     let kill = cluster.nodes().kill_token();
     let stopped = cluster.stop();
     let hint = tokio::time::sleep(STOP_HINT_DELAY);
     tokio::pin!(stopped, hint);
+
     loop {
         tokio::select! {
             result = &mut stopped => return result,
@@ -219,6 +224,8 @@ impl LocalCluster {
             several => (1..=several).map(|number| format!("server-{number}")).collect(),
         };
         let embedded = arguments.runtime == RuntimeKind::Embedded;
+
+        // Check the host and the data directory before anything is created.
         let data_dir = arguments.data_dir();
         if arguments.needs_root() {
             doctor::first_problem(&data_dir)?;
@@ -237,6 +244,8 @@ impl LocalCluster {
                 layout.root().display()
             );
         }
+
+        // Separate servers and nodes with containers each need a network namespace.
         let networks = ClusterNetwork::for_nodes(names.len());
         check_server_count(&layout, servers.len())?;
         let mut members = servers.clone();
@@ -248,6 +257,7 @@ impl LocalCluster {
         } else {
             Some(create_network(&layout, &members, &networks, arguments.port).await?)
         };
+
         let host = PreparedHost {
             layout,
             lock,
@@ -257,6 +267,7 @@ impl LocalCluster {
             local_network: local_network.clone(),
             started,
         };
+
         let cluster = Self::start_on(host, arguments).await;
         if let (Err(_), Some(local_network)) = (&cluster, &local_network) {
             delete_network(local_network).await;
@@ -268,10 +279,12 @@ impl LocalCluster {
         let PreparedHost { layout, lock, servers, names, networks, local_network, started } = host;
         let namespaces = local_network.as_ref().map_or(&[][..], |local_network| &local_network.nodes);
         let (server_namespaces, node_namespaces) = namespaces.split_at(servers.len());
+
         let audit = arguments.audit.options()?;
         if let Some(local_network) = &local_network {
             pool_routes::add(local_network, &arguments.services.load_balancer).await?;
         }
+
         let plane = if servers.is_empty() {
             LocalControlPlane::in_process(&layout, local_network.as_ref(), arguments, &networks, audit)
                 .await?
@@ -284,6 +297,7 @@ impl LocalCluster {
                 ServerSupervisor::start(&layout, server_namespaces, arguments).await?,
             )
         };
+
         let nodes = match (&local_network, arguments.runtime) {
             (Some(local_network), RuntimeKind::Embedded) => AgentSupervisor::embedded(
                 &layout,
@@ -295,6 +309,7 @@ impl LocalCluster {
             ),
             _ => AgentSupervisor::hollow(&layout, &plane, names, &networks, &arguments.host),
         };
+
         match nodes {
             Ok(nodes) => Ok(LocalCluster { layout, _lock: lock, plane, nodes, local_network, started }),
             Err(error) => {
@@ -310,9 +325,11 @@ impl LocalCluster {
         // In a resumed cluster, the stored status of nodes can still be Ready: only heartbeats since the start count.
         let since = Timestamp::now() - self.started.elapsed().try_into().unwrap_or(SignedDuration::ZERO);
         let since = since.as_second();
+
         let informers = InformerFactory::new(self.administrator()?);
         let nodes = informers.get::<Node>(ListScope::all());
         let mut changes = nodes.subscribe();
+
         let all = async {
             let mut ready = BTreeSet::new();
             while ready.len() < count {
@@ -328,6 +345,7 @@ impl LocalCluster {
                 }
             }
         };
+
         if tokio::time::timeout(timeouts::scaled(READY_TIMEOUT), all).await.is_err() {
             let ready = nodes.store().iter().filter(|node| is_ready_since(node, since)).count();
             bail!(
@@ -336,6 +354,7 @@ impl LocalCluster {
                 timeouts::VARIABLE
             );
         }
+
         let nodes = if count == 1 { "1 node is".to_owned() } else { format!("{count} nodes are") };
         Ok(format!(
             "{nodes} ready after {:.1} s; use it with: export KUBECONFIG={}",
@@ -412,12 +431,14 @@ async fn create_network(
 ) -> Result<LocalNetwork> {
     let root = layout.clone();
     tokio::task::spawn_blocking(move || clear_leftovers(&root)).await??;
+
     let config = LocalNetworkConfig {
         cluster: layout.cluster(),
         nodes: names.to_vec(),
         service_cidr: *networks.service_cidrs()?.first().context("the cluster has no service CIDR")?,
         state_dir: layout.root().to_owned(),
     };
+
     let local_network = local_network::up(&config).await?;
     if let Err(error) = install_masquerade(&local_network) {
         delete_network(&local_network).await;
@@ -438,6 +459,7 @@ async fn reconcile_host_rules(local_network: Option<&LocalNetwork>, port: u16) {
     let Some(local_network) = local_network else { return std::future::pending().await };
     let exceptions = local_network::firewall_exceptions(local_network, port);
     let mut monitor = RulesetMonitor::open(None).ok();
+
     loop {
         let changed = async {
             match &mut monitor {
@@ -449,6 +471,7 @@ async fn reconcile_host_rules(local_network: Option<&LocalNetwork>, port: u16) {
             () = tokio::time::sleep(RULES_CHECK_INTERVAL) => {}
             Ok(()) = changed => {}
         }
+
         exceptions.restore().await;
         let result = match proxy::masquerade::is_installed(&local_network.bridge) {
             Ok(false) => install_masquerade(local_network),

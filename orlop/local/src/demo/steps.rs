@@ -49,6 +49,7 @@ pub async fn run_all(demo: &DemoCluster, report: &mut DemoReport) {
 async fn spread_over_nodes(demo: &DemoCluster) -> Result<String> {
     demo.create(WEB).await?;
     demo.wait_for_web_pods(3).await?;
+
     let nodes: BTreeSet<String> = demo.pods_of("web").values().map(|pod| node_of(pod).to_owned()).collect();
     if nodes.len() != 3 {
         bail!("3 pods on {} nodes: {nodes:?}", nodes.len());
@@ -64,6 +65,7 @@ async fn service(demo: &DemoCluster) -> Result<String> {
         (stats.succeeded() >= LOAD_BALANCING_REQUESTS && stats.responses.len() >= 3).then_some(())
     };
     demo.wait_for("responses from every pod", all_pods_responded).await?;
+
     let stats = load.finish().await?;
     let counts: Vec<String> = stats.responses.values().map(ToString::to_string).collect();
     if stats.failed() > 0 || stats.responses.len() != 3 {
@@ -77,8 +79,10 @@ async fn scale(demo: &DemoCluster) -> Result<String> {
     demo.patch_web(json!({"spec": {"replicas": 10}})).await?;
     demo.wait_for_web_pods(10).await?;
     let up = started.elapsed();
+
     demo.patch_web(json!({"spec": {"replicas": 3}})).await?;
     demo.wait_for_web_pods(3).await?;
+
     Ok(format!(
         "10 pods ready after {:.1} s, back to 3 after {:.1} s",
         up.as_secs_f64(),
@@ -90,19 +94,19 @@ async fn rolling_update(demo: &DemoCluster) -> Result<String> {
     let load = demo.load().await?;
     demo.update_container(json!({"name": "web", "image": "orlop.dev/demo:v2"})).await?;
     demo.wait_for_web_pods(3).await?;
+
     let before = load.stats().succeeded();
     let responses_after_rollout = || (load.stats().succeeded() >= before + 50).then_some(());
     demo.wait_for("responses of the new release", responses_after_rollout).await?;
+
     let stats = load.finish().await?;
     let responses_of = |release: &str| {
-        stats
-            .responses
-            .iter()
-            .filter(|(body, _)| body.ends_with(release))
-            .map(|(_, count)| count)
-            .sum::<u64>()
+        let responses = stats.responses.iter().filter(|(body, _)| body.ends_with(release));
+        responses.map(|(_, count)| count).sum::<u64>()
     };
-    let (v1, v2) = (responses_of("v1"), responses_of("v2"));
+    let v1 = responses_of("v1");
+    let v2 = responses_of("v2");
+
     if stats.failed() > 0 || v1 == 0 || v2 == 0 {
         bail!("{}; {v1} by v1, {v2} by v2", stats.summary());
     }
@@ -111,6 +115,8 @@ async fn rolling_update(demo: &DemoCluster) -> Result<String> {
 
 async fn broken_release(demo: &DemoCluster) -> Result<String> {
     let load = demo.load().await?;
+
+    // Roll out a release whose pods never become ready, and wait until the rollout counts as stalled.
     let never_ready = json!([{"name": "NEVER_READY", "value": "true"}]);
     demo.patch_web(json!({"spec": {"progressDeadlineSeconds": PROGRESS_DEADLINE_SECONDS}})).await?;
     demo.update_container(json!({"name": "web", "env": never_ready})).await?;
@@ -120,12 +126,15 @@ async fn broken_release(demo: &DemoCluster) -> Result<String> {
         conditions.iter().any(|one| one.reason.as_deref() == Some("ProgressDeadlineExceeded")).then_some(())
     })
     .await?;
+
     let ready = demo.pods_of("web").values().filter(|pod| is_ready(pod)).count();
     if ready < 3 {
         bail!("only {ready} of 3 pods are ready while the rollout is stalled");
     }
+
     undo_rollout(demo).await?;
     demo.wait_for_web_pods(3).await?;
+
     let stats = load.finish().await?;
     if stats.failed() > 0 {
         bail!("{}", stats.summary());
@@ -140,6 +149,7 @@ async fn undo_rollout(demo: &DemoCluster) -> Result<()> {
     let mut sets: Vec<_> = store.iter().filter_map(|set| Some((revision(set)?, set.clone()))).collect();
     sets.sort_by_key(|(revision, _)| std::cmp::Reverse(*revision));
     let (_, previous) = sets.get(1).context("no previous revision found")?;
+
     let mut template = serde_json::to_value(&previous.spec.template)?;
     if let Some(labels) = template["metadata"]["labels"].as_object_mut() {
         labels.remove(POD_TEMPLATE_HASH);
@@ -153,6 +163,7 @@ async fn broken_service(demo: &DemoCluster) -> Result<String> {
     let answer = wait_for_verdict(demo, |verdict| verdict == Verdict::Broken).await;
     select_pods(demo, "web").await?;
     let answer = answer?;
+
     let chains = answer.findings.first().map(|finding| finding.chains()).unwrap_or_default();
     let cause = chains.first().and_then(|chain| chain.last()).context("the answer has no root cause")?;
     let fix = answer.recommended_fixes().first().copied().context("the answer has no fix")?;
@@ -194,6 +205,7 @@ async fn killed_container(demo: &DemoCluster) -> Result<String> {
     let before = restarts(pod);
     let uid = pod.uid().to_owned();
     let killed = kill_main_process(&uid)?;
+
     let count = demo
         .wait_for("the container restart", || {
             let pods = demo.pods_of("web");
@@ -225,6 +237,7 @@ async fn deleted_pod(demo: &DemoCluster) -> Result<String> {
     let before: BTreeSet<String> = demo.pods_of("web").into_keys().collect();
     let deleted = before.first().context("no pod found")?.clone();
     demo.delete_pod(&deleted).await?;
+
     let replacement = demo
         .wait_for("the replacement pod", || {
             let pods = demo.pods_of("web");
@@ -244,6 +257,7 @@ async fn daemon_set(demo: &DemoCluster) -> Result<String> {
         (status.desired_number_scheduled == 3 && status.number_ready == 3).then_some(())
     })
     .await?;
+
     let nodes: BTreeSet<String> =
         demo.pods_of("node-watch").values().map(|pod| node_of(pod).to_owned()).collect();
     if nodes.len() != 3 {
@@ -257,6 +271,8 @@ async fn disconnected_node(demo: &DemoCluster) -> Result<String> {
     let node = pods.values().map(|pod| node_of(pod)).max().context("no pod found")?.to_owned();
     let evicted: Vec<&str> =
         pods.iter().filter(|(_, pod)| node_of(pod) == node).map(|(name, _)| name.as_str()).collect();
+
+    // Cut the node off until its pods are replaced. It is reconnected even if that fails.
     demo.cluster.nodes().partition(&node).await?;
     let replaced = demo
         .wait_for_within(timeouts::scaled(PARTITION_TIMEOUT), "replacement pods on the other nodes", || {
@@ -267,6 +283,7 @@ async fn disconnected_node(demo: &DemoCluster) -> Result<String> {
         .await;
     demo.cluster.nodes().reconnect(&node).await?;
     replaced?;
+
     demo.wait_for_within(timeouts::scaled(PARTITION_TIMEOUT), "the node to become Ready again", || {
         let ready =
             demo.nodes.store().iter().filter(|node| nodeagent_core::node_readiness::is_ready(node)).count();
@@ -274,6 +291,7 @@ async fn disconnected_node(demo: &DemoCluster) -> Result<String> {
         (ready == 3 && removed).then_some(())
     })
     .await?;
+
     demo.client
         .delete::<k8s_openapi::api::apps::v1::DaemonSet>(
             Some(NAMESPACE),
