@@ -112,6 +112,8 @@ async fn repository(
     let (name, endpoint) = split(&path).ok_or_else(unknown_path)?;
     let name = ImageName::from_path(name)?;
     let (head, body) = request.into_parts();
+
+    // Authorize the request, and wait for a slot of its namespace.
     let (verb, limit) = match (endpoint, &head.method) {
         (Endpoint::Uploads | Endpoint::Upload(_), _) => ("update", &registry.writes),
         (_, &Method::GET | &Method::HEAD) => ("get", &registry.reads),
@@ -120,7 +122,9 @@ async fn repository(
     };
     registry.authorize(&caller, verb, &name).await?;
     let permit = limit.acquire(&name.namespace).await?;
-    let (is_head, query) = (head.method == Method::HEAD, Query::of(&head.uri));
+
+    let is_head = head.method == Method::HEAD;
+    let query = Query::of(&head.uri);
     let call = Call { registry: &registry, caller: &caller, name, is_head, headers: head.headers, query };
     match (endpoint, head.method) {
         (Endpoint::Blob(digest), Method::GET | Method::HEAD) => call.get_blob(&digest.parse()?, permit).await,
