@@ -49,6 +49,7 @@ pub fn list(node_dir: &Path) -> io::Result<Vec<LoopVolume>> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?,
     };
+
     let mut volumes = Vec::new();
     for entry in entries {
         let path = entry?.path();
@@ -112,7 +113,8 @@ impl LoopVolume {
     pub fn create_copy(&self, bytes: u64, source: &LoopVolume) -> io::Result<()> {
         source.require(self.content)?;
         self.create_with(|file| {
-            let (locked, layout) = (lock(source.open()?)?, source.thin_layout()?);
+            let locked = lock(source.open()?)?;
+            let layout = source.thin_layout()?;
             resize(file, layout, bytes)?;
             extents::copy(&locked, self.content, file, &AtomicBool::new(false))?;
             if layout.is_some() { thin::complete_copy(file) } else { Ok(()) }
@@ -202,12 +204,14 @@ impl LoopVolume {
     pub fn mount(&self, target: &Path, flags: MsFlags, options: &str) -> io::Result<()> {
         self.require(Content::Ext4)?;
         let device = self.attach()?;
+
         if fs::metadata(target)?.dev() != device.file().metadata()?.rdev() {
             // Without `noinit_itable`, the kernel would punch holes in the background after an expansion.
             let options = format!("{options},nodiscard,noinit_itable");
             let flags = flags | MsFlags::MS_NODEV;
             nix::mount::mount(Some(&device.path()), target, Some("ext4"), flags, Some(options.as_str()))?;
         }
+
         if self.is_thin()? {
             thin::expose_data(&Balloon::open(self.open()?, device)?, target)
         } else {
@@ -219,6 +223,7 @@ impl LoopVolume {
     pub fn attach_block(&self) -> io::Result<PathBuf> {
         self.require(Content::Block)?;
         let device = self.attach()?;
+
         // Everyone who can open a loop device may detach it. A pod could do that, and wait until the device gets the
         // volume of another pod. So a second device, which the pod cannot open, keeps the first one open.
         let holder =
@@ -236,6 +241,7 @@ impl LoopVolume {
         let device =
             LoopDevice::find(&self.path)?.ok_or_else(|| io::Error::other("the volume is not attached"))?;
         device.update_size()?;
+
         if self.is_thin()? {
             return Balloon::open(self.open()?, device)?.grow_file_system();
         }
@@ -245,6 +251,7 @@ impl LoopVolume {
                 ext4::grow_mounted(&File::open(mount_point)?, bytes)?;
             }
         }
+
         // Fails if the disk of the host is full. The volume has grown nevertheless.
         let _ = self.fill_holes();
         Ok(())
@@ -255,6 +262,7 @@ impl LoopVolume {
         let device = if self.size()?.is_some() { LoopDevice::find(&self.path)? } else { None };
         mount_point.map_or(Ok(()), mounts::unmount)?;
         let Some(device) = device else { return Ok(()) };
+
         // Flush before detaching: dirty pages of the device would otherwise be lost.
         device.file().sync_all()?;
         // See `attach`.
@@ -278,16 +286,17 @@ impl LoopVolume {
                 LoopDevice::attach(&file)?
             }
         };
+
         // Fails where /sys is read-only. Discarded space is then allocated again by `fill_holes`.
         let _ = device.set_discard(false);
         Ok(device)
     }
 
     fn require(&self, content: Content) -> io::Result<()> {
-        match self.content == content {
-            true => Ok(()),
-            false => Err(io::Error::other("the volume was created with another volumeMode")),
+        if self.content != content {
+            return Err(io::Error::other("the volume was created with another volumeMode"));
         }
+        Ok(())
     }
 
     fn dir(&self) -> &Path {
