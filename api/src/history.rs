@@ -235,12 +235,14 @@ impl Totals {
         let join = |a: f32, b: f32| if overlaps { a.max(b) } else { a + b };
         let total = self.series.entry(key).or_default();
         total.resize(total.len().max(points.len()), None);
+
         for (total, point) in total.iter_mut().zip(points) {
             *total = match (*total, point) {
                 (Some(a), Some(b)) => Some((join(a.0, b.0), join(a.1, b.1))),
                 (a, b) => a.or(b),
             };
         }
+
         if self.series.len() > MAX_SERIES {
             self.series.pop_last();
             self.truncated = true;
@@ -258,6 +260,7 @@ impl Totals {
                 node.add((subject, metric), points, !metric.is_count());
             }
         }
+
         self.truncated |= node.truncated;
         for (key, points) in node.series {
             // Several nodes can mount one volume.

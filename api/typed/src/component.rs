@@ -142,6 +142,7 @@ fn container_resources<'a>(
     let status = statuses.find(|status| status.name == container.name);
     let allocated = status.and_then(|status| status.allocated_resources.as_ref());
     let actuated = status.and_then(|status| resource_list(status.resources.as_ref(), kind));
+
     ContainerResources {
         is_sidecar: is_sidecar(container),
         desired: amounts(resource_list(container.resources.as_ref(), kind)),

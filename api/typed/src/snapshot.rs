@@ -190,11 +190,8 @@ impl VolumeSnapshotContent {
     /// Returns the volume of which the snapshot must still be taken.
     pub fn pending_volume(&self) -> Option<&str> {
         let is_done = self.status().snapshot_handle.is_some() || self.status().error.is_some();
-        self.spec
-            .source
-            .volume_handle
-            .as_deref()
-            .filter(|_| self.is_local() && !is_done && !self.is_terminating())
+        let is_pending = self.is_local() && !is_done && !self.is_terminating();
+        self.spec.source.volume_handle.as_deref().filter(|_| is_pending)
     }
 
     /// Returns whether its data is deleted with it.
@@ -215,6 +212,7 @@ impl VolumeSnapshotClass {
         if let Some(other) = self.spec.parameters.keys().find(|name| *name != FREEZE_TIMEOUT) {
             return Err(ClassError::UnknownParameter { class, parameter: other.clone() });
         }
+
         let Some(text) = self.spec.parameters.get(FREEZE_TIMEOUT) else {
             return Ok(DEFAULT_FREEZE_TIMEOUT_SECONDS);
         };

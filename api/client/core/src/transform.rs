@@ -34,6 +34,7 @@ fn strip_pod(pod: &mut Pod) {
     // The time of the sandbox tells the restarts after a reboot from crashes.
     let has_restarts = container_statuses(pod).any(|status| status.restart_count > 0);
     let is_kept = |kind: &str| !NODE_CONDITIONS.contains(&kind) || has_restarts && kind == NODE_CONDITIONS[0];
+
     if let Some(status) = &mut pod.status {
         // The pod failure policy of a Job can match any condition of a failed pod.
         let conditions = status.conditions.iter_mut().filter(|_| status.phase.as_deref() != Some("Failed"));
@@ -56,6 +57,7 @@ pub fn strip_container_spec(pod: &mut Pod) {
         spec.containers.shrink_to_fit();
         shrink_list(&mut spec.tolerations);
     }
+
     if let Some(status) = &mut pod.status {
         shrink_list(&mut status.container_statuses);
         shrink_list(&mut status.init_container_statuses);
@@ -89,16 +91,19 @@ fn strip_container_status(status: &mut ContainerStatus) {
         Some(exit) => exit.message = None,
         None => status.container_id = None,
     }
+
     status.image = String::new();
     status.image_id = String::new();
     // They name the volume with the token, which is different in each pod.
     status.volume_mounts = None;
+
     if let Some(state) = &mut status.state {
         state.running = None;
         state.waiting.take_if(|waiting| !waiting.reason.as_deref().is_some_and(is_start_failure));
         state.waiting.iter_mut().for_each(|waiting| waiting.message = None);
         if let Some(terminated) = &mut state.terminated {
-            (terminated.container_id, terminated.message) = (None, None);
+            terminated.container_id = None;
+            terminated.message = None;
         }
     }
     status.state.take_if(|state| state.waiting.is_none() && state.terminated.is_none());
@@ -135,7 +140,8 @@ fn member(json: &str, text: &str) -> Option<Range<usize>> {
 
 /// Returns the length of the list or object at the start of `json`.
 fn nested(json: &[u8]) -> Option<usize> {
-    let (mut depth, mut bytes) = (0_usize, json.iter());
+    let mut depth = 0_usize;
+    let mut bytes = json.iter();
     while let Some(byte) = bytes.next() {
         match byte {
             b'"' => {
