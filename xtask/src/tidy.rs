@@ -1,13 +1,12 @@
 //! Checks the source files: size, first line, file name, markers for unfinished work, and terms that nobody searches
 //! for.
 
+mod line_limits;
+
 use anyhow::Result;
 
 use crate::sources::{self, Source};
 use crate::{conditions_and_finalizers, kind_names, string_errors};
-
-/// Maximum number of lines per file.
-const MAX_LINES: usize = 700;
 
 /// File names that do not say what the file contains.
 const BANNED_FILES: &[&str] = &["mod.rs", "utils.rs", "util.rs", "helpers.rs", "common.rs", "misc.rs"];
@@ -45,6 +44,7 @@ const PRIVATE_TERMS: &[(&str, &str)] = &[
 pub fn check() -> Result<Vec<String>> {
     let sources = sources::all(&["rs"])?;
     let mut found: Vec<String> = sources.iter().flat_map(violations).collect();
+    found.extend(line_limits::check(&sources));
     found.extend(kind_names::check(&sources));
     found.extend(conditions_and_finalizers::check(&sources));
     found.extend(string_errors::check(&sources));
@@ -61,10 +61,6 @@ fn violations(source: &Source) -> Vec<String> {
     let test = path.ends_with("/tests.rs") || path.contains("/tests/");
     if !test && !source.text.starts_with("//!") {
         found.push(format!("{path}:1: the first line must say what the file contains (`//! …`)"));
-    }
-    let lines = source.text.lines().count();
-    if lines > MAX_LINES && !source.text.starts_with("//! Generated from ") {
-        found.push(format!("{path}: {lines} lines, the maximum is {MAX_LINES}"));
     }
     // Each word is split into two parts, so that this file does not contain it.
     let unfinished =
@@ -123,9 +119,9 @@ mod tests {
 
     #[test]
     fn each_rule_can_fail() {
-        let text = format!("fn f() {{ {} }}\n", concat!("to", "do!()")) + &"\n".repeat(MAX_LINES);
+        let text = format!("fn f() {{ {} }}\n", concat!("to", "do!()"));
         let source = Source { path: "apiserver/store/src/utils.rs".to_owned(), text };
-        assert_eq!(violations(&source).len(), 4);
+        assert_eq!(violations(&source).len(), 3);
 
         let text =
             "//! Elections.\nfn first_heir() {}\nstruct NewHeir;\n// The theirs and heirlooms.\n".to_owned();
