@@ -2,6 +2,7 @@
 //! for.
 
 mod line_limits;
+mod tuple_bindings;
 
 use anyhow::Result;
 
@@ -71,6 +72,7 @@ fn violations(source: &Source) -> Vec<String> {
         }
     }
     found.extend(private_terms(source));
+    found.extend(tuple_bindings::check(source));
     found
 }
 
