@@ -8,7 +8,7 @@ pub use libtest_mimic::Failed;
 use libtest_mimic::{Arguments, Completion, FormatSetting, Trial};
 use serde_json::json;
 
-use crate::{Need, declaration, missing};
+use crate::{Need, declaration, missing, timeouts};
 
 /// Test with its preconditions.
 pub struct Test {
@@ -80,6 +80,11 @@ impl Test {
 
 /// Runs the tests that the command line selects, and returns the exit status of the program.
 pub fn run(threads: Threads, tests: impl IntoIterator<Item = Test>) -> ExitCode {
+    if let Err(error) = timeouts::factor() {
+        eprintln!("{error}");
+        return ExitCode::FAILURE;
+    }
+
     // `cargo xtask test` passes this flag of Rust's harness to all programs.
     let mut arguments = Arguments::from_iter(std::env::args_os().filter(|flag| flag != "--report-time"));
     arguments.test_threads = match threads {

@@ -5,12 +5,17 @@
 //! crate: `cargo xtask test` runs the test if the host has all of them. A program with `harness = false` passes the
 //! constants to `harness::Test::new`.
 //!
+//! [`timeouts`] adapts the timeouts of tests to the speed of the host.
+//!
 //! This crate depends on no other crate of the workspace, so that a bug in Orlop cannot turn a test off.
 
 #[cfg(feature = "harness")]
 pub mod harness;
 pub mod kernel;
 pub mod programs;
+pub mod timeouts;
+#[cfg(feature = "harness")]
+pub mod wait;
 
 use std::collections::BTreeMap;
 use std::fmt;
