@@ -4,7 +4,8 @@ from collections import deque
 
 from machines import fail, read
 
-FAR_DELAY, ECHO_PORT, BULK_BYTES, PROBE_TIMEOUT = 0.075, 8081, 256 * 1024, 5
+FAR_DELAY, ECHO_PORT, BULK_BYTES = 0.075, 8081, 256 * 1024
+PROBE_TIMEOUT = 5 * int(os.environ.get('ORLOP_TIMEOUT_FACTOR', '1'))
 
 
 def in_pod(*command):

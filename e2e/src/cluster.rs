@@ -13,6 +13,7 @@ use anyhow::{Context, Result, anyhow, bail};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use parking_lot::{Mutex, MutexGuard};
+use preconditions::timeouts::scaled;
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -166,7 +167,7 @@ impl ClusterDir {
             ready_line: String::new(),
             errors,
         };
-        match line.recv_timeout(START_TIMEOUT) {
+        match line.recv_timeout(scaled(START_TIMEOUT)) {
             Ok(line) => cluster.ready_line = line,
             Err(_) => bail!("the cluster did not become ready: {}", cluster.stderr()),
         }
@@ -176,7 +177,7 @@ impl ClusterDir {
     /// Runs a command that must exit quickly, and returns its exit status and standard error.
     ///
     /// # Errors
-    /// If it is still running after 20 seconds.
+    /// If it is still running after the timeout.
     pub fn expect_failure(&self, mut command: Command) -> Result<FailedStart> {
         let mut process = command
             .process_group(0)
@@ -184,7 +185,7 @@ impl ClusterDir {
             .stderr(Stdio::piped())
             .spawn()
             .context("starting orlop up")?;
-        if wait_for(&mut process, Duration::from_secs(20))?.is_none() {
+        if wait_for_exit(&mut process, Duration::from_secs(20))?.is_none() {
             process.kill()?;
             bail!("the process did not exit: {:?}", process.wait_with_output());
         }
@@ -290,7 +291,7 @@ impl Cluster {
     pub fn stop(&self, signal: Signal) -> Result<()> {
         self.signal(signal)?;
         let mut process = self.process().take().context("the process was already stopped")?;
-        match wait_for(&mut process, STOP_TIMEOUT)? {
+        match wait_for_exit(&mut process, STOP_TIMEOUT)? {
             Some(status) if status.success() => Ok(()),
             Some(status) => bail!("up exited with {status}: {}", self.stderr()),
             None => {
@@ -298,7 +299,7 @@ impl Cluster {
                 process.wait()?;
                 Err(anyhow!(
                     "up did not exit within {} s after {signal}: {}",
-                    STOP_TIMEOUT.as_secs(),
+                    scaled(STOP_TIMEOUT).as_secs(),
                     self.stderr()
                 ))
             }
@@ -327,7 +328,7 @@ impl Drop for Cluster {
         if let Some(mut process) = process {
             let pid = i32::try_from(process.id()).unwrap_or(0);
             if pid > 0 && kill(Pid::from_raw(pid), Signal::SIGTERM).is_ok() {
-                if let Ok(None) = wait_for(&mut process, STOP_TIMEOUT) {
+                if let Ok(None) = wait_for_exit(&mut process, STOP_TIMEOUT) {
                     let _ = process.kill();
                 }
                 let _ = process.wait();
@@ -336,8 +337,9 @@ impl Drop for Cluster {
     }
 }
 
-fn wait_for(process: &mut Child, timeout: Duration) -> Result<Option<ExitStatus>> {
-    let deadline = Instant::now() + timeout;
+/// Returns the exit status, or `None` after `timeout` times the factor.
+pub(crate) fn wait_for_exit(process: &mut Child, timeout: Duration) -> Result<Option<ExitStatus>> {
+    let deadline = Instant::now() + scaled(timeout);
     loop {
         if let Some(status) = process.try_wait()? {
             return Ok(Some(status));
@@ -345,6 +347,6 @@ fn wait_for(process: &mut Child, timeout: Duration) -> Result<Option<ExitStatus>
         if Instant::now() > deadline {
             return Ok(None);
         }
-        std::thread::sleep(Duration::from_millis(20));
+        std::thread::sleep(Duration::from_millis(10));
     }
 }

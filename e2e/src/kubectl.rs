@@ -117,7 +117,7 @@ impl Kubectl {
         &self.namespace
     }
 
-    /// A kubectl command, not started yet.
+    /// A kubectl command, not started yet. See [`wait::scale_timeouts`] for `--timeout=`.
     pub fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(&self.program);
         command
@@ -125,7 +125,7 @@ impl Kubectl {
             .env("KUBECONFIG", &self.kubeconfig)
             .env_remove("KUBERNETES_SERVICE_HOST")
             .args(["--namespace", &self.namespace])
-            .args(arguments);
+            .args(arguments.iter().map(|argument| wait::scale_timeouts(argument)));
         command
     }
 

@@ -16,7 +16,7 @@ use anyhow::{Context, Result, ensure};
 use preconditions::{IP, LOOP_DEVICES, MKFS_EXT4, MOUNT, Need, UNSHARE, programs};
 
 use crate::binary;
-use crate::wait::eventually;
+use crate::wait::{eventually, scale_timeouts};
 
 /// Preconditions of machines, besides those of containers. [`Machine::set_clock`] also needs libfaketime.
 pub const NEEDS: &[Need] = &[IP, LOOP_DEVICES, MKFS_EXT4, MOUNT, UNSHARE];
@@ -216,11 +216,12 @@ impl Machine {
         fs::read_to_string(self.folder.join(format!("{unit}.log"))).unwrap_or_default()
     }
 
-    /// Runs `orlop` with `arguments`, as the administrator of this machine's server.
+    /// Runs `orlop` with `arguments`, as the administrator of this machine's server. See [`scale_timeouts`].
     ///
     /// # Errors
     /// If the machine is off.
     pub fn orlop(&self, arguments: &str) -> Result<Output> {
+        let arguments = scale_timeouts(arguments);
         let script =
             format!("KUBECONFIG={}/server/kubeconfig {} {arguments}", self.disk, self.orlop_command()?);
         Ok(self.enter(&script)?.output()?)

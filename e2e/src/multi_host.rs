@@ -5,18 +5,19 @@ use std::net::Ipv4Addr;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use network::local_network::{self, LocalNetwork, LocalNetworkConfig};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use preconditions::timeouts::scaled;
 use tempfile::TempDir;
 
 use crate::kubectl::Kubectl;
 use crate::slow_disk::SlowDisk;
-use crate::wait::eventually;
-use crate::{binary, netns};
+use crate::wait::{eventually, scale_timeouts};
+use crate::{binary, cluster, netns};
 
 /// API port of the servers.
 pub const PORT: u16 = 6443;
@@ -96,13 +97,14 @@ impl TestHosts {
         Ok(self.runtime.block_on(local_network::set_link(&self.network.nodes[host - 1], up))?)
     }
 
-    /// Runs `orlop` on a host and waits until it exits.
+    /// Runs `orlop` on a host and waits until it exits. See [`scale_timeouts`] for `--timeout=`.
     ///
     /// # Errors
     /// If it cannot be started.
     pub fn orlop(&self, host: usize, arguments: &[&str]) -> Result<std::process::Output> {
         let mut command = Command::new(binary::path()?);
-        command.args(arguments).env_remove("ORLOP_LOG").env_remove("ORLOP_LOG_FORMAT").stdin(Stdio::null());
+        command.args(arguments.iter().map(|argument| scale_timeouts(argument)));
+        command.env_remove("ORLOP_LOG").env_remove("ORLOP_LOG_FORMAT").stdin(Stdio::null());
         let netns = self.netns(host).to_owned();
         netns::within(&netns, move || command.output().context("running orlop"))
     }
@@ -306,18 +308,13 @@ impl Process {
     /// If it does not exit in time.
     pub fn wait_for_exit(&mut self) -> Result<ExitStatus> {
         let mut child = self.child.take().context("the process was already stopped")?;
-        let deadline = Instant::now() + STOP_TIMEOUT;
-        loop {
-            if let Some(status) = child.try_wait()? {
-                return Ok(status);
-            }
-            if Instant::now() > deadline {
-                child.kill()?;
-                child.wait()?;
-                bail!("the process did not exit within {} s: {}", STOP_TIMEOUT.as_secs(), self.output());
-            }
-            std::thread::sleep(Duration::from_millis(10));
+        if let Some(status) = cluster::wait_for_exit(&mut child, STOP_TIMEOUT)? {
+            return Ok(status);
         }
+
+        child.kill()?;
+        child.wait()?;
+        bail!("the process did not exit within {} s: {}", scaled(STOP_TIMEOUT).as_secs(), self.output())
     }
 
     /// Stops the process with a signal.

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
 use nix::sched::{CloneFlags, setns, unshare};
+use preconditions::timeouts::scaled;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -70,7 +71,7 @@ pub fn blackhole(address: Ipv4Addr, blocked: bool) -> Result<()> {
 /// # Errors
 /// If there is no response.
 pub fn get(address: Ipv4Addr, port: u16, path: &str) -> Result<String> {
-    get_within(CONNECT_TIMEOUT, address, port, path)
+    get_within(scaled(CONNECT_TIMEOUT), address, port, path)
 }
 
 /// Like [`get`], with another read timeout.
@@ -78,7 +79,7 @@ pub fn get(address: Ipv4Addr, port: u16, path: &str) -> Result<String> {
 /// # Errors
 /// If there is no response.
 pub fn get_within(read_timeout: Duration, address: Ipv4Addr, port: u16, path: &str) -> Result<String> {
-    let mut stream = TcpStream::connect_timeout(&SocketAddr::from((address, port)), CONNECT_TIMEOUT)
+    let mut stream = TcpStream::connect_timeout(&SocketAddr::from((address, port)), scaled(CONNECT_TIMEOUT))
         .with_context(|| format!("connecting to {address}:{port}"))?;
     stream.set_read_timeout(Some(read_timeout))?;
     stream.write_all(

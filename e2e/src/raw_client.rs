@@ -9,12 +9,11 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use preconditions::timeouts::default_timeout;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use serde_json::Value;
-
-const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// HTTPS client with a server address and credentials.
 #[derive(Clone)]
@@ -102,7 +101,7 @@ impl RawClient {
             ca,
             tls: Arc::new(tls),
             token: None,
-            timeout: DEFAULT_TIMEOUT,
+            timeout: default_timeout(),
         })
     }
 

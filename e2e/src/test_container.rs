@@ -5,9 +5,8 @@ use std::net::{TcpListener, TcpStream, ToSocketAddrs, UdpSocket};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, bail, ensure};
+use anyhow::{Context, Result, anyhow, bail};
 use e2e::raw_client::RawClient;
-use e2e::wait::eventually;
 use nix::mount::{MsFlags, mount};
 use nix::sys::signal::{SigSet, Signal};
 
@@ -67,10 +66,12 @@ fn run(words: &[&str]) -> Result<u8> {
         }
         ["exhaust", path] => println!("{}", exhaust(path)? >> 20),
         ["has", path] => return Ok(u8::from(!std::path::Path::new(path).exists())),
-        ["await", path] => eventually(path, || {
-            ensure!(std::fs::metadata(path)?.len() > 0, "the file is empty");
-            Ok(())
-        })?,
+        ["await", path] => {
+            // The test that waits for this container has the timeout.
+            while !std::fs::metadata(path).is_ok_and(|file| file.len() > 0) {
+                std::thread::sleep(Duration::from_millis(50));
+            }
+        }
         ["remove", path] => std::fs::remove_file(path)?,
         ["bind", source, target] => {
             std::fs::create_dir_all(target)?;

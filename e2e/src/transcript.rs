@@ -13,6 +13,8 @@
 //! - A command begins with `$ ` and continues on lines that begin with `> `.
 //! - A range such as `(1.24-1.29)`, `(1.24-)` or `(-1.29)` limits the command to these versions of kubectl.
 //! - `eventually` repeats the command until its output matches.
+//! - `wait_until 'CONDITION'` is a shell function that waits within a command.
+//! - `ORLOP_TIMEOUT_FACTOR` multiplies the timeouts of both, and those of [`wait::scale_timeouts`].
 //! - The output is standard output and standard error together. Several spaces count as one.
 //! - `…` matches any text within a line. A line with only `…` matches any number of lines.
 //! - Log lines of client-go are left out: whether a cancelled watch or a throttled request is logged depends on timing.
@@ -20,16 +22,16 @@
 
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
+use preconditions::timeouts::default_timeout;
 
 use crate::wait;
 
 /// Wildcard for any text or any lines.
 const ANYTHING: &str = "…";
-/// Timeout of `eventually`.
-const TIMEOUT: Duration = Duration::from_secs(60);
+/// Shell function that repeats a command until it succeeds, for at most `$WAIT_SECONDS`.
+const WAIT_UNTIL: &str = r#"wait_until() { local end=$((SECONDS + WAIT_SECONDS)); until eval "$1"; do ((SECONDS < end)) || return; sleep 0.1; done; }"#;
 
 /// Version of kubectl: major and minor.
 pub type Version = (u32, u32);
@@ -170,17 +172,19 @@ impl Step {
     /// If the output does not match.
     pub fn run(&self, env: &TranscriptEnv<'_>) -> Result<()> {
         match self.eventually {
-            true => wait::eventually_within(TIMEOUT, &self.command, || self.run_once(env)),
+            true => wait::eventually(&self.command, || self.run_once(env)),
             false => self.run_once(env),
         }
     }
 
     fn run_once(&self, env: &TranscriptEnv<'_>) -> Result<()> {
+        let command = wait::scale_timeouts(&self.command);
         // One pipe for standard output and standard error preserves the order of the lines.
         let output = Command::new("bash")
-            .args(["-c", &format!("exec 2>&1\n{}", self.command)])
+            .args(["-c", &format!("exec 2>&1; {WAIT_UNTIL}\n{command}")])
             .current_dir(env.folder)
             .env_clear()
+            .env("WAIT_SECONDS", default_timeout().as_secs().to_string())
             .envs(env.environment.iter().map(|(name, value)| (name, value)))
             .stdin(Stdio::null())
             .output()
@@ -262,6 +266,12 @@ mod tests {
         let text =
             "$ echo 'E1225 04:25:27.985583    3400 reflector.go:227] Failed to watch'; echo Error\nError\n";
         assert_eq!(run(text, &test_env()).unwrap(), 1);
+    }
+
+    #[test]
+    fn wait_until_repeats_a_condition() {
+        let text = "$ wait_until '((++attempts == 2))'; echo $attempts\n2\n\n$ WAIT_SECONDS=0 wait_until false\n[1]\n";
+        assert_eq!(run(text, &test_env()).unwrap(), 2);
     }
 
     #[test]

@@ -7,6 +7,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use preconditions::timeouts::scaled;
 use serde_json::Value;
 
 use crate::raw_client::RawClient;
@@ -93,7 +94,7 @@ fn watch_server(
     events: &mut WatchEvents,
     stop: &AtomicBool,
 ) -> Result<()> {
-    let mut stream = server.open(READ_TIMEOUT)?;
+    let mut stream = server.open(scaled(READ_TIMEOUT))?;
     let from = last.load(Ordering::Relaxed);
     let request = format!("{path}?watch=true&allowWatchBookmarks=true&resourceVersion={from}");
     stream.write_all(server.head("GET", &request, "application/json", 0).as_bytes())?;

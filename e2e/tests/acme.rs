@@ -18,6 +18,7 @@ use e2e::kubectl::Kubectl;
 use e2e::wait::{eventually, eventually_within};
 use e2e::{harness, manifests};
 use nix::sys::signal::Signal;
+use preconditions::timeouts::scaled;
 use preconditions::{BIND, CERT_MANAGER, CURL, DIG, KUBECTL, MOUNT, Need, PEBBLE, UNSHARE, programs};
 use serde_json::json;
 use tempfile::TempDir;
@@ -154,8 +155,11 @@ fn check_failures(kubectl: &Kubectl) -> Result<()> {
 
 /// Returns the output of curl. Fails unless there is a response, with any status.
 fn curl(arguments: &[&str]) -> Result<String> {
-    let output =
-        Command::new("curl").args(["-sS", "--noproxy", "*", "--max-time", "10"]).args(arguments).output()?;
+    let seconds = scaled(Duration::from_secs(10)).as_secs().to_string();
+    let output = Command::new("curl")
+        .args(["-sS", "--noproxy", "*", "--max-time", &seconds])
+        .args(arguments)
+        .output()?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }

@@ -9,11 +9,12 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use e2e::cluster::{Cluster, ClusterDir};
 use e2e::kubectl::Kubectl;
-use e2e::wait::{DEFAULT_TIMEOUT, eventually};
+use e2e::wait::eventually;
 use e2e::{harness, manifests, netns};
 use hostnet::links::Netlink;
 use nix::sys::signal::Signal;
 use preconditions::KUBECTL;
+use preconditions::timeouts::default_timeout;
 use serde_json::json;
 
 const NODES: [usize; 3] = [1, 2, 3];
@@ -189,7 +190,7 @@ fn public_addresses(cluster: &Cluster, kubectl: &Kubectl) -> Result<()> {
     public.into_iter().try_for_each(|address| {
         eventually("the load balancer is served", || {
             let (mut stream, mut response) = (connect(address, 81)?, String::new());
-            stream.set_read_timeout(Some(DEFAULT_TIMEOUT))?;
+            stream.set_read_timeout(Some(default_timeout()))?;
             stream.write_all(b"GET / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n")?;
             stream.read_to_string(&mut response)?;
             ensure!(response.contains("echo "), "{response}");

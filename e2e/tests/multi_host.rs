@@ -21,6 +21,7 @@ use e2e::multi_host::{PORT, TestHosts};
 use e2e::wait::eventually;
 use nix::sys::signal::Signal;
 use preconditions::KUBECTL;
+use preconditions::timeouts::scaled;
 
 fn main() -> ExitCode {
     harness::run_sequentially(&[
@@ -183,7 +184,8 @@ spec: {nodeName: n2, containers: [{name: main, image: "orlop.dev/demo:v1"}]}
     kubectl.until("pod/web", "{.status.phase}", "Running")?;
     let pod = std::net::SocketAddr::new(kubectl.path("pod/web", "{.status.podIP}")?.parse()?, 8080);
     let check_reachable = |expected: bool| {
-        let connect = move || Ok(std::net::TcpStream::connect_timeout(&pod, Duration::from_secs(1)).is_ok());
+        let timeout = scaled(Duration::from_secs(1));
+        let connect = move || Ok(std::net::TcpStream::connect_timeout(&pod, timeout).is_ok());
         ensure!(e2e::netns::within(hosts.netns(3), connect)? == expected, "reachable: {}", !expected);
         Ok(())
     };

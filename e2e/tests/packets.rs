@@ -19,6 +19,7 @@ use hostnet::netns;
 use hostnet::ruleset_monitor::RulesetMonitor;
 use nodes::{DNS, TestNodes, exchange, fetch};
 use preconditions::harness::{self, Failed, Threads};
+use preconditions::timeouts::default_timeout;
 use preconditions::{BR_NETFILTER, IP, NF_TABLES, Need, ROOT};
 
 /// Setting that sends the frames of bridges through the chains for IP packets. It is missing without the module
@@ -136,7 +137,7 @@ fn beside_firewall(firewall: Firewall, bridged_frames: bool) -> Result<(), Faile
             firewall.load(space)?;
         }
         if firewall.program != IPTABLES_LEGACY {
-            let changed = async { tokio::time::timeout(Duration::from_secs(5), monitor.changed()).await };
+            let changed = async { tokio::time::timeout(default_timeout(), monitor.changed()).await };
             nodes.runtime().block_on(changed).map_err(|_| "the reload was not reported")??;
         }
         nodes.restore();
@@ -183,7 +184,7 @@ fn check_all(nodes: &TestNodes) -> Result<(), Failed> {
 }
 
 fn expect(what: &str, client: &Path, address: Ipv4Addr, port: u16, expected: &str) -> Result<(), Failed> {
-    match fetch(client, address, port, Duration::from_secs(5)) {
+    match fetch(client, address, port, default_timeout()) {
         Ok(response) if response == expected => Ok(()),
         Ok(response) => Err(format!("{what}: {response} responded instead of {expected}").into()),
         Err(error) => Err(format!("{what}: {error}").into()),
@@ -195,9 +196,9 @@ fn forged_sources() -> Result<(), Failed> {
     let [one, neighbour, remote] = nodes.pods();
     for forged in [remote.ip, Ipv4Addr::new(192, 0, 2, 7)] {
         nodes.add_address(one, forged)?;
-        let mut arrived = exchange(one, forged, neighbour)?;
+        let mut arrived = exchange(one, forged, neighbour, Duration::from_millis(500))?;
         assert!(!arrived, "a packet from {forged} arrived");
-        arrived = exchange(one, one.ip, neighbour)?;
+        arrived = exchange(one, one.ip, neighbour, default_timeout())?;
         assert!(arrived, "no packet arrives");
     }
     Ok(())

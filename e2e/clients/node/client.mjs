@@ -8,7 +8,7 @@ import { PassThrough, Readable, Writable } from 'node:stream';
 import * as k8s from '@kubernetes/client-node';
 
 const IMAGE = process.env.ORLOP_TEST_IMAGE ?? 'orlop.dev/e2e-tool:v1';
-const TIMEOUT_MS = 60_000;
+const TIMEOUT_MS = 60_000 * (process.env.ORLOP_TIMEOUT_FACTOR ?? 1);
 const namespace = `node-${process.pid}`;
 
 const config = new k8s.KubeConfig();

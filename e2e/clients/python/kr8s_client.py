@@ -59,7 +59,7 @@ def objects():
 def pods():
     pod = Pod(server("target"))
     pod.create()
-    pod.wait("condition=Ready", timeout=60)
+    pod.wait("condition=Ready", timeout=TIMEOUT_SECONDS)
     assert pod.ready()
     done = pod.exec(["/tool", "echo", "hello"])
     assert done.stdout == b"hello\n" and done.returncode == 0, done
@@ -74,7 +74,7 @@ def pods():
     with pod.portforward(remote_port=8080, local_port="auto") as port:
         assert urllib.request.urlopen(f"http://127.0.0.1:{port}/").read().startswith(b"target")
     pod.delete(grace_period=0)
-    pod.wait("delete", timeout=30)
+    pod.wait("delete", timeout=TIMEOUT_SECONDS)
 
 
 @steps.step
@@ -84,7 +84,7 @@ def workloads():
                                  "template": {"metadata": {"labels": {"app": "web"}}, "spec": server("web")["spec"]}}}
     )
     web.create()
-    web.wait("condition=Available", timeout=60)
+    web.wait("condition=Available", timeout=TIMEOUT_SECONDS)
     web.scale(2)
     eventually(lambda: (web.refresh() or web.status.get("readyReplicas")) == 2)
     assert len(web.pods()) == 2
@@ -107,7 +107,7 @@ def custom_resources():
                                 "subresources": {"status": {}, "scale": {"specReplicasPath": ".spec.size", "statusReplicasPath": ".status.size"}}}]}}
     )
     crd.create()
-    crd.wait("condition=Established", timeout=10)
+    crd.wait("condition=Established", timeout=TIMEOUT_SECONDS)
     Wheel = new_class(kind="Wheel", version="kr8s.example.com/v1", namespaced=True, plural="wheels", scalable=True, scalable_spec="size")
     wheel = Wheel({**meta("w"), "spec": {"size": 1}})
     wheel.create()

@@ -13,7 +13,7 @@ from lightkube.resources.apps_v1 import Deployment
 from lightkube.resources.core_v1 import ConfigMap, Pod
 from lightkube.types import CascadeType, PatchType
 
-from steps import IMAGE, Steps, eventually
+from steps import IMAGE, TIMEOUT_SECONDS, Steps, eventually
 
 steps = Steps("lightkube")
 NAMESPACE = steps.namespace
@@ -132,7 +132,7 @@ def asynchronous_watch():
         client = AsyncClient(namespace=NAMESPACE)
         events = []
         await client.create(settings("watched", {}))
-        async for event, found in client.watch(ConfigMap, fields={"metadata.name": "watched"}, server_timeout=20):
+        async for event, found in client.watch(ConfigMap, fields={"metadata.name": "watched"}, server_timeout=TIMEOUT_SECONDS):
             events.append(event)
             if event == "ADDED":
                 await client.patch(ConfigMap, "watched", {"data": {"a": "b"}})

@@ -15,7 +15,7 @@ from kubernetes.leaderelection import electionconfig, leaderelection
 from kubernetes.leaderelection.resourcelock.leaselock import LeaseLock
 from kubernetes.stream import portforward, stream
 
-from steps import IMAGE, Steps, eventually, refused
+from steps import IMAGE, TIMEOUT_SECONDS, Steps, eventually, refused
 
 steps = Steps("official")
 NAMESPACE = steps.namespace
@@ -141,7 +141,7 @@ def watches():
     events, watcher = [], watch.Watch()
 
     def receive():
-        for event in watcher.stream(core.list_namespaced_config_map, NAMESPACE, resource_version=start, timeout_seconds=20):
+        for event in watcher.stream(core.list_namespaced_config_map, NAMESPACE, resource_version=start, timeout_seconds=TIMEOUT_SECONDS):
             events.append((event["type"], event["object"].metadata.name))
             if event["type"] == "DELETED":
                 watcher.stop()
@@ -151,7 +151,7 @@ def watches():
     core.create_namespaced_config_map(NAMESPACE, {"metadata": {"name": "watched"}})
     core.patch_namespaced_config_map("watched", NAMESPACE, {"data": {"a": "b"}})
     core.delete_namespaced_config_map("watched", NAMESPACE)
-    thread.join(25)
+    thread.join(TIMEOUT_SECONDS)
     assert events == [("ADDED", "watched"), ("MODIFIED", "watched"), ("DELETED", "watched")], events
     initial = [event["object"].metadata.name for event in watch.Watch().stream(core.list_namespaced_config_map, NAMESPACE, timeout_seconds=1)]
     assert "one" in initial, initial
@@ -168,11 +168,11 @@ def streams():
         core.connect_get_namespaced_pod_exec, "target", NAMESPACE, command=["/tool", "warn", "oh", ",", "exit", "3"],
         stdout=True, stderr=True, stdin=True, _preload_content=False,
     )
-    shell.run_forever(timeout=10)
+    shell.run_forever(timeout=TIMEOUT_SECONDS)
     assert shell.returncode == 3 and shell.read_stderr() == "oh\n", shell.returncode
     typed = stream(core.connect_get_namespaced_pod_exec, "target", NAMESPACE, command=["/tool", "upper"], stdout=True, stdin=True, _preload_content=False)
     typed.write_stdin("abc\n")
-    line = typed.readline_stdout(timeout=10)
+    line = typed.readline_stdout(timeout=TIMEOUT_SECONDS)
     assert line == "ABC", line
     typed.close()
     eventually(lambda: "listens on 8080" in core.read_namespaced_pod_log("target", NAMESPACE))
@@ -241,7 +241,7 @@ def dynamic_client():
     cogs = dynamo.resources.get(api_version="py.example.com/v1", kind="Cog")
     cogs.create(body={"apiVersion": "py.example.com/v1", "kind": "Cog", "metadata": {"name": "c"}}, namespace=NAMESPACE)
     cogs.status.patch(body={"status": {"a": 1}}, name="c", namespace=NAMESPACE, content_type="application/merge-patch+json")
-    first = next(iter(cogs.watch(namespace=NAMESPACE, timeout=5)))
+    first = next(iter(cogs.watch(namespace=NAMESPACE, timeout=TIMEOUT_SECONDS)))
     assert first["type"] == "ADDED" and first["object"].status.a == 1
     deployments = dynamo.resources.get(api_version="apps/v1", kind="Deployment")
     assert deployments.subresources["scale"].get(name="server", namespace=NAMESPACE).spec.replicas == 2
@@ -287,11 +287,11 @@ def leader_election():
     lock = LeaseLock("leader", NAMESPACE, "me-" + uuid.uuid4().hex)
     election = electionconfig.Config(lock, lease_duration=6, renew_deadline=4, retry_period=1, onstarted_leading=elected.set, onstopped_leading=lost.set)
     threading.Thread(target=leaderelection.LeaderElection(election).run, daemon=True).start()
-    assert elected.wait(15)
+    assert elected.wait(TIMEOUT_SECONDS)
     lease = client.CoordinationV1Api().read_namespaced_lease("leader", NAMESPACE)
     assert lease.spec.holder_identity == lock.identity, lease.spec
     client.CoordinationV1Api().patch_namespaced_lease("leader", NAMESPACE, {"spec": {"holderIdentity": "another", "renewTime": datetime.datetime.now(datetime.timezone.utc).isoformat()}})
-    assert lost.wait(30)
+    assert lost.wait(TIMEOUT_SECONDS)
 
 
 @steps.step

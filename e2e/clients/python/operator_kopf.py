@@ -84,7 +84,7 @@ def crd(group, version, plural, kind, scope):
 
 
 def test():
-    from steps import Steps, eventually
+    from steps import TIMEOUT_SECONDS, Steps, eventually
 
     steps = Steps("kopf")
     namespace = steps.namespace
@@ -150,7 +150,7 @@ def test():
     @steps.step
     def stop():
         processes[0].terminate()
-        assert processes[0].wait(30) == 0, open(log.name).read()[-4000:]
+        assert processes[0].wait(TIMEOUT_SECONDS) == 0, open(log.name).read()[-4000:]
         assert not log_contains("Traceback"), open(log.name).read()[-4000:]
         for name in [f"{PLURAL}.{GROUP}", "kopfpeerings.kopf.dev", "clusterkopfpeerings.kopf.dev"]:
             extensions.delete_custom_resource_definition(name)

@@ -10,7 +10,7 @@ from kubernetes.client.rest import ApiException
 
 #: Image with a web server and small commands. The test loads it on every node.
 IMAGE = os.environ.get("ORLOP_TEST_IMAGE", "orlop.dev/e2e-tool:v1")
-TIMEOUT_SECONDS = 60
+TIMEOUT_SECONDS = 60 * int(os.environ.get("ORLOP_TIMEOUT_FACTOR", "1"))
 
 
 def eventually(condition, timeout=TIMEOUT_SECONDS):

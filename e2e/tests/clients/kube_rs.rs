@@ -19,6 +19,7 @@ use kube::runtime::finalizer::{Event, finalizer};
 use kube::runtime::wait::{await_condition, conditions};
 use kube::runtime::{WatchStreamExt as _, reflector, watcher};
 use kube::{Api, Client, Config, CustomResource, CustomResourceExt as _, Resource as _, ResourceExt as _};
+use preconditions::timeouts::default_timeout;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -28,8 +29,6 @@ use tokio::time::timeout;
 const NAMESPACE: &str = "kube-rs";
 const MANAGER: &str = "kube-rs-controller";
 const FINALIZER: &str = "kube-rs.example.com/done";
-/// Timeout of each step.
-const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A window with a number of panes.
 #[derive(CustomResource, Clone, Debug, PartialEq, Deserialize, Serialize, JsonSchema)]
@@ -84,7 +83,7 @@ pub fn test(kubeconfig: &Path) -> Result<()> {
 }
 
 async fn within<T>(what: &str, future: impl Future<Output = T>) -> Result<T> {
-    timeout(STEP_TIMEOUT, future).await.with_context(|| format!("{what}: timed out"))
+    timeout(default_timeout(), future).await.with_context(|| format!("{what}: timed out"))
 }
 
 /// HTTP status code of an API error, otherwise 0.

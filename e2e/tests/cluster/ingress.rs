@@ -9,7 +9,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use e2e::manifests::gateway_api_crd;
-use e2e::wait::{DEFAULT_TIMEOUT, eventually};
+use e2e::wait::eventually;
+use preconditions::timeouts::default_timeout;
 use rustls::pki_types::CertificateDer;
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use serde_json::json;
@@ -64,8 +65,8 @@ spec:
 "#;
 
 pub fn connect(node: Ipv4Addr, port: u16) -> Result<TcpStream> {
-    let stream = TcpStream::connect_timeout(&(node, port).into(), DEFAULT_TIMEOUT)?;
-    stream.set_read_timeout(Some(DEFAULT_TIMEOUT))?;
+    let stream = TcpStream::connect_timeout(&(node, port).into(), default_timeout())?;
+    stream.set_read_timeout(Some(default_timeout()))?;
     Ok(stream)
 }
 

@@ -4,7 +4,8 @@ use std::net::UdpSocket;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use e2e::wait::{DEFAULT_TIMEOUT, eventually, eventually_within};
+use e2e::wait::{eventually, eventually_within};
+use preconditions::timeouts::default_timeout;
 
 use crate::{Test, TestContext};
 
@@ -97,7 +98,7 @@ spec: {{podSelector: {{matchLabels: {{sender: denied-{number}}}}}, policyTypes: 
         kubectl.apply(&batch.iter().map(policy_and_pod).collect::<String>())?;
     }
     eventually_within(
-        DEFAULT_TIMEOUT + Duration::from_secs(2) * count,
+        Duration::from_secs(60) + Duration::from_secs(2) * count,
         "all pods have sent their packet",
         || {
             let unfinished =
@@ -108,7 +109,7 @@ spec: {{podSelector: {{matchLabels: {{sender: denied-{number}}}}}, policyTypes: 
     )?;
 
     kubectl.apply(&sender("allowed", &receiver))?;
-    socket.set_read_timeout(Some(DEFAULT_TIMEOUT))?;
+    socket.set_read_timeout(Some(default_timeout()))?;
     let mut buffer = [0; 64];
     let length = socket.recv(&mut buffer)?;
     let first = String::from_utf8_lossy(&buffer[..length]);

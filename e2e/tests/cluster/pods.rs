@@ -2,10 +2,9 @@
 
 use std::io::{BufRead, BufReader, Read};
 use std::process::Stdio;
-use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use e2e::wait::{eventually, eventually_within};
+use e2e::wait::eventually;
 
 use crate::{Test, TestContext};
 
@@ -372,7 +371,7 @@ fn missing_image(ctx: &TestContext) -> Result<()> {
     kubectl.apply(&pod("never", "imagePullPolicy: Never").replace("e2e-tool:v1", "nothing:v9"))?;
     kubectl.until("pod/never", "{.status.containerStatuses[0].state.waiting.reason}", "ErrImageNeverPull")?;
     ensure!(kubectl.ok(&["get", "pod", "never"])?.contains("ErrImageNeverPull"));
-    eventually_within(Duration::from_secs(20), "the event", || {
+    eventually("the event", || {
         let events = kubectl.ok(&["get", "events", "--field-selector", "involvedObject.name=never"])?;
         ensure!(events.contains("is not present with pull policy of Never"), "{events}");
         Ok(())

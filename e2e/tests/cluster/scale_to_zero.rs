@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
-use e2e::wait::DEFAULT_TIMEOUT;
+use preconditions::timeouts::default_timeout;
 
 use crate::ingress::{addresses, connect};
 use crate::{Test, TestContext};
@@ -107,7 +107,7 @@ impl Site<'_> {
         let path = format!("/api/v1/namespaces/{}/pods", self.ctx.kubectl.namespace());
         let start = Instant::now();
         let mut last = start;
-        while start.elapsed() < DEFAULT_TIMEOUT {
+        while start.elapsed() < default_timeout() {
             let (asked, pods) = (Instant::now(), self.ctx.api.get(&path)?.json()?);
             let mut conditions = pods["items"][0]["status"]["conditions"].as_array().into_iter().flatten();
             if conditions.any(|it| it["type"] == "Ready" && it["status"] == "True") {

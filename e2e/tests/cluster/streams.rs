@@ -3,13 +3,13 @@
 use std::io::{BufRead, BufReader};
 use std::net::Ipv4Addr;
 use std::process::{Child, ChildStdout, Stdio};
-use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use e2e::binary;
 use e2e::kubectl::{self, Kubectl};
 use e2e::netns;
-use e2e::wait::{DEFAULT_TIMEOUT, eventually, eventually_within};
+use e2e::wait::eventually;
+use preconditions::timeouts::default_timeout;
 use tempfile::NamedTempFile;
 
 use crate::{Test, TestContext};
@@ -172,7 +172,7 @@ impl Forward {
 
     /// Sends a request. kubectl accepts the connection immediately, but the pod's response can take longer.
     fn get(&self) -> Result<String> {
-        netns::get_within(DEFAULT_TIMEOUT, Ipv4Addr::LOCALHOST, self.port, "/")
+        netns::get_within(default_timeout(), Ipv4Addr::LOCALHOST, self.port, "/")
     }
 
     /// Standard error so far.
@@ -298,7 +298,7 @@ fn open_ports(ctx: &TestContext) -> Result<()> {
 fn top(ctx: &TestContext) -> Result<()> {
     server(ctx)?;
     for (version, kubectl) in every_kubectl(ctx)? {
-        eventually_within(Duration::from_secs(60), "the metrics API has container metrics", || {
+        eventually("the metrics API has container metrics", || {
             let pods = kubectl.ok(&["top", "pods", "--containers", "--no-headers"])?;
             let names: Vec<&str> = pods.lines().filter_map(|line| line.split_whitespace().nth(1)).collect();
             ensure!(names == ["inner", "main"], "{version}: {pods}");
@@ -324,7 +324,7 @@ fn top(ctx: &TestContext) -> Result<()> {
     }
     let path =
         format!("/apis/history.orlop.dev/v1alpha1/namespaces/{}/podhistories", ctx.kubectl.namespace());
-    eventually_within(Duration::from_secs(60), "the pod has a history", || {
+    eventually("the pod has a history", || {
         let list: serde_json::Value = serde_json::from_str(&ctx.kubectl.ok(&["get", "--raw", &path])?)?;
         ensure!(list["items"][0]["series"]["memoryBytes"].is_object(), "{list}");
         Ok(())

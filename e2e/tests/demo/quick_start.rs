@@ -90,6 +90,7 @@ fn follow(page: &str, root: &Path) -> Result<()> {
     let environment = [
         ("PATH", "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin".to_owned()),
         ("HOME", root.join("home").display().to_string()),
+        wait::factor_variable()?,
     ];
     let env = TranscriptEnv { folder: &checkout, environment: &environment, version: (0, 0), ignored: "" };
     // Each command has its own shell, so it repeats the exports before it.

@@ -11,6 +11,7 @@ use e2e::history::{History, Kind, Operation, Summary};
 use e2e::raw_client::{RawClient, Response};
 use e2e::wait::eventually;
 use e2e::watcher::{WatchEvents, Watcher};
+use preconditions::timeouts::scaled;
 use serde_json::json;
 
 use crate::three_servers::ThreeServers;
@@ -56,7 +57,7 @@ impl Load {
         }
         let stop = Arc::new(AtomicBool::new(false));
         let servers: Vec<RawClient> =
-            cluster.apis().iter().map(|api| api.with_timeout(REQUEST_TIMEOUT)).collect();
+            cluster.apis().iter().map(|api| api.with_timeout(scaled(REQUEST_TIMEOUT))).collect();
         let clients = (0..CLIENTS)
             .map(|client| {
                 let (servers, history, stop) = (servers.clone(), history.clone(), stop.clone());

@@ -15,9 +15,10 @@ use e2e::builds::{Project, noise, pod};
 use e2e::cluster::{Cluster, ClusterDir};
 use e2e::distribution::Repository;
 use e2e::image::{self, digest};
-use e2e::wait::{DEFAULT_TIMEOUT, eventually, eventually_within};
+use e2e::wait::{eventually, eventually_within};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use preconditions::timeouts::default_timeout;
 use serde_json::{Value, json};
 
 use crate::backups::backup;
@@ -186,7 +187,7 @@ pub fn network_policy() -> Result<()> {
     let open = Project::new(&cluster, &cluster.kubectl()?.create_namespace("open")?, &["bash"])?;
     let host = cluster.kubectl()?.path("endpointslice/kubernetes", "{.endpoints[0].addresses[0]}")?;
     let socket = UdpSocket::bind((host.as_str(), 0))?;
-    socket.set_read_timeout(Some(DEFAULT_TIMEOUT))?;
+    socket.set_read_timeout(Some(default_timeout()))?;
     let target = format!("/dev/udp/{host}/{}", socket.local_addr()?.port());
     let send = |project: &Project, text: &str| {
         project.dockerfile(&format!("FROM @base\nRUN bash -c 'echo -n {text} > {target} || true'\n"))?;

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use e2e::wait::eventually;
 use overlay::status::PathKind;
+use preconditions::timeouts::scaled;
 
 use crate::cluster::{self, Cluster, Plan, pairs};
 use crate::topologies::{HOMES, PUBLIC};
@@ -80,8 +81,10 @@ fn relay(cluster: &Cluster, from: &str, to: &str) -> Result<String> {
 pub fn reboot_servers(cluster: &Cluster) -> Result<()> {
     let (lab, servers) = (&cluster.lab, cluster.plan.nodes());
     let write = |host: &str, value: &str| {
-        let script =
-            format!("orlop annotate --overwrite --request-timeout 2s namespace default {host}={value}");
+        let seconds = scaled(Duration::from_secs(2)).as_secs();
+        let script = format!(
+            "orlop annotate --overwrite --request-timeout {seconds}s namespace default {host}={value}"
+        );
         eventually(&format!("a write at {host} with the value {value}"), || lab.run(host, &script).map(drop))
     };
     // A reboot connects the host again. So no host meets one that still has its state in memory.

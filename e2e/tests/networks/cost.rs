@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use e2e::netns;
-use e2e::wait::{DEFAULT_TIMEOUT, eventually};
+use e2e::wait::eventually;
+use preconditions::timeouts::default_timeout;
 
 use crate::cluster::Plan;
 use crate::lab::Lab;
@@ -79,9 +80,9 @@ impl Tunnel {
     fn transfer(&self, lab: &Lab) -> Result<f64> {
         let address = self.address;
         let listener = netns::within(&lab.netns("a")?, move || Ok(TcpListener::bind((address, PORT))?))?;
-        let mut sender = traffic::connect(&lab.netns("b")?, address, DEFAULT_TIMEOUT)?;
+        let mut sender = traffic::connect(&lab.netns("b")?, address, default_timeout())?;
         let (mut receiver, _) = listener.accept()?;
-        receiver.set_read_timeout(Some(DEFAULT_TIMEOUT))?;
+        receiver.set_read_timeout(Some(default_timeout()))?;
         let (before, started) = (self.cpu_seconds()?, Instant::now());
         let mut megabyte = vec![0; 1_000_000];
         let zeros = megabyte.clone();

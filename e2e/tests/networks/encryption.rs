@@ -9,9 +9,10 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use cidr_core::IpFamily;
 use e2e::netns;
-use e2e::wait::{DEFAULT_TIMEOUT, eventually};
+use e2e::wait::eventually;
 use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, setsockopt, socket, sockopt};
 use parking_lot::Mutex;
+use preconditions::timeouts::default_timeout;
 
 use crate::cluster::{Cluster, Plan, pairs};
 use crate::topologies;
@@ -55,7 +56,7 @@ impl Capture {
     /// Returns all packets up to now.
     fn finish(self) -> Result<Vec<Vec<u8>>> {
         const END: &[u8] = b"end of the capture";
-        let socket = traffic::udp_socket(&self.netns, 0, DEFAULT_TIMEOUT)?;
+        let socket = traffic::udp_socket(&self.netns, 0, default_timeout())?;
         eventually("the capture is complete", || {
             socket.send_to(END, socket.local_addr()?)?;
             let mut packets = self.packets.lock();
@@ -97,7 +98,7 @@ pub fn check_no_clear_text(cluster: &Cluster, pods: &Pods, machine: &str) -> Res
 fn sees_clear_text(cluster: &Cluster, pods: &Pods, machine: &str) -> Result<bool> {
     let capture = Capture::start(cluster, machine)?;
     for (from, to) in pairs(&cluster.plan.nodes()) {
-        traffic::echo(&traffic::connect(&pods.on(from)?.netns, pods.on(to)?.address, DEFAULT_TIMEOUT)?)?;
+        traffic::echo(&traffic::connect(&pods.on(from)?.netns, pods.on(to)?.address, default_timeout())?)?;
     }
     Ok(capture.finish()?.iter().any(|packet| contains(packet, SECRET)))
 }
@@ -128,7 +129,7 @@ pub fn check_forgery(cluster: &Cluster, pods: &Pods, neighbour: &str) -> Result<
 
     let messages = genuine_messages(cluster, pods, peer_node, node)?;
     let own_address = {
-        let socket = traffic::udp_socket(&lab.netns(neighbour)?, 0, DEFAULT_TIMEOUT)?;
+        let socket = traffic::udp_socket(&lab.netns(neighbour)?, 0, default_timeout())?;
         socket.connect((node, PORT))?;
         ipv4(socket.local_addr()?.ip())?
     };
@@ -168,7 +169,7 @@ fn ipv4(address: IpAddr) -> Result<Ipv4Addr> {
 /// Sends datagrams from the pod of `b` to that of `a`, and returns the WireGuard data messages between the hosts.
 fn genuine_messages(cluster: &Cluster, pods: &Pods, from: Ipv4Addr, to: Ipv4Addr) -> Result<Vec<Vec<u8>>> {
     let (capture, pod) = (Capture::start(cluster, "internet")?, pods.on("a")?);
-    let socket = traffic::udp_socket(&pods.on("b")?.netns, 0, DEFAULT_TIMEOUT)?;
+    let socket = traffic::udp_socket(&pods.on("b")?.netns, 0, default_timeout())?;
     for number in 1..=GENUINE_DATAGRAMS {
         // Messages of increasing length are not merged by segmentation offload.
         socket.send_to(&vec![number; 16 * usize::from(number)], (pod.address, PORT))?;

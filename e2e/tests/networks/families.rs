@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use e2e::wait::eventually;
+use preconditions::timeouts::scaled;
 use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, Plan};
@@ -54,7 +55,7 @@ fn check(cluster: &Cluster, families: usize) -> Result<()> {
             select_family(cluster, &mut pods, family)?;
             let (from, to) = (pods.on("b")?, pods.on("a")?.address);
             eventually(&format!("the policy applies to {to}"), || {
-                let result = traffic::connect(&from.netns, to, BLOCKED_AFTER);
+                let result = traffic::connect(&from.netns, to, scaled(BLOCKED_AFTER));
                 ensure!(result.is_ok() == is_allowed, "client={label}: {result:?}");
                 Ok(())
             })?;
@@ -78,7 +79,7 @@ fn check_outsider(cluster: &Cluster, pods: &Pods, family: usize) -> Result<()> {
     let netns = cluster.lab.netns("outsider")?;
     eventually("the load balancer answers", || {
         let address = address(cluster, "service lab", &format!("/status/loadBalancer/ingress/{family}/ip"))?;
-        traffic::echo(&traffic::connect(&netns, address, BLOCKED_AFTER)?)
+        traffic::echo(&traffic::connect(&netns, address, scaled(BLOCKED_AFTER))?)
     })?;
     let node = if pods.service.is_ipv4() { "203.0.113.18" } else { "2001:db8:1::2" };
     let socket = traffic::udp_socket(&netns, 0, BLOCKED_AFTER)?;
@@ -86,7 +87,7 @@ fn check_outsider(cluster: &Cluster, pods: &Pods, family: usize) -> Result<()> {
         cluster.lab.run("outsider", &format!("ip route add {target} via {node}"))?;
         socket.send_to(b"from outside", (target, PORT))?;
     }
-    std::thread::sleep(BLOCKED_AFTER);
+    std::thread::sleep(scaled(BLOCKED_AFTER));
     ensure!(pods.all.iter().all(|pod| pod.receiver.take().is_empty()), "a neighbour has reached a pod");
     Ok(())
 }

@@ -11,8 +11,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, anyhow, ensure};
 use cidr_core::IpFamily;
 use e2e::netns;
-use e2e::wait::{DEFAULT_TIMEOUT, eventually};
+use e2e::wait::eventually;
 use parking_lot::Mutex;
+use preconditions::timeouts::{default_timeout, scaled};
 
 /// TCP and UDP port of the echo servers.
 pub const PORT: u16 = 9000;
@@ -216,7 +217,7 @@ impl Pings {
 impl Flow {
     fn start(from: &Pod, to: &Pod) -> Result<Flow> {
         let name = format!("from {} to {}", from.node, to.node);
-        let stream = connect(&from.netns, to.address, DEFAULT_TIMEOUT).context(name.clone())?;
+        let stream = connect(&from.netns, to.address, default_timeout()).context(name.clone())?;
         let pings = Pings::start(&from.netns, to.address).context(name.clone())?;
         Ok(Flow { name, stream, pings })
     }
@@ -267,7 +268,7 @@ pub fn contains(bytes: &[u8], part: &[u8]) -> bool {
 }
 
 fn request(netns: &Path, dns: IpAddr, service: IpAddr) -> Result<()> {
-    let (socket, mut response) = (udp_socket(netns, 0, REQUEST_TIMEOUT)?, [0; 512]);
+    let (socket, mut response) = (udp_socket(netns, 0, scaled(REQUEST_TIMEOUT))?, [0; 512]);
     socket.send_to(&dns_query("lab", IpFamily::of(service)), (dns, 53))?;
     let length = socket.recv(&mut response).context("no DNS response")?;
     let octets = match service {
@@ -275,5 +276,5 @@ fn request(netns: &Path, dns: IpAddr, service: IpAddr) -> Result<()> {
         IpAddr::V6(ip) => ip.octets().to_vec(),
     };
     ensure!(contains(&response[..length], &octets), "the DNS response lacks {service}");
-    echo(&connect(netns, service, REQUEST_TIMEOUT).context("cannot connect to the Service")?)
+    echo(&connect(netns, service, scaled(REQUEST_TIMEOUT)).context("cannot connect to the Service")?)
 }

@@ -4,15 +4,17 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use e2e::machine::Machine;
-use e2e::wait::{eventually, eventually_within};
+use e2e::wait::{eventually, eventually_before};
+use preconditions::timeouts::scaled;
 use serde_json::Value;
 
 use crate::installation::{self, NODE_PORT, on_machines, web_pods};
 use crate::requests::Load;
 
 const REPLICAS: usize = 3;
-/// Shorter than the 300 s after which the pods would be evicted anyway.
 const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(150);
+/// Limit of the scaled timeout: shorter than the 300 s after which the pods would be evicted anyway.
+const MAX_REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(270);
 
 /// Cost of one power cut.
 #[derive(Debug)]
@@ -127,7 +129,8 @@ fn is_on(pod: &Value, machine: &Machine) -> bool {
 
 /// Waits until all replicas are ready on other nodes than `victim`.
 fn wait_for_replacement(entry: &Machine, victim: &Machine) -> Result<()> {
-    eventually_within(REPLACEMENT_TIMEOUT, "the pods are replaced", || {
+    let deadline = Instant::now() + scaled(REPLACEMENT_TIMEOUT).min(MAX_REPLACEMENT_TIMEOUT);
+    eventually_before(deadline, "the pods are replaced", || {
         std::thread::sleep(Duration::from_millis(500));
         let pods = web_pods(entry)?;
         let others = pods.iter().filter(|pod| !is_on(pod, victim));

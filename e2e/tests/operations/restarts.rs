@@ -4,7 +4,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use e2e::machine::Machine;
-use e2e::wait::{DEFAULT_TIMEOUT, eventually};
+use e2e::wait::eventually;
+use preconditions::timeouts::{default_timeout, scaled};
 
 use crate::installation::{self, on_machines, wait_until_served};
 use crate::requests::resolve_web;
@@ -23,7 +24,7 @@ pub fn without_server() -> Result<()> {
         node.boot()?;
         node.start("agent", "")?;
         wait_until_served(node, 1).context("after a reboot without a server")?;
-        resolve_web(node, DEFAULT_TIMEOUT)?;
+        resolve_web(node, default_timeout())?;
 
         server.boot()?;
         installation::start_server(server, "--disable-agent")?;
@@ -33,18 +34,18 @@ pub fn without_server() -> Result<()> {
 
 /// Sends DNS queries from the signal until the next agent has started. They may wait, but must be answered.
 fn restart_loses_no_query(node: &Machine, signal: &str) -> Result<()> {
-    eventually("the name resolves", || resolve_web(node, Duration::from_secs(1)))?;
+    eventually("the name resolves", || resolve_web(node, scaled(Duration::from_secs(1))))?;
     let starts = || node.log("agent").matches("agent started").count();
-    let (before, deadline) = (starts(), Instant::now() + DEFAULT_TIMEOUT);
+    let (before, deadline) = (starts(), Instant::now() + default_timeout());
     node.signal("agent", signal)?;
     // A query that the agent has read but not answered is lost if it is killed.
     std::thread::sleep(Duration::from_millis(200));
     while starts() == before {
         ensure!(Instant::now() < deadline, "the agent does not start again");
-        resolve_web(node, DEFAULT_TIMEOUT).with_context(|| format!("after SIG{signal}"))?;
+        resolve_web(node, default_timeout()).with_context(|| format!("after SIG{signal}"))?;
         std::thread::sleep(Duration::from_millis(50));
     }
-    resolve_web(node, DEFAULT_TIMEOUT)
+    resolve_web(node, default_timeout())
 }
 
 pub fn stalled_disk() -> Result<()> {
@@ -59,6 +60,7 @@ pub fn stalled_disk() -> Result<()> {
         host.orlop_ok("scale deployment/web --replicas 4")?;
         let mut stall = host.stall_disk(Duration::from_secs(15))?;
         while stall.lasts() {
+            // Not scaled: with a timeout that outlasts the stall, a query that waits for the disk would pass.
             resolve_web(host, Duration::from_secs(8))?;
             std::thread::sleep(Duration::from_millis(250));
         }

@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use e2e::machine::Machine;
-use e2e::wait::{DEFAULT_TIMEOUT, eventually};
+use e2e::wait::eventually;
+use preconditions::timeouts::default_timeout;
 use serde_json::Value;
 
 use crate::installation::{self, on_machines};
@@ -100,7 +101,7 @@ fn under_load(server: &Machine, entry: &Machine, work: impl FnOnce() -> Result<(
         let work = scope.spawn(work);
         while !work.is_finished() {
             let started = Instant::now();
-            resolve_web(entry, DEFAULT_TIMEOUT)?;
+            resolve_web(entry, default_timeout())?;
             longest_query = longest_query.max(started.elapsed());
             std::thread::sleep(Duration::from_millis(100));
         }

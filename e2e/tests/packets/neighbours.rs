@@ -6,6 +6,7 @@ use std::time::Duration;
 use hostnet::netns;
 use nix::sched::CloneFlags;
 use preconditions::harness::Failed;
+use preconditions::timeouts::default_timeout;
 
 use crate::nodes::{ADDITIONAL_IP, DNS, TestNodes, check_saved_ruleset, fetch, serve, shell};
 use crate::{Test, check_all};
@@ -59,7 +60,7 @@ fn check_neighbour(close: fn(&TestNodes) -> Result<(), Failed>) -> Result<(), Fa
     };
     route("")?;
     for (ip, port) in targets {
-        fetch(host, ip, port, Duration::from_secs(30))?;
+        fetch(host, ip, port, default_timeout())?;
     }
     close(&nodes)?;
     shell(host, &format!("ip address replace {FORGED}/32 dev lo"))?;

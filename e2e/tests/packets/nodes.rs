@@ -358,11 +358,11 @@ pub fn fetch(space: &Path, address: Ipv4Addr, port: u16, timeout: Duration) -> i
     })?
 }
 
-/// Sends a datagram from the address `source` of one pod to another. Returns whether it arrives.
-pub fn exchange(from: &TestPod, source: Ipv4Addr, to: &TestPod) -> io::Result<bool> {
+/// Sends a datagram from the address `source` of one pod to another. Returns whether it arrives in time.
+pub fn exchange(from: &TestPod, source: Ipv4Addr, to: &TestPod, timeout: Duration) -> io::Result<bool> {
     let receiver = netns::run_in(Some(&to.netns), || UdpSocket::bind((to.ip, 9999)))??;
     let sender = netns::run_in(Some(&from.netns), || UdpSocket::bind((source, 0)))??;
     sender.send_to(b"datagram", (to.ip, 9999))?;
-    receiver.set_read_timeout(Some(Duration::from_millis(500)))?;
+    receiver.set_read_timeout(Some(timeout))?;
     Ok(receiver.recv_from(&mut [0; 16]).is_ok())
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use api_typed::object::ObjectKey;
 use hostnet::{IpFamily, netns};
 use preconditions::harness::Failed;
+use preconditions::timeouts::default_timeout;
 use proxy::network_policy::{LocalPod, PolicyFilter, dropped_packets};
 use proxy_core::network_policy::{GATEWAY_USER_ID, GatewayNode, Gateways, PolicyInput};
 use serde_json::{Value, from_value, json};
@@ -82,7 +83,7 @@ fn named(pod: &TestPod) -> Value {
 
 /// A slow host cannot make either check fail.
 fn timeout(is_expected: bool) -> Duration {
-    if is_expected { Duration::from_secs(30) } else { Duration::from_millis(100) }
+    if is_expected { default_timeout() } else { Duration::from_millis(100) }
 }
 
 #[track_caller]

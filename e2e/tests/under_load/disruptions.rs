@@ -10,9 +10,10 @@ use anyhow::{Context, Result, ensure};
 use e2e::cluster::Cluster;
 use e2e::kubectl::Kubectl;
 use e2e::raw_client::RawClient;
-use e2e::wait::{DEFAULT_TIMEOUT, eventually};
+use e2e::wait::eventually;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use preconditions::timeouts::default_timeout;
 use serde_json::json;
 
 use crate::load::{Failure, Load, Mode, Stage, Traffic};
@@ -138,7 +139,7 @@ fn crash(cluster: &Cluster, node: usize, address: Ipv4Addr, load: &Load) -> Resu
     kill(pid, Signal::SIGKILL)?;
     // Polls more often than `eventually`, because requests may fail until then.
     while kill(pid, None).is_ok() {
-        ensure!(killed.elapsed() < DEFAULT_TIMEOUT, "process {pid} does not exit");
+        ensure!(killed.elapsed() < default_timeout(), "process {pid} does not exit");
         std::thread::sleep(Duration::from_millis(1));
     }
     let exited = Instant::now();

@@ -3,7 +3,7 @@
 
 import assert from "node:assert/strict";
 import { logIn, scenario, shows } from "../browser.js";
-import { apply, deployment, get, orlop, rolledOut } from "../cluster.js";
+import { TIMEOUT, apply, deployment, get, orlop, rolledOut } from "../cluster.js";
 
 const WEB = "object/Deployment.apps/default/web";
 const spec = async (what = "deployment web") => (await get(what)).spec;
@@ -88,7 +88,7 @@ async function applyAndDelete(tab) {
 
 async function cordonAndDrain(tab) {
   await orlop("run bare --image example.com/bare:v1");
-  await orlop("wait pod bare --for condition=Ready --timeout 60s");
+  await orlop(`wait pod bare --for condition=Ready --timeout ${TIMEOUT / 1000}s`);
   const node = (await spec("pod bare")).nodeName;
   const pods = async () => (await get(`pods --field-selector spec.nodeName=${node}`)).items;
   await tab.visit(`object/Node/-/${node}`, "bare");

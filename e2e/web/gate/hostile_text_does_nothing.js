@@ -3,7 +3,7 @@
 
 import assert from "node:assert/strict";
 import { logIn, scenario, shows } from "../browser.js";
-import { apply, deployment, get, orlop, rolledOut } from "../cluster.js";
+import { TIMEOUT, apply, deployment, get, orlop, rolledOut } from "../cluster.js";
 
 const MARKUP = `"'><img data-injected src=x onerror=alert(1)><a data-injected href=javascript:alert(2)>`;
 const LINK = "javascript:alert(3)";
@@ -41,7 +41,7 @@ async function createObjects() {
       },
     },
   );
-  await orlop("wait crd widgets.example.com --for condition=Established --timeout 60s");
+  await orlop(`wait crd widgets.example.com --for condition=Established --timeout ${TIMEOUT / 1000}s`);
   // Without a schema, a condition can be anything, such as an element of Preact.
   const element = { type: "img", props: { "data-injected": "" }, constructor: null };
   const conditions = [
