@@ -32,6 +32,7 @@ use hostnet::links::Netlink;
 use nix::sched::{CloneFlags, unshare};
 use preconditions::ROOT;
 use preconditions::harness::{self, Test, Threads};
+use preconditions::timeouts::scaled;
 
 macro_rules! trials {
     ($($test:path),* $(,)?) => { vec![$(trial(stringify!($test), $test)),*] };
@@ -109,7 +110,7 @@ fn trial<F: Future<Output = ()> + 'static>(name: &str, test: fn() -> F) -> Test 
         unshare(CloneFlags::CLONE_NEWNET).unwrap();
         tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
             Netlink::open(None).unwrap().up(1).await.unwrap();
-            tokio::time::timeout(Duration::from_secs(180), test()).await.expect("the test hangs");
+            tokio::time::timeout(scaled(Duration::from_secs(180)), test()).await.expect("the test hangs");
         });
     };
     Test::new(name, &[ROOT], move || {

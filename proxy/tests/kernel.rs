@@ -21,6 +21,7 @@ use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use nix::sched::{CloneFlags, unshare};
 use preconditions::harness::{self, Failed, Test, Threads};
+use preconditions::timeouts::{default_timeout, scaled};
 use preconditions::{IP, NF_TABLES, NFT, ROOT};
 use proxy::{ClusterCidrs, LocalhostProxy, Proxier};
 use proxy_core::services::{
@@ -160,7 +161,8 @@ fn serve(address: IpAddr) {
 }
 
 fn fetch(address: IpAddr, port: u16) -> io::Result<String> {
-    let mut stream = TcpStream::connect_timeout(&SocketAddr::from((address, port)), Duration::from_secs(2))?;
+    let mut stream =
+        TcpStream::connect_timeout(&SocketAddr::from((address, port)), scaled(Duration::from_secs(2)))?;
     let mut response = String::new();
     stream.read_to_string(&mut response)?;
     Ok(response)
@@ -320,13 +322,13 @@ fn udp_backend_change(mut node: Node, restart: bool) -> Result<(), Failed> {
     client.connect((SERVICE_IP, 80))?;
     node.apply(rules(Protocol::Udp, SERVICE_IP, &[POD_A], SessionAffinity::None));
     client.send(b"one")?;
-    assert!(received(&pods[0], Duration::from_secs(10)));
+    assert!(received(&pods[0], default_timeout()));
     if restart {
         node.data_plane = Proxier::open(None, cidrs())?;
     }
     node.apply(rules(Protocol::Udp, SERVICE_IP, &[POD_B], SessionAffinity::None));
     client.send(b"two")?;
-    assert!(received(&pods[1], Duration::from_secs(10)), "the flow must move to the new backend");
+    assert!(received(&pods[1], default_timeout()), "the flow must move to the new backend");
     assert!(!received(&pods[0], Duration::from_millis(200)));
     Ok(())
 }
@@ -347,7 +349,7 @@ fn redirects_connection_attempt(mut node: Node) -> Result<(), Failed> {
         data_plane.redirect_connection_attempts([lost].into_iter());
         let rules = rules(Protocol::Tcp, SERVICE_IP, &[POD_A], SessionAffinity::None);
         data_plane.apply(vec![("default/web".to_owned(), rules)]).await?;
-        tokio::time::timeout(Duration::from_secs(60), connect).await??;
+        tokio::time::timeout(default_timeout(), connect).await??;
         Ok(())
     })
 }
@@ -431,7 +433,7 @@ fn ask(name: &str, max_response: Option<u16>) -> Message {
         edns
     });
     let socket = UdpSocket::bind((NODE, 0)).unwrap();
-    socket.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
+    socket.set_read_timeout(Some(default_timeout())).unwrap();
     socket.send_to(&query.to_vec().unwrap(), (DNS, 53)).unwrap();
     let mut buffer = [0; 4096];
     let length = socket.recv(&mut buffer).unwrap();

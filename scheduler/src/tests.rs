@@ -12,6 +12,7 @@ use futures::StreamExt;
 use http_body_util::{BodyExt, Full, StreamBody};
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
+use preconditions::timeouts::default_timeout;
 use serde_json::{Value, json};
 use tokio::sync::broadcast;
 use tokio_util::sync::CancellationToken;
@@ -129,7 +130,7 @@ async fn binds_pod_after_node_grows() {
     let shutdown = CancellationToken::new();
     let running = tokio::spawn(run(Config::default(), client, informers.clone(), shutdown.clone()));
     let mut recorded: BTreeMap<String, String> = BTreeMap::new();
-    let deadline = Duration::from_secs(30);
+    let deadline = default_timeout();
     while recorded.len() < 4 {
         let (path, body) =
             tokio::time::timeout(deadline, written.recv()).await.expect("in time").expect("runs");
@@ -167,7 +168,7 @@ async fn schedules_only_after_the_last_page_of_pods() {
     let client = server.client();
     let informers = InformerFactory::new(client.clone());
     tokio::spawn(run(Config::default(), client, informers, CancellationToken::new()));
-    let first = tokio::time::timeout(Duration::from_secs(30), written.recv()).await;
+    let first = tokio::time::timeout(default_timeout(), written.recv()).await;
     let (path, body) = first.expect("in time").expect("runs");
     assert!(body.to_string().contains("1 Insufficient cpu"), "{path}: {body}");
 }

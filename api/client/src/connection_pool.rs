@@ -131,6 +131,7 @@ fn tcp(probes: u32, user_timeout: Option<Duration>) -> HttpConnector {
 #[cfg(test)]
 mod tests {
     use http::Uri;
+    use preconditions::timeouts::default_timeout;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::{TcpListener, TcpSocket};
 
@@ -157,7 +158,7 @@ mod tests {
         let (mut stream, _) = listener.accept().await.expect("a connection");
         stream.read_u8().await.expect("a request");
         stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.expect("sent");
-        let closed = tokio::time::timeout(Duration::from_secs(30), stream.read_to_end(&mut Vec::new())).await;
+        let closed = tokio::time::timeout(default_timeout(), stream.read_to_end(&mut Vec::new())).await;
         assert!(closed.is_ok());
     }
 
@@ -170,7 +171,7 @@ mod tests {
         crate::credentials::install_crypto_provider();
         let client = new_client(&config).expect("a client");
         let request = Request::get("/").body(Body::empty()).expect("a request");
-        let response = tokio::time::timeout(Duration::from_secs(30), client.send(request)).await;
+        let response = tokio::time::timeout(default_timeout(), client.send(request)).await;
         assert!(response.expect("the request times out").is_err());
     }
 }

@@ -279,6 +279,7 @@ fn is_connect_error(error: &kube::Error) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use preconditions::timeouts::default_timeout;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
 
@@ -371,7 +372,7 @@ mod tests {
         assert_eq!(pool.current().0, first, "an early cancellation does not count");
         pool.response_timeout = Duration::from_millis(10);
         assert!(tokio::time::timeout(short_timeout, pool.send(request())).await.is_err());
-        let response = tokio::time::timeout(Duration::from_secs(10), pool.send(request())).await;
+        let response = tokio::time::timeout(default_timeout(), pool.send(request())).await;
         assert_eq!(response.expect("in time").expect("an answer").status(), StatusCode::OK);
     }
 

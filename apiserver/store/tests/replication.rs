@@ -11,13 +11,13 @@ mod slow_disk;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use network::{Authority, Member, TestCluster};
 use parking_lot::Mutex;
+use preconditions::timeouts::default_timeout;
+use preconditions::wait::until;
 use store::{InitialCluster, KvEvent, MembershipError, Observer, Role, Snapshot, Txn, TxnOutcome};
-
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn put(store: &store::Store, key: &str, value: &str) -> u64 {
     match store.commit(Txn::put(key.to_owned(), value.to_owned())).await {
@@ -50,11 +50,7 @@ async fn all_members_accept_writes_and_reads() {
             assert_eq!(&snapshot.get(b"k").unwrap().value()[..], writer.to_string().as_bytes());
         }
     }
-    let began = Instant::now();
-    while !have_consistent_status(&cluster).await {
-        assert!(began.elapsed() < TIMEOUT, "the members report different cluster states");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    until("the members report the same cluster state", async || have_consistent_status(&cluster).await).await;
 }
 
 /// Returns whether all members report the same leader and the progress of all members. On a busy machine a response
@@ -106,7 +102,7 @@ async fn lagging_member_gets_snapshot_and_resets_observers() {
     cluster.open(lagging, cluster.join_options(lagging)).await;
     let seen = RecordingObserver::default();
     let begin = cluster.store(lagging).observe(Box::new(seen.clone())).revision();
-    cluster.store(lagging).wait_for_revision(last, TIMEOUT).await.unwrap();
+    cluster.store(lagging).wait_for_revision(last, default_timeout()).await.unwrap();
     let seen = seen.0.lock().clone();
     if begin < last {
         assert!(seen[0].starts_with("replaced "), "{seen:?}");
@@ -170,13 +166,8 @@ async fn changed_member_name_is_published() {
     cluster.members.remove(&2).unwrap().stop().await;
     let address = cluster.addresses[1].clone();
     cluster.open(2, InitialCluster::Join { name: "renamed".into(), address }).await;
-    loop {
-        let members = cluster.store(1).members().await;
-        if members.iter().any(|member| member.name == "renamed") {
-            break;
-        }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    let is_renamed = async || cluster.store(1).members().await.iter().any(|member| member.name == "renamed");
+    until("the member has its new name", is_renamed).await;
 }
 
 /// Slows down the disk of the leader until it transfers leadership, and returns its id. On a busy machine, the
@@ -192,7 +183,7 @@ async fn force_leader_transfer(cluster: &TestCluster) -> u64 {
         // Keep the slow disk busy until there is another leader.
         while cluster.store(other).leadership().borrow().leader.is_none_or(|now| now == leader) {
             put(cluster.store(other), "slow", "v").await;
-            assert!(began.elapsed() < TIMEOUT, "writes wait for the slow disk");
+            assert!(began.elapsed() < default_timeout(), "writes wait for the slow disk");
         }
         let mut leadership = cluster.store(leader).leadership();
         let status = leadership.wait_for(|now| now.leader.is_some_and(|now| now != leader)).await;

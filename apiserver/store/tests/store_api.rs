@@ -6,6 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use preconditions::timeouts::default_timeout;
+use preconditions::wait::until;
 use store::{
     CommitError, Condition, EncryptionKey, HistoryLimits, KvChange, KvEvent, Observer, Op, OpenError,
     Options, ReadError, Snapshot, Store, Txn, TxnOutcome, Value,
@@ -117,7 +119,7 @@ async fn wait_for_revision_returns_or_times_out() {
     assert_eq!(late.err(), Some(ReadError::TimedOut));
     let waiting = tokio::spawn({
         let store = store.clone();
-        async move { store.wait_for_revision(2, Duration::from_secs(60)).await }
+        async move { store.wait_for_revision(2, default_timeout()).await }
     });
     store.commit(Txn::put("k", "v")).await.unwrap();
     assert_eq!(waiting.await.unwrap().unwrap().revision(), 2);
@@ -155,12 +157,7 @@ async fn concurrent_writers_get_distinct_revisions() {
     let hash = store.snapshot().hash();
     // A new checkpoint is written and the first one deleted in the background.
     let first = dir.path().join("store/checkpoint-0000000000000001");
-    let removed = async {
-        while first.exists() {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(60), removed).await.expect("the first checkpoint is deleted");
+    until("the first checkpoint is deleted", async || !first.exists()).await;
     store.close().await;
     assert_eq!(Store::open(options(&dir)).unwrap().snapshot().hash(), hash);
 }
@@ -171,7 +168,7 @@ async fn keys_expire() {
     let store = Store::open(options(&dir)).unwrap();
     let op = Op::Put { key: "k".into(), value: Value::plain("v"), expires_at_ms: Some(1) };
     store.commit(Txn { compares: vec![], ops: vec![op] }).await.unwrap();
-    let snapshot = store.wait_for_revision(3, Duration::from_secs(60)).await.unwrap();
+    let snapshot = store.wait_for_revision(3, default_timeout()).await.unwrap();
     assert!(snapshot.is_empty());
 }
 
@@ -182,14 +179,7 @@ async fn key_rotation_while_store_runs() {
     store.commit(Txn::put("before", "v")).await.unwrap();
     assert_eq!(store.key_ids().await.unwrap(), [1].into());
     store.rotate_key(EncryptionKey::new(2, [2; 32])).await.unwrap();
-    let replaced = async {
-        while store.key_ids().await.unwrap() != [2].into() {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(60), replaced)
-        .await
-        .expect("files with the old key are deleted");
+    until("files with the old key are deleted", async || store.key_ids().await.unwrap() == [2].into()).await;
     store.commit(Txn::put("after", "v")).await.unwrap();
     store.close().await;
     let Err(OpenError::Recovery { reason, .. }) = Store::open(options(&dir)) else {
@@ -230,12 +220,7 @@ async fn store_without_further_writes_publishes_packed_values() {
         let ops = puts.flat_map(|txn| txn.ops).collect();
         store.commit(Txn { compares: Vec::new(), ops }).await.unwrap();
     }
-    let packed = async {
-        while !store.snapshot().get(b"k599").unwrap().stored().is_packed() {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(60), packed).await.expect("packed");
+    until("the value is packed", async || store.snapshot().get(b"k599").unwrap().stored().is_packed()).await;
     assert_eq!(store.snapshot().get(b"k599").unwrap().value(), value(599));
     assert_eq!(store.events_since(1).unwrap().len(), 600);
     store.close().await;

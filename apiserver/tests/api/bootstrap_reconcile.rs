@@ -1,22 +1,21 @@
 //! Reconciliation of the bootstrap objects while the server runs.
 
-use std::time::Duration;
-
 use http::{Method, StatusCode};
+use preconditions::wait::until;
 use serde_json::{Value, json};
 
 use crate::support::{Client, Cluster};
 
 /// Waits until a path returns the expected status.
 pub async fn wait_for_status(client: &mut Client, path: &str, expected: StatusCode) -> Value {
-    for _ in 0..600 {
-        let (status, response) = client.get(path).await;
-        if status == expected {
-            return response;
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-    panic!("{path} never returned {expected}");
+    let mut response = Value::Null;
+    until(&format!("{path} returns {expected}"), async || {
+        let (status, body) = client.get(path).await;
+        response = body;
+        status == expected
+    })
+    .await;
+    response
 }
 
 #[tokio::test]

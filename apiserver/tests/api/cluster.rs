@@ -1,8 +1,7 @@
 //! `/orlop/v1`: joining servers and key rotation.
 
-use std::time::Duration;
-
 use http::{Method, StatusCode};
+use preconditions::wait::until;
 use serde_json::{Value, json};
 
 use crate::support::{Client, Cluster};
@@ -39,14 +38,12 @@ async fn server_can_join_again_after_an_incomplete_join() {
 /// Waits until the key status satisfies `condition`.
 async fn wait_for_keys(client: &mut Client, description: &str, condition: impl Fn(&Value) -> bool) -> Value {
     let mut keys = Value::Null;
-    for _ in 0..600 {
+    until(description, async || {
         keys = client.get(KEYS).await.1;
-        if condition(&keys) {
-            return keys;
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-    panic!("{description}: {keys}");
+        condition(&keys)
+    })
+    .await;
+    keys
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -75,15 +72,8 @@ async fn ca_is_rotated_without_breaking_clients_that_trust_only_the_previous_one
     assert_eq!(status, StatusCode::OK);
     wait_for_keys(&mut new, "the old CA is dropped", |keys| keys["ca"]["retired"].is_null()).await;
     // The server applies the new keys with a delay.
-    let mut is_rejected = false;
-    for _ in 0..600 {
-        is_rejected = cluster.try_connect(roots.clone(), Some(&before)).await.is_err();
-        if is_rejected {
-            break;
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-    assert!(is_rejected, "clients that trust only the old CA are rejected");
+    let is_rejected = async || cluster.try_connect(roots.clone(), Some(&before)).await.is_err();
+    until("clients that trust only the old CA are rejected", is_rejected).await;
     assert_eq!(cluster.admin_client().await.get("/api").await.0, StatusCode::OK);
     cluster.stop().await;
 }
@@ -104,15 +94,12 @@ async fn tokens_are_valid_until_their_signing_key_is_dropped() {
     wait_for_keys(&mut admin, "the new key signs", |keys| !keys["tokenKey"]["retired"].is_null()).await;
     // The server applies the new keys with a delay.
     let signer = |token: &str| token.split('.').next().unwrap_or_default().to_owned();
-    let mut new = token(&admin.post(&token_path, &json!({"spec": {}})).await.1);
-    for _ in 0..200 {
-        if signer(&new) != signer(&old) {
-            break;
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
+    let mut new = String::new();
+    until("tokens have another signer", async || {
         new = token(&admin.post(&token_path, &json!({"spec": {}})).await.1);
-    }
-    assert_ne!(signer(&new), signer(&old));
+        signer(&new) != signer(&old)
+    })
+    .await;
     for (token, name) in [(&old, "old"), (&new, "new")] {
         let mut robot = cluster.client(None).await.with_token(token);
         assert_eq!(robot.get("/api").await.0, StatusCode::OK, "{name}");
@@ -120,13 +107,7 @@ async fn tokens_are_valid_until_their_signing_key_is_dropped() {
     assert_eq!(admin.post(&format!("{KEYS}/service-account/prune"), &Value::Null).await.0, StatusCode::OK);
     wait_for_keys(&mut admin, "the old key is dropped", |keys| keys["tokenKey"]["retired"].is_null()).await;
     let mut robot = cluster.client(None).await.with_token(&old);
-    for _ in 0..200 {
-        if robot.get("/api").await.0 == StatusCode::UNAUTHORIZED {
-            break;
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-    assert_eq!(robot.get("/api").await.0, StatusCode::UNAUTHORIZED);
+    until("the old token is rejected", async || robot.get("/api").await.0 == StatusCode::UNAUTHORIZED).await;
     let mut robot = cluster.client(None).await.with_token(&new);
     assert_eq!(robot.get("/api").await.0, StatusCode::OK);
     cluster.stop().await;

@@ -1,8 +1,7 @@
 //! API Priority and Fairness obeys the stored objects.
 
-use std::time::Duration;
-
 use http::{Method, StatusCode};
+use preconditions::wait::until;
 use serde_json::json;
 
 use crate::support::Cluster;
@@ -19,9 +18,10 @@ async fn level_without_seats_rejects_the_user_of_its_flow_schema() {
     let (status, schema) = admin.post(&format!("{API}/flowschemas"), &schema).await;
     assert_eq!(status, StatusCode::CREATED, "{schema}");
     let path = format!("{API}/flowschemas/blocked");
-    while admin.get(&path).await.1["status"]["conditions"][0]["status"] != "True" {
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    until("the FlowSchema is dangling", async || {
+        admin.get(&path).await.1["status"]["conditions"][0]["status"] == "True"
+    })
+    .await;
     let greedy = cluster.ca.issue_client("greedy", None, apiserver::pki::COMPONENT_LIFETIME).expect("issued");
     let mut greedy = cluster.client(Some(&greedy)).await;
     assert_eq!(greedy.get("/version").await.0, StatusCode::OK, "a dangling FlowSchema is ignored");
@@ -30,9 +30,10 @@ async fn level_without_seats_rejects_the_user_of_its_flow_schema() {
         {"nominalConcurrencyShares": 0, "borrowingLimitPercent": 0, "limitResponse": {"type": "Reject"}}}});
     let (status, level) = admin.post(&format!("{API}/prioritylevelconfigurations"), &level).await;
     assert_eq!(status, StatusCode::CREATED, "{level}");
-    while admin.get(&path).await.1["status"]["conditions"][0]["status"] != "False" {
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    until("the FlowSchema has its priority level", async || {
+        admin.get(&path).await.1["status"]["conditions"][0]["status"] == "False"
+    })
+    .await;
     let response = greedy.send(greedy.request(Method::GET, "/version", "")).await;
     assert_eq!(response.status(), StatusCode::TOO_MANY_REQUESTS);
     let header = |name: &str| response.headers()[name].to_str().ok();

@@ -8,6 +8,7 @@ use http::{Method, StatusCode};
 use overlay::peers::{PublicKey, Registration};
 use overlay::protocol::{ALPN, ToServer, encode_message};
 use overlay::status::{HostReport, ServerReport};
+use preconditions::wait::until;
 use rcgen::{CertificateParams, DistinguishedName, DnType, Issuer, KeyPair};
 use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt as _;
@@ -168,12 +169,8 @@ async fn expired_certificate_allows_only_the_renewal_and_only_with_the_current_k
     let second = certify(&mut expired, RENEW).await;
     let mut host = connect(&cluster, uid, &second, now).await;
     assert_eq!(host.get(NODE).await.0, StatusCode::OK);
-    let superseded = async {
-        while expired.get(NODE).await.0 != StatusCode::FORBIDDEN {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(60), superseded).await.expect("the use of the key is recorded");
+    until("the use of the key is recorded", async || expired.get(NODE).await.0 == StatusCode::FORBIDDEN)
+        .await;
     for (key, start) in [(&first, now - weeks), (&first, now + weeks), (&lost, now - weeks)] {
         let mut stale = connect(&cluster, uid, key, start).await;
         assert_eq!(certificate(&cluster, &mut stale, RENEW).await.0, StatusCode::FORBIDDEN);
@@ -244,17 +241,12 @@ async fn connect_to_relay(
 
 /// Waits until exactly this number of hosts is in the overlay network, and each has reported.
 async fn wait_for_hosts(admin: &mut Client, count: usize) {
-    let waiting = async {
-        loop {
-            let status = admin.get(overlay::status::PATH).await.1;
-            let hosts = status["hosts"].as_array().expect("hosts");
-            if hosts.len() == count && hosts.iter().all(|host| host["report"].is_object()) {
-                return;
-            }
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(60), waiting).await.expect("the peer list is updated");
+    until("the peer list is updated", async || {
+        let status = admin.get(overlay::status::PATH).await.1;
+        let hosts = status["hosts"].as_array().expect("hosts");
+        hosts.len() == count && hosts.iter().all(|host| host["report"].is_object())
+    })
+    .await;
 }
 
 async fn cluster_with_overlay() -> Cluster {

@@ -5,6 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Method, Request, StatusCode, header};
 use http_body_util::{BodyExt as _, Full};
+use preconditions::timeouts::scaled;
+use preconditions::wait::{in_time, until};
 use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -126,8 +128,8 @@ async fn shutdown_ends_watches_and_idle_connections() {
     let mut watcher = cluster.admin_client().await;
     let request = watcher.request(Method::GET, "/api/v1/namespaces?watch=true&resourceVersion=0", "");
     let mut response = watcher.send(request).await;
-    let state = tokio::time::timeout(Duration::from_secs(30), response.frame()).await;
-    state.expect("in time").expect("the state").expect("a frame");
+    let state = in_time("the first event", response.frame()).await;
+    state.expect("the state").expect("a frame");
     let mut idle = cluster.connect(Some(&cluster.admin()), "http/1.1").await;
     idle.write_all(VERSION).await.expect("sent");
     let mut buffer = vec![0; 12];
@@ -146,9 +148,7 @@ async fn shutdown_waits_for_recently_connected_clients() {
     let cluster = Cluster::start().await;
     let slow = TcpStream::connect(cluster.address()).await.expect("connected");
     let exchange = async {
-        while TcpStream::connect(cluster.address()).await.is_ok() {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+        until("the listener is closed", async || TcpStream::connect(cluster.address()).await.is_err()).await;
         let (roots, admin) = (cluster.ca.roots().expect("roots"), cluster.admin());
         let mut stream = session(slow, roots, Some(&admin), "http/1.1").await.expect("a TLS session");
         // Wait longer than the server accepts new connections.
@@ -167,7 +167,8 @@ async fn shutdown_waits_for_recently_connected_clients() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn in_flight_limit_affects_only_one_user() {
     // Connecting this often can take long. The requests must not time out before the end of the test.
-    let cluster = Cluster::start_with(|options| options.limits.request = Duration::from_secs(600)).await;
+    let cluster =
+        Cluster::start_with(|options| options.limits.request = scaled(Duration::from_secs(600))).await;
     let issue =
         |name: &str| cluster.ca.issue_client(name, None, apiserver::pki::COMPONENT_LIFETIME).expect("issued");
     let (greedy, modest) = (issue("greedy"), issue("modest"));

@@ -11,6 +11,7 @@ use http::{Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt as _, Full};
 use hyper::{body::Incoming, client::conn::http1, client::conn::http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use preconditions::timeouts::scaled;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject as _};
 use rustls::{ClientConfig, RootCertStore};
 use serde_json::{Value, json};
@@ -190,7 +191,8 @@ impl Client {
 
     pub async fn send(&mut self, request: Request<Full<Bytes>>) -> Response<Incoming> {
         self.sender.ready().await.expect("connected");
-        let response = tokio::time::timeout(Duration::from_secs(30), self.sender.send_request(request));
+        let response =
+            tokio::time::timeout(scaled(Duration::from_secs(30)), self.sender.send_request(request));
         response.await.expect("in time").expect("an answer")
     }
 

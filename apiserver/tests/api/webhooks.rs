@@ -17,6 +17,7 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use preconditions::timeouts::default_timeout;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 use serde_json::{Value, json};
@@ -230,7 +231,7 @@ async fn failure_policy_applies_to_slow_and_broken_webhooks() {
     let cluster = Cluster::start().await;
     let mut admin = cluster.admin_client().await;
     let hook = Webhook::start("127.0.0.1", |path, _| match path {
-        "/slow" => json!({"allowed": true, "sleep": 60_000}),
+        "/slow" => json!({"allowed": true, "sleep": default_timeout().as_secs() * 1000}),
         _ => json!({"broken": true}),
     })
     .await;
@@ -240,7 +241,11 @@ async fn failure_policy_applies_to_slow_and_broken_webhooks() {
     let start = Instant::now();
     let (status, response) = create(&mut admin, "a").await;
     assert_eq!(status, StatusCode::CREATED, "{response}");
-    assert!((1..30).contains(&start.elapsed().as_secs()), "it took {:?}", start.elapsed());
+    assert!(
+        (Duration::from_secs(1)..default_timeout() / 2).contains(&start.elapsed()),
+        "it took {:?}",
+        start.elapsed()
+    );
     let path = format!("{CONFIGURATIONS}/mutatingwebhookconfigurations/test");
     assert_eq!(admin.json(Method::DELETE, &path, &Value::Null).await.0, StatusCode::OK);
     let broken = json!({"url": format!("{}/broken", hook.url), "caBundle": hook.ca_bundle});

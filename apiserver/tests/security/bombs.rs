@@ -6,7 +6,7 @@ use std::time::Instant;
 use http::{HeaderValue, Method};
 use serde_json::{Value, json};
 
-use crate::raw_sockets::{RESPONSE_TIMEOUT, assert_responsive, user_with};
+use crate::raw_sockets::{assert_responsive, response_timeout, user_with};
 use crate::support::{Client, Cluster};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
@@ -26,7 +26,7 @@ async fn send_body(
     let response = client.send(request).await;
     let status = response.status().as_u16();
     let body = http_body_util::BodyExt::collect(response.into_body()).await.expect("a body").to_bytes();
-    assert!(start.elapsed() < RESPONSE_TIMEOUT, "{content_type} {path}: {:?}", start.elapsed());
+    assert!(start.elapsed() < response_timeout(), "{content_type} {path}: {:?}", start.elapsed());
     assert!(body.len() < 4 << 20, "{content_type} {path}: {} bytes", body.len());
     (status, String::from_utf8_lossy(&body).into_owned())
 }

@@ -3,10 +3,11 @@
 use std::time::{Duration, Instant};
 
 use http::StatusCode;
+use preconditions::timeouts::scaled;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::raw_sockets::{RESPONSE_TIMEOUT, assert_responsive, codes, read_to_end};
+use crate::raw_sockets::{assert_responsive, codes, read_to_end, response_timeout};
 use crate::support::{Cluster, POD};
 use crate::tokens::token;
 
@@ -15,7 +16,7 @@ const SHORT_TIMEOUT: Duration = Duration::from_millis(500);
 
 async fn assert_closed(stream: &mut TcpStream) {
     let mut byte = [0];
-    let read = tokio::time::timeout(RESPONSE_TIMEOUT, stream.read(&mut byte))
+    let read = tokio::time::timeout(response_timeout(), stream.read(&mut byte))
         .await
         .expect("the server closes the connection");
     // A reset closes the connection too.
@@ -59,7 +60,7 @@ async fn unauthenticated_connections_only_displace_each_other() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn incomplete_handshakes_time_out() {
-    let cluster = Cluster::start_with(|options| options.limits.handshake = SHORT_TIMEOUT).await;
+    let cluster = Cluster::start_with(|options| options.limits.handshake = scaled(SHORT_TIMEOUT)).await;
     let mut handshake = TcpStream::connect(cluster.address()).await.expect("connected");
     handshake.write_all(b"\x16\x03\x01").await.expect("sent");
     assert_closed(&mut handshake).await;
@@ -69,8 +70,8 @@ async fn incomplete_handshakes_time_out() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn incomplete_requests_time_out() {
     let cluster = Cluster::start_with(|options| {
-        options.limits.head = SHORT_TIMEOUT;
-        options.limits.request = SHORT_TIMEOUT;
+        options.limits.head = scaled(SHORT_TIMEOUT);
+        options.limits.request = scaled(SHORT_TIMEOUT);
     })
     .await;
     let admin = cluster.admin();
@@ -110,7 +111,7 @@ async fn endless_headers_are_rejected() {
     let (start, mut sent) = (Instant::now(), 0);
     let line = format!("x-filler: {}\r\n", "y".repeat(4000));
     // The server reads no more than the maximum header size. The rest stays in socket buffers.
-    while sent < 64 << 20 && start.elapsed() < RESPONSE_TIMEOUT {
+    while sent < 64 << 20 && start.elapsed() < response_timeout() {
         let written = tokio::time::timeout(Duration::from_secs(5), stream.write_all(line.as_bytes())).await;
         if !matches!(written, Ok(Ok(()))) {
             break;

@@ -6,7 +6,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 
-use crate::raw_sockets::{RESPONSE_TIMEOUT, assert_responsive};
+use crate::raw_sockets::{assert_responsive, response_timeout};
 use crate::support::Cluster;
 
 const HEADERS: u8 = 1;
@@ -59,7 +59,7 @@ async fn flood(stream: &mut TlsStream<TcpStream>, chunk: &[u8]) -> usize {
 /// Returns the types of the received frames, after the server has closed the connection.
 async fn received_frame_types(mut stream: TlsStream<TcpStream>) -> Vec<u8> {
     let mut bytes = Vec::new();
-    let ended = tokio::time::timeout(RESPONSE_TIMEOUT, stream.read_to_end(&mut bytes)).await;
+    let ended = tokio::time::timeout(response_timeout(), stream.read_to_end(&mut bytes)).await;
     assert!(ended.is_ok(), "the server did not close the connection");
     let (mut kinds, mut rest) = (Vec::new(), &bytes[..]);
     while let Some((head, after)) = rest.split_first_chunk::<9>() {

@@ -4,19 +4,22 @@ use std::time::{Duration, Instant};
 
 use apiserver::pki::{COMPONENT_LIFETIME, IssuedCert};
 use http::StatusCode;
+use preconditions::timeouts::scaled;
 use serde_json::{Value, json};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::support::{Client, Cluster};
 
-/// Maximum duration of a request or attack, even on a slow machine.
-pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Returns the maximum duration of a request or attack.
+pub fn response_timeout() -> Duration {
+    scaled(Duration::from_secs(30))
+}
 
 /// Reads until the server closes the connection.
 pub async fn read_to_end(mut stream: impl AsyncRead + Unpin) -> String {
     let mut response = Vec::new();
     // The server may close the connection without a TLS close message.
-    let ended = tokio::time::timeout(RESPONSE_TIMEOUT, stream.read_to_end(&mut response)).await;
+    let ended = tokio::time::timeout(response_timeout(), stream.read_to_end(&mut response)).await;
     assert!(ended.is_ok(), "the server did not close the connection: {}", String::from_utf8_lossy(&response));
     String::from_utf8_lossy(&response).into_owned()
 }
@@ -65,5 +68,5 @@ pub async fn assert_responsive(cluster: &Cluster) {
     let start = Instant::now();
     let (status, _) = cluster.admin_client().await.get("/api/v1/namespaces/default").await;
     assert_eq!(status, StatusCode::OK);
-    assert!(start.elapsed() < RESPONSE_TIMEOUT, "{:?}", start.elapsed());
+    assert!(start.elapsed() < response_timeout(), "{:?}", start.elapsed());
 }

@@ -111,12 +111,15 @@ fn wait_for_peers(mut peers: watch::Receiver<BTreeMap<String, Peer>>, timeout: D
 
 #[cfg(test)]
 mod tests {
+    use preconditions::timeouts::default_timeout;
+
     use super::*;
 
     #[test]
     fn first_peer_ends_the_pause() {
         let (sender, peers) = watch::channel(BTreeMap::new());
-        let (started_at, timeout) = (std::time::Instant::now(), Duration::from_secs(20));
+        let started_at = std::time::Instant::now();
+        let timeout = default_timeout();
         let prober = std::thread::spawn(move || wait_for_peers(peers, timeout));
         std::thread::sleep(Duration::from_millis(10));
         sender

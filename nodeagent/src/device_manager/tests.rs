@@ -4,6 +4,7 @@ use futures::{StreamExt, stream};
 use hyper::server::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::service::TowerToHyperService;
+use preconditions::wait::in_time;
 use proto::device_plugin::device_plugin_server::{DevicePlugin, DevicePluginServer};
 use proto::device_plugin::registration_client::RegistrationClient;
 use proto::device_plugin::{
@@ -99,7 +100,7 @@ async fn start(dir: &Path) -> (Arc<DeviceManager>, [tokio::task::JoinHandle<()>;
 async fn wait_for(manager: &DeviceManager, expected: DeviceCount) {
     let mut changes = manager.subscribe();
     while manager.counts().get(GPU) != Some(&expected) {
-        tokio::time::timeout(Duration::from_secs(60), changes.changed()).await.unwrap().unwrap();
+        in_time("the devices change", changes.changed()).await.unwrap();
     }
 }
 

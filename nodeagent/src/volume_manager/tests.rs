@@ -7,6 +7,7 @@ use client::InformerFactory;
 use client::event_recorder::EventRecorder;
 use k8s_openapi::api::core::v1::Pod;
 use nodeagent_core::volume::spec::VolumeSpec;
+use preconditions::wait::until;
 use proto::csi::{NodeExpandVolumeRequest, NodePublishVolumeRequest, NodeStageVolumeRequest};
 use proto::plugin_registration::RegistrationStatus;
 use serde_json::{Value, json};
@@ -62,7 +63,7 @@ impl TestNode {
 
     async fn remove_driver(&self) {
         fs::remove_file(self.socket()).unwrap();
-        until(|| self.api.get(CSI_NODE)["spec"]["drivers"] == json!([])).await;
+        until("the driver is removed", async || self.api.get(CSI_NODE)["spec"]["drivers"] == json!([])).await;
     }
 
     async fn set_up(&self, uid: &str) -> Result<(), String> {
@@ -101,20 +102,11 @@ fn start(api: &FakeApi, state_dir: &Path) -> (Arc<VolumeManager>, AbortOnDropHan
     (manager, AbortOnDropHandle::new(tokio::spawn(run)))
 }
 
-async fn until(condition: impl Fn() -> bool) {
-    let wait = async {
-        while !condition() {
-            tokio::time::sleep(Duration::from_millis(2)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(120), wait).await.expect("the condition never became true");
-}
-
 /// Drops an operation as soon as a condition is true, like an agent that is killed.
 async fn interrupt(operation: impl Future<Output = Result<(), String>>, condition: impl Fn() -> bool) {
     tokio::select! {
         outcome = operation => panic!("the operation has ended: {outcome:?}"),
-        () = until(condition) => {}
+        () = until("the operation is under way", async || condition()) => {}
     }
 }
 
@@ -125,12 +117,15 @@ async fn driver_is_listed_while_its_socket_exists() {
     assert_eq!(node.api.get(CSI_NODE)["spec"]["drivers"], json!([entry]));
     assert_eq!(node.api.get(NODE)["metadata"]["labels"], json!({"rack": "7"}));
     let status = || node.driver.last::<RegistrationStatus>("NotifyRegistrationStatus");
-    until(|| status().is_some_and(|status| status.plugin_registered)).await;
+    until("the plugin is registered", async || status().is_some_and(|status| status.plugin_registered)).await;
     node.remove_driver().await;
     assert!(node.set_up("a").await.unwrap_err().contains("not found in the list of registered CSI drivers"));
     node.api.patch(NODE, &json!({"metadata": {"labels": {"rack": "8"}}}));
     node.driver.listen(&node.socket());
-    until(|| status().is_some_and(|status| status.error.ends_with("but the node has rack=8"))).await;
+    until("the status has the conflict", async || {
+        status().is_some_and(|status| status.error.ends_with("but the node has rack=8"))
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -217,7 +212,7 @@ async fn volume_is_reported_as_in_use_and_attached_before_it_is_staged() {
         "4"
     );
     node.manager.release("a").await.unwrap();
-    until(|| node.api.get(NODE)["status"]["volumesInUse"].is_null()).await;
+    until("no volume is in use", async || node.api.get(NODE)["status"]["volumesInUse"].is_null()).await;
 }
 
 #[tokio::test]

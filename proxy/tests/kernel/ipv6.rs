@@ -2,6 +2,7 @@
 
 use api_typed::object::ObjectKey;
 use cidr_core::IpFamily;
+use preconditions::timeouts::default_timeout;
 use proxy::NeighbourSocket;
 use proxy::network_policy::{LocalPod, PolicyFilter, dropped_packets};
 use proxy_core::network_policy::PolicyInput;
@@ -60,7 +61,7 @@ pub fn services(mut node: Node) -> Result<(), Failed> {
     let client = UdpSocket::bind((own, 0))?;
     for backend in [first, second] {
         let server = UdpSocket::bind((backend, 8080))?;
-        server.set_read_timeout(Some(Duration::from_secs(10)))?;
+        server.set_read_timeout(Some(default_timeout()))?;
         node.apply(rules(Protocol::Udp, service, &[backend], SessionAffinity::None));
         client.send_to(b"datagram", (service, 80))?;
         server.recv(&mut [0; 16])?;
@@ -90,7 +91,11 @@ pub fn policies(_: Node) -> Result<(), Failed> {
         };
         filter.apply(&input, Some(pod))?;
         client.send_to(b"datagram", (peer, 8080))?;
-        server.set_read_timeout(Some(Duration::from_millis(if is_allowed { 10_000 } else { 200 })))?;
+        server.set_read_timeout(Some(if is_allowed {
+            default_timeout()
+        } else {
+            Duration::from_millis(200)
+        }))?;
         assert_eq!(server.recv(&mut [0; 16]).is_ok(), is_allowed, "{cidr}");
     }
     let drops = dropped_packets(None, pod)?;
@@ -129,7 +134,7 @@ pub fn announcements(node: Node) -> Result<(), Failed> {
                     }
                 }
             };
-            assert_eq!(tokio::time::timeout(Duration::from_secs(30), exchange).await??, (address, owner_mac));
+            assert_eq!(tokio::time::timeout(default_timeout(), exchange).await??, (address, owner_mac));
         }
         links.delete_floating_address(owner, address).await?;
         assert_eq!(links.link_with_address(address).await?, None);

@@ -4,6 +4,8 @@ use std::convert::Infallible;
 
 use futures::StreamExt;
 use http_body_util::{BodyExt, Full, StreamBody};
+use preconditions::timeouts::default_timeout;
+use preconditions::wait::{in_time, until};
 
 use super::*;
 use crate::ResponseBody;
@@ -74,7 +76,7 @@ async fn informers_stop_with_the_factory() {
     let mut changes = informers.get::<Pod>(ListScope::all()).subscribe();
     drop(informers);
     let drained = async { while changes.next().await.is_some() {} };
-    tokio::time::timeout(Duration::from_secs(10), drained).await.expect("the stream ends");
+    in_time("the stream ends", drained).await;
 }
 
 #[tokio::test]
@@ -88,15 +90,8 @@ async fn idle_watch_is_reopened_at_the_same_version() {
     assert_eq!(informers.idle_timeout, None, "in-process watches have no idle timeout");
     informers.idle_timeout = Some(Duration::from_millis(20));
     let _pods = informers.get::<Pod>(ListScope::all());
-    let second = async {
-        loop {
-            if let Some(query) = watches.lock().get(1) {
-                return query.clone();
-            }
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    let query = tokio::time::timeout(Duration::from_secs(10), second).await.expect("another watch");
+    until("another watch is opened", async || watches.lock().len() > 1).await;
+    let query = watches.lock()[1].clone();
     assert!(query.contains("resourceVersion=6"), "{query}");
 }
 
@@ -108,7 +103,7 @@ async fn subscribers_run_during_a_large_list() {
     let service = tower::service_fn(move |request: http::Request<kube::client::Body>| {
         let query = request.uri().query().unwrap_or_default();
         let page = if query.contains("continue=") {
-            let was_seen = wait_until_seen.lock().recv_timeout(Duration::from_secs(10)).is_ok();
+            let was_seen = wait_until_seen.lock().recv_timeout(default_timeout()).is_ok();
             let version = if was_seen { "5" } else { "late" };
             serde_json::json!({"metadata": {"resourceVersion": version}})
         } else {

@@ -10,6 +10,7 @@ use http_body::Frame;
 use http_body_util::StreamBody;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
+use preconditions::timeouts::{default_timeout, scaled};
 use tokio::io::{AsyncReadExt as _, DuplexStream};
 use tokio::net::TcpListener;
 use tokio::time::timeout;
@@ -18,8 +19,6 @@ use tokio_util::sync::CancellationToken;
 use super::*;
 use crate::availability::Availability;
 
-/// Time after which a test fails.
-const TIMEOUT: Duration = Duration::from_secs(30);
 static CHUNK: [u8; 16 * 1024] = [0; 16 * 1024];
 
 /// Server whose watches send one chunk (`/quiet`) or never stop sending (`/busy`).
@@ -89,7 +88,7 @@ fn request(path: &str) -> Request<()> {
 
 /// Opens a watch, and reads its first data.
 async fn watch(client: &WatchConnections, path: &str) -> WatchBody {
-    let response = timeout(TIMEOUT, client.open(request(path))).await.expect("a response in time");
+    let response = timeout(default_timeout(), client.open(request(path))).await.expect("a response in time");
     let mut body = response.expect("a response").expect("HTTP/2").into_body();
     read(&mut body, 1).await;
     body
@@ -97,32 +96,32 @@ async fn watch(client: &WatchConnections, path: &str) -> WatchBody {
 
 async fn read(body: &mut WatchBody, mut bytes: usize) {
     while bytes > 0 {
-        let frame = timeout(TIMEOUT, body.frame()).await.expect("data in time").expect("no end");
+        let frame = timeout(default_timeout(), body.frame()).await.expect("data in time").expect("no end");
         bytes = bytes.saturating_sub(frame.expect("no error").into_data().expect("data").len());
     }
 }
 
 #[tokio::test]
 async fn watches_share_a_connection_that_ends_with_the_last_one() {
-    let (server, client) = Server::start(TIMEOUT);
+    let (server, client) = Server::start(default_timeout());
     let mut watches = join_all((0..10).map(|_| watch(&client, "/quiet"))).await;
     watches.truncate(1);
     watches.push(watch(&client, "/quiet").await);
     assert_eq!(server.accepted(), 1);
     drop(watches);
-    timeout(TIMEOUT, server.first().closed.cancelled()).await.expect("closed");
+    timeout(default_timeout(), server.first().closed.cancelled()).await.expect("closed");
 }
 
 #[tokio::test]
 async fn watches_beyond_the_limit_of_streams_get_another_connection() {
-    let (server, client) = Server::start(TIMEOUT);
+    let (server, client) = Server::start(default_timeout());
     let _watches = join_all((0..=MAX_WATCHES).map(|_| watch(&client, "/quiet"))).await;
     assert_eq!(server.accepted(), 2);
 }
 
 #[tokio::test]
 async fn stalled_watches_do_not_block_another() {
-    let (server, client) = Server::start(TIMEOUT);
+    let (server, client) = Server::start(default_timeout());
     // Together, they hold more than hyper's default window of a connection.
     let _stalled = join_all((0..8).map(|_| watch(&client, "/busy"))).await;
     read(&mut watch(&client, "/busy").await, 3 * STREAM_WINDOW as usize).await;
@@ -131,17 +130,17 @@ async fn stalled_watches_do_not_block_another() {
 
 #[tokio::test]
 async fn black_holed_connection_fails_its_watches_and_is_replaced() {
-    let (server, client) = Server::start(Duration::from_millis(200));
+    let (server, client) = Server::start(scaled(Duration::from_millis(200)));
     let mut lost = watch(&client, "/quiet").await;
     server.first().black_hole.cancel();
-    assert!(timeout(TIMEOUT, (&mut lost).collect()).await.expect("the PING times out").is_err());
+    assert!(timeout(default_timeout(), (&mut lost).collect()).await.expect("the PING times out").is_err());
     let _next = watch(&client, "/quiet").await;
     assert_eq!(server.accepted(), 2);
 }
 
 #[tokio::test]
 async fn connection_is_replaced_after_a_watch_without_response() {
-    let (server, client) = Server::start(TIMEOUT);
+    let (server, client) = Server::start(default_timeout());
     let _lost = watch(&client, "/quiet").await;
     server.first().black_hole.cancel();
     assert!(timeout(Duration::from_millis(10), client.open(request("/quiet"))).await.is_err());
@@ -151,7 +150,7 @@ async fn connection_is_replaced_after_a_watch_without_response() {
 
 #[tokio::test]
 async fn watches_share_a_new_connection_after_an_outage() {
-    let (server, client) = Server::start(TIMEOUT);
+    let (server, client) = Server::start(default_timeout());
     let _lost = watch(&client, "/quiet").await;
     server.first().black_hole.cancel();
     let availability = Availability::default();
@@ -164,7 +163,7 @@ async fn watches_share_a_new_connection_after_an_outage() {
     let mut request = request("/quiet");
     request.extensions_mut().insert(SharedWatch { last_return: availability.last_return() });
     let reopened = join_all((0..3).map(|_| client.open(request.clone())));
-    for response in timeout(TIMEOUT, reopened).await.expect("responses in time") {
+    for response in timeout(default_timeout(), reopened).await.expect("responses in time") {
         assert!(response.expect("a response").is_some());
     }
     assert_eq!(server.accepted(), 2);
@@ -172,7 +171,7 @@ async fn watches_share_a_new_connection_after_an_outage() {
 
 #[tokio::test]
 async fn after_goaway_open_watches_continue_and_new_ones_use_another_connection() {
-    let (server, client) = Server::start(TIMEOUT);
+    let (server, client) = Server::start(default_timeout());
     let mut open = watch(&client, "/busy").await;
     server.first().go_away.cancel();
     // This is more than the server can have sent before GOAWAY.
@@ -206,7 +205,8 @@ async fn watch_uses_http1_without_http2() {
     let shared = SharedWatch { last_return: None };
     let request = Request::get("/quiet").extension(shared).body(Body::empty()).expect("a request");
     tokio::spawn(async move { client.send(request).await.is_ok() });
-    let (mut stream, _) = timeout(TIMEOUT, listener.accept()).await.expect("in time").expect("a connection");
+    let (mut stream, _) =
+        timeout(default_timeout(), listener.accept()).await.expect("in time").expect("a connection");
     let mut line = [0; 19];
     stream.read_exact(&mut line).await.expect("a request");
     assert_eq!(&line, b"GET /quiet HTTP/1.1");

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use super::slow_disk::{self, Delay};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use preconditions::wait::until;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName};
 use rustls::server::WebPkiClientVerifier;
@@ -234,13 +235,11 @@ impl TestCluster {
     /// Waits until all members report this number of voters.
     pub async fn wait_for_voters(&self, count: usize) {
         for member in self.members.values() {
-            loop {
+            until("the member reports all voters", async || {
                 let members = member.store.members().await;
-                if members.iter().filter(|member| member.role == store::Role::Voter).count() == count {
-                    break;
-                }
-                tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-            }
+                members.iter().filter(|member| member.role == store::Role::Voter).count() == count
+            })
+            .await;
         }
     }
 

@@ -144,10 +144,10 @@ fn write_files(
 mod tests {
     use std::io::Write;
 
+    use preconditions::timeouts::default_timeout;
+
     use super::*;
     use crate::loop_volume::tests::{Fixture, MIB};
-
-    const TIMEOUT: Duration = Duration::from_secs(60);
 
     fn snapshot_of(fixture: &Fixture) -> Snapshot {
         let target = file(fixture.node_dir.path(), "snapshot-1", fixture.volume.content).unwrap();
@@ -179,7 +179,7 @@ mod tests {
         append();
         let snapshots = [first, second].map(snapshot_of);
         let time = std::thread::scope(|scope| {
-            let taking = scope.spawn(|| take(&snapshots, &Freezer::default(), TIMEOUT));
+            let taking = scope.spawn(|| take(&snapshots, &Freezer::default(), default_timeout()));
             while !taking.is_finished() {
                 append();
                 std::thread::sleep(Duration::from_micros(100));
@@ -213,7 +213,7 @@ mod tests {
         // If FIFREEZE itself has exceeded the timeout, its thread thaws the file system later.
         let started = std::time::Instant::now();
         while is_frozen(&fixture) {
-            assert!(started.elapsed() < TIMEOUT, "the file system stays frozen");
+            assert!(started.elapsed() < default_timeout(), "the file system stays frozen");
             std::thread::sleep(Duration::from_millis(10));
         }
         assert_eq!(fs::read_dir(fixture.node_dir.path().join(SNAPSHOTS_DIR)).unwrap().count(), 0);
@@ -226,13 +226,13 @@ mod tests {
         fixture.mount();
         let freezer = Freezer::default();
         let root = File::open(&fixture.mount_point).unwrap().into();
-        let stopped = freezer.while_frozen(vec![root], TIMEOUT, |_| {
+        let stopped = freezer.while_frozen(vec![root], default_timeout(), |_| {
             freezer.stop();
             assert!(!is_frozen(&fixture));
             Ok(())
         });
         assert!(stopped.is_err());
-        let error = take(&[snapshot_of(&fixture)], &freezer, TIMEOUT).unwrap_err();
+        let error = take(&[snapshot_of(&fixture)], &freezer, default_timeout()).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Interrupted);
     }
 
@@ -256,7 +256,7 @@ mod tests {
         let fixture = Fixture::new(Content::Block, 16);
         fs::write(fixture.volume.attach_block().unwrap(), "sector").unwrap();
         let snapshots = [snapshot_of(&fixture)];
-        fixture.assert_busy(|| take(&snapshots, &Freezer::default(), TIMEOUT));
+        fixture.assert_busy(|| take(&snapshots, &Freezer::default(), default_timeout()));
         fixture.release();
         take(&snapshots, &Freezer::default(), Duration::ZERO).unwrap();
         assert!(fs::read(&snapshots[0].target.path).unwrap().starts_with(b"sector"));

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
+use preconditions::wait::until;
 
 use super::pulls::in_runtime;
 use super::*;
@@ -156,7 +157,8 @@ pub fn maintenance_removes_only_what_is_corrupt_or_expired() {
         std::fs::write(&paths[0], "changed").unwrap();
         paths[1..3].iter().for_each(|path| make_old(path));
         tokio::spawn(Arc::clone(&blobs).maintain());
-        until(|| dir.path().join("verified").exists() && !paths[1].exists()).await;
+        until("the blobs are verified", async || dir.path().join("verified").exists() && !paths[1].exists())
+            .await;
     });
     assert_eq!(paths.map(|path| path.exists()), [false, false, true, true]);
 }
@@ -179,14 +181,4 @@ pub fn full_disk_refuses_writes_and_loses_nothing() {
         ];
         check(&blobs, &steps).await;
     });
-}
-
-/// Waits until a condition holds.
-pub async fn until(condition: impl Fn() -> bool) {
-    let wait = async {
-        while !condition() {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(60), wait).await.unwrap();
 }

@@ -9,8 +9,9 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use http_body_util::{BodyExt, Full};
 use parking_lot::Mutex;
+use preconditions::wait::until;
 
-use super::blobs::{send, until};
+use super::blobs::send;
 use super::pulls::{in_runtime, serve};
 use super::*;
 
@@ -224,7 +225,7 @@ pub fn public_layers_come_from_other_nodes_if_possible() {
             Some(current.lock().clone())
         });
         let other_node = async {
-            until(|| is_asked.load(Ordering::Relaxed)).await;
+            until("the request arrives", async || is_asked.load(Ordering::Relaxed)).await;
             let response = send(&node.blobs, &format!("HEAD /cache/{}", image.layer), b"").await;
             assert_eq!(
                 (response.status().as_u16(), response.headers()["orlop-state"].as_bytes()),

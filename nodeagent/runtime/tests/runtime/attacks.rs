@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use cri::*;
 use futures::FutureExt;
 use nix::sys::stat::{Mode, SFlag, mknod};
+use preconditions::timeouts::scaled;
 
 use super::fixture::{
     Outcome, RuntimeFixture, Test, check_contains, check_equal, exec_workload, start, wait_for_exit,
@@ -137,7 +138,9 @@ async fn observed_exec(fixture: &mut RuntimeFixture) -> Outcome {
         let (_, id) = start(node, fixture.pod(), config).await?;
         // The search fails, so the process never becomes one that the container may observe.
         let exec = async |_: usize| {
-            let _ = node.exec_sync(&id, vec!["no-such-program".to_owned()], Duration::from_secs(10)).await;
+            let _ = node
+                .exec_sync(&id, vec!["no-such-program".to_owned()], scaled(Duration::from_secs(10)))
+                .await;
             Ok(())
         };
         check_unobserved(fixture, (&id, &log), 20, exec).await?;
@@ -171,7 +174,7 @@ async fn executable(fixture: &mut RuntimeFixture) -> Outcome {
     let (_, id) = start(node, fixture.pod(), fixture.container(&["sleep"])).await?;
     // This starts the runtime's own executable in the container.
     let command = ["/proc/self/exe", "workload", "read-only", "/proc/self/exe"].map(str::to_owned).to_vec();
-    let output = node.exec_sync(&id, command, Duration::from_secs(10)).await.map_err(text)?;
+    let output = node.exec_sync(&id, command, scaled(Duration::from_secs(10))).await.map_err(text)?;
     check_equal("read-only", String::from_utf8_lossy(&output.stdout).trim(), "true")
 }
 
@@ -395,7 +398,7 @@ async fn fifos(fixture: &mut RuntimeFixture) -> Outcome {
     let begin = Instant::now();
     let id = start_hostile(fixture, fixture.pod(), fixture.container(&["sleep"]), &files).await?;
     check_contains("exec", &exec_workload(&fixture.nodes[0], &id, &["print", "works"]).await?, "works")?;
-    check_equal("did not wait", begin.elapsed() < Duration::from_secs(10), true)
+    check_equal("did not wait", begin.elapsed() < scaled(Duration::from_secs(10)), true)
 }
 
 async fn leased_program(fixture: &mut RuntimeFixture) -> Outcome {
@@ -414,7 +417,9 @@ async fn leased_program(fixture: &mut RuntimeFixture) -> Outcome {
     let exec = node.exec_sync(&id, vec!["/program".to_owned()], Duration::from_millis(300)).await;
     check_equal("exec", exec, Err(RuntimeError::Timeout(Duration::from_millis(300))))?;
     node.remove_container(&id).await.map_err(text)?;
-    check_equal("did not wait", begin.elapsed() < Duration::from_secs(10), true)
+    // After 15 s, the shim would give up by itself.
+    let limit = scaled(Duration::from_secs(10)).min(Duration::from_secs(14));
+    check_equal("did not wait", begin.elapsed() < limit, true)
 }
 
 async fn nested_directories(fixture: &mut RuntimeFixture) -> Outcome {
@@ -449,5 +454,7 @@ async fn fork_chain(fixture: &mut RuntimeFixture) -> Outcome {
     let (sandbox, _) = start(node, pod, fixture.container(&["fork-chain"])).await?;
     let begin = Instant::now();
     node.remove_sandbox(&sandbox.id).await.map_err(text)?;
-    check_equal("was removed at once", begin.elapsed() < Duration::from_secs(5), true)
+    // After 10 s, the runtime would stop waiting for the container.
+    let limit = scaled(Duration::from_secs(5)).min(Duration::from_secs(9));
+    check_equal("was removed at once", begin.elapsed() < limit, true)
 }

@@ -1,9 +1,10 @@
 //! Test cases.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cri::*;
 use futures::{FutureExt, SinkExt, StreamExt};
+use preconditions::timeouts::{default_timeout, scaled};
 use runtime::EmbeddedRuntime;
 
 use super::fixture::{
@@ -73,7 +74,7 @@ async fn missing_program(fixture: &mut RuntimeFixture) -> Outcome {
         other => return Err(format!("{other:?}")),
     }
     let (_, id) = start(node, fixture.pod(), fixture.container(&["sleep"])).await?;
-    let exec = node.exec_sync(&id, vec!["/nothing".to_owned()], Duration::from_secs(5)).await;
+    let exec = node.exec_sync(&id, vec!["/nothing".to_owned()], default_timeout()).await;
     check_contains("exec", &format!("{exec:?}"), "no such file or directory")?;
     let slow = vec!["/orlop".to_owned(), "workload".to_owned(), "sleep".to_owned()];
     let exec = node.exec_sync(&id, slow, Duration::from_millis(100)).await;
@@ -325,7 +326,7 @@ async fn stop(fixture: &mut RuntimeFixture) -> Outcome {
     let node = &fixture.nodes[0];
     // SIGTERM has no effect on the init process of a PID namespace, unless it has a handler.
     let (sandbox, id) = start(node, fixture.pod(), fixture.container(&["sleep"])).await?;
-    let begin = std::time::Instant::now();
+    let begin = Instant::now();
     node.stop_container(&id, Duration::from_millis(300)).await.map_err(|error| error.to_string())?;
     check_equal("waited", begin.elapsed() >= Duration::from_millis(300), true)?;
     match status(node, &id).await?.state {
@@ -359,7 +360,8 @@ async fn oom(fixture: &mut RuntimeFixture) -> Outcome {
 /// PID namespace to start another one may take a moment to disappear.
 async fn check_process_count(node: &EmbeddedRuntime, id: &ContainerId, expected: usize) -> Outcome {
     let mut found = 0;
-    for _ in 0..50 {
+    let deadline = Instant::now() + scaled(Duration::from_secs(10));
+    while Instant::now() < deadline {
         let processes = exec_workload(node, id, &["list", "/proc"]).await?;
         found = processes.lines().filter(|name| name.bytes().all(|byte| byte.is_ascii_digit())).count();
         if found == expected {
@@ -520,7 +522,8 @@ async fn lost_shim(fixture: &mut RuntimeFixture) -> Outcome {
         ContainerState::Exited { reason, .. } if reason == "ContainerStatusUnknown" => {}
         other => return Err(format!("{other:?}")),
     }
-    for _ in 0..200 {
+    let deadline = Instant::now() + scaled(Duration::from_secs(10));
+    while Instant::now() < deadline {
         if runtime::shim::sys_start_time(started.pid).is_none() {
             return Ok(());
         }

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cri::*;
 use futures::FutureExt;
@@ -15,6 +15,7 @@ use image::{ImageStore, ImageStoreConfig, SelfImage};
 use network::local_network::{self, LocalNetwork, LocalNetworkConfig};
 use network_core::IpNet;
 use network_core::peers::PodRoute;
+use preconditions::timeouts::{default_timeout, scaled};
 use preconditions::{CONTAINERS, Need, harness};
 use runtime::{EmbeddedRuntime, EmbeddedRuntimeConfig};
 
@@ -23,11 +24,6 @@ pub type Outcome = Result<(), String>;
 
 /// Test function. Each test has its own fixture.
 pub type Test = fn(&mut RuntimeFixture) -> Pin<Box<dyn Future<Output = Outcome> + '_>>;
-
-/// Returns `ORLOP_TIMEOUT_FACTOR`, which makes the tests wait longer on slow machines.
-pub fn timeout_factor() -> u32 {
-    std::env::var("ORLOP_TIMEOUT_FACTOR").ok().and_then(|text| text.parse().ok()).unwrap_or(1)
-}
 
 /// Creates a test that needs [`CONTAINERS`] and `needs`, and runs with a new fixture.
 pub fn test(name: &str, needs: &[Need], test: Test) -> harness::Test {
@@ -58,7 +54,7 @@ fn run(test: Test) -> Outcome {
         let mut fixture = RuntimeFixture::new().await?;
         let leak_detector = LeakDetector::of(&fixture);
         let test = std::panic::AssertUnwindSafe(async {
-            let timeout = Duration::from_secs(60) * timeout_factor();
+            let timeout = default_timeout();
             tokio::time::timeout(timeout, test(&mut fixture))
                 .await
                 .unwrap_or(Err(format!("the test timed out after {timeout:?}")))
@@ -67,7 +63,8 @@ fn run(test: Test) -> Outcome {
         let closed = fixture.close().await;
         outcome.and(closed)?;
         // Killed processes take a moment to disappear.
-        for _ in 0..200 {
+        let deadline = Instant::now() + scaled(Duration::from_secs(10));
+        while Instant::now() < deadline {
             if leak_detector.leftovers().is_empty() {
                 return Ok(());
             }
@@ -306,7 +303,7 @@ pub async fn exec_workload(
     let mut command = vec!["/orlop".to_owned(), "workload".to_owned()];
     command.extend(args.iter().map(|arg| (*arg).to_owned()));
     let output = node
-        .exec_sync(id, command, Duration::from_secs(20))
+        .exec_sync(id, command, default_timeout())
         .await
         .map_err(|error| format!("exec {args:?}: {error}"))?;
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())

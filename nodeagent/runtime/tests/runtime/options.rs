@@ -10,6 +10,7 @@ use std::time::Duration;
 use cri::*;
 use futures::FutureExt;
 use image::ImageRecord;
+use preconditions::timeouts::scaled;
 
 use super::fixture::{
     Outcome, RuntimeFixture, Test, check_contains, check_equal, exec_workload, start, wait_for_exit,
@@ -77,7 +78,7 @@ async fn process(fixture: &mut RuntimeFixture) -> Outcome {
             check_contains("process", &shown, part)?;
         }
         // Without a handler, process 1 would ignore the signal.
-        node.stop_container(&id, Duration::from_secs(20)).await.map_err(text)?;
+        node.stop_container(&id, scaled(Duration::from_secs(20))).await.map_err(text)?;
         let state = wait_for_exit(node, &id).await?.state;
         let is_forwarded = matches!(state, ContainerState::Exited { exit_code: 138, .. });
         check_equal(&format!("stopped by SIGUSR1: {state:?}"), is_forwarded, true)?;

@@ -10,6 +10,7 @@ use apiserver::{ALERTS, Server, ServerOptions, User};
 use client::params::DeleteOptions;
 use client::{Client, InformerFactory};
 use k8s_openapi::api::core::v1::{ConfigMap, Node, Secret};
+use preconditions::timeouts::scaled;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpListener;
@@ -67,7 +68,7 @@ async fn as_leader(server: &Server, work: impl Future<Output = ()>) {
     let client = |name| in_process_client(server.service(), User::authenticated(name, &[]));
     let informers = InformerFactory::new(client(MANAGER));
     let leader = tokio::spawn(alerts::run(client(ALERTS), informers, shutdown.clone()));
-    tokio::time::timeout(TIMEOUT, work).await.unwrap();
+    tokio::time::timeout(scaled(TIMEOUT), work).await.unwrap();
     shutdown.cancel();
     leader.await.unwrap();
 }
@@ -105,11 +106,11 @@ async fn an_alert_outlasts_a_failing_receiver_and_changes_of_the_leader() {
     })
     .await;
     as_leader(&server, async {
-        let tested = admin::alerts::request_test(&client, TIMEOUT).await.unwrap();
+        let tested = admin::alerts::request_test(&client, scaled(TIMEOUT)).await.unwrap();
         assert!(tested.test.errors.is_empty() && tested.firing > 0, "{tested:?}");
         client.delete::<Node>(None, "down", &DeleteOptions::default()).await.unwrap();
         // This starts the next round early.
-        admin::alerts::request_test(&client, TIMEOUT).await.unwrap();
+        admin::alerts::request_test(&client, scaled(TIMEOUT)).await.unwrap();
         assert_eq!(accepted.recv().await.unwrap()["status"], "resolved");
         client.delete::<Secret>(Some(NAMESPACE), NAME, &DeleteOptions::default()).await.unwrap();
         record(&client, str::is_empty).await;

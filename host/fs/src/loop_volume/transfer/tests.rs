@@ -10,6 +10,7 @@ use std::os::unix::net::UnixStream;
 use std::ptr::null_mut;
 use std::time::Duration;
 
+use preconditions::timeouts::default_timeout;
 use rustix::fs::{CWD, Mode, XattrFlags};
 use transfer::{Client, Content, Entry, FileType, Size, VolumeId};
 
@@ -18,7 +19,6 @@ use crate::ext4::tests::{IDENTITY, check};
 use crate::loop_volume::Freezer;
 use crate::loop_volume::tests::{Fixture, MIB};
 
-const TIMEOUT: Duration = Duration::from_secs(60);
 const SIZE: Size = Size { bytes: 16 * MIB, journal_blocks: 0, inodes_per_group: 0 };
 
 fn id(name: &str, content: Content) -> VolumeId {
@@ -49,7 +49,7 @@ fn connect(fixture: &Fixture, test: impl FnOnce(Client, Client)) {
 
 /// Returns the metadata that a copy must have, and the data, of each file of a volume.
 fn contents(client: &mut Client, volume: &VolumeId) -> Vec<(Entry, Vec<u8>)> {
-    let listing = client.list(std::slice::from_ref(volume), TIMEOUT).unwrap().remove(0);
+    let listing = client.list(std::slice::from_ref(volume), default_timeout()).unwrap().remove(0);
     let read = |(index, entry): (usize, Entry)| {
         let mut data = Vec::new();
         while (data.len() as u64) < entry.size {
@@ -102,7 +102,7 @@ fn changed_file_is_detected_and_then_copied_during_the_freeze() {
     connect(&fixture, |mut client, _| {
         for (version, expected) in [(b"1", None), (b"2", Some(b"2".to_vec()))] {
             file.write_all_at(version, 0).unwrap();
-            client.list(&volumes, TIMEOUT).unwrap();
+            client.list(&volumes, default_timeout()).unwrap();
             file.write_all_at(b"x", 0).unwrap();
             assert_eq!(client.read(0, 1, 0).unwrap(), expected);
         }
@@ -121,12 +121,12 @@ fn hostile_files_are_refused() {
     fs::write(fixture.mount_point.join("a/file"), "public").unwrap();
     let (source, target) = ([id("pvc-1", Content::Ext4)], id("copy", Content::Ext4));
     connect(&fixture, |mut client, _| {
-        client.list(&source, TIMEOUT).unwrap();
+        client.list(&source, default_timeout()).unwrap();
         fs::remove_dir_all(fixture.mount_point.join("a")).unwrap();
         symlink(&outside, fixture.mount_point.join("a")).unwrap();
         assert_eq!(client.read(0, 2, 0).unwrap(), None);
         File::create(fixture.mount_point.join("huge")).unwrap().set_len(1 << 40).unwrap();
-        assert!(client.list(&source, TIMEOUT).unwrap_err().to_string().contains("sparse"));
+        assert!(client.list(&source, default_timeout()).unwrap_err().to_string().contains("sparse"));
 
         let link = client_entry(b"a", FileType::Symlink, outside.as_os_str().as_bytes());
         for path in [&b"a/new"[..], b"a", b"../new", outside.join("new").as_os_str().as_bytes()] {
