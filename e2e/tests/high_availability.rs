@@ -27,8 +27,8 @@ use three_servers::ThreeServers;
 
 /// Duration of a fault.
 const FAULT_DURATION: Duration = Duration::from_secs(3);
-/// Time without faults, between two faults.
-const PAUSE: Duration = Duration::from_secs(1);
+/// Number of acknowledged writes before, between and after faults.
+const WRITES: usize = 30;
 /// Sync delay that makes a leader transfer its leadership (150 ms or more), without reaching its followers' election
 /// timeout (300 ms or more).
 const SLOW_SYNC: Duration = Duration::from_millis(190);
@@ -61,13 +61,12 @@ fn with_load_on(
     fault: impl FnOnce(&mut ThreeServers, &Load) -> Result<()>,
 ) -> Result<()> {
     let load = Load::start(&cluster)?;
-    std::thread::sleep(PAUSE);
+    load.wait_for_writes(WRITES)?;
     fault(&mut cluster, &load)?;
     cluster.wait_until_healthy()?;
-    std::thread::sleep(PAUSE);
+    load.wait_for_writes(WRITES)?;
     let summary = load.finish(&cluster)?;
     println!("{summary}");
-    ensure!(summary.writes > 50, "too few writes: {summary}");
     cluster.wait_until_in_sync()
 }
 
@@ -89,7 +88,7 @@ fn killed() -> Result<()> {
                     "killed server {server} (leader: {leading}): no write for {:?}",
                     outage(load, moment)?
                 );
-                std::thread::sleep(PAUSE);
+                load.wait_for_writes(WRITES)?;
                 cluster.restart(server)?;
                 cluster.wait_until_healthy()?;
             }
@@ -135,17 +134,16 @@ fn partitioned() -> Result<()> {
 fn rolling() -> Result<()> {
     let mut cluster = ThreeServers::start()?;
     let load = Load::start(&cluster)?;
-    std::thread::sleep(PAUSE);
+    load.wait_for_writes(WRITES)?;
     for server in 1..=3 {
         cluster.stop(server)?;
         cluster.restart(server)?;
         cluster.wait_until_healthy()?;
     }
-    std::thread::sleep(PAUSE);
+    load.wait_for_writes(WRITES)?;
     let summary = load.finish(&cluster)?;
     println!("{summary}");
     ensure!(summary.unknown == 0, "requests failed: {summary}");
-    ensure!(summary.writes > 50, "too few writes: {summary}");
     cluster.wait_until_in_sync()
 }
 
@@ -168,7 +166,7 @@ fn replaced() -> Result<()> {
 fn force_new_cluster() -> Result<()> {
     let mut cluster = ThreeServers::start()?;
     let load = Load::start(&cluster)?;
-    std::thread::sleep(PAUSE);
+    load.wait_for_writes(WRITES)?;
     load.finish(&cluster)?;
     cluster.wait_until_in_sync()?;
     let names = cluster.config_maps(2)?;

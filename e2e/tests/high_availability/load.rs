@@ -1,6 +1,6 @@
 //! Load on all servers: clients that write and read, and watchers. Checks the history of both at the end.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
@@ -77,6 +77,20 @@ impl Load {
     /// Operations so far.
     pub fn history(&self) -> &History {
         &self.history
+    }
+
+    /// Waits until `count` more writes are acknowledged.
+    ///
+    /// # Errors
+    /// If they are not acknowledged in time.
+    pub fn wait_for_writes(&self, count: usize) -> Result<()> {
+        let total = || self.history.acknowledged().values().map(BTreeMap::len).sum::<usize>();
+        let before = total();
+        eventually(&format!("{count} more writes are acknowledged"), || {
+            let written = total() - before;
+            ensure!(written >= count, "only {written} are");
+            Ok(())
+        })
     }
 
     /// Writes more data than fits on a [`SmallDisk`](crate::three_servers::SmallDisk).
