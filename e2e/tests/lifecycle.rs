@@ -23,7 +23,7 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, ExitCode, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use e2e::cluster::{Cluster, ClusterDir, FailedStart};
@@ -267,6 +267,15 @@ spec:
     )
 }
 
+/// Waits until the container of [`slow_pod`] handles SIGTERM. Before that, it would be killed at once.
+fn wait_for_slow_pod(kubectl: &Kubectl) -> Result<()> {
+    eventually("the container waits for SIGTERM", || {
+        let log = kubectl.ok(&["logs", "slow"])?;
+        ensure!(log.contains("waiting for SIGTERM"), "{log}");
+        Ok(())
+    })
+}
+
 fn stopped_gracefully() -> Result<()> {
     let dir = ClusterDir::new(1)?;
     let host = dir.folder().join("host");
@@ -275,7 +284,7 @@ fn stopped_gracefully() -> Result<()> {
     cluster.load_tool(Path::new(env!("CARGO_BIN_EXE_e2e-tool")))?;
     let kubectl = cluster.kubectl()?;
     kubectl.apply(&slow_pod(&host, 1))?;
-    kubectl.until("pod/slow", "{.status.phase}", "Running")?;
+    wait_for_slow_pod(&kubectl)?;
     cluster.stop(Signal::SIGINT)?;
     ensure!(host.join("hook").exists(), "the preStop hook did not run");
     ensure!(host.join("stopped").exists(), "the container was killed");
@@ -285,17 +294,18 @@ fn stopped_gracefully() -> Result<()> {
     let kubectl = cluster.kubectl()?;
     kubectl.until("pod/slow", "{.status.containerStatuses[0].restartCount}", "1")?;
     kubectl.ok(&["delete", "pod", "slow"])?;
+    // Less than the 20 s that a node gives its pods, so that only the second signal can keep it from finishing.
     kubectl.apply(&slow_pod(&host, 15))?;
-    kubectl.until("pod/slow", "{.status.phase}", "Running")?;
+    wait_for_slow_pod(&kubectl)?;
     std::fs::remove_file(host.join("hook"))?;
-    let started = Instant::now();
+    std::fs::remove_file(host.join("stopped"))?;
     cluster.signal(Signal::SIGINT)?;
     eventually("the preStop hook runs", || {
         ensure!(host.join("hook").exists());
         Ok(())
     })?;
     cluster.stop(Signal::SIGINT)?;
-    ensure!(started.elapsed() < Duration::from_secs(12), "the second signal had no effect");
+    ensure!(!host.join("stopped").exists(), "the second signal had no effect");
     Ok(())
 }
 
@@ -309,13 +319,14 @@ fn first_process() -> Result<()> {
     let cluster = dir.start_command(command)?;
     let init = child_of(cluster.pid(), "up")?;
     let orphan = Command::new("nsenter")
-        .args(["--pid", "--mount", "--target", &init.to_string(), "sh", "-c", "sleep 5 & true"])
+        .args(["--pid", "--mount", "--target", &init.to_string(), "sh", "-c", "sleep infinity & true"])
         .stdout(Stdio::null())
         .status()?;
     ensure!(orphan.success());
     let orphan = eventually("the orphan becomes a child of the first process", || {
         child_of(u32::try_from(init)?, "sleep")
     })?;
+    kill(Pid::from_raw(orphan), Signal::SIGKILL)?;
     eventually("the orphan is reaped", || {
         ensure!(!Path::new(&format!("/proc/{orphan}")).exists());
         Ok(())
@@ -341,9 +352,9 @@ fn child_of(parent: u32, word: &str) -> Result<i32> {
 fn killed_under_writes() -> Result<()> {
     let dir = ClusterDir::new(1)?;
     let acknowledged = Mutex::new(Vec::new());
+    let mut cluster = dir.start_hollow()?;
     for round in 0..KILLS {
         let total = AtomicUsize::new(0);
-        let cluster = dir.start_hollow()?;
         let api = cluster.api()?;
         let stop = AtomicBool::new(false);
         std::thread::scope(|scope| -> Result<()> {
@@ -374,11 +385,10 @@ fn killed_under_writes() -> Result<()> {
             stop.store(true, Ordering::Relaxed);
             writing.and(killed)
         })?;
-        let cluster = dir.start_hollow()?;
+        cluster = dir.start_hollow()?;
         check_all_exist(&cluster, &acknowledged.lock()).with_context(|| format!("after kill {round}"))?;
-        cluster.kill()?;
     }
-    Ok(())
+    cluster.kill()
 }
 
 /// Checks that all these ConfigMaps exist.
