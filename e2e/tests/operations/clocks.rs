@@ -16,6 +16,8 @@ pub fn steps() -> Result<()> {
         installation::start_server(host, "")?;
         installation::prepare_node(host, host, "server", image)?;
         host.set_clock(0)?;
+        // Running processes read the offset of the clock once a second.
+        std::thread::sleep(std::time::Duration::from_secs(2));
         runs_a_new_pod(host, "set").context("after the clock was set")?;
 
         backoff_ends_after_a_step_back(host)?;
@@ -39,8 +41,6 @@ fn create_pod(host: &Machine, name: &str, arguments: &str) -> Result<()> {
 
 /// Checks that API server, scheduler, agent and tunnel work.
 fn runs_a_new_pod(host: &Machine, name: &str) -> Result<()> {
-    // Processes read the offset of the clock once a second.
-    std::thread::sleep(std::time::Duration::from_secs(2));
     eventually("the pod is created", || create_pod(host, name, "serve"))?;
     eventually("the pod has a log", || {
         let log = host.orlop_ok(&format!("logs {name}"))?;
