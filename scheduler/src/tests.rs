@@ -191,9 +191,9 @@ async fn retries_binding_with_unknown_result_until_exit() {
     shutdown.cancel();
     running.await.expect("no panic").expect("a clean end");
     while written.try_recv().is_ok() {}
-    // The fifth attempt would follow four seconds after the first.
-    tokio::time::sleep(Duration::from_secs(4)).await;
-    assert!(written.try_recv().is_err());
+    // The channel is closed when no task has a client any more.
+    drop(server);
+    assert_eq!(tokio::time::timeout(default_timeout(), written.recv()).await, Ok(None));
 }
 
 #[tokio::test]
