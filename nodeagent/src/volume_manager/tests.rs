@@ -106,7 +106,7 @@ fn start(api: &FakeApi, state_dir: &Path) -> (Arc<VolumeManager>, AbortOnDropHan
 async fn interrupt(operation: impl Future<Output = Result<(), String>>, condition: impl Fn() -> bool) {
     tokio::select! {
         outcome = operation => panic!("the operation has ended: {outcome:?}"),
-        () = until("the operation is under way", async || condition()) => {}
+        () = until("the operation is in progress", async || condition()) => {}
     }
 }
 
