@@ -8,13 +8,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
+use oci::{ARCHITECTURE, Descriptor, Digest, Manifest, media_type};
 use serde_json::{Value, json};
-use sha2::{Digest, Sha256};
 
 /// Image name.
 pub const TOOL: &str = "orlop.dev/e2e-tool:v1";
 /// Media type of a [`manifest`].
-pub const MANIFEST_TYPE: &str = "application/vnd.oci.image.manifest.v1+json";
+pub const MANIFEST_TYPE: &str = media_type::OCI_MANIFEST;
 
 /// Programs that every [`shell_layer`] has.
 const SHELL_PROGRAMS: [&str; 9] = ["sh", "cat", "id", "ln", "mkdir", "mv", "rm", "sleep", "stat"];
@@ -81,18 +81,18 @@ pub fn shell_layer(more_programs: &[&str]) -> Result<Vec<u8>> {
 
 /// Returns `sha256:` and the hash of the bytes.
 pub fn digest(bytes: &[u8]) -> String {
-    format!("sha256:{}", hex::encode(Sha256::digest(bytes)))
+    Digest::of(bytes).to_string()
 }
 
 /// Returns the OCI descriptor of a blob.
 pub fn descriptor(media_type: &str, blob: &[u8]) -> Value {
-    json!({"mediaType": media_type, "digest": digest(blob), "size": blob.len()})
+    json!(Descriptor::of(media_type, blob))
 }
 
 /// Returns the configuration of an image with these uncompressed layers. `config` is its field of that name.
 pub fn configuration(config: &Value, layers: &[&[u8]]) -> Value {
     json!({
-        "architecture": if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" },
+        "architecture": ARCHITECTURE,
         "os": "linux",
         "config": config,
         "rootfs": {"type": "layers", "diff_ids": Vec::from_iter(layers.iter().map(|layer| digest(layer)))},
@@ -101,13 +101,8 @@ pub fn configuration(config: &Value, layers: &[&[u8]]) -> Value {
 
 /// Returns the manifest of an image with this configuration and these uncompressed layers.
 pub fn manifest(configuration: &[u8], layers: &[&[u8]]) -> Value {
-    let layers = layers.iter().map(|layer| descriptor("application/vnd.oci.image.layer.v1.tar", layer));
-    json!({
-        "schemaVersion": 2,
-        "mediaType": MANIFEST_TYPE,
-        "config": descriptor("application/vnd.oci.image.config.v1+json", configuration),
-        "layers": Vec::from_iter(layers),
-    })
+    let layers = layers.iter().map(|layer| Descriptor::of(media_type::OCI_LAYER, layer));
+    json!(Manifest::image(Descriptor::of(media_type::OCI_CONFIG, configuration), layers.collect()))
 }
 
 /// Starts a layer with the directories and users that every container needs.

@@ -9,11 +9,12 @@ use axum::body::Body;
 use bytes::Bytes;
 use futures::future::join_all;
 use http::{Method, Request, StatusCode, header};
+use oci::{Digest, ImageName};
 use rand::seq::SliceRandom as _;
 use registry_core::image::BlobEntry;
+use registry_core::node_api;
 use registry_core::placement::{self, COPIES};
 use registry_core::repository::Replicas;
-use registry_core::{Digest, ImageName, node_api};
 
 use crate::body;
 use crate::cluster::Cluster;

@@ -8,7 +8,7 @@ use axum::response::Response;
 use axum::routing::{any, get};
 use axum::{Extension, Router};
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
-use registry_core::ImageName;
+use oci::ImageName;
 use tower::ServiceExt as _;
 
 use crate::cluster::Caller;

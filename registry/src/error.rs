@@ -3,9 +3,9 @@
 use axum::body::Body;
 use axum::response::IntoResponse;
 use http::{HeaderValue, Response, StatusCode, header};
-use registry_core::manifest::ManifestError;
+use oci::manifest::ManifestError;
+use oci::{DigestError, NameError};
 use registry_core::repository::ChangeError;
-use registry_core::{DigestError, NameError};
 use serde_json::json;
 
 /// Why a request to the registry has failed.

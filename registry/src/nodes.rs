@@ -7,7 +7,7 @@ use axum::body::Body;
 use futures::StreamExt as _;
 use http::{Method, Request, Response, StatusCode, header};
 use hyper_util::rt::TokioIo;
-use registry_core::Digest;
+use oci::Digest;
 use registry_core::node_api::{self, Inventory};
 use serde::de::DeserializeOwned;
 use tokio::sync::Notify;

@@ -7,12 +7,13 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use http::StatusCode;
+use oci::manifest::{self, ManifestError};
+use oci::{Descriptor, Digest, ImageName, Manifest, Platform, media_type};
 use registry_core::health::Health;
 use registry_core::image::ImageStatus;
-use registry_core::manifest::{self, ManifestError};
 use registry_core::placement::{self, COPIES, Redundancy};
 use registry_core::repository::{self, Replicas};
-use registry_core::{Descriptor, Digest, Image, ImageName, Manifest, Platform, media_type, repair, sweep};
+use registry_core::{Image, repair, sweep};
 
 use crate::clock::Instant;
 use crate::copies::{Located, Source};

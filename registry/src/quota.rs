@@ -1,9 +1,10 @@
 //! Enforces the limits of [`registry_core::quota`] when blobs are linked.
 
 use http::Method;
+use oci::ImageName;
+use registry_core::node_api;
 use registry_core::quota::{STORAGE, Usage};
 use registry_core::repository::Replicas;
-use registry_core::{ImageName, node_api};
 use serde_json::Value;
 use tokio::sync::OwnedSemaphorePermit;
 

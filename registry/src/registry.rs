@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use registry_core::ImageName;
+use oci::ImageName;
 
 use crate::cluster::{Access, Caller, Cluster};
 use crate::copies::Copies;

@@ -6,7 +6,8 @@ use std::time::Duration;
 use axum::body::Body;
 use bytes::Bytes;
 use http::{HeaderMap, Request};
-use registry_core::{Descriptor, Digest, Image, ImageName, Manifest, media_type};
+use oci::{Descriptor, Digest, ImageName, Manifest, media_type};
+use registry_core::Image;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use self::fake_cluster::FakeCluster;

@@ -7,7 +7,7 @@ use cargo_metadata::{DependencyKind, Metadata, MetadataCommand, PackageId};
 
 use crate::sources::{self, Source};
 
-/// Crates that core crates, `api` and `cri` must not depend on: async runtimes, network and process libraries.
+/// Crates that core crates, `api`, `cri` and `oci` must not depend on: async runtimes, network and process libraries.
 const BANNED_CRATES: &[&str] = &[
     "tokio",
     "async-std",
@@ -69,6 +69,7 @@ const BOUNDARIES: &[(&str, &str, &str)] = &[
         "k8s-openapi",
         "the container runtime, its images and its network know no Kubernetes objects",
     ),
+    ("oci", "k8s-openapi", "the formats of images know no Kubernetes objects"),
     ("image", "network", "images can be used without a pod network"),
     ("network", "image", "the pod network can be used without images"),
     ("nodeagent", "runtime", "the node agent uses container runtimes through the crate cri"),
@@ -98,7 +99,7 @@ pub fn metadata() -> Result<Metadata> {
 
 /// Whether the package of this workspace with the short name `name` must be free of I/O.
 pub fn is_core(name: &str) -> bool {
-    ["api", "api-typed", "cri"].contains(&name) || name.ends_with("-core")
+    ["api", "api-typed", "cri", "oci"].contains(&name) || name.ends_with("-core")
 }
 
 /// Returns the name of a package without the prefix of this workspace.
@@ -193,6 +194,7 @@ fn in_core(path: &str) -> bool {
     let core = path.starts_with("api/src/")
         || path.starts_with("api/typed/src/")
         || path.starts_with("nodeagent/cri/src/")
+        || path.starts_with("registry/oci/src/")
         || path.contains("/core/src/");
     core && !path.ends_with("/tests.rs") && !path.contains("/tests/")
 }

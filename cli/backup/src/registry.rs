@@ -8,8 +8,9 @@ use bytes::{Buf as _, Bytes};
 use client::Client;
 use futures::StreamExt as _;
 use images::{Document, verified};
+use oci::{Descriptor, Digest, ImageName, Reference};
 use registry_core::image::ImageStatus;
-use registry_core::{API_VERSION, Descriptor, Digest, Image, ImageName, Reference};
+use registry_core::{API_VERSION, Image};
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc};
 

@@ -11,7 +11,8 @@ use futures::stream::{FuturesUnordered, StreamExt as _};
 use images::build::{BuildRequest, Outline, ProgressMode, ScannedContext};
 use images::{Repository, lookup};
 use kubectl::report;
-use registry_core::{Digest, Image, ImageName, Reference};
+use oci::{Digest, ImageName, Reference};
+use registry_core::Image;
 
 use crate::cluster::Target;
 

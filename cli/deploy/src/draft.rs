@@ -7,7 +7,7 @@ use api_typed::app::AppSpec;
 use compose_core::{HashedSecret, Image, PullPolicy};
 use futures::future::try_join_all;
 use images::build::Outline;
-use registry_core::{Digest, ImageName};
+use oci::{Digest, ImageName};
 
 use crate::builds::{Build, Builds};
 use crate::cluster::{self, State, Target};

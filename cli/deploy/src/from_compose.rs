@@ -20,8 +20,8 @@ use images::pack::PackedImage;
 use k8s_openapi::api::core::v1::{self as core, ConfigMap};
 use k8s_openapi::api::networking::v1::Ingress;
 use kubectl::report;
-use registry_core::ImageName;
-use registry_core::name::DEFAULT_TAG;
+use oci::ImageName;
+use oci::name::DEFAULT_TAG;
 
 use crate::builds::Build;
 use crate::cluster::{self, Target, unless_forbidden};

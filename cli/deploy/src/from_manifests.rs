@@ -12,7 +12,7 @@ use images::lookup;
 use kubectl::client_config::{CliSession, text_at};
 use kubectl::manifest::Document;
 use kubectl::report;
-use registry_core::ImageName;
+use oci::ImageName;
 
 use self::objects::Objects;
 use crate::builds::Build;

@@ -7,15 +7,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail};
-use compose_core::{Image, ImageConfig, PullPolicy};
+use compose_core::{Image, PullPolicy};
 use futures::future::try_join_all;
 use images::build::{BuildRequest, Dockerfile, ProgressMode};
 use images::lookup;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
 use kubectl::report;
-use registry_core::ImageName;
-use registry_core::name::is_in_cluster;
+use oci::name::is_in_cluster;
+use oci::{ContainerConfig, ImageName};
 use serde_json::Value;
 
 use crate::cluster::{self, State, Target};
@@ -46,9 +46,12 @@ pub struct Pins {
     fresh: Vec<String>,
 }
 
-/// Returns the part of an image's configuration that the translation uses.
-pub fn parse_config(config: &Value) -> Result<ImageConfig> {
-    ImageConfig::parse(config.to_string().as_bytes()).context("the configuration of the image is invalid")
+/// Returns the part of an image's configuration that the translation uses. Only that is stored on the App.
+pub fn parse_config(config: &Value) -> Result<ContainerConfig> {
+    let all: Option<ContainerConfig> = serde_json::from_value(config["config"].clone())
+        .context("the configuration of the image is invalid")?;
+    let ContainerConfig { exposed_ports, volumes, healthcheck, shell, cmd, .. } = all.unwrap_or_default();
+    Ok(ContainerConfig { exposed_ports, volumes, healthcheck, shell, cmd, ..ContainerConfig::default() })
 }
 
 /// Returns an image of the cluster, whose name has a digest.
@@ -90,7 +93,7 @@ async fn copy_public(target: &Target, source: &ImageName) -> Result<ImageName> {
     Ok(ImageName { digest: Some(digest), ..name })
 }
 
-fn known_config(record: &Record, reference: &str) -> Option<ImageConfig> {
+fn known_config(record: &Record, reference: &str) -> Option<ContainerConfig> {
     record.configs.get(reference.split_once('@')?.1).cloned()
 }
 

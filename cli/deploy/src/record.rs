@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Context as _, Result};
 use api_typed::app::App;
 use api_typed::object::Object as _;
-use compose_core::{HostOption, ImageConfig};
+use compose_core::HostOption;
 use jiff::Timestamp;
+use oci::ContainerConfig;
 use serde::{Deserialize, Serialize};
 
 use crate::flags::RolloutArgs;
@@ -27,7 +28,7 @@ pub struct Record {
     /// Names of the variables of `--env`. Their values are secret, and are not kept.
     pub variables: BTreeSet<String>,
     /// Configurations of images, by their digests.
-    pub configs: BTreeMap<String, ImageConfig>,
+    pub configs: BTreeMap<String, ContainerConfig>,
     /// When the tags of images were resolved, if their pull policy has a period.
     pub resolved: BTreeMap<String, Timestamp>,
 }
@@ -86,6 +87,16 @@ impl Record {
 mod tests {
     use super::*;
     use crate::test_arguments::parse;
+
+    #[test]
+    fn null_in_a_stored_configuration_is_empty() {
+        let config = r#"{"ExposedPorts":null,"Volumes":null,"Shell":null,"Cmd":["a"],
+            "Healthcheck":{"Test":null,"Interval":5,"Timeout":0,"StartPeriod":0,"Retries":0}}"#;
+        let record: Record = serde_json::from_str(&format!(r#"{{"configs":{{"a":{config}}}}}"#)).unwrap();
+
+        let stored = serde_json::to_string(&record.configs["a"]).unwrap();
+        assert_eq!(stored, r#"{"Cmd":["a"],"Healthcheck":{"Interval":5}}"#);
+    }
 
     #[test]
     fn flags_are_kept_until_they_are_replaced() {

@@ -11,7 +11,7 @@ use compose_core::HashedSecret;
 use futures::future::try_join_all;
 use k8s_openapi::api::core::v1::Secret;
 use kubectl::report;
-use registry_core::name::HOST;
+use oci::name::HOST;
 use serde_json::{Value, json};
 
 use crate::cluster::Target;

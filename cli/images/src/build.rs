@@ -16,9 +16,9 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use build_protocol::{Failure, PodOptions, Secret, Start};
-use builder_core::{BuildOptions, Platform};
+use builder_core::BuildOptions;
 use client::Client;
-use registry_core::{Digest, ImageName};
+use oci::{Digest, ImageName, Platform};
 
 pub use self::command::{BuildArgs, run};
 use self::context::Context;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use client::Client;
 use futures::{StreamExt as _, TryStreamExt as _};
-use registry_core::{Descriptor, Digest, ImageName, Reference};
+use oci::{Descriptor, Digest, ImageName, Reference};
 
 use crate::output::Report;
 use crate::progress::Progress;

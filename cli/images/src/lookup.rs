@@ -2,15 +2,15 @@
 
 use anyhow::Result;
 use client::Client;
-use registry_core::{Digest, Image, ImageName};
+use oci::{Digest, ImageName};
+use registry_core::Image;
 use serde_json::Value;
 
 use crate::image::objects::Health;
-use crate::names::RemoteName;
 pub use crate::names::adopted as name_in_namespace;
 use crate::progress::Progress;
 use crate::registry::{Document, RemoteArgs, Repository};
-use crate::{copy, tree};
+use crate::{copy, names, tree};
 
 /// Returns the digest that a name has among the Images of its namespace, unless no node has its content any more.
 pub fn find(images: &[Image], name: &ImageName) -> Option<Digest> {
@@ -33,10 +33,10 @@ pub async fn config_in_cluster(client: &Client, name: &ImageName) -> Result<Valu
 /// # Errors
 /// If the registry cannot be reached, or does not have the image.
 pub async fn in_registry(reference: &str) -> Result<(Digest, Value)> {
-    let name = RemoteName::parse(reference)?;
+    let name = names::remote(reference)?;
     let flags = RemoteArgs { docker_config: std::env::var_os("DOCKER_CONFIG"), ..RemoteArgs::default() };
     let repository = Repository::remote(&name, "pull", &flags).await?;
-    let root = repository.manifest(&name.reference).await?;
+    let root = repository.manifest(&name.reference()).await?;
     Ok((root.descriptor.digest.clone(), config(&repository, &root).await?))
 }
 
@@ -57,6 +57,6 @@ async fn config(repository: &Repository, root: &Document) -> Result<Value> {
 /// Returns whether two references name the same image of another registry, such as `nginx` and
 /// `docker.io/library/nginx:latest`.
 pub fn is_same_name(a: &str, b: &str) -> bool {
-    let full = |text| RemoteName::parse(text).ok().map(|name| name.to_string());
+    let full = |text| names::remote(text).ok().map(|name| name.canonical());
     full(a).is_some_and(|a| Some(a) == full(b))
 }

@@ -7,7 +7,7 @@ use kubectl::error::Result;
 use kubectl::printers::{print_line, write_json};
 use kubectl::tabwriter;
 use kubectl::terminal_text::escape_cell;
-use registry_core::{Digest, ImageName};
+use oci::{Digest, ImageName};
 use serde_json::{Value, json};
 
 /// Flag that selects the format of a result.

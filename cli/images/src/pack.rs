@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use client::Client;
-use registry_core::{Descriptor, Digest, ImageName, Manifest, media_type};
+use oci::{Descriptor, Digest, ImageName, Manifest, media_type};
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
 use tar::{Builder, EntryType, Header};

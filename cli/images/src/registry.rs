@@ -13,13 +13,12 @@ use client::Client;
 use futures::StreamExt as _;
 use http::header::{ACCEPT, CONTENT_LENGTH, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
-use registry_core::{Descriptor, Digest, ImageName, Manifest, Reference, media_type};
+use oci::{Descriptor, Digest, ImageName, Manifest, QualifiedName, Reference, media_type};
 use sha2::{Digest as _, Sha256};
 
 use self::remote::Remote;
 pub use self::remote::RemoteArgs;
 use self::response::{Chunks, Response, Transient};
-use crate::names::RemoteName;
 
 /// Header with the digest under which a registry has stored content.
 const DIGEST_HEADER: &str = "docker-content-digest";
@@ -114,7 +113,7 @@ impl Repository {
     }
 
     /// Connects to a repository of another registry. `actions` is `pull` or `pull,push`.
-    pub async fn remote(name: &RemoteName, actions: &str, flags: &RemoteArgs) -> Result<Self> {
+    pub async fn remote(name: &QualifiedName, actions: &str, flags: &RemoteArgs) -> Result<Self> {
         let scope = format!("repository:{}:{actions}", name.repository);
         let remote = Remote::connect(&name.registry, scope, flags).await?;
         Ok(Self { transport: Transport::Remote(Box::new(remote)), path: name.repository.clone() })

@@ -9,8 +9,8 @@ use client::{Client, kube};
 use http::request::Parts;
 use http::{Request, Response};
 use kubectl::client_config::CliSession;
+use oci::{Descriptor, Digest, Manifest, Platform, media_type};
 use parking_lot::{Mutex, MutexGuard};
-use registry_core::{Descriptor, Digest, Manifest, Platform, media_type};
 use serde_json::{Value, json};
 
 /// The `Authorization` header for `user:secret`.
@@ -126,7 +126,7 @@ impl FakeRegistry {
             let manifest =
                 add("manifests", media_type::OCI_MANIFEST, Manifest::image(config, vec![layer]).to_bytes());
             let platform =
-                Platform { os: "linux".into(), architecture: (*architecture).into(), variant: None };
+                Platform { os: "linux".into(), architecture: (*architecture).into(), variant: String::new() };
             Descriptor { platform: Some(platform), ..manifest }
         };
         let index = Manifest::index(architectures.iter().map(image).collect()).to_bytes();

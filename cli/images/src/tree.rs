@@ -3,8 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use builder_core::Platform;
-use registry_core::{Descriptor, Digest, Manifest, Reference, media_type};
+use oci::{Descriptor, Digest, Manifest, Platform, Reference, media_type};
 use serde_json::Value;
 
 use crate::registry::response::{self, Chunks};
@@ -108,7 +107,7 @@ pub async fn single_image(
     if platform.is_some() || !root.manifest.is_index() {
         return select(source, root.clone(), &Vec::from_iter(platform.cloned())).await;
     }
-    let (images, own) = (images(source, root).await?, Platform::linux(std::env::consts::ARCH));
+    let (images, own) = (images(source, root).await?, Platform::host());
     let image = images.iter().find(|(platform, _)| *platform == own).or(images.first());
     source.document(&image.context("the index has no container images")?.1.digest).await
 }

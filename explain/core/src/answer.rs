@@ -11,7 +11,7 @@ use std::sync::Arc;
 use api::registry::Resource;
 use apiserver_core::{ClusterState, User};
 use jiff::Timestamp;
-use registry_core::ImageName;
+use oci::ImageName;
 
 pub use self::fixes::evident_risk;
 use crate::context::{Context, Registry};

@@ -11,7 +11,7 @@ use cri::build::BuildPod;
 use futures::TryStreamExt;
 use futures::stream::FuturesUnordered;
 use image::{ImageStore, RemoteImage};
-use registry_core::{Descriptor, Digest, ImageName};
+use oci::{Descriptor, Digest, ImageName};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{OnceCell, Semaphore};
 
@@ -68,7 +68,7 @@ struct Blob {
 
 /// Adds to the error about an image that the namespace was searched first, if its name is short.
 fn with_namespace_hint(mut error: BuildError, name: &str, namespace: &str) -> BuildError {
-    if !registry_core::name::is_in_cluster(name)
+    if !oci::name::is_in_cluster(name)
         && let Ok(own) = ImageName::parse_short(name, namespace)
     {
         let separator = if own.digest.is_some() { '@' } else { ':' };
@@ -134,7 +134,7 @@ impl Registries {
         report: &StepReport,
     ) -> Result<(Resolved, Option<RemoteImage>)> {
         let key = key_of(&["image", name]);
-        let is_remembered = !registry_core::name::is_in_cluster(name);
+        let is_remembered = !oci::name::is_in_cluster(name);
         if is_remembered && !pull {
             let key = key.clone();
             if let Some(resolved) = self.lease.blocking(move |lease| Ok(lease.record(&key))).await? {

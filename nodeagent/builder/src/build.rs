@@ -7,7 +7,7 @@ use std::sync::Arc;
 use builder_core::{Plan, Source};
 use cri::build::BuildPod;
 use layers::{LayerStack, Selection, Tree};
-use registry_core::Digest;
+use oci::Digest;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{OnceCell, Semaphore, SetOnce};
 

@@ -19,8 +19,8 @@ use std::time::{Duration, SystemTime};
 
 use hostfs::remove_tree;
 use layers::{Budget, MemoryAccount};
+use oci::Digest;
 use parking_lot::Mutex;
-use registry_core::Digest;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio_util::sync::CancellationToken;

@@ -13,7 +13,7 @@ use build_protocol::{
     MAX_LISTING_BYTES, MAX_LISTING_LEVELS,
 };
 use layers::{Metadata, Time, Tree};
-use registry_core::Digest;
+use oci::Digest;
 
 use crate::cache::{Kind, Lease};
 use crate::error::{BuildError, Cannot, Result};

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use builder_core::{CopyFiles, CopySource, Mkdir};
 use layers::{CopyOptions, Metadata, Selection, Time, Tree};
-use registry_core::Digest;
+use oci::Digest;
 
 use crate::build::{Build, Files, Snapshot};
 use crate::cache::Lease;

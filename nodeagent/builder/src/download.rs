@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cri::build::BuildPod;
-use registry_core::Digest;
+use oci::Digest;
 use reqwest::Client;
 use sha2::{Digest as _, Sha256};
 

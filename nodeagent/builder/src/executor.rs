@@ -7,7 +7,7 @@ use builder_core::{Action, Base, Source, Stage, Step};
 use futures::TryStreamExt;
 use futures::channel::mpsc::UnboundedSender;
 use futures::stream::FuturesUnordered;
-use registry_core::Digest;
+use oci::Digest;
 
 use crate::build::{Build, Snapshot, StepResult};
 use crate::cache::Lease;

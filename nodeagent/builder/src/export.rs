@@ -9,7 +9,7 @@ use futures::channel::mpsc::{self, UnboundedReceiver};
 use futures::stream::FuturesUnordered;
 use futures::{StreamExt, TryStreamExt};
 use image::{BlobError, BlobStore, ContentStore};
-use registry_core::{Descriptor, Digest, media_type};
+use oci::{Descriptor, Digest, Manifest, media_type};
 use serde::{Deserialize, Serialize};
 
 use crate::build::{Build, StepResult};
@@ -136,13 +136,9 @@ async fn put_image(
     config: &[u8],
     layers: &[Blob],
 ) -> Result<Descriptor> {
-    let manifest = serde_json::json!({
-        "schemaVersion": 2,
-        "mediaType": media_type::OCI_MANIFEST,
-        "config": Descriptor::of(media_type::OCI_CONFIG, config),
-        "layers": layers.iter().map(|(descriptor, _)| descriptor).collect::<Vec<_>>(),
-    });
-    let manifest = manifest.to_string().into_bytes();
+    let descriptors = layers.iter().map(|(descriptor, _)| descriptor.clone()).collect();
+    let manifest = Manifest::image(Descriptor::of(media_type::OCI_CONFIG, config), descriptors).to_bytes();
+
     let namespace = build.pod.namespace();
     let imports = FuturesUnordered::new();
     for layer in layers {

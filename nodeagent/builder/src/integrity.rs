@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use layers::LayerError;
-use registry_core::Digest;
+use oci::Digest;
 use sha2::{Digest as _, Sha256};
 
 use crate::cache::{Kind, Lease, WRITE};

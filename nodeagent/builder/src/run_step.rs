@@ -7,7 +7,7 @@ use builder_core::{MountKind, Run, Source};
 use cri::build::{StepConfig, StepExit};
 use futures::channel::mpsc;
 use image::ContentStore;
-use registry_core::Digest;
+use oci::Digest;
 
 use crate::build::{Build, Snapshot};
 use crate::cache::Lease;

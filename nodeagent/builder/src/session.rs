@@ -7,12 +7,12 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use build_protocol::{Event, Failure, FrameReader, KEEP_ALIVE_INTERVAL, Request, Start, write_frame};
-use builder_core::{Base, BuildOptions, MAX_IMAGES, Plan, Planned, Platform};
+use builder_core::{Base, BuildOptions, MAX_IMAGES, Plan, Planned};
 use cri::build::BuildPod;
 use futures::TryStreamExt;
 use futures::stream::FuturesUnordered;
 use image::{BlobStore, ImageStore};
-use registry_core::Descriptor;
+use oci::{Descriptor, Platform};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{Notify, OnceCell, Semaphore, SetOnce, mpsc};
 use tokio::time::timeout;
@@ -216,12 +216,12 @@ async fn write_events(mut writer: impl AsyncWrite + Unpin, mut events: mpsc::Rec
 
 impl Session<'_> {
     async fn build(&self, start: Start) -> Result<Descriptor> {
-        let platform = Platform::linux(std::env::consts::ARCH);
+        let platform = Platform::host();
         if start.options.platform != platform {
             let wanted = &start.options.platform;
             return Err(BuildError::new(format!("cannot build for {wanted} on a node with {platform}")));
         }
-        if !registry_core::name::is_namespace(self.pod.namespace()) {
+        if !oci::name::is_namespace(self.pod.namespace()) {
             return Err(BuildError::new(format!("invalid namespace {:?}", self.pod.namespace())));
         }
         let _turn = self.wait_for_turn().await;

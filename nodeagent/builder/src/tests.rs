@@ -7,7 +7,7 @@ use std::fs;
 
 use build_protocol::{Entry, EntryKind, Event, Listing, Secret};
 use node::{Client, Node, Pod};
-use registry_core::Digest;
+use oci::Digest;
 
 const APP: &str = "FROM scratch\nWORKDIR /app\nCOPY deps .\nRUN cp /app/deps /installed\nCOPY main .\n";
 

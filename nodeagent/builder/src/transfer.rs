@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use build_protocol::{Event, MAX_NEEDED_DIGESTS};
 use bytes::Bytes;
-use registry_core::Digest;
+use oci::Digest;
 use sha2::{Digest as _, Sha256};
 use tokio::sync::{Mutex, mpsc};
 

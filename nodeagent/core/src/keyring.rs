@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use cri::AuthConfig;
 use k8s_openapi::api::core::v1::Secret;
+use oci::qualified_name::{DOCKER_HUB, registry_and_repository};
 use serde_json::Value;
 
 /// Key under which `docker login` stores the credentials for Docker Hub.
@@ -71,14 +72,14 @@ impl Keyring {
 
     /// Returns the credentials to try for a valid image name: longer paths first, and wildcards last.
     pub fn lookup(&self, image: &str) -> Vec<AuthConfig> {
-        let (host, path) = cri::image_name::repository(image);
+        let (host, path) = registry_and_repository(image);
         let path = format!("/{path}");
         let matching = self.0.iter().rev().filter(|(key, _)| {
             let (pattern, prefix) = split_path(key);
             host_matches(pattern, host) && path.starts_with(prefix)
         });
         let found: Vec<AuthConfig> = matching.flat_map(|(_, all)| all).cloned().collect();
-        if found.is_empty() && host == cri::image_name::DOCKER_HUB {
+        if found.is_empty() && host == DOCKER_HUB {
             return self.0.get(DOCKER_HUB_KEY).cloned().unwrap_or_default();
         }
         found
@@ -122,6 +123,7 @@ fn label_matches(pattern: &str, label: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use oci::qualified_name::{DOCKER_HUB, registry_and_repository};
     use serde_json::json;
 
     use super::*;

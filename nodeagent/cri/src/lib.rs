@@ -3,7 +3,6 @@
 mod auth;
 pub mod build;
 mod cdi;
-pub mod image_name;
 pub mod metrics;
 mod options;
 pub mod sysctls;

@@ -1,34 +1,25 @@
 //! Loads image archives of `docker save` and OCI tools.
 
-use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
-use serde::Deserialize;
+use oci::archive::{DockerImage, blob_path, image_name};
+use oci::manifest::MAX_INDEX_DEPTH;
+use oci::{ARCHITECTURE, Descriptor, Digest, QualifiedName};
 
 use crate::content_store::{ContentStore, EMPTY_LAYER, TempPath};
-use crate::manifest::{self, Descriptor, MAX_DOCUMENT_BYTES, Manifest, digest_of};
-use crate::{ARCHITECTURE, ImageError, ImageRecord, ImageStore, reference, unpack};
+use crate::manifest::{self, MAX_DOCUMENT_BYTES};
+use crate::{ImageError, ImageRecord, ImageStore, reference, unpack};
 
 /// Image in the `index.json` of an OCI archive.
 struct OciImage {
-    tags: Vec<String>,
+    tags: Vec<QualifiedName>,
     /// Digest of the entry in `index.json`: a manifest, or an index of manifests.
-    digest: String,
+    digest: Digest,
     config: Descriptor,
     layers: Vec<Descriptor>,
-}
-
-/// Image in the `manifest.json` of a docker archive.
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct DockerImage {
-    config: String,
-    #[serde(default)]
-    repo_tags: Option<Vec<String>>,
-    layers: Vec<String>,
 }
 
 /// Loads all images of the archive into the store.
@@ -82,8 +73,8 @@ impl ExtractedArchive {
     }
 
     fn blob(&self, descriptor: &Descriptor) -> Result<Vec<u8>, ImageError> {
-        let bytes = self.document(&blob_path(descriptor)?)?;
-        if digest_of(&bytes) != descriptor.digest {
+        let bytes = self.document(Path::new(&blob_path(&descriptor.digest)))?;
+        if Digest::of(&bytes) != descriptor.digest {
             return Err(ImageError::Malformed(format!(
                 "blob {} in the image archive has the wrong digest",
                 descriptor.digest
@@ -115,21 +106,17 @@ impl ExtractedArchive {
         configs.sort_by_key(|(is_native, ..)| *is_native);
         let mut records = Vec::new();
         for (_, image, config) in configs {
-            let mut tags = Vec::new();
-            for tag in image.repo_tags.unwrap_or_default() {
-                tags.push(local_tag(&tag)?);
-            }
-            let id = digest_of(&config);
+            let tags = image.repo_tags.iter().map(|tag| local_tag(tag)).collect::<Result<_, _>>()?;
+            let id = Digest::of(&config);
             let digest = oci_images.iter().find(|it| it.config.digest == id).map(|it| it.digest.clone());
-            let layers: Vec<PathBuf> = image.layers.iter().map(PathBuf::from).collect();
-            records.push(self.import(store, &config, &layers, tags, digest)?);
+            records.push(self.import(store, &config, &image.layers, tags, digest)?);
         }
         Ok(records)
     }
 
     fn import_oci(&self, store: &ImageStore) -> Result<Vec<Arc<ImageRecord>>, ImageError> {
         let import = |image: OciImage| {
-            let layers = image.layers.iter().map(blob_path).collect::<Result<Vec<_>, _>>()?;
+            let layers: Vec<String> = image.layers.iter().map(|layer| blob_path(&layer.digest)).collect();
             self.import(store, &self.blob(&image.config)?, &layers, image.tags, Some(image.digest))
         };
         self.oci_images()?.into_iter().map(import).collect()
@@ -144,7 +131,7 @@ impl ExtractedArchive {
         let mut images: Vec<OciImage> = Vec::new();
         let mut skipped = ImageError::Platform { architecture: ARCHITECTURE };
         for entry in &entries {
-            let tags = image_names(&entry.annotations)?;
+            let tags = Vec::from_iter(image_name(entry).map(|name| local_tag(name)).transpose()?);
             if !tags.is_empty() && images.iter().any(|better| better.tags == tags) {
                 continue;
             }
@@ -157,9 +144,9 @@ impl ExtractedArchive {
         if images.is_empty() { Err(skipped) } else { Ok(images) }
     }
 
-    fn oci_image(&self, entry: &Descriptor, tags: Vec<String>) -> Result<OciImage, ImageError> {
+    fn oci_image(&self, entry: &Descriptor, tags: Vec<QualifiedName>) -> Result<OciImage, ImageError> {
         let mut found = manifest::parse_manifest(&self.blob(entry)?)?;
-        for _ in 0..manifest::MAX_INDEX_DEPTH {
+        for _ in 0..MAX_INDEX_DEPTH {
             if found.config.is_some() {
                 break;
             }
@@ -168,7 +155,7 @@ impl ExtractedArchive {
         Ok(OciImage {
             tags,
             digest: entry.digest.clone(),
-            config: found.image_config()?.clone(),
+            config: manifest::image_config(&found)?.clone(),
             layers: found.layers,
         })
     }
@@ -178,9 +165,9 @@ impl ExtractedArchive {
         &self,
         store: &ImageStore,
         config: &[u8],
-        layers: &[PathBuf],
-        tags: Vec<String>,
-        digest: Option<String>,
+        layers: &[String],
+        tags: Vec<QualifiedName>,
+        digest: Option<Digest>,
     ) -> Result<Arc<ImageRecord>, ImageError> {
         let configuration = manifest::parse_configuration(config)?;
         let diff_ids = &configuration.rootfs.diff_ids;
@@ -194,7 +181,7 @@ impl ExtractedArchive {
         let layer_names = ContentStore::layer_names(None, diff_ids)?;
         let mut sizes = Vec::new();
         for (index, (diff_id, path)) in diff_ids.iter().zip(layers).enumerate() {
-            let file = self.open(path)?;
+            let file = self.open(Path::new(path))?;
             sizes.push((diff_id.clone(), file.metadata().map_err(ImageError::io("read a layer"))?.len()));
             store.content.put_layer(
                 &layer_names[index],
@@ -205,10 +192,11 @@ impl ExtractedArchive {
         }
         let digest = match digest {
             Some(digest) => digest,
-            None => digest_of(&Manifest::encode(config, sizes)?),
+            None => Digest::of(&manifest::encode(config, sizes)?),
         };
-        let digests = tags.iter().filter_map(|tag| name_with_digest(tag, &digest)).collect();
-        let manifest = Some(digest);
+        let digests = tags.iter().map(|tag| tag.with_digest(&digest)).collect();
+        let tags = tags.iter().map(QualifiedName::to_string).collect();
+        let manifest = Some(digest.to_string());
         let record =
             image_record(store, config, configuration, layer_names, ImageNames { tags, digests, manifest })?;
         store.register(ImageRecord { local: true, ..record })
@@ -251,7 +239,7 @@ pub fn image_record(
         replaced_layers: Vec::new(),
         cached_layers: Vec::new(),
         size,
-        run: configuration.config.unwrap_or_default(),
+        run: configuration.config,
         packed_from: None,
         local: false,
         unpinned: false,
@@ -259,30 +247,13 @@ pub fn image_record(
     })
 }
 
-/// Converts `name:tag` to `name@digest`. `None` if the name is invalid.
-pub fn name_with_digest(tag: &str, digest: &str) -> Option<String> {
-    let parsed = reference::parse(tag).ok()?;
-    Some(format!("{}/{}@{digest}", parsed.registry(), parsed.repository()))
-}
-
 /// Returns the full name of an image in an archive. Only the cluster's registry can say what its names refer to.
-fn local_tag(name: &str) -> Result<String, ImageError> {
-    if registry_core::name::is_in_cluster(name) {
+fn local_tag(name: &str) -> Result<QualifiedName, ImageError> {
+    if oci::name::is_in_cluster(name) {
         let detail = "names in the cluster's registry cannot be loaded into single nodes; load the archive without --local";
         return Err(ImageError::InvalidName { reference: name.to_owned(), detail: detail.to_owned() });
     }
-    Ok(reference::parse(name)?.whole())
-}
-
-fn blob_path(descriptor: &Descriptor) -> Result<PathBuf, ImageError> {
-    Ok(Path::new("blobs/sha256").join(manifest::digest_hex(&descriptor.digest)?))
-}
-
-fn image_names(annotations: &BTreeMap<String, String>) -> Result<Vec<String>, ImageError> {
-    let name = annotations.get("io.containerd.image.name").or_else(|| {
-        annotations.get("org.opencontainers.image.ref.name").filter(|name| name.contains(['/', ':']))
-    });
-    name.map(|name| Ok(vec![local_tag(name)?])).unwrap_or_else(|| Ok(Vec::new()))
+    reference::parse(name)
 }
 
 fn tree_size(dir: &Path) -> io::Result<u64> {

@@ -15,7 +15,7 @@ use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt as _, Full, StreamBody};
 use hyper::body::{Body as _, Frame, Incoming};
 use hyper_util::rt::TokioIo;
-use registry_core::Digest;
+use oci::Digest;
 use registry_core::node_api::{self, UploadSize};
 use tokio::io::{AsyncRead, AsyncWrite};
 

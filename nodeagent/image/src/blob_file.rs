@@ -7,8 +7,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use oci::Digest;
 use parking_lot::{Mutex, MutexGuard};
-use registry_core::Digest;
 use sha2::{Digest as _, Sha256};
 
 /// Maximum number of bytes that are read at once.

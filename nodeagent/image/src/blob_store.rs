@@ -15,9 +15,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
+use oci::{Digest, name};
 use parking_lot::Mutex;
 use registry_core::node_api::{Inventory, StoredBlob};
-use registry_core::{Digest, name};
 use tokio::sync::Notify;
 
 pub(crate) use self::writer::BlobWriter;

@@ -9,7 +9,7 @@ use futures::future::BoxFuture;
 use http::header::{ACCEPT, RANGE, RETRY_AFTER};
 use http::{Request, Response, StatusCode};
 use http_body_util::combinators::UnsyncBoxBody;
-use registry_core::Digest;
+use oci::Digest;
 
 use crate::ImageError;
 use crate::download::{Download, MEDIA_TYPES};

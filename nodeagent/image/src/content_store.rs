@@ -11,10 +11,10 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use hostfile::{Access, AtomicFile, Durability};
-use registry_core::Digest;
-use registry_core::name::HOST;
+use oci::Digest;
+use oci::name::HOST;
 
-use crate::manifest::{digest_hex, digest_of};
+use crate::manifest::parse_digest;
 use crate::ownership::Owner;
 use crate::{ImageError, ImageRecord, disk_space, unpack};
 
@@ -131,12 +131,12 @@ impl ContentStore {
     }
 
     fn blob_path(&self, digest: &str) -> Result<PathBuf, ImageError> {
-        Ok(self.dir.join("blobs/sha256").join(digest_hex(digest)?))
+        Ok(self.dir.join("blobs/sha256").join(parse_digest(digest)?.hex()))
     }
 
     /// Returns the directory name of a layer. The chain id of the lowest layer is its diff id.
-    pub fn layer_name(chain_id: &str) -> Result<String, ImageError> {
-        Ok(digest_hex(chain_id)?.chars().take(LAYER_NAME_LENGTH).collect())
+    pub fn layer_name(chain_id: &Digest) -> String {
+        chain_id.hex().chars().take(LAYER_NAME_LENGTH).collect()
     }
 
     /// Fails if no container can have this number of layers.
@@ -156,31 +156,32 @@ impl ContentStore {
     ///
     /// An existing layer is used without a download, on the word of the image's configuration. So the names of an image
     /// of the cluster also cover its `owner`, and no image from elsewhere can have them.
-    pub fn layer_names(owner: Option<&Owner>, diff_ids: &[String]) -> Result<Vec<String>, ImageError> {
+    pub fn layer_names(owner: Option<&Owner>, diff_ids: &[Digest]) -> Result<Vec<String>, ImageError> {
         Self::check_layer_count(diff_ids.len())?;
-        let (mut names, mut chain_id) = (Vec::new(), String::new());
+
+        let mut names = Vec::new();
+        let mut lower: Option<Digest> = None;
         for diff_id in diff_ids {
-            digest_hex(diff_id)?;
-            chain_id = if names.is_empty() {
-                diff_id.clone()
-            } else {
-                digest_of(format!("{chain_id} {diff_id}").as_bytes())
+            let chain_id = match &lower {
+                Some(lower) => Digest::of(format!("{lower} {diff_id}").as_bytes()),
+                None => diff_id.clone(),
             };
             names.push(match owner {
                 Some(owner) => {
-                    let name = Self::layer_name(&Self::image_id(owner, &chain_id))?;
+                    let name = Self::layer_name(&Self::image_id(owner, &chain_id));
                     format!("{NAMESPACED_PREFIX}{}", &name[1..])
                 }
-                None => Self::layer_name(&chain_id)?,
+                None => Self::layer_name(&chain_id),
             });
+            lower = Some(chain_id);
         }
         Ok(names)
     }
 
     /// Returns the id that content with this digest has in a namespace of the cluster. No other image can have it,
     /// because the hashed text is no valid image configuration.
-    pub(crate) fn image_id(owner: &Owner, digest: &str) -> String {
-        digest_of(format!("{HOST}/{} {} {digest}", owner.namespace, owner.uid).as_bytes())
+    pub(crate) fn image_id(owner: &Owner, digest: &Digest) -> Digest {
+        Digest::of(format!("{HOST}/{} {} {digest}", owner.namespace, owner.uid).as_bytes())
     }
 
     /// Whether a layer exists and is unpacked.
@@ -209,7 +210,7 @@ impl ContentStore {
 
     /// Stores a small blob. Returns its digest.
     pub fn put_blob(&self, bytes: &[u8]) -> Result<String, ImageError> {
-        let digest = digest_of(bytes);
+        let digest = Digest::of(bytes).to_string();
         let path = self.blob_path(&digest)?;
         if !path.exists() {
             self.write_atomically(&path, bytes)?;
@@ -227,7 +228,7 @@ impl ContentStore {
         &self,
         name: &str,
         lower: &[String],
-        diff_id: &str,
+        diff_id: &Digest,
         source: impl Read,
     ) -> Result<(), ImageError> {
         if self.has_layer(name) {
@@ -238,7 +239,7 @@ impl ContentStore {
         fs::create_dir(temp_path.path()).map_err(ImageError::io("create the directory of a layer"))?;
         let found = unpack::unpack_onto(source, temp_path.path(), &lower)
             .map_err(|error| ImageError::Malformed(format!("layer {diff_id}: {error}")))?;
-        if found != diff_id {
+        if found != diff_id.as_str() {
             return Err(ImageError::Malformed(format!("layer {diff_id} has the wrong digest {found}")));
         }
         self.commit_layer(&temp_path, name)
@@ -289,14 +290,14 @@ impl ContentStore {
 
     /// Writes an image record. It is synced, because a damaged record loses the image.
     pub fn write_record(&self, namespace: &str, record: &ImageRecord) -> Result<(), ImageError> {
-        let path = self.records_dir(namespace)?.join(format!("{}.json", digest_hex(&record.id)?));
+        let path = self.records_dir(namespace)?.join(format!("{}.json", parse_digest(&record.id)?.hex()));
         let bytes = serde_json::to_vec(record).map_err(|error| ImageError::Malformed(error.to_string()))?;
         self.write_atomically(&path, &bytes)
     }
 
     /// Deletes an image record.
     pub fn remove_record(&self, namespace: &str, id: &str) -> Result<(), ImageError> {
-        let path = self.records_dir(namespace)?.join(format!("{}.json", digest_hex(id)?));
+        let path = self.records_dir(namespace)?.join(format!("{}.json", parse_digest(id)?.hex()));
         fs::remove_file(path).map_err(ImageError::io("delete the image record"))
     }
 

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
 
+use oci::Digest;
 use parking_lot::Mutex;
-use registry_core::Digest;
 
 use crate::blob_file::BlobFile;
 

@@ -260,17 +260,11 @@ impl ImageStore {
             return Ok(records.get(&format!("sha256:{hex}")).cloned());
         }
         let name = reference::parse(reference_text)?;
-        let mut named = records.values().filter(|record| !record.is_orphan());
-        let found = match name.digest() {
-            Some(_) => {
-                let canonical = reference::with_digest(&name);
-                named.find(|record| record.digests.contains(&canonical))
-            }
-            None => {
-                let canonical = name.whole();
-                named.find(|record| record.tags.contains(&canonical))
-            }
-        };
+        let canonical = name.canonical();
+        let found = records.values().filter(|record| !record.is_orphan()).find(|record| {
+            let names = if name.digest.is_some() { &record.digests } else { &record.tags };
+            names.contains(&canonical)
+        });
         Ok(found.cloned())
     }
 
@@ -281,11 +275,11 @@ impl ImageStore {
         auth: Option<AuthConfig>,
     ) -> Result<Arc<ImageRecord>, ImageError> {
         let name = reference::parse(reference_text)?;
-        if let Some(record) = self.pack_on_demand(&name.whole()).await? {
+        if let Some(record) = self.pack_on_demand(&name.to_string()).await? {
             return Ok(record);
         }
         // Pulls with different credentials are separate, because the registry may respond differently.
-        let key = (name.whole(), auth.clone());
+        let key = (name.to_string(), auth.clone());
         let cell = {
             let mut pulls = self.pulls.lock();
             Arc::clone(pulls.entry(key.clone()).or_default())
@@ -335,7 +329,7 @@ impl ImageStore {
     /// # Errors
     /// If its name is invalid.
     pub fn register_self_image(&self, image: SelfImage) -> Result<(), ImageError> {
-        let name = reference::parse(&image.reference)?.whole();
+        let name = reference::parse(&image.reference)?.to_string();
         self.self_images.lock().insert(name, image);
         Ok(())
     }
@@ -346,7 +340,7 @@ impl ImageStore {
         reference_text: &str,
     ) -> Result<Option<Arc<ImageRecord>>, ImageError> {
         if let Ok(name) = reference::parse(reference_text) {
-            self.pack_on_demand(&name.whole()).await?;
+            self.pack_on_demand(&name.to_string()).await?;
         }
         self.find(reference_text)
     }
@@ -474,8 +468,8 @@ impl ImageRecord {
     pub fn status(&self, reference_text: &str) -> Image {
         let mut image = Image::from(self);
         if let Ok(name) = reference::parse(reference_text) {
-            let exact = [name.whole(), reference::with_digest(&name)];
-            let repository = format!("{}/{}", name.registry(), name.repository());
+            let exact = [name.to_string(), name.canonical()];
+            let repository = format!("{}/{}", name.registry, name.repository);
             let distance = |known: &String| {
                 let rest = known.strip_prefix(&repository);
                 (!exact.contains(known), !rest.is_some_and(|rest| rest.starts_with([':', '@'])))
@@ -501,12 +495,3 @@ impl From<&ImageRecord> for Image {
         }
     }
 }
-
-/// Architecture of this host, in OCI notation.
-pub const ARCHITECTURE: &str = if cfg!(target_arch = "x86_64") {
-    "amd64"
-} else if cfg!(target_arch = "aarch64") {
-    "arm64"
-} else {
-    std::env::consts::ARCH
-};

@@ -6,13 +6,11 @@ use std::sync::Arc;
 use cri::AuthConfig;
 use futures::TryStreamExt;
 use futures::stream::FuturesUnordered;
-use oci_spec::distribution::Reference;
-use registry_core::Digest;
+use oci::{Descriptor, Digest, QualifiedName};
 use tokio::sync::{SemaphorePermit, watch};
 
 use crate::archive::{self, ImageNames};
 use crate::content_store::{ContentStore, LayerLock};
-use crate::manifest::{self, Descriptor};
 use crate::repository::{self, Repository, ResolvedImage, Source, blocking};
 use crate::{ImageError, ImageRecord, ImageStore, Owner};
 
@@ -32,7 +30,7 @@ struct LayerPull<'a> {
 /// Pulls an image from the first source that has it.
 pub async fn pull(
     store: &Arc<ImageStore>,
-    name: &Reference,
+    name: &QualifiedName,
     auth: Option<AuthConfig>,
 ) -> Result<Arc<ImageRecord>, ImageError> {
     let shared = Arc::clone(store);
@@ -42,7 +40,7 @@ pub async fn pull(
         match pull_from(store, source, name).await {
             Ok(record) => return Ok(record),
             Err(error) => {
-                tracing::info!(image = name.whole(), %error, "cannot pull the image from an endpoint");
+                tracing::info!(image = name.to_string(), %error, "cannot pull the image from an endpoint");
                 errors.push(error);
             }
         }
@@ -58,7 +56,7 @@ pub async fn pull(
 async fn pull_from(
     store: &Arc<ImageStore>,
     source: Source,
-    requested: &Reference,
+    requested: &QualifiedName,
 ) -> Result<Arc<ImageRecord>, ImageError> {
     let repository = Repository::open(store, source).await?;
     // This comes first, so that an image never gets the UID of a later namespace.
@@ -71,8 +69,8 @@ async fn pull_from(
         (0..layers.len()).map(|index| pull.pull(index, &diff_ids[index], &image.layers[index])).collect();
     fetches.try_collect::<()>().await?;
     let names = ImageNames {
-        tags: if requested.digest().is_some() { Vec::new() } else { vec![requested.whole()] },
-        digests: vec![format!("{}/{}@{}", requested.registry(), requested.repository(), image.digest)],
+        tags: if requested.digest.is_some() { Vec::new() } else { vec![requested.to_string()] },
+        digests: vec![requested.with_digest(&image.digest)],
         manifest: None,
     };
     let store = Arc::clone(store);
@@ -91,16 +89,16 @@ fn register(
     let names = ImageNames { manifest: Some(store.content.put_blob(&image.manifest)?), ..names };
     let mut record = archive::image_record(store, &image.config, image.configuration, layers, names)?;
     if let Some(owner) = owner {
-        let id = ContentStore::image_id(&owner, &record.id);
+        let id = ContentStore::image_id(&owner, &Digest::of(&image.config)).to_string();
         record.owner = Some(owner);
         record.config = Some(std::mem::replace(&mut record.id, id));
     }
     for layer in image.layers.into_iter().filter(|_| repository.is_public) {
-        if let Ok(cached) = store.layer_cache.open(&manifest::parse_digest(&layer.digest)?)
-            && !record.cached_layers.contains(&layer.digest)
+        if let Ok(cached) = store.layer_cache.open(&layer.digest)
+            && !record.cached_layers.contains(&layer.digest.to_string())
         {
             record.size += cached.size();
-            record.cached_layers.push(layer.digest);
+            record.cached_layers.push(layer.digest.to_string());
         }
     }
     store.register(record)
@@ -109,12 +107,12 @@ fn register(
 // === impl LayerPull ===
 
 impl LayerPull<'_> {
-    async fn pull(&self, index: usize, diff_id: &str, descriptor: &Descriptor) -> Result<(), ImageError> {
-        let digest = manifest::parse_digest(&descriptor.digest)?;
+    async fn pull(&self, index: usize, diff_id: &Digest, descriptor: &Descriptor) -> Result<(), ImageError> {
+        let digest = &descriptor.digest;
         let fetched = match self.acquire(&self.names[index]).await? {
             // The slot is released after the download, because lower layers may need it.
             Some((_slot, layer_lock)) => {
-                Some((self.fetch(index, &digest, descriptor.size).await?, layer_lock))
+                Some((self.fetch(index, digest, descriptor.size).await?, layer_lock))
             }
             None => None,
         };
@@ -122,8 +120,7 @@ impl LayerPull<'_> {
         let _ = self.unpacked.subscribe().wait_for(|count| *count == index).await;
         if let Some((file, layer_lock)) = fetched {
             let (store, names) = (Arc::clone(self.store), self.names[..=index].to_vec());
-            let (diff_id, download) =
-                (diff_id.to_owned(), store.content.download_path(&names[index], &digest));
+            let (diff_id, download) = (diff_id.clone(), store.content.download_path(&names[index], digest));
             blocking(move || {
                 // Hold the lock until the layer is unpacked, even if the pull was cancelled.
                 let _layer_lock = layer_lock;

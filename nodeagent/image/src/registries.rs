@@ -6,19 +6,16 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use cri::image_name::DOCKER_HUB;
 use cri::{AuthConfig, InvalidAuthField};
-use oci_spec::distribution::Reference;
+use oci::qualified_name::{DOCKER_HUB, DOCKER_HUB_HOST};
+use oci::{QualifiedName, nullable};
 use reqwest::Url;
 use serde::Deserialize;
 
-use crate::manifest::nullable;
 use crate::{ImageError, reference};
 
 /// Key of the entry for all hosts without one of their own.
 const ANY_HOST: &str = "*";
-/// Host that serves the images of `docker.io`.
-const DOCKER_HUB_HOST: &str = "registry-1.docker.io";
 
 /// Content of the file.
 #[derive(Default, Deserialize)]
@@ -105,7 +102,7 @@ enum RegistriesError {
 /// `auth` is from a pull secret. Blocks.
 pub fn endpoints(
     file: &Path,
-    name: &Reference,
+    name: &QualifiedName,
     auth: Option<&AuthConfig>,
 ) -> Result<Vec<Endpoint>, ImageError> {
     let registries = match std::fs::read_to_string(file) {
@@ -130,21 +127,21 @@ impl Registries {
 
     fn endpoints(
         &self,
-        name: &Reference,
+        name: &QualifiedName,
         auth: Option<&AuthConfig>,
     ) -> Result<Vec<Endpoint>, RegistriesError> {
-        let registry = name.registry();
+        let registry = name.registry.as_str();
         let host = if registry == DOCKER_HUB { DOCKER_HUB_HOST } else { registry };
         let default = self.url(host)?;
         let is_registry = |url: &Url| url.authority() == default.authority();
         let mut candidates = Vec::new();
         if let Some(Some(mirror)) = self.mirrors.get(registry).or_else(|| self.mirrors.get(ANY_HOST)) {
             for text in &mirror.endpoint {
-                candidates.push((self.url(text)?, mirror.repository(name.repository())?));
+                candidates.push((self.url(text)?, mirror.repository(&name.repository)?));
             }
         }
         if !candidates.iter().any(|(url, _)| is_registry(url)) {
-            candidates.push((default.clone(), name.repository().to_owned()));
+            candidates.push((default.clone(), name.repository.clone()));
         }
         let endpoint = |(mut url, repository): (Url, String)| {
             let config = self.config(url.authority()).or_else(|| self.config(ANY_HOST));

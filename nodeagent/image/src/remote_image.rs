@@ -6,12 +6,12 @@ use std::path::Path;
 use std::sync::Arc;
 
 use cri::AuthConfig;
-use oci_spec::distribution::Reference;
-use registry_core::{Descriptor, Digest, ImageName, isolation};
+use oci::{Descriptor, Digest, ImageName, QualifiedName};
+use registry_core::isolation;
 
 use crate::content_store::ContentStore;
 use crate::repository::{self, Repository, Source, blocking};
-use crate::{ImageError, ImageStore, manifest, reference};
+use crate::{ImageError, ImageStore, reference};
 
 /// An image for this platform, of which only the manifest and the configuration have been fetched.
 pub struct RemoteImage {
@@ -39,7 +39,7 @@ impl ImageStore {
         short_name: &str,
     ) -> Result<Option<String>, ImageError> {
         let name = ImageName::parse_short(short_name, namespace).ok();
-        let name = name.filter(|_| !registry_core::name::is_in_cluster(short_name));
+        let name = name.filter(|_| !oci::name::is_in_cluster(short_name));
         let Some((name, cluster)) = name.zip(self.cluster.get()) else { return Ok(None) };
         let exists =
             cluster.client.exists(&format!("{}/manifests/{}", name.path(), name.reference())).await?;
@@ -79,26 +79,16 @@ impl RemoteImage {
     async fn resolve(
         store: &Arc<ImageStore>,
         source: Source,
-        name: &Reference,
+        name: &QualifiedName,
     ) -> Result<RemoteImage, ImageError> {
         let repository = Repository::open(store, source).await?;
         let image = repository.resolve(name).await?;
         // This refuses what a node could not run.
         ContentStore::layer_names(None, &image.configuration.rootfs.diff_ids)?;
-        let descriptor = |layer: manifest::Descriptor| {
-            Ok(Descriptor {
-                digest: manifest::parse_digest(&layer.digest)?,
-                media_type: layer.media_type,
-                size: layer.size,
-                artifact_type: None,
-                platform: None,
-                annotations: layer.annotations,
-            })
-        };
         Ok(RemoteImage {
             digest: image.digest,
             config: image.config,
-            layers: image.layers.into_iter().map(descriptor).collect::<Result<_, ImageError>>()?,
+            layers: image.layers,
             store: Arc::clone(store),
             repository,
             fallbacks: Vec::new(),

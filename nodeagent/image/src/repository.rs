@@ -7,17 +7,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cri::AuthConfig;
-use oci_spec::distribution::Reference;
-use registry_core::Digest;
+use oci::manifest::MAX_INDEX_DEPTH;
+use oci::{Descriptor, Digest, QualifiedName, Reference};
 
 use crate::cluster_client::ClusterClient;
 use crate::download::Download;
 use crate::layer_cache::LayerState;
-use crate::manifest::{self, ConfigFile, Descriptor, MAX_DOCUMENT_BYTES, digest_of};
+use crate::manifest::{self, ConfigFile, MAX_DOCUMENT_BYTES};
 use crate::ownership::Owner;
 use crate::registries::{self, Endpoint};
 use crate::registry_client::RegistryClient;
-use crate::{ImageError, ImageStore, blob_file, reference};
+use crate::{ImageError, ImageStore, blob_file};
 
 /// Maximum number of times that an interrupted download is resumed.
 const MAX_RESUMES: usize = 5;
@@ -74,14 +74,11 @@ pub struct ResolvedImage {
 /// Returns the sources of an image in the order in which they are tried. An image of the cluster has only one.
 pub async fn sources(
     store: &ImageStore,
-    name: &Reference,
+    name: &QualifiedName,
     auth: Option<AuthConfig>,
 ) -> Result<Vec<Source>, ImageError> {
-    if let Some(namespace) = reference::cluster_namespace(name) {
-        return Ok(vec![Source::Cluster {
-            namespace: namespace.to_owned(),
-            path: name.repository().to_owned(),
-        }]);
+    if let Some(namespace) = name.cluster_namespace() {
+        return Ok(vec![Source::Cluster { namespace: namespace.to_owned(), path: name.repository.clone() }]);
     }
     let (file, name) = (store.config.registries_file.clone(), name.clone());
     let endpoints = blocking(move || registries::endpoints(&file, &name, auth.as_ref())).await?;
@@ -150,19 +147,19 @@ impl Repository {
     }
 
     /// Fetches the manifest for this platform and the configuration.
-    pub async fn resolve(&self, name: &Reference) -> Result<ResolvedImage, ImageError> {
+    pub async fn resolve(&self, name: &QualifiedName) -> Result<ResolvedImage, ImageError> {
         // Only the source knows whether it still has the image, so no local copy is used for this one.
-        let mut bytes = self.fetch("manifests", name.digest().or(name.tag()).unwrap_or_default()).await?;
+        let mut bytes = self.fetch("manifests", &name.reference()).await?;
         let digest = Digest::of(&bytes);
         let mut manifest = manifest::parse_manifest(&bytes)?;
-        for _ in 0..manifest::MAX_INDEX_DEPTH {
+        for _ in 0..MAX_INDEX_DEPTH {
             if manifest.config.is_some() {
                 break;
             }
             bytes = self.document("manifests", &manifest::select_platform(&manifest)?.digest).await?;
             manifest = manifest::parse_manifest(&bytes)?;
         }
-        let config = self.document("blobs", &manifest.image_config()?.digest).await?;
+        let config = self.document("blobs", &manifest::image_config(&manifest)?.digest).await?;
         let configuration = manifest::parse_configuration(&config)?;
         if configuration.rootfs.diff_ids.len() != manifest.layers.len() {
             return Err(ImageError::Malformed(
@@ -236,10 +233,9 @@ impl Repository {
     }
 
     /// Returns a manifest or a small blob by its digest. `collection` is `manifests` or `blobs`.
-    async fn document(&self, collection: &str, digest: &str) -> Result<Vec<u8>, ImageError> {
-        let parsed = manifest::parse_digest(digest)?;
+    async fn document(&self, collection: &str, digest: &Digest) -> Result<Vec<u8>, ImageError> {
         if self.namespace.is_some()
-            && let Some(file) = self.local_blob(&parsed).await
+            && let Some(file) = self.local_blob(digest).await
         {
             let mut bytes = Vec::new();
             let read = hostfs::blocking::run(|| file.take(MAX_DOCUMENT_BYTES).read_to_end(&mut bytes));
@@ -247,17 +243,13 @@ impl Repository {
                 return Ok(bytes);
             }
         }
-        self.fetch(collection, digest).await
+        self.fetch(collection, &Reference::Digest(digest.clone())).await
     }
 
     /// Requests a manifest or a small blob by tag or digest.
-    async fn fetch(&self, collection: &str, name: &str) -> Result<Vec<u8>, ImageError> {
-        let is_digest = name.contains(':');
-        if is_digest {
-            manifest::digest_hex(name)?;
-        }
+    async fn fetch(&self, collection: &str, name: &Reference) -> Result<Vec<u8>, ImageError> {
         let bytes = self.get(&format!("{collection}/{name}"), 0).await?.document().await?;
-        if is_digest && digest_of(&bytes) != name {
+        if matches!(name, Reference::Digest(digest) if *digest != Digest::of(&bytes)) {
             return Err(ImageError::Malformed(format!(
                 "the registry returned content with the wrong digest for {name}"
             )));

@@ -7,12 +7,13 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use sha2::{Digest, Sha256};
+use oci::{ARCHITECTURE, Digest, RootFs};
+use sha2::{Digest as _, Sha256};
 
-use crate::archive::{ImageNames, image_record, name_with_digest};
+use crate::archive::{ImageNames, image_record};
 use crate::content_store::ContentStore;
-use crate::manifest::{ConfigFile, ImageConfig, Manifest, RootFs};
-use crate::{ARCHITECTURE, ImageError, ImageRecord, ImageStore, reference, unpack};
+use crate::manifest::{self, ConfigFile, ImageConfig};
+use crate::{ImageError, ImageRecord, ImageStore, reference, unpack};
 
 /// Configuration of an image built from this executable.
 #[derive(Clone, Debug, Default)]
@@ -40,7 +41,7 @@ enum LayerEntry {
 
 /// Builds the image and adds it to the store. The result is reproducible: the same executable gives the same image id.
 pub fn pack_self(store: &ImageStore, image: &SelfImage) -> Result<Arc<ImageRecord>, ImageError> {
-    let tag = reference::parse(&image.reference)?.whole();
+    let tag = reference::parse(&image.reference)?;
     let entries = entries().map_err(ImageError::io("find this executable's libraries"))?;
     let fingerprint = fingerprint(&entries).map_err(ImageError::io("read this executable"))?;
     let diff_id = match find_existing_layer(store, &fingerprint) {
@@ -57,16 +58,17 @@ pub fn pack_self(store: &ImageStore, image: &SelfImage) -> Result<Arc<ImageRecor
     let configuration = ConfigFile {
         architecture: ARCHITECTURE.to_owned(),
         os: "linux".to_owned(),
-        config: Some(run),
+        config: run,
         rootfs: RootFs { kind: "layers".to_owned(), diff_ids: vec![diff_id.clone()] },
+        ..ConfigFile::default()
     };
     let json = |error: serde_json::Error| ImageError::Malformed(error.to_string());
     let config = serde_json::to_vec(&configuration).map_err(json)?;
-    let layer = ContentStore::layer_name(&diff_id)?;
-    let manifest = Manifest::encode(&config, [(diff_id.clone(), 0)])?;
+    let layer = ContentStore::layer_name(&diff_id);
+    let manifest = manifest::encode(&config, [(diff_id.clone(), 0)])?;
+    let digests = vec![tag.with_digest(&Digest::of(&manifest))];
     let manifest = store.content.put_blob(&manifest)?;
-    let digests = name_with_digest(&tag, &manifest).into_iter().collect();
-    let names = ImageNames { tags: vec![tag], digests, manifest: Some(manifest) };
+    let names = ImageNames { tags: vec![tag.to_string()], digests, manifest: Some(manifest) };
     let record = image_record(store, &config, configuration, vec![layer], names)?;
     store.register(ImageRecord {
         packed_from: Some(format!("{fingerprint} {diff_id}")),
@@ -77,14 +79,12 @@ pub fn pack_self(store: &ImageStore, image: &SelfImage) -> Result<Arc<ImageRecor
 }
 
 /// Returns the digest of an existing layer with the same files.
-fn find_existing_layer(store: &ImageStore, fingerprint: &str) -> Option<String> {
-    store
-        .content
-        .find_packed_layer(fingerprint)
-        .filter(|diff_id| ContentStore::layer_name(diff_id).is_ok_and(|name| store.content.has_layer(&name)))
+fn find_existing_layer(store: &ImageStore, fingerprint: &str) -> Option<Digest> {
+    let diff_id = store.content.find_packed_layer(fingerprint)?.parse().ok()?;
+    store.content.has_layer(&ContentStore::layer_name(&diff_id)).then_some(diff_id)
 }
 
-fn create_layer(store: &ImageStore, entries: &BTreeMap<PathBuf, LayerEntry>) -> Result<String, ImageError> {
+fn create_layer(store: &ImageStore, entries: &BTreeMap<PathBuf, LayerEntry>) -> Result<Digest, ImageError> {
     let temp_path = store.content.temp_path();
     fs::create_dir(temp_path.path()).map_err(ImageError::io("pack this executable"))?;
     // Stream the archive through a pipe, so that it is never written to disk.
@@ -96,8 +96,8 @@ fn create_layer(store: &ImageStore, entries: &BTreeMap<PathBuf, LayerEntry>) -> 
         let packed = packing.join().unwrap_or_else(|_| Err(io::Error::other("the packing thread panicked")));
         packed.and(unpacked)
     });
-    let diff_id = outcome.map_err(ImageError::io("pack this executable"))?;
-    store.content.commit_layer(&temp_path, &ContentStore::layer_name(&diff_id)?)?;
+    let diff_id = manifest::parse_digest(&outcome.map_err(ImageError::io("pack this executable"))?)?;
+    store.content.commit_layer(&temp_path, &ContentStore::layer_name(&diff_id))?;
     Ok(diff_id)
 }
 

@@ -27,10 +27,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use cri::Image;
 use image::*;
 use jiff::Timestamp;
+use oci::ARCHITECTURE;
 use preconditions::ROOT;
 use preconditions::harness::{self, Test, Threads};
 use serde_json::{Value, json};
-use sha2::Digest;
 
 const TESTS: &[(&str, fn())] = &[
     ("files_and_directories_are_unpacked", files_and_directories_are_unpacked),
@@ -120,7 +120,7 @@ fn main() -> ExitCode {
 }
 
 fn digest_of(bytes: &[u8]) -> String {
-    format!("sha256:{}", hex::encode(sha2::Sha256::digest(bytes)))
+    oci::Digest::of(bytes).to_string()
 }
 
 struct Layer(tar::Builder<Vec<u8>>);

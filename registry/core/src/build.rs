@@ -5,9 +5,9 @@ pub mod placement;
 pub mod pod;
 
 use jiff::Timestamp;
+use oci::Digest;
 use serde::{Deserialize, Serialize};
 
-use crate::digest::Digest;
 use crate::metadata::Metadata;
 
 /// One build of a Dockerfile.

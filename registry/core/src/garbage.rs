@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use jiff::Timestamp;
+use oci::Digest;
 
-use crate::digest::Digest;
 use crate::image::{Image, ImageStatus};
 use crate::workloads::Use;
 
@@ -102,9 +102,9 @@ fn reachable<'a>(status: &'a ImageStatus, mut pending: Vec<&'a Digest>) -> BTree
 
 #[cfg(test)]
 mod tests {
+    use oci::{Manifest, Reference};
+
     use super::*;
-    use crate::manifest::Manifest;
-    use crate::name::Reference;
     use crate::repository::tests::{NOW, add_blob, add_image, add_manifest};
 
     const GRACE: Duration = Duration::from_secs(3600);

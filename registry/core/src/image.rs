@@ -3,12 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
+use oci::{Digest, ImageName, Reference};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::digest::Digest;
 use crate::metadata::Metadata;
-use crate::name::{ImageName, Reference};
 
 /// Type of the condition that is true if every blob has two copies, or one in a cluster of one node.
 pub const REPLICATED: &str = "Replicated";
@@ -24,7 +23,7 @@ pub struct Image {
     pub api_version: String,
     /// `Image`.
     pub kind: String,
-    /// The name is [`object_name`](crate::name::object_name) of the repository.
+    /// The name is [`object_name`](oci::name::object_name) of the repository.
     pub metadata: Metadata,
     /// Which repository this is.
     pub spec: ImageSpec,

@@ -1,6 +1,6 @@
 //! The rule that pods and builds use the cluster's images only from their own namespace.
 
-use crate::name;
+use oci::name;
 
 /// A pod or a build has named an image of another namespace.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

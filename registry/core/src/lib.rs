@@ -1,16 +1,12 @@
-//! Images in the cluster: names, manifests, repositories, garbage collection and repair.
+//! Images in the cluster: repositories, builds, garbage collection and repair.
 
 pub mod build;
 pub mod build_history;
-mod digest;
 pub mod garbage;
 pub mod health;
 pub mod image;
 pub mod isolation;
-pub mod manifest;
-pub mod media_type;
 mod metadata;
-pub mod name;
 pub mod node_api;
 pub mod placement;
 pub mod quota;
@@ -22,11 +18,8 @@ pub mod sweep;
 pub mod workloads;
 
 pub use build::Build;
-pub use digest::{Digest, DigestError};
 pub use image::Image;
-pub use manifest::{Descriptor, Manifest, Platform};
 pub use metadata::Metadata;
-pub use name::{ImageName, NameError, Reference};
 
 /// API version of [`Image`] and [`Build`].
 pub const API_VERSION: &str = "orlop.dev/v1";

@@ -2,9 +2,8 @@
 //!
 //! An error is a status with plain text. 507 means that the disk is short.
 
+use oci::Digest;
 use serde::{Deserialize, Serialize};
-
-use crate::digest::Digest;
 
 /// `GET` returns the [`Inventory`].
 pub const INVENTORY_PATH: &str = "/blobs";

@@ -3,9 +3,7 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
-
-use crate::digest::Digest;
-use crate::name::ImageName;
+use oci::{Digest, ImageName};
 
 /// Number of copies of a blob.
 pub const COPIES: usize = 2;

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use oci::Digest;
 use serde_json::Value;
 
-use crate::digest::Digest;
 use crate::image::format_size;
 use crate::repository::Replicas;
 

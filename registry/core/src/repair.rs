@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use oci::Digest;
 use serde_json::{Value, json};
 
-use crate::digest::Digest;
 use crate::image::{AVAILABLE, BlobEntry, Image, ImageStatus, REPLICATED};
 use crate::node_api::Inventory;
 use crate::placement::{COPIES, Redundancy, list};

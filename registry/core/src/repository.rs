@@ -7,11 +7,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
+use oci::{Descriptor, Digest, Manifest, media_type};
 
-use crate::digest::Digest;
 use crate::image::{Image, ImageStatus, ManifestEntry, format_size};
-use crate::manifest::{Descriptor, Manifest};
-use crate::media_type;
 use crate::workloads::Use;
 
 /// Maximum size of an Image as JSON. Each push rewrites the whole object.
@@ -221,8 +219,9 @@ pub fn check_size(image: &Image) -> Result<(), ChangeError> {
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use oci::Reference;
+
     use super::*;
-    use crate::name::Reference;
 
     pub(crate) const NOW: Timestamp = Timestamp::constant(1_800_000_000, 0);
 

@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use jiff::Timestamp;
+use oci::{Descriptor, Digest, Manifest, Reference, media_type};
 
+use crate::Image;
 use crate::garbage::{self, Collector, Expired};
 use crate::node_api::{Inventory, StoredBlob};
 use crate::placement::Redundancy;
@@ -12,7 +14,6 @@ use crate::repair::{self, Repaired, Survey};
 use crate::repository::{self, Replicas};
 use crate::sweep::{self, File, Sweeper};
 use crate::workloads::Use;
-use crate::{Descriptor, Digest, Image, Manifest, Reference, media_type};
 
 /// The grace period in steps, which take a second each. A push takes at most a fifth of it.
 const GRACE: u64 = 40;

@@ -11,7 +11,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::digest::Digest;
+use oci::Digest;
+
 use crate::image::Image;
 use crate::placement::COPIES;
 use crate::repair::Survey;

@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use oci::{ImageName, Reference};
 use serde_json::Value;
-
-use crate::name::{ImageName, Reference};
 
 /// A resource whose objects contain pods or pod templates.
 #[derive(Debug, Clone, Copy)]
@@ -82,10 +81,10 @@ impl Uses {
 
 #[cfg(test)]
 mod tests {
+    use oci::Digest;
     use serde_json::json;
 
     use super::*;
-    use crate::digest::Digest;
 
     #[test]
     fn app_and_its_kept_revisions_count() {

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use http::{Method, StatusCode};
 use jiff::Timestamp;
+use oci::ImageName;
 use registry_core::build::output::printable;
 use registry_core::build::{BuildSpec, BuildStatus, pod};
-use registry_core::{Build, ImageName, Metadata};
+use registry_core::{Build, Metadata};
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 use tokio::time::sleep;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use build_protocol::{Event, FrameError, FrameReader, Request, Start, write_frame};
-use registry_core::Digest;
+use oci::Digest;
 use registry_core::build::output::RecentOutput;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;

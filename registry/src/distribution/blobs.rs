@@ -5,9 +5,10 @@ use std::ops::Range;
 use axum::body::Body;
 use axum::response::Response;
 use http::{StatusCode, header};
+use oci::Digest;
+use registry_core::Image;
 use registry_core::image::ImageStatus;
 use registry_core::repository::{self, ChangeError};
-use registry_core::{Digest, Image};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::{Call, DIGEST_HEADER, respond};

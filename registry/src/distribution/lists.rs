@@ -4,7 +4,8 @@ use axum::Extension;
 use axum::body::Body;
 use axum::response::Response;
 use http::{StatusCode, Uri, header};
-use registry_core::{Digest, Image, Manifest, media_type, repository};
+use oci::{Digest, Manifest, media_type};
+use registry_core::{Image, repository};
 use serde_json::{Value, json};
 
 use super::{Call, Context, Query, respond};

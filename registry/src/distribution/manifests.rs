@@ -5,8 +5,9 @@ use std::io;
 use axum::body::Body;
 use axum::response::Response;
 use http::{StatusCode, header};
-use registry_core::manifest::{self, ManifestError};
-use registry_core::{Digest, Image, Manifest, NameError, Reference, name, repository};
+use oci::manifest::{self, ManifestError};
+use oci::{Digest, Manifest, NameError, Reference, name};
+use registry_core::{Image, repository};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::{Call, DIGEST_HEADER, respond};

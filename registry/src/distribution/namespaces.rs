@@ -2,7 +2,7 @@
 
 use axum::Extension;
 use axum::extract::Path;
-use registry_core::name;
+use oci::name;
 
 use super::Context;
 use crate::error::Error;

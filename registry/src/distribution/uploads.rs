@@ -3,8 +3,9 @@
 use axum::body::Body;
 use axum::response::Response;
 use http::{Method, StatusCode, header};
+use oci::{Digest, ImageName};
 use registry_core::node_api::{self, UploadSize};
-use registry_core::{Digest, ImageName, placement};
+use registry_core::placement;
 
 use super::{Call, DIGEST_HEADER, respond};
 use crate::body;

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use futures::{StreamExt as _, stream};
+use oci::ImageName;
+use registry_core::Image;
 use registry_core::placement::{COPIES, Redundancy};
 use registry_core::repair::{self, Repaired, Survey};
-use registry_core::{Image, ImageName};
 use tokio::sync::Semaphore;
 use tokio_util::task::AbortOnDropHandle;
 

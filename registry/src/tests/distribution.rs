@@ -1,6 +1,6 @@
 //! Tests of pushes and pulls.
 
-use registry_core::{Descriptor, Digest, Manifest, media_type};
+use oci::{Descriptor, Digest, Manifest, media_type};
 use serde_json::json;
 
 use super::{CONFIG, Client, manifest};

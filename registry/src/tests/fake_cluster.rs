@@ -11,8 +11,8 @@ use futures::future::BoxFuture;
 use http::{Request, Response};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
+use oci::Digest;
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
-use registry_core::Digest;
 use serde_json::{Value, json};
 
 use super::fake_node::FakeNode;

@@ -6,7 +6,7 @@ use axum::body::Body;
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use http::{StatusCode, header, request};
-use registry_core::Digest;
+use oci::Digest;
 use registry_core::node_api::{self, Inventory, StoredBlob};
 use serde_json::json;
 

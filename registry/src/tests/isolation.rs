@@ -3,7 +3,7 @@
 use axum::body::Body;
 use bytes::Bytes;
 use futures::stream;
-use registry_core::Digest;
+use oci::Digest;
 use serde_json::json;
 
 use super::{CONFIG, Client, manifest, wait};

@@ -1,7 +1,7 @@
 //! Tests of repair and garbage collection.
 
 use futures::future::join_all;
-use registry_core::Digest;
+use oci::Digest;
 use serde_json::json;
 
 use super::{Client, GRACE, manifest, wait};

@@ -4,8 +4,9 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, bail};
-use serde_json::{Value, json};
-use sha2::{Digest, Sha256};
+use oci::archive::{DockerImage, LAYOUT, NAME_ANNOTATION, REFERENCE_ANNOTATION, blob_path};
+use oci::{Descriptor, Digest, Manifest, media_type};
+use serde_json::json;
 
 use super::elf::Elf;
 use super::files::{Entry, gzip, tar};
@@ -18,7 +19,7 @@ const CERTIFICATES: &str = "etc/ssl/certs/ca-certificates.crt";
 /// Returns the image archive.
 pub fn archive(build: &Build, elf: &Elf) -> Result<Vec<u8>> {
     let layer = tar(&layer(build, elf)?, build.time)?;
-    let diff_id = digest(&layer);
+    let diff_id = Digest::of(&layer);
     let layer = gzip(&layer)?;
     let config = serde_json::to_vec(&json!({
         "architecture": build.platform.architecture,
@@ -33,48 +34,31 @@ pub fn archive(build: &Build, elf: &Elf) -> Result<Vec<u8>> {
         },
         "rootfs": {"type": "layers", "diff_ids": [diff_id]},
     }))?;
-    let manifest = serde_json::to_vec(&json!({
-        "schemaVersion": 2,
-        "mediaType": "application/vnd.oci.image.manifest.v1+json",
-        "config": descriptor("config.v1+json", &config),
-        "layers": [descriptor("layer.v1.tar+gzip", &layer)],
-    }))?;
-    let mut index = descriptor("manifest.v1+json", &manifest);
-    index["annotations"] = json!({
-        "io.containerd.image.name": format!("docker.io/library/orlop:{VERSION}"),
-        "org.opencontainers.image.ref.name": VERSION,
-    });
-    let docker = json!([{
-        "Config": blob(&config),
-        "RepoTags": [format!("orlop:{VERSION}")],
-        "Layers": [blob(&layer)],
+    let manifest = Manifest::image(
+        Descriptor::of(media_type::OCI_CONFIG, &config),
+        vec![Descriptor::of(media_type::OCI_LAYER_GZIP, &layer)],
+    );
+    let manifest = manifest.to_bytes();
+
+    let mut index = Descriptor::of(media_type::OCI_MANIFEST, &manifest);
+    index.annotations.insert(NAME_ANNOTATION.to_owned(), format!("docker.io/library/orlop:{VERSION}"));
+    index.annotations.insert(REFERENCE_ANNOTATION.to_owned(), VERSION.to_owned());
+
+    let blob = |content: &[u8]| blob_path(&Digest::of(content));
+    let docker = json!([DockerImage {
+        config: blob(&config),
+        repo_tags: vec![format!("orlop:{VERSION}")],
+        layers: vec![blob(&layer)],
     }]);
     let entries = [
         Entry::file("index.json", 0o644, json!({"schemaVersion": 2, "manifests": [index]}).to_string()),
         Entry::file("manifest.json", 0o644, docker.to_string()),
-        Entry::file("oci-layout", 0o644, json!({"imageLayoutVersion": "1.0.0"}).to_string()),
+        Entry::file("oci-layout", 0o644, LAYOUT),
         Entry::file(blob(&config), 0o644, config),
         Entry::file(blob(&manifest), 0o644, manifest),
         Entry::file(blob(&layer), 0o644, layer),
     ];
     tar(&entries, build.time)
-}
-
-fn digest(content: &[u8]) -> String {
-    format!("sha256:{}", hex::encode(Sha256::digest(content)))
-}
-
-/// Returns the path of a blob in the archive.
-fn blob(content: &[u8]) -> String {
-    format!("blobs/{}", digest(content).replace(':', "/"))
-}
-
-fn descriptor(kind: &str, content: &[u8]) -> Value {
-    json!({
-        "mediaType": format!("application/vnd.oci.image.{kind}"),
-        "digest": digest(content),
-        "size": content.len(),
-    })
 }
 
 /// Returns the files of the image: the executable, its libraries, and the certificate authorities.

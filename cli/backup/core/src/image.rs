@@ -4,8 +4,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use oci::{Digest, ImageName};
+use registry_core::Image;
 use registry_core::image::{BlobEntry, ImageStatus};
-use registry_core::{Digest, Image, ImageName};
 use serde::Deserialize as _;
 
 use crate::manifest::{ClusterId, ImageBackup, Manifest};

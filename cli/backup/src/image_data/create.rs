@@ -8,8 +8,8 @@ use api_typed::size::human_size;
 use backup_core::image::Selected;
 use backup_core::manifest::{ImageBackup, Manifest};
 use jiff::Timestamp;
+use oci::Descriptor;
 use parking_lot::Mutex;
-use registry_core::Descriptor;
 
 use crate::registry::Registry;
 use crate::repository::{Archived, Repository};

@@ -6,8 +6,8 @@ use std::io;
 use anyhow::{Context as _, Result, ensure};
 use backup_core::image::{self, Plan, Scope};
 use backup_core::report::{Outcome, Report};
+use oci::{Descriptor, Digest, ImageName, Reference};
 use registry_core::image::ImageStatus;
-use registry_core::{Descriptor, Digest, ImageName, Reference};
 
 use crate::registry::{ClusterRegistry, Registry};
 use crate::repository::{Backup, Repository, StoredImage};

@@ -11,10 +11,10 @@ use backup_core::manifest::{ClusterId, Manifest};
 use backup_core::report::Outcome;
 use bytes::Bytes;
 use jiff::Timestamp;
+use oci::{Descriptor, Digest, ImageName, Reference, media_type};
 use parking_lot::Mutex;
 use registry_core::image::ImageStatus;
 use registry_core::repository::{Replicas, link_blob, link_manifest};
-use registry_core::{Descriptor, Digest, ImageName, Reference, media_type};
 
 use super::restore::ImageRestore;
 use crate::registry::{Content, Registry};
@@ -38,7 +38,7 @@ impl MemoryRegistry {
     }
 
     fn push(&self, tag: &str, config: &str) {
-        let manifest = registry_core::Manifest::image(self.add(config.as_bytes()), vec![self.add(b"")]);
+        let manifest = oci::Manifest::image(self.add(config.as_bytes()), vec![self.add(b"")]);
         self.put_manifest(&tag.parse().unwrap(), &manifest.media_type, manifest.to_bytes().into()).unwrap();
     }
 }
@@ -66,8 +66,7 @@ impl Registry for MemoryRegistry {
     }
 
     fn put_manifest(&self, reference: &Reference, media_type: &str, bytes: Bytes) -> Result<()> {
-        let (manifest, digest) =
-            (registry_core::Manifest::parse(&bytes, Some(media_type))?, self.add(&bytes).digest);
+        let (manifest, digest) = (oci::Manifest::parse(&bytes, Some(media_type))?, self.add(&bytes).digest);
         let tags = if let Reference::Tag(tag) = reference { vec![tag.clone()] } else { vec![] };
         Ok(link_manifest(&mut self.status.lock(), &digest, &manifest, None, &tags, Timestamp::UNIX_EPOCH)?)
     }

@@ -8,8 +8,8 @@ use backup_core::image::Selected;
 use backup_core::manifest::ImageBackup;
 use bytes::Bytes;
 use jiff::Timestamp;
+use oci::{Descriptor, Digest, ImageName};
 use registry_core::image::ImageStatus;
-use registry_core::{Descriptor, Digest, ImageName};
 use rustic_core::repofile::Node;
 use transfer::{Entry, FileType};
 

@@ -5,7 +5,7 @@ use std::fmt;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use backup_core::manifest::{ImageBackup, VolumeBackup};
-use registry_core::ImageName;
+use oci::ImageName;
 use rustic_core::repofile::{BlobType, PackId};
 use rustic_core::{CheckOptions, DataId, TreeId};
 

@@ -133,7 +133,7 @@ fn command(cx: &mut Context<'_>, service: &Service, image: &Image) -> (Vec<Strin
         Some(_) if !command.is_empty() => (command, Vec::new()),
         Some(_) => {
             let key = Key::of(service).at("entrypoint");
-            let of_image = image.config.as_ref().map(|config| config.cmd.clone().unwrap_or_default());
+            let of_image = image.config.as_ref().map(|config| config.cmd.clone());
             match &of_image {
                 None => cx.warn(&key, "is ignored, because the image's CMD is unknown; add command"),
                 Some(words) if words.is_empty() => cx.refuse(&key, "leaves nothing to run; add command"),

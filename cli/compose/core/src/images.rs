@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use compose_model::Service;
-use registry_core::ImageName;
-use registry_core::name::{DEFAULT_TAG, HOST};
+use oci::ImageName;
+use oci::name::{DEFAULT_TAG, HOST};
 
 use crate::context::{Context, Key};
 use crate::inputs::Image;

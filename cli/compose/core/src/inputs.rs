@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use api_typed::app::AppSpec;
 use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Service};
-use serde::{Deserialize, Serialize};
+use oci::ContainerConfig;
 
 /// Choices of the user.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -62,29 +62,7 @@ pub struct Image {
     /// Reference that pods use, normally with a digest.
     pub reference: String,
     /// Its configuration, if it could be read.
-    pub config: Option<ImageConfig>,
-}
-
-/// Settings that the translation uses from the field `config` of an image's configuration.
-#[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize)]
-#[serde(default, rename_all = "PascalCase")]
-pub struct ImageConfig {
-    pub(crate) exposed_ports: Option<BTreeMap<String, serde_json::Value>>,
-    pub(crate) volumes: Option<BTreeMap<String, serde_json::Value>>,
-    pub(crate) healthcheck: Option<ImageHealthcheck>,
-    pub(crate) shell: Option<Vec<String>>,
-    pub(crate) cmd: Option<Vec<String>>,
-}
-
-/// `HEALTHCHECK`. Durations are in nanoseconds, and 0 means the default.
-#[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize)]
-#[serde(default, rename_all = "PascalCase")]
-pub(crate) struct ImageHealthcheck {
-    pub test: Option<Vec<String>>,
-    pub interval: u64,
-    pub timeout: u64,
-    pub start_period: u64,
-    pub retries: u64,
+    pub config: Option<ContainerConfig>,
 }
 
 /// State of the local path that a relative mount names.
@@ -132,22 +110,6 @@ impl FromStr for HostOption {
         };
         let service = (!service.is_empty()).then(|| service.to_owned());
         Ok(Self { service, port, host: crate::names::hostname(host).ok_or_else(invalid)? })
-    }
-}
-
-// === impl ImageConfig ===
-
-impl ImageConfig {
-    /// Parses the whole configuration blob of an image.
-    ///
-    /// # Errors
-    /// If it is not JSON of that shape.
-    pub fn parse(blob: &[u8]) -> Result<Self, serde_json::Error> {
-        #[derive(Deserialize)]
-        struct Blob {
-            config: Option<ImageConfig>,
-        }
-        Ok(serde_json::from_slice::<Blob>(blob)?.config.unwrap_or_default())
     }
 }
 

@@ -35,7 +35,7 @@ mod workload;
 
 pub use container::{NO_ENTRYPOINT, escaped};
 pub use ingress::ingress;
-pub use inputs::{Cluster, HostOption, Image, ImageConfig, Inputs, InvalidHost, LocalPath, Options};
+pub use inputs::{Cluster, HostOption, Image, Inputs, InvalidHost, LocalPath, Options};
 pub use names::{object_name, service_label};
 pub use outputs::{
     Build, BuildSecret, MountSource, PACKED_FILE, PublishedPort, PullPolicy, Refused, Requirements, Route,

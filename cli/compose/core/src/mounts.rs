@@ -121,8 +121,8 @@ fn image_volumes(member: &Member<'_>, mounts: &Mounts) -> Vec<String> {
             mounted == path || (is_kept && !it.read_only && Path::new(path).starts_with(mounted))
         })
     };
-    let paths = member.image.config.iter().flat_map(|config| config.volumes.iter().flatten());
-    paths.map(|(path, _)| normalized(path)).filter(|path| !is_covered(path)).collect()
+    let paths = member.image.config.iter().flat_map(|config| config.volumes.keys());
+    paths.map(|path| normalized(path)).filter(|path| !is_covered(path)).collect()
 }
 
 /// Returns the mounts of `volumes_from`.

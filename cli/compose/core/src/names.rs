@@ -1,7 +1,7 @@
 //! Kubernetes' names for those of Compose. Each depends only on the name that it stands for.
 
 use api::names::{is_dns1123_subdomain, is_label_value};
-use registry_core::Digest;
+use oci::Digest;
 
 /// Maximum length of an object's name. The rest of a DNS label is for suffixes, such as the revision of a Job.
 const MAX_LENGTH: usize = 48;

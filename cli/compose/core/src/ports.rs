@@ -44,8 +44,8 @@ pub(crate) struct Published<'a> {
 /// Returns the ports of a service.
 pub(crate) fn of<'a>(cx: &mut Context<'a>, service: &'a Service, image: &Image) -> Ports<'a> {
     let mut ports = Ports::default();
-    let exposed = image.config.iter().flat_map(|config| config.exposed_ports.iter().flatten());
-    ports.exposed.extend(exposed.filter_map(|(text, _)| parse_range(text)).flatten());
+    let exposed = image.config.iter().flat_map(|config| config.exposed_ports.keys());
+    ports.exposed.extend(exposed.filter_map(|text| parse_range(text)).flatten());
     for (index, text) in service.expose.iter().enumerate() {
         let key = Key::of(service).at("expose").at(index);
         match parse_range(text) {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use api_typed::app::{DEPENDS_ON, RolloutPolicy, StartCondition, WAIT_FOR, format_dependencies};
 use compose_model::{Condition, UpdateConfig};
-use registry_core::Digest;
+use oci::Digest;
 use serde_json::{Value, json};
 
 use crate::container::health::{self, Healthcheck};

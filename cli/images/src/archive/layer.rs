@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use indicatif::ProgressBar;
-use registry_core::{Descriptor, Digest, media_type};
+use oci::{Descriptor, Digest, media_type};
 use sha2::{Digest as _, Sha256};
 
 use super::spool::Slice;

@@ -5,12 +5,12 @@ use std::io::{BufReader, Read as _};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use indicatif::ProgressBar;
-use registry_core::{Descriptor, Digest, Manifest, media_type};
+use oci::archive::{DockerImage, image_name};
+use oci::{Descriptor, Digest, Manifest, media_type};
 use serde_json::Value;
 
 use super::layer::{self, Layer};
 use super::spool::{LocalBlobs, Slice};
-use super::{DockerImage, NAME_ANNOTATION, REFERENCE_ANNOTATION};
 use crate::registry::Document;
 use crate::registry::response::MAX_DOCUMENT_BYTES;
 
@@ -125,9 +125,7 @@ fn read_oci(files: &BTreeMap<String, Slice>, entries: &[Descriptor]) -> Result<A
     // Some tools list the platforms of one image under the same name, without an index of their own.
     let mut groups: Vec<(Option<&String>, Vec<Descriptor>)> = Vec::new();
     for entry in entries {
-        // A reference without a slash or a colon is only a tag.
-        let reference = entry.annotations.get(REFERENCE_ANNOTATION).filter(|name| name.contains(['/', ':']));
-        let name = entry.annotations.get(NAME_ANNOTATION).or(reference);
+        let name = image_name(entry);
         let entry = Descriptor { annotations: BTreeMap::new(), ..entry.clone() };
         match groups.iter_mut().find(|(known, _)| *known == name && entry.platform.is_some()) {
             Some((_, group)) if group.iter().all(|other| other.platform != entry.platform) => {
@@ -157,7 +155,7 @@ fn read_docker(files: &BTreeMap<String, Slice>, manifest: &Slice, bar: &Progress
         let bytes = file(&image.config)?.bytes()?;
         let config: Value =
             serde_json::from_slice(&bytes).with_context(|| format!("invalid {}", image.config))?;
-        let (paths, mut layers) = (image.layers.unwrap_or_default(), Vec::new());
+        let (paths, mut layers) = (image.layers, Vec::new());
         let diff_ids = config["rootfs"]["diff_ids"].as_array().map(Vec::as_slice).unwrap_or_default();
         ensure!(diff_ids.len() == paths.len(), "manifest.json and {} list different layers", image.config);
         for (path, diff_id) in paths.into_iter().zip(diff_ids) {
@@ -178,7 +176,7 @@ fn read_docker(files: &BTreeMap<String, Slice>, manifest: &Slice, bar: &Progress
         }
         let config = archive.blobs.add(&mut spool, media_type::OCI_CONFIG, &bytes)?;
         let root = Document::encode(Manifest::image(config, layers));
-        archive.images.push(ArchivedImage { names: image.repo_tags.unwrap_or_default(), root });
+        archive.images.push(ArchivedImage { names: image.repo_tags, root });
     }
     Ok(archive)
 }

@@ -10,8 +10,8 @@ use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
 use futures::StreamExt as _;
 use indicatif::ProgressBar;
+use oci::{Descriptor, Digest, media_type};
 use parking_lot::Mutex;
-use registry_core::{Descriptor, Digest, media_type};
 
 use crate::registry::Document;
 use crate::registry::response::{Chunks, MAX_DOCUMENT_BYTES};

@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, ensure};
 use futures::StreamExt as _;
 use indicatif::ProgressBar;
-use registry_core::{Descriptor, Digest, ImageName, Manifest, media_type};
+use oci::archive::{DockerImage, LAYOUT, NAME_ANNOTATION, REFERENCE_ANNOTATION, blob_path};
+use oci::{Descriptor, Digest, ImageName, Manifest, media_type};
 use tempfile::TempPath;
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};
 
-use super::{DockerImage, NAME_ANNOTATION, REFERENCE_ANNOTATION, blob_path};
 use crate::progress::Progress;
 use crate::registry::response::Chunks;
 use crate::registry::{Document, verified};
@@ -135,11 +135,11 @@ impl ArchiveWriter {
         let (config, layers) =
             (blob_path(&config.digest), image.layers.iter().map(|it| blob_path(&it.digest)));
         match self.docker_images.iter_mut().find(|known| known.config == config) {
-            Some(known) => known.repo_tags.get_or_insert_default().extend(tagged),
+            Some(known) => known.repo_tags.extend(tagged),
             None => self.docker_images.push(DockerImage {
                 config,
-                repo_tags: Some(Vec::from_iter(tagged)),
-                layers: Some(layers.collect()),
+                repo_tags: Vec::from_iter(tagged),
+                layers: layers.collect(),
             }),
         }
         Ok(())
@@ -151,7 +151,7 @@ impl ArchiveWriter {
         let manifest = serde_json::to_vec(&self.docker_images)?;
         self.file("index.json", &index).await?;
         self.file("manifest.json", &manifest).await?;
-        self.file("oci-layout", br#"{"imageLayoutVersion":"1.0.0"}"#).await?;
+        self.file("oci-layout", LAYOUT.as_bytes()).await?;
         self.destination.write(&[0; 2 * BLOCK_BYTES]).await?;
         self.destination.finish().await
     }

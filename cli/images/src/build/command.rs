@@ -4,10 +4,11 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, ensure};
 use build_protocol::PodOptions;
-use builder_core::{BuildOptions, Platform};
+use builder_core::BuildOptions;
 use clap::Args;
 use kubectl::client_config::{CliSession, GlobalArgs};
 use kubectl::help::examples;
+use oci::Platform;
 use serde_json::json;
 
 use super::flags::{self, Environment};

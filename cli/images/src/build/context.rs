@@ -12,7 +12,7 @@ use build_protocol::{
 };
 use bytes::Bytes;
 use dockerfile_core::IgnoreRules;
-use registry_core::Digest;
+use oci::Digest;
 use sha2::{Digest as _, Sha256};
 
 /// What to do about a file that cannot be sent.

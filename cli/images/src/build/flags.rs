@@ -115,7 +115,7 @@ pub fn memory(flag: &str) -> Result<String> {
 pub fn default_tag(context: &Path) -> Result<String> {
     let path = context.canonicalize().with_context(|| format!("cannot read {}", context.display()))?;
     let name = path.file_name().unwrap_or_default().to_string_lossy().to_ascii_lowercase();
-    if registry_core::ImageName::new("default", &name).is_ok() {
+    if oci::ImageName::new("default", &name).is_ok() {
         return Ok(name);
     }
     let words: Vec<&str> =

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::Result;
 use builder_core::{Action, Base, CopySource, MountKind, Plan, Planned, Source, Step, StepLayer};
 use dockerfile_core::has_wildcards;
-use registry_core::Digest;
+use oci::Digest;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 

@@ -12,7 +12,7 @@ use build_protocol::{
 use client::Client;
 use http::{HeaderValue, Method, StatusCode, header};
 use hyper_util::rt::TokioIo;
-use registry_core::Digest;
+use oci::Digest;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};

@@ -187,8 +187,7 @@ async fn only_done_is_success() {
     let error = run_build(dir.path(), "DIR -q --iidfile DIR/id", node).await.unwrap_err();
     assert!(error.to_string().ends_with("Dockerfile:2: no such file"), "{error}");
     assert_eq!(fs::read(dir.path().join("id")).unwrap(), b"");
-    let node =
-        async |mut node: FakeNode| node.send(Event::Built(registry_core::Descriptor::of("", b""))).await;
+    let node = async |mut node: FakeNode| node.send(Event::Built(oci::Descriptor::of("", b""))).await;
     assert!(run_build(dir.path(), "DIR -q", node).await.unwrap_err().to_string().contains("was lost"));
 }
 

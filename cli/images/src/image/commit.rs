@@ -6,8 +6,8 @@ use anyhow::{Context as _, Result, ensure};
 use clap::Args;
 use futures::StreamExt as _;
 use kubectl::client_config::CliSession;
-use registry_core::name::is_in_cluster;
-use registry_core::{Descriptor, Digest, ImageName};
+use oci::name::is_in_cluster;
+use oci::{Descriptor, Digest, ImageName};
 use serde_json::Value;
 
 use super::container::Container;

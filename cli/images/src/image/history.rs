@@ -2,10 +2,10 @@
 
 use anyhow::Result;
 use api::time::human_duration;
-use builder_core::Platform;
 use clap::Args;
 use jiff::Timestamp;
 use kubectl::client_config::CliSession;
+use oci::Platform;
 use registry_core::image::format_size;
 use serde_json::{Value, json};
 

@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, ensure};
-use builder_core::Platform;
 use clap::Args;
 use kubectl::client_config::CliSession;
+use oci::Platform;
 use serde_json::json;
 
 use super::new_image::{NewImage, apply_changes};
@@ -45,7 +45,7 @@ pub async fn run(arguments: &ImportArgs, session: &CliSession, report: &mut Repo
         !path.to_string_lossy().contains("://"),
         "a URL is not supported; download it to stdin, and import -"
     );
-    let platform = arguments.platform.clone().unwrap_or_else(|| Platform::linux(std::env::consts::ARCH));
+    let platform = arguments.platform.clone().unwrap_or_else(|| Platform::host());
     let mut config = json!({"os": platform.os, "architecture": platform.architecture, "config": {}});
     if !platform.variant.is_empty() {
         config["variant"] = platform.variant.into();

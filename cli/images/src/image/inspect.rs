@@ -1,11 +1,10 @@
 //! `orlop image inspect`: shows the configuration of images, with Docker's field names.
 
 use anyhow::Result;
-use builder_core::Platform;
 use clap::Args;
 use kubectl::client_config::CliSession;
 use kubectl::printers::{OutputFormat, write_json};
-use registry_core::ImageName;
+use oci::{ImageName, Platform};
 use serde_json::{Value, json};
 
 use super::objects::{self, Health, NamedImage};

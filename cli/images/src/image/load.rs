@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, ensure};
-use builder_core::Platform;
 use clap::Args;
 use kubectl::client_config::CliSession;
-use registry_core::ImageName;
+use oci::{ImageName, Platform};
 
 use crate::archive::read::{self, Archive, ArchivedImage};
 use crate::archive::spool;

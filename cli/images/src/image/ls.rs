@@ -7,8 +7,9 @@ use api::time::human_duration;
 use clap::Args;
 use jiff::Timestamp;
 use kubectl::client_config::CliSession;
+use oci::{Digest, ImageName};
+use registry_core::Image;
 use registry_core::image::format_size;
-use registry_core::{Digest, Image, ImageName};
 use serde_json::json;
 
 use super::objects::{self, Health};

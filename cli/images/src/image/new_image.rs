@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::{Context as _, Result, bail, ensure};
 use builder_core::{BuildOptions, Planned, StepLayer};
 use jiff::Timestamp;
-use registry_core::{Descriptor, Manifest, media_type};
+use oci::{Descriptor, Manifest, media_type};
 use serde_json::{Value, json};
 
 use crate::archive::layer;
@@ -60,7 +60,7 @@ pub fn apply_changes(config: &mut Value, changes: &[String]) -> Result<()> {
     }
     // A build would run the triggers of its base. Here they stay in the image.
     let triggers = config["config"].as_object_mut().and_then(|fields| fields.remove("OnBuild"));
-    let platform = serde_json::from_value::<registry_core::Platform>(config.clone())?.to_string().parse()?;
+    let platform = serde_json::from_value::<oci::Platform>(config.clone())?.to_string().parse()?;
     let images = BTreeMap::from([(BASE.to_owned(), serde_json::to_vec(config)?)]);
     let plan =
         match builder_core::plan(&dockerfile, &BuildOptions { platform, ..BuildOptions::default() }, &images)

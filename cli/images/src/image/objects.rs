@@ -3,7 +3,8 @@
 use anyhow::{Context as _, Result};
 use client::Client;
 use kubectl::client_config::CliSession;
-use registry_core::{API_VERSION, Digest, Image, ImageName, health};
+use oci::{Digest, ImageName};
+use registry_core::{API_VERSION, Image, health};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;

@@ -1,15 +1,15 @@
 //! `orlop image pull`: copies an image from another registry into the cluster.
 
 use anyhow::{Context as _, Result, ensure};
-use builder_core::Platform;
 use clap::Args;
 use client::Client;
 use client::params::ListParams;
 use k8s_openapi::api::core::v1::Node;
 use kubectl::client_config::CliSession;
+use oci::Platform;
 
 use crate::copy::copy_into_cluster;
-use crate::names::{self, RemoteName};
+use crate::names;
 use crate::output::{OutputArgs, Report};
 use crate::progress::Progress;
 use crate::registry::{Document, RemoteArgs, Repository};
@@ -42,7 +42,7 @@ pub struct PullArgs {
 
 /// Runs `orlop image pull`.
 pub async fn run(arguments: &PullArgs, session: &CliSession, report: &mut Report) -> Result<()> {
-    let source = RemoteName::parse(&arguments.source)?;
+    let source = names::remote(&arguments.source)?;
     let name = match &arguments.name {
         Some(name) => names::target(name, &session.namespace)?,
         None => names::adopted(&arguments.source, &session.namespace)?,
@@ -53,7 +53,7 @@ pub async fn run(arguments: &PullArgs, session: &CliSession, report: &mut Report
     );
     let pull = async {
         let repository = Repository::remote(&source, "pull", &arguments.remote).await?;
-        let root = repository.manifest(&source.reference).await?;
+        let root = repository.manifest(&source.reference()).await?;
         let platforms = if arguments.all_platforms || !arguments.platform.is_empty() {
             arguments.platform.clone()
         } else {

@@ -1,18 +1,16 @@
 //! `orlop image push`: copies an image of the cluster to another registry.
 
 use anyhow::{Context as _, Result, bail};
-use builder_core::Platform;
 use clap::Args;
 use kubectl::client_config::CliSession;
-use registry_core::Reference;
+use oci::{Platform, Reference};
 
 use super::objects::NamedImage;
 use crate::copy::copy;
-use crate::names::RemoteName;
 use crate::output::{OutputArgs, Report};
 use crate::progress::Progress;
 use crate::registry::{RemoteArgs, Repository};
-use crate::tree;
+use crate::{names, tree};
 
 /// Copy an image of the cluster to another registry, through this host and with its credentials
 #[derive(Args, Debug)]
@@ -35,8 +33,8 @@ pub struct PushArgs {
 
 /// Runs `orlop image push`.
 pub async fn run(arguments: &PushArgs, session: &CliSession, report: &mut Report) -> Result<()> {
-    let destination = RemoteName::parse(&arguments.destination)?;
-    let Reference::Tag(tag) = &destination.reference else {
+    let destination = names::remote(&arguments.destination)?;
+    let Reference::Tag(tag) = &destination.reference() else {
         bail!("cannot push to a digest; use REPOSITORY:TAG")
     };
     let NamedImage { name, repository, root } = NamedImage::read(session, &arguments.name).await?;

@@ -5,8 +5,8 @@ use clap::Args;
 use client::Client;
 use kubectl::client_config::CliSession;
 use kubectl::error::Error;
+use oci::{ImageName, Reference};
 use registry_core::workloads::{RESOURCES, Uses};
-use registry_core::{ImageName, Reference};
 use serde_json::{Value, json};
 
 use super::objects;

@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result};
-use builder_core::Platform;
 use clap::Args;
 use kubectl::client_config::CliSession;
+use oci::Platform;
 
 use super::objects::NamedImage;
 use crate::archive::write::{ArchiveWriter, Destination};

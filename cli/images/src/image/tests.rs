@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{Read as _, Write as _};
 
 use clap::{CommandFactory as _, Parser};
-use registry_core::{Digest, media_type};
+use oci::{Digest, media_type};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 

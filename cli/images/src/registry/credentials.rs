@@ -11,6 +11,7 @@ use std::process::Stdio;
 use anyhow::{Context as _, Result, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use oci::qualified_name::{DOCKER_HUB, DOCKER_HUB_HOST, DOCKER_HUB_INDEX};
 use serde::Deserialize;
 use tokio::io::AsyncWriteExt as _;
 
@@ -74,7 +75,7 @@ pub async fn find(dir: Option<&OsStr>, registry: &str) -> Result<Option<Credenti
         Ok(config) => config,
         Err(error) => bail!("{} is invalid in line {}", path.display(), error.line()),
     };
-    let key = if host_of(registry) == "docker.io" { DOCKER_HUB_KEY } else { registry };
+    let key = if host_of(registry) == DOCKER_HUB { DOCKER_HUB_KEY } else { registry };
     match config.helper(key) {
         Some(helper) => run_helper(format!("docker-credential-{helper}").as_ref(), &["get"], key).await,
         None => config.stored(key).with_context(|| format!("invalid credentials in {}", path.display())),
@@ -85,7 +86,7 @@ pub async fn find(dir: Option<&OsStr>, registry: &str) -> Result<Option<Credenti
 fn host_of(key: &str) -> &str {
     let rest = key.split_once("://").map_or(key, |(_, rest)| rest);
     match rest.split('/').next().unwrap_or_default() {
-        "index.docker.io" | "registry-1.docker.io" => "docker.io",
+        DOCKER_HUB_INDEX | DOCKER_HUB_HOST => DOCKER_HUB,
         host => host,
     }
 }

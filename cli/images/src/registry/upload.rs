@@ -10,7 +10,7 @@ use http::header::{CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, LOCATION};
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use http_body_util::StreamBody;
 use hyper::body::Frame;
-use registry_core::{Descriptor, Digest};
+use oci::{Descriptor, Digest};
 
 use super::remote::Remote;
 use super::response::{self, Chunks, Response, Transient};

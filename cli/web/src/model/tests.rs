@@ -149,7 +149,7 @@ fn missing_backups_and_alerts_have_no_green_mark() {
 #[test]
 fn an_image_shows_only_the_copies_that_are_reachable() {
     let mut observation = shop(0);
-    let blobs = json!({registry_core::Digest::of(b"").to_string(): {"holders": ["a", "b"]}});
+    let blobs = json!({oci::Digest::of(b"").to_string(): {"holders": ["a", "b"]}});
     let states =
         [("good", "True", "True"), ("one", "True", "False"), ("lost", "False", "False"), ("new", "", "")];
     for (name, available, replicated) in states {

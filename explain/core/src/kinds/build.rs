@@ -7,9 +7,10 @@ use api_typed::object::Object as _;
 use apiserver_core::cluster_state::orlop_registry::{BUILDS, GROUP};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
+use oci::{ImageName, Reference};
+use registry_core::Build;
 use registry_core::build::{Phase, pod};
 use registry_core::build_history::RENEW_DEADLINE;
-use registry_core::{Build, ImageName, Reference};
 use serde::Deserialize as _;
 use serde_json::Value;
 

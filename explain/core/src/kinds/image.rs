@@ -6,9 +6,10 @@ use std::rc::Rc;
 use api_typed::condition::HasConditions as _;
 use apiserver_core::cluster_state::orlop_registry::{GROUP, IMAGES};
 use k8s_openapi::api::core::v1::Node;
+use oci::{ImageName, Reference};
+use registry_core::Image;
 use registry_core::health::Health;
 use registry_core::image::{BlobEntry, ImageStatus};
-use registry_core::{Image, ImageName, Reference};
 use serde::Deserialize as _;
 use serde_json::Value;
 

@@ -7,9 +7,10 @@ use api_typed::object::TypedObject;
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use k8s_openapi::api::core::v1::{PodTemplateSpec, ReplicationController};
+use oci::ImageName;
+use oci::name::is_in_cluster;
 use registry_core::health::Health;
-use registry_core::name::is_in_cluster;
-use registry_core::{ImageName, isolation};
+use registry_core::isolation;
 
 use super::{build, image};
 use crate::context::Context;

@@ -4,7 +4,7 @@
 //! its action and the content that it reads. It does not cover lines, names of stages and images, values of secrets,
 //! proxy variables, or the content of cache mounts.
 
-use registry_core::Digest;
+use oci::Digest;
 use serde::Serialize;
 
 use crate::graph::Plan;

@@ -1,8 +1,9 @@
 //! Result of planning: the stages that a build needs, and their steps.
 
+use oci::{ConfigFile, Platform};
+
 use crate::error::{PlanError, Warning};
-use crate::image_config::{ImageConfig, StepLayer};
-use crate::options::Platform;
+use crate::image_config::{self, Executed, StepLayer};
 use crate::step::{Source, Step};
 
 /// Result of [`crate::plan`].
@@ -34,7 +35,8 @@ pub struct Plan {
     pub source_date_epoch: Option<i64>,
     /// Probable mistakes. They include those that [`crate::check`] returns.
     pub warnings: Vec<Warning>,
-    pub(crate) image: ImageConfig,
+    pub(crate) image: ConfigFile,
+    pub(crate) instructions: Vec<Executed>,
 }
 
 /// `FROM` and the instructions after it.
@@ -69,7 +71,7 @@ impl Plan {
     /// Returns the configuration of the image as JSON. `layers` has the result of each step of the target and of the
     /// stages that it is based on, in the order in which they ran. The same arguments give the same bytes.
     pub fn image_config(&self, layers: &[StepLayer]) -> Result<Vec<u8>, PlanError> {
-        self.image.clone().finish(layers, self.source_date_epoch)
+        image_config::finish(self.image.clone(), &self.instructions, layers, self.source_date_epoch)
     }
 }
 

@@ -27,7 +27,7 @@ pub use chmod::Chmod;
 pub use error::{PlanError, Warning};
 pub use graph::{Base, NeededImage, Plan, Planned, Stage};
 pub use image_config::{StepLayer, base_diff_ids};
-pub use options::{BuildOptions, InvalidPlatform, Platform};
+pub use options::BuildOptions;
 pub use planner::MAX_IMAGES;
 pub use planner::{check, plan};
 pub use step::{

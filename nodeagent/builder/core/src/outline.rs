@@ -4,11 +4,13 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use dockerfile_core::{Dockerfile, Instruction};
+use oci::Platform;
+use oci::qualified_name::familiar;
 
 use crate::error::{PlanError, refuse};
 use crate::flags::Flags;
 use crate::instructions::{Operation, declarations, is_proxy_variable};
-use crate::options::{BuildOptions, Platform};
+use crate::options::BuildOptions;
 use crate::stage_builder::{ELEMENT_SIZE, Shared};
 use crate::step::Source;
 
@@ -218,8 +220,7 @@ fn image(name: &str) -> Result<Source, PlanError> {
 
 /// Returns the name of an image without the parts that are defaults.
 fn short_name(name: &str) -> &str {
-    let name = name.strip_prefix("docker.io/").unwrap_or(name);
-    let name = name.strip_prefix("library/").unwrap_or(name);
+    let name = familiar(name);
     name.strip_suffix(":latest").unwrap_or(name)
 }
 

@@ -2,15 +2,16 @@
 
 use std::collections::BTreeMap;
 
+use oci::Platform;
+
 use crate::error::{PlanError, Warning, refuse};
 use crate::graph::{Base, NeededImage, Plan, Planned, Stage};
-use crate::image_config::ImageConfig;
 use crate::instructions::Operation;
-use crate::options::{BuildOptions, Platform, parse_epoch};
+use crate::options::{BuildOptions, parse_epoch};
 use crate::outline::Outline;
-use crate::progress;
 use crate::stage_builder::{Shared, StageBuilder, StageState};
 use crate::step::Source;
+use crate::{image_config, progress};
 
 /// Maximum number of different images that a build uses.
 pub const MAX_IMAGES: usize = 64;
@@ -157,7 +158,7 @@ impl<'a> Planner<'a> {
         };
         let size = PARSED_SIZE_FACTOR * json.len();
         self.shared.charge(size)?;
-        let image = ImageConfig::parse(json)?;
+        let image = image_config::parse(json)?;
         let own = &self.shared.options.platform;
         if !image.os.is_empty() && image.os != own.os {
             refuse!("it is an image for {}, not for {}", image.os, own.os);
@@ -201,8 +202,8 @@ impl<'a> Planner<'a> {
             stages.push(stage);
             states.push(state);
         }
-        let mut image = states.pop().unwrap_or_default().image;
-        image.default_platform(&options.platform);
+        let StageState { mut image, instructions, .. } = states.pop().unwrap_or_default();
+        image_config::default_platform(&mut image, &options.platform);
         image.config.labels.extend(options.labels.clone());
         for id in std::mem::take(&mut self.shared.unused_secrets) {
             self.shared.warn(None, &format!("no RUN of this build mounts the secret {id}"));
@@ -212,7 +213,14 @@ impl<'a> Planner<'a> {
                 .warn(None, &format!("no FROM or --from of this build names the build context {name}"));
         }
         let warnings = self.shared.warnings.into_iter().collect();
-        Ok(Plan { stages, platform: options.platform.clone(), source_date_epoch, warnings, image })
+        Ok(Plan {
+            stages,
+            platform: options.platform.clone(),
+            source_date_epoch,
+            warnings,
+            image,
+            instructions,
+        })
     }
 
     /// Applies the instructions of a stage whose sources are indices into `states`.

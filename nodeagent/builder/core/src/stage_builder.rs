@@ -4,9 +4,10 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use dockerfile_core::{ExpandError, Expander, Variables};
+use oci::ConfigFile;
 
 use crate::error::{PlanError, Warning, refuse};
-use crate::image_config::{Executed, ImageConfig};
+use crate::image_config::Executed;
 use crate::options::BuildOptions;
 use crate::step::{Action, Source, Step};
 use crate::{paths, progress};
@@ -40,7 +41,9 @@ pub(crate) struct Shared<'a> {
 /// What a stage passes on to the stages that are based on it.
 #[derive(Clone, Default)]
 pub(crate) struct StageState {
-    pub image: ImageConfig,
+    pub image: ConfigFile,
+    /// History of the instructions of this build. Their times and layers are not known yet.
+    pub instructions: Vec<Executed>,
     /// Values of `ENV` and `ARG`. The later instruction wins.
     pub variables: BTreeMap<String, String>,
     /// Names that `ARG` has declared, in order.
@@ -333,7 +336,7 @@ impl<'a, 'b> StageBuilder<'a, 'b> {
     fn add_history(&mut self, entry: Executed) -> Result<(), PlanError> {
         // The configuration has the same text once more.
         self.grow(2 * entry.created_by.len() + ELEMENT_SIZE)?;
-        self.state.image.instructions.push(entry);
+        self.state.instructions.push(entry);
         Ok(())
     }
 }

@@ -1,6 +1,6 @@
 //! Steps that change the file system of a stage.
 
-use registry_core::Digest;
+use oci::Digest;
 use serde::{Serialize, Serializer};
 
 use crate::chmod::Chmod;

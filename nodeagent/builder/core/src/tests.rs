@@ -7,7 +7,7 @@ mod steps;
 
 use std::collections::BTreeMap;
 
-use registry_core::Digest;
+use oci::Digest;
 use serde_json::{Value, json};
 
 use crate::{BuildOptions, Plan, PlanError, Planned, plan};

@@ -3,7 +3,7 @@
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use registry_core::Digest;
+use oci::Digest;
 use rustix::fs::{AtFlags, FileType};
 use sha2::{Digest as _, Sha256};
 

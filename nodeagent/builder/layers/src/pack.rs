@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use cri::IdMapping;
 use flate2::write::GzEncoder;
 use image::unpack::{OPAQUE, WHITEOUT};
-use registry_core::Digest;
+use oci::Digest;
 use sha2::{Digest as _, Sha256};
 
 use crate::budget::{Budget, Meter};

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use dockerfile_core::{IgnoreRules, Wildcard, has_wildcards};
-use registry_core::Digest;
+use oci::Digest;
 use sha2::{Digest as _, Sha256};
 
 use crate::budget::{Budget, Meter};

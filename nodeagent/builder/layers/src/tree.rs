@@ -7,7 +7,7 @@ use std::ffi::OsString;
 use std::io::{self, Read};
 use std::path::{Component, Path, PathBuf};
 
-use registry_core::Digest;
+use oci::Digest;
 
 use crate::error::{Context, LayerError};
 

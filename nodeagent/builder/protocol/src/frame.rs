@@ -3,7 +3,7 @@
 use std::io;
 
 use bytes::Bytes;
-use registry_core::Digest;
+use oci::Digest;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};

@@ -3,7 +3,7 @@
 //! A large directory is split into parts at boundaries that depend on the content. So a change of one file changes a few
 //! small listings on each level, whatever the size of the context.
 
-use registry_core::Digest;
+use oci::Digest;
 use serde::{Deserialize, Serialize};
 
 /// Maximum size of an encoded [`Listing`].

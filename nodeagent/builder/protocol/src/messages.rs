@@ -5,7 +5,7 @@ use std::fmt;
 
 use builder_core::BuildOptions;
 use bytes::Bytes;
-use registry_core::{Descriptor, Digest};
+use oci::{Descriptor, Digest};
 use serde::{Deserialize, Serialize};
 
 /// Frame from the client to the node.
@@ -76,7 +76,7 @@ pub struct PodOptions {
     pub node: Option<String>,
     /// Platform that the user has asked for. The API server replaces that of the options with it, or with the platform of
     /// most nodes.
-    pub platform: Option<builder_core::Platform>,
+    pub platform: Option<oci::Platform>,
 }
 
 /// Value of a build secret, at most [`MAX_SECRET_BYTES`](crate::MAX_SECRET_BYTES). `Debug` does not show it.

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use hickory_server::proto::op::{Message, MessageType};
 use hickory_server::proto::rr::{RData, Record, RecordType};
+use oci::{Descriptor, Digest, media_type};
 use parking_lot::Mutex;
-use registry_core::{Descriptor, Digest, media_type};
 use serde_json::json;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, UdpSocket};
@@ -66,7 +66,7 @@ fn base_image() -> BTreeMap<String, Vec<u8>> {
     let mut archive = tar::Builder::new(Vec::new());
     archive.append_data(&mut header, "os", &b"base"[..]).unwrap();
     let layer = archive.into_inner().unwrap();
-    let architecture = builder_core::Platform::linux(std::env::consts::ARCH).architecture;
+    let architecture = oci::ARCHITECTURE;
     let rootfs = json!({"type": "layers", "diff_ids": [Digest::of(&layer)]});
     let config =
         json!({"os": "linux", "architecture": architecture, "rootfs": rootfs}).to_string().into_bytes();

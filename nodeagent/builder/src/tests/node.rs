@@ -11,7 +11,7 @@ use build_protocol::{
     Entry, EntryKind, Event, Failure, FrameReader, MAX_CHUNK_BYTES, Request, Start, encode_directory,
     write_frame,
 };
-use builder_core::{BuildOptions, Platform};
+use builder_core::BuildOptions;
 use bytes::Bytes;
 use cri::build::{BuildPod, StepConfig, StepExit, StepMountSource};
 use cri::{AuthConfig, IdMapping, RuntimeError};
@@ -19,8 +19,8 @@ use futures::SinkExt;
 use futures::channel::mpsc;
 use futures::future::BoxFuture;
 use image::{BlobStore, ImageStore, ImageStoreConfig};
+use oci::{Digest, Manifest, Platform};
 use parking_lot::Mutex;
-use registry_core::{Digest, Manifest};
 use tokio::sync::Barrier;
 
 use crate::{Builder, BuilderConfig};
@@ -155,7 +155,7 @@ impl Client {
             dockerfile: dockerfile.to_owned(),
             dockerfile_name: "Dockerfile".to_owned(),
             tags: Vec::new(),
-            options: BuildOptions { platform: Platform::linux(std::env::consts::ARCH), ..Default::default() },
+            options: BuildOptions { platform: Platform::host(), ..Default::default() },
             secrets: BTreeMap::new(),
             no_cache: false,
             pull: false,

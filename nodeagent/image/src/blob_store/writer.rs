@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use registry_core::{Digest, node_api};
+use oci::Digest;
+use registry_core::node_api;
 use sha2::{Digest as _, Sha256};
 
 use super::{BlobError, BlobStore, UPLOADS_DIR, age, entries, files};

@@ -37,7 +37,7 @@ async fn check(blobs: &Arc<BlobStore>, steps: &[(&str, &str, u16, &str)]) {
 }
 
 fn blob_path(dir: &Path, namespace: &str, content: &[u8]) -> PathBuf {
-    dir.join("namespaces").join(namespace).join(registry_core::Digest::of(content).hex())
+    dir.join("namespaces").join(namespace).join(oci::Digest::of(content).hex())
 }
 
 fn make_old(path: &Path) {
@@ -166,9 +166,9 @@ pub fn full_disk_refuses_writes_and_loses_nothing() {
     let (blobs, file) = (BlobStore::open(&dir.path().join("blobs")).unwrap(), dir.path().join("layer"));
     std::fs::write(&file, "hello").unwrap();
     in_runtime(async {
-        let wrong = blobs.import("a", &registry_core::Digest::of(b""), &file).await;
+        let wrong = blobs.import("a", &oci::Digest::of(b""), &file).await;
         assert!(matches!(wrong, Err(BlobError::WrongDigest { .. })));
-        blobs.import("a", &registry_core::Digest::of(b"hello"), &file).await.unwrap();
+        blobs.import("a", &oci::Digest::of(b"hello"), &file).await.unwrap();
         check(&blobs, &[("POST /namespaces/a/uploads/1", "", 200, "")]).await;
         let _full = FullDisk::start();
         let steps = [

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use oci::ImageName;
 use serde_json::Value;
 
 use super::Build;
-use crate::ImageName;
 
 /// Label of a node with its architecture.
 pub(super) const ARCHITECTURE_LABEL: &str = "kubernetes.io/arch";

@@ -65,24 +65,26 @@ impl Healthcheck {
         }
         let own = service.healthcheck.clone().unwrap_or_default();
         let image = config.and_then(|config| config.healthcheck.clone()).unwrap_or_default();
-        let test = if own.test.is_empty() { image.test.unwrap_or_default() } else { own.test };
+        let test = if own.test.is_empty() { image.test } else { own.test };
         let command = match test.split_first()? {
             (form, words) if form == "CMD" && !words.is_empty() => words.to_vec(),
             (form, words) if form == "CMD-SHELL" && !words.is_empty() => {
-                let shell = config.and_then(|config| config.shell.clone()).filter(|shell| !shell.is_empty());
+                let shell = config.map(|config| config.shell.clone()).filter(|shell| !shell.is_empty());
                 [&shell.unwrap_or_else(|| vec!["/bin/sh".to_owned(), "-c".to_owned()]), words].concat()
             }
             _ => return None,
         };
-        let duration = |own: Option<Duration>, nanos: u64, default: Duration| {
+        let duration = |own: Option<Duration>, nanos: i64, default: Duration| {
             seconds(
-                [own.unwrap_or_default(), Duration::from_nanos(nanos)]
+                [own.unwrap_or_default(), Duration::from_nanos(nanos.max(0).unsigned_abs())]
                     .into_iter()
                     .find(|it| !it.is_zero())
                     .unwrap_or(default),
             )
         };
-        let retries = [own.retries.unwrap_or(0), image.retries].into_iter().find(|count| *count > 0);
+        let retries = [own.retries.unwrap_or(0), image.retries.max(0).unsigned_abs()]
+            .into_iter()
+            .find(|count| *count > 0);
         Some(Self {
             command,
             interval: duration(own.interval, image.interval, DEFAULT_DURATION),

@@ -1,10 +1,11 @@
 //! Images of the cluster's registry that cannot be pulled, and short names that are meant to be one.
 
 use api_typed::object::Object as _;
+use oci::ImageName;
+use oci::name::HOST;
 use registry_core::health::Health;
 use registry_core::image::ImageStatus;
-use registry_core::name::HOST;
-use registry_core::{ImageName, isolation};
+use registry_core::isolation;
 
 use super::subject::{PodContainer, Subject};
 use crate::context::Context;

@@ -44,7 +44,7 @@ pub fn explain(subject: &Subject<'_>, container: &PodContainer<'_>, reason: &str
     let error = message.rsplit("ErrImagePull: ").next().unwrap_or(message);
     let mut finding =
         subject.broken("ImageNotPulled", container, &problem).field(field.as_str()).evidence(error);
-    if registry_core::name::is_in_cluster(image) {
+    if oci::name::is_in_cluster(image) {
         finding = cluster_image::explain(subject, container, image, finding);
         let advice = NODE_ERRORS.into_iter().find(|(parts, _)| mentions(error, parts));
         finding.fixes.extend(advice.map(|(_, advice)| Fix::guess(advice)));
@@ -97,8 +97,7 @@ fn similar_image<'p>(wanted: &str, present: &'p BTreeSet<String>) -> Option<&'p 
 
 /// Returns a name as people write it, but with its tag: nodes report it with the default registry.
 fn familiar(name: &str) -> String {
-    let name = name.strip_prefix("docker.io/").unwrap_or(name);
-    let name = name.strip_prefix("library/").unwrap_or(name);
+    let name = oci::qualified_name::familiar(name);
     let has_tag = name.rsplit('/').next().is_some_and(|last| last.contains(':'));
     if has_tag { name.to_owned() } else { format!("{name}:latest") }
 }

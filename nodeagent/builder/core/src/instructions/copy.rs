@@ -1,8 +1,8 @@
 //! `COPY` and `ADD`.
 
 use dockerfile_core::{Expander, Heredoc, IgnoreRules, Instruction};
+use oci::Digest;
 use percent_encoding::percent_decode_str;
-use registry_core::Digest;
 
 use super::run::heredoc_file_name;
 use super::{Operation, check_from};

@@ -2,11 +2,11 @@
 
 use dockerfile_core::{Command, Instruction};
 use jiff::SignedDuration;
+use oci::HealthConfig;
 
 use super::Operation;
 use crate::error::{PlanError, refuse};
 use crate::flags::Flags;
-use crate::image_config::HealthConfig;
 use crate::stage_builder::ELEMENT_SIZE;
 
 pub(super) const FLAGS: &[&str] = &["interval", "retries", "start-interval", "start-period", "timeout"];

@@ -1,6 +1,6 @@
 //! Tests of what a cache key depends on.
 
-use registry_core::Digest;
+use oci::Digest;
 
 use super::planned;
 

@@ -1,6 +1,6 @@
 //! Tests of the configuration and the history of images.
 
-use registry_core::Digest;
+use oci::Digest;
 use serde_json::{Value, json};
 
 use super::{image, planned};

@@ -254,7 +254,7 @@ fn copies_have_their_sources_and_flags() {
         checksum,
         unpack,
     };
-    let digest = registry_core::Digest::of(b"");
+    let digest = oci::Digest::of(b"");
     let verified = format!("ADD --unpack --checksum={digest} http://h /");
     for (instruction, sources) in [
         (r#"COPY ["a b", "$HOME/*", "/"]"#, vec![path("a b", false), path("/home/*", false)]),

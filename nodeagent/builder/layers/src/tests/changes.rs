@@ -3,7 +3,7 @@
 use std::slice::from_ref;
 
 use cri::IdMapping;
-use registry_core::Digest;
+use oci::Digest;
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Names of images in the cluster: `cluster.local/NAMESPACE/REPOSITORY[:TAG][@DIGEST]`.
+//! The parts of image names, and the names of images in the cluster: `cluster.local/NAMESPACE/REPOSITORY[:TAG][@DIGEST]`.
 
 use std::fmt;
 use std::str::FromStr;
@@ -39,7 +39,7 @@ pub enum Reference {
     Digest(Digest),
 }
 
-/// Why a text is not an [`ImageName`].
+/// Why a text is not the name of an image.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
     /// The name belongs to another registry.
@@ -48,6 +48,9 @@ pub enum NameError {
     /// The namespace is invalid, or the repository is missing.
     #[error("invalid image name {0:?}: expected NAMESPACE/NAME after the host, with a valid namespace")]
     Namespace(String),
+    /// The host or the port is invalid.
+    #[error("invalid registry {0:?}: expected HOST or HOST:PORT")]
+    Registry(String),
     /// The repository is invalid.
     #[error(
         "invalid repository name {0:?}: use lower-case letters and digits, separated by '.', '_', '-' or '/', \
@@ -86,6 +89,28 @@ pub fn is_tag(text: &str) -> bool {
         && text.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-'))
 }
 
+/// Splits a name into what precedes the tag, the tag and the digest, without validating them.
+pub fn split(text: &str) -> (&str, Option<&str>, Option<&str>) {
+    let (rest, digest) = text.split_once('@').map_or((text, None), |(rest, digest)| (rest, Some(digest)));
+
+    // A colon after the last slash starts a tag; before it, a port.
+    let last = rest.rfind('/').map_or(0, |slash| slash + 1);
+    match rest[last..].find(':') {
+        Some(colon) => (&rest[..last + colon], Some(&rest[last + colon + 1..]), digest),
+        None => (rest, None, digest),
+    }
+}
+
+/// Like [`split`], but validates the tag and the digest.
+pub(crate) fn parse_parts(text: &str) -> Result<(&str, Option<String>, Option<Digest>), NameError> {
+    let (rest, tag, digest) = split(text);
+    let digest = digest.map(str::parse).transpose()?;
+    match tag {
+        Some(tag) if !is_tag(tag) => Err(NameError::Tag(shortened(tag))),
+        _ => Ok((rest, tag.map(str::to_owned), digest)),
+    }
+}
+
 /// Returns the name of the Image object of a repository. No two repositories have the same one.
 pub fn object_name(repository: &str) -> String {
     let is_hash = |end: &str| end.len() == HASH_LENGTH && end.bytes().all(|b| b.is_ascii_hexdigit());
@@ -102,6 +127,15 @@ fn is_alphanumeric(c: char) -> bool {
     c.is_ascii_lowercase() || c.is_ascii_digit()
 }
 
+/// Returns whether the first component of a name is a host and not a part of the repository, as in Docker.
+pub(crate) fn is_host(component: &str) -> bool {
+    component == "localhost" || component.contains(['.', ':'])
+}
+
+pub(crate) fn is_repository(text: &str) -> bool {
+    text.len() <= MAX_LENGTH && text.split('/').all(is_path_component)
+}
+
 fn is_path_component(text: &str) -> bool {
     let is_separator = |run: &str| matches!(run, "." | "_" | "__") || run.chars().all(|c| c == '-');
     text.starts_with(is_alphanumeric)
@@ -109,7 +143,7 @@ fn is_path_component(text: &str) -> bool {
         && text.split(is_alphanumeric).all(is_separator)
 }
 
-fn shortened(text: &str) -> String {
+pub(crate) fn shortened(text: &str) -> String {
     text.chars().take(MAX_LENGTH).collect()
 }
 
@@ -119,8 +153,7 @@ impl ImageName {
     /// Parses a name as a user types it: a full name, or `REPOSITORY[:TAG][@DIGEST]` in this namespace. As in Docker,
     /// a first component with a dot or a port is a host, so `ghcr.io/a/b` is an error and `a/b` is a repository.
     pub fn parse_short(text: &str, namespace: &str) -> Result<Self, NameError> {
-        let has_host =
-            text.split_once('/').is_some_and(|(first, _)| first.contains(['.', ':']) || first == "localhost");
+        let has_host = text.split_once('/').is_some_and(|(first, _)| is_host(first));
         if has_host { text.parse() } else { Self::in_namespace(namespace, text) }
     }
 
@@ -137,7 +170,7 @@ impl ImageName {
             return Err(NameError::Namespace(shortened(&format!("{namespace}/{repository}"))));
         }
         let length = HOST.len() + namespace.len() + repository.len() + 2;
-        if length > MAX_LENGTH || !repository.split('/').all(is_path_component) {
+        if length > MAX_LENGTH || !is_repository(repository) {
             return Err(NameError::Repository(shortened(repository)));
         }
         Ok(Self {
@@ -149,15 +182,7 @@ impl ImageName {
     }
 
     fn in_namespace(namespace: &str, text: &str) -> Result<Self, NameError> {
-        let (text, digest) = match text.split_once('@') {
-            Some((text, digest)) => (text, Some(digest.parse()?)),
-            None => (text, None),
-        };
-        let (repository, tag) = match text.split_once(':') {
-            Some((_, tag)) if !is_tag(tag) => return Err(NameError::Tag(shortened(tag))),
-            Some((repository, tag)) => (repository, Some(tag.to_owned())),
-            None => (text, None),
-        };
+        let (repository, tag, digest) = parse_parts(text)?;
         Ok(Self { tag, digest, ..Self::new(namespace, repository)? })
     }
 
@@ -178,9 +203,7 @@ impl ImageName {
 
     /// Returns what a pull asks for: the digest, otherwise the tag, otherwise [`DEFAULT_TAG`].
     pub fn reference(&self) -> Reference {
-        self.digest
-            .clone()
-            .map_or_else(|| Reference::Tag(self.tag_or_default().to_owned()), Reference::Digest)
+        Reference::select(self.tag.as_deref(), self.digest.as_ref())
     }
 }
 
@@ -206,6 +229,15 @@ impl fmt::Display for ImageName {
 }
 
 // === impl Reference ===
+
+impl Reference {
+    pub(crate) fn select(tag: Option<&str>, digest: Option<&Digest>) -> Self {
+        match digest {
+            Some(digest) => Self::Digest(digest.clone()),
+            None => Self::Tag(tag.unwrap_or(DEFAULT_TAG).to_owned()),
+        }
+    }
+}
 
 impl FromStr for Reference {
     type Err = NameError;

@@ -1,15 +1,19 @@
 //! Manifests, indexes and descriptors: <https://github.com/opencontainers/image-spec/blob/v1.1.1/manifest.md>.
 
 use std::collections::BTreeMap;
-use std::fmt;
 
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
 use crate::digest::Digest;
+use crate::json::nullable;
 use crate::media_type;
+use crate::platform::{ARCHITECTURE, Platform};
 
 /// Maximum size of a manifest or an index in bytes, which the distribution specification recommends.
 pub const MAX_SIZE: usize = 4 << 20;
+
+/// Maximum number of nested indexes.
+pub const MAX_INDEX_DEPTH: usize = 8;
 
 /// A reference to a blob or a manifest.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,30 +24,18 @@ pub struct Descriptor {
     pub media_type: String,
     /// Digest of the content.
     pub digest: Digest,
-    /// Size of the content in bytes.
+    /// Size of the content in bytes. 0 if the descriptor lacks it, which container runtimes tolerate.
+    #[serde(default)]
     pub size: u64,
     /// Type of the artifact, if the content is the manifest of one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub artifact_type: Option<String>,
     /// Platform of the image, in an index.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "Option::is_none", serialize_with = "without_empty_variant")]
     pub platform: Option<Platform>,
     /// Arbitrary metadata.
     #[serde(default, deserialize_with = "nullable", skip_serializing_if = "BTreeMap::is_empty")]
     pub annotations: BTreeMap<String, String>,
-}
-
-/// The platform on which an image runs. An image configuration has the same fields.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Platform {
-    /// Go's name of the CPU architecture, such as `amd64`.
-    pub architecture: String,
-    /// Go's name of the operating system.
-    pub os: String,
-    /// Variant of the architecture, such as `v7`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub variant: Option<String>,
 }
 
 /// An image manifest, which has `config` and `layers`, or an index, which has `manifests`.
@@ -52,7 +44,7 @@ pub struct Platform {
 pub struct Manifest {
     schema_version: u32,
     /// One of [`media_type::MANIFESTS`].
-    #[serde(default)]
+    #[serde(default, deserialize_with = "nullable")]
     pub media_type: String,
     /// Type of the artifact, if this is not a container image.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -85,9 +77,12 @@ pub enum ManifestError {
     Invalid(String),
 }
 
-/// Go writes empty lists and maps as `null`.
-fn nullable<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(from: D) -> Result<T, D::Error> {
-    Ok(Option::deserialize(from)?.unwrap_or_default())
+/// Serializes the platform of a descriptor, which has no `variant` for the baseline.
+fn without_empty_variant<S: Serializer>(platform: &Option<Platform>, to: S) -> Result<S::Ok, S::Error> {
+    let fields = platform.iter().flat_map(|platform| {
+        [("architecture", &platform.architecture), ("os", &platform.os), ("variant", &platform.variant)]
+    });
+    to.collect_map(fields.filter(|(name, value)| *name != "variant" || !value.is_empty()))
 }
 
 // === impl Descriptor ===
@@ -103,17 +98,23 @@ impl Descriptor {
     pub fn of(media_type: impl Into<String>, bytes: &[u8]) -> Self {
         Self::new(media_type, Digest::of(bytes), bytes.len() as u64)
     }
-}
 
-// === impl Platform ===
+    /// Returns how well a manifest fits this host; lower is better. `None` for other platforms and for attestations.
+    pub fn platform_rank(&self) -> Option<u8> {
+        if self.annotations.contains_key("vnd.docker.reference.type") {
+            return None;
+        }
+        let Some(platform) = self.platform.as_ref().filter(|it| !it.architecture.is_empty()) else {
+            return Some(3);
+        };
 
-impl fmt::Display for Platform {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.os, self.architecture)?;
-        self.variant
-            .iter()
-            .filter(|variant| !variant.is_empty())
-            .try_for_each(|variant| write!(f, "/{variant}"))
+        match (ARCHITECTURE, platform.architecture.as_str()) {
+            _ if platform.os != "linux" => None,
+            // Not every processor runs the higher variants.
+            (host, image) if host == image => Some(u8::from(!matches!(&*platform.variant, "" | "v1" | "v8"))),
+            ("amd64", "386") | ("arm64", "arm") => Some(2),
+            _ => None,
+        }
     }
 }
 
@@ -193,6 +194,12 @@ impl Manifest {
         media_type::is_index(&self.media_type)
     }
 
+    /// Returns the manifest of an index that fits this host best.
+    pub fn select_platform(&self) -> Option<&Descriptor> {
+        let fitting = self.manifests.iter().filter(|entry| entry.platform_rank().is_some());
+        fitting.min_by_key(|entry| entry.platform_rank())
+    }
+
     /// Returns the configuration and the layers.
     pub fn blobs(&self) -> impl Iterator<Item = &Descriptor> {
         self.config.iter().chain(&self.layers)
@@ -221,6 +228,38 @@ mod tests {
         assert_eq!(parse(json!(Manifest::index(vec![])), Some(media_type::DOCKER_INDEX)), None);
         assert_eq!(parse(json!({"schemaVersion": 1}), None), None);
         assert_eq!(parse(json!({"schemaVersion": 2, "config": config, "manifests": [config]}), None), None);
+    }
+
+    fn entry(name: &str, os: &str, architecture: &str, variant: &str) -> Descriptor {
+        let platform = Platform { os: os.into(), architecture: architecture.into(), variant: variant.into() };
+        Descriptor { platform: Some(platform), ..Descriptor::of(name, b"") }
+    }
+
+    #[test]
+    fn image_for_other_platform_is_rejected() {
+        assert_eq!(Manifest::index(vec![entry("other", "linux", "s390x", "")]).select_platform(), None);
+    }
+
+    #[test]
+    fn baseline_variant_of_this_platform_is_preferred() {
+        let index = Manifest::index(vec![
+            Descriptor::of("any", b""),
+            entry("attestation", "unknown", "unknown", ""),
+            entry("windows", "windows", ARCHITECTURE, ""),
+            entry("higher", "linux", ARCHITECTURE, "v9"),
+            entry("baseline", "linux", ARCHITECTURE, ""),
+        ]);
+        assert_eq!(index.select_platform().unwrap().media_type, "baseline");
+    }
+
+    #[test]
+    fn only_descriptors_omit_an_empty_variant() {
+        let baseline = entry("", "linux", "amd64", "");
+        assert_eq!(json!(baseline)["platform"], json!({"architecture": "amd64", "os": "linux"}));
+        assert_eq!(json!(entry("", "linux", "arm", "v7"))["platform"]["variant"], "v7");
+
+        let in_cache_keys = serde_json::to_string(&baseline.platform).unwrap();
+        assert_eq!(in_cache_keys, r#"{"os":"linux","architecture":"amd64","variant":""}"#);
     }
 
     #[test]
