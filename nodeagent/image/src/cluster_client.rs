@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use http::header::{ACCEPT, RANGE, RETRY_AFTER};
+use http::header::RETRY_AFTER;
 use http::{Request, Response, StatusCode};
 use http_body_util::combinators::UnsyncBoxBody;
 use oci::Digest;
 
 use crate::ImageError;
-use crate::download::{Download, MEDIA_TYPES};
+use crate::download::{self, Download};
 
 /// Name of the registry in messages.
 const ORIGIN: &str = "the cluster's registry";
@@ -144,9 +144,10 @@ impl ClusterClient {
 }
 
 fn request(path: &str, offset: u64) -> Result<Request<()>, ImageError> {
-    let request = Request::get(format!("/v2/{path}")).header(ACCEPT, MEDIA_TYPES);
-    let request = if offset > 0 { request.header(RANGE, format!("bytes={offset}-")) } else { request };
-    request.body(()).map_err(ImageError::io(format!("request {path}")))
+    let request = Request::get(format!("/v2/{path}")).body(());
+    let mut request = request.map_err(ImageError::io(format!("request {path}")))?;
+    *request.headers_mut() = download::headers(offset);
+    Ok(request)
 }
 
 async fn within(

@@ -9,9 +9,11 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
-use http::{Response, StatusCode};
+use http::header::{ACCEPT, RANGE};
+use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use http_body_util::BodyExt as _;
 use hyper::body::Body;
+use registry_client::root_cause;
 
 use crate::manifest::MAX_DOCUMENT_BYTES;
 use crate::{ImageError, disk_space};
@@ -22,10 +24,6 @@ pub const READ_TIMEOUT: Duration = Duration::from_secs(60);
 const MIN_BYTES_PER_MINUTE: usize = 64 * 1024;
 /// Maximum number of characters of a registry's error message.
 const MAX_MESSAGE: usize = 500;
-
-/// Value of the `Accept` header.
-pub const MEDIA_TYPES: &str = "application/vnd.oci.image.manifest.v1+json, application/vnd.oci.image.index.v1+json, \
-    application/vnd.docker.distribution.manifest.v2+json, application/vnd.docker.distribution.manifest.list.v2+json, */*";
 
 type BoxError = Box<dyn Error + Send + Sync>;
 
@@ -144,13 +142,14 @@ impl Download {
     }
 }
 
-/// Returns the innermost source of an error.
-pub fn root_cause<'a>(error: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'static) {
-    // The `source` of an I/O error skips the error that it wraps.
-    match error.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref) {
-        Some(inner) => root_cause(inner),
-        None => error.source().map_or(error, root_cause),
-    }
+/// Returns the headers of a request for a manifest, or for a blob from byte `offset` on.
+pub fn headers(offset: u64) -> HeaderMap {
+    let accept = format!("{}, */*", oci::media_type::MANIFESTS.join(", "));
+    let range = (offset > 0).then(|| (RANGE, format!("bytes={offset}-")));
+
+    // Both texts are ASCII, so they are valid values.
+    let headers = [(ACCEPT, accept)].into_iter().chain(range);
+    headers.filter_map(|(name, text)| Some((name, HeaderValue::try_from(text).ok()?))).collect()
 }
 
 #[cfg(test)]

@@ -22,7 +22,7 @@ mod ownership;
 mod puller;
 mod reference;
 mod registries;
-mod registry_client;
+mod remote_client;
 mod remote_image;
 mod repository;
 mod self_image;

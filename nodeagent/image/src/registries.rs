@@ -4,15 +4,16 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use cri::{AuthConfig, InvalidAuthField};
 use oci::qualified_name::{DOCKER_HUB, DOCKER_HUB_HOST};
 use oci::{QualifiedName, nullable};
+use registry_client::{TlsConfig, is_loopback};
 use reqwest::Url;
 use serde::Deserialize;
 
-use crate::{ImageError, reference};
+use crate::ImageError;
 
 /// Key of the entry for all hosts without one of their own.
 const ANY_HOST: &str = "*";
@@ -51,20 +52,6 @@ struct HostAuth {
     username: String,
     password: String,
     auth: String,
-}
-
-/// TLS settings for one host. All files are in PEM format.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct TlsConfig {
-    /// CA certificates that are trusted in addition to those of the operating system.
-    pub ca_file: Option<PathBuf>,
-    /// Client certificate.
-    pub cert_file: Option<PathBuf>,
-    /// Private key of the client certificate.
-    pub key_file: Option<PathBuf>,
-    /// Whether any server certificate is accepted.
-    pub insecure_skip_verify: bool,
 }
 
 /// Repository in a registry or in one of its mirrors.
@@ -177,7 +164,7 @@ impl Registries {
     /// Parses an endpoint. The default scheme is HTTPS, except on loopback without TLS settings.
     fn url(&self, text: &str) -> Result<Url, RegistriesError> {
         let host = text.split('/').next().unwrap_or_default();
-        let is_plain = reference::is_loopback(host) && self.config(host).is_none_or(|it| it.tls.is_none());
+        let is_plain = is_loopback(host) && self.config(host).is_none_or(|it| it.tls.is_none());
         let scheme = match (text.contains("://"), is_plain) {
             (true, _) => "",
             (false, true) => "http://",
@@ -217,8 +204,7 @@ mod tests {
 
     fn resolve(file: &str, image: &str, user: Option<&str>) -> Result<Vec<String>, RegistriesError> {
         let auth = user.map(|user| AuthConfig { username: user.to_owned(), password: String::new() });
-        let endpoints =
-            Registries::parse(file)?.endpoints(&reference::parse(image).unwrap(), auth.as_ref())?;
+        let endpoints = Registries::parse(file)?.endpoints(&image.parse().unwrap(), auth.as_ref())?;
         let describe = |it: Endpoint| {
             format!("{} {} {}", it.url, it.repository, it.auth.map_or("-".to_owned(), |auth| auth.username))
         };

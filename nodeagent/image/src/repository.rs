@@ -16,7 +16,7 @@ use crate::layer_cache::LayerState;
 use crate::manifest::{self, ConfigFile, MAX_DOCUMENT_BYTES};
 use crate::ownership::Owner;
 use crate::registries::{self, Endpoint};
-use crate::registry_client::RegistryClient;
+use crate::remote_client::RemoteClient;
 use crate::{ImageError, ImageStore, blob_file};
 
 /// Maximum number of times that an interrupted download is resumed.
@@ -43,7 +43,7 @@ pub enum Source {
 }
 
 enum Client {
-    Registry(Box<RegistryClient>),
+    Registry(Box<RemoteClient>),
     Cluster { client: ClusterClient, path: String },
 }
 
@@ -117,7 +117,7 @@ impl Repository {
             Source::Registry(endpoint) => {
                 let is_public = endpoint.auth.is_none() && endpoint.tls.cert_file.is_none();
                 let (file, node_address) = (store.config.registries_file.clone(), store.config.node_address);
-                let client = blocking(move || RegistryClient::new(*endpoint, file, node_address)).await?;
+                let client = blocking(move || RemoteClient::new(*endpoint, file, node_address)).await?;
                 Ok(Repository {
                     store,
                     client: Client::Registry(Box::new(client)),

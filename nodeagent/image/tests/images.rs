@@ -57,6 +57,7 @@ const TESTS: &[(&str, fn())] = &[
     ("nodes_with_shared_content_download_layer_once", pulls::nodes_with_shared_content_download_layer_once),
     ("registry_error_is_reported", pulls::registry_error_is_reported),
     ("password_goes_only_to_the_registry", pulls::password_goes_only_to_the_registry),
+    ("registry_cannot_refer_to_a_metadata_service", pulls::registry_cannot_refer_to_a_metadata_service),
     ("registries_file_sets_mirrors_and_tls", pulls::registries_file_sets_mirrors_and_tls),
     ("endless_layers_are_stopped", hostile_layers::endless_layers_are_stopped),
     (

@@ -90,7 +90,7 @@ pub fn is_tag(text: &str) -> bool {
 }
 
 /// Splits a name into what precedes the tag, the tag and the digest, without validating them.
-pub fn split(text: &str) -> (&str, Option<&str>, Option<&str>) {
+pub(crate) fn split(text: &str) -> (&str, Option<&str>, Option<&str>) {
     let (rest, digest) = text.split_once('@').map_or((text, None), |(rest, digest)| (rest, Some(digest)));
 
     // A colon after the last slash starts a tag; before it, a port.

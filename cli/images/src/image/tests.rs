@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::*;
-use crate::tests::{FakeRegistry, session, tar};
+use crate::tests::{FakeRegistry, serve, session, tar};
 
 const IMAGES: &str = "/apis/orlop.dev/v1/namespaces/shop/images";
 
@@ -197,6 +197,18 @@ async fn push_gets_a_token_with_the_credentials_of_docker() {
     let requests = setup.remote.state().requests.join("\n");
     assert!(requests.contains("scope=repository%3Ateam%2Fapp%3Apull%2Cpush") && !requests.contains("PATCH"));
     setup.fails(&format!("{push} --registry-ca DIR/config.json"), "has no certificates").await;
+}
+
+#[tokio::test]
+async fn registry_cannot_refer_to_a_metadata_service() {
+    let setup = Setup::new().await;
+    for (status, header) in [
+        (http::StatusCode::UNAUTHORIZED, ("www-authenticate", r#"Bearer realm="http://169.254.169.254/""#)),
+        (http::StatusCode::TEMPORARY_REDIRECT, ("location", "http://169.254.169.254/")),
+    ] {
+        let host = serve(axum::Router::new().fallback(move || async move { (status, [header]) })).await;
+        setup.fails(&format!("pull --docker-config DIR --plain-http {host}/app:v1"), "link-local").await;
+    }
 }
 
 #[tokio::test]

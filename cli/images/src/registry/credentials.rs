@@ -12,6 +12,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use oci::qualified_name::{DOCKER_HUB, DOCKER_HUB_HOST, DOCKER_HUB_INDEX};
+use registry_client::Credentials;
 use serde::Deserialize;
 use tokio::io::AsyncWriteExt as _;
 
@@ -19,18 +20,6 @@ use tokio::io::AsyncWriteExt as _;
 const DOCKER_HUB_KEY: &str = "https://index.docker.io/v1/";
 /// User name with which a helper marks its secret as an identity token.
 const TOKEN_USER: &str = "<token>";
-
-/// Credentials for one registry.
-#[derive(Clone, PartialEq, Eq)]
-#[cfg_attr(test, derive(Debug))]
-pub enum Credentials {
-    /// User name and password.
-    Password(String, String),
-    /// OAuth 2 refresh token, for the registry's token server.
-    IdentityToken(String),
-    /// Bearer token for the registry itself.
-    RegistryToken(String),
-}
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]

@@ -239,6 +239,19 @@ pub fn password_goes_only_to_the_registry() {
     assert!(wrong.unwrap_err().to_string().contains("401"));
 }
 
+pub fn registry_cannot_refer_to_a_metadata_service() {
+    let dir = tempfile::tempdir().unwrap();
+    let images = store(dir.path(), "n");
+    for head in [
+        "401 Unauthorized\r\nwww-authenticate: Bearer realm=\"http://169.254.169.254/\"",
+        "307 Moved\r\nlocation: http://169.254.169.254/",
+    ] {
+        let registry = serve(None, move |_| (head.to_owned(), Vec::new()));
+        let error = in_runtime(images.pull(&format!("{registry}/a:v1"), None)).unwrap_err();
+        assert!(error.to_string().contains("link-local"), "{error}");
+    }
+}
+
 pub fn registries_file_sets_mirrors_and_tls() {
     // Another test may have installed it.
     let _ = rustls::crypto::ring::default_provider().install_default();

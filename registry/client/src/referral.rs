@@ -1,0 +1,92 @@
+//! Checks the URLs that a registry sends: redirects, token realms and locations of uploads.
+//!
+//! Whoever names an image chooses the registry. It must not remove the encryption, or direct requests to the services of
+//! this host or to a cloud's metadata service. Host names other than `localhost` are not resolved for this check.
+
+use std::net::IpAddr;
+
+use reqwest::header::LOCATION;
+use reqwest::{Response, Url};
+
+use crate::error::{Error, origin};
+
+/// Maximum number of redirects of a request.
+pub const MAX_REDIRECTS: usize = 10;
+
+/// Returns whether `HOST[:PORT]` is on loopback.
+pub fn is_loopback(authority: &str) -> bool {
+    let host = match authority.rsplit_once(':') {
+        Some((host, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => host,
+        _ => authority,
+    };
+    host == "localhost" || address(host).is_some_and(|ip| ip.is_loopback())
+}
+
+/// Resolves a URL that `sender` has sent for a request to `registry`, and checks it.
+pub fn resolve(registry: &Url, sender: &Url, target: &str) -> Result<Url, Error> {
+    let url = sender.join(target).map_err(|_| Error::protocol(sender, "has sent an invalid URL"))?;
+
+    let host = url.host_str().unwrap_or_default();
+    let ip = address(host).map(|ip| ip.to_canonical());
+    let is_this_host = host.trim_end_matches('.') == "localhost"
+        || ip.is_some_and(|ip| ip.is_loopback() || ip.is_unspecified());
+    let is_local = if is_this_host {
+        !is_loopback(registry.authority())
+    } else {
+        ip.is_some_and(cidr_core::may_be_cloud_metadata)
+    };
+
+    let reason = if url.scheme() != "https" && url.scheme() != registry.scheme() {
+        "does not use HTTPS"
+    } else if is_local && url.host_str() != registry.host_str() {
+        "has a loopback or link-local address"
+    } else {
+        return Ok(url);
+    };
+    Err(Error::Refused { from: origin(sender), to: origin(&url), reason })
+}
+
+/// Returns the checked target of a response that is a redirect.
+pub fn redirect(registry: &Url, response: &Response) -> Result<Option<Url>, Error> {
+    let location = response.headers().get(LOCATION).and_then(|location| location.to_str().ok());
+    let location = location.filter(|_| response.status().is_redirection());
+    location.map(|location| resolve(registry, response.url(), location)).transpose()
+}
+
+fn address(host: &str) -> Option<IpAddr> {
+    host.trim_matches(['[', ']']).parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn insecure_and_local_urls_are_refused() {
+        for (registry, target, is_allowed) in [
+            ("https://a.example", "https://b.example", true),
+            ("https://a.example", "/token", true),
+            ("https://a.example", "http://a.example", false),
+            ("http://a.example", "http://169.254.169.254", false),
+            ("http://a.example", "//0xa9fea9fe/latest", false),
+            ("http://a.example", "http://[fd00:ec2::254]", false),
+            ("http://a.example", "http://LocalHost:10250", false),
+            ("https://a.example", "https://[::ffff:127.0.0.1]", false),
+            ("http://localhost:5000", "http://127.0.0.1:5001", true),
+            ("http://localhost:5000", "http://169.254.169.254", false),
+            ("http://169.254.0.1:5000", "http://169.254.0.1:5001", true),
+        ] {
+            let url = Url::parse(registry).unwrap();
+            assert_eq!(resolve(&url, &url, target).is_ok(), is_allowed, "{registry} {target}");
+        }
+    }
+
+    #[test]
+    fn loopback_registries_are_detected() {
+        for (registry, expected) in
+            [("localhost:5000", true), ("127.0.0.1:5000", true), ("[::1]:5000", true), ("quay.io", false)]
+        {
+            assert_eq!(is_loopback(registry), expected, "{registry}");
+        }
+    }
+}
