@@ -123,7 +123,6 @@ fn label_matches(pattern: &str, label: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use oci::qualified_name::{DOCKER_HUB, registry_and_repository};
     use serde_json::json;
 
     use super::*;
