@@ -4,21 +4,19 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use cri::image_name::DOCKER_HUB;
 use cri::{AuthConfig, InvalidAuthField};
-use oci_spec::distribution::Reference;
+use oci::qualified_name::{DOCKER_HUB, DOCKER_HUB_HOST};
+use oci::{QualifiedName, nullable};
+use registry_client::{TlsConfig, is_loopback};
 use reqwest::Url;
 use serde::Deserialize;
 
-use crate::manifest::nullable;
-use crate::{ImageError, reference};
+use crate::ImageError;
 
 /// Key of the entry for all hosts without one of their own.
 const ANY_HOST: &str = "*";
-/// Host that serves the images of `docker.io`.
-const DOCKER_HUB_HOST: &str = "registry-1.docker.io";
 
 /// Content of the file.
 #[derive(Default, Deserialize)]
@@ -56,20 +54,6 @@ struct HostAuth {
     auth: String,
 }
 
-/// TLS settings for one host. All files are in PEM format.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct TlsConfig {
-    /// CA certificates that are trusted in addition to those of the operating system.
-    pub ca_file: Option<PathBuf>,
-    /// Client certificate.
-    pub cert_file: Option<PathBuf>,
-    /// Private key of the client certificate.
-    pub key_file: Option<PathBuf>,
-    /// Whether any server certificate is accepted.
-    pub insecure_skip_verify: bool,
-}
-
 /// Repository in a registry or in one of its mirrors.
 #[derive(Clone, Debug)]
 pub struct Endpoint {
@@ -105,7 +89,7 @@ enum RegistriesError {
 /// `auth` is from a pull secret. Blocks.
 pub fn endpoints(
     file: &Path,
-    name: &Reference,
+    name: &QualifiedName,
     auth: Option<&AuthConfig>,
 ) -> Result<Vec<Endpoint>, ImageError> {
     let registries = match std::fs::read_to_string(file) {
@@ -130,21 +114,21 @@ impl Registries {
 
     fn endpoints(
         &self,
-        name: &Reference,
+        name: &QualifiedName,
         auth: Option<&AuthConfig>,
     ) -> Result<Vec<Endpoint>, RegistriesError> {
-        let registry = name.registry();
+        let registry = name.registry.as_str();
         let host = if registry == DOCKER_HUB { DOCKER_HUB_HOST } else { registry };
         let default = self.url(host)?;
         let is_registry = |url: &Url| url.authority() == default.authority();
         let mut candidates = Vec::new();
         if let Some(Some(mirror)) = self.mirrors.get(registry).or_else(|| self.mirrors.get(ANY_HOST)) {
             for text in &mirror.endpoint {
-                candidates.push((self.url(text)?, mirror.repository(name.repository())?));
+                candidates.push((self.url(text)?, mirror.repository(&name.repository)?));
             }
         }
         if !candidates.iter().any(|(url, _)| is_registry(url)) {
-            candidates.push((default.clone(), name.repository().to_owned()));
+            candidates.push((default.clone(), name.repository.clone()));
         }
         let endpoint = |(mut url, repository): (Url, String)| {
             let config = self.config(url.authority()).or_else(|| self.config(ANY_HOST));
@@ -180,7 +164,7 @@ impl Registries {
     /// Parses an endpoint. The default scheme is HTTPS, except on loopback without TLS settings.
     fn url(&self, text: &str) -> Result<Url, RegistriesError> {
         let host = text.split('/').next().unwrap_or_default();
-        let is_plain = reference::is_loopback(host) && self.config(host).is_none_or(|it| it.tls.is_none());
+        let is_plain = is_loopback(host) && self.config(host).is_none_or(|it| it.tls.is_none());
         let scheme = match (text.contains("://"), is_plain) {
             (true, _) => "",
             (false, true) => "http://",
@@ -220,8 +204,7 @@ mod tests {
 
     fn resolve(file: &str, image: &str, user: Option<&str>) -> Result<Vec<String>, RegistriesError> {
         let auth = user.map(|user| AuthConfig { username: user.to_owned(), password: String::new() });
-        let endpoints =
-            Registries::parse(file)?.endpoints(&reference::parse(image).unwrap(), auth.as_ref())?;
+        let endpoints = Registries::parse(file)?.endpoints(&image.parse().unwrap(), auth.as_ref())?;
         let describe = |it: Endpoint| {
             format!("{} {} {}", it.url, it.repository, it.auth.map_or("-".to_owned(), |auth| auth.username))
         };

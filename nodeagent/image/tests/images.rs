@@ -27,10 +27,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use cri::Image;
 use image::*;
 use jiff::Timestamp;
+use oci::ARCHITECTURE;
 use preconditions::ROOT;
 use preconditions::harness::{self, Test, Threads};
 use serde_json::{Value, json};
-use sha2::Digest;
 
 const TESTS: &[(&str, fn())] = &[
     ("files_and_directories_are_unpacked", files_and_directories_are_unpacked),
@@ -57,6 +57,7 @@ const TESTS: &[(&str, fn())] = &[
     ("nodes_with_shared_content_download_layer_once", pulls::nodes_with_shared_content_download_layer_once),
     ("registry_error_is_reported", pulls::registry_error_is_reported),
     ("password_goes_only_to_the_registry", pulls::password_goes_only_to_the_registry),
+    ("registry_cannot_refer_to_a_metadata_service", pulls::registry_cannot_refer_to_a_metadata_service),
     ("registries_file_sets_mirrors_and_tls", pulls::registries_file_sets_mirrors_and_tls),
     ("endless_layers_are_stopped", hostile_layers::endless_layers_are_stopped),
     (
@@ -120,7 +121,7 @@ fn main() -> ExitCode {
 }
 
 fn digest_of(bytes: &[u8]) -> String {
-    format!("sha256:{}", hex::encode(sha2::Sha256::digest(bytes)))
+    oci::Digest::of(bytes).to_string()
 }
 
 struct Layer(tar::Builder<Vec<u8>>);

@@ -6,9 +6,9 @@ pub mod pod;
 
 use jiff::Timestamp;
 use schemars::JsonSchema;
+use oci::Digest;
 use serde::{Deserialize, Serialize};
 
-use crate::digest::Digest;
 use crate::metadata::Metadata;
 
 /// One build of a Dockerfile.

@@ -11,6 +11,8 @@ use std::process::Stdio;
 use anyhow::{Context as _, Result, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use oci::qualified_name::{DOCKER_HUB, DOCKER_HUB_HOST, DOCKER_HUB_INDEX};
+use registry_client::Credentials;
 use serde::Deserialize;
 use tokio::io::AsyncWriteExt as _;
 
@@ -18,18 +20,6 @@ use tokio::io::AsyncWriteExt as _;
 const DOCKER_HUB_KEY: &str = "https://index.docker.io/v1/";
 /// User name with which a helper marks its secret as an identity token.
 const TOKEN_USER: &str = "<token>";
-
-/// Credentials for one registry.
-#[derive(Clone, PartialEq, Eq)]
-#[cfg_attr(test, derive(Debug))]
-pub enum Credentials {
-    /// User name and password.
-    Password(String, String),
-    /// OAuth 2 refresh token, for the registry's token server.
-    IdentityToken(String),
-    /// Bearer token for the registry itself.
-    RegistryToken(String),
-}
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
@@ -74,7 +64,7 @@ pub async fn find(dir: Option<&OsStr>, registry: &str) -> Result<Option<Credenti
         Ok(config) => config,
         Err(error) => bail!("{} is invalid in line {}", path.display(), error.line()),
     };
-    let key = if host_of(registry) == "docker.io" { DOCKER_HUB_KEY } else { registry };
+    let key = if host_of(registry) == DOCKER_HUB { DOCKER_HUB_KEY } else { registry };
     match config.helper(key) {
         Some(helper) => run_helper(format!("docker-credential-{helper}").as_ref(), &["get"], key).await,
         None => config.stored(key).with_context(|| format!("invalid credentials in {}", path.display())),
@@ -85,7 +75,7 @@ pub async fn find(dir: Option<&OsStr>, registry: &str) -> Result<Option<Credenti
 fn host_of(key: &str) -> &str {
     let rest = key.split_once("://").map_or(key, |(_, rest)| rest);
     match rest.split('/').next().unwrap_or_default() {
-        "index.docker.io" | "registry-1.docker.io" => "docker.io",
+        DOCKER_HUB_INDEX | DOCKER_HUB_HOST => DOCKER_HUB,
         host => host,
     }
 }
