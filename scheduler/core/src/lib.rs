@@ -1,5 +1,5 @@
 //! Core of the scheduler, without I/O: the cluster state, filters and scores for nodes, and the queue of pending
-//! pods.
+//! pods. [`state_machine::Scheduler`] combines them.
 //!
 //! The state is updated incrementally. Filter results that depend only on a node and on a pod's equivalence class are
 //! cached per class. Pods that match a selector are counted per node as pods come and go. So a decision is one pass
@@ -16,6 +16,7 @@ pub mod queue;
 pub mod rebalancer;
 pub mod resources;
 pub mod selector;
+pub mod state_machine;
 
 mod cluster;
 mod devices;
