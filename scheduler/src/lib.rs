@@ -1,5 +1,6 @@
 //! Scheduler: watches pods, nodes, namespaces and storage, selects nodes with `scheduler-core`, and binds the pods.
 
+mod action_executor;
 mod device_claims;
 mod event_loop;
 mod pod_reference;
@@ -14,11 +15,14 @@ use client::event_recorder::EventRecorder;
 use client::{Client, InformerFactory, ListScope};
 use k8s_openapi::api::core::v1::{Namespace, Node};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use scheduler_core::state_machine::DEFAULT_SCHEDULER_NAME;
 use tokio_util::sync::CancellationToken;
 
-use crate::device_claims::DeviceChanges;
+use crate::action_executor::ActionExecutor;
+use crate::event_loop::{EventLoop, WatchSources};
 use crate::rebalancing::Rebalancing;
 use crate::storage_changes::StorageChanges;
+use crate::usage_reader::UsageReader;
 
 /// Configuration of the scheduler.
 #[derive(Clone, Debug)]
@@ -46,7 +50,7 @@ pub enum Error {
 impl Default for Config {
     fn default() -> Self {
         Self {
-            name: "default-scheduler".to_owned(),
+            name: DEFAULT_SCHEDULER_NAME.to_owned(),
             max_inflight_bindings: 128,
             seed: None,
             rebalance: false,
@@ -71,29 +75,33 @@ pub async fn run(
     let budgets = informers.get::<PodDisruptionBudget>(ListScope::all());
     let recorder = EventRecorder::new(&client, &config.name, None);
     let storage = StorageChanges::subscribe(&informers);
+
     // The event loop waits for the pods, and processes them while they are listed.
     let synced = async { tokio::join!(storage, nodes.synced(), namespaces.synced(), budgets.synced()) };
     let (storage_changes, ..) = tokio::select! {
         synced = synced => synced,
         () = shutdown.cancelled() => return Ok(()),
     };
-    let sources = event_loop::WatchSources {
+    let sources = WatchSources {
         pod_changes: pods.subscribe(),
         node_changes: nodes.subscribe(),
         namespace_changes: namespaces.subscribe(),
+        budget_changes: budgets.subscribe(),
         storage_changes,
         pods,
-        budgets,
     };
+
     let rebalancing = config
         .rebalance
         .then(|| Rebalancing::new(&config.name, client.clone(), recorder.clone(), &informers));
-    let devices = DeviceChanges::new(informers.clone());
-    let mut scheduler = event_loop::Scheduler::new(&config, client, recorder.clone(), rebalancing, devices);
-    scheduler.run(sources, &shutdown).await?;
+    let usage = UsageReader::new(client.clone());
+    let executor = ActionExecutor::new(&config.name, client, recorder.clone(), &informers);
+    let mut event_loop = EventLoop::new(&config, executor, usage, rebalancing);
+    event_loop.run(sources, &shutdown).await?;
+
     // Events that cannot be written in this time are lost. Bindings are not affected.
     let _ = tokio::time::timeout(Duration::from_secs(2), async {
-        scheduler.wait_for_bindings().await;
+        event_loop.wait_for_bindings().await;
         recorder.flush().await;
     })
     .await;

@@ -15,9 +15,9 @@ use client::{Client, InformerFactory, ListScope, SharedInformer, clock};
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
-use rand::Rng;
-use scheduler_core::SchedulerCache;
+use rand::RngCore;
 use scheduler_core::rebalancer::{POD_METRICS_PATH, PodUpdate, RebalanceAction, Rebalancer, RebalancerInput};
+use scheduler_core::state_machine::Scheduler;
 use serde_json::Value;
 use tokio::task::JoinSet;
 
@@ -65,7 +65,7 @@ impl Rebalancing {
     }
 
     /// Runs one step of the rebalancer. Does not wait for requests.
-    pub(crate) fn poll(&mut self, cache: &mut SchedulerCache, rng: &mut impl Rng) {
+    pub(crate) fn poll(&mut self, scheduler: &mut Scheduler, rng: &mut dyn RngCore) {
         let now = clock::now();
         while self.writes.try_join_next().is_some() {}
         if let Some(list) = self.pod_metrics.try_join_next() {
@@ -75,7 +75,7 @@ impl Rebalancing {
         let replica_sets: Vec<_> = self.replica_sets.store().iter().cloned().collect();
         let budgets: Vec<_> = self.budgets.store().iter().cloned().collect();
         let input = RebalancerInput { pods: &pods, replica_sets: &replica_sets, budgets: &budgets, now };
-        for action in self.core.poll(cache, &input, rng) {
+        for action in scheduler.poll_rebalancer(&mut self.core, &input, rng) {
             let (client, recorder) = (self.client.clone(), self.recorder.clone());
             match action {
                 RebalanceAction::ReadPodUsage => self.pod_metrics.spawn(read_pod_metrics(client)),

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use client::clock;
 use metrics::{Counter, Counters, Gauge, Gauges, Histogram, Histograms, Labels, exponential_buckets};
+use scheduler_core::state_machine::AttemptResult;
 use scheduler_core::{SchedulingAttempts, SchedulingQueue};
 
 /// Pods with at least this number of attempts share one label value.
@@ -50,15 +51,6 @@ struct Families {
     pod_attempts: Histogram,
     preemptions: Counter,
     victims: Histogram,
-}
-
-/// Result of an attempt to schedule a pod.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum AttemptResult {
-    Scheduled,
-    Unschedulable,
-    /// Binding the pod or its claims has failed.
-    Error,
 }
 
 /// Metrics of a running scheduler. Without one, no pods are pending.

@@ -5,7 +5,6 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_typed::object::Object;
 use bytes::Bytes;
 use client::{Client, InformerFactory, ResponseBody};
 use futures::StreamExt;
@@ -250,20 +249,4 @@ fn record_write(recorded: &mut BTreeMap<String, String>, path: &str, body: &Valu
         }
         _ => panic!("unexpected write to {path}"),
     }
-}
-
-#[test]
-fn condition_is_written_once() {
-    let mut pod: Pod = serde_json::from_value(pod("a", "1")).expect("a pod");
-    let patch = event_loop::condition(&pod, "why", None).expect("a patch");
-    let condition = patch.body.pointer("/status/conditions/0").cloned().expect("a condition");
-    pod.status.get_or_insert_default().conditions =
-        Some(vec![serde_json::from_value(condition.clone()).expect("typed")]);
-    assert!(event_loop::condition(&pod, "why", None).is_none());
-    let second = event_loop::condition(&pod, "other", None).expect("a patch");
-    assert_eq!(
-        second.body.pointer("/status/conditions/0/lastTransitionTime"),
-        condition.get("lastTransitionTime")
-    );
-    assert_eq!(pod.name(), "a");
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use api_typed::heartbeat::NodeHeartbeat;
 use client::core::clock::MonotonicTime;
 use client::{Client, clock};
-use scheduler_core::SchedulerCache;
+use scheduler_core::state_machine::{Scheduler, SchedulerEvent};
 use tokio::task::JoinSet;
 
 /// Minimum time between two requests. Nodes send one heartbeat per second.
@@ -32,10 +32,10 @@ impl UsageReader {
         Self { client, request: JoinSet::new(), requested_at: None }
     }
 
-    /// Updates the measurements in the cache. Waits for at most [`MAX_WAIT`].
-    pub(crate) async fn refresh(&mut self, cache: &mut SchedulerCache) {
+    /// Updates the measurements of the scheduler. Waits for at most [`MAX_WAIT`].
+    pub(crate) async fn refresh(&mut self, scheduler: &mut Scheduler) {
         if let (Some(result), Some(requested_at)) = (self.request.try_join_next(), self.requested_at) {
-            cache.set_usage(&result.unwrap_or_default(), requested_at);
+            set_usage(scheduler, &result.unwrap_or_default(), requested_at);
         }
         let now = clock::monotonic_now();
         let elapsed = self.requested_at.map_or(Duration::MAX, |at| now.saturating_sub(at));
@@ -47,9 +47,13 @@ impl UsageReader {
         if elapsed >= WAIT_AFTER
             && let Ok(Some(result)) = tokio::time::timeout(MAX_WAIT, self.request.join_next()).await
         {
-            cache.set_usage(&result.unwrap_or_default(), now);
+            set_usage(scheduler, &result.unwrap_or_default(), now);
         }
     }
+}
+
+fn set_usage(scheduler: &mut Scheduler, heartbeats: &[NodeHeartbeat], read_at: MonotonicTime) {
+    scheduler.handle_event(SchedulerEvent::Usage { heartbeats, read_at }, clock::monotonic_now());
 }
 
 /// Returns the heartbeats; none after an error, so that pods are placed by their requests alone.

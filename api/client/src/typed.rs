@@ -149,23 +149,6 @@ impl Client {
         self.delete_bytes(&target::<K>(namespace, name).path(None), options).await.map(drop)
     }
 
-    /// Binds a pod to a node, if it is still the same pod.
-    ///
-    /// # Errors
-    /// See [`ClientError`]; a conflict if the pod is already bound.
-    pub async fn bind(&self, pod: &ObjectKey, uid: &str, node: &str) -> Result<(), ClientError> {
-        let mut binding = json!({
-            "apiVersion": "v1",
-            "kind": "Binding",
-            "metadata": {"namespace": &*pod.namespace, "name": &*pod.name},
-            "target": {"apiVersion": "v1", "kind": "Node", "name": node},
-        });
-        if !uid.is_empty() {
-            binding["metadata"]["uid"] = json!(uid);
-        }
-        self.post_subresource(pod, "binding", &binding).await.map(drop)
-    }
-
     /// Evicts a pod: deletes it unless a disruption budget forbids that.
     ///
     /// # Errors
