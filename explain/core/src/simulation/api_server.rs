@@ -93,7 +93,7 @@ impl Request {
         Self::new(Method::DELETE, target.path(None), JSON, &options)
     }
 
-    /// Returns the request for a write of a controller; `None` for an event.
+    /// Returns the request for a write of a controller or of the scheduler; `None` for an event.
     pub fn of(write: ApiWrite) -> Option<Self> {
         Some(match write {
             ApiWrite::Create { resource, namespace, object } => {
@@ -180,8 +180,13 @@ impl<'a> ApiServer<'a> {
 
     /// Sends a request of the scheduler or of a node. Returns whether it has succeeded.
     pub fn send_as_system(&mut self, request: Request) -> bool {
+        self.try_send_as_system(request).is_ok()
+    }
+
+    /// Like [`Self::send_as_system`], but returns the error.
+    pub fn try_send_as_system(&mut self, request: Request) -> Result<(), ClientError> {
         let user = User::authenticated("system:simulation", &[apiserver_core::user::MASTERS.to_owned()]);
-        self.send(&user, request).is_ok()
+        self.send(&user, request).map(drop)
     }
 
     fn respond(&mut self, user: &User, request: &ParsedRequest) -> Response {

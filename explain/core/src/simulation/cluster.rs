@@ -23,13 +23,14 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use scheduler_core::PodInfo;
+use scheduler_core::state_machine::DEFAULT_SCHEDULER_NAME;
 use store_core::KvChange;
 
 use super::api_server::{ApiServer, Request};
 use super::endpoints::EndpointCounts;
 use super::informers::{Decoded, Informers};
 use super::nodes::Nodes;
-use super::scheduler::{self, Scheduler};
+use super::scheduler::SimulatedScheduler;
 use super::{Simulated, SimulationError};
 use crate::fix::WriteRequest;
 use crate::view::{Permission, Unreadable, View};
@@ -92,7 +93,7 @@ pub(crate) struct Cluster<'a> {
     /// Why the last attempt to create an object failed, by the controller and the key of its owner.
     pub failures: BTreeMap<(ControllerIndex, ObjectKey), String>,
     informers: Informers,
-    scheduler: Scheduler,
+    scheduler: SimulatedScheduler,
     manager: Rc<ControllerManager>,
     /// Controllers that run, with their users.
     controllers: Rc<[(ControllerIndex, User)]>,
@@ -131,7 +132,7 @@ impl<'a> Cluster<'a> {
             endpoints: EndpointCounts::default(),
             failures: BTreeMap::new(),
             informers,
-            scheduler: Scheduler::new(),
+            scheduler: SimulatedScheduler::new(),
             manager: Rc::new(manager),
             controllers,
             polls: None,
@@ -274,7 +275,7 @@ impl<'a> Cluster<'a> {
             format!("node/{node} does not start it")
         } else if let Some(message) = unscheduled.and_then(|condition| condition.message.clone()) {
             message
-        } else if let Some(other) = scheduler.filter(|name| *name != scheduler::NAME) {
+        } else if let Some(other) = scheduler.filter(|name| *name != DEFAULT_SCHEDULER_NAME) {
             format!("the scheduler {other} is not simulated")
         } else {
             "its volumes are not provisioned".to_owned()
@@ -318,6 +319,7 @@ impl<'a> Cluster<'a> {
             self.nodes.load(object, now);
             self.observe(object, false);
         }
+        self.scheduler.synced(now.moment);
         self.max_work += 10 * objects.len();
         for (index, controller) in self.manager.controllers().iter().enumerate() {
             if ONLY_CHANGES.contains(&controller.name) {
@@ -380,7 +382,7 @@ impl<'a> Cluster<'a> {
             while self.nodes.step(&mut self.api, self.caller) {
                 self.deliver()?;
             }
-            while self.scheduler.step(&mut self.api) {
+            while self.scheduler.step(&mut self.api, &self.nodes.pods) {
                 self.deliver()?;
             }
             for (index, user) in controllers.iter() {

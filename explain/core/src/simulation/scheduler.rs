@@ -1,194 +1,146 @@
-//! Scheduler of a simulation: feeds `scheduler-core`, and sends its bindings and preemptions.
+//! Scheduler of a simulation: runs the state machine of `scheduler-core`, and executes each of its requests at once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use api::component::condition;
-use api::component::disruption::disruption_target;
 use api_typed::object::{Object as _, ObjectKey};
 use client_core::clock::MonotonicTime;
-use client_core::object::ObjectRef;
-use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
-use k8s_openapi::api::policy::v1::PodDisruptionBudget;
-use scheduler_core::preemption::NoPreemption;
-use scheduler_core::{
-    ClusterEvents, Diagnosis, PodInfo, ScheduleResult, SchedulerCache, SchedulingQueue, StorageChange,
-    StorageObject, VolumeWaitResult,
+use client_core::error::ClientError;
+use client_core::reflector::CacheChange;
+use client_core::writes::ApiWrite;
+use k8s_openapi::api::core::v1::Pod;
+use scheduler_core::state_machine::{
+    DEFAULT_SCHEDULER_NAME, RequestResult, Scheduler, SchedulerAction, SchedulerEvent, VictimDeletion,
 };
-use serde_json::json;
+use scheduler_core::{StorageChange, StorageObject};
 
 use super::api_server::{ApiServer, Request};
 use super::informers::{Decoded, downcast};
 
-/// Name of the only scheduler that is simulated.
-pub(super) const NAME: &str = "default-scheduler";
 /// Number of nodes whose filters count as one unit of work.
 const NODES_PER_WORK: usize = 100;
 
-/// Scheduler.
-pub(super) struct Scheduler {
-    cache: SchedulerCache,
-    queue: SchedulingQueue,
-    budgets: BTreeMap<ObjectKey, Arc<PodDisruptionBudget>>,
-    /// Message in the condition of each unschedulable pod, by its UID.
-    reported: BTreeMap<String, String>,
+/// Default scheduler, the only one that is simulated.
+pub(super) struct SimulatedScheduler {
+    core: Scheduler,
     /// UIDs of the preempted pods.
     pub preempted: BTreeSet<String>,
 }
 
-// === impl Scheduler ===
+// === impl SimulatedScheduler ===
 
-impl Scheduler {
+impl SimulatedScheduler {
     pub fn new() -> Self {
-        Self {
-            cache: SchedulerCache::new(),
-            queue: SchedulingQueue::new(),
-            budgets: BTreeMap::new(),
-            reported: BTreeMap::new(),
-            preempted: BTreeSet::new(),
-        }
+        Self { core: Scheduler::new(DEFAULT_SCHEDULER_NAME, usize::MAX), preempted: BTreeSet::new() }
     }
 
     /// Handles a change of an object of any kind.
     pub fn observe(&mut self, object: &Decoded, is_deleted: bool, now: MonotonicTime) {
         if let Some(pod) = object.downcast_ref::<Pod>() {
-            self.observe_pod(pod, is_deleted, now);
-        } else if let Some(node) = object.downcast_ref::<Node>() {
-            let event =
-                if is_deleted { self.cache.remove_node(node.name()) } else { self.cache.set_node(node) };
-            self.requeue(event.changes, Some(&event.node), now);
-        } else if let Some(namespace) = object.downcast_ref::<Namespace>() {
-            let labels = namespace.metadata.labels.clone().unwrap_or_default();
-            let changes = self.cache.set_namespace(namespace.name(), labels);
-            self.requeue(changes, None, now);
-        } else if let Some(budget) = downcast::<PodDisruptionBudget>(object) {
             if is_deleted {
-                self.budgets.remove(&budget.key());
+                self.core.handle_event(SchedulerEvent::PodDeleted(&pod.key()), now);
             } else {
-                self.budgets.insert(budget.key(), budget);
+                self.core.handle_event(SchedulerEvent::PodApplied(pod), now);
             }
-        } else if let Some(object) = storage_object(object) {
-            let change = StorageChange { object, is_deleted };
-            self.cache.apply_storage(&change);
-            self.queue.move_to_active_or_backoff(ClusterEvents::STORAGE, now, |pod, _| change.may_help(pod));
+        } else if let Some(event) = other_event(object, is_deleted) {
+            self.core.handle_event(event, now);
         }
+    }
+
+    /// Starts scheduling, after all existing objects were observed.
+    pub fn synced(&mut self, now: MonotonicTime) {
+        self.core.handle_event(SchedulerEvent::Synced, now);
     }
 
     /// Returns when there is work again.
     pub fn poll_timeout(&self) -> Option<MonotonicTime> {
-        self.queue.poll_timeout().into_iter().chain(self.cache.volume_wait_timeout()).min()
+        self.core.poll_timeout()
     }
 
-    /// Schedules one pod, and binds those whose volumes are ready. Returns whether there was any.
-    pub fn step(&mut self, api: &mut ApiServer<'_>) -> bool {
-        let now = api.now.moment;
-        let ended = self.cache.poll_volume_waits(now);
-        let has_ended = !ended.is_empty();
-        for VolumeWaitResult { pod, node, result } in ended {
-            if result.is_ok() { self.bind(api, &pod, &node) } else { self.retry(&pod, &node, now) }
+    /// Binds the pods whose volumes are ready, and schedules one pod. Returns whether there was anything to do.
+    pub fn step(&mut self, api: &mut ApiServer<'_>, pods: &BTreeMap<ObjectKey, Arc<Pod>>) -> bool {
+        self.core.handle_timeout(api.now.moment);
+
+        let mut has_worked = self.core.schedule_one(api.now, &mut api.rng);
+        if has_worked {
+            api.work += 1 + self.core.node_count() / NODES_PER_WORK;
         }
-        let Some(pod) = self.queue.pop(now) else { return has_ended };
-        api.work += 1 + self.cache.node_count() / NODES_PER_WORK;
-        match self.cache.schedule(&pod, &mut api.rng) {
-            (ScheduleResult::Bind { node }, _) => self.assume(api, &pod, &node),
-            (ScheduleResult::Unschedulable, diagnosis) => self.preempt(api, &pod, &diagnosis),
-        }
-        true
-    }
 
-    fn observe_pod(&mut self, pod: &Pod, is_deleted: bool, now: MonotonicTime) {
-        let key = pod.key();
-        let node = self.cache.node_of(&key).cloned();
-        let changes = if is_deleted {
-            self.queue.remove(&key);
-            self.cache.remove_pod(&key)
-        } else {
-            let info = self.cache.pod_info(pod);
-            if info.node.is_none() && !info.terminating && !info.finished && info.scheduler == NAME {
-                self.queue.set(Arc::clone(&info), now);
-            } else {
-                self.queue.remove(&key);
-            }
-            self.cache.set_pod(info)
-        };
-        self.requeue(changes, node.as_deref(), now);
-    }
-
-    fn requeue(&mut self, changes: ClusterEvents, node: Option<&str>, now: MonotonicTime) {
-        let cache = &self.cache;
-        self.queue.move_to_active_or_backoff(changes, now, |pod, resolved_by| {
-            node.is_none_or(|node| cache.queueing_hint(node, pod, resolved_by))
-        });
-    }
-
-    fn assume(&mut self, api: &mut ApiServer<'_>, pod: &Arc<PodInfo>, node: &Arc<str>) {
-        self.cache.assume(pod, node);
-        let Some(patches) = self.cache.assume_volumes(pod, node, api.now.moment) else {
-            return self.bind(api, pod, node);
-        };
-        for patch in patches {
-            if !api.send_as_system(Request::merge_patch(&patch.target, &patch.body)) {
-                self.cache.forget_volume_patch(&patch);
+        while let Some(action) = self.core.poll_action() {
+            has_worked = true;
+            if let Some(result) = self.execute(action, api, pods) {
+                self.core.handle_event(SchedulerEvent::Finished(result), api.now.moment);
             }
         }
+        has_worked
     }
 
-    fn bind(&mut self, api: &mut ApiServer<'_>, pod: &PodInfo, node: &str) {
-        let binding = json!({
-            "apiVersion": "v1",
-            "kind": "Binding",
-            "metadata": {"name": &*pod.key.name, "uid": pod.uid},
-            "target": {"apiVersion": "v1", "kind": "Node", "name": node},
-        });
-        if api.send_as_system(Request::post(target(pod).path(Some("binding")), &binding)) {
-            self.queue.bound(&pod.key, &pod.uid);
-        } else {
-            self.retry(pod, node, api.now.moment);
-        }
-    }
-
-    fn retry(&mut self, pod: &PodInfo, node: &str, now: MonotonicTime) {
-        let changes = self.cache.forget(&pod.key, &pod.uid);
-        self.requeue(changes, Some(node), now);
-        self.queue.failed(&pod.key, &pod.uid, now);
-    }
-
-    /// Tries to preempt other pods, returns the pod to the queue, and sets its condition.
-    fn preempt(&mut self, api: &mut ApiServer<'_>, pod: &Arc<PodInfo>, diagnosis: &Diagnosis) {
-        let mut message = diagnosis.message();
-        match self.cache.preempt(pod, self.budgets.values().map(Arc::as_ref)) {
-            Ok(preemption) => {
-                let reason = format!("{NAME}: preempting to accommodate a higher priority pod");
-                for victim in preemption.victims.iter().filter(|victim| !victim.terminating) {
-                    let condition =
-                        disruption_target("PreemptionByScheduler", &reason, victim.generation, api.now.wall);
-                    let status = json!({"conditions": [condition]});
-                    if api.send_as_system(Request::patch_status(&target(victim), &status))
-                        && api.send_as_system(Request::delete(&target(victim), None))
-                    {
-                        self.preempted.insert(victim.uid.clone());
-                    }
+    /// Executes an action. Returns its result if it has one.
+    fn execute(
+        &mut self,
+        action: SchedulerAction,
+        api: &mut ApiServer<'_>,
+        pods: &BTreeMap<ObjectKey, Arc<Pod>>,
+    ) -> Option<RequestResult> {
+        match action {
+            SchedulerAction::Bind(request) => {
+                let result = send(api, request.write());
+                Some(RequestResult::Bind(request, result))
+            }
+            SchedulerAction::PatchVolume(request) => {
+                let result = send(api, request.write());
+                Some(RequestResult::Volume(request, result))
+            }
+            SchedulerAction::DeleteVictim(deletion) => {
+                let VictimDeletion { victim, writes, .. } = *deletion;
+                if writes.into_iter().all(|write| send(api, write).is_ok()) {
+                    self.preempted.insert(victim.uid.clone());
                 }
-                self.queue.failed(&pod.key, &pod.uid, api.now.moment);
+                None
             }
-            Err(reason) => {
-                self.queue.unschedulable(&pod.key, &pod.uid, reason.resolved_by(diagnosis), api.now.moment);
-                if reason != NoPreemption::NoVictims {
-                    message = format!("{message} preemption: {reason}");
-                }
+            SchedulerAction::UpdateStatus(update) => {
+                let write = update.write(pods.get(&update.pod.key)?, api.now)?;
+                // If this fails, the next attempt repeats it.
+                let _ = send(api, write);
+                None
             }
-        }
-        if self.reported.get(&pod.uid) != Some(&message) {
-            let unschedulable = json!({"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": message});
-            let unschedulable = condition::changed_at(unschedulable, &api::time::format(api.now.wall));
-            api.send_as_system(Request::patch_status(&target(pod), &json!({"conditions": [unschedulable]})));
-            self.reported.insert(pod.uid.clone(), message);
+            // The caller need not be allowed to list devices. `Cluster::check_devices` reports the pods that wait for them.
+            SchedulerAction::ReserveClaims(request) => {
+                Some(RequestResult::Claims(request, Err("devices are not simulated".into())))
+            }
+            SchedulerAction::WatchDevices
+            | SchedulerAction::DeleteStaleClaims { .. }
+            | SchedulerAction::DeallocateClaims { .. }
+            | SchedulerAction::RecordEvent(_)
+            | SchedulerAction::RecordAttempt { .. }
+            | SchedulerAction::RecordPreemption { .. } => None,
         }
     }
 }
 
-fn target(pod: &PodInfo) -> ObjectRef {
-    ObjectRef::of::<Pod>(pod.key.clone())
+fn send(api: &mut ApiServer<'_>, write: ApiWrite) -> Result<(), ClientError> {
+    Request::of(write).map_or(Ok(()), |request| api.try_send_as_system(request))
+}
+
+/// Returns the event for an object that is no pod; `None` if the scheduler does not watch its kind.
+fn other_event(object: &Decoded, is_deleted: bool) -> Option<SchedulerEvent<'static>> {
+    if let Some(node) = downcast(object) {
+        Some(SchedulerEvent::Node(change(node, is_deleted)))
+    } else if let Some(namespace) = downcast(object) {
+        Some(SchedulerEvent::Namespace(change(namespace, is_deleted)))
+    } else if let Some(budget) = downcast(object) {
+        Some(SchedulerEvent::Budget(change(budget, is_deleted)))
+    } else {
+        storage_object(object).map(|object| SchedulerEvent::Storage(StorageChange { object, is_deleted }))
+    }
+}
+
+fn change<K>(object: Arc<K>, is_deleted: bool) -> CacheChange<K> {
+    if is_deleted {
+        CacheChange::Deleted { last: object }
+    } else {
+        CacheChange::Applied { new: object, old: None }
+    }
 }
 
 fn storage_object(object: &Decoded) -> Option<StorageObject> {
