@@ -9,6 +9,7 @@ pub mod garbage;
 pub mod jobs;
 pub mod linearizable;
 pub mod pods;
+pub mod preemptions;
 pub mod replacements;
 pub mod replicas;
 pub mod services;
@@ -41,6 +42,8 @@ pub struct Checkers {
     pub stateful_sets: stateful_sets::StatefulSets,
     /// Nodes are not overcommitted.
     pub capacity: capacity::Capacity,
+    /// Victims have a lower priority, and are needed.
+    pub preemptions: preemptions::Preemptions,
     /// Former leaders cannot write.
     pub fences: fences::Fences,
     /// Service addresses are unique.
@@ -64,6 +67,7 @@ impl Checkers {
             one_shots: apps::OneShots::new(sim),
             stateful_sets: stateful_sets::StatefulSets::new(sim),
             capacity: capacity::Capacity::new(sim),
+            preemptions: preemptions::Preemptions::new(sim),
             fences: fences::Fences::new(sim),
             services: services::Services::new(sim),
             volumes: volumes::Volumes::new(sim),

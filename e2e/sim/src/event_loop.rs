@@ -52,6 +52,7 @@ struct Inner {
     now: Cell<Time>,
     next: Cell<u64>,
     steps: Cell<u64>,
+    preemptions: Cell<u64>,
     rng: RefCell<ChaCha8Rng>,
     timers: RefCell<Timers>,
     tasks: RefCell<Tasks>,
@@ -96,6 +97,7 @@ impl Sim {
             now: Cell::new(0),
             next: Cell::new(1),
             steps: Cell::new(0),
+            preemptions: Cell::new(0),
             rng: RefCell::new(ChaCha8Rng::seed_from_u64(seed)),
             timers: RefCell::default(),
             tasks: RefCell::default(),
@@ -119,6 +121,16 @@ impl Sim {
     /// Returns how many timers and tasks have run.
     pub fn steps(&self) -> u64 {
         self.0.steps.get()
+    }
+
+    /// Counts a pod that the scheduler has deleted for another one.
+    pub fn count_preemption(&self) {
+        self.0.preemptions.set(self.preemptions() + 1);
+    }
+
+    /// Returns how many pods were preempted.
+    pub fn preemptions(&self) -> u64 {
+        self.0.preemptions.get()
     }
 
     fn next_id(&self) -> u64 {

@@ -41,6 +41,7 @@ struct Arguments {
 fn main() -> ExitCode {
     let Arguments { seed: first, seeds, level, duration, faults, action, trace } = Arguments::parse();
     let (mut simulated, mut steps, mut operations, mut hash, mut runs) = (0, 0, 0, 0, 0);
+    let mut preemptions = 0;
     let mut failed = None;
     for seed in first..first.saturating_add(seeds) {
         let options = Options { seed, level, duration, faults, action, trace };
@@ -49,6 +50,7 @@ fn main() -> ExitCode {
         simulated += report.simulated;
         steps += report.steps;
         operations += report.operations;
+        preemptions += report.preemptions;
         hash = if seed == first { report.hash } else { report.hash ^ u64::rotate_left(hash, 1) };
         if report.violation.is_some() {
             failed = Some((options, report));
@@ -62,6 +64,7 @@ fn main() -> ExitCode {
     let hours = simulated as f64 / SECOND as f64 / spent.as_secs_f64().max(1e-9);
     let simulated = simulated / SECOND;
     println!("simulated {simulated} s in {steps} steps, {operations} operations served");
+    println!("preempted {preemptions} pods");
     println!("spent {:.2} CPU s: {hours:.0} cluster-hours per CPU hour", spent.as_secs_f64());
     println!("ran {runs} seeds");
     println!("trace {hash:016x}");

@@ -79,6 +79,8 @@ pub struct Report {
     pub steps: u64,
     /// Number of successful client operations.
     pub operations: u64,
+    /// Number of preempted pods.
+    pub preemptions: u64,
     /// Last lines of the trace. Empty without a violation.
     pub last_lines: Vec<String>,
 }
@@ -107,6 +109,7 @@ pub fn run(options: Options) -> Report {
         simulated: sim.now(),
         steps: sim.steps(),
         operations,
+        preemptions: sim.preemptions(),
         last_lines: if violation.is_some() { sim.last_lines() } else { Vec::new() },
         violation,
     };

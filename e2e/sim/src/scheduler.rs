@@ -1,25 +1,24 @@
-//! Simulated scheduler: runs `scheduler-core` with informers, and binds the pods.
+//! Simulated scheduler: runs the state machine of `scheduler-core` with informers, and sends its requests.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use api_typed::object::{Object, ObjectKey};
+use api_typed::object::{Object as _, ObjectKey, TypedObject};
 use apiserver_core::User;
 use client_core::clock::MonotonicTime;
 use client_core::error::ClientError;
 use client_core::object::{ObjectRef, RestMapping};
 use client_core::reflector::CacheChange;
-use client_core::writes::PatchType;
 use futures::future::select;
-use http::Method;
-use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
+use k8s_openapi::api::core::v1::{Node, Pod};
 use scheduler_core::binding::{BindAttempt, BindOutcome};
-use scheduler_core::{
-    ClusterEvents, NodeEvent, PodInfo, ScheduleResult, SchedulerCache, SchedulingQueue, StorageChange,
-    StorageObject, VolumePatch, VolumeWaitResult,
+use scheduler_core::preemption::Preemption;
+use scheduler_core::state_machine::{
+    BindRequest, DEFAULT_SCHEDULER_NAME, RequestResult, Scheduler, SchedulerAction, SchedulerEvent,
+    StatusUpdate, VictimDeletion, VolumeRequest,
 };
-use serde_json::{Value, json};
+use scheduler_core::{PodInfo, StorageChange, StorageObject};
 
 use crate::api_client::ApiClient;
 use crate::checkers::watch::Selection;
@@ -27,9 +26,8 @@ use crate::clock::Clock;
 use crate::event_loop::{MS, Notify, ProcessId, SECOND, Sim, Time};
 use crate::informer::{Informer, InformerConfig};
 
-const NAME: &str = "default-scheduler";
 /// Maximum number of concurrent bind requests.
-const IN_FLIGHT: usize = 16;
+const MAX_IN_FLIGHT: usize = 16;
 
 /// Simulated scheduler.
 pub struct SimScheduler {
@@ -37,12 +35,13 @@ pub struct SimScheduler {
     clock: Rc<Clock>,
     client: ApiClient,
     process_id: ProcessId,
-    cluster: RefCell<SchedulerCache>,
-    queue: RefCell<SchedulingQueue>,
+    core: RefCell<Scheduler>,
+    pods: Rc<Informer<Pod>>,
+    nodes: Rc<Informer<Node>>,
     changed: Rc<Notify>,
-    in_flight: Cell<usize>,
-    pending: Cell<usize>,
-    caches: RefCell<Vec<Box<dyn Fn()>>>,
+    /// Number of informers whose first list is not complete.
+    unsynced: Cell<usize>,
+    cache_checks: RefCell<Vec<Box<dyn Fn()>>>,
 }
 
 /// Starts the scheduler in a process. `caches` is the client for the informers.
@@ -53,69 +52,34 @@ pub fn start(caches: &ApiClient, clock: &Rc<Clock>, process_id: ProcessId) -> Rc
         clock: clock.clone(),
         client: caches.acting_as(User::authenticated("system:kube-scheduler", &[])),
         process_id,
-        cluster: RefCell::new(SchedulerCache::new()),
-        queue: RefCell::new(SchedulingQueue::new()),
+        core: RefCell::new(Scheduler::new(DEFAULT_SCHEDULER_NAME, MAX_IN_FLIGHT)),
+        pods: informer(caches, clock),
+        nodes: informer(caches, clock),
         changed: Rc::default(),
-        in_flight: Cell::new(0),
-        pending: Cell::new(0),
-        caches: RefCell::default(),
+        unsynced: Cell::new(0),
+        cache_checks: RefCell::default(),
     });
-    start_informer(&scheduler, caches, SimScheduler::node);
-    start_informer(&scheduler, caches, SimScheduler::namespace);
-    start_informer(&scheduler, caches, SimScheduler::pod);
-    start_informer(&scheduler, caches, |it, change| it.storage(change, StorageObject::Claim));
-    start_informer(&scheduler, caches, |it, change| it.storage(change, StorageObject::Volume));
-    start_informer(&scheduler, caches, |it, change| it.storage(change, StorageObject::Class));
-    sim.spawn(process_id, run(scheduler.clone()));
+
+    scheduler.watch(scheduler.pods.clone(), SimScheduler::handle_pod);
+    scheduler.watch(scheduler.nodes.clone(), |it, change| it.handle(SchedulerEvent::Node(change)));
+    scheduler.watch(informer(caches, clock), |it, change| it.handle(SchedulerEvent::Namespace(change)));
+    scheduler.watch(informer(caches, clock), |it, change| it.handle(SchedulerEvent::Budget(change)));
+    scheduler.watch(informer(caches, clock), |it, change| it.handle_storage(change, StorageObject::Claim));
+    scheduler.watch(informer(caches, clock), |it, change| it.handle_storage(change, StorageObject::Volume));
+    scheduler.watch(informer(caches, clock), |it, change| it.handle_storage(change, StorageObject::Class));
+
+    sim.spawn(process_id, scheduler.clone().run());
     scheduler
 }
 
-fn start_informer<K>(
-    scheduler: &Rc<SimScheduler>,
-    caches: &ApiClient,
-    take: fn(&SimScheduler, CacheChange<K>),
-) where
-    K: api_typed::object::TypedObject,
-{
-    let source = InformerConfig {
+fn informer<K: TypedObject>(caches: &ApiClient, clock: &Rc<Clock>) -> Rc<Informer<K>> {
+    Informer::new(InformerConfig {
         client: caches.clone(),
-        clock: scheduler.clock.clone(),
+        clock: clock.clone(),
         resource: RestMapping::of::<K>(),
         selection: Selection::All,
         partial: false,
-    };
-    let cache = Informer::<K>::new(source);
-    scheduler.pending.set(scheduler.pending.get() + 1);
-    let checked = cache.clone();
-    scheduler.caches.borrow_mut().push(Box::new(move || checked.check()));
-    let changed = {
-        let scheduler = scheduler.clone();
-        move |change: CacheChange<K>| {
-            if matches!(change, CacheChange::Synced) {
-                scheduler.pending.set(scheduler.pending.get().saturating_sub(1));
-            }
-            take(&scheduler, change);
-            scheduler.changed.notify_all();
-        }
-    };
-    scheduler.sim.spawn(scheduler.process_id, cache.run(changed));
-}
-
-async fn run(scheduler: Rc<SimScheduler>) {
-    loop {
-        if scheduler.pending.get() == 0 {
-            scheduler.end_volume_waits();
-            scheduler.schedule_pods();
-        }
-        // At the maximum of bind requests, wait for one to finish.
-        let timeout =
-            scheduler.queue.borrow().poll_timeout().filter(|_| scheduler.in_flight.get() < IN_FLIGHT);
-        let timeout = timeout.into_iter().chain(scheduler.cluster.borrow().volume_wait_timeout()).min();
-        let wait = timeout
-            .map_or(3600 * SECOND, |at| at.saturating_sub(scheduler.monotonic_now()).as_micros() as Time);
-        let changed = std::pin::pin!(scheduler.changed.wait());
-        select(changed, scheduler.sim.sleep(wait.max(MS))).await;
-    }
+    })
 }
 
 // === impl SimScheduler ===
@@ -123,192 +87,167 @@ async fn run(scheduler: Rc<SimScheduler>) {
 impl SimScheduler {
     /// Checks that all informers have the correct state.
     pub fn check(&self) {
-        self.caches.borrow().iter().for_each(|check| check());
+        self.cache_checks.borrow().iter().for_each(|check| check());
     }
 
-    fn monotonic_now(&self) -> MonotonicTime {
-        self.clock.now().moment
-    }
+    /// Runs an informer, and passes its changes to `handle`.
+    fn watch<K: TypedObject>(self: &Rc<Self>, informer: Rc<Informer<K>>, handle: fn(&Self, CacheChange<K>)) {
+        let checked = informer.clone();
+        self.cache_checks.borrow_mut().push(Box::new(move || checked.check()));
+        self.unsynced.set(self.unsynced.get() + 1);
 
-    fn node(&self, change: CacheChange<Node>) {
-        let NodeEvent { node, changes } = match change {
-            CacheChange::Applied { new, .. } => self.cluster.borrow_mut().set_node(&new),
-            CacheChange::Deleted { last } => self.cluster.borrow_mut().remove_node(last.name()),
-            CacheChange::Synced | CacheChange::Relisted { .. } => return,
+        let scheduler = self.clone();
+        let changed = move |change: CacheChange<K>| match change {
+            CacheChange::Synced => scheduler.informer_synced(),
+            change => handle(&scheduler, change),
         };
-        let cluster = self.cluster.borrow();
-        self.queue.borrow_mut().move_to_active_or_backoff(
-            changes,
-            self.monotonic_now(),
-            |pod, resolved_by| cluster.queueing_hint(&node, pod, resolved_by),
-        );
+        self.sim.spawn(self.process_id, informer.run(changed));
     }
 
-    fn namespace(&self, change: CacheChange<Namespace>) {
-        let mut cluster = self.cluster.borrow_mut();
-        let changes = match change {
-            CacheChange::Applied { new, .. } => {
-                cluster.set_namespace(new.name(), new.metadata.labels.clone().unwrap_or_default())
-            }
-            CacheChange::Deleted { last } => {
-                cluster.remove_namespace(last.name());
-                ClusterEvents::none()
-            }
-            CacheChange::Synced | CacheChange::Relisted { .. } => ClusterEvents::none(),
-        };
-        self.queue.borrow_mut().move_to_active_or_backoff(changes, self.monotonic_now(), |_, _| true);
-    }
-
-    fn pod(&self, change: CacheChange<Pod>) {
-        let now = self.monotonic_now();
-        let (changes, node) = match change {
-            CacheChange::Synced | CacheChange::Relisted { .. } => return,
-            CacheChange::Deleted { last } => {
-                let key = last.key();
-                self.queue.borrow_mut().remove(&key);
-                let mut cluster = self.cluster.borrow_mut();
-                let node = cluster.node_of(&key).cloned();
-                (cluster.remove_pod(&key), node)
-            }
-            CacheChange::Applied { new, .. } => {
-                let info = self.cluster.borrow_mut().pod_info(&new);
-                let needs_node = info.node.is_none() && !info.terminating && !info.finished;
-                if needs_node && info.scheduler == NAME {
-                    self.queue.borrow_mut().set(Arc::clone(&info), now);
-                } else {
-                    self.queue.borrow_mut().remove(&info.key);
-                }
-                let mut cluster = self.cluster.borrow_mut();
-                let node = cluster.node_of(&info.key).cloned();
-                (cluster.set_pod(info), node)
-            }
-        };
-        self.wake_for_pod(changes, node.as_deref(), now);
-    }
-
-    fn storage<K>(&self, change: CacheChange<K>, variant: fn(Arc<K>) -> StorageObject) {
-        let Some(change) = StorageChange::of(change, variant) else { return };
-        self.cluster.borrow_mut().apply_storage(&change);
-        let mut queue = self.queue.borrow_mut();
-        queue.move_to_active_or_backoff(ClusterEvents::STORAGE, self.monotonic_now(), |pod, _| {
-            change.may_help(pod)
-        });
-    }
-
-    fn end_volume_waits(self: &Rc<Self>) {
-        let ended = self.cluster.borrow_mut().poll_volume_waits(self.monotonic_now());
-        for VolumeWaitResult { pod, node, result } in ended {
-            if result.is_ok() { self.start_binding(pod, node) } else { self.retry(&pod, &node) }
+    fn informer_synced(&self) {
+        self.unsynced.set(self.unsynced.get() - 1);
+        if self.unsynced.get() == 0 {
+            self.handle(SchedulerEvent::Synced);
         }
     }
 
-    fn start_binding(self: &Rc<Self>, pod: Arc<PodInfo>, node: Arc<str>) {
-        self.in_flight.set(self.in_flight.get() + 1);
-        self.sim.spawn(self.process_id, bind(self.clone(), pod, node));
+    fn handle_pod(&self, change: CacheChange<Pod>) {
+        match change {
+            CacheChange::Applied { new, .. } => self.handle(SchedulerEvent::PodApplied(&new)),
+            CacheChange::Deleted { last } => self.handle(SchedulerEvent::PodDeleted(&last.key())),
+            CacheChange::Synced | CacheChange::Relisted { .. } => {}
+        }
     }
 
-    /// Frees the node of an assumed pod that was not bound, and returns the pod to the queue.
-    fn retry(&self, pod: &PodInfo, node: &str) {
-        let now = self.monotonic_now();
-        let changes = self.cluster.borrow_mut().forget(&pod.key, &pod.uid);
-        self.wake_for_pod(changes, Some(node), now);
-        self.queue.borrow_mut().failed(&pod.key, &pod.uid, now);
+    fn handle_storage<K>(&self, change: CacheChange<K>, variant: fn(Arc<K>) -> StorageObject) {
+        if let Some(change) = StorageChange::of(change, variant) {
+            self.handle(SchedulerEvent::Storage(change));
+        }
     }
 
-    fn wake_for_pod(&self, changes: ClusterEvents, node: Option<&str>, now: MonotonicTime) {
-        let cluster = self.cluster.borrow();
-        self.queue.borrow_mut().move_to_active_or_backoff(changes, now, |pod, resolved_by| {
-            node.is_none_or(|node| cluster.queueing_hint(node, pod, resolved_by))
-        });
+    fn handle(&self, event: SchedulerEvent<'_>) {
+        self.core.borrow_mut().handle_event(event, self.clock.now().moment);
+        self.changed.notify_all();
     }
 
-    fn schedule_pods(self: &Rc<Self>) {
-        while self.in_flight.get() < IN_FLIGHT {
-            let Some(pod) = self.queue.borrow_mut().pop(self.monotonic_now()) else { return };
-            let (decision, report) = self.sim.rng(|rng| self.cluster.borrow_mut().schedule(&pod, rng));
-            match decision {
-                ScheduleResult::Bind { node } => {
-                    self.cluster.borrow_mut().assume(&pod, &node);
-                    let patches = self.cluster.borrow_mut().assume_volumes(&pod, &node, self.monotonic_now());
-                    let Some(patches) = patches else {
-                        self.start_binding(pod, node);
-                        continue;
-                    };
-                    for patch in patches {
-                        self.sim.spawn(self.process_id, send_volume_patch(self.clone(), patch));
-                    }
-                }
-                ScheduleResult::Unschedulable => {
-                    let now = self.monotonic_now();
-                    self.queue.borrow_mut().unschedulable(&pod.key, &pod.uid, report.resolved_by(), now);
-                    let task = set_condition(self.clone(), pod, report.message());
-                    self.sim.spawn(self.process_id, task);
-                }
+    async fn run(self: Rc<Self>) {
+        loop {
+            let timeout = self.step();
+
+            let now = self.clock.now().moment;
+            let wait = timeout.map_or(3600 * SECOND, |at| at.saturating_sub(now).as_micros() as Time);
+            select(std::pin::pin!(self.changed.wait()), self.sim.sleep(wait.max(MS))).await;
+        }
+    }
+
+    /// Schedules as many pods as possible, and starts all actions. Returns the next timeout.
+    fn step(self: &Rc<Self>) -> Option<MonotonicTime> {
+        let now = self.clock.now();
+        let mut core = self.core.borrow_mut();
+        core.handle_timeout(now.moment);
+        while self.sim.rng(|rng| core.schedule_one(now, rng)) {}
+
+        while let Some(action) = core.poll_action() {
+            self.execute(action);
+        }
+        core.poll_timeout()
+    }
+
+    fn execute(self: &Rc<Self>, action: SchedulerAction) {
+        match action {
+            SchedulerAction::Bind(request) => {
+                self.client.cluster.checkers.preemptions.selected(&request.pod.uid, &request.node);
+                self.sim.spawn(self.process_id, self.clone().bind(request));
+            }
+            SchedulerAction::PatchVolume(request) => {
+                self.sim.spawn(self.process_id, self.clone().patch_volume(request));
+            }
+            SchedulerAction::DeleteVictim(deletion) => {
+                self.sim.spawn(self.process_id, self.clone().delete_victim(deletion));
+            }
+            SchedulerAction::UpdateStatus(update) => {
+                self.sim.spawn(self.process_id, self.clone().update_status(update));
+            }
+            SchedulerAction::RecordPreemption { preemptor, preemption: Some(preemption) } => {
+                self.check_preemption(&preemptor, &preemption);
+            }
+            SchedulerAction::RecordPreemption { preemption: None, .. }
+            | SchedulerAction::RecordAttempt { .. }
+            | SchedulerAction::RecordEvent(_) => {}
+            SchedulerAction::WatchDevices
+            | SchedulerAction::ReserveClaims(_)
+            | SchedulerAction::DeleteStaleClaims { .. }
+            | SchedulerAction::DeallocateClaims { .. } => {
+                self.sim
+                    .report_violation("converges", format!("no pod has devices, but there is {action:?}"));
             }
         }
     }
-}
 
-async fn bind(scheduler: Rc<SimScheduler>, pod: Arc<PodInfo>, node: Arc<str>) {
-    let target = ObjectRef::of::<Pod>(pod.key.clone()).path(Some("binding"));
-    let binding = json!({
-        "apiVersion": "v1",
-        "kind": "Binding",
-        "metadata": {"namespace": &*pod.key.namespace, "name": &*pod.key.name, "uid": &*pod.uid},
-        "target": {"apiVersion": "v1", "kind": "Node", "name": &*node},
-    });
-    let result = send(&scheduler, &pod, &node, &target, &binding).await;
-    scheduler.in_flight.set(scheduler.in_flight.get().saturating_sub(1));
-    match result {
-        Ok(()) => scheduler.queue.borrow_mut().bound(&pod.key, &pod.uid),
-        Err(_) => scheduler.retry(&pod, &node),
+    /// Passes a decision to the checker, with the objects on which it is based.
+    fn check_preemption(&self, preemptor: &PodInfo, preemption: &Preemption) {
+        let (_, keys) = self.pods.contents();
+        let pods: Vec<Arc<Pod>> = keys.iter().filter_map(|(key, _)| self.pods.find(key)).collect();
+        let node = self.nodes.find(&ObjectKey::new("", &*preemption.node));
+
+        self.client.cluster.checkers.preemptions.decided(preemptor, preemption, node.as_deref(), &pods);
     }
-    scheduler.changed.notify_all();
-}
 
-async fn send_volume_patch(scheduler: Rc<SimScheduler>, patch: VolumePatch) {
-    let path = patch.target.path(None);
-    if scheduler.client.patch(&path, PatchType::Merge.content_type(), &patch.body).await.is_err() {
-        scheduler.cluster.borrow_mut().forget_volume_patch(&patch);
-        scheduler.wake_for_pod(ClusterEvents::STORAGE, None, scheduler.monotonic_now());
-        scheduler.changed.notify_all();
+    async fn bind(self: Rc<Self>, request: BindRequest) {
+        let result = self.bind_until_certain(&request).await;
+        self.handle(SchedulerEvent::Finished(RequestResult::Bind(request, result)));
     }
-}
 
-/// Sends a binding. Retries until it is certain whether the pod is bound.
-async fn send(
-    scheduler: &SimScheduler,
-    pod: &PodInfo,
-    node: &str,
-    target: &str,
-    document: &Value,
-) -> Result<(), ClientError> {
-    let mut binding = BindAttempt::new(&pod.uid, node);
-    loop {
-        let Err(error) = scheduler.client.send_object(Method::POST, target, document).await else {
-            return Ok(());
-        };
-        let mut next = binding.failed(&error);
-        if next == BindOutcome::Read {
-            let found = scheduler.client.get(&ObjectRef::of::<Pod>(pod.key.clone()).path(None)).await;
-            let found =
-                found.and_then(|found| serde_json::from_value::<Pod>(found).map_err(ClientError::Decode));
-            next = binding.read(found.as_ref());
-        }
-        match next {
-            BindOutcome::Bound => return Ok(()),
-            BindOutcome::Read | BindOutcome::Fail => return Err(error),
-            BindOutcome::RetryAfter(pause) => scheduler.sim.sleep(pause.as_micros() as Time).await,
+    /// Sends a binding. Retries until it is certain whether the pod is bound.
+    async fn bind_until_certain(&self, request: &BindRequest) -> Result<(), ClientError> {
+        let mut attempt = BindAttempt::new(&request.pod.uid, &request.node);
+        loop {
+            let Err(error) = self.client.write(request.write()).await else { return Ok(()) };
+
+            let mut next = attempt.failed(&error);
+            if next == BindOutcome::Read {
+                next = attempt.read(self.read_pod(&request.pod.key).await.as_ref());
+            }
+
+            match next {
+                BindOutcome::Bound => return Ok(()),
+                BindOutcome::Read | BindOutcome::Fail => return Err(error),
+                BindOutcome::RetryAfter(delay) => self.sim.sleep(delay.as_micros() as Time).await,
+            }
         }
     }
-}
 
-/// Sets the pod's PodScheduled condition with the reason why no node fits.
-async fn set_condition(scheduler: Rc<SimScheduler>, pod: Arc<PodInfo>, message: String) {
-    let condition =
-        json!({"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": message});
-    let body = json!({"metadata": {"uid": &*pod.uid}, "status": {"conditions": [condition]}});
-    let target = ObjectRef::of::<Pod>(ObjectKey::clone(&pod.key)).path(Some("status"));
-    // If this fails, the next scheduling attempt sets it again.
-    let _ = scheduler.client.patch(&target, PatchType::Strategic.content_type(), &body).await;
+    async fn patch_volume(self: Rc<Self>, request: Box<VolumeRequest>) {
+        let result = self.client.write(request.write()).await.map(drop);
+        self.handle(SchedulerEvent::Finished(RequestResult::Volume(request, result)));
+    }
+
+    /// Deletes a preempted pod. If this fails, the next attempt repeats it.
+    async fn delete_victim(self: Rc<Self>, deletion: Box<VictimDeletion>) {
+        for write in deletion.writes {
+            if self.client.write(write).await.is_err() {
+                return;
+            }
+        }
+        self.sim.count_preemption();
+    }
+
+    /// Sets the status of an unschedulable pod. If this fails, the next attempt repeats it.
+    async fn update_status(self: Rc<Self>, mut update: StatusUpdate) {
+        let mut current = self.pods.find(&update.pod.key);
+        while let Some(write) = current.and_then(|pod| update.write(&pod, self.clock.now())) {
+            let Err(error) = self.client.write(write).await else { return };
+            if !update.should_retry(&error) {
+                return;
+            }
+
+            let Ok(pod) = self.read_pod(&update.pod.key).await else { return };
+            current = Some(Arc::new(pod));
+        }
+    }
+
+    async fn read_pod(&self, key: &ObjectKey) -> Result<Pod, ClientError> {
+        let pod = self.client.get(&ObjectRef::of::<Pod>(key.clone()).path(None)).await?;
+        serde_json::from_value(pod).map_err(ClientError::Decode)
+    }
 }

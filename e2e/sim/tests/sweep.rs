@@ -2,7 +2,9 @@
 
 use sim::run::{Level, Options, run};
 
-fn sweep(level: Level, seeds: std::ops::Range<u64>, duration: u64) {
+/// Returns the number of preempted pods.
+fn sweep(level: Level, seeds: std::ops::Range<u64>, duration: u64) -> u64 {
+    let mut preemptions = 0;
     for seed in seeds {
         let report = run(Options { seed, level, duration, faults: None, action: None, trace: false });
         let name = level.name();
@@ -11,7 +13,9 @@ fn sweep(level: Level, seeds: std::ops::Range<u64>, duration: u64) {
             "cargo run --profile sim -p orlop-sim -- --seed {seed} --level {name} --duration {duration}\n{:#?}",
             report.last_lines
         );
+        preemptions += report.preemptions;
     }
+    preemptions
 }
 
 #[test]
@@ -22,10 +26,11 @@ fn store_has_no_violations() {
 #[test]
 fn cluster_has_no_violations() {
     // These runs take longest, so they use two cores.
-    std::thread::scope(|scope| {
-        scope.spawn(|| sweep(Level::Cluster, 100..104, 40));
-        sweep(Level::Cluster, 104..108, 40);
+    let preemptions = std::thread::scope(|scope| {
+        let first_half = scope.spawn(|| sweep(Level::Cluster, 100..104, 40));
+        sweep(Level::Cluster, 104..108, 40) + first_half.join().expect("no violation")
     });
+    assert!(preemptions > 0, "no pod was preempted, so the checker of preemptions had nothing to check");
 }
 
 #[test]

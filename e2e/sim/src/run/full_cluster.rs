@@ -46,8 +46,7 @@ pub fn run(sim: &Sim, options: Options) -> u64 {
     let never = || false;
     let names = targets.agents.iter().map(|agent| agent.name.clone()).collect();
     let clients = sim.new_process();
-    let budget = targets.agents.len() as i64 * size * 6 / 10;
-    let users = kubectl_users::start(&cluster, clients, sim.between(1, 5), names, budget, options.action);
+    let users = kubectl_users::start(&cluster, clients, sim.between(1, 5), names, size, options.action);
     let registers = registers::start(&cluster, clients, 1);
     csi_driver::start(&cluster);
     let injector = sim.new_process();

@@ -1,6 +1,7 @@
 //! Simulated users of kubectl: they create, change and delete workloads, services, claims and namespaces, and taint nodes.
 
 mod jobs_and_stateful_sets;
+mod priorities;
 mod volumes;
 
 use std::cell::{Cell, RefCell};
@@ -23,11 +24,13 @@ const MERGE: &str = "application/merge-patch+json";
 const NAMES: [&str; 4] = ["web", "api", "cart", "search"];
 const NAMESPACES: [&str; 3] = ["default", "shop", "blog"];
 
-/// Users of a cluster. They share a CPU budget, so that all pods fit on the nodes.
+/// Users of a cluster. They share a CPU budget, so that all pods without a PriorityClass fit on the nodes.
 pub struct KubectlUsers {
     sim: Sim,
     client: ApiClient,
     nodes: Vec<String>,
+    /// CPU of each node, in millicores.
+    node_cpu: i64,
     /// Maximum CPU request of all workloads together, in millicores.
     budget: i64,
     /// CPU request that is reserved for each Deployment, in millicores.
@@ -70,10 +73,12 @@ pub enum UserAction {
     PlacePod,
     /// Create volumes, and create and delete claims and pods that use them.
     Volume,
+    /// Fill a node with pods of low priority, and create and delete large pods of higher priority.
+    Preempt,
 }
 
 /// Actions with their relative frequency.
-const ACTIONS: [(UserAction, usize); 15] = [
+const ACTIONS: [(UserAction, usize); 16] = [
     (UserAction::Create, 4),
     (UserAction::Scale, 3),
     (UserAction::RollOut, 2),
@@ -89,6 +94,7 @@ const ACTIONS: [(UserAction, usize); 15] = [
     (UserAction::DeletePod, 3),
     (UserAction::PlacePod, 1),
     (UserAction::Volume, 3),
+    (UserAction::Preempt, 3),
 ];
 
 /// Starts `count` users. `action` happens more often than the others. Without it, the seed may select some actions.
@@ -97,15 +103,16 @@ pub fn start(
     process_id: ProcessId,
     count: u64,
     nodes: Vec<String>,
-    budget: i64,
+    node_cpu: i64,
     action: Option<UserAction>,
 ) -> Rc<KubectlUsers> {
     let user = User::from_certificate("admin", &["system:masters".into()]);
     let users = Rc::new(KubectlUsers {
         sim: cluster.sim.clone(),
         client: ApiClient::new(cluster, HostId::Host(500), user),
+        budget: nodes.len() as i64 * node_cpu * 6 / 10,
         nodes,
-        budget,
+        node_cpu,
         reserved: RefCell::default(),
         actions: select_actions(&cluster.sim, action),
         done: Cell::new(0),
@@ -177,6 +184,7 @@ impl KubectlUsers {
             UserAction::DeletePod => self.delete_pod(client, namespace).await,
             UserAction::PlacePod => self.place_pod(client, namespace).await,
             UserAction::Volume => self.volume(client, namespace).await,
+            UserAction::Preempt => self.preempt(client).await,
         }
     }
 
@@ -386,10 +394,13 @@ impl KubectlUsers {
         client.send_object(Method::POST, &format!("{path}/{name}/binding"), &binding).await.map(drop)
     }
 
-    /// Removes all taints, uncordons all nodes, and deletes pods that cannot get their volume. Retries until this
-    /// succeeds.
+    /// Removes all taints, uncordons all nodes, and deletes pods that cannot get their volume or exceed the CPU budget.
+    /// Retries until this succeeds.
     pub async fn tidy_up(self: Rc<Self>) {
         while self.delete_blocked_pods().await.is_err() {
+            self.sim.sleep(SECOND).await;
+        }
+        while self.delete_pods_with_priority().await.is_err() {
             self.sim.sleep(SECOND).await;
         }
         for node in &self.nodes {
