@@ -96,8 +96,8 @@ impl Schedule {
     /// Parses a schedule.
     pub fn parse(schedule: &str) -> Result<Self, CronError> {
         if let Some(text) = schedule.strip_prefix("@every ") {
-            let interval =
-                crate::time::parse_duration(text).ok_or_else(|| CronError::Duration(text.to_owned()))?;
+            let interval = units_core::parse_signed_duration(text)
+                .ok_or_else(|| CronError::Duration(text.to_owned()))?;
             return Ok(Self(Rule::Every(interval.as_secs().max(1))));
         }
         let schedule = match schedule {

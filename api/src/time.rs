@@ -126,49 +126,6 @@ pub fn human_duration(duration: SignedDuration) -> String {
     }
 }
 
-/// Parses a duration in Go's format: `1h30m`, `-1.5s`, `100ms`.
-pub fn parse_duration(text: &str) -> Option<SignedDuration> {
-    let (negative, mut rest) = match text.strip_prefix('-') {
-        Some(rest) => (true, rest),
-        None => (false, text.strip_prefix('+').unwrap_or(text)),
-    };
-    if rest == "0" {
-        return Some(SignedDuration::ZERO);
-    }
-    const UNITS: &[(&str, f64, i128)] = &[
-        ("ns", 1.0, 1),
-        ("us", 1e3, 1_000),
-        ("µs", 1e3, 1_000),
-        ("μs", 1e3, 1_000),
-        ("ms", 1e6, 1_000_000),
-        ("s", 1e9, 1_000_000_000),
-        ("m", 6e10, 60_000_000_000),
-        ("h", 3.6e12, 3_600_000_000_000),
-    ];
-    if rest.is_empty() {
-        return None;
-    }
-    let mut total: i128 = 0;
-    while !rest.is_empty() {
-        let end = rest.find(|ch: char| !ch.is_ascii_digit() && ch != '.')?;
-        let (number, after) = rest.split_at(end);
-        let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-        if (whole.is_empty() && fraction.is_empty()) || fraction.contains('.') {
-            return None;
-        }
-        let unit = after.find(|ch: char| ch.is_ascii_digit() || ch == '.').unwrap_or(after.len());
-        let (_, scale, nanoseconds) = UNITS.iter().find(|(name, ..)| *name == &after[..unit])?;
-        let whole: i128 = if whole.is_empty() { 0 } else { whole.parse().ok()? };
-        total = total.checked_add(whole.checked_mul(*nanoseconds)?)?;
-        if !fraction.is_empty() {
-            total = total.checked_add((format!("0.{fraction}").parse::<f64>().ok()? * scale) as i128)?;
-        }
-        rest = &after[unit..];
-    }
-    let total = i64::try_from(if negative { -total } else { total }).ok()?;
-    Some(SignedDuration::from_nanos(total))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -14,30 +14,9 @@ pub fn parse_duration(text: &str) -> Result<Duration, InvalidDuration> {
     if let Ok(seconds) = text.parse::<f64>() {
         return Duration::try_from_secs_f64(seconds.abs()).map_err(|_| invalid());
     }
-    let mut rest = text.strip_prefix('-').unwrap_or(text);
-    let mut total = 0.0;
-    if rest.is_empty() {
-        return Err(invalid());
-    }
-    while !rest.is_empty() {
-        let end = rest.find(|c: char| !c.is_ascii_digit() && c != '.').ok_or_else(invalid)?;
-        let (number, after) = rest.split_at(end);
-        let unit_end = after.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(after.len());
-        let (unit, next) = after.split_at(unit_end);
-        let number: f64 = number.parse().map_err(|_| invalid())?;
-        let seconds = match unit {
-            "ns" => 1e-9,
-            "us" | "µs" => 1e-6,
-            "ms" => 1e-3,
-            "s" => 1.0,
-            "m" => 60.0,
-            "h" => 3600.0,
-            _ => return Err(invalid()),
-        };
-        total += number * seconds;
-        rest = next;
-    }
-    Duration::try_from_secs_f64(total).map_err(|_| invalid())
+
+    let duration = units_core::parse_signed_duration(text).ok_or_else(invalid)?;
+    Ok(duration.unsigned_abs())
 }
 
 #[cfg(test)]
@@ -54,6 +33,7 @@ mod tests {
         check("250ms", 250);
         check("1.5m", 90_000);
         check("30", 30_000);
+        check("-2s", 2_000);
         for invalid in ["", "x", "5q", "s", "1h x"] {
             parse_duration(invalid).expect_err(invalid);
         }

@@ -184,19 +184,25 @@ pub fn quantity_bytes(text: &str) -> Result<u64, Invalid> {
 /// Parses a duration such as `1m30s`. A number without a unit is in seconds.
 ///
 /// # Errors
-/// If it has another form.
+/// If it has another form, or a fraction of a millisecond.
 pub fn duration(text: &str) -> Result<Duration, Invalid> {
-    let problem = "the value must be a duration such as 90s";
-    let units = [("", 1000_u64), ("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000)];
-    let (mut rest, mut millis) = (text, 0_u64);
-    loop {
-        let (digits, tail) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len()));
-        let (unit, tail) = tail.split_at(tail.find(|c: char| c.is_ascii_digit()).unwrap_or(tail.len()));
-        let count = digits.parse::<u32>().map_err(|_| Invalid(problem))?;
-        millis = millis.saturating_add(u64::from(count) * choice(unit, &units, problem)?);
-        if tail.is_empty() {
-            return Ok(Duration::from_millis(millis));
-        }
-        rest = tail;
+    let in_seconds = text.parse::<u32>().ok().map(|seconds| Duration::from_secs(seconds.into()));
+    let duration = in_seconds.or_else(|| units_core::parse_duration(text));
+
+    // The timers of the gateway count milliseconds.
+    let duration = duration.filter(|duration| duration.subsec_nanos().is_multiple_of(1_000_000));
+    duration.ok_or(Invalid("the value must be a duration such as 90s"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn durations_are_seconds_or_have_the_syntax_of_go() {
+        let millis = |text| duration(text).ok().map(|duration| duration.as_millis());
+
+        assert_eq!(["90", "1m30s", "1.5s", "20ms"].map(millis), [90_000, 90_000, 1_500, 20].map(Some));
+        assert_eq!(["", "1m30", "-1s", "500us", "1d"].map(millis), [None; 5]);
     }
 }

@@ -61,23 +61,6 @@ pub fn pull_delay(failures: u32) -> Duration {
     INITIAL.saturating_mul(1_u32 << failures.saturating_sub(1).min(6)).min(LIMIT)
 }
 
-/// Formats a duration like Go: `10s`, `1m20s`, `5m0s`.
-pub fn go_duration(duration: Duration) -> String {
-    let seconds = duration.as_secs();
-    if seconds >= 3600 {
-        format!("{}h{}m{}s", seconds / 3600, seconds / 60 % 60, seconds % 60)
-    } else if seconds >= 60 {
-        format!("{}m{}s", seconds / 60, seconds % 60)
-    } else if duration.subsec_millis() == 0 || seconds >= 10 {
-        format!("{seconds}s")
-    } else if seconds == 0 {
-        format!("{}ms", duration.as_millis())
-    } else {
-        let text = format!("{}.{:03}", seconds, duration.subsec_millis());
-        format!("{}s", text.trim_end_matches('0').trim_end_matches('.'))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -111,12 +94,5 @@ mod tests {
         backoff.record_restart(at(5000), at(5000));
         assert_eq!(backoff.backoff_until(at(5001), at(5002)), Some(at(5011)));
         assert_eq!(backoff.backoff_until(at(5001), at(1000)), None);
-    }
-
-    #[test]
-    fn go_duration_format() {
-        let text: Vec<_> =
-            [10_000, 80_000, 300_000, 1_500, 250].map(|ms| go_duration(Duration::from_millis(ms))).into();
-        assert_eq!(text, ["10s", "1m20s", "5m0s", "1.5s", "250ms"]);
     }
 }

@@ -171,36 +171,3 @@ impl ImageStatus {
         blobs.fold(0, |sum, blob| sum.saturating_add(blob.size))
     }
 }
-
-/// Formats a number of bytes as Docker does: with three digits and a decimal unit.
-pub fn format_size(bytes: u64) -> String {
-    let mut value = bytes as f64;
-    let mut unit = "B";
-    for larger in ["kB", "MB", "GB", "TB", "PB", "EB"] {
-        if value >= 999.5 {
-            value /= 1000.0;
-            unit = larger;
-        }
-    }
-    let scale = if value >= 100.0 {
-        1.0
-    } else if value >= 10.0 {
-        10.0
-    } else {
-        100.0
-    };
-    format!("{}{unit}", (value * scale).round() / scale)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn sizes_have_three_digits() {
-        assert_eq!(
-            [0, 999, 1000, 12_345, 999_999, 1_234_567].map(format_size),
-            ["0B", "999B", "1kB", "12.3kB", "1MB", "1.23MB"]
-        );
-    }
-}

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use serde_json::Value;
+use units_core::format_size;
 
 use crate::digest::Digest;
-use crate::image::format_size;
 use crate::repository::Replicas;
 
 /// Key in `spec.hard` of a ResourceQuota that limits the size of the blobs of its namespace.

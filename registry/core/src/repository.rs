@@ -7,9 +7,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
+use units_core::format_size;
 
 use crate::digest::Digest;
-use crate::image::{Image, ImageStatus, ManifestEntry, format_size};
+use crate::image::{Image, ImageStatus, ManifestEntry};
 use crate::manifest::{Descriptor, Manifest};
 use crate::media_type;
 use crate::workloads::Use;

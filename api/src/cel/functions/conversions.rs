@@ -65,7 +65,7 @@ pub(super) const FUNCTIONS: &[FunctionDef] = &[
     ("duration(string) duration", ONE, |a| {
         let text = text(&a[0])?;
         let error = || EvalError::Other(format!("time: invalid duration {text:?}"));
-        crate::time::parse_duration(text).map(CelValue::Duration).ok_or_else(error)
+        units_core::parse_signed_duration(text).map(CelValue::Duration).ok_or_else(error)
     }),
     ("duration(int) duration", ONE, |a| match a[0] {
         CelValue::Int(nanoseconds) => Ok(CelValue::Duration(SignedDuration::from_nanos(nanoseconds))),

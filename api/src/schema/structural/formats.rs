@@ -11,7 +11,7 @@ pub(crate) fn has(format: &str, text: &str) -> bool {
         "cidr" => cidr::parse(text).is_some(),
         "date" => text.parse::<jiff::civil::Date>().is_ok() && text.len() == "2006-01-02".len(),
         "datetime" => time::parse(text).is_ok(),
-        "duration" => is_duration(text),
+        "duration" => units_core::parse_signed_duration(text).is_some(),
         "email" => is_email_address(text),
         "hostname" => names::dns1123_subdomain(&text.to_ascii_lowercase()).is_empty(),
         "ipv4" => text.parse::<std::net::Ipv4Addr>().is_ok(),
@@ -28,31 +28,6 @@ pub(crate) fn has(format: &str, text: &str) -> bool {
         }
         _ => true,
     }
-}
-
-/// Whether a string is a duration in Go's format: `1h30m`, `-1.5s`.
-fn is_duration(text: &str) -> bool {
-    let mut rest = text.trim_start_matches(['-', '+']);
-    if rest == "0" {
-        return true;
-    }
-    let mut parts = 0;
-    while !rest.is_empty() {
-        let digits = rest.trim_start_matches(|ch: char| ch.is_ascii_digit() || ch == '.');
-        let number = &rest[..rest.len() - digits.len()];
-        if number.is_empty() || number.parse::<f64>().is_err() {
-            return false;
-        }
-        let unit = ["ns", "us", "µs", "μs", "ms", "s", "m", "h"].iter().find_map(|unit| {
-            let after = digits.strip_prefix(unit)?;
-            let ends = after.is_empty() || after.starts_with(|ch: char| ch.is_ascii_digit());
-            ends.then_some(after)
-        });
-        let Some(after) = unit else { return false };
-        rest = after;
-        parts += 1;
-    }
-    parts > 0
 }
 
 fn is_email_address(text: &str) -> bool {

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use api::quantity::Quantity;
-use compose_model::{Service, Value, parse_duration};
+use compose_model::{Service, Value};
+use units_core::parse_compose_duration;
 
 use crate::context::{Context, Key, seconds};
 use crate::names;
@@ -128,7 +129,7 @@ fn scalar<T>(
 
 fn duration(cx: &mut Context<'_>, key: &Key<'_>, minimum: u32) -> Option<u32> {
     scalar(cx, key, "a duration, such as 90s or 15m", |text| {
-        Some(seconds(parse_duration(text)?).unsigned_abs()).filter(|seconds| *seconds >= minimum)
+        Some(seconds(parse_compose_duration(text)?).unsigned_abs()).filter(|seconds| *seconds >= minimum)
     })
 }
 

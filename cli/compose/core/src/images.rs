@@ -2,18 +2,16 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use compose_model::Service;
 use registry_core::ImageName;
 use registry_core::name::{DEFAULT_TAG, HOST};
+use units_core::parse_compose_duration;
 
 use crate::context::{Context, Key};
 use crate::inputs::Image;
 use crate::names::object_name;
 use crate::outputs::{Build, BuildSecret, PullPolicy};
-
-const DAY: u64 = 24 * 60 * 60;
 
 /// Returns the image of each service.
 pub(crate) fn resolve<'a>(cx: &mut Context<'a>) -> BTreeMap<&'a str, Image> {
@@ -88,25 +86,13 @@ fn pull_policy(cx: &mut Context<'_>, service: &Service) -> PullPolicy {
         ("refresh", None) => return PullPolicy::Always,
         _ => return PullPolicy::Missing,
     };
-    parse_period(period).map(PullPolicy::After).unwrap_or_else(|| {
+    parse_compose_duration(period).map(PullPolicy::After).unwrap_or_else(|| {
         cx.refuse(
             &Key::of(service).at(name),
             format!("{period:?} is not a period; write it like 12h or 1w3d"),
         );
         PullPolicy::Missing
     })
-}
-
-/// Parses a period such as `1w3d`. Other durations of Compose have no days or weeks.
-fn parse_period(text: &str) -> Option<Duration> {
-    let units = [('w', 7 * DAY), ('d', DAY), ('h', 3600), ('m', 60), ('s', 1)];
-    let mut parts = text.split_inclusive(|c: char| !c.is_ascii_digit());
-    let total = parts.try_fold(0_u64, |total, part| {
-        let (number, unit) =
-            units.iter().find_map(|(name, unit)| Some((part.strip_suffix(*name)?, *unit)))?;
-        total.checked_add(number.parse::<u64>().ok()?.checked_mul(unit)?)
-    });
-    total.map(Duration::from_secs)
 }
 
 /// Adds the build of a service, after those whose images it uses.

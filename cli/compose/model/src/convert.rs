@@ -1,10 +1,12 @@
 //! Checks the keys and types of one document, and converts its values to their long, normalized form.
 
+use units_core::{format_duration, parse_compose_duration};
+
 use crate::error::{Diagnostic, Result, key_path, suggest};
 use crate::node::{Node, Value};
 use crate::schema::Type;
 use crate::syntax::Origin;
-use crate::units::{format_duration, parse_bytes, parse_duration};
+use crate::units::parse_bytes;
 
 /// Converts the value at `path`. Null passes, because it keeps the value of an earlier file.
 pub(crate) fn convert(
@@ -73,7 +75,7 @@ fn scalar(node: &Node, expected: &Type) -> Option<Value> {
             text.parse::<f32>().ok().filter(|it| it.is_finite())?.to_string().parse::<f64>().ok()?.into()
         }
         Type::Bytes => whole().or_else(|| parse_bytes(&text))?.to_string().into(),
-        Type::Duration => format_duration(parse_duration(node.as_str()?)?).into(),
+        Type::Duration => format_duration(parse_compose_duration(node.as_str()?)?).into(),
         Type::Mode => {
             let radix = if node.as_str().is_some() { 8 } else { 10 };
             format!("0{:o}", u32::from_str_radix(&text, radix).ok()?).into()

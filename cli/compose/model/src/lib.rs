@@ -33,5 +33,5 @@ pub use node::{Location, Map, Node, Value};
 pub use options::{Files, MAX_FILE_SIZE, Options};
 pub use project::{FileObject, Network, Project, Volume};
 pub use service::*;
-pub use units::{parse_bytes, parse_duration};
+pub use units::parse_bytes;
 pub use words::split_words;

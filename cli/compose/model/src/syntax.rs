@@ -7,13 +7,14 @@ mod ports;
 
 use std::path::Path;
 
+use units_core::parse_compose_duration;
+
 pub(crate) use mounts::{device, mount};
 pub(crate) use ports::{ip_address, ports};
 
 use crate::context::{Context, join};
 use crate::error::{Diagnostic, Result};
 use crate::node::{Map, Node, Value};
-use crate::units::parse_duration;
 use crate::words::split_until_operator;
 
 /// The place of a value: the loader's state, and the directory that relative paths start from.
@@ -188,7 +189,7 @@ pub(crate) fn pull_policy(_: &mut Origin<'_, '_>, node: &mut Node) -> Result<()>
     match node.as_str() {
         Some("if_not_present") => node.value = "missing".into(),
         None | Some("always" | "never" | "build" | "missing" | "refresh" | "daily" | "weekly") => {}
-        Some(text) if text.strip_prefix("every_").and_then(parse_duration).is_some() => {}
+        Some(text) if text.strip_prefix("every_").and_then(parse_compose_duration).is_some() => {}
         Some(text) => {
             let known = "always, never, build, missing, daily, weekly or every_DURATION";
             return Err(Diagnostic::at(node, format!("{text:?} is not a pull policy; use {known}")));

@@ -8,7 +8,7 @@ use build_protocol::{Event, StepId};
 use clap::ValueEnum;
 use indicatif::{MultiProgress, ProgressBar, ProgressFinish, ProgressStyle};
 use kubectl::report;
-use registry_core::image::format_size;
+use units_core::format_size;
 
 use super::BuiltImage;
 use super::context::Context;

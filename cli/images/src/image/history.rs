@@ -6,8 +6,8 @@ use builder_core::Platform;
 use clap::Args;
 use jiff::Timestamp;
 use kubectl::client_config::CliSession;
-use registry_core::image::format_size;
 use serde_json::{Value, json};
+use units_core::format_size;
 
 use super::objects::NamedImage;
 use crate::output::{OutputArgs, Report};

@@ -7,9 +7,9 @@ use api::time::human_duration;
 use clap::Args;
 use jiff::Timestamp;
 use kubectl::client_config::CliSession;
-use registry_core::image::format_size;
 use registry_core::{Digest, Image, ImageName};
 use serde_json::json;
+use units_core::format_size;
 
 use super::objects::{self, Health};
 use crate::output::{OutputArgs, Report, by_digest};

@@ -15,7 +15,7 @@ use k8s_openapi::api::core::v1::{
 use super::container::{ContainerType, ImagePull, Instance, ManagedContainer, exit_reason};
 use super::{PodAction, PodStateMachine, PodWorkerState, StatusPatchError, restart_all, status_patch};
 use crate::pod::{self, RestartPolicy};
-use crate::{backoff, qos, saturating_time};
+use crate::{qos, saturating_time};
 
 /// Delay of the status after a change of an image. The kubelet replaces the container within one sync and reports the
 /// result after its next relist, so clients expect that a quick replacement leaves the pod ready.
@@ -336,7 +336,7 @@ impl PodStateMachine {
                 if in_backoff {
                     let message = format!(
                         "back-off {} restarting failed container={} pod={}",
-                        backoff::go_duration(managed.crash_backoff.delay()),
+                        units_core::format_duration(managed.crash_backoff.delay()),
                         managed.name,
                         pod::full_name(&self.pod)
                     );

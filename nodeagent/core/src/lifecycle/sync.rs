@@ -301,7 +301,8 @@ impl PodStateMachine {
                 let message = duration.map_or_else(
                     || format!("Container image \"{name}\" already present on machine and can be accessed by the pod"),
                     |duration| {
-                        let duration = backoff::go_duration(duration);
+                        let in_millis = Duration::new(duration.as_secs(), duration.subsec_millis() * 1_000_000);
+                        let duration = units_core::format_duration(in_millis);
                         let size = image.size_bytes;
                         format!(
                             "Successfully pulled image \"{name}\" in {duration} ({duration} including waiting). Image size: {size} bytes."

@@ -6,7 +6,7 @@ use std::fmt;
 use api::quantity::{Quantity, QuantityFormat};
 use api::url_encoding;
 use api_typed::component::label_selector;
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v2::{
     self, CrossVersionObjectReference, MetricIdentifier, MetricSpec, MetricStatus, MetricTarget,
     MetricValueStatus,
@@ -272,7 +272,7 @@ fn resource_sample<'v>(
     let selected = containers.filter(|each| container.is_none_or(|name| each["name"] == name));
     let value = sum(selected.map(|each| &each["usage"][resource]))?;
     let end: Timestamp = item["timestamp"].as_str()?.parse().ok()?;
-    let window: SignedDuration = item["window"].as_str()?.parse().ok()?;
+    let window = units_core::parse_signed_duration(item["window"].as_str()?)?;
     let cpu_since = end.checked_sub(window).ok().filter(|_| resource == "cpu");
     Some((item["metadata"]["name"].as_str()?, Sample { value, cpu_since }))
 }

@@ -1,7 +1,8 @@
 //! `HEALTHCHECK`.
 
+use std::time::Duration;
+
 use dockerfile_core::{Command, Instruction};
-use jiff::SignedDuration;
 
 use super::Operation;
 use crate::error::{PlanError, refuse};
@@ -12,7 +13,6 @@ use crate::stage_builder::ELEMENT_SIZE;
 pub(super) const FLAGS: &[&str] = &["interval", "retries", "start-interval", "start-period", "timeout"];
 
 const MILLISECOND: i64 = 1_000_000;
-const SECOND: i64 = 1000 * MILLISECOND;
 
 pub(super) fn parse(instruction: &Instruction, flags: &Flags<'_>) -> Result<Operation, PlanError> {
     let (kind, command) = instruction.health_check()?;
@@ -29,10 +29,10 @@ pub(super) fn parse(instruction: &Instruction, flags: &Flags<'_>) -> Result<Oper
     let created_by = format!(
         "HEALTHCHECK {{Test:[{}] Interval:{} Timeout:{} StartPeriod:{} StartInterval:{} Retries:{}}}",
         config.test.join(" "),
-        format_duration(config.interval),
-        format_duration(config.timeout),
-        format_duration(config.start_period),
-        format_duration(config.start_interval),
+        format_nanoseconds(config.interval),
+        format_nanoseconds(config.timeout),
+        format_nanoseconds(config.start_period),
+        format_nanoseconds(config.start_interval),
         config.retries,
     );
     Ok(Operation::new(move |stage| {
@@ -63,21 +63,13 @@ fn with_flags(test: Vec<String>, flags: &Flags<'_>) -> Result<HealthConfig, Plan
 /// Returns the value of a flag in nanoseconds.
 fn duration(flags: &Flags<'_>, name: &str) -> Result<i64, PlanError> {
     let text = flags.value(name)?;
-    match text.parse::<SignedDuration>().ok().and_then(|duration| i64::try_from(duration.as_nanos()).ok()) {
+    match units_core::parse_duration(&text).and_then(|duration| i64::try_from(duration.as_nanos()).ok()) {
         Some(nanoseconds @ (0 | MILLISECOND..)) => Ok(nanoseconds),
-        _ if text.is_empty() || text == "0" => Ok(0),
+        _ if text.is_empty() => Ok(0),
         _ => refuse!("invalid --{name}={text}: expected a duration of at least 1ms, such as 30s or 1m30s"),
     }
 }
 
-/// Formats a duration that is zero or at least a millisecond, as Go does.
-fn format_duration(nanoseconds: i64) -> String {
-    let decimal = |value: i64, unit: i64| (value as f64 / unit as f64).to_string();
-    let (minutes, seconds) = (nanoseconds / (60 * SECOND), decimal(nanoseconds % (60 * SECOND), SECOND));
-    match minutes {
-        0 if (1..SECOND).contains(&nanoseconds) => format!("{}ms", decimal(nanoseconds, MILLISECOND)),
-        0 => format!("{seconds}s"),
-        1..60 => format!("{minutes}m{seconds}s"),
-        _ => format!("{}h{}m{seconds}s", minutes / 60, minutes % 60),
-    }
+fn format_nanoseconds(nanoseconds: i64) -> String {
+    units_core::format_duration(Duration::from_nanos(nanoseconds.unsigned_abs()))
 }

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use units_core::parse_size;
+
 use super::check_from;
 use crate::chmod::parse_octal;
 use crate::error::{PlanError, refuse};
@@ -262,15 +264,4 @@ fn split_csv(text: &str) -> Result<Vec<String>, PlanError> {
     }
     fields.push(field);
     Ok(fields)
-}
-
-/// Parses a number of bytes as Docker does: `64m`, `1.5GB` and `2GiB` all use powers of 1024.
-fn parse_size(text: &str) -> Option<u64> {
-    let text = text.to_ascii_lowercase();
-    let (number, unit) =
-        text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len()));
-    let prefix = unit.strip_suffix("ib").or(unit.strip_suffix('b')).unwrap_or(unit).trim_start();
-    let power = ["", "k", "m", "g", "t", "p"].iter().position(|known| *known == prefix)?;
-    let bytes = number.parse::<f64>().ok()? * (1u64 << (10 * power)) as f64;
-    (bytes < i64::MAX as f64).then_some(bytes as u64)
 }

@@ -31,6 +31,7 @@ fn malformed_instructions_are_refused_in_any_stage() {
         ("ONBUILD FROM a", "FROM cannot follow ONBUILD"),
         ("HEALTHCHECK CMD", "HEALTHCHECK needs either"),
         ("HEALTHCHECK --timeout=5 CMD a", "invalid --timeout=5"),
+        ("HEALTHCHECK --timeout=5secs CMD a", "invalid --timeout=5secs"),
         ("RUN --network=a b", "invalid --network=a"),
         ("RUN --mount=a=b c", "unknown option \"a\" of --mount"),
         ("FROM a AS 1", "invalid name \"1\" of a stage"),

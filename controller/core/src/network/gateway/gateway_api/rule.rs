@@ -344,9 +344,7 @@ fn retry(spec: &RetrySpec) -> Result<Retry, RuleError> {
 }
 
 fn duration(text: Option<&str>) -> Result<Option<Duration>, RuleError> {
-    let parse = |text: &str| {
-        let duration = api::time::parse_duration(text).and_then(|duration| Duration::try_from(duration).ok());
-        duration.ok_or_else(|| RuleError::Duration(text.to_owned()))
-    };
+    let parse =
+        |text: &str| units_core::parse_duration(text).ok_or_else(|| RuleError::Duration(text.to_owned()));
     text.map(parse).transpose()
 }
