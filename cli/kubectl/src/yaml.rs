@@ -47,8 +47,7 @@ pub fn parse(bytes: &[u8]) -> Result<Vec<Value>, ParseError> {
         strict_booleans: false,
         with_snippet: false,
     };
-    let documents: Vec<Value> =
-        serde_saphyr::from_multiple_with_options(text, options).map_err(|error| parse_error(&error))?;
+    let documents = yaml_core::parse_documents(text, options).map_err(|error| parse_error(&error))?;
     Ok(documents.into_iter().filter(|document| !document.is_null()).collect())
 }
 

@@ -153,7 +153,7 @@ impl ConfigFile {
             Err(error) => return Err(file.error(&format!("cannot read the file: {error}"))),
         };
         // Only the first line of the error: the others quote the file, which may contain a token.
-        let documents: Vec<Value> = serde_saphyr::from_multiple(&text)
+        let documents = yaml_core::parse_documents(&text, yaml_core::Options::default())
             .map_err(|error| file.error(error.to_string().lines().next().unwrap_or_default()))?;
         match &documents[..] {
             [] | [Value::Null] => {}

@@ -109,8 +109,8 @@ impl AuditPolicy {
     ///
     /// Returns the first error in the policy.
     pub fn parse(text: &str) -> Result<AuditPolicy, AuditPolicyError> {
-        let mut document: Value =
-            serde_saphyr::from_str(text).map_err(|error| AuditPolicyError(error.to_string()))?;
+        let mut document: Value = yaml_core::parse(text, yaml_core::Options::default())
+            .map_err(|error| AuditPolicyError(error.to_string()))?;
         if document["apiVersion"] != API_VERSION || document["kind"] != "Policy" {
             return Err(AuditPolicyError(format!("expected `apiVersion: {API_VERSION}` and `kind: Policy`")));
         }
