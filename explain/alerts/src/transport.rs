@@ -7,7 +7,7 @@ use explain_core::alerts::Delivery;
 use explain_core::alerts::config::Config;
 use explain_core::alerts::message::Request;
 use explain_core::render::printable;
-use http::header::{CONTENT_TYPE, USER_AGENT};
+use http::header::CONTENT_TYPE;
 use reqwest::Certificate;
 
 /// Timeout of a request.
@@ -63,16 +63,14 @@ impl Transport {
             None => client.get(url),
         };
         // The body is not read: it can repeat the URL.
-        let status = builder.header(USER_AGENT, "orlop").send().await.map_err(describe)?.status();
+        let status = builder.send().await.map_err(describe)?.status();
         if status.is_success() { Ok(()) } else { Err(format!("the response has the status {status}")) }
     }
 }
 
 fn build(config: &Config) -> reqwest::Result<reqwest::Client> {
-    // Fails if a default crypto provider is already installed, which is fine.
-    let _ = rustls::crypto::ring::default_provider().install_default();
     // A redirect would turn a POST into a GET, which succeeds without delivering the message.
-    let builder = reqwest::Client::builder().redirect(reqwest::redirect::Policy::none()).timeout(TIMEOUT);
+    let builder = hosthttp::builder().redirect(reqwest::redirect::Policy::none()).timeout(TIMEOUT);
     // A receiver may have closed an idle connection since the last round.
     let builder = builder.pool_max_idle_per_host(0);
     let certificates = Certificate::from_pem_bundle(config.ca_pem.as_bytes())?;

@@ -32,9 +32,7 @@ pub(crate) struct RetryAfter(Arc<Mutex<Option<Timestamp>>>);
 
 /// Returns the builder of a client that follows no redirects.
 pub(crate) fn client_builder() -> ClientBuilder {
-    // Fails if a default crypto provider is already installed, which is fine.
-    let _ = rustls::crypto::ring::default_provider().install_default();
-    reqwest::Client::builder().redirect(reqwest::redirect::Policy::none())
+    hosthttp::builder().redirect(reqwest::redirect::Policy::none())
 }
 
 /// Parses a `Retry-After` header: seconds or a date (RFC 9110, section 10.2.3).

@@ -63,20 +63,15 @@ pub async fn download(
 }
 
 fn client(servers: Vec<SocketAddr>) -> reqwest::Result<Client> {
-    // It fails if a provider is installed, which is as good.
-    let _ = rustls::crypto::ring::default_provider().install_default();
-    let builder = || {
-        Client::builder()
-            .user_agent("orlop")
+    hosthttp::build_with_optional_roots(|builder| {
+        builder
             .no_proxy()
             .referer(false)
             .dns_resolver(Arc::new(Resolver { servers: servers.clone() }))
             .connect_timeout(CONNECT_TIMEOUT)
             .read_timeout(READ_TIMEOUT)
             .timeout(TIMEOUT)
-    };
-    // The first attempt fails on a host without CA certificates, which plain HTTP does not need.
-    builder().build().or_else(|_| builder().tls_certs_only([]).build())
+    })
 }
 
 async fn get(lease: &Lease, url: &str, servers: Vec<SocketAddr>, report: &StepReport) -> Result<Downloaded> {

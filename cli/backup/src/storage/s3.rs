@@ -77,10 +77,7 @@ impl S3 {
             Credentials::from_env().context("set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")?;
         let in_host = endpoint.domain().and_then(|it| it.strip_prefix("s3.")?.strip_suffix(".amazonaws.com"));
         let region = std::env::var("AWS_DEFAULT_REGION").unwrap_or(in_host.unwrap_or("us-east-1").to_owned());
-        // Fails if a default crypto provider is already installed, which is fine.
-        let _ = rustls::crypto::ring::default_provider().install_default();
-        let client =
-            reqwest::Client::builder().timeout(REQUEST_TIMEOUT).connect_timeout(CONNECT_TIMEOUT).build()?;
+        let client = hosthttp::builder().timeout(REQUEST_TIMEOUT).connect_timeout(CONNECT_TIMEOUT).build()?;
         let bucket = Bucket::new(endpoint, UrlStyle::Path, bucket, region)?;
         Ok(Self { bucket, prefix, credentials, client, runtime: Handle::current() })
     }

@@ -119,20 +119,22 @@ async fn request_either(url: &Url, gateway: &[SocketAddr], verifies: bool) -> Re
 }
 
 fn http_client(url: &Url, address: Option<SocketAddr>, verifies: bool) -> Result<reqwest::Client> {
-    // Fails if a default crypto provider is already installed, which is fine.
-    let _ = rustls::crypto::ring::default_provider().install_default();
-    let builder = || {
-        let builder = reqwest::Client::builder()
-            .user_agent(concat!("orlop/", env!("CARGO_PKG_VERSION")))
+    let configure = |builder: reqwest::ClientBuilder| {
+        let builder = builder
             .connect_timeout(CONNECT_TIMEOUT)
             .timeout(REQUEST_TIMEOUT)
             .redirect(reqwest::redirect::Policy::none())
             .tls_danger_accept_invalid_certs(!verifies);
         address.into_iter().fold(builder, |builder, address| builder.no_proxy().resolve(&url.host, address))
     };
-    // Reading the host's CA certificates takes time, and fails if it has none.
-    let trusting = (url.has_tls && verifies).then(|| builder().build().ok()).flatten();
-    trusting.map_or_else(|| builder().tls_certs_only([]).build(), Ok).context("cannot create an HTTP client")
+
+    // Reading the host's CA certificates takes time.
+    let client = if url.has_tls && verifies {
+        hosthttp::build_with_optional_roots(configure)
+    } else {
+        configure(hosthttp::builder()).tls_certs_only([]).build()
+    };
+    client.context("cannot create an HTTP client")
 }
 
 async fn request(url: &Url, address: Option<SocketAddr>, verifies: bool) -> Result<(), Problem> {

@@ -29,10 +29,7 @@ async fn fetch(url: &str, max_bytes: u64) -> Result<Vec<u8>> {
     let failed = |error: reqwest::Error| {
         Error::Message(format!("unable to read URL \"{url}\": {}", with_causes(&error.without_url())))
     };
-    // Fails if a default crypto provider is already installed, which is fine.
-    let _ = rustls::crypto::ring::default_provider().install_default();
-    let mut builder = reqwest::Client::builder()
-        .user_agent(concat!("orlop/", env!("CARGO_PKG_VERSION")))
+    let mut builder = hosthttp::builder()
         .connect_timeout(TIMEOUT)
         .read_timeout(TIMEOUT)
         // A redirect must not remove the encryption.

@@ -18,7 +18,7 @@ pub fn client(ca_file: Option<&Path>) -> Result<reqwest::Client> {
     };
     let pem = ca_file.map(read).transpose()?.unwrap_or_default();
     let certificates = reqwest::Certificate::from_pem_bundle(&pem).map_err(local_error)?;
-    let builder = reqwest::Client::builder().https_only(true).redirect(reqwest::redirect::Policy::none());
+    let builder = hosthttp::builder().https_only(true).redirect(reqwest::redirect::Policy::none());
     builder.timeout(TIMEOUT).tls_certs_merge(certificates).build().map_err(local_error)
 }
 
