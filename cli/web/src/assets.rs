@@ -1,7 +1,8 @@
 //! Files of the page, which are embedded in the binary, and their Content Security Policies.
 
+use std::collections::BTreeMap;
 use std::io::Read as _;
-use std::sync::OnceLock;
+use std::sync::{LazyLock, OnceLock};
 
 use axum::response::{IntoResponse as _, Response};
 use base64::Engine as _;
@@ -9,79 +10,42 @@ use base64::engine::general_purpose::STANDARD;
 use flate2::Compression;
 use flate2::read::GzEncoder;
 use http::{HeaderMap, StatusCode, Uri, header};
+use include_dir::{Dir, include_dir};
 use sha2::{Digest as _, Sha256};
 
-macro_rules! files {
-    ($($path:literal,)+) => { &[$(($path, include_str!(concat!("../assets/", $path))),)+] };
-}
+static DIRECTORY: Dir<'_> = include_dir!("$CARGO_MANIFEST_DIR/assets");
 
-/// Path and content of each file.
-const FILES: &[(&str, &str)] = files![
-    "chevron.svg",
-    "connection.js",
-    "format.js",
-    "html.js",
-    "icon.svg",
-    "index.html",
-    "login.js",
-    "main.js",
-    "route.js",
-    "terminal.html",
-    "terminal.js",
-    "components/actions.js",
-    "components/apps.js",
-    "components/basics.js",
-    "components/diagram.js",
-    "components/findings.js",
-    "components/lists.js",
-    "components/load.js",
-    "components/plan.js",
-    "components/search.js",
-    "styles/base.css",
-    "styles/components.css",
-    "styles/views.css",
-    "tabs/charts.js",
-    "tabs/events.js",
-    "tabs/failure.js",
-    "tabs/logs.js",
-    "tabs/revisions.js",
-    "tabs/summary.js",
-    "tabs/terminal.js",
-    "tabs/yaml.js",
-    "vendor/NOTICE.txt",
-    "vendor/htm.mjs",
-    "vendor/preact-hooks.mjs",
-    "vendor/preact.mjs",
-    "vendor/uplot.css",
-    "vendor/uplot.js",
-    "vendor/xterm-addon-fit.mjs",
-    "vendor/xterm.css",
-    "vendor/xterm.mjs",
-    "views/applications.js",
-    "views/images.js",
-    "views/login.js",
-    "views/network.js",
-    "views/nodes.js",
-    "views/object.js",
-    "views/overview.js",
-    "views/resources.js",
-];
+/// Files by their path in `assets`.
+static FILES: LazyLock<BTreeMap<&str, Asset>> = LazyLock::new(|| index(&DIRECTORY));
 
 /// Directives of both documents. Trusted Types without any policy forbid turning a string into markup or a script.
 const COMMON_POLICY: &str = "default-src 'none'; base-uri 'none'; form-action 'none'; \
                              require-trusted-types-for 'script'; trusted-types 'none'";
 
-/// Compressed content of each file, from its first request on.
-static COMPRESSED: [OnceLock<Option<Vec<u8>>>; FILES.len()] = [const { OnceLock::new() }; FILES.len()];
+/// Text file of the page.
+struct Asset {
+    content: &'static str,
+    /// Compressed content, from the first request on.
+    compressed: OnceLock<Option<Vec<u8>>>,
+}
+
+/// Returns the text files in a directory and its subdirectories.
+fn index(directory: &'static Dir<'static>) -> BTreeMap<&'static str, Asset> {
+    let files = directory.files().filter_map(|file| {
+        let asset = Asset { content: file.contents_utf8()?, compressed: OnceLock::new() };
+        Some((file.path().to_str()?, asset))
+    });
+    files.chain(directory.dirs().flat_map(index)).collect()
+}
 
 /// Responds with a file.
 pub async fn serve(uri: Uri, headers: HeaderMap) -> Response {
     let path =
         Some(uri.path().trim_start_matches('/')).filter(|path| !path.is_empty()).unwrap_or("index.html");
-    let Some(index) = FILES.iter().position(|(name, _)| *name == path) else {
+    let Some(asset) = FILES.get(path) else {
         return (StatusCode::NOT_FOUND, "Not found\n").into_response();
     };
-    let content = FILES[index].1;
+    let content = asset.content;
     let media_type = match path.rsplit('.').next() {
         Some("html") => "text/html; charset=utf-8",
         Some("css") => "text/css; charset=utf-8",
@@ -91,7 +55,8 @@ pub async fn serve(uri: Uri, headers: HeaderMap) -> Response {
     };
     let policy = policy(path, content).map(|policy| [(header::CONTENT_SECURITY_POLICY, policy)]);
     let encodings = headers.get(header::ACCEPT_ENCODING).and_then(|it| it.to_str().ok()).unwrap_or_default();
-    let compressed = COMPRESSED[index]
+    let compressed = asset
+        .compressed
         .get_or_init(|| gzip(&without_comments(path, content)))
         .as_deref()
         .filter(|_| encodings.contains("gzip"));
@@ -152,14 +117,14 @@ mod tests {
     }
 
     #[test]
-    fn each_file_is_registered() {
+    fn each_file_is_served() {
         assert_eq!(count_files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("assets")), FILES.len());
     }
 
     #[test]
     fn the_page_has_at_most_100_kb_without_the_terminal() {
         let loaded = FILES.iter().filter(|(path, _)| !path.contains("xterm") && !path.ends_with(".txt"));
-        let bytes: usize = loaded.map(|(_, content)| gzip(content).expect("compression").len()).sum();
+        let bytes: usize = loaded.map(|(_, asset)| gzip(asset.content).expect("compression").len()).sum();
         assert!(bytes <= 100_000, "{bytes} bytes");
     }
 
@@ -173,9 +138,9 @@ mod tests {
     #[test]
     fn files_of_other_projects_are_unchanged() {
         let notice = include_str!("../assets/vendor/NOTICE.txt");
-        for (path, content) in FILES.iter().filter(|(_, content)| *content != notice) {
+        for (path, asset) in FILES.iter().filter(|(_, asset)| asset.content != notice) {
             let Some(name) = path.strip_prefix("vendor/") else { continue };
-            let line = format!("{}  {name}", hex::encode(Sha256::digest(content)));
+            let line = format!("{}  {name}", hex::encode(Sha256::digest(asset.content)));
             assert!(notice.contains(&line), "NOTICE.txt lacks: {line}");
         }
     }
