@@ -1,20 +1,16 @@
 //! Stream of the revisions of a workload, the latest first, each with its difference from the previous one.
 
-use std::time::Duration;
-
 use admin::status::fields;
 use api::component::revision::POD_TEMPLATE_HASH;
 use jiff::Timestamp;
 use kubectl::error::Result;
 use kubectl::rollout::history::{Revision, revisions};
 use serde_json::{Value, json};
-use similar::TextDiff;
 
 use crate::model::pods::images;
 use crate::stream::{Refresh, Stream};
 
-/// Time after which a longer difference is accepted instead of the shortest one.
-const DIFF_TIME: Duration = Duration::from_millis(50);
+mod diff;
 
 pub async fn run(stream: &Stream) -> Result<()> {
     stream.follow(|| read(stream)).await
@@ -57,5 +53,5 @@ fn difference(before: &Revision, after: &Revision) -> String {
         }
         kubectl::yaml::to_string(&template)
     });
-    TextDiff::configure().timeout(DIFF_TIME).diff_lines(&before, &after).unified_diff().to_string()
+    diff::unified(&before, &after)
 }
