@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use crate::cel::{CelObjectType, CelType, DeclType, Environment, Program};
 use crate::field_error::FieldError;
+use crate::json::fields::{items, text};
 
 /// Binding indexes of the variables that are available in all expressions.
 pub mod variable_index {
@@ -124,11 +125,11 @@ pub fn compile(spec: &Value, kinds: &PolicyTypes) -> (CompiledPolicy, Vec<Policy
     let mut compiler =
         Compiler { environment: environment(kinds, spec["paramKind"].is_object()), errors: Vec::new() };
     let mut compiled = CompiledPolicy::default();
-    for (at, condition) in items(&spec["matchConditions"]) {
+    for (at, condition) in items(&spec["matchConditions"]).iter().enumerate() {
         let path = format!("spec.matchConditions[{at}].expression");
         compiled.conditions.extend(compiler.expression(&path, &condition["expression"], &[CelType::Bool]));
     }
-    for (at, variable) in items(&spec["variables"]) {
+    for (at, variable) in items(&spec["variables"]).iter().enumerate() {
         let path = format!("spec.variables[{at}].expression");
         let program = compiler.expression(&path, &variable["expression"], &[]);
         // Declare an invalid variable as `dyn`, to avoid follow-up errors in expressions that use it.
@@ -137,7 +138,7 @@ pub fn compile(spec: &Value, kinds: &PolicyTypes) -> (CompiledPolicy, Vec<Policy
         compiler.environment = compiler.environment.with(&name, DeclType::plain(kind));
         compiled.variables.extend(program.map(|found| found.program));
     }
-    for (at, validation) in items(&spec["validations"]) {
+    for (at, validation) in items(&spec["validations"]).iter().enumerate() {
         let path = format!("spec.validations[{at}].expression");
         let expression = compiler.expression(&path, &validation["expression"], &[CelType::Bool]);
         let path = format!("spec.validations[{at}].messageExpression");
@@ -153,13 +154,13 @@ pub fn compile(spec: &Value, kinds: &PolicyTypes) -> (CompiledPolicy, Vec<Policy
             reason: text(&validation["reason"]).into(),
         });
     }
-    for (at, annotation) in items(&spec["auditAnnotations"]) {
+    for (at, annotation) in items(&spec["auditAnnotations"]).iter().enumerate() {
         let path = format!("spec.auditAnnotations[{at}].valueExpression");
         let kinds = [CelType::String, CelType::Null];
         compiled.annotations.extend(compiler.expression(&path, &annotation["valueExpression"], &kinds));
     }
     compiler.environment = compiler.environment.with_struct("Object").with_struct("JSONPatch");
-    for (at, mutation) in items(&spec["mutations"]) {
+    for (at, mutation) in items(&spec["mutations"]).iter().enumerate() {
         compiled.mutations.extend(compiler.mutation(at, mutation));
     }
     (compiled, compiler.errors)
@@ -292,14 +293,6 @@ fn namespace() -> CelType {
     let spec = CelObjectType::of("kubernetes.NamespaceSpec", [("finalizers", CelType::String.list())]);
     let status = CelObjectType::of("kubernetes.NamespaceStatus", [("phase", CelType::String)]);
     CelObjectType::of("kubernetes.Namespace", [("metadata", metadata), ("spec", spec), ("status", status)])
-}
-
-fn items(value: &Value) -> impl Iterator<Item = (usize, &Value)> {
-    value.as_array().into_iter().flatten().enumerate()
-}
-
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
 }
 
 #[cfg(test)]

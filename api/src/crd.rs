@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde_json::{Map, Value};
 
-use crate::json::fields::{list, text};
+use crate::json::fields::{items, text};
 use crate::kind::{self, ALL_VERBS, Kind, ResourceScope, SCALE, STATUS};
 use crate::registry::{CrdVersion, Resource, Subresource};
 use crate::schema::{self, CowStr, Schemas};
@@ -58,7 +58,7 @@ impl Crd {
         };
         if names::is_condition_true(&object, "Established") {
             let origin = CrdSource { object: &object, stored, since };
-            for (at, version) in list(&spec["versions"]).iter().enumerate() {
+            for (at, version) in items(&spec["versions"]).iter().enumerate() {
                 let resources = if version["served"] == true {
                     &mut definition.resources
                 } else {
@@ -89,13 +89,13 @@ impl CrdSource<'_> {
         let version = &spec["versions"][at];
         let names = &status["acceptedNames"];
         let owned = |value: &Value| CowStr::Owned(text(value).to_owned());
-        let all = |value: &Value| list(value).iter().map(owned).collect();
+        let all = |value: &Value| items(value).iter().map(owned).collect();
         let (group, name, kind) = (owned(&spec["group"]), owned(&version["name"]), owned(&names["kind"]));
-        let storage = list(&spec["versions"]).iter().find(|version| version["storage"] == true);
+        let storage = items(&spec["versions"]).iter().find(|version| version["storage"] == true);
         let storage = storage.map_or(CowStr::Borrowed(""), |version| owned(&version["name"]));
         // Whether all objects are stored in this version.
         let sole_storage_version =
-            storage == name && list(&status["storedVersions"]).iter().all(|stored| *stored == *name);
+            storage == name && items(&status["storedVersions"]).iter().all(|stored| *stored == *name);
         let sub = |behavior: &'static kind::Subresource, group: CowStr, version: CowStr, kind: CowStr| {
             Subresource {
                 // The status has the schema of the object.

@@ -8,7 +8,7 @@ use serde_json::{Map, Number, Value};
 
 use crate::work;
 
-pub(crate) mod fields;
+pub mod fields;
 pub(crate) mod path_list;
 
 pub use fields::JsonObject;

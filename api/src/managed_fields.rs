@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
 
+use crate::json::fields::text_in;
 use crate::{
     registry::Resource,
     schema::{Schemas, TypeId},
@@ -123,7 +124,7 @@ pub fn update(
 /// Removes changed and removed fields from all entries, and drops entries without fields. `changes` are by version.
 fn release_fields(entries: &mut Vec<Map<String, Value>>, changes: &BTreeMap<String, FieldDiff>) {
     entries.retain_mut(|entry| {
-        let changes = changes.get(text(entry, "apiVersion"));
+        let changes = changes.get(text_in(entry, "apiVersion"));
         let Some(Value::Object(set)) = entry.get_mut("fieldsV1") else { return false };
         if let Some(changes) = changes {
             field_set::subtract(set, changes.changed.as_map());
@@ -134,7 +135,7 @@ fn release_fields(entries: &mut Vec<Map<String, Value>>, changes: &BTreeMap<Stri
 }
 
 fn is_entry_of(entry: &Map<String, Value>, writer: &ManagerInfo<'_>) -> bool {
-    let is = |name: &str, expected: &str| text(entry, name) == expected;
+    let is = |name: &str, expected: &str| text_in(entry, name) == expected;
     is("manager", writer.manager)
         && is("operation", writer.operation.as_str())
         && is("subresource", writer.subresource)
@@ -143,7 +144,7 @@ fn is_entry_of(entry: &Map<String, Value>, writer: &ManagerInfo<'_>) -> bool {
 
 /// Whether an entry belongs to applies of the same manager, in any version.
 fn is_applied_by(entry: &Map<String, Value>, writer: &ManagerInfo<'_>) -> bool {
-    let is = |name: &str, expected: &str| text(entry, name) == expected;
+    let is = |name: &str, expected: &str| text_in(entry, name) == expected;
     is("manager", writer.manager) && is("operation", "Apply") && is("subresource", writer.subresource)
 }
 
@@ -158,10 +159,6 @@ fn entries_of(object: Option<&Value>) -> Vec<Map<String, Value>> {
         Some(Value::Array(entries)) => objects(entries.clone()),
         _ => Vec::new(),
     }
-}
-
-fn text<'a>(entry: &'a Map<String, Value>, name: &str) -> &'a str {
-    entry.get(name).and_then(Value::as_str).unwrap_or_default()
 }
 
 /// Adds fields to the writer's entry, which is created if necessary.
@@ -221,35 +218,35 @@ fn objects(entries: Vec<Value>) -> Vec<Map<String, Value>> {
 }
 
 fn is_valid(entry: &Map<String, Value>) -> bool {
-    matches!(text(entry, "operation"), "Apply" | "Update")
+    matches!(text_in(entry, "operation"), "Apply" | "Update")
         && entry.get("fieldsV1").is_some_and(Value::is_object)
-        && text(entry, "fieldsType") == "FieldsV1"
-        && !text(entry, "apiVersion").is_empty()
+        && text_in(entry, "fieldsType") == "FieldsV1"
+        && !text_in(entry, "apiVersion").is_empty()
 }
 
 /// Merges the oldest `Update` entries into `ancient-changes` until the limit is met.
 fn cap_managers(entries: &mut Vec<Map<String, Value>>) {
     let updates = |entries: &[Map<String, Value>]| {
-        entries.iter().filter(|entry| text(entry, "operation") == "Update").count()
+        entries.iter().filter(|entry| text_in(entry, "operation") == "Update").count()
     };
     while updates(entries) > MAX_UPDATE_MANAGERS {
         let oldest = entries
             .iter()
             .enumerate()
             .filter(|(_, entry)| {
-                text(entry, "operation") == "Update" && text(entry, "manager") != ANCIENT_CHANGES
+                text_in(entry, "operation") == "Update" && text_in(entry, "manager") != ANCIENT_CHANGES
             })
-            .min_by(|(_, a), (_, b)| text(a, "time").cmp(text(b, "time")))
+            .min_by(|(_, a), (_, b)| text_in(a, "time").cmp(text_in(b, "time")))
             .map(|(at, _)| at);
         let Some(at) = oldest else { return };
         let mut entry = entries.remove(at);
-        let version = text(&entry, "apiVersion").to_owned();
-        let bucket = entries
-            .iter_mut()
-            .find(|other| text(other, "manager") == ANCIENT_CHANGES && text(other, "apiVersion") == version);
+        let version = text_in(&entry, "apiVersion").to_owned();
+        let bucket = entries.iter_mut().find(|other| {
+            text_in(other, "manager") == ANCIENT_CHANGES && text_in(other, "apiVersion") == version
+        });
         match bucket {
             Some(bucket) => {
-                let time = text(bucket, "time").max(text(&entry, "time")).to_owned();
+                let time = text_in(bucket, "time").max(text_in(&entry, "time")).to_owned();
                 bucket.insert("time".to_owned(), time.into());
                 if let (Some(Value::Object(fields)), Some(Value::Object(set))) =
                     (entry.remove("fieldsV1"), bucket.get_mut("fieldsV1"))
@@ -268,7 +265,7 @@ fn cap_managers(entries: &mut Vec<Map<String, Value>>) {
 
 fn sort(entries: &mut [Map<String, Value>]) {
     entries.sort_by(|a, b| {
-        let by = |name: &str| text(a, name).cmp(text(b, name));
+        let by = |name: &str| text_in(a, name).cmp(text_in(b, name));
         by("operation")
             .then_with(|| by("time"))
             .then_with(|| by("manager"))

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::{ErrorList, FieldPath};
-use crate::json::fields::{entries, is_set, list, text};
+use crate::json::fields::{entries, is_set, items, text};
 use crate::schema::structural::{StructuralSchema, ValidationRule};
 use crate::validation_rules::{self, CompiledRule, RuleError};
 
@@ -107,7 +107,7 @@ fn check_rules(
 ) {
     let node = StructuralSchema::read(schema);
     let field_path = path.field("x-kubernetes-validations");
-    for (at, rule) in list(&schema["x-kubernetes-validations"]).iter().enumerate() {
+    for (at, rule) in items(&schema["x-kubernetes-validations"]).iter().enumerate() {
         let field_path = field_path.index(at);
         let (rule_path, message_path) = (field_path.field("rule"), field_path.field("messageExpression"));
         errors.optional_one_of(&field_path.field("reason"), &rule["reason"], REASONS);

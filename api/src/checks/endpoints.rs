@@ -5,11 +5,11 @@ use std::net::IpAddr;
 use serde_json::Value;
 
 use super::{ErrorList, FieldPath};
-use crate::json::fields::{list, text};
+use crate::json::fields::{items, text};
 use crate::names;
 
 pub fn check_ports(object: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
-    for (index, port) in list(&object["ports"]).iter().enumerate() {
+    for (index, port) in items(&object["ports"]).iter().enumerate() {
         let field_path = path.index(index);
         errors.port(&field_path.field("port"), &port["port"]);
         errors.one_of(&field_path.field("protocol"), &port["protocol"], &["SCTP", "TCP", "UDP"]);

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::{ErrorList, FieldPath};
 use crate::field_error::{ErrorKind, FieldError};
-use crate::json::fields::{is_set, list, text};
+use crate::json::fields::{is_set, items, text};
 
 /// Lists of containers in a pod spec, in the order in which Kubernetes visits them.
 pub(crate) const CONTAINER_LISTS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
@@ -66,7 +66,7 @@ impl<'v, 'p> Field<'v, 'p> {
 
     /// Iterates over the items of this list.
     pub fn items(&self) -> impl Iterator<Item = Field<'v, '_>> {
-        list(self.value)
+        items(self.value)
             .iter()
             .enumerate()
             .map(|(index, value)| Field { value, path: self.path.index(index) })
@@ -155,8 +155,8 @@ impl<'v, 'p> Field<'v, 'p> {
     }
 
     pub fn max_items(&self, max: usize, errors: &mut ErrorList) {
-        if list(self.value).len() > max {
-            errors.add(FieldError::too_many(self.to_string(), list(self.value).len(), max));
+        if items(self.value).len() > max {
+            errors.add(FieldError::too_many(self.to_string(), items(self.value).len(), max));
         }
     }
 }

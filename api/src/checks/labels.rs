@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::{ErrorList, FieldPath};
-use crate::json::fields::{entries, list, text};
+use crate::json::fields::{entries, items, text};
 use crate::names;
 
 pub fn check(labels: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
@@ -18,9 +18,9 @@ pub fn check(labels: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
 pub fn check_selector(selector: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
     check(&selector["matchLabels"], &path.field("matchLabels"), errors);
     let expressions = path.field("matchExpressions");
-    for (index, expression) in list(&selector["matchExpressions"]).iter().enumerate() {
+    for (index, expression) in items(&selector["matchExpressions"]).iter().enumerate() {
         let field_path = expressions.index(index);
-        let values = list(&expression["values"]);
+        let values = items(&expression["values"]);
         match text(&expression["operator"]) {
             "In" | "NotIn" if values.is_empty() => {
                 errors.required(

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use super::{ErrorList, Field, pod_os};
-use crate::json::fields::list;
+use crate::json::fields::items;
 use crate::names;
 
 /// Maximum length of the name of an AppArmor profile: that of a path.
@@ -56,7 +56,7 @@ pub fn check_container(context: Field<'_, '_>, spec: &Value, errors: &mut ErrorL
             context
                 .invalid("cannot set `allowPrivilegeEscalation` to false and `privileged` to true", errors);
         }
-        if list(&context.value["capabilities"]["add"]).iter().any(|name| name == "CAP_SYS_ADMIN") {
+        if items(&context.value["capabilities"]["add"]).iter().any(|name| name == "CAP_SYS_ADMIN") {
             context.invalid(
                 "cannot set `allowPrivilegeEscalation` to false and `capabilities.Add` CAP_SYS_ADMIN",
                 errors,

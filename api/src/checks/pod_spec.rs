@@ -9,7 +9,7 @@ use super::{
     ErrorList, Field, FieldPath, annotations, containers, labels, pod_annotations, pod_os,
     pod_security_context, resources, scheduling, volumes,
 };
-use crate::json::fields::{is_set, list, text};
+use crate::json::fields::{is_set, items, text};
 use crate::names;
 
 const MAX_HOSTNAME_OVERRIDE_BYTES: usize = 64;
@@ -103,11 +103,11 @@ fn check_dns(spec: Field<'_, '_>, errors: &mut ErrorList) {
             }
         };
     }
-    if list(servers.value).len() > MAX_NAMESERVERS {
+    if items(servers.value).len() > MAX_NAMESERVERS {
         servers.invalid(format!("must not have more than {MAX_NAMESERVERS} nameservers"), errors);
     }
     servers.items().for_each(|server| check_ip(server.value, &server, errors));
-    if list(searches.value).len() > MAX_SEARCH_PATHS {
+    if items(searches.value).len() > MAX_SEARCH_PATHS {
         searches.invalid(format!("must not have more than {MAX_SEARCH_PATHS} search paths"), errors);
     }
     if searches.items().map(|search| search.text().len() + 1).sum::<usize>() > MAX_SEARCH_LIST_BYTES + 1 {

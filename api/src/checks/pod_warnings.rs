@@ -11,7 +11,7 @@ use super::pod_annotations::{self, APP_ARMOR, CONTAINER_SECCOMP, POD_SECCOMP};
 use super::scheduling::{self, PREFERRED, REQUIRED};
 use super::{Field, FieldPath, volume_files};
 use crate::field_error::quote;
-use crate::json::fields::{entries, is_set, list, text};
+use crate::json::fields::{entries, is_set, items, text};
 use crate::quantity::Quantity;
 use crate::{names, work};
 
@@ -193,7 +193,7 @@ impl Warnings {
             } else if kind == "ephemeral" {
                 self.resources(volume.get(kind).get("volumeClaimTemplate").get("spec"));
             } else if kind == "projected" {
-                let sources = list(&source["sources"]);
+                let sources = items(&source["sources"]);
                 if !sources.iter().all(is_set) {
                     self.0.push(format!("{} has no sources provided", title()));
                 }

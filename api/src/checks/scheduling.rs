@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 
 use super::{ErrorList, Field, FieldPath, labels};
-use crate::json::fields::{entries, list, text};
+use crate::json::fields::{entries, items, text};
 use crate::names;
 
 /// Field of an affinity with its required terms.
@@ -62,7 +62,7 @@ fn check_node_affinity(affinity: Field<'_, '_>, errors: &mut ErrorList) {
 /// Checks the required node affinity of a pod or volume.
 pub fn check_node_selector(selector: Field<'_, '_>, errors: &mut ErrorList) {
     let terms = selector.get("nodeSelectorTerms");
-    if list(terms.value).is_empty() {
+    if items(terms.value).is_empty() {
         errors.required(&terms, "must have at least one node selector term");
     }
     terms.items().for_each(|term| check_node_term(term, names::label_value, errors));
@@ -71,7 +71,7 @@ pub fn check_node_selector(selector: Field<'_, '_>, errors: &mut ErrorList) {
 fn check_node_term(term: Field<'_, '_>, check_value: fn(&str) -> Vec<String>, errors: &mut ErrorList) {
     for requirement in term.get("matchExpressions").items() {
         let values = requirement.get("values");
-        match (requirement.text_of("operator"), list(values.value).len()) {
+        match (requirement.text_of("operator"), items(values.value).len()) {
             ("In" | "NotIn", 1..) | ("Exists" | "DoesNotExist", 0) | ("Gt" | "Lt", 1) => {}
             ("In" | "NotIn", _) => {
                 errors.required(&values, "must be specified when `operator` is 'In' or 'NotIn'")
@@ -88,7 +88,7 @@ fn check_node_term(term: Field<'_, '_>, check_value: fn(&str) -> Vec<String>, er
     }
     for requirement in term.get("matchFields").items() {
         let values = requirement.get("values");
-        match (requirement.text_of("operator"), list(values.value).len()) {
+        match (requirement.text_of("operator"), items(values.value).len()) {
             ("In" | "NotIn", 1) => {}
             ("In" | "NotIn", _) => errors.required(
                 &values,
@@ -130,7 +130,7 @@ fn check_pod_selection(term: Field<'_, '_>, errors: &mut ErrorList) {
         .map(|expression| expression.text_of("key"))
         .filter(|key| !selected.insert(*key))
         .collect();
-    let mismatched: BTreeSet<&str> = list(&term.value["mismatchLabelKeys"]).iter().map(text).collect();
+    let mismatched: BTreeSet<&str> = items(&term.value["mismatchLabelKeys"]).iter().map(text).collect();
     for (index, key) in term.get("matchLabelKeys").items().enumerate() {
         if repeated.contains(key.text()) {
             key.at(&term.index(index)).invalid("exists in both matchLabelKeys and labelSelector", errors);
@@ -190,7 +190,7 @@ fn check_spread(constraint: Field<'_, '_>, errors: &mut ErrorList) {
 /// Checks the taints of a node.
 pub fn check_taints(taints: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
     let mut seen = BTreeSet::new();
-    for (index, taint) in list(taints).iter().enumerate() {
+    for (index, taint) in items(taints).iter().enumerate() {
         let field_path = path.index(index);
         let (key, effect) = (text(&taint["key"]), text(&taint["effect"]));
         errors.reasons(&field_path.field("key"), key, names::qualified_name(key));

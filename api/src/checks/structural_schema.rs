@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::{ErrorList, FieldPath, cel_cost};
 use crate::field_error::FieldError;
-use crate::json::fields::{entries, is_set, list, text};
+use crate::json::fields::{entries, is_set, items, text};
 use crate::schema::structural::{StructuralSchema, regex_error};
 use crate::validation_rules::Validator;
 
@@ -82,7 +82,7 @@ fn check_node(schema: &Value, path: &FieldPath<'_>, level: SchemaLevel, errors: 
     }
     for junctor in ["allOf", "anyOf", "oneOf"] {
         let field_path = path.field(junctor);
-        for (at, subschema) in list(&schema[junctor]).iter().enumerate() {
+        for (at, subschema) in items(&schema[junctor]).iter().enumerate() {
             check_constraint(subschema, &field_path.index(at), is_int_or_string(schema), errors);
         }
     }
@@ -177,7 +177,7 @@ fn check_lists(schema: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
         let detail = "must be array if x-kubernetes-list-type is specified";
         errors.invalid(&path.field("type"), text(&schema["type"]), detail);
     }
-    let keys = list(&schema["x-kubernetes-list-map-keys"]);
+    let keys = items(&schema["x-kubernetes-list-map-keys"]);
     let field_path = path.field("x-kubernetes-list-map-keys");
     if kind != "map" {
         if !keys.is_empty() {
@@ -189,15 +189,15 @@ fn check_lists(schema: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
     if keys.is_empty() {
         errors.required(&field_path, "must not be empty if x-kubernetes-list-type is map");
     }
-    let items = &schema["items"];
-    if text(&items["type"]) != "object" {
+    let item = &schema["items"];
+    if text(&item["type"]) != "object" {
         let detail = "must be object if parent array's x-kubernetes-list-type is map";
-        errors.invalid(&path.field("items").field("type"), text(&items["type"]), detail);
+        errors.invalid(&path.field("items").field("type"), text(&item["type"]), detail);
         return;
     }
-    let required = list(&items["required"]);
+    let required = items(&item["required"]);
     for (at, key) in keys.iter().enumerate() {
-        let property = &items["properties"][text(key)];
+        let property = &item["properties"][text(key)];
         if property.is_null() {
             let detail = "entries must all be names of item properties";
             errors.invalid(&field_path.index(at), key.clone(), detail);

@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::{ErrorList, Field, FieldPath, labels};
 use crate::field_error::FieldError;
-use crate::json::fields::{list, text};
+use crate::json::fields::{items, text};
 use crate::names;
 use crate::quantity::Quantity;
 
@@ -48,7 +48,7 @@ pub fn check_spec(spec: Field<'_, '_>, errors: &mut ErrorList) {
 
 /// Checks access modes, volume mode and class names.
 pub fn check_modes(spec: &Value, root: &FieldPath<'_>, missing_detail: &str, errors: &mut ErrorList) {
-    let (modes, field_path) = (list(&spec["accessModes"]), root.field("accessModes"));
+    let (modes, field_path) = (items(&spec["accessModes"]), root.field("accessModes"));
     if modes.is_empty() {
         errors.required(&field_path, missing_detail);
     }

@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::signer::{check_signer, check_user_annotations, max_expiration_seconds};
 use super::{ErrorList, Field, environment, labels};
 use crate::field_error::quote;
-use crate::json::fields::{entries, list, text};
+use crate::json::fields::{entries, items, text};
 use crate::names;
 
 /// Pod fields that a file can contain.
@@ -96,7 +96,7 @@ pub fn check_projected(projected: Field<'_, '_>, errors: &mut ErrorList) {
 
 /// Returns the paths of the files of a source. Those of a `podCertificate` come with their content.
 pub fn files(source: &Value) -> impl Iterator<Item = (&str, Option<&'static str>)> {
-    let plain = list(&source["items"]).iter().chain([source]).map(|item| (text(&item["path"]), None));
+    let plain = items(&source["items"]).iter().chain([source]).map(|item| (text(&item["path"]), None));
     let certificates = CERTIFICATE_FILES.map(|(field, content)| (text(&source[field]), Some(content)));
     plain.chain(certificates).filter(|(path, _)| !path.is_empty())
 }

@@ -3,6 +3,7 @@
 use jiff::Timestamp;
 use serde_json::Value;
 
+use crate::json::fields::{items, text};
 use crate::time;
 
 const UNKNOWN: &str = "<unknown>";
@@ -56,16 +57,6 @@ pub fn shortened(all: &[String], none: &str) -> Value {
     }
 }
 
-/// Returns the items of an array. Empty if the value is not an array.
-pub fn list(value: &Value) -> &[Value] {
-    value.as_array().map(Vec::as_slice).unwrap_or_default()
-}
-
-/// Returns a string. Empty if the value is not a string.
-pub fn str(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
-}
-
 /// Joins strings with commas.
 pub fn joined<'a>(texts: impl Iterator<Item = &'a str>) -> String {
     texts.collect::<Vec<_>>().join(",")
@@ -73,18 +64,18 @@ pub fn joined<'a>(texts: impl Iterator<Item = &'a str>) -> String {
 
 /// Formats a string map as `a=b,c=d`, or `<none>`.
 pub fn pairs(map: &Value) -> Value {
-    let pairs = map.as_object().into_iter().flatten().map(|(key, value)| format!("{key}={}", str(value)));
+    let pairs = map.as_object().into_iter().flatten().map(|(key, value)| format!("{key}={}", text(value)));
     or_none(&pairs.collect::<Vec<_>>().join(","))
 }
 
 /// Formats a label selector as for `kubectl get -l`, or `<none>`.
 pub fn selector(selector: &Value) -> Value {
     let labels = selector["matchLabels"].as_object().into_iter().flatten();
-    let mut parts: Vec<String> = labels.map(|(key, value)| format!("{key}={}", str(value))).collect();
-    for expression in list(&selector["matchExpressions"]) {
-        let key = str(&expression["key"]);
-        let values = joined(list(&expression["values"]).iter().map(str));
-        parts.push(match str(&expression["operator"]) {
+    let mut parts: Vec<String> = labels.map(|(key, value)| format!("{key}={}", text(value))).collect();
+    for expression in items(&selector["matchExpressions"]) {
+        let key = text(&expression["key"]);
+        let values = joined(items(&expression["values"]).iter().map(text));
+        parts.push(match text(&expression["operator"]) {
             "In" => format!("{key} in ({values})"),
             "NotIn" => format!("{key} notin ({values})"),
             "DoesNotExist" => format!("!{key}"),
@@ -97,6 +88,6 @@ pub fn selector(selector: &Value) -> Value {
 /// Returns the names and the images of a pod template's containers, each joined with commas.
 pub fn containers(pod_spec: &Value) -> [Value; 2] {
     let join_field =
-        |field: &str| joined(list(&pod_spec["containers"]).iter().map(|container| str(&container[field])));
+        |field: &str| joined(items(&pod_spec["containers"]).iter().map(|container| text(&container[field])));
     [join_field("name").into(), join_field("image").into()]
 }

@@ -5,6 +5,7 @@ use serde_json::Value;
 
 use super::resources::is_extended;
 use super::taints::{Taint, Toleration};
+use crate::json::fields::{items, text};
 
 /// Finalizer that keeps an allocated ResourceClaim until it is deallocated.
 pub const FINALIZER: &str = "resource.kubernetes.io/delete-protection";
@@ -49,16 +50,6 @@ impl<'a> DeviceId<'a> {
     }
 }
 
-/// Returns a string; empty if the value is none.
-pub fn text(value: &Value) -> &str {
-    crate::json::fields::text(value)
-}
-
-/// Returns the items of a list; none if the value is no list.
-pub fn list(value: &Value) -> &[Value] {
-    crate::json::fields::list(value)
-}
-
 /// Whether a DeviceClass can provide the resource with this name (KEP-5004).
 pub fn is_extended_resource(name: &str) -> bool {
     name.starts_with(CLASS_RESOURCE_PREFIX) || is_extended(name)
@@ -73,7 +64,7 @@ pub fn extended_resources(name: &str, class: &Value) -> Vec<String> {
 
 /// Returns the allocated devices in `status.allocation` of a claim.
 pub fn results(allocation: &Value) -> &[Value] {
-    list(&allocation["devices"]["results"])
+    items(&allocation["devices"]["results"])
 }
 
 /// Whether an entry of `status.devices` is about a device, or a share of one, in this allocation.
@@ -87,7 +78,7 @@ pub fn is_allocated(allocation: &Value, entry: &Value) -> bool {
 /// Returns the alternatives of a request in the order of preference. A request with `exactly` has one.
 pub fn alternatives(request: &Value) -> &[Value] {
     match &request["exactly"] {
-        Value::Null => list(&request["firstAvailable"]),
+        Value::Null => items(&request["firstAvailable"]),
         exactly => std::slice::from_ref(exactly),
     }
 }
@@ -101,7 +92,7 @@ pub fn qualify<'a>(name: &'a str, driver: &'a str) -> (&'a str, &'a str) {
 pub fn matching_tolerations<'a>(tolerations: &'a Value, taint: &'a Value) -> impl Iterator<Item = &'a Value> {
     let taint =
         Taint { key: text(&taint["key"]), value: text(&taint["value"]), effect: text(&taint["effect"]) };
-    list(tolerations).iter().filter(move |one| {
+    items(tolerations).iter().filter(move |one| {
         let [key, operator, value, effect] = ["key", "operator", "value", "effect"].map(|it| text(&one[it]));
         Toleration { key, operator, value, effect }.tolerates(&taint)
     })

@@ -5,6 +5,7 @@ use serde_json::Value;
 use super::pod_status;
 use super::qos::{self, COMPUTE, ComputeResources, QosClass, RequestAndLimit};
 use super::resources::{ContainerResources, PodResources, ResourceKind, ResourceList};
+use crate::json::fields::items;
 use crate::quantity::Quantity;
 
 /// Returns the owner reference of the object's controller.
@@ -89,8 +90,4 @@ fn compute(resources: &Value) -> ComputeResources {
 
 fn quantity(value: &Value) -> Option<Quantity> {
     value.as_str()?.parse().ok()
-}
-
-pub(super) fn items(value: &Value) -> &[Value] {
-    value.as_array().map(Vec::as_slice).unwrap_or_default()
 }

@@ -5,8 +5,8 @@
 
 use serde_json::Value;
 
-use super::json::items;
 use crate::int_or_string::IntOrString;
+use crate::json::fields::items;
 
 /// Returns the warning for a Deployment or DaemonSet. `is_read_write_once` tells whether a claim of its namespace exists
 /// and has this access mode.

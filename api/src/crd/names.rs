@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 
 use crate::api_approval::Approval;
 use crate::component::condition;
-use crate::json::fields::{list, text};
+use crate::json::fields::{items, text};
 
 /// Names that a CRD uses within its API group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -24,7 +24,7 @@ impl CrdNames {
     pub fn of(names: &Value) -> CrdNames {
         let name = |field: &str| Some(text(&names[field])).filter(|name| !name.is_empty()).map(Into::into);
         let mut resources: BTreeSet<Box<str>> = ["plural", "singular"].into_iter().filter_map(name).collect();
-        resources.extend(list(&names["shortNames"]).iter().map(|name| text(name).into()));
+        resources.extend(items(&names["shortNames"]).iter().map(|name| text(name).into()));
         CrdNames { resources, kinds: ["kind", "listKind"].into_iter().filter_map(name).collect() }
     }
 
@@ -37,7 +37,7 @@ impl CrdNames {
 
 /// Whether a condition of a CRD is true.
 pub(super) fn is_condition_true(definition: &Value, kind: &str) -> bool {
-    list(&definition["status"]["conditions"])
+    items(&definition["status"]["conditions"])
         .iter()
         .any(|condition| condition["type"] == kind && condition["status"] == "True")
 }

@@ -1,4 +1,6 @@
 //! Reads and changes single fields of JSON objects.
+//!
+//! Kubernetes omits empty strings, empty lists and zeros, so the readers return these for a missing field.
 
 use serde_json::{Map, Value};
 
@@ -6,17 +8,27 @@ use serde_json::{Map, Value};
 pub type JsonObject = Map<String, Value>;
 
 /// Returns a string. Empty if the value is not a string.
-pub(crate) fn text(value: &Value) -> &str {
+pub fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
 /// Returns the items of a list. Empty if the value is not a list.
-pub(crate) fn list(value: &Value) -> &[Value] {
+pub fn items(value: &Value) -> &[Value] {
     value.as_array().map(Vec::as_slice).unwrap_or_default()
 }
 
-/// Iterates over the entries of an object.
-pub(crate) fn entries(value: &Value) -> impl Iterator<Item = (&str, &Value)> {
+/// Returns an integer. 0 if the value is not an integer.
+pub fn number(value: &Value) -> i64 {
+    value.as_i64().unwrap_or(0)
+}
+
+/// Returns the integer at a JSON pointer. 0 if there is none.
+pub fn number_at(value: &Value, pointer: &str) -> i64 {
+    value.pointer(pointer).map_or(0, number)
+}
+
+/// Iterates over the entries of an object. Empty if the value is not an object.
+pub fn entries(value: &Value) -> impl Iterator<Item = (&str, &Value)> {
     value.as_object().into_iter().flatten().map(|(key, value)| (key.as_str(), value))
 }
 

@@ -11,7 +11,7 @@ pub(crate) use crate::columns::{AGE, Column, Columns, NAME, cell};
 pub(crate) use crate::field_error::{ErrorKind, FieldError};
 pub(crate) use crate::json::JsonObject;
 pub(crate) use crate::json::fields::{
-    child, each, entries, existing_child, is_set, list, object_in, restore_field, set_default,
+    child, each, entries, existing_child, is_set, items, object_in, restore_field, set_default,
     set_default_if_zero, text, text_in,
 };
 pub(crate) use crate::kind::{

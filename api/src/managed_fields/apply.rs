@@ -13,8 +13,9 @@ use super::merge_type::MergeType;
 use super::versions::{NotConverted, VersionConverter, Versions};
 use super::{
     FieldDiff, ManagerInfo, ManagerOperation, add_fields, diff, entries_of, field_set, fields_of,
-    is_applied_by, merge, prune, release_fields, remove_unowned, text, typed_value,
+    is_applied_by, merge, prune, release_fields, remove_unowned, typed_value,
 };
+use crate::json::fields::text_in;
 use crate::{registry::Resource, status::Status, strategy};
 
 type FieldsV1 = Map<String, Value>;
@@ -120,7 +121,7 @@ pub fn apply(
     if !applied.is_empty() {
         // The time is that of the manager's last change. A manager that has never changed the object has none.
         let time = match live.as_ref() == Some(&object) {
-            true => previous.as_ref().map_or("", |previous| text(previous, "time")),
+            true => previous.as_ref().map_or("", |previous| text_in(previous, "time")),
             false => writer.time,
         };
         add_fields(&mut entries, applied.into(), &ManagerInfo { time, ..writer.clone() });
@@ -186,7 +187,7 @@ fn check_conflicts(
     let allowed = std::cell::LazyCell::new(|| allowed().unwrap_or_default());
     let mut conflicts = Vec::new();
     for entry in others {
-        let Some(changes) = changes.get(text(entry, "apiVersion")) else { continue };
+        let Some(changes) = changes.get(text_in(entry, "apiVersion")) else { continue };
         let fields = field_set::intersection(&fields_of(entry), changes.changed.as_map());
         if !fields.is_empty() {
             conflicts.extend(conflict::conflicts_of(entry, &field_set::difference(&fields, &allowed)));

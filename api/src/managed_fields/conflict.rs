@@ -2,7 +2,8 @@
 
 use serde_json::{Map, Value};
 
-use super::{field_set, merge_type, text};
+use super::{field_set, merge_type};
+use crate::json::fields::text_in;
 use crate::status::Status;
 
 /// Field that an apply changes although another manager owns it.
@@ -26,12 +27,12 @@ pub(super) fn conflicts_of(entry: &Map<String, Value>, fields: &Map<String, Valu
 }
 
 fn owner(entry: &Map<String, Value>) -> String {
-    let mut owner = format!("{:?}", text(entry, "manager"));
-    if !text(entry, "subresource").is_empty() {
-        owner.push_str(&format!(" with subresource {:?}", text(entry, "subresource")));
+    let mut owner = format!("{:?}", text_in(entry, "manager"));
+    if !text_in(entry, "subresource").is_empty() {
+        owner.push_str(&format!(" with subresource {:?}", text_in(entry, "subresource")));
     }
-    if text(entry, "operation") == "Update" {
-        owner.push_str(&format!(" using {}", text(entry, "apiVersion")));
+    if text_in(entry, "operation") == "Update" {
+        owner.push_str(&format!(" using {}", text_in(entry, "apiVersion")));
     }
     owner
 }

@@ -6,7 +6,8 @@ use serde_json::{Map, Value};
 
 use super::merge_type::MergeType;
 use super::versions::{NotConverted, Versions};
-use super::{field_set, fields_of, remove_unowned, text, typed_value};
+use super::{field_set, fields_of, remove_unowned, typed_value};
+use crate::json::fields::text_in;
 use crate::registry::Resource;
 
 type FieldsV1 = Map<String, Value>;
@@ -21,7 +22,7 @@ pub(super) fn prune(
     others: &[Map<String, Value>],
 ) -> Result<Value, NotConverted> {
     let requested = versions.requested;
-    let (requested_name, last_name) = (requested.api_version(), text(previous, "apiVersion"));
+    let (requested_name, last_name) = (requested.api_version(), text_in(previous, "apiVersion"));
     let Some(last_version) = versions.get(last_name) else { return Ok(merged) };
     let last_set = fields_of(previous);
     if last_name == requested_name && field_set::difference(&last_set, applied).is_empty() {
@@ -30,7 +31,7 @@ pub(super) fn prune(
     let last_set = remove_unowned(with_parents(last_version, &last_set));
     let mut owned = BTreeMap::from([(&*requested_name, applied.clone())]);
     for entry in others {
-        field_set::union(owned.entry(text(entry, "apiVersion")).or_default(), fields_of(entry));
+        field_set::union(owned.entry(text_in(entry, "apiVersion")).or_default(), fields_of(entry));
     }
 
     // Remove all fields of the last apply, then restore those that have an owner, one version after the other.

@@ -10,7 +10,8 @@ use serde_json::{Map, Value};
 
 use super::diff::{self, FieldDiff};
 use super::merge_type::MergeType;
-use super::{text, typed_value};
+use super::typed_value;
+use crate::json::fields::text_in;
 use crate::registry::{Resource, ResourceRegistry};
 use crate::{conversion, strategy};
 
@@ -82,7 +83,7 @@ impl<'a> Versions<'a> {
     /// atomic to the owners of its parts.
     pub fn reconcile(self, entries: &mut Vec<Map<String, Value>>) {
         entries.retain_mut(|entry| {
-            let Some(version) = self.get(text(entry, "apiVersion")) else { return false };
+            let Some(version) = self.get(text_in(entry, "apiVersion")) else { return false };
             if let (Some(_), Some(Value::Object(set))) = (&version.crd_version, entry.get_mut("fieldsV1")) {
                 typed_value::collapse_atomic(version.schemas(), MergeType::of_resource(version), set);
             }
@@ -114,7 +115,7 @@ impl<'a> Versions<'a> {
         }
         let mut all = BTreeMap::new();
         all.insert(self.requested.api_version().into_owned(), own);
-        for name in entries.iter().map(|entry| text(entry, "apiVersion")) {
+        for name in entries.iter().map(|entry| text_in(entry, "apiVersion")) {
             if !all.contains_key(name)
                 && let Some(version) = self.get(name)
             {

@@ -4,7 +4,8 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use super::{ResourceList, pod};
-use crate::component::devices::{extended_resources, is_extended_resource, list, text};
+use crate::component::devices::{extended_resources, is_extended_resource};
+use crate::json::fields::{items, text};
 
 /// Suffix of the quota resource for the devices of a class.
 pub(crate) const PER_CLASS: &str = ".deviceclass.resource.k8s.io/devices";
@@ -28,7 +29,7 @@ pub fn add_extended_resources(
 ) {
     let mut charged = ResourceList::new();
     if let Some(owner) =
-        list(&claim["metadata"]["ownerReferences"]).iter().find(|it| it["controller"] == true)
+        items(&claim["metadata"]["ownerReferences"]).iter().find(|it| it["controller"] == true)
     {
         let owning = pod(text(&owner["name"]));
         let named = &owning["status"]["extendedResourceClaimStatus"]["resourceClaimName"];

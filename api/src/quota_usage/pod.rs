@@ -9,6 +9,7 @@ use super::{MeasuredUsage, ResourceList, quantity_of};
 use crate::component::devices::is_extended_resource;
 use crate::component::json::{self, amounts};
 use crate::component::resources::{self, ResourceKind};
+use crate::json::fields::items;
 
 /// Quota resource names for pods, except hugepages and extended resources.
 const NAMES: &[&str] = &[
@@ -97,7 +98,7 @@ pub fn missing_requests<'n>(pod: &Value, limited: impl Iterator<Item = &'n str>)
     }
     let limited: BTreeSet<&str> = limited.filter(|name| MANDATORY.contains(name)).collect();
     let mut missing: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
-    for container in items(&spec["containers"]).chain(items(&spec["initContainers"])) {
+    for container in items(&spec["containers"]).iter().chain(items(&spec["initContainers"])) {
         let mut usage = ResourceList::new();
         let resources = &container["resources"];
         add_by_quota_name(&amounts(&resources["requests"]), &amounts(&resources["limits"]), &mut usage);
@@ -112,8 +113,4 @@ pub fn missing_requests<'n>(pod: &Value, limited: impl Iterator<Item = &'n str>)
         })
         .collect();
     (!parts.is_empty()).then(|| format!("must specify {}", parts.join("; ")))
-}
-
-fn items(value: &Value) -> impl Iterator<Item = &Value> {
-    value.as_array().into_iter().flatten()
 }

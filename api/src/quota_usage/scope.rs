@@ -4,6 +4,7 @@ use serde_json::Value;
 
 use crate::component::json;
 use crate::component::qos::QosClass;
+use crate::json::fields::{items, text};
 
 /// Scope of a quota: a condition for the objects that it counts.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,19 +32,18 @@ pub enum ScopeOperator {
 
 /// Returns the scopes of a quota: those in `scopes` and those in `scopeSelector`.
 pub(crate) fn from_spec(spec: &Value) -> Vec<QuotaScope> {
-    let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
-    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let named = list(&spec["scopes"]).iter().map(|scope| QuotaScope::exists(text(scope))).collect::<Vec<_>>();
-    let selected = list(&spec["scopeSelector"]["matchExpressions"]);
+    let named =
+        items(&spec["scopes"]).iter().map(|scope| QuotaScope::exists(text(scope))).collect::<Vec<_>>();
+    let selected = items(&spec["scopeSelector"]["matchExpressions"]);
     let selected = selected.iter().map(|expression| QuotaScope {
-        name: text(&expression["scopeName"]),
+        name: text(&expression["scopeName"]).to_owned(),
         operator: match expression["operator"].as_str() {
             Some("In") => ScopeOperator::In,
             Some("NotIn") => ScopeOperator::NotIn,
             Some("DoesNotExist") => ScopeOperator::DoesNotExist,
             _ => ScopeOperator::Exists,
         },
-        values: list(&expression["values"]).iter().map(text).collect(),
+        values: items(&expression["values"]).iter().map(text).map(str::to_owned).collect(),
     });
     named.into_iter().chain(selected).collect()
 }
@@ -51,8 +51,8 @@ pub(crate) fn from_spec(spec: &Value) -> Vec<QuotaScope> {
 // === impl QuotaScope ===
 
 impl QuotaScope {
-    fn exists(name: String) -> QuotaScope {
-        QuotaScope { name, operator: ScopeOperator::Exists, values: Vec::new() }
+    fn exists(name: &str) -> QuotaScope {
+        QuotaScope { name: name.to_owned(), operator: ScopeOperator::Exists, values: Vec::new() }
     }
 
     /// Whether a pod is in this scope.
@@ -94,14 +94,13 @@ fn is_best_effort(pod: &Value) -> bool {
 
 /// Whether a pod has affinity or anti-affinity terms for pods of other namespaces.
 fn uses_cross_namespace_affinity(affinity: &Value) -> bool {
-    let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
     let is_cross_namespace = |term: &Value| {
-        !list(&term["namespaces"]).is_empty() || term.get("namespaceSelector").is_some_and(Value::is_object)
+        !items(&term["namespaces"]).is_empty() || term.get("namespaceSelector").is_some_and(Value::is_object)
     };
     ["podAffinity", "podAntiAffinity"].into_iter().any(|kind| {
         let terms = &affinity[kind];
-        list(&terms["requiredDuringSchedulingIgnoredDuringExecution"]).iter().any(is_cross_namespace)
-            || list(&terms["preferredDuringSchedulingIgnoredDuringExecution"])
+        items(&terms["requiredDuringSchedulingIgnoredDuringExecution"]).iter().any(is_cross_namespace)
+            || items(&terms["preferredDuringSchedulingIgnoredDuringExecution"])
                 .iter()
                 .any(|term| is_cross_namespace(&term["podAffinityTerm"]))
     })

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde_json::Value;
 
 use crate::field_error::FieldError;
-use crate::json::fields::{list, text};
+use crate::json::fields::{items, text};
 use crate::json_path::JsonPath;
 use crate::schema::Schemas;
 use crate::validation_rules::Validator;
@@ -80,12 +80,12 @@ impl CrdVersion {
         CrdVersion {
             definition: text(&crd["metadata"]["name"]).into(),
             terminating: crd["metadata"]["deletionTimestamp"].is_string(),
-            columns: list(&version["additionalPrinterColumns"])
+            columns: items(&version["additionalPrinterColumns"])
                 .iter()
                 .filter_map(PrinterColumn::read)
                 .collect(),
             scale: ScalePaths::read(&version["subresources"]["scale"]),
-            selectable: list(&version["selectableFields"])
+            selectable: items(&version["selectableFields"])
                 .iter()
                 .map(|field| text(&field["jsonPath"]).trim_start_matches('.').into())
                 .collect(),

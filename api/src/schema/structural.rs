@@ -4,9 +4,10 @@
 use std::cell::RefCell;
 
 use regex::Regex;
-use serde_json::{Map, Value};
+use serde_json::Value;
 
 use super::ListType;
+use crate::json::fields::entries;
 use crate::work;
 
 mod formats;
@@ -238,7 +239,7 @@ impl StructuralSchema {
             int_or_string,
             default: schema.get("default").filter(|default| !default.is_null()).cloned().map(Box::new),
             properties: entries(&schema["properties"])
-                .map(|(name, schema)| (name.as_str().into(), StructuralSchema::read(schema)))
+                .map(|(name, schema)| (name.into(), StructuralSchema::read(schema)))
                 .collect(),
             additional_properties: match &schema["additionalProperties"] {
                 Value::Bool(true) => AdditionalProperties::Anything,
@@ -335,10 +336,6 @@ impl ValueValidation {
             not: schema["not"].is_object().then(|| Box::new(StructuralSchema::read(&schema["not"]))),
         })
     }
-}
-
-fn entries(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
-    value.as_object().into_iter().flat_map(Map::iter)
 }
 
 fn strings(value: &Value) -> Vec<Box<str>> {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use crate::checks::{ErrorList, FieldPath};
-use crate::json::fields::{list, text};
+use crate::json::fields::{items, text};
 use crate::names;
 use crate::registry::Resource;
 
@@ -17,7 +17,7 @@ fn is_unqualified(name: &str) -> bool {
 }
 
 fn names_of(object: &Value) -> impl Iterator<Item = &str> {
-    list(&object["metadata"]["finalizers"]).iter().map(text)
+    items(&object["metadata"]["finalizers"]).iter().map(text)
 }
 
 pub(super) fn check(resource: &Resource, object: &Value, errors: &mut ErrorList) {

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use crate::checks::{ErrorList, FieldPath, annotations, labels};
-use crate::json::fields::{is_set, list, text};
+use crate::json::fields::{is_set, items, text};
 use crate::names;
 use crate::registry::Resource;
 
@@ -42,8 +42,8 @@ pub fn check_update(new: &Value, old: &Value, errors: &mut ErrorList) {
         }
     }
     if old["metadata"]["deletionTimestamp"].is_string() {
-        let before = list(&old["metadata"]["finalizers"]);
-        let added: Vec<&str> = list(&new["metadata"]["finalizers"])
+        let before = items(&old["metadata"]["finalizers"]);
+        let added: Vec<&str> = items(&new["metadata"]["finalizers"])
             .iter()
             .filter(|finalizer| !before.contains(finalizer))
             .map(text)
@@ -59,7 +59,7 @@ pub fn check_update(new: &Value, old: &Value, errors: &mut ErrorList) {
 
 fn check_owners(owners: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
     let mut controller: Option<&str> = None;
-    for (index, owner) in list(owners).iter().enumerate() {
+    for (index, owner) in items(owners).iter().enumerate() {
         let field_path = path.index(index);
         for field in ["apiVersion", "kind", "name", "uid"] {
             if text(&owner[field]).is_empty() {

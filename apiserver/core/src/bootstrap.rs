@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use api::component::{condition, service_cidr};
+use api::json::fields::items;
 use api::registry::{Resource, ResourceRegistry};
 use bytes::Bytes;
 use cidr_core::IpFamily;
@@ -171,8 +172,7 @@ impl BootstrapPlanner<'_, '_, '_> {
         for key in OBSOLETE {
             let Some(entry) = self.snapshot.get(key.as_bytes()) else { continue };
             let stored = object::parse(&entry.value()).unwrap_or_default();
-            if matches!(object::items(&stored["metadata"]["managedFields"]), [only] if only["manager"] == MANAGER)
-            {
+            if matches!(items(&stored["metadata"]["managedFields"]), [only] if only["manager"] == MANAGER) {
                 self.delete(Bytes::from_static(key.as_bytes()), entry);
             }
         }
@@ -253,9 +253,9 @@ impl BootstrapPlanner<'_, '_, '_> {
                 }
             }
             for list in ["rules", "subjects"] {
-                let missing: Vec<Value> = object::items(&desired[list])
+                let missing: Vec<Value> = items(&desired[list])
                     .iter()
-                    .filter(|item| !object::items(&stored[list]).contains(item))
+                    .filter(|item| !items(&stored[list]).contains(item))
                     .cloned()
                     .collect();
                 if !missing.is_empty() {

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use api::json::fields::items;
 use api::registry::Resource;
 use api::status::Status;
 use bytes::Bytes;
@@ -12,7 +13,7 @@ use serde_json::{Value, json};
 
 use crate::cluster_state::ClusterState;
 use crate::errors::{self, ApiError};
-use crate::object::{self, items, meta};
+use crate::object::{self, meta};
 use crate::plan_types::PlanError;
 use crate::request_context::RequestContext;
 use crate::response::Response;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use api::json::fields::items;
 use api::work;
 use bytes::{Bytes, BytesMut};
 use serde_json::{Map, Value, json};
@@ -60,11 +61,6 @@ pub fn set_or_remove(map: &mut Map<String, Value>, field: &str, value: Value) {
             map.insert(field.to_owned(), value);
         }
     }
-}
-
-/// Returns the items of a list; empty for other types.
-pub fn items(value: &Value) -> &[Value] {
-    value.as_array().map(Vec::as_slice).unwrap_or_default()
 }
 
 /// Returns the finalizers of an object.

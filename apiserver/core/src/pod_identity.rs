@@ -4,6 +4,7 @@
 //! annotations. Nothing is stored for this resource: it is a form in which the stored pods are sent. See
 //! `docs/adr/021-network-policies.md`.
 
+use api::json::fields::items;
 use serde_json::{Value, json};
 
 use crate::json_scan;
@@ -30,8 +31,9 @@ pub fn of(stored: &[u8]) -> Vec<u8> {
         field(&["status", "phase"]).as_str().is_some_and(api::component::pod_status::is_terminal);
     let has_address = !is_terminal && field(&["spec", "hostNetwork"]) != true;
     let (containers, init_containers) = (field(&["spec", "containers"]), field(&["spec", "initContainers"]));
-    let sidecars = items(&init_containers).filter(|container| container["restartPolicy"] == "Always");
+    let sidecars = items(&init_containers).iter().filter(|container| container["restartPolicy"] == "Always");
     let ports: Vec<Value> = items(&containers)
+        .iter()
         .chain(sidecars)
         .flat_map(|container| items(&container["ports"]))
         .filter(|port| port["name"].is_string())
@@ -55,10 +57,6 @@ pub fn of(stored: &[u8]) -> Vec<u8> {
         identity["secondaryIP"] = second["ip"].clone();
     }
     identity.to_string().into_bytes()
-}
-
-fn items(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
 }
 
 #[cfg(test)]

@@ -4,9 +4,10 @@
 use std::borrow::Cow;
 
 use api::component::storage::ephemeral_claim_name;
+use api::json::fields::items;
 use serde_json::Value;
 
-use crate::object::{items, meta};
+use crate::object::meta;
 
 /// API object that a pod refers to. Namespaced objects are in the namespace of the pod.
 #[derive(Clone, Debug, PartialEq, Eq)]

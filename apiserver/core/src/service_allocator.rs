@@ -11,6 +11,7 @@ use std::net::IpAddr;
 
 use api::component::{condition, service_cidr};
 use api::field_error::FieldError;
+use api::json::fields::items;
 use api::registry::ResourceRegistry;
 use api::status::Status;
 use cidr_core::{IpFamily, IpNet};
@@ -21,7 +22,7 @@ use store_core::{Compare, Condition, Op, Txn, Value as Stored};
 use self::ip_families::FamilyFields;
 use crate::errors::ApiError;
 use crate::id_generator::IdGenerator;
-use crate::object::{self, items, meta};
+use crate::object::{self, meta};
 use crate::request_context::RequestContext;
 use crate::{storage_keys, system_objects};
 

@@ -1,12 +1,13 @@
 //! Endpoints of services, for connections that the server opens.
 
+use api::json::fields::items;
 use api::kinds;
 use std::net::IpAddr;
 
 use serde_json::Value;
 use store_core::Snapshot;
 
-use crate::object::{self, items};
+use crate::object;
 use crate::{json_scan, storage_keys};
 
 /// One endpoint of a service.

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use api::json::fields::items;
 use bytes::Bytes;
 use serde_json::Value;
 
@@ -183,7 +184,7 @@ impl WebhookResponses {
     pub(crate) fn warnings(&self) -> Vec<&str> {
         let mut warnings = Vec::new();
         for response in self.responses.values().flatten() {
-            for warning in crate::object::items(&response["warnings"]).iter().filter_map(Value::as_str) {
+            for warning in items(&response["warnings"]).iter().filter_map(Value::as_str) {
                 if !warnings.contains(&warning) {
                     warnings.push(warning);
                 }

@@ -1,5 +1,6 @@
 //! API discovery: finds resources by any of their names, such as `po`, `pods` or `deployments.apps`.
 
+use api::json::fields::{items, text};
 use client::Client;
 use client::core::object::RestMapping;
 use http::header;
@@ -85,15 +86,15 @@ impl Discovery {
 
     /// Adds the resources of an `APIGroupDiscoveryList`.
     pub fn add_aggregated(&mut self, response: &Value) {
-        for group in list(response, "items") {
+        for group in items(&response["items"]) {
             let name = group.pointer("/metadata/name").and_then(Value::as_str).unwrap_or_default();
-            for version in list(group, "versions") {
-                let version_name = text(version, "version");
-                for entry in list(version, "resources") {
-                    let kind = entry.get("responseKind").map(|kind| text(kind, "kind")).unwrap_or_default();
-                    let namespaced = text(entry, "scope") == "Namespaced";
+            for version in items(&group["versions"]) {
+                let version_name = text(&version["version"]);
+                for entry in items(&version["resources"]) {
+                    let kind = entry.get("responseKind").map(|kind| text(&kind["kind"])).unwrap_or_default();
+                    let namespaced = text(&entry["scope"]) == "Namespaced";
                     self.add(
-                        RestMapping::new(name, version_name, kind, text(entry, "resource"), namespaced),
+                        RestMapping::new(name, version_name, kind, text(&entry["resource"]), namespaced),
                         entry,
                         "singularResource",
                     );
@@ -105,12 +106,12 @@ impl Discovery {
     /// Adds the resources of an unaggregated response, with one more request per group and version.
     async fn add_unaggregated(&mut self, client: &Client, root: &str, response: &Value) -> Result<()> {
         let mut versions: Vec<(String, String)> = Vec::new();
-        for version in list(response, "versions").filter_map(Value::as_str) {
+        for version in items(&response["versions"]).iter().filter_map(Value::as_str) {
             versions.push((String::new(), version.to_owned()));
         }
-        for group in list(response, "groups") {
-            for version in list(group, "versions") {
-                versions.push((text(group, "name").to_owned(), text(version, "version").to_owned()));
+        for group in items(&response["groups"]) {
+            for version in items(&group["versions"]) {
+                versions.push((text(&group["name"]).to_owned(), text(&version["version"]).to_owned()));
             }
         }
         for (group, version) in versions {
@@ -121,14 +122,16 @@ impl Discovery {
             };
             // Skip groups whose server is unavailable, such as an aggregated API.
             let Ok(resources) = client.get_path::<Value>(&path).await else { continue };
-            for entry in list(&resources, "resources").filter(|entry| !text(entry, "name").contains('/')) {
+            for entry in
+                items(&resources["resources"]).iter().filter(|entry| !text(&entry["name"]).contains('/'))
+            {
                 let namespaced = entry.get("namespaced").and_then(Value::as_bool).unwrap_or(false);
                 self.add(
                     RestMapping::new(
                         &*group,
                         &*version,
-                        text(entry, "kind"),
-                        text(entry, "name"),
+                        text(&entry["kind"]),
+                        text(&entry["name"]),
                         namespaced,
                     ),
                     entry,
@@ -140,12 +143,12 @@ impl Discovery {
     }
 
     fn add(&mut self, resource: RestMapping, entry: &Value, singular: &str) {
-        let words = |name| list(entry, name).filter_map(Value::as_str).map(str::to_owned).collect();
+        let words = |name| items(&entry[name]).iter().filter_map(Value::as_str).map(str::to_owned).collect();
         let preferred = !self
             .resources
             .iter()
             .any(|known| known.resource.group == resource.group && known.resource.plural == resource.plural);
-        let singular = match text(entry, singular) {
+        let singular = match text(&entry[singular]) {
             "" => resource.kind.to_lowercase(),
             name => name.to_owned(),
         };
@@ -223,14 +226,6 @@ async fn fetch_root(client: &Client, path: &str) -> Result<Value> {
     let mut request = Client::new_request(http::Method::GET, path)?;
     request.headers_mut().insert(header::ACCEPT, http::HeaderValue::from_static(ACCEPT));
     Ok(client.request(request).await?)
-}
-
-fn list<'a>(value: &'a Value, name: &str) -> impl Iterator<Item = &'a Value> + use<'a> {
-    value.get(name).and_then(Value::as_array).into_iter().flatten()
-}
-
-fn text<'a>(value: &'a Value, name: &str) -> &'a str {
-    value.get(name).and_then(Value::as_str).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 
+use api::json::fields::text;
 use clap::Args;
 use serde_json::Value;
 
@@ -249,10 +250,6 @@ fn wrap(out: &mut String, text: &str, indent: &str) {
 fn line(out: &mut String, text: std::fmt::Arguments<'_>) {
     // Writing to a String never fails.
     let _ = writeln!(out, "{text}");
-}
-
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@ use std::io::Write as _;
 use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
 
+use api::json::fields::items;
 use clap::Args;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::Api;
@@ -211,10 +212,6 @@ impl FromStr for PortMapping {
     }
 }
 
-fn list<'a>(value: &'a Value, pointer: &str) -> impl Iterator<Item = &'a Value> {
-    value.pointer(pointer).and_then(Value::as_array).into_iter().flatten()
-}
-
 fn number(value: &Value, pointer: &str) -> Option<u16> {
     value.pointer(pointer).and_then(Value::as_u64).and_then(|port| u16::try_from(port).ok())
 }
@@ -224,7 +221,7 @@ fn container_port(pod: &Value, port: &str) -> Result<u16> {
     if let Ok(port) = port.parse() {
         return Ok(port);
     }
-    let mut ports = list(pod, "/spec/containers").flat_map(|container| list(container, "/ports"));
+    let mut ports = items(&pod["spec"]["containers"]).iter().flat_map(|container| items(&container["ports"]));
     let found = ports.find(|declared| text_at(declared, "/name") == port);
     match found.and_then(|declared| number(declared, "/containerPort")) {
         Some(port) => Ok(port),
@@ -240,7 +237,7 @@ fn target_port(service: &Value, pod: &Value, port: &str) -> Result<u16> {
         text_at(declared, "/name") == port
             || number(declared, "/port").is_some_and(|known| port.parse() == Ok(known))
     };
-    let Some(declared) = list(service, "/spec/ports").find(matches) else {
+    let Some(declared) = items(&service["spec"]["ports"]).iter().find(matches) else {
         let name = text_at(service, "/metadata/name");
         return message(format!("Service {name} does not have a service port {port}"));
     };

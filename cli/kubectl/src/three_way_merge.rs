@@ -2,6 +2,7 @@
 //! the live object. The patch changes only fields of the manifest, and removes fields that the new manifest does not
 //! have any more.
 
+use api::json::fields::items;
 use api::schema::{FieldDef, FieldType, Schemas, TypeId};
 use serde_json::{Map, Value, json};
 
@@ -45,8 +46,8 @@ pub fn conflict(left: &Value, right: &Value) -> Option<String> {
         };
         // The order names the merge key. Sets of scalars have none, and no conflicts.
         let key = first.as_object()?.keys().next()?;
-        items(value).into_iter().find_map(|item| {
-            let same = items(other).into_iter().find(|same| same[key] == item[key])?;
+        items(value).iter().find_map(|item| {
+            let same = items(other).iter().find(|same| same[key] == item[key])?;
             conflict(item, same).map(|path| format!(".{name}[{key}={}]{path}", item[key]))
         })
     })
@@ -145,18 +146,16 @@ fn keyed_list(
         }
         return;
     }
-    let find = |list: &[&Value], item: &Value| -> Option<Value> {
-        list.iter()
-            .find(|other| other.get(key).is_some_and(|value| Some(value) == item.get(key)))
-            .map(|found| (*found).clone())
+    let find = |list: &[Value], item: &Value| -> Option<Value> {
+        list.iter().find(|other| other.get(key).is_some_and(|value| Some(value) == item.get(key))).cloned()
     };
     let mut changes = Vec::new();
-    for item in &new {
-        let Some(live_item) = find(&live, item) else {
-            changes.push((*item).clone());
+    for item in new {
+        let Some(live_item) = find(live, item) else {
+            changes.push(item.clone());
             continue;
         };
-        let last_applied_item = find(&last_applied, item).unwrap_or(Value::Null);
+        let last_applied_item = find(last_applied, item).unwrap_or(Value::Null);
         let documents = MergeInput { original: &last_applied_item, modified: item, current: &live_item };
         if let Some(Value::Object(mut change)) = object(Some((schemas, id)), documents) {
             if let Some(value) = item.get(key) {
@@ -169,8 +168,8 @@ fn keyed_list(
             changes.push(Value::Object(change));
         }
     }
-    for item in &last_applied {
-        if find(&new, item).is_none() && find(&live, item).is_some() {
+    for item in last_applied {
+        if find(new, item).is_none() && find(live, item).is_some() {
             let mut deletion = Map::from_iter([("$patch".to_owned(), json!("delete"))]);
             deletion.extend(item.get(key).map(|value| (key.to_owned(), value.clone())));
             changes.push(Value::Object(deletion));
@@ -193,8 +192,8 @@ fn keyed_list(
 fn scalar_list(name: &str, documents: MergeInput<'_>, patch: &mut Map<String, Value>) {
     let (new, live, last_applied) =
         (items(documents.modified), items(documents.current), items(documents.original));
-    let added: Vec<&&Value> = new.iter().filter(|value| !live.contains(value)).collect();
-    let removed: Vec<&&Value> =
+    let added: Vec<&Value> = new.iter().filter(|value| !live.contains(value)).collect();
+    let removed: Vec<&Value> =
         last_applied.iter().filter(|value| !new.contains(value) && live.contains(value)).collect();
     if added.is_empty() && removed.is_empty() {
         return;
@@ -206,10 +205,6 @@ fn scalar_list(name: &str, documents: MergeInput<'_>, patch: &mut Map<String, Va
     if !removed.is_empty() {
         patch.insert(format!("$deleteFromPrimitiveList/{name}"), json!(removed));
     }
-}
-
-fn items(list: &Value) -> Vec<&Value> {
-    list.as_array().map(|items| items.iter().collect()).unwrap_or_default()
 }
 
 /// Whether two values are equal. `1` equals `1.0`.

@@ -4,6 +4,7 @@
 use std::rc::Rc;
 
 use api::component::storage::{PROVISIONED_BY, SELECTED_NODE, STORAGE_PROVISIONER};
+use api::json::fields::text;
 use apiserver_core::User;
 use client_core::error::ClientError;
 use client_core::writes::PatchType;
@@ -105,8 +106,4 @@ async fn provision(client: &ApiClient, claim: &Value) -> Result<(), ClientError>
 
 async fn merge_patch(client: &ApiClient, path: &str, body: &Value) -> Result<(), ClientError> {
     client.patch(path, PatchType::Merge.content_type(), body).await.map(drop)
-}
-
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
 }

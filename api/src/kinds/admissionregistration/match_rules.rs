@@ -17,10 +17,10 @@ pub fn set_defaults(parent: &mut JsonObject, rules: &str) {
 }
 
 pub fn check_rules(rules: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
-    for (at, rule) in list(rules).iter().enumerate() {
+    for (at, rule) in items(rules).iter().enumerate() {
         let field_path = path.index(at);
         let operations = field_path.field("operations");
-        let rule_operations = list(&rule["operations"]);
+        let rule_operations = items(&rule["operations"]);
         if rule_operations.is_empty() {
             errors.required(&operations, "");
         }
@@ -32,7 +32,7 @@ pub fn check_rules(rules: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) 
             errors.one_of(&operations.index(at), operation, OPERATIONS);
         }
         for field in ["apiGroups", "apiVersions", "resources"] {
-            let values = list(&rule[field]);
+            let values = items(&rule[field]);
             if values.is_empty() {
                 errors.required(&field_path.field(field), "");
             }
@@ -48,7 +48,7 @@ pub fn check_rules(rules: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) 
 
 pub fn check_conditions(conditions: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
     const MAX_CONDITIONS: usize = 64;
-    let conditions = list(conditions);
+    let conditions = items(conditions);
     if conditions.len() > MAX_CONDITIONS {
         errors.add(FieldError::too_many(path.to_string(), conditions.len(), MAX_CONDITIONS));
     }
@@ -70,7 +70,7 @@ pub fn check_constraints(resources: &Value, path: &FieldPath<'_>, required: bool
     for field in ["resourceRules", "excludeResourceRules"] {
         check_rules(&resources[field], &path.field(field), errors);
     }
-    if required && list(&resources["resourceRules"]).is_empty() {
+    if required && items(&resources["resourceRules"]).is_empty() {
         errors.required(&path.field("resourceRules"), "");
     }
     for field in ["namespaceSelector", "objectSelector"] {

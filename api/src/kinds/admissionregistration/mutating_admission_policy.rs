@@ -37,7 +37,7 @@ fn validate(object: &Value, errors: &mut ErrorList) {
     if !is_set(&spec["mutations"]) {
         errors.required(&field_path, "mutations must contain at least one item");
     }
-    for (at, mutation) in list(&spec["mutations"]).iter().enumerate() {
+    for (at, mutation) in items(&spec["mutations"]).iter().enumerate() {
         let field_path = field_path.index(at);
         let source = match text(&mutation["patchType"]) {
             "ApplyConfiguration" => "applyConfiguration",

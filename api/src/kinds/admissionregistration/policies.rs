@@ -28,22 +28,22 @@ pub fn policy_cells(object: &Value, field: &str, now: Timestamp) -> Vec<Value> {
     let spec = &object["spec"];
     let kind = match &spec["paramKind"] {
         Value::Null => cell::UNSET.to_owned(),
-        kind => format!("{}/{}", cell::str(&kind["apiVersion"]), cell::str(&kind["kind"])),
+        kind => format!("{}/{}", text(&kind["apiVersion"]), text(&kind["kind"])),
     };
-    vec![cell::name(object), cell::list(&spec[field]).len().into(), kind.into(), cell::age(object, now)]
+    vec![cell::name(object), items(&spec[field]).len().into(), kind.into(), cell::age(object, now)]
 }
 
 fn binding_cells(object: &Value, now: Timestamp) -> Vec<Value> {
     let spec = &object["spec"];
     let parameters = match &spec["paramRef"] {
         Value::Null => cell::UNSET.to_owned(),
-        reference => match (cell::str(&reference["namespace"]), cell::str(&reference["name"])) {
-            ("", "") => cell::str(&cell::selector(&reference["selector"])).to_owned(),
+        reference => match (text(&reference["namespace"]), text(&reference["name"])) {
+            ("", "") => text(&cell::selector(&reference["selector"])).to_owned(),
             ("", name) => name.to_owned(),
             (namespace, name) => format!("{namespace}/{name}"),
         },
     };
-    vec![cell::name(object), cell::str(&spec["policyName"]).into(), parameters.into(), cell::age(object, now)]
+    vec![cell::name(object), text(&spec["policyName"]).into(), parameters.into(), cell::age(object, now)]
 }
 
 pub fn check_policy(spec: &Value, root: &FieldPath<'_>, errors: &mut ErrorList) {
@@ -64,7 +64,7 @@ pub fn check_policy(spec: &Value, root: &FieldPath<'_>, errors: &mut ErrorList) 
     match_rules::check_conditions(&spec["matchConditions"], &root.field("matchConditions"), errors);
     errors.optional_one_of(&root.field("failurePolicy"), &spec["failurePolicy"], &["Fail", "Ignore"]);
     let field_path = root.field("variables");
-    for (at, variable) in list(&spec["variables"]).iter().enumerate() {
+    for (at, variable) in items(&spec["variables"]).iter().enumerate() {
         for field in ["name", "expression"] {
             if text(&variable[field]).trim().is_empty() {
                 errors.required(&field_path.index(at).field(field), "");
@@ -98,7 +98,7 @@ pub fn check_policy_binding(object: &Value, validating: bool, errors: &mut Error
     if !validating {
         return;
     }
-    let (actions, field_path) = (list(&spec["validationActions"]), root.field("validationActions"));
+    let (actions, field_path) = (items(&spec["validationActions"]), root.field("validationActions"));
     if actions.is_empty() {
         errors.required(&field_path, "at least one validation action is required");
     }

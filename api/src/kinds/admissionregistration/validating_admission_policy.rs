@@ -38,7 +38,7 @@ fn validate(object: &Value, errors: &mut ErrorList) {
         let detail = "validations or auditAnnotations must contain at least one item";
         errors.required(&field_path, detail);
     }
-    for (at, validation) in list(&spec["validations"]).iter().enumerate() {
+    for (at, validation) in items(&spec["validations"]).iter().enumerate() {
         let field_path = field_path.index(at);
         if text(&validation["expression"]).trim().is_empty() {
             errors.required(&field_path.field("expression"), "expression is not specified");
@@ -50,7 +50,7 @@ fn validate(object: &Value, errors: &mut ErrorList) {
         );
     }
     let field_path = root.field("auditAnnotations");
-    for (at, annotation) in list(&spec["auditAnnotations"]).iter().enumerate() {
+    for (at, annotation) in items(&spec["auditAnnotations"]).iter().enumerate() {
         for (field, detail) in [("key", ""), ("valueExpression", "valueExpression is not specified")] {
             if text(&annotation[field]).trim().is_empty() {
                 errors.required(&field_path.index(at).field(field), detail);

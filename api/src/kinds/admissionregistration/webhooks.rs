@@ -22,13 +22,13 @@ pub fn set_defaults(map: &mut JsonObject, mutating: bool) {
 }
 
 fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
-    vec![cell::name(object), cell::list(&object["webhooks"]).len().into(), cell::age(object, now)]
+    vec![cell::name(object), items(&object["webhooks"]).len().into(), cell::age(object, now)]
 }
 
 pub fn validate(object: &Value, errors: &mut ErrorList) {
     let root = FieldPath::root("webhooks");
     let mut seen = BTreeSet::new();
-    for (at, webhook) in list(&object["webhooks"]).iter().enumerate() {
+    for (at, webhook) in items(&object["webhooks"]).iter().enumerate() {
         let field_path = root.index(at);
         check_webhook(webhook, &field_path, errors);
         let name = text(&webhook["name"]);
@@ -73,7 +73,7 @@ fn check_webhook(webhook: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) 
     for field in ["namespaceSelector", "objectSelector"] {
         labels::check_selector(&webhook[field], &path.field(field), errors);
     }
-    let versions = list(&webhook["admissionReviewVersions"]);
+    let versions = items(&webhook["admissionReviewVersions"]);
     let field_path = path.field("admissionReviewVersions");
     if versions.is_empty() {
         errors.required(&field_path, "must specify one of v1, v1beta1");

@@ -83,7 +83,7 @@ fn validate(object: &Value, errors: &mut ErrorList) {
             let field_path = webhook.field("conversionReviewVersions");
             if !is_set(versions) {
                 errors.required(&field_path, "");
-            } else if !list(versions).iter().any(|version| matches!(text(version), "v1" | "v1beta1")) {
+            } else if !items(versions).iter().any(|version| matches!(text(version), "v1" | "v1beta1")) {
                 errors.invalid(&field_path, versions.clone(), "must include at least one of v1, v1beta1");
             }
         }
@@ -104,7 +104,7 @@ fn check_names(names: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
             value => errors.reasons(&path.field(field), value, names::dns1035_label(&value.to_lowercase())),
         }
     }
-    for (at, short) in list(&names["shortNames"]).iter().enumerate() {
+    for (at, short) in items(&names["shortNames"]).iter().enumerate() {
         let value = text(short);
         errors.reasons(&path.field("shortNames").index(at), value, names::dns1035_label(value));
     }
@@ -115,7 +115,7 @@ fn check_names(names: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
 }
 
 fn check_versions(spec: &Value, root: &FieldPath<'_>, errors: &mut ErrorList) {
-    let (versions, field_path) = (list(&spec["versions"]), root.field("versions"));
+    let (versions, field_path) = (items(&spec["versions"]), root.field("versions"));
     // If all versions have the same schema, report its errors once, as if it were in `spec.validation`.
     let first = versions.first().map_or(&Value::Null, |version| &version["schema"]["openAPIV3Schema"]);
     let shared = versions.iter().all(|version| version["schema"]["openAPIV3Schema"] == *first);
@@ -138,7 +138,7 @@ fn check_versions(spec: &Value, root: &FieldPath<'_>, errors: &mut ErrorList) {
         } else if !shared {
             structural_schema::check(schema, &schema_path, errors);
         }
-        for (index, column) in list(&version["additionalPrinterColumns"]).iter().enumerate() {
+        for (index, column) in items(&version["additionalPrinterColumns"]).iter().enumerate() {
             let field_path = field_path.field("additionalPrinterColumns");
             let field_path = field_path.index(index);
             for field in ["name", "jsonPath"] {
@@ -180,15 +180,15 @@ fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
     let (now, before) = (&new["spec"], &old["spec"]);
     check_immutable("spec.group", &now["group"], &before["group"]);
     check_immutable("spec.names.plural", &now["names"]["plural"], &before["names"]["plural"]);
-    let conditions = list(&old["status"]["conditions"]);
+    let conditions = items(&old["status"]["conditions"]);
     if conditions.iter().any(|condition| condition["type"] == "Established" && condition["status"] == "True")
     {
         check_immutable("spec.scope", &now["scope"], &before["scope"]);
         check_immutable("spec.names.kind", &now["names"]["kind"], &before["names"]["kind"]);
     }
     check_approval(new, Some(old), errors);
-    let versions = list(&now["versions"]);
-    for (at, stored) in list(&new["status"]["storedVersions"]).iter().enumerate() {
+    let versions = items(&now["versions"]);
+    for (at, stored) in items(&new["status"]["storedVersions"]).iter().enumerate() {
         if !versions.iter().any(|version| version["name"] == *stored) {
             let field_path = FieldPath::root("status.storedVersions");
             let detail = format!(

@@ -41,16 +41,16 @@ fn set_defaults(map: &mut JsonObject) {
 fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
     let service = match &object["spec"]["service"] {
         Value::Null => "Local".to_owned(),
-        reference => format!("{}/{}", cell::str(&reference["namespace"]), cell::str(&reference["name"])),
+        reference => format!("{}/{}", text(&reference["namespace"]), text(&reference["name"])),
     };
-    let conditions = cell::list(&object["status"]["conditions"]);
+    let conditions = items(&object["status"]["conditions"]);
     let available = conditions.iter().find(|condition| condition["type"] == "Available");
-    let available =
-        match available.map(|condition| (cell::str(&condition["status"]), cell::str(&condition["reason"]))) {
-            None => "Unknown".to_owned(),
-            Some(("True", _)) => "True".to_owned(),
-            Some((status, reason)) => format!("{status} ({reason})"),
-        };
+    let available = match available.map(|condition| (text(&condition["status"]), text(&condition["reason"])))
+    {
+        None => "Unknown".to_owned(),
+        Some(("True", _)) => "True".to_owned(),
+        Some((status, reason)) => format!("{status} ({reason})"),
+    };
     vec![cell::name(object), service.into(), available.into(), cell::age(object, now)]
 }
 

@@ -26,9 +26,9 @@ const COLUMNS: Columns =
 
 fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
     let owner = component::json::controller_of(object).map(|owner| {
-        let version = cell::str(&owner["apiVersion"]);
+        let version = text(&owner["apiVersion"]);
         let group = version.split_once('/').map(|(group, _)| format!(".{group}")).unwrap_or_default();
-        format!("{}{group}/{}", cell::str(&owner["kind"]).to_lowercase(), cell::str(&owner["name"]))
+        format!("{}{group}/{}", text(&owner["kind"]).to_lowercase(), text(&owner["name"]))
     });
     vec![
         cell::name(object),

@@ -107,11 +107,11 @@ fn validate(object: &Value, errors: &mut ErrorList) {
 fn with_claims(spec: &Value) -> Value {
     let mut spec = spec.clone();
     let claims: Vec<Value> =
-        list(&spec["volumeClaimTemplates"]).iter().map(|claim| claim["metadata"]["name"].clone()).collect();
+        items(&spec["volumeClaimTemplates"]).iter().map(|claim| claim["metadata"]["name"].clone()).collect();
     if claims.is_empty() || !spec["template"]["spec"].is_object() {
         return spec;
     }
-    let mut volumes = list(&spec["template"]["spec"]["volumes"]).to_vec();
+    let mut volumes = items(&spec["template"]["spec"]["volumes"]).to_vec();
     for name in claims {
         let volume = json!({"name": name, "persistentVolumeClaim": {"claimName": name}});
         match volumes.iter_mut().find(|volume| volume["name"] == name) {

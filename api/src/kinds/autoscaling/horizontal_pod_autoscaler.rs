@@ -75,7 +75,7 @@ fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
     };
     vec![
         cell::name(object),
-        format!("{}/{}", cell::str(&target["kind"]), cell::str(&target["name"])).into(),
+        format!("{}/{}", text(&target["kind"]), text(&target["name"])).into(),
         targets(&spec["metrics"], &status["currentMetrics"]).into(),
         minimum.into(),
         cell::count(&spec["maxReplicas"]),
@@ -86,11 +86,11 @@ fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
 
 /// Returns `CURRENT/TARGET` of the first metrics.
 fn targets(metrics: &Value, current: &Value) -> String {
-    let metrics = cell::list(metrics);
+    let metrics = items(metrics);
     if metrics.is_empty() {
         return "<none>".to_owned();
     }
-    let current = cell::list(current);
+    let current = items(current);
     let shown: Vec<String> = metrics
         .iter()
         .take(MAX_TARGETS)
@@ -106,7 +106,7 @@ fn targets(metrics: &Value, current: &Value) -> String {
 
 fn target(metric: &Value, current: &Value) -> String {
     const UNKNOWN: &str = "<unknown>";
-    let source = match cell::str(&metric["type"]) {
+    let source = match text(&metric["type"]) {
         "Resource" => "resource",
         "ContainerResource" => "containerResource",
         "Pods" => "pods",
@@ -117,7 +117,7 @@ fn target(metric: &Value, current: &Value) -> String {
     let (desired, actual) = (&metric[source]["target"], &current[source]["current"]);
     let value = |name: &str| (actual[name].as_str().unwrap_or(UNKNOWN), desired[name].as_str());
     let prefix = match source {
-        "resource" | "containerResource" => format!("{}: ", cell::str(&metric[source]["name"])),
+        "resource" | "containerResource" => format!("{}: ", text(&metric[source]["name"])),
         _ => String::new(),
     };
     if let Some(percent) = desired["averageUtilization"].as_i64() {
@@ -159,12 +159,12 @@ fn validate(object: &Value, errors: &mut ErrorList) {
     }
     let metrics = root.field("metrics");
     let works_without_pods = |metric: &Value| matches!(text(&metric["type"]), "Object" | "External");
-    if min == Some(0) && !list(&spec["metrics"]).iter().any(works_without_pods) {
+    if min == Some(0) && !items(&spec["metrics"]).iter().any(works_without_pods) {
         let detail =
             "must specify at least one Object or External metric to support scaling to zero replicas";
         errors.forbidden(&metrics, detail);
     }
-    for (at, metric) in list(&spec["metrics"]).iter().enumerate() {
+    for (at, metric) in items(&spec["metrics"]).iter().enumerate() {
         check_metric(metric, &metrics.index(at), errors);
     }
     let behavior = root.field("behavior");
@@ -186,9 +186,9 @@ fn check_api_versions(new: &Value, old: &Value, errors: &mut ErrorList) {
         check_api_version(target, needs_group, &root.field("scaleTargetRef"), errors);
     }
     let metrics = root.field("metrics");
-    for (at, metric) in list(&new["spec"]["metrics"]).iter().enumerate() {
+    for (at, metric) in items(&new["spec"]["metrics"]).iter().enumerate() {
         let described = &metric["object"]["describedObject"];
-        if list(&old["spec"]["metrics"]).iter().all(|old| old["object"]["describedObject"] != *described) {
+        if items(&old["spec"]["metrics"]).iter().all(|old| old["object"]["describedObject"] != *described) {
             check_api_version(
                 described,
                 false,
@@ -260,10 +260,10 @@ fn check_scaling(rules: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
     }
     errors.optional_one_of(&path.field("selectPolicy"), &rules["selectPolicy"], &["Disabled", "Max", "Min"]);
     let policies = path.field("policies");
-    if list(&rules["policies"]).is_empty() {
+    if items(&rules["policies"]).is_empty() {
         errors.required(&policies, "must specify at least one Policy");
     }
-    for (at, policy) in list(&rules["policies"]).iter().enumerate() {
+    for (at, policy) in items(&rules["policies"]).iter().enumerate() {
         let field_path = policies.index(at);
         errors.one_of(&field_path.field("type"), &policy["type"], &["Percent", "Pods"]);
         for field in ["value", "periodSeconds"] {

@@ -80,10 +80,10 @@ fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
     let [names, images] = cell::containers(&spec["jobTemplate"]["spec"]["template"]["spec"]);
     vec![
         cell::name(object),
-        cell::str(&spec["schedule"]).into(),
-        cell::or_none(cell::str(&spec["timeZone"])),
+        text(&spec["schedule"]).into(),
+        cell::or_none(text(&spec["timeZone"])),
         suspended.into(),
-        cell::list(&status["active"]).len().into(),
+        items(&status["active"]).len().into(),
         last,
         cell::age(object, now),
         names,

@@ -80,7 +80,7 @@ fn set_defaults(map: &mut JsonObject) {
 }
 
 fn has_condition(object: &Value, name: &str) -> bool {
-    let conditions = cell::list(&object["status"]["conditions"]);
+    let conditions = items(&object["status"]["conditions"]);
     conditions.iter().any(|condition| condition["type"] == name && condition["status"] == "True")
 }
 
@@ -214,7 +214,7 @@ fn is_stopped(job: &Value) -> bool {
     let status = &job["status"];
     let is_suspended = |condition: &Value| condition["type"] == "Suspended" && condition["status"] == "True";
     job["spec"]["suspend"] == true
-        && (status["startTime"].is_null() || list(&status["conditions"]).iter().any(is_suspended))
+        && (status["startTime"].is_null() || items(&status["conditions"]).iter().any(is_suspended))
         && status["active"].as_i64().unwrap_or(0) == 0
 }
 

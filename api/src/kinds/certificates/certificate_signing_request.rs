@@ -82,8 +82,7 @@ const APPROVALS: [&str; 2] = ["Approved", "Denied"];
 
 fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
     let (spec, status) = (&object["spec"], &object["status"]);
-    let has =
-        |name: &str| cell::list(&status["conditions"]).iter().any(|condition| condition["type"] == name);
+    let has = |name: &str| items(&status["conditions"]).iter().any(|condition| condition["type"] == name);
     let mut state = if has("Denied") {
         "Denied"
     } else if has("Approved") {
@@ -95,7 +94,7 @@ fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
     if has("Failed") {
         state.push_str(",Failed");
     }
-    if !cell::str(&status["certificate"]).is_empty() {
+    if !text(&status["certificate"]).is_empty() {
         state.push_str(",Issued");
     }
     let duration = match spec["expirationSeconds"].as_i64() {
@@ -105,8 +104,8 @@ fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
     vec![
         cell::name(object),
         cell::age(object, now),
-        cell::or_none(cell::str(&spec["signerName"])),
-        cell::str(&spec["username"]).into(),
+        cell::or_none(text(&spec["signerName"])),
+        text(&spec["username"]).into(),
         duration.into(),
         state.into(),
     ]
@@ -122,7 +121,7 @@ fn validate(object: &Value, errors: &mut ErrorList) {
     } else if !String::from_utf8_lossy(&decoded).contains("-----BEGIN CERTIFICATE REQUEST-----") {
         errors.invalid(&field_path, spec["request"].clone(), "PEM block type must be CERTIFICATE REQUEST");
     }
-    let usages = list(&spec["usages"]);
+    let usages = items(&spec["usages"]);
     let field_path = root.field("usages");
     if usages.is_empty() {
         errors.required(&field_path, "usages must be provided");
@@ -147,7 +146,7 @@ fn validate(object: &Value, errors: &mut ErrorList) {
 
 fn check_conditions(object: &Value, errors: &mut ErrorList) {
     let root = FieldPath::root("status.conditions");
-    let conditions = list(&object["status"]["conditions"]);
+    let conditions = items(&object["status"]["conditions"]);
     for (at, condition) in conditions.iter().enumerate() {
         let field_path = root.index(at);
         let kind = text(&condition["type"]);
@@ -176,9 +175,9 @@ fn check_conditions(object: &Value, errors: &mut ErrorList) {
 /// Checks that an update of a CertificateSigningRequest does not remove its conditions.
 fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
     let had =
-        |kind: &str| list(&old["status"]["conditions"]).iter().any(|condition| condition["type"] == kind);
+        |kind: &str| items(&old["status"]["conditions"]).iter().any(|condition| condition["type"] == kind);
     let has =
-        |kind: &str| list(&new["status"]["conditions"]).iter().any(|condition| condition["type"] == kind);
+        |kind: &str| items(&new["status"]["conditions"]).iter().any(|condition| condition["type"] == kind);
     for kind in ["Approved", "Denied", "Failed"] {
         if had(kind) && !has(kind) {
             let detail = format!("updates may not remove a condition of type {kind:?}");

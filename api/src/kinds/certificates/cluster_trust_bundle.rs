@@ -35,7 +35,7 @@ const MAX_BUNDLE_BYTES: usize = 1 << 20;
 const COLUMNS: Columns = Columns { definitions: &[NAME, Column::text("SignerName")], cells };
 
 fn cells(object: &Value, _: Timestamp) -> Vec<Value> {
-    vec![cell::name(object), cell::or_none(cell::str(&object["spec"]["signerName"]))]
+    vec![cell::name(object), cell::or_none(text(&object["spec"]["signerName"]))]
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {

@@ -24,17 +24,12 @@ const COLUMNS: Columns = Columns {
 };
 
 fn cells(object: &Value, _: Timestamp) -> Vec<Value> {
-    let healthy = cell::list(&object["conditions"]).iter().find(|condition| condition["type"] == "Healthy");
+    let healthy = items(&object["conditions"]).iter().find(|condition| condition["type"] == "Healthy");
     let healthy = healthy.unwrap_or(&Value::Null);
-    let state = match cell::str(&healthy["status"]) {
+    let state = match text(&healthy["status"]) {
         "True" => "Healthy",
         "False" => "Unhealthy",
         _ => "Unknown",
     };
-    vec![
-        cell::name(object),
-        state.into(),
-        cell::str(&healthy["message"]).into(),
-        cell::str(&healthy["error"]).into(),
-    ]
+    vec![cell::name(object), state.into(), text(&healthy["message"]).into(), text(&healthy["error"]).into()]
 }

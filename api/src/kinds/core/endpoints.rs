@@ -29,9 +29,9 @@ fn set_defaults(map: &mut JsonObject) {
 
 fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
     let mut all = Vec::new();
-    for subset in cell::list(&object["subsets"]) {
-        let addresses = cell::list(&subset["addresses"]).iter().map(|address| cell::str(&address["ip"]));
-        let ports = cell::list(&subset["ports"]);
+    for subset in items(&object["subsets"]) {
+        let addresses = items(&subset["addresses"]).iter().map(|address| text(&address["ip"]));
+        let ports = items(&subset["ports"]);
         for address in addresses {
             if ports.is_empty() {
                 all.push(address.to_owned());
@@ -45,14 +45,14 @@ fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
 
 fn validate(object: &Value, errors: &mut ErrorList) {
     let subsets = FieldPath::root("subsets");
-    for (index, subset) in list(&object["subsets"]).iter().enumerate() {
+    for (index, subset) in items(&object["subsets"]).iter().enumerate() {
         let field_path = subsets.index(index);
-        if list(&subset["addresses"]).is_empty() && list(&subset["notReadyAddresses"]).is_empty() {
+        if items(&subset["addresses"]).is_empty() && items(&subset["notReadyAddresses"]).is_empty() {
             errors.required(&field_path, "must specify `addresses` or `notReadyAddresses`");
         }
         for field in ["addresses", "notReadyAddresses"] {
             let field_path = field_path.field(field);
-            for (index, address) in list(&subset[field]).iter().enumerate() {
+            for (index, address) in items(&subset[field]).iter().enumerate() {
                 let field_path = field_path.index(index);
                 pod_spec::check_ip(&address["ip"], &field_path.field("ip"), errors);
                 endpoints::check_special_ip(&address["ip"], &field_path.field("ip"), errors);

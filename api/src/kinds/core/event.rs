@@ -114,30 +114,26 @@ fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
     };
     let (first, last) = (age_of_first(&times[2..]), age_of_first(&times));
     let (involved_object, source) = (&object["involvedObject"], &object["source"]);
-    let component = match cell::str(&source["component"]) {
-        "" => cell::str(&object["reportingComponent"]),
+    let component = match text(&source["component"]) {
+        "" => text(&object["reportingComponent"]),
         component => component,
     };
-    let host = match cell::str(&source["host"]) {
-        "" => cell::str(&object["reportingInstance"]),
+    let host = match text(&source["host"]) {
+        "" => text(&object["reportingInstance"]),
         host => host,
     };
     let source = if host.is_empty() { component.to_owned() } else { format!("{component}, {host}") };
     let count = [&object["series"]["count"], &object["count"]];
     let count = count.iter().find_map(|value| value.as_i64().filter(|count| *count > 0)).unwrap_or(1);
-    let message = cell::str(&object["message"]).trim();
+    let message = text(&object["message"]).trim();
     vec![
         last.into(),
-        cell::str(&object["type"]).into(),
-        cell::str(&object["reason"]).into(),
-        format!(
-            "{}/{}",
-            cell::str(&involved_object["kind"]).to_lowercase(),
-            cell::str(&involved_object["name"])
-        )
-        .trim_end_matches('/')
-        .into(),
-        cell::str(&involved_object["fieldPath"]).into(),
+        text(&object["type"]).into(),
+        text(&object["reason"]).into(),
+        format!("{}/{}", text(&involved_object["kind"]).to_lowercase(), text(&involved_object["name"]))
+            .trim_end_matches('/')
+            .into(),
+        text(&involved_object["fieldPath"]).into(),
         source.into(),
         message.into(),
         first.into(),

@@ -39,7 +39,7 @@ fn set_defaults(map: &mut JsonObject) {
 fn validate(object: &Value, errors: &mut ErrorList) {
     let root = FieldPath::root("spec.limits");
     let mut seen = BTreeSet::new();
-    for (at, limit) in list(&object["spec"]["limits"]).iter().enumerate() {
+    for (at, limit) in items(&object["spec"]["limits"]).iter().enumerate() {
         let field_path = root.index(at);
         let kind = text(&limit["type"]);
         if !seen.insert(kind) {

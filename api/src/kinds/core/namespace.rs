@@ -91,7 +91,7 @@ fn set_defaults(map: &mut JsonObject) {
 }
 
 fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
-    vec![cell::name(object), cell::str(&object["status"]["phase"]).into(), cell::age(object, now)]
+    vec![cell::name(object), text(&object["status"]["phase"]).into(), cell::age(object, now)]
 }
 
 #[cfg(test)]

@@ -47,9 +47,8 @@ fn set_defaults(map: &mut JsonObject) {
 
 fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
     let (spec, status) = (&object["spec"], &object["status"]);
-    let ready =
-        cell::list(&status["conditions"]).iter().find(|condition| cell::str(&condition["type"]) == "Ready");
-    let mut state = match ready.map(|condition| cell::str(&condition["status"])) {
+    let ready = items(&status["conditions"]).iter().find(|condition| text(&condition["type"]) == "Ready");
+    let mut state = match ready.map(|condition| text(&condition["status"])) {
         Some("True") => "Ready",
         Some(_) => "NotReady",
         None => "Unknown",
@@ -66,12 +65,11 @@ fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
     });
     let roles = cell::joined(roles);
     let address = |kind: &str| {
-        let found =
-            cell::list(&status["addresses"]).iter().find(|address| cell::str(&address["type"]) == kind);
-        cell::or_none(found.map(|address| cell::str(&address["address"])).unwrap_or_default())
+        let found = items(&status["addresses"]).iter().find(|address| text(&address["type"]) == kind);
+        cell::or_none(found.map(|address| text(&address["address"])).unwrap_or_default())
     };
     let info = |field: &str| -> Value {
-        let text = cell::str(&status["nodeInfo"][field]);
+        let text = text(&status["nodeInfo"][field]);
         if text.is_empty() { "<unknown>".into() } else { text.into() }
     };
     vec![
@@ -79,7 +77,7 @@ fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
         state.into(),
         cell::or_none(&roles),
         cell::age(object, now),
-        cell::str(&status["nodeInfo"]["kubeletVersion"]).into(),
+        text(&status["nodeInfo"]["kubeletVersion"]).into(),
         address("InternalIP"),
         address("ExternalIP"),
         info("osImage"),
@@ -92,12 +90,12 @@ fn validate(object: &Value, errors: &mut ErrorList) {
     let spec = FieldPath::root("spec");
     scheduling::check_taints(&object["spec"]["taints"], &spec.field("taints"), errors);
     let networks = spec.field("podCIDRs");
-    for (index, network) in list(&object["spec"]["podCIDRs"]).iter().enumerate() {
+    for (index, network) in items(&object["spec"]["podCIDRs"]).iter().enumerate() {
         if cidr::parse(text(network)).is_none() {
             errors.invalid(&networks.index(index), network.clone(), NOT_A_CIDR);
         }
     }
-    let cidrs = list(&object["spec"]["podCIDRs"]);
+    let cidrs = items(&object["spec"]["podCIDRs"]);
     let ipv6 = cidrs.iter().filter(|network| text(network).contains(':')).count();
     if ipv6 > 1 || cidrs.len() - ipv6 > 1 {
         let detail = "may specify no more than one CIDR for each IP family";

@@ -129,20 +129,20 @@ fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
     let spec = &object["spec"];
     let claim = match &spec["claimRef"] {
         Value::Null => String::new(),
-        claim => format!("{}/{}", cell::str(&claim["namespace"]), cell::str(&claim["name"])),
+        claim => format!("{}/{}", text(&claim["namespace"]), text(&claim["name"])),
     };
     vec![
         cell::name(object),
-        cell::str(&spec["capacity"]["storage"]).into(),
+        text(&spec["capacity"]["storage"]).into(),
         modes(&spec["accessModes"]),
-        cell::str(&spec["persistentVolumeReclaimPolicy"]).into(),
+        text(&spec["persistentVolumeReclaimPolicy"]).into(),
         phase(object),
         claim.into(),
         class(object).into(),
-        cell::or_unset(cell::str(&spec["volumeAttributesClassName"])),
-        cell::str(&object["status"]["reason"]).into(),
+        cell::or_unset(text(&spec["volumeAttributesClassName"])),
+        text(&object["status"]["reason"]).into(),
         cell::age(object, now),
-        cell::or_unset(cell::str(&spec["volumeMode"])),
+        cell::or_unset(text(&spec["volumeMode"])),
     ]
 }
 

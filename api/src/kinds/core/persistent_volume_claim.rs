@@ -75,17 +75,17 @@ fn normalize_data_sources(spec: &mut JsonObject) {
 
 fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
     let (spec, status) = (&object["spec"], &object["status"]);
-    let bound = !cell::str(&spec["volumeName"]).is_empty();
+    let bound = !text(&spec["volumeName"]).is_empty();
     vec![
         cell::name(object),
         phase(object),
-        cell::str(&spec["volumeName"]).into(),
-        if bound { cell::str(&status["capacity"]["storage"]).into() } else { "".into() },
+        text(&spec["volumeName"]).into(),
+        if bound { text(&status["capacity"]["storage"]).into() } else { "".into() },
         if bound { modes(&status["accessModes"]) } else { "".into() },
         class(object).into(),
-        cell::or_unset(cell::str(&spec["volumeAttributesClassName"])),
+        cell::or_unset(text(&spec["volumeAttributesClassName"])),
         cell::age(object, now),
-        cell::or_unset(cell::str(&spec["volumeMode"])),
+        cell::or_unset(text(&spec["volumeMode"])),
     ]
 }
 

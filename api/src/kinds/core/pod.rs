@@ -122,7 +122,7 @@ fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
     check_annotation_update(new, old, errors);
     let spec = FieldPath::root("spec");
     for field in ["containers", "initContainers"] {
-        let (now, before) = (list(&new["spec"][field]), list(&old["spec"][field]));
+        let (now, before) = (items(&new["spec"][field]), items(&old["spec"][field]));
         if now.len() != before.len() {
             errors.forbidden(&spec.field(field), "pod updates may not add or remove containers");
             return;
@@ -131,7 +131,7 @@ fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
     // Copy the old values of all mutable fields. Everything else must then be equal.
     let mut comparable = new["spec"].clone();
     for field in ["containers", "initContainers"] {
-        let before = list(&old["spec"][field]);
+        let before = items(&old["spec"][field]);
         let containers = comparable.get_mut(field).and_then(Value::as_array_mut).into_iter().flatten();
         for (container, before) in containers.zip(before) {
             container["image"] = before["image"].clone();
@@ -156,9 +156,9 @@ fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
         let fields = ["key", "operator", "value", "effect"];
         fields.iter().all(|field| new[*field] == old[*field])
     };
-    let keeps_tolerations = list(&old["spec"]["tolerations"])
+    let keeps_tolerations = items(&old["spec"]["tolerations"])
         .iter()
-        .all(|old| list(&new["spec"]["tolerations"]).iter().any(|new| is_same(new, old)));
+        .all(|old| items(&new["spec"]["tolerations"]).iter().any(|new| is_same(new, old)));
     if !keeps_tolerations {
         errors.forbidden(
             &spec.field("tolerations"),
@@ -166,7 +166,7 @@ fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
         );
     }
     let old_gates: BTreeSet<&str> =
-        list(&old["spec"]["schedulingGates"]).iter().map(|gate| text(&gate["name"])).collect();
+        items(&old["spec"]["schedulingGates"]).iter().map(|gate| text(&gate["name"])).collect();
     for gate in Field::new(&new["spec"], &spec).get("schedulingGates").items() {
         let name = gate.text_of("name");
         if !old_gates.contains(name) {

@@ -41,7 +41,7 @@ fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
     let (mut requests, mut limits) = (Vec::new(), Vec::new());
     for (name, hard) in object["status"]["hard"].as_object().into_iter().flatten() {
         let used = object["status"]["used"][name].as_str().unwrap_or("0");
-        let shown = format!("{name}: {used}/{}", cell::str(hard));
+        let shown = format!("{name}: {used}/{}", text(hard));
         if name.starts_with("limits.") { limits.push(shown) } else { requests.push(shown) }
     }
     vec![cell::name(object), requests.join(", ").into(), limits.join(", ").into(), cell::age(object, now)]
@@ -73,11 +73,11 @@ fn validate(object: &Value, errors: &mut ErrorList) {
         }
     }
     let scopes = root.field("scopes");
-    for scope in list(&object["spec"]["scopes"]).iter().filter(|scope| !SCOPES.contains(&text(scope))) {
+    for scope in items(&object["spec"]["scopes"]).iter().filter(|scope| !SCOPES.contains(&text(scope))) {
         let detail = "unsupported scope";
         errors.invalid(&scopes, scope.clone(), detail);
     }
-    let has = |name: &str| list(&object["spec"]["scopes"]).iter().any(|scope| scope == name);
+    let has = |name: &str| items(&object["spec"]["scopes"]).iter().any(|scope| scope == name);
     for (one, other) in [("BestEffort", "NotBestEffort"), ("Terminating", "NotTerminating")] {
         if has(one) && has(other) {
             errors.invalid(&scopes, object["spec"]["scopes"].clone(), "conflicting scopes");
@@ -85,7 +85,7 @@ fn validate(object: &Value, errors: &mut ErrorList) {
     }
     let field_path = root.field("scopeSelector");
     let field_path = field_path.field("matchExpressions");
-    for (at, expression) in list(&object["spec"]["scopeSelector"]["matchExpressions"]).iter().enumerate() {
+    for (at, expression) in items(&object["spec"]["scopeSelector"]["matchExpressions"]).iter().enumerate() {
         let field_path = field_path.index(at);
         let scope = text(&expression["scopeName"]);
         if !SCOPES.contains(&scope) {
@@ -96,7 +96,7 @@ fn validate(object: &Value, errors: &mut ErrorList) {
         if !accepted.contains(&operator) {
             errors.invalid(&field_path.field("operator"), operator, "not a valid selector operator");
         }
-        let values = list(&expression["values"]);
+        let values = items(&expression["values"]);
         if matches!(operator, "In" | "NotIn") && values.is_empty() {
             let detail = "must be at least one value when `operator` is 'In' or 'NotIn' for scope selector";
             errors.required(&field_path.field("values"), detail);
@@ -111,7 +111,7 @@ fn validate(object: &Value, errors: &mut ErrorList) {
 /// Checks the immutable fields of a ResourceQuota.
 fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
     let scopes = |object: &Value| -> BTreeSet<String> {
-        list(&object["spec"]["scopes"]).iter().map(|scope| text(scope).to_owned()).collect()
+        items(&object["spec"]["scopes"]).iter().map(|scope| text(scope).to_owned()).collect()
     };
     if scopes(new) != scopes(old) {
         let value = new["spec"]["scopes"].clone();

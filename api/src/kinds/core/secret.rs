@@ -40,7 +40,7 @@ fn set_defaults(map: &mut JsonObject) {
 
 fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
     let count = key_count(&object["data"]);
-    vec![cell::name(object), cell::str(&object["type"]).into(), count.into(), cell::age(object, now)]
+    vec![cell::name(object), text(&object["type"]).into(), count.into(), cell::age(object, now)]
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {

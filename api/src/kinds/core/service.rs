@@ -95,10 +95,10 @@ fn set_defaults(map: &mut JsonObject) {
 
 fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
     let spec = &object["spec"];
-    let cluster_ip = cell::list(&spec["clusterIPs"]).first().map_or(cell::str(&spec["clusterIP"]), cell::str);
+    let cluster_ip = items(&spec["clusterIPs"]).first().map_or(text(&spec["clusterIP"]), text);
     vec![
         cell::name(object),
-        cell::str(&spec["type"]).into(),
+        text(&spec["type"]).into(),
         cell::or_none(cluster_ip),
         external_ip(object).into(),
         service_ports(&spec["ports"]).into(),
@@ -109,14 +109,14 @@ fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
 
 fn external_ip(object: &Value) -> String {
     let spec = &object["spec"];
-    let external_ips = cell::joined(cell::list(&spec["externalIPs"]).iter().map(cell::str));
+    let external_ips = cell::joined(items(&spec["externalIPs"]).iter().map(text));
     let or = |text: String, other: &str| if text.is_empty() { other.to_owned() } else { text };
-    match cell::str(&spec["type"]) {
-        "ExternalName" => cell::str(&spec["externalName"]).to_owned(),
+    match text(&spec["type"]) {
+        "ExternalName" => text(&spec["externalName"]).to_owned(),
         "LoadBalancer" => {
-            let ingress = cell::list(&object["status"]["loadBalancer"]["ingress"]).iter();
+            let ingress = items(&object["status"]["loadBalancer"]["ingress"]).iter();
             let load_balancer_ips = cell::joined(
-                ingress.map(|ingress| ingress["ip"].as_str().unwrap_or(cell::str(&ingress["hostname"]))),
+                ingress.map(|ingress| ingress["ip"].as_str().unwrap_or(text(&ingress["hostname"]))),
             );
             match (load_balancer_ips.is_empty(), external_ips.is_empty()) {
                 (false, false) => format!("{load_balancer_ips},{external_ips}"),
@@ -129,7 +129,7 @@ fn external_ip(object: &Value) -> String {
 }
 
 fn service_ports(ports: &Value) -> String {
-    let shown = cell::list(ports).iter().map(|port| {
+    let shown = items(ports).iter().map(|port| {
         let protocol = port["protocol"].as_str().unwrap_or("TCP");
         match port["nodePort"].as_i64().unwrap_or(0) {
             0 => format!("{}/{protocol}", port["port"]),
@@ -158,7 +158,7 @@ fn validate(object: &Value, errors: &mut ErrorList) {
         if is_set(&spec["clusterIP"]) {
             errors.forbidden(&root.field("clusterIPs"), "may not be set when `type` is 'ExternalName'");
         }
-    } else if list(&spec["ports"]).is_empty() && !headless {
+    } else if items(&spec["ports"]).is_empty() && !headless {
         errors.required(&root.field("ports"), "");
     }
     if headless && matches!(text(&spec["type"]), "NodePort" | "LoadBalancer") {
@@ -169,7 +169,7 @@ fn validate(object: &Value, errors: &mut ErrorList) {
         ip_families::validate(spec, &root, errors);
     }
     let ips = root.field("externalIPs");
-    for (index, ip) in list(&spec["externalIPs"]).iter().enumerate() {
+    for (index, ip) in items(&spec["externalIPs"]).iter().enumerate() {
         pod_spec::check_ip(ip, &ips.index(index), errors);
         endpoints::check_special_ip(ip, &ips.index(index), errors);
     }
@@ -202,7 +202,7 @@ fn check_affinity(spec: &Value, root: &FieldPath<'_>, errors: &mut ErrorList) {
 }
 
 fn check_ports(spec: &Value, root: &FieldPath<'_>, errors: &mut ErrorList) {
-    let ports = list(&spec["ports"]);
+    let ports = items(&spec["ports"]);
     let field_path = root.field("ports");
     let (mut names, mut numbers, mut node_ports) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
     for (index, port) in ports.iter().enumerate() {

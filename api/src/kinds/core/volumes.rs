@@ -11,14 +11,14 @@ pub fn modes(value: &Value) -> Value {
         ("ReadWriteMany", "RWX"),
         ("ReadWriteOncePod", "RWOP"),
     ];
-    let modes = cell::list(value);
+    let modes = items(value);
     let present = NAMES.iter().filter(|(name, _)| modes.iter().any(|mode| mode == name));
     cell::joined(present.map(|(_, short)| *short)).into()
 }
 
 pub fn class(object: &Value) -> String {
-    match cell::str(&object["metadata"]["annotations"][BETA_STORAGE_CLASS]) {
-        "" => cell::str(&object["spec"]["storageClassName"]).to_owned(),
+    match text(&object["metadata"]["annotations"][BETA_STORAGE_CLASS]) {
+        "" => text(&object["spec"]["storageClassName"]).to_owned(),
         class => class.to_owned(),
     }
 }
@@ -26,6 +26,6 @@ pub fn class(object: &Value) -> String {
 pub fn phase(object: &Value) -> Value {
     match object["metadata"]["deletionTimestamp"].is_string() {
         true => "Terminating".into(),
-        false => cell::str(&object["status"]["phase"]).into(),
+        false => text(&object["status"]["phase"]).into(),
     }
 }

@@ -41,14 +41,12 @@ fn set_defaults(map: &mut JsonObject) {
 }
 
 fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
-    let ports: Vec<String> =
-        cell::list(&object["ports"]).iter().map(|port| port["port"].to_string()).collect();
-    let addresses =
-        cell::list(&object["endpoints"]).iter().flat_map(|endpoint| cell::list(&endpoint["addresses"]));
-    let addresses: Vec<String> = addresses.map(|address| cell::str(address).to_owned()).collect();
+    let ports: Vec<String> = items(&object["ports"]).iter().map(|port| port["port"].to_string()).collect();
+    let addresses = items(&object["endpoints"]).iter().flat_map(|endpoint| items(&endpoint["addresses"]));
+    let addresses: Vec<String> = addresses.map(|address| text(address).to_owned()).collect();
     vec![
         cell::name(object),
-        cell::str(&object["addressType"]).into(),
+        text(&object["addressType"]).into(),
         cell::shortened(&ports, "<unset>"),
         cell::shortened(&addresses, "<unset>"),
         cell::age(object, now),
@@ -59,7 +57,7 @@ fn validate(object: &Value, errors: &mut ErrorList) {
     let kind = &object["addressType"];
     errors.one_of(&FieldPath::root("addressType"), kind, &["FQDN", "IPv4", "IPv6"]);
     let root = FieldPath::root("endpoints");
-    let endpoints = list(&object["endpoints"]);
+    let endpoints = items(&object["endpoints"]);
     if endpoints.len() > MAX_ENDPOINTS {
         let mut error = FieldError::invalid(
             "endpoints",
@@ -71,7 +69,7 @@ fn validate(object: &Value, errors: &mut ErrorList) {
     }
     for (index, endpoint) in endpoints.iter().enumerate() {
         let field_path = root.index(index);
-        let addresses = list(&endpoint["addresses"]);
+        let addresses = items(&endpoint["addresses"]);
         let field = field_path.field("addresses");
         if addresses.is_empty() {
             errors.required(&field, "must contain at least 1 address");

@@ -41,14 +41,13 @@ fn set_defaults(map: &mut JsonObject) {
 fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
     let spec = &object["spec"];
     let dangling =
-        cell::list(&object["status"]["conditions"]).iter().find(|condition| condition["type"] == "Dangling");
-    let missing =
-        dangling.map(|condition| cell::str(&condition["status"])).filter(|status| *status != "Unknown");
+        items(&object["status"]["conditions"]).iter().find(|condition| condition["type"] == "Dangling");
+    let missing = dangling.map(|condition| text(&condition["status"])).filter(|status| *status != "Unknown");
     vec![
         cell::name(object),
-        cell::or_none(cell::str(&spec["priorityLevelConfiguration"]["name"])),
+        cell::or_none(text(&spec["priorityLevelConfiguration"]["name"])),
         cell::count(&spec["matchingPrecedence"]),
-        cell::or_none(cell::str(&spec["distinguisherMethod"]["type"])),
+        cell::or_none(text(&spec["distinguisherMethod"]["type"])),
         cell::age(object, now),
         missing.unwrap_or("?").into(),
     ]
@@ -87,7 +86,7 @@ fn validate(object: &Value, errors: &mut ErrorList) {
         level => errors.reasons(&field_path.field("name"), level, names::dns1123_subdomain(level)),
     }
     let field_path = root.field("rules");
-    for (at, rule) in list(&spec["rules"]).iter().enumerate() {
+    for (at, rule) in items(&spec["rules"]).iter().enumerate() {
         let field_path = field_path.index(at);
         if !is_set(&rule["subjects"]) {
             errors.required(&field_path.field("subjects"), "subjects must contain at least one value");
@@ -97,7 +96,7 @@ fn validate(object: &Value, errors: &mut ErrorList) {
             errors.required(&field_path, detail);
         }
         let subjects = field_path.field("subjects");
-        for (at, subject) in list(&rule["subjects"]).iter().enumerate() {
+        for (at, subject) in items(&rule["subjects"]).iter().enumerate() {
             let kinds = &["Group", "ServiceAccount", "User"];
             errors.one_of(&subjects.index(at).field("kind"), &subject["kind"], kinds);
             validate_subject(subject, &subjects.index(at), errors);

@@ -62,14 +62,14 @@ fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
         Some(number) => number.to_string().into(),
         None => Value::from(cell::NONE),
     };
-    let shares = match cell::str(&spec["type"]) {
+    let shares = match text(&spec["type"]) {
         "Exempt" => &spec["exempt"]["nominalConcurrencyShares"],
         _ => &spec["limited"]["nominalConcurrencyShares"],
     };
     let queuing = &spec["limited"]["limitResponse"]["queuing"];
     vec![
         cell::name(object),
-        cell::str(&spec["type"]).into(),
+        text(&spec["type"]).into(),
         number(shares),
         number(&queuing["queues"]),
         number(&queuing["handSize"]),

@@ -37,28 +37,28 @@ const MAX_HOSTS: usize = 3;
 
 fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
     let spec = &object["spec"];
-    let rules = cell::list(&spec["rules"]);
+    let rules = items(&spec["rules"]);
     let hosts: Vec<&str> =
-        rules.iter().map(|rule| cell::str(&rule["host"])).filter(|host| !host.is_empty()).collect();
+        rules.iter().map(|rule| text(&rule["host"])).filter(|host| !host.is_empty()).collect();
     let shown = cell::joined(hosts.iter().take(MAX_HOSTS).copied());
     let hosts = match hosts.len() {
         0 => "*".to_owned(),
         count if count > MAX_HOSTS => format!("{shown} + {} more...", rules.len() - MAX_HOSTS),
         _ => shown,
     };
-    let mut addresses: Vec<&str> = cell::list(&object["status"]["loadBalancer"]["ingress"])
+    let mut addresses: Vec<&str> = items(&object["status"]["loadBalancer"]["ingress"])
         .iter()
-        .map(|ingress| ingress["ip"].as_str().unwrap_or(cell::str(&ingress["hostname"])))
+        .map(|ingress| ingress["ip"].as_str().unwrap_or(text(&ingress["hostname"])))
         .filter(|address| !address.is_empty())
         .collect();
     addresses.sort_unstable();
     addresses.dedup();
     vec![
         cell::name(object),
-        cell::or_none(cell::str(&spec["ingressClassName"])),
+        cell::or_none(text(&spec["ingressClassName"])),
         hosts.into(),
         cell::joined(addresses.into_iter()).into(),
-        if cell::list(&spec["tls"]).is_empty() { "80".into() } else { "80, 443".into() },
+        if items(&spec["tls"]).is_empty() { "80".into() } else { "80, 443".into() },
         cell::age(object, now),
     ]
 }
@@ -66,7 +66,7 @@ fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
 fn validate(object: &Value, errors: &mut ErrorList) {
     let root = FieldPath::root("spec");
     let spec = &object["spec"];
-    let rules = list(&spec["rules"]);
+    let rules = items(&spec["rules"]);
     if rules.is_empty() && spec["defaultBackend"].is_null() {
         let detail = "either `defaultBackend` or `rules` must be specified";
         errors.invalid(&root, spec["rules"].clone(), detail);
@@ -85,7 +85,7 @@ fn validate(object: &Value, errors: &mut ErrorList) {
         if rule["http"].is_null() {
             continue;
         }
-        let (http, paths) = (field_path.field("http"), list(&rule["http"]["paths"]));
+        let (http, paths) = (field_path.field("http"), items(&rule["http"]["paths"]));
         let field_path = http.field("paths");
         if paths.is_empty() {
             errors.required(&field_path, "");
@@ -95,8 +95,8 @@ fn validate(object: &Value, errors: &mut ErrorList) {
         }
     }
     let field_path = root.field("tls");
-    for (at, tls) in list(&spec["tls"]).iter().enumerate() {
-        let (field_path, hosts) = (field_path.index(at), list(&tls["hosts"]));
+    for (at, tls) in items(&spec["tls"]).iter().enumerate() {
+        let (field_path, hosts) = (field_path.index(at), items(&tls["hosts"]));
         let field_path = field_path.field("hosts");
         for (at, host) in hosts.iter().enumerate() {
             let host = text(host);

@@ -35,12 +35,12 @@ fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
     let parameters = match &spec["parameters"] {
         Value::Null => cell::NONE.to_owned(),
         reference => {
-            let group = cell::str(&reference["apiGroup"]);
+            let group = text(&reference["apiGroup"]);
             let group = if group.is_empty() { String::new() } else { format!(".{group}") };
-            format!("{}{group}/{}", cell::str(&reference["kind"]), cell::str(&reference["name"]))
+            format!("{}{group}/{}", text(&reference["kind"]), text(&reference["name"]))
         }
     };
-    vec![cell::name(object), cell::str(&spec["controller"]).into(), parameters.into(), cell::age(object, now)]
+    vec![cell::name(object), text(&spec["controller"]).into(), parameters.into(), cell::age(object, now)]
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {

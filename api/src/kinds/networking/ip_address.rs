@@ -30,9 +30,9 @@ fn cells(object: &Value, _: Timestamp) -> Vec<Value> {
     let parent = match &object["spec"]["parentRef"] {
         Value::Null => cell::NONE.to_owned(),
         parent => {
-            let (group, resource) = (cell::str(&parent["group"]), cell::str(&parent["resource"]));
+            let (group, resource) = (text(&parent["group"]), text(&parent["resource"]));
             let dot = if group.is_empty() { "" } else { "." };
-            let (namespace, name) = (cell::str(&parent["namespace"]), cell::str(&parent["name"]));
+            let (namespace, name) = (text(&parent["namespace"]), text(&parent["name"]));
             let slash = if namespace.is_empty() { "" } else { "/" };
             format!("{}/{namespace}{slash}{name}", format!("{resource}{dot}{group}").to_lowercase())
         }

@@ -44,19 +44,19 @@ fn validate(object: &Value, errors: &mut ErrorList) {
     labels::check_selector(&spec["podSelector"], &root.field("podSelector"), errors);
     for (direction, peers) in [("ingress", "from"), ("egress", "to")] {
         let field_path = root.field(direction);
-        for (at, rule) in list(&spec[direction]).iter().enumerate() {
+        for (at, rule) in items(&spec[direction]).iter().enumerate() {
             let field_path = field_path.index(at);
             let ports = field_path.field("ports");
-            for (at, port) in list(&rule["ports"]).iter().enumerate() {
+            for (at, port) in items(&rule["ports"]).iter().enumerate() {
                 check_policy_port(port, &ports.index(at), errors);
             }
             let field_path = field_path.field(peers);
-            for (at, peer) in list(&rule[peers]).iter().enumerate() {
+            for (at, peer) in items(&rule[peers]).iter().enumerate() {
                 check_peer(peer, &field_path.index(at), errors);
             }
         }
     }
-    let types = list(&spec["policyTypes"]);
+    let types = items(&spec["policyTypes"]);
     let field_path = root.field("policyTypes");
     if types.len() > 2 {
         let detail = "may not specify more than two policyTypes";
@@ -114,7 +114,7 @@ fn check_peer(peer: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
         return;
     };
     let field_path = field_path.field("except");
-    for (at, except) in list(&block["except"]).iter().enumerate() {
+    for (at, except) in items(&block["except"]).iter().enumerate() {
         let except = text(except);
         match cidr::parse(except) {
             None => errors.invalid(&field_path.index(at), except, NOT_A_CIDR),

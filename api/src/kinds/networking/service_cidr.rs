@@ -25,7 +25,7 @@ pub const KIND: Kind = Kind {
 const COLUMNS: Columns = Columns { definitions: &[NAME, Column::text("CIDRs"), AGE], cells };
 
 fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
-    let cidrs = cell::joined(cell::list(&object["spec"]["cidrs"]).iter().map(cell::str));
+    let cidrs = cell::joined(items(&object["spec"]["cidrs"]).iter().map(text));
     vec![cell::name(object), cidrs.into(), cell::age(object, now)]
 }
 
@@ -33,7 +33,7 @@ fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
 fn validate_create(object: &Value, errors: &mut ErrorList) {
     let root = FieldPath::root("spec");
     let field_path = root.field("cidrs");
-    for (at, value) in list(&object["spec"]["cidrs"]).iter().enumerate() {
+    for (at, value) in items(&object["spec"]["cidrs"]).iter().enumerate() {
         let Some(network) = cidr::parse(text(value)) else { continue };
         let canonical = network.trunc().to_string();
         if network != network.trunc() {
@@ -55,7 +55,7 @@ fn validate_create(object: &Value, errors: &mut ErrorList) {
 fn validate(object: &Value, errors: &mut ErrorList) {
     let root = FieldPath::root("spec");
     let field_path = root.field("cidrs");
-    let cidrs = list(&object["spec"]["cidrs"]);
+    let cidrs = items(&object["spec"]["cidrs"]);
     if cidrs.is_empty() {
         errors.required(&field_path, "at least one CIDR required");
     }

@@ -26,7 +26,7 @@ pub const KIND: Kind = Kind {
 const COLUMNS: Columns = Columns { definitions: &[NAME, Column::text("Handler"), AGE], cells };
 
 fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
-    vec![cell::name(object), cell::str(&object["handler"]).into(), cell::age(object, now)]
+    vec![cell::name(object), text(&object["handler"]).into(), cell::age(object, now)]
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {

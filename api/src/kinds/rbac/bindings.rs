@@ -30,16 +30,16 @@ pub fn set_defaults(map: &mut JsonObject) {
 fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
     let role = &object["roleRef"];
     let subjects = |kind: &'static str| {
-        cell::list(&object["subjects"]).iter().filter(move |subject| cell::str(&subject["kind"]) == kind)
+        items(&object["subjects"]).iter().filter(move |subject| text(&subject["kind"]) == kind)
     };
-    let subject_names = |kind| cell::joined(subjects(kind).map(|subject| cell::str(&subject["name"])));
+    let subject_names = |kind| cell::joined(subjects(kind).map(|subject| text(&subject["name"])));
     let accounts = subjects("ServiceAccount");
     let accounts: Vec<String> = accounts
-        .map(|subject| format!("{}/{}", cell::str(&subject["namespace"]), cell::str(&subject["name"])))
+        .map(|subject| format!("{}/{}", text(&subject["namespace"]), text(&subject["name"])))
         .collect();
     vec![
         cell::name(object),
-        format!("{}/{}", cell::str(&role["kind"]), cell::str(&role["name"])).into(),
+        format!("{}/{}", text(&role["kind"]), text(&role["name"])).into(),
         cell::age(object, now),
         subject_names("User").into(),
         subject_names("Group").into(),
@@ -71,7 +71,7 @@ pub fn check_binding(object: &Value, namespaced: bool, errors: &mut ErrorList) {
         name => errors.reasons(&field_path.field("name"), name, names::path_segment(name)),
     }
     let subjects = FieldPath::root("subjects");
-    for (index, subject) in list(&object["subjects"]).iter().enumerate() {
+    for (index, subject) in items(&object["subjects"]).iter().enumerate() {
         let field_path = subjects.index(index);
         if text(&subject["name"]).is_empty() {
             errors.required(&field_path.field("name"), "");

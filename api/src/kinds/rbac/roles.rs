@@ -4,12 +4,12 @@ use crate::kinds::prelude::*;
 
 pub fn check_role(object: &Value, namespaced: bool, errors: &mut ErrorList) {
     let rules = FieldPath::root("rules");
-    for (index, rule) in list(&object["rules"]).iter().enumerate() {
+    for (index, rule) in items(&object["rules"]).iter().enumerate() {
         let field_path = rules.index(index);
-        if list(&rule["verbs"]).is_empty() {
+        if items(&rule["verbs"]).is_empty() {
             errors.required(&field_path.field("verbs"), "verbs must contain at least one value");
         }
-        if !list(&rule["nonResourceURLs"]).is_empty() {
+        if !items(&rule["nonResourceURLs"]).is_empty() {
             let urls = field_path.field("nonResourceURLs");
             if namespaced {
                 errors.invalid(
@@ -18,9 +18,9 @@ pub fn check_role(object: &Value, namespaced: bool, errors: &mut ErrorList) {
                     "namespaced rules cannot apply to non-resource URLs",
                 );
             }
-            if !list(&rule["apiGroups"]).is_empty()
-                || !list(&rule["resources"]).is_empty()
-                || !list(&rule["resourceNames"]).is_empty()
+            if !items(&rule["apiGroups"]).is_empty()
+                || !items(&rule["resources"]).is_empty()
+                || !items(&rule["resourceNames"]).is_empty()
             {
                 errors.invalid(
                     &urls,
@@ -30,13 +30,13 @@ pub fn check_role(object: &Value, namespaced: bool, errors: &mut ErrorList) {
             }
             continue;
         }
-        if list(&rule["apiGroups"]).is_empty() {
+        if items(&rule["apiGroups"]).is_empty() {
             errors.required(
                 &field_path.field("apiGroups"),
                 "resource rules must supply at least one api group",
             );
         }
-        if list(&rule["resources"]).is_empty() {
+        if items(&rule["resources"]).is_empty() {
             errors
                 .required(&field_path.field("resources"), "resource rules must supply at least one resource");
         }

@@ -12,10 +12,10 @@ pub const MAX_ITEMS: usize = 32;
 const MAX_BYTES: usize = 10 * 1024;
 
 /// Checks the length of a list, and returns whether it is within the limit.
-pub fn check_count(items: Field<'_, '_>, max: usize, errors: &mut ErrorList) -> bool {
-    let count = list(items.value).len();
+pub fn check_count(list: Field<'_, '_>, max: usize, errors: &mut ErrorList) -> bool {
+    let count = items(list.value).len();
     if count > max {
-        errors.add(FieldError::too_many(items.to_string(), count, max));
+        errors.add(FieldError::too_many(list.to_string(), count, max));
     }
     count <= max
 }

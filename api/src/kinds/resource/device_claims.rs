@@ -57,8 +57,8 @@ pub fn check_reference(name: Field<'_, '_>, requests: &Value, errors: &mut Error
     let wanted = text(name.value);
     let (parent, child) = wanted.split_once('/').map_or((wanted, None), |(one, other)| (one, Some(other)));
     work::charge(MAX_ITEMS * work::COMPARISON);
-    let exists = list(requests).iter().filter(|request| request["name"] == parent).any(|request| {
-        let mut subrequests = list(&request["firstAvailable"]).iter().take(MAX_SUBREQUESTS);
+    let exists = items(requests).iter().filter(|request| request["name"] == parent).any(|request| {
+        let mut subrequests = items(&request["firstAvailable"]).iter().take(MAX_SUBREQUESTS);
         child.is_none_or(|child| subrequests.any(|subrequest| subrequest["name"] == child))
     });
     if !exists {

@@ -59,7 +59,7 @@ fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
         }
     } else {
         states.push("allocated");
-        let reserved = !cell::list(&status["reservedFor"]).is_empty();
+        let reserved = !items(&status["reservedFor"]).is_empty();
         states.extend(reserved.then_some("reserved"));
     }
     vec![cell::name(object), cell::joined(states.into_iter()).into(), cell::age(object, now)]
@@ -67,7 +67,7 @@ fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
 
 /// Adds the most devices of each class that the claim can get.
 fn add_usage(claim: &Value, _: Timestamp, usage: &mut ResourceList) {
-    for request in list(&claim["spec"]["devices"]["requests"]) {
+    for request in items(&claim["spec"]["devices"]["requests"]) {
         let mut most: BTreeMap<&str, usize> = BTreeMap::new();
         for alternative in devices::alternatives(request) {
             let count = match text(&alternative["allocationMode"]) {
@@ -110,7 +110,7 @@ fn validate_status(new: &Value, old: &Value, errors: &mut ErrorList) {
     if !check_count(consumers, MAX_CONSUMERS, errors) {
         return;
     }
-    let known: BTreeSet<&str> = list(&before["reservedFor"]).iter().map(|it| text(&it["uid"])).collect();
+    let known: BTreeSet<&str> = items(&before["reservedFor"]).iter().map(|it| text(&it["uid"])).collect();
     let mut uids = BTreeSet::new();
     for consumer in consumers.items() {
         for field in ["resource", "name", "uid"] {

@@ -53,9 +53,9 @@ fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
     let spec = &object["spec"];
     vec![
         cell::name(object),
-        cell::or_unset(cell::str(&spec["nodeName"])),
-        cell::str(&spec["driver"]).into(),
-        cell::str(&spec["pool"]["name"]).into(),
+        cell::or_unset(text(&spec["nodeName"])),
+        text(&spec["driver"]).into(),
+        text(&spec["pool"]["name"]).into(),
         cell::age(object, now),
     ]
 }
@@ -112,7 +112,7 @@ fn check_node_selection(parent: Field<'_, '_>, errors: &mut ErrorList) -> usize 
     if selector.value.is_object() {
         scheduling::check_node_selector(selector, errors);
         let terms = selector.get("nodeSelectorTerms");
-        if list(terms.value).len() > 1 {
+        if items(terms.value).len() > 1 {
             errors.invalid(&terms, Value::Null, "must have exactly one node selector term");
         }
     }

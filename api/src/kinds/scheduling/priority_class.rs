@@ -47,7 +47,7 @@ fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
         cell::count(&object["value"]),
         (object["globalDefault"] == true).into(),
         cell::age(object, now),
-        cell::str(&object["preemptionPolicy"]).into(),
+        text(&object["preemptionPolicy"]).into(),
     ]
 }
 

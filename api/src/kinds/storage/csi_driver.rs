@@ -56,8 +56,8 @@ fn set_defaults(map: &mut JsonObject) {
 
 fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
     let spec = &object["spec"];
-    let audiences = cell::list(&spec["tokenRequests"]).iter().map(|token| cell::str(&token["audience"]));
-    let tokens = match cell::list(&spec["tokenRequests"]) {
+    let audiences = items(&spec["tokenRequests"]).iter().map(|token| text(&token["audience"]));
+    let tokens = match items(&spec["tokenRequests"]) {
         [] => cell::UNSET.to_owned(),
         _ => cell::joined(audiences),
     };
@@ -68,7 +68,7 @@ fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
         (spec["storageCapacity"] == true).into(),
         tokens.into(),
         (spec["requiresRepublish"] == true).into(),
-        cell::or_none(&cell::joined(cell::list(&spec["volumeLifecycleModes"]).iter().map(cell::str))),
+        cell::or_none(&cell::joined(items(&spec["volumeLifecycleModes"]).iter().map(text))),
         cell::age(object, now),
     ]
 }
@@ -85,11 +85,11 @@ fn validate(object: &Value, errors: &mut ErrorList) {
         &spec["fsGroupPolicy"],
         &["File", "None", "ReadWriteOnceWithFSType"],
     );
-    for mode in list(&spec["volumeLifecycleModes"]) {
+    for mode in items(&spec["volumeLifecycleModes"]) {
         errors.one_of(&root.field("volumeLifecycleModes"), mode, &["Ephemeral", "Persistent"]);
     }
     let field_path = root.field("tokenRequests");
-    for (at, token) in list(&spec["tokenRequests"]).iter().enumerate() {
+    for (at, token) in items(&spec["tokenRequests"]).iter().enumerate() {
         if token["expirationSeconds"].as_i64().is_some_and(|seconds| seconds < 600) {
             let field_path = field_path.index(at);
             let detail = "may not specify a duration less than 10 minutes";

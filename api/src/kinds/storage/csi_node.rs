@@ -27,7 +27,7 @@ pub const KIND: Kind = Kind {
 const COLUMNS: Columns = Columns { definitions: &[NAME, Column::number("Drivers"), AGE], cells };
 
 fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
-    vec![cell::name(object), cell::list(&object["spec"]["drivers"]).len().into(), cell::age(object, now)]
+    vec![cell::name(object), items(&object["spec"]["drivers"]).len().into(), cell::age(object, now)]
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {
@@ -48,11 +48,11 @@ fn validate(object: &Value, errors: &mut ErrorList) {
 
 /// Drivers can be added and removed. Of an existing one, only `allocatable` can change.
 fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
-    for driver in list(&new["spec"]["drivers"]) {
-        let before = list(&old["spec"]["drivers"]).iter().find(|before| before["name"] == driver["name"]);
+    for driver in items(&new["spec"]["drivers"]) {
+        let before = items(&old["spec"]["drivers"]).iter().find(|before| before["name"] == driver["name"]);
         if before.is_some_and(|before| {
             before["nodeID"] != driver["nodeID"]
-                || list(&before["topologyKeys"]) != list(&driver["topologyKeys"])
+                || items(&before["topologyKeys"]) != items(&driver["topologyKeys"])
         }) {
             errors.invalid(&FieldPath::root("spec.drivers"), driver.clone(), "field is immutable");
         }

@@ -44,10 +44,10 @@ fn set_defaults(map: &mut JsonObject) {
 fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
     let annotations = &object["metadata"]["annotations"];
     let default = IS_DEFAULT_CLASS.iter().any(|key| annotations[*key] == "true");
-    let name = cell::str(&object["metadata"]["name"]);
+    let name = text(&object["metadata"]["name"]);
     vec![
         if default { format!("{name} (default)").into() } else { name.into() },
-        cell::str(&object["provisioner"]).into(),
+        text(&object["provisioner"]).into(),
         object["reclaimPolicy"].as_str().unwrap_or("Delete").into(),
         object["volumeBindingMode"].as_str().unwrap_or("Immediate").into(),
         (object["allowVolumeExpansion"] == true).into(),

@@ -39,9 +39,9 @@ fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
     let spec = &object["spec"];
     vec![
         cell::name(object),
-        cell::str(&spec["attacher"]).into(),
-        cell::str(&spec["source"]["persistentVolumeName"]).into(),
-        cell::str(&spec["nodeName"]).into(),
+        text(&spec["attacher"]).into(),
+        text(&spec["source"]["persistentVolumeName"]).into(),
+        text(&spec["nodeName"]).into(),
         (object["status"]["attached"] == true).into(),
         cell::age(object, now),
     ]

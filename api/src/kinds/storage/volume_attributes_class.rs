@@ -22,7 +22,7 @@ pub const KIND: Kind = Kind {
 const COLUMNS: Columns = Columns { definitions: &[NAME, Column::text("DriverName"), AGE], cells };
 
 fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
-    vec![cell::name(object), cell::str(&object["driverName"]).into(), cell::age(object, now)]
+    vec![cell::name(object), text(&object["driverName"]).into(), cell::age(object, now)]
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {

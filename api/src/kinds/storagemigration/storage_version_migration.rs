@@ -23,7 +23,7 @@ fn cells(object: &Value, _: Timestamp) -> Vec<Value> {
     let resource = &object["spec"]["resource"];
     let resource = format!("{}.{}", text(&resource["resource"]), text(&resource["group"]));
     let reached =
-        list(&object["status"]["conditions"]).iter().filter(|condition| condition["status"] == "True");
+        items(&object["status"]["conditions"]).iter().filter(|condition| condition["status"] == "True");
     let state = reached
         .map(|condition| text(&condition["type"]))
         .rfind(|state| matches!(*state, "Running" | "Failed" | "Succeeded"));

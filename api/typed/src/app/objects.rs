@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use api::json::fields::text;
 use api::quantity::Quantity;
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, StatefulSet};
@@ -193,8 +194,4 @@ fn child<'a>(parent: &'a mut Map<String, Value>, name: &str) -> &'a mut Map<Stri
             }
         }
     }
-}
-
-pub(super) fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
 }

@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use api::json::fields::text;
 use serde_json::Value;
 
-use super::objects::{ObjectId, WorkloadKind, text};
+use super::objects::{ObjectId, WorkloadKind};
 use super::{AppSpec, DATA_FROM, DEPENDS_ON, SERVICE_LABEL, WAIT_FOR};
 
 /// Maximum length of the name of a Job. With its suffix, it must be a label value.

@@ -17,13 +17,14 @@ pub(super) mod default_class;
 
 /// What most plugins import.
 pub(super) mod prelude {
+    pub(crate) use api::json::fields::items;
     pub(crate) use api::kinds;
     pub(crate) use serde_json::{Value, json};
 
     pub(crate) use super::{Admission, Plugin, display_name};
     pub(crate) use crate::cluster_state::match_constraints::AdmissionOperation;
     pub(crate) use crate::errors::ApiError;
-    pub(crate) use crate::object::{self, items, meta};
+    pub(crate) use crate::object::{self, meta};
     pub(crate) use crate::plan_types::PlanResult;
     pub(crate) use crate::request_context::RequestContext;
 }

@@ -4,8 +4,9 @@
 
 use std::collections::BTreeSet;
 
-use api::component::devices::{self, ADMIN_ACCESS_LABEL, text};
+use api::component::devices::{self, ADMIN_ACCESS_LABEL};
 use api::field_error::FieldError;
+use api::json::fields::text;
 use api::status::Status;
 
 use super::plugin::prelude::*;

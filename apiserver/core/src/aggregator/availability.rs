@@ -1,6 +1,7 @@
 //! Condition `Available` of APIServices, with the reasons of kube-aggregator (`pkg/controllers/status`).
 
 use api::component::condition;
+use api::json::fields::items;
 use api::registry::ResourceRegistry;
 use http::{HeaderMap, HeaderValue, header};
 use jiff::Timestamp;
@@ -126,10 +127,10 @@ fn read(snapshot: &Snapshot, name: &str) -> (Value, Compare) {
 /// Returns the write that sets the condition and leaves the others; `None` if nothing changes, or `old` is null.
 fn set_condition(old: &Value, [status, reason, message]: [&str; 3], now: Timestamp) -> Option<Op> {
     let resource = ResourceRegistry::builtin().by_type(old["apiVersion"].as_str()?, old["kind"].as_str()?)?;
-    let mut conditions = object::items(&old["status"]["conditions"]).to_vec();
+    let mut conditions = items(&old["status"]["conditions"]).to_vec();
     let available = json!({"type": "Available", "status": status, "reason": reason, "message": message});
     condition::set(&mut conditions, available, &api::time::format(now));
-    if conditions == object::items(&old["status"]["conditions"]) {
+    if conditions == items(&old["status"]["conditions"]) {
         return None;
     }
     let mut new = old.clone();

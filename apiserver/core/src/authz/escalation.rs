@@ -1,5 +1,6 @@
 //! RBAC privilege escalation check: users can grant only permissions that they have themselves.
 
+use api::json::fields::items;
 use api::kind::Kind;
 use api::kinds;
 use api::status::Status;
@@ -9,7 +10,7 @@ use serde_json::Value;
 use super::{AuthzAttributes, authorize};
 use crate::cluster_state::rbac::{GROUP, PolicyRule, RoleRef, path_matches, resource_matches};
 use crate::errors::ApiError;
-use crate::object::{items, meta};
+use crate::object::meta;
 use crate::request_context::RequestContext;
 use crate::user::MASTERS;
 

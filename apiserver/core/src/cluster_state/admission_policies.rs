@@ -6,13 +6,14 @@
 use std::sync::{Arc, OnceLock};
 
 use api::admission_policy::{self, CompiledPolicy, PolicyTypes};
+use api::json::fields::items;
 use bytes::Bytes;
 use imbl::OrdMap;
 use serde_json::Value;
 use store_core::Snapshot;
 
 use super::match_constraints::MatchConstraints;
-use crate::object::{self, items, meta};
+use crate::object::{self, meta};
 use crate::storage_keys;
 
 /// Index of all admission policies and bindings. Cheap to clone.

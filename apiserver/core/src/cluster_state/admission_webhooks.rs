@@ -4,13 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::admission_policy::{self, CompiledExpression, PolicyTypes};
+use api::json::fields::items;
 use bytes::Bytes;
 use imbl::OrdMap;
 use serde_json::Value;
 use store_core::Snapshot;
 
 use super::match_constraints::MatchConstraints;
-use crate::object::{self, items};
+use crate::object;
 use crate::storage_keys;
 use crate::webhook_calls::client_config::WebhookClientConfig;
 

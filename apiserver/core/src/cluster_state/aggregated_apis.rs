@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
+use api::json::fields::items;
 use api::registry::{ApiGroup, ResourceRegistry, compare_kube_versions};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -60,7 +61,7 @@ impl AggregatedApi {
             return None;
         }
         let ca_bundle = spec["caBundle"].as_str().and_then(|bundle| BASE64.decode(bundle).ok());
-        let conditions = object::items(&api_service["status"]["conditions"]);
+        let conditions = items(&api_service["status"]["conditions"]);
         Some(AggregatedApi {
             name: format!("{version}.{group}"),
             service: ServiceBackend {

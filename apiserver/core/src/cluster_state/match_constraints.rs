@@ -3,12 +3,11 @@
 //!
 //! Rules are parsed when their configuration is written, and evaluated for each request.
 
+use api::json::fields::items;
 use api::kinds;
 use api::registry::Resource;
 use api::selector::LabelSelector;
 use serde_json::Value;
-
-use crate::object;
 
 /// Operation of a request, as in the `operations` of a rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,7 +91,7 @@ impl AdmissionOperation {
 impl MatchConstraints {
     /// Parses a configuration. `rules` is the name of the field with the rules: `rules` or `resourceRules`.
     pub fn read(spec: &Value, rules: &str) -> MatchConstraints {
-        let read = |field: &str| object::items(&spec[field]).iter().map(MatchRule::read).collect();
+        let read = |field: &str| items(&spec[field]).iter().map(MatchRule::read).collect();
         // Invalid selectors were rejected when the configuration was written.
         let selector = |field: &str| match spec[field].is_object() {
             true => LabelSelector::from_object(&spec[field]).unwrap_or_else(|_| LabelSelector::nothing()),
@@ -192,7 +191,7 @@ impl MatchConstraints {
 impl MatchRule {
     fn read(rule: &Value) -> MatchRule {
         let texts = |field: &str| -> Vec<String> {
-            object::items(&rule[field]).iter().filter_map(Value::as_str).map(str::to_owned).collect()
+            items(&rule[field]).iter().filter_map(Value::as_str).map(str::to_owned).collect()
         };
         MatchRule {
             groups: texts("apiGroups"),

@@ -2,6 +2,7 @@
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
+use api::json::fields::items;
 use http::HeaderValue;
 use serde_json::Value;
 
@@ -69,7 +70,7 @@ impl FlowSchema {
                 Some("ByNamespace") => Some(Distinguisher::Namespace),
                 _ => None,
             },
-            rules: object::items(&spec["rules"]).iter().map(Rule::read).collect(),
+            rules: items(&spec["rules"]).iter().map(Rule::read).collect(),
         }
     }
 
@@ -106,9 +107,9 @@ impl Rule {
             paths: strings(&rule["nonResourceURLs"]),
         };
         Rule {
-            subjects: object::items(&rule["subjects"]).iter().filter_map(Subject::read).collect(),
-            resources: object::items(&rule["resourceRules"]).iter().map(resource).collect(),
-            paths: object::items(&rule["nonResourceRules"]).iter().map(path).collect(),
+            subjects: items(&rule["subjects"]).iter().filter_map(Subject::read).collect(),
+            resources: items(&rule["resourceRules"]).iter().map(resource).collect(),
+            paths: items(&rule["nonResourceRules"]).iter().map(path).collect(),
         }
     }
 
@@ -192,7 +193,7 @@ pub(super) fn uid(object: &Value) -> Option<HeaderValue> {
 }
 
 fn strings(list: &Value) -> Vec<String> {
-    object::items(list).iter().filter_map(Value::as_str).map(str::to_owned).collect()
+    items(list).iter().filter_map(Value::as_str).map(str::to_owned).collect()
 }
 
 fn lists(entries: &[String], value: &str) -> bool {

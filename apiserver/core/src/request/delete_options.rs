@@ -1,9 +1,9 @@
 //! Options of a deletion.
 
+use api::json::fields::items;
 use serde_json::Value;
 
 use crate::errors::{self, ApiError};
-use crate::object;
 use crate::request::{DeletionPropagation, ParsedRequest, body, option_validation};
 
 /// Options of a deletion, from the query and the body.
@@ -43,7 +43,7 @@ pub(crate) fn merge(options: &mut DeleteOptions, document: &Value) -> Result<(),
         options.grace = Some(grace);
     }
     let (policy, orphan) = (document["propagationPolicy"].as_str(), document["orphanDependents"].as_bool());
-    let dry_run = object::items(&document["dryRun"]);
+    let dry_run = items(&document["dryRun"]);
     option_validation::check_deletion(
         policy,
         orphan.is_some(),

@@ -5,10 +5,9 @@
 use std::net::IpAddr;
 
 use api::field_error::FieldError;
+use api::json::fields::items;
 use cidr_core::IpFamily;
 use serde_json::{Map, Value, json};
-
-use crate::object::items;
 
 /// Cluster IP of a headless Service.
 const HEADLESS: &str = "None";

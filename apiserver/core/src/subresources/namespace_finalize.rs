@@ -1,5 +1,6 @@
 //! `finalize` subresource of namespaces: the namespace controller removes its finalizer here.
 
+use api::json::fields::items;
 use serde_json::Value;
 
 use crate::errors;
@@ -22,7 +23,7 @@ pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> Plan
     for field in ["resourceVersion", "uid"] {
         object::set_or_remove(object::meta_mut(&mut new), field, read.object["metadata"][field].clone());
     }
-    let finalizers = match object::items(&read.object["spec"]["finalizers"]) {
+    let finalizers = match items(&read.object["spec"]["finalizers"]) {
         [] => Value::Null,
         some => some.to_vec().into(),
     };

@@ -1,6 +1,7 @@
 //! Plans connections to pods: finds the node, and validates all parameters.
 
 use api::field_error::FieldError;
+use api::json::fields::items;
 use api::status::Status;
 use http::StatusCode;
 use serde_json::Value;
@@ -8,7 +9,7 @@ use serde_json::Value;
 use crate::admission::Admission;
 use crate::authz::{self, AuthzAttributes};
 use crate::errors::{self, ApiError};
-use crate::object::{items, meta};
+use crate::object::meta;
 use crate::plan_types::connect_plan::{ConnectKind, ConnectPlan, PodLogOptions, StdioFlags};
 use crate::plan_types::{PlanResult, RequestPlan};
 use crate::request::{ParsedRequest, RequestVerb};

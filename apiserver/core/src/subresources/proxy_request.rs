@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use api::json::fields::items;
 use api::kind::Action;
 use api::status::{GroupResource, Status};
 use http::{HeaderValue, Method, StatusCode, header};
@@ -9,7 +10,7 @@ use serde_json::Value;
 
 use crate::errors::{self, ApiError};
 use crate::id_generator::IdGenerator;
-use crate::object::{items, meta};
+use crate::object::meta;
 use crate::plan_types::connect_plan::{ConnectKind, ProxyBackend, ProxyRequest};
 use crate::plan_types::{PlanResult, RequestPlan};
 use crate::request::RequestInfo;

@@ -1,6 +1,7 @@
 //! `token` subresource of service accounts: issues a token that expires, and that can be bound to an object.
 
 use api::field_error::FieldError;
+use api::json::fields::items;
 use api::kinds;
 use api::schema;
 use api::status::{GroupResource, Status};
@@ -40,7 +41,7 @@ pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> Plan
     let mut admission = Admission::create(call, call.name());
     admission.mutate(&mut request)?;
     let (_, account) = call.stored()?;
-    let audiences = object::items(&request["spec"]["audiences"]).to_vec();
+    let audiences = items(&request["spec"]["audiences"]).to_vec();
     set_defaults(call, &mut request);
     let seconds = request["spec"]["expirationSeconds"].as_i64().unwrap_or(DEFAULT_SECONDS);
     check_seconds(seconds)?;
@@ -83,7 +84,7 @@ fn set_defaults(call: &RequestContext<'_>, request: &mut Value) {
     metadata.insert("namespace".into(), call.namespace().into());
     metadata.insert("creationTimestamp".into(), api::time::format(call.now).into());
     let spec = object::object_field_mut(request, "spec");
-    if spec.get("audiences").is_none_or(|audiences| object::items(audiences).is_empty()) {
+    if spec.get("audiences").is_none_or(|audiences| items(audiences).is_empty()) {
         spec.insert("audiences".into(), json!(call.state.config.audiences));
     }
     object::map_of(request).remove("status");

@@ -1,5 +1,6 @@
 //! Access and identity reviews, such as TokenReview and SubjectAccessReview: computed on request, never stored.
 
+use api::json::fields::items;
 use api::kind::Action;
 use http::StatusCode;
 use serde_json::{Value, json};
@@ -8,7 +9,7 @@ use crate::authn;
 use crate::authz::{self, AuthzAttributes, AuthzDecision};
 use crate::cluster_state::rbac::PolicyRule;
 use crate::errors::{self, ApiError};
-use crate::object::{self, items};
+use crate::object;
 use crate::plan_types::{PlanResult, RequestPlan};
 use crate::request::body::{self, ExpectedKind};
 use crate::request_context::RequestContext;

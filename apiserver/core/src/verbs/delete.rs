@@ -1,5 +1,6 @@
 //! Deletes objects: immediately, after a grace period, or after the last finalizer is removed.
 
+use api::json::fields::items;
 use api::kind::Deletion;
 use api::status::Status;
 use bytes::Bytes;
@@ -214,7 +215,7 @@ fn definition_step(call: &RequestContext<'_>, options: &DeleteOptions, old: &Val
 fn namespace_step(call: &RequestContext<'_>, options: &DeleteOptions, old: &Value) -> DeletionStep {
     let mut new = old.clone();
     let finalizers_changed = set_finalizers(&mut new, options.propagation);
-    let is_empty = object::items(&new["spec"]["finalizers"]).is_empty() && finalizers(&new).is_empty();
+    let is_empty = items(&new["spec"]["finalizers"]).is_empty() && finalizers(&new).is_empty();
     match (is_terminating(old), is_empty) {
         (_, true) => DeletionStep::Remove,
         (true, false) if finalizers_changed => DeletionStep::Mark(new),
@@ -313,5 +314,5 @@ pub(crate) fn completes_deletion(call: &RequestContext<'_>, new: &Value) -> bool
         && finalizers(new).is_empty()
         && new["metadata"]["deletionGracePeriodSeconds"].as_i64().unwrap_or(0) == 0
         && (call.resource.behavior.deletion != Deletion::NamespaceContent
-            || object::items(&new["spec"]["finalizers"]).is_empty())
+            || items(&new["spec"]["finalizers"]).is_empty())
 }

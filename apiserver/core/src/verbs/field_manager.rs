@@ -6,6 +6,7 @@
 use std::cell::Cell;
 
 use api::conversion;
+use api::json::fields::items;
 use api::kind::Action;
 use api::managed_fields::{
     self, BuiltinVersions, ManagerInfo, ManagerOperation, NotConverted, VersionConverter,
@@ -135,7 +136,7 @@ pub(crate) fn set_entries(object: &mut Value, entries: Value) {
 /// Whether both objects have the same `managedFields`, except for the times and the order, which depends on them.
 pub(crate) fn same_owners(new: &Value, old: &Value) -> bool {
     fn owners(object: &Value) -> Vec<([Option<&str>; 4], &Value)> {
-        let entries = object::items(&object["metadata"]["managedFields"]).iter();
+        let entries = items(&object["metadata"]["managedFields"]).iter();
         let identity = ["manager", "operation", "apiVersion", "subresource"];
         let mut owners: Vec<_> =
             entries.map(|entry| (identity.map(|name| entry[name].as_str()), &entry["fieldsV1"])).collect();

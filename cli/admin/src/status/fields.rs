@@ -1,6 +1,7 @@
 //! Accessors for the fields of objects that several sections read.
 
 use api::component::{condition, json};
+use api::json::fields::items;
 use api::selector::LabelSelector;
 use jiff::Timestamp;
 pub use kubectl::client_config::text_at;
@@ -14,16 +15,6 @@ pub fn name(object: &Value) -> &str {
 /// Returns the namespace of an object; empty if it has none.
 pub fn namespace(object: &Value) -> &str {
     text_at(object, "/metadata/namespace")
-}
-
-/// Returns the items of a list; none if the value is not a list.
-pub fn items(list: &Value) -> &[Value] {
-    list.as_array().map_or(&[], Vec::as_slice)
-}
-
-/// Returns the number at a JSON pointer, or 0.
-pub fn number(object: &Value, pointer: &str) -> i64 {
-    object.pointer(pointer).and_then(Value::as_i64).unwrap_or(0)
 }
 
 /// Returns the time at a JSON pointer.

@@ -1,11 +1,12 @@
 //! Decides whether a pod is ready, is still starting, or has a problem.
 
 use api::component::json;
+use api::json::fields::{items, number_at};
 use api::time::human_duration;
 use jiff::SignedDuration;
 use serde_json::Value;
 
-use super::fields::{self, condition_with, items, number, text_at, time_at};
+use super::fields::{self, condition_with, text_at, time_at};
 use super::node_liveness;
 use super::observation::{NODES, Observation};
 use super::report::{Finding, Health};
@@ -85,7 +86,7 @@ fn containers(pod: &Value) -> impl Iterator<Item = &Value> {
 }
 
 fn exit_text(container: &Value) -> Option<String> {
-    let code = number(container, "/state/terminated/exitCode");
+    let code = number_at(container, "/state/terminated/exitCode");
     (code != 0).then(|| format!("container {} exited with code {code}", text_at(container, "/name")))
 }
 
@@ -105,10 +106,10 @@ fn container_finding(observation: &Observation, container: &Value) -> Option<Fin
         return Some(Health::Problem.finding("ContainerFailed", text));
     }
     // A container without a readiness probe is ready between its crashes.
-    let restarts = number(container, "/restartCount");
+    let restarts = number_at(container, "/restartCount");
     let started = time_at(container, "/state/running/startedAt");
     let is_looping =
-        restarts > 1 && number(last, "/exitCode") != 0 && observation.age(started).abs() < STABLE_TIME;
+        restarts > 1 && number_at(last, "/exitCode") != 0 && observation.age(started).abs() < STABLE_TIME;
     let message = format!("container {name} has restarted {restarts} times{last_exit}");
     is_looping.then(|| Health::Problem.finding("Restarting", message))
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::io::IsTerminal as _;
 
+use api::json::fields::items;
 use api_typed::app::{APP_LABEL, App, AppSpec, ObjectId, SERVICE_LABEL};
 use api_typed::object::Object as _;
 use clap::Args;
@@ -41,11 +42,6 @@ pub struct TerminalArgs {
     /// Allocate a terminal, also if stdout is none
     #[arg(short, long, conflicts_with = "no_tty")]
     tty: bool,
-}
-
-/// Returns the items of a list in JSON; none if it is missing.
-pub fn items(list: &Value) -> &[Value] {
-    list.as_array().map_or(&[], Vec::as_slice)
 }
 
 /// Returns whether a container runs a service, or one of its `pre_start` steps.

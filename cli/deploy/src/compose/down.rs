@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use api::json::fields::items;
 use api_typed::app::{APP_LABEL, App, ObjectId};
 use api_typed::object::{Object as _, TypedObject};
 use clap::Args;
@@ -17,7 +18,7 @@ use kubectl::error::{Result, message};
 use kubectl::{pod_lookup, report};
 use serde_json::Value;
 
-use super::deployed::{find_app, items, pods};
+use super::deployed::{find_app, pods};
 use crate::project::ProjectArgs;
 
 /// Time to wait for the deletion, in addition to the longest grace period of the pods.

@@ -5,6 +5,7 @@ use std::io::Write as _;
 
 use api::component::idle::{SCALED_TO_ZERO, ScaledToZero};
 use api::component::json::is_terminal;
+use api::json::fields::items;
 use api_typed::app::{APP_LABEL, AppSpec, ObjectId, SERVICE_LABEL};
 use api_typed::object::Object as _;
 use clap::{Args, ValueEnum};
@@ -19,9 +20,7 @@ use kubectl::{pod_lookup, tabwriter};
 use serde::Serialize;
 use serde_json::Value;
 
-use super::deployed::{
-    Deployed, belongs_to, container_of, is_one_off, items, service_of, template_of, templates,
-};
+use super::deployed::{Deployed, belongs_to, container_of, is_one_off, service_of, template_of, templates};
 use crate::project::ProjectArgs;
 
 /// List the containers of the services

@@ -1,5 +1,6 @@
 //! `auth reconcile`: adds missing rules and subjects to RBAC objects, and keeps those that others have added.
 
+use api::json::fields::items;
 use clap::Args;
 use client::core::object::RestMapping;
 use client::core::writes::{PatchType, Precondition};
@@ -164,17 +165,13 @@ fn merge_list(
     removes_extra: bool,
     contains: fn(&[Value], &Value) -> bool,
 ) -> Option<Vec<Value>> {
-    let (live, expected) = (entries(live), entries(expected));
+    let (live, expected) = (items(live), items(expected));
     if removes_extra && !live.iter().all(|entry| contains(expected, entry)) {
         return Some(expected.to_vec());
     }
     let missing = expected.iter().filter(|entry| !contains(live, entry));
     Some(live.iter().chain(missing).cloned().collect::<Vec<Value>>())
         .filter(|merged| merged.len() > live.len())
-}
-
-fn entries(list: &Value) -> &[Value] {
-    list.as_array().map(Vec::as_slice).unwrap_or_default()
 }
 
 fn has_subject(subjects: &[Value], subject: &Value) -> bool {
@@ -186,14 +183,14 @@ fn has_subject(subjects: &[Value], subject: &Value) -> bool {
 /// Whether one of the rules allows all that `rule` allows. If only several do so together, a redundant rule is added once.
 fn allows(rules: &[Value], rule: &Value) -> bool {
     rules.iter().any(|known| {
-        let (own_names, names) = (entries(&known["resourceNames"]), entries(&rule["resourceNames"]));
+        let (own_names, names) = (items(&known["resourceNames"]), items(&rule["resourceNames"]));
         let has_names =
             own_names.is_empty() || (!names.is_empty() && names.iter().all(|name| own_names.contains(name)));
         has_names
             && ["verbs", "apiGroups", "resources", "nonResourceURLs"].into_iter().all(|field| {
-                entries(&rule[field])
+                items(&rule[field])
                     .iter()
-                    .all(|word| entries(&known[field]).iter().any(|own| *own == "*" || own == word))
+                    .all(|word| items(&known[field]).iter().any(|own| *own == "*" || own == word))
             })
     })
 }

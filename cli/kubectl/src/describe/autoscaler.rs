@@ -1,8 +1,9 @@
 //! Describes a HorizontalPodAutoscaler.
 
+use api::json::fields::{items, number_at};
 use serde_json::Value;
 
-use super::text::{PrefixWriter, items, number, plain, plain_or};
+use super::text::{PrefixWriter, plain, plain_or};
 use crate::client_config::text_at;
 
 /// Fields of a metric, one for each type.
@@ -45,7 +46,7 @@ pub fn write(text: &mut PrefixWriter, object: &Value) {
         }
     }
     let (current, desired) =
-        (number(object, "/status/currentReplicas"), number(object, "/status/desiredReplicas"));
+        (number_at(object, "/status/currentReplicas"), number_at(object, "/status/desiredReplicas"));
     text.field(0, &format!("{kind} pods"), format!("{current} current / {desired} desired"));
     text.conditions(
         object,

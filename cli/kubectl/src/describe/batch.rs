@@ -1,9 +1,10 @@
 //! Describes Jobs and CronJobs.
 
+use api::json::fields::number_at;
 use serde_json::Value;
 
 use super::pod::write_template;
-use super::text::{PrefixWriter, age_of, long_time, number, plain};
+use super::text::{PrefixWriter, age_of, long_time, plain};
 use super::workload::controlled_by;
 use crate::client_config::text_at;
 use crate::pod_lookup::selector_of;
@@ -30,7 +31,8 @@ pub fn job(text: &mut PrefixWriter, object: &Value) {
     text.optional(0, "Completed At", end.map(long_time));
     text.optional(0, "Duration", start.and_then(|start| Some(age_of(start, end?.parse().ok()?))));
     text.optional(0, "Active Deadline Seconds", spec.get("activeDeadlineSeconds").map(seconds));
-    let [active, succeeded, failed] = ["/active", "/succeeded", "/failed"].map(|field| number(status, field));
+    let [active, succeeded, failed] =
+        ["/active", "/succeeded", "/failed"].map(|field| number_at(status, field));
     let ready = status.get("ready").map(|ready| format!(" ({ready} Ready)")).unwrap_or_default();
     text.field(
         0,

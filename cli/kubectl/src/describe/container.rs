@@ -1,8 +1,9 @@
 //! Describes containers: their spec, and their state if there is a status.
 
+use api::json::fields::number_at;
 use serde_json::Value;
 
-use super::text::{PrefixWriter, long_time, number, pairs, plain};
+use super::text::{PrefixWriter, long_time, pairs, plain};
 use crate::client_config::text_at;
 
 /// Writes a list of containers. `level` is 0 for a pod, and 1 for a pod template.
@@ -51,15 +52,16 @@ fn image_and_ports(text: &mut PrefixWriter, container: &Value, status: Option<&V
         protocol => protocol.to_owned(),
     };
     let list = |name: &str| {
-        let port_text = |port: &&Value| format!("{}/{}", number(port, &format!("/{name}")), protocol(port));
+        let port_text =
+            |port: &&Value| format!("{}/{}", number_at(port, &format!("/{name}")), protocol(port));
         let all: Vec<String> = ports.iter().map(port_text).collect();
         all.join(", ")
     };
     let with_names: Vec<String> = ports
         .iter()
         .map(|port| match text_at(port, "/name") {
-            "" => format!("{}/{}", number(port, "/containerPort"), protocol(port)),
-            name => format!("{}/{} ({name})", number(port, "/containerPort"), protocol(port)),
+            "" => format!("{}/{}", number_at(port, "/containerPort"), protocol(port)),
+            name => format!("{}/{} ({name})", number_at(port, "/containerPort"), protocol(port)),
         })
         .collect();
     let (port_title, host_port_title) =
@@ -93,7 +95,7 @@ fn states(text: &mut PrefixWriter, status: &Value, level: usize) {
     }
     let ready = status.get("ready").and_then(Value::as_bool).unwrap_or(false);
     text.field(level, "Ready", if ready { "True" } else { "False" });
-    text.field(level, "Restart Count", number(status, "/restartCount"));
+    text.field(level, "Restart Count", number_at(status, "/restartCount"));
 }
 
 fn state(text: &mut PrefixWriter, title: &str, state: Option<&Value>, level: usize) {
@@ -113,8 +115,8 @@ fn state(text: &mut PrefixWriter, title: &str, state: Option<&Value>, level: usi
         text.field(level, title, "Terminated");
         optional(text, "Reason", text_at(terminated, "/reason"));
         optional(text, "Message", text_at(terminated, "/message").trim_end());
-        text.field(level + 1, "Exit Code", number(terminated, "/exitCode"));
-        if let signal @ 1.. = number(terminated, "/signal") {
+        text.field(level + 1, "Exit Code", number_at(terminated, "/exitCode"));
+        if let signal @ 1.. = number_at(terminated, "/signal") {
             text.field(level + 1, "Signal", signal);
         }
         text.field(level + 1, "Started", long_time(text_at(terminated, "/startedAt")));
@@ -173,7 +175,7 @@ fn probe_text(probe: &Value) -> String {
             socket.get("port").map(plain).unwrap_or_default()
         )
     } else if let Some(grpc) = probe.get("grpc") {
-        format!("grpc <pod>:{} {}", number(grpc, "/port"), text_at(grpc, "/service"))
+        format!("grpc <pod>:{} {}", number_at(grpc, "/port"), text_at(grpc, "/service"))
     } else {
         "unknown".to_owned()
     };

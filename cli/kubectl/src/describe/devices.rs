@@ -1,8 +1,9 @@
 //! Describes a ResourceClaim.
 
+use api::json::fields::items;
 use serde_json::Value;
 
-use super::text::{PrefixWriter, items, plain, plain_or};
+use super::text::{PrefixWriter, plain, plain_or};
 use crate::client_config::text_at;
 
 /// Writes a claim with its requests, its devices and their users.

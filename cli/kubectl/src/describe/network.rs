@@ -1,9 +1,10 @@
 //! Describes Ingresses, NetworkPolicies, Endpoints and EndpointSlices.
 
+use api::json::fields::items;
 use serde_json::Value;
 
 use super::service;
-use super::text::{PrefixWriter, items, joined, plain, plain_or, selector_text};
+use super::text::{PrefixWriter, joined, plain, plain_or, selector_text};
 use crate::client_config::text_at;
 
 /// Writes an Ingress. `related` are the services and EndpointSlices of its namespace.

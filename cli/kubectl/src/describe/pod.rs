@@ -1,9 +1,10 @@
 //! Describes a pod or a pod template.
 
+use api::json::fields::number_at;
 use serde_json::Value;
 
 use super::container;
-use super::text::{PrefixWriter, long_time, number, pairs};
+use super::text::{PrefixWriter, long_time, pairs};
 use super::volume;
 use super::workload::controlled_by;
 use crate::client_config::text_at;
@@ -11,7 +12,7 @@ use crate::client_config::text_at;
 /// Writes a pod.
 pub fn write(text: &mut PrefixWriter, pod: &Value) {
     text.metadata(pod);
-    text.field(0, "Priority", number(pod, "/spec/priority"));
+    text.field(0, "Priority", number_at(pod, "/spec/priority"));
     optional_field(text, "Priority Class Name", pod, "/spec/priorityClassName");
     optional_field(text, "Service Account", pod, "/spec/serviceAccountName");
     match (text_at(pod, "/spec/nodeName"), text_at(pod, "/status/hostIP")) {
@@ -55,7 +56,7 @@ fn phase(text: &mut PrefixWriter, pod: &Value) {
         deletion => {
             let age = super::age_of(deletion, jiff::Timestamp::now());
             text.field(0, "Status", format!("Terminating (lasts {age})"));
-            let grace = number(pod, "/metadata/deletionGracePeriodSeconds");
+            let grace = number_at(pod, "/metadata/deletionGracePeriodSeconds");
             text.field(0, "Termination Grace Period", format!("{grace}s"));
         }
     }
@@ -96,7 +97,7 @@ fn spread_text(constraint: &Value) -> String {
         "{}:{} when max skew {} is exceeded for selector {}",
         text_at(constraint, "/topologyKey"),
         text_at(constraint, "/whenUnsatisfiable"),
-        number(constraint, "/maxSkew"),
+        number_at(constraint, "/maxSkew"),
         selector.map(|selector| selector.to_string()).unwrap_or_default()
     )
 }

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use api::json::fields::{items, number_at};
 use serde_json::Value;
 
-use super::text::{PrefixWriter, items, joined, long_time, number, plain, plain_or, selector_text};
+use super::text::{PrefixWriter, joined, long_time, plain, plain_or, selector_text};
 use crate::client_config::text_at;
 
 /// Fields of a limit, in the order of the columns.
@@ -92,7 +93,7 @@ pub fn disruption_budget(text: &mut PrefixWriter, object: &Value) {
         ("Desired", "/desiredHealthy"),
         ("Total", "/expectedPods"),
     ] {
-        text.field(1, title, number(&object["status"], field));
+        text.field(1, title, number_at(&object["status"], field));
     }
     text.conditions(object, CONDITIONS);
 }
@@ -100,7 +101,7 @@ pub fn disruption_budget(text: &mut PrefixWriter, object: &Value) {
 /// Writes a PriorityClass.
 pub fn priority_class(text: &mut PrefixWriter, object: &Value) {
     text.header(object);
-    text.field(0, "Value", number(object, "/value"));
+    text.field(0, "Value", number_at(object, "/value"));
     text.field(0, "GlobalDefault", plain_or(&object["globalDefault"], "false"));
     text.field(0, "PreemptionPolicy", text_at(object, "/preemptionPolicy"));
     text.field(0, "Description", text_at(object, "/description"));

@@ -1,8 +1,9 @@
 //! Describes a service with its endpoints.
 
+use api::json::fields::number_at;
 use serde_json::Value;
 
-use super::text::{PrefixWriter, number, pairs, plain};
+use super::text::{PrefixWriter, pairs, plain};
 use crate::client_config::text_at;
 
 /// Maximum number of endpoints to show per port.
@@ -59,14 +60,14 @@ fn port_lines(text: &mut PrefixWriter, port: &Value, slices: &[Value]) {
     let name = text_at(port, "/name");
     let protocol = text_at(port, "/protocol");
     let name_or_unset = if name.is_empty() { "<unset>" } else { name };
-    text.line(0, format!("Port:\t{name_or_unset}\t{}/{protocol}", number(port, "/port")));
+    text.line(0, format!("Port:\t{name_or_unset}\t{}/{protocol}", number_at(port, "/port")));
     let target = port.get("targetPort").map(plain).filter(|target| target != "0");
     text.line(
         0,
-        format!("TargetPort:\t{}/{protocol}", target.unwrap_or_else(|| number(port, "/port").to_string())),
+        format!("TargetPort:\t{}/{protocol}", target.unwrap_or_else(|| number_at(port, "/port").to_string())),
     );
     text.optional(0, "AppProtocol", port.get("appProtocol").map(plain));
-    if let node_port @ 1.. = number(port, "/nodePort") {
+    if let node_port @ 1.. = number_at(port, "/nodePort") {
         text.line(0, format!("NodePort:\t{name_or_unset}\t{node_port}/{protocol}"));
     }
     text.field(0, "Endpoints", endpoints(name, slices));

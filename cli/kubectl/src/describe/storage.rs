@@ -1,6 +1,7 @@
 //! Describes PersistentVolumes, PersistentVolumeClaims and StorageClasses.
 
 use api::component::storage::IS_DEFAULT_CLASS;
+use api::json::fields::items;
 use api::kinds::{short_access_modes, storage_class_name};
 use jiff::Timestamp;
 use serde_json::Value;
@@ -54,6 +55,7 @@ pub fn claim(text: &mut PrefixWriter, claim: &Value, pods: &[Value], now: Timest
     }
     let uses_claim = |pod: &&Value| {
         items(&pod["spec"]["volumes"])
+            .iter()
             .any(|it| it["persistentVolumeClaim"]["claimName"] == claim["metadata"]["name"])
             || super::owned_by(claim, pod)
     };
@@ -79,7 +81,7 @@ pub fn class(text: &mut PrefixWriter, class: &Value) {
         expansion.map_or("<unset>", |it| if it { "True" } else { "False" }),
     );
     text.line(0, if class["mountOptions"][0].is_null() { "MountOptions:\t<none>" } else { "MountOptions:" });
-    items(&class["mountOptions"]).for_each(|option| text.line(1, plain(option)));
+    items(&class["mountOptions"]).iter().for_each(|option| text.line(1, plain(option)));
     text.optional(0, "ReclaimPolicy", class.get("reclaimPolicy").map(plain));
     text.optional(0, "VolumeBindingMode", class.get("volumeBindingMode").map(plain));
     if let Some(terms) = class.get("allowedTopologies") {
@@ -108,8 +110,12 @@ fn write_terms(text: &mut PrefixWriter, level: usize, terms: &Value, field: &str
         let values = requirement.get("values").map(|values| format!(" {}", bracketed(values, ", ")));
         format!("{} {operator}{}", plain(&requirement["key"]), values.unwrap_or_default())
     };
-    for (index, term) in items(terms).enumerate() {
-        text.lines(level, &format!("Term {index}"), &items(&term[field]).map(show).collect::<Vec<_>>());
+    for (index, term) in items(terms).iter().enumerate() {
+        text.lines(
+            level,
+            &format!("Term {index}"),
+            &items(&term[field]).iter().map(show).collect::<Vec<_>>(),
+        );
     }
 }
 
@@ -135,10 +141,6 @@ fn write_conditions(text: &mut PrefixWriter, conditions: &Value) {
     }
 }
 
-fn items(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
-}
-
 fn bracketed(list: &Value, separator: &str) -> String {
-    format!("[{}]", items(list).map(plain).collect::<Vec<_>>().join(separator))
+    format!("[{}]", items(list).iter().map(plain).collect::<Vec<_>>().join(separator))
 }

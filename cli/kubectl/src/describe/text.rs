@@ -1,5 +1,6 @@
 //! Writes the lines of a description, and formats values that several descriptions have.
 
+use api::json::fields::items;
 use jiff::Timestamp;
 use serde_json::Value;
 
@@ -149,11 +150,6 @@ pub fn plain_or(value: &Value, default: &str) -> String {
     Some(plain(value)).filter(|text| !text.is_empty()).unwrap_or_else(|| default.to_owned())
 }
 
-/// Returns the items of a list; none for other values.
-pub fn items(value: &Value) -> &[Value] {
-    value.as_array().map_or(&[], Vec::as_slice)
-}
-
 /// Formats a list of scalars with commas.
 pub fn joined(value: &Value) -> String {
     items(value).iter().map(plain).collect::<Vec<_>>().join(", ")
@@ -167,11 +163,6 @@ pub fn selector_text(selector: &Value) -> String {
         Ok(selector) => selector.to_string(),
         Err(error) => format!("<invalid: {error}>"),
     }
-}
-
-/// Returns the number at a JSON pointer, or 0.
-pub fn number(object: &Value, pointer: &str) -> i64 {
-    object.pointer(pointer).and_then(Value::as_i64).unwrap_or(0)
 }
 
 /// Formats a time like `Sat, 21 Nov 2026 10:00:00 +0000`.

@@ -1,8 +1,9 @@
 //! Describes the volumes of a pod, and the sources of PersistentVolumes.
 
+use api::json::fields::number_at;
 use serde_json::Value;
 
-use super::text::{PrefixWriter, number, pairs, plain};
+use super::text::{PrefixWriter, pairs, plain};
 use crate::client_config::text_at;
 
 /// Writes all volumes.
@@ -85,7 +86,7 @@ fn write(text: &mut PrefixWriter, volume: &Value, level: usize) {
         text.field(level, "Type", "Projected (a volume that contains injected data from multiple sources)");
         for source in source.get("sources").and_then(Value::as_array).into_iter().flatten() {
             if let Some(source) = source.get("serviceAccountToken") {
-                text.field(level, "TokenExpirationSeconds", number(source, "/expirationSeconds"));
+                text.field(level, "TokenExpirationSeconds", number_at(source, "/expirationSeconds"));
             } else if let Some(source) = source.get("configMap") {
                 text.field(level, "ConfigMapName", text_at(source, "/name"));
                 text.field(level, "Optional", optional(source));

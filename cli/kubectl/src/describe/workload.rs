@@ -1,10 +1,11 @@
 //! Describes Deployments, ReplicaSets, DaemonSets and StatefulSets.
 
 use api::component;
+use api::json::fields::number_at;
 use serde_json::Value;
 
 use super::pod::write_template;
-use super::text::{PrefixWriter, long_time, number, plain};
+use super::text::{PrefixWriter, long_time, plain};
 use crate::client_config::text_at;
 use crate::pod_lookup::selector_of;
 
@@ -23,14 +24,14 @@ pub fn deployment(text: &mut PrefixWriter, object: &Value, replica_sets: &[Value
         format!(
             "{} desired | {} updated | {} total | {} available | {} unavailable",
             object.pointer("/spec/replicas").and_then(Value::as_i64).unwrap_or(1),
-            number(object, "/status/updatedReplicas"),
-            number(object, "/status/replicas"),
-            number(object, "/status/availableReplicas"),
-            number(object, "/status/unavailableReplicas")
+            number_at(object, "/status/updatedReplicas"),
+            number_at(object, "/status/replicas"),
+            number_at(object, "/status/availableReplicas"),
+            number_at(object, "/status/unavailableReplicas")
         ),
     );
     text.field(0, "StrategyType", text_at(object, "/spec/strategy/type"));
-    text.field(0, "MinReadySeconds", number(object, "/spec/minReadySeconds"));
+    text.field(0, "MinReadySeconds", number_at(object, "/spec/minReadySeconds"));
     if let Some(rolling) = object.pointer("/spec/strategy/rollingUpdate") {
         let limit = |name: &str| rolling.get(name).map(plain).unwrap_or_default();
         text.field(
@@ -51,8 +52,8 @@ pub fn deployment(text: &mut PrefixWriter, object: &Value, replica_sets: &[Value
                 format!(
                     "{} ({}/{} replicas created)",
                     text_at(set, "/metadata/name"),
-                    number(set, "/status/replicas"),
-                    number(set, "/spec/replicas")
+                    number_at(set, "/status/replicas"),
+                    number_at(set, "/spec/replicas")
                 )
             })
             .collect();
@@ -76,7 +77,7 @@ pub fn replica_set(text: &mut PrefixWriter, object: &Value, pods: &[Value]) {
         "Replicas",
         format!(
             "{} current / {} desired",
-            number(object, "/status/replicas"),
+            number_at(object, "/status/replicas"),
             object.pointer("/spec/replicas").and_then(Value::as_i64).unwrap_or(1)
         ),
     );
@@ -100,7 +101,7 @@ pub fn daemon_set(text: &mut PrefixWriter, object: &Value, pods: &[Value]) {
         ("Number of Nodes Scheduled with Available Pods", "/status/numberAvailable"),
         ("Number of Nodes Misscheduled", "/status/numberMisscheduled"),
     ] {
-        text.line(0, format!("{title}: {}", number(object, pointer)));
+        text.line(0, format!("{title}: {}", number_at(object, pointer)));
     }
     pods_status(text, pods);
     write_template(text, object.pointer("/spec/template"));
@@ -117,7 +118,7 @@ pub fn stateful_set(text: &mut PrefixWriter, object: &Value, pods: &[Value]) {
     text.optional(0, "Service Name", spec.get("serviceName").map(plain).filter(|name| !name.is_empty()));
     text.optional(0, "Pod Management Policy", spec.get("podManagementPolicy").map(plain));
     let desired = object.pointer("/spec/replicas").and_then(Value::as_i64).unwrap_or(1);
-    text.field(0, "Replicas", format!("{desired} desired | {} total", number(object, "/status/replicas")));
+    text.field(0, "Replicas", format!("{desired} desired | {} total", number_at(object, "/status/replicas")));
     text.field(0, "Update Strategy", text_at(spec, "/updateStrategy/type"));
     let rolling = &spec["updateStrategy"]["rollingUpdate"];
     text.optional(1, "Partition", rolling.get("partition").map(plain));

@@ -1,5 +1,6 @@
 //! Computes the progress of a rollout from the workload's status.
 
+use api::json::fields::number_at;
 use api_typed::annotations::AUTO_ROLLBACK;
 use api_typed::auto_rollback;
 use serde_json::Value;
@@ -30,12 +31,8 @@ pub fn of(kind: &str, object: &Value, revision: i64) -> Result<Progress> {
     }
 }
 
-fn number(object: &Value, pointer: &str) -> i64 {
-    object.pointer(pointer).and_then(Value::as_i64).unwrap_or(0)
-}
-
 fn is_observed(object: &Value) -> bool {
-    number(object, "/metadata/generation") <= number(object, "/status/observedGeneration")
+    number_at(object, "/metadata/generation") <= number_at(object, "/status/observedGeneration")
 }
 
 fn waiting(text: String) -> Result<Progress> {
@@ -64,9 +61,9 @@ fn deployment(object: &Value, revision: i64) -> Result<Progress> {
         return message(format!("deployment \"{name}\" exceeded its progress deadline"));
     }
     let desired = object.pointer("/spec/replicas").and_then(Value::as_i64).unwrap_or(1);
-    let updated = number(object, "/status/updatedReplicas");
-    let total = number(object, "/status/replicas");
-    let available = number(object, "/status/availableReplicas");
+    let updated = number_at(object, "/status/updatedReplicas");
+    let total = number_at(object, "/status/replicas");
+    let available = number_at(object, "/status/availableReplicas");
     if updated < desired {
         return waiting(format!(
             "Waiting for deployment \"{name}\" rollout to finish: {updated} out of {desired} new replicas have been updated..."
@@ -94,7 +91,7 @@ fn observed_rollout(object: &Value, name: &str) -> Result<Progress> {
     if annotations[AUTO_ROLLBACK] != "true" {
         return done(success);
     }
-    let generation = number(object, "/metadata/generation").to_string();
+    let generation = number_at(object, "/metadata/generation").to_string();
     let is_current = annotations[auto_rollback::OBSERVED_GENERATION].as_str() == Some(&generation);
     let mut conditions = object["status"]["conditions"].as_array().into_iter().flatten();
     let condition = conditions.find(|it| is_current && it["type"] == auto_rollback::CONDITION);
@@ -118,9 +115,9 @@ fn daemon_set(object: &Value) -> Result<Progress> {
     if !is_observed(object) {
         return waiting("Waiting for daemon set spec update to be observed...".to_owned());
     }
-    let desired = number(object, "/status/desiredNumberScheduled");
-    let updated = number(object, "/status/updatedNumberScheduled");
-    let available = number(object, "/status/numberAvailable");
+    let desired = number_at(object, "/status/desiredNumberScheduled");
+    let updated = number_at(object, "/status/updatedNumberScheduled");
+    let available = number_at(object, "/status/numberAvailable");
     if updated < desired {
         return waiting(format!(
             "Waiting for daemon set \"{name}\" rollout to finish: {updated} out of {desired} new pods have been updated..."
@@ -142,11 +139,11 @@ fn stateful_set(object: &Value) -> Result<Progress> {
         return waiting("Waiting for statefulset spec update to be observed...".to_owned());
     }
     let desired = object.pointer("/spec/replicas").and_then(Value::as_i64).unwrap_or(1);
-    let ready = number(object, "/status/readyReplicas");
+    let ready = number_at(object, "/status/readyReplicas");
     if ready < desired {
         return waiting(format!("Waiting for {} pods to be ready...", desired - ready));
     }
-    let updated = number(object, "/status/updatedReplicas");
+    let updated = number_at(object, "/status/updatedReplicas");
     if let Some(partition) = object["spec"]["updateStrategy"]["rollingUpdate"]["partition"].as_i64() {
         if updated < desired - partition {
             return waiting(format!(
@@ -164,7 +161,7 @@ fn stateful_set(object: &Value) -> Result<Progress> {
     }
     done(format!(
         "statefulset rolling update complete {} pods at revision {}...",
-        number(object, "/status/currentReplicas"),
+        number_at(object, "/status/currentReplicas"),
         text_at(object, "/status/currentRevision")
     ))
 }

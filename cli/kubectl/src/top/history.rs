@@ -4,6 +4,7 @@ use std::io::Write as _;
 use std::time::Duration;
 
 use api::history::{GROUP, Scope, VERSION};
+use api::json::fields::items;
 use api::url_encoding::encode;
 use clap::Args;
 use client::ClientError;
@@ -143,7 +144,7 @@ fn tables(command: Option<&TopCommand>) -> Result<Vec<Table<'_>>> {
 }
 
 fn missing_parts(list: &Value) -> Vec<String> {
-    let nodes: Vec<&str> = elements(&list["silentNodes"]).iter().filter_map(Value::as_str).collect();
+    let nodes: Vec<&str> = items(&list["silentNodes"]).iter().filter_map(Value::as_str).collect();
     let nodes = if nodes.is_empty() { "some nodes".to_owned() } else { nodes.join(", ") };
     let warnings = [
         ("incomplete", format!("no answer from {nodes}: their pods and latest values are missing")),
@@ -180,18 +181,18 @@ impl<'a> Table<'a> {
 
     /// Returns the text of the table; empty if the list is.
     fn draw(&self, list: &Value) -> String {
-        let mut items: Vec<&Value> = elements(&list["items"]).iter().collect();
+        let mut entries: Vec<&Value> = items(&list["items"]).iter().collect();
         if let Some(sort_by) = self.sort_by {
             let series = if matches!(sort_by, SortBy::Cpu) { "cpuCores" } else { "memoryBytes" };
             let peak = |item: &Value| highest(&numbers(&item["series"][series]["peaks"])).unwrap_or(0.0);
-            items.sort_by_cached_key(|item| std::cmp::Reverse((peak(item) * 1e6) as u64));
+            entries.sort_by_cached_key(|item| std::cmp::Reverse((peak(item) * 1e6) as u64));
         }
         let (mut text, mut points) = (String::new(), 0);
-        for item in items {
+        for item in entries {
             let mut name = self.name_of(item);
             for row in ROWS {
                 if let Some(cells) = cells(&item["series"], row) {
-                    points = elements(&item["series"][row.0]["values"]).len() as u64;
+                    points = items(&item["series"][row.0]["values"]).len() as u64;
                     text += &format!("{}\t{cells}\n", std::mem::take(&mut name));
                 }
             }
@@ -261,12 +262,8 @@ fn highest(points: &[Option<f64>]) -> Option<f64> {
     points.iter().flatten().copied().reduce(f64::max)
 }
 
-fn elements(list: &Value) -> &[Value] {
-    list.as_array().map(Vec::as_slice).unwrap_or_default()
-}
-
 fn numbers(list: &Value) -> Vec<Option<f64>> {
-    elements(list).iter().map(Value::as_f64).collect()
+    items(list).iter().map(Value::as_f64).collect()
 }
 
 fn mebibytes(bytes: f64) -> String {

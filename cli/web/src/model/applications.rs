@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use admin::status::fields::{self, items, text_at};
+use admin::status::fields::{self, text_at};
 use admin::status::observation::{
     CLAIMS, CRON_JOBS, Cause, DAEMON_SETS, DEPLOYMENTS, INGRESSES, JOBS, Observation, PODS, SERVICES,
     STATEFUL_SETS, Source,
@@ -12,6 +12,7 @@ use admin::status::pod_index::{PodIndex, has_labels};
 use admin::status::report::Health;
 use api::component::idle::{SCALED_TO_ZERO, ScaledToZero};
 use api::component::revision::POD_TEMPLATE_HASH;
+use api::json::fields::{items, number_at};
 use api::selector::LabelSelector;
 use explain_core::ObjectId;
 use k8s_openapi::Resource as _;
@@ -214,7 +215,7 @@ impl<'a> Workload<'a> {
             _ if item.health == Health::Unknown => "state unknown".to_owned(),
             _ if is_idle(object) => "idle".to_owned(),
             (Some(desired), _) => format!("{ready} of {desired} ready"),
-            (None, None) => format!("{} succeeded", fields::number(object, "/status/succeeded")),
+            (None, None) => format!("{} succeeded", number_at(object, "/status/succeeded")),
         };
         item
     }

@@ -6,6 +6,7 @@ use admin::status::fields::{self, text_at};
 use admin::status::observation::{IMAGES, Observation, Reading, Source, source};
 use admin::status::report::Health;
 use admin::status::sections::images::KEY;
+use api::json::fields::items;
 use jiff::Timestamp;
 use registry_core::build::{BuildStatus, Failure, Phase};
 use registry_core::health::Health as Copies;
@@ -89,8 +90,7 @@ pub(super) fn builds(observation: &Observation, marks: &Marks<'_>) -> Reading<Ve
             Some(Phase::Pending | Phase::Running) => (item.health, item.message),
             None => (Health::Unknown, "its status is invalid".to_owned()),
         };
-        let tags: Vec<&str> =
-            fields::items(&build["spec"]["tags"]).iter().filter_map(Value::as_str).collect();
+        let tags: Vec<&str> = items(&build["spec"]["tags"]).iter().filter_map(Value::as_str).collect();
         Build {
             item,
             tags: tags.join(", "),

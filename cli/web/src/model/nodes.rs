@@ -4,10 +4,11 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use admin::status::fields::{self, items};
+use admin::status::fields;
 use admin::status::observation::{NODES, Observation, Reading};
 use admin::status::report::Health;
 use admin::status::sections::nodes::pods_by_node;
+use api::json::fields::items;
 use api::quantity::Quantity;
 use explain_core::ObjectId;
 use kubectl::describe::node::{pod_totals, sum};

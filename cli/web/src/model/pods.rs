@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use admin::status::fields::items;
 use admin::status::observation::{JOBS, Observation, PODS, Reading};
 use admin::status::pod_health::{self, START_DEADLINE};
 use admin::status::report::Health;
 use api::component::json;
 use api::component::revision::POD_TEMPLATE_HASH;
+use api::json::fields::items;
 use explain_core::ObjectId;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use k8s_openapi::api::batch::v1::{CronJob, Job};

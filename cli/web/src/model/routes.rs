@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use admin::status::fields::{self, items};
+use admin::status::fields;
 use admin::status::observation::{INGRESSES, Observation, Source, source};
+use api::json::fields::items;
 use explain_core::ObjectId;
 use k8s_openapi::api::core::v1::Service;
 use serde_json::Value;

@@ -5,6 +5,7 @@ use admin::status::observation::{
     APPS, Cause, DEPLOYMENTS, ENDPOINT_SLICES, IMAGES, INGRESSES, LEASES, NODES, PODS, ReadFailure, SERVICES,
     SOURCES, ServerReadings,
 };
+use api::json::fields::items;
 use serde_json::json;
 
 use super::*;
@@ -141,8 +142,7 @@ fn large_network_draws_the_hosts_with_problems() {
 #[test]
 fn missing_backups_and_alerts_have_no_green_mark() {
     let overview = json!(Model::of(&shop(0)).overview);
-    let health =
-        |key| &fields::items(&overview["sections"]).iter().find(|it| it["key"] == key).unwrap()["health"];
+    let health = |key| &items(&overview["sections"]).iter().find(|it| it["key"] == key).unwrap()["health"];
     assert_eq!(["backups", "alerts", "nodes"].map(health), [&Value::Null, &Value::Null, &json!("healthy")]);
 }
 
@@ -160,7 +160,7 @@ fn an_image_shows_only_the_copies_that_are_reachable() {
     let images = json!(Model::of(&observation).images.unwrap());
     let row = |it: &Value| json!([it["id"]["name"], it["health"], it["copies"]]);
     assert_eq!(
-        Value::from_iter(fields::items(&images).iter().map(row)),
+        Value::from_iter(items(&images).iter().map(row)),
         json!([
             ["lost", "problem", 0],
             ["new", "unknown", null],

@@ -2,7 +2,8 @@
 
 use std::cmp::Reverse;
 
-use admin::status::fields::{items, number, text_at};
+use admin::status::fields::text_at;
+use api::json::fields::{items, number_at};
 use client::core::object::RestMapping;
 use client::params::ListParams;
 use explain_core::ObjectId;
@@ -43,7 +44,7 @@ async fn read(stream: &Stream) -> Result<(Value, Refresh)> {
             "type": event["type"],
             "reason": event["reason"],
             "message": event["message"],
-            "count": number(event, "/series/count").max(number(event, "/count")),
+            "count": number_at(event, "/series/count").max(number_at(event, "/count")),
         })
     });
     // Kinds of different groups can have the same name.

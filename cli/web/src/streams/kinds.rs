@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use admin::status::fields::items;
+use api::json::fields::items;
 use kubectl::discovery::ApiResource;
 use kubectl::error::Result;
 use serde_json::{Value, json};

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use admin::status::fields::{self, items, text_at};
+use admin::status::fields::{self, text_at};
+use api::json::fields::items;
 use api::url_encoding::encode;
 use client::core::object::RestMapping;
 use explain_core::ObjectId;

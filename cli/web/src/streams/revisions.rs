@@ -2,6 +2,7 @@
 
 use admin::status::fields;
 use api::component::revision::POD_TEMPLATE_HASH;
+use api::json::fields::items;
 use jiff::Timestamp;
 use kubectl::error::Result;
 use kubectl::rollout::history::{Revision, revisions};
@@ -39,7 +40,7 @@ fn started(workload: &Value, all: &[Revision], index: usize) -> Option<Timestamp
     if !is_reused {
         return created(&all[index]);
     }
-    let writers = fields::items(&workload["metadata"]["managedFields"]).iter();
+    let writers = items(&workload["metadata"]["managedFields"]).iter();
     let of_template = writers.filter(|it| it["fieldsV1"]["f:spec"]["f:template"].is_object());
     of_template.filter_map(|it| fields::time_at(it, "/time")).max().filter(|_| index + 1 == all.len())
 }

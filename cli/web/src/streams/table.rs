@@ -1,6 +1,7 @@
 //! Stream of the objects of any kind, with the columns of `orlop get`.
 
-use admin::status::fields::{items, name, text_at};
+use admin::status::fields::{name, text_at};
+use api::json::fields::items;
 use client::Client;
 use client::core::object::RestMapping;
 use client::params::ListParams;

@@ -4,8 +4,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use api::component::devices::{DeviceId, matching_tolerations, results, text};
+use api::component::devices::{DeviceId, matching_tolerations, results};
 use api::component::taints::NO_EXECUTE;
+use api::json::fields::text;
 use api::rbac::{READ, Rule};
 use api_typed::devices::{consumers, is_pod, pod_claim_names};
 use api_typed::object::Object as _;

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use api::json::fields::number;
 use bytes::Bytes;
 use serde_json::Value;
 
@@ -54,10 +55,6 @@ pub fn writes_after_convergence(event_log: &EventLog, after: u64) -> Vec<String>
 
 fn is_deleted(object: &Value) -> bool {
     !object["metadata"]["deletionTimestamp"].is_null()
-}
-
-fn number(value: &Value) -> i64 {
-    value.as_i64().unwrap_or(0)
 }
 
 fn replicas(state: &State, found: &mut Vec<String>) {

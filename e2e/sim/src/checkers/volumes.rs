@@ -6,6 +6,7 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
+use api::json::fields::text;
 use serde_json::Value;
 use store_core::{KvChange, KvEvent};
 
@@ -32,10 +33,6 @@ fn object_of(event: &KvEvent) -> Value {
         KvChange::Put { value, .. } => serde_json::from_slice(value).unwrap_or_default(),
         KvChange::Delete { .. } => Value::Null,
     }
-}
-
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
 }
 
 /// Returns the differences from the desired state: exactly the volumes of running pods are attached, and each volume

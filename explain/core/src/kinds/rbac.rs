@@ -1,5 +1,6 @@
 //! ServiceAccounts and bindings: denied requests, and bindings that do not grant what they are meant to.
 
+use api::json::fields::text;
 use api_typed::object::Object as _;
 use apiserver_core::User;
 use apiserver_core::authz::{self, AuthzAttributes};
@@ -134,10 +135,6 @@ fn describe(request: &DeniedRequest) -> String {
     let DeniedRequest { verb, group, resource, namespace, .. } = request;
     let permission = Permission::new(verb, group, resource, namespace);
     if group.is_empty() { permission.to_string() } else { format!("{permission} (API group {group})") }
-}
-
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
 }
 
 fn exists(cx: &Context<'_>, id: &ObjectId) -> Option<bool> {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use api::json::fields::items;
 use api_typed::gateway_api::{Gateway, GatewayKind as _};
 use api_typed::object::{Object as _, TypedObject};
 use client_core::object::ObjectRef;
@@ -166,8 +167,4 @@ impl Source {
     pub fn has_issuer(&self) -> bool {
         self.has_issuer
     }
-}
-
-fn items(list: &Value) -> &[Value] {
-    list.as_array().map_or(&[], Vec::as_slice)
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use api::component::devices::{list, text};
+use api::json::fields::{items, text};
 use rand::RngCore;
 use serde_json::{Map, Value, json};
 
@@ -39,7 +39,7 @@ fn result(choice: &Choice<'_>, device: &Device, rng: &mut dyn RngCore) -> Value 
     if alternative.is_admin() {
         result["adminAccess"] = true.into();
     }
-    if !list(&alternative.json["tolerations"]).is_empty() {
+    if !items(&alternative.json["tolerations"]).is_empty() {
         result["tolerations"] = alternative.json["tolerations"].clone();
     }
     if device.is_shareable() {
@@ -69,10 +69,10 @@ fn config(spec: &Value, choices: &[Choice<'_>]) -> Vec<Value> {
     let mut config = Vec::new();
     for (class, requests) in classes.into_values() {
         let entry = |it: &Value| json!({"source": "FromClass", "requests": requests, "opaque": it["opaque"]});
-        config.extend(list(&class["spec"]["config"]).iter().map(entry));
+        config.extend(items(&class["spec"]["config"]).iter().map(entry));
     }
-    for entry in list(&spec["config"]) {
-        if list(&entry["requests"]).is_empty()
+    for entry in items(&spec["config"]) {
+        if items(&entry["requests"]).is_empty()
             || choices.iter().any(|it| it.request.is_named_by(entry, it.alternative))
         {
             let mut entry = entry.clone();
@@ -96,7 +96,7 @@ fn node_selector_term(devices: &[&Device], node: &str) -> Option<Value> {
         let mut requirements: Vec<Value> = Vec::new();
         for device in devices {
             // Validation allows exactly one term.
-            for requirement in list(&device.node_fields()["nodeSelector"]["nodeSelectorTerms"][0][field]) {
+            for requirement in items(&device.node_fields()["nodeSelector"]["nodeSelectorTerms"][0][field]) {
                 if !requirements.contains(requirement) {
                     requirements.push(requirement.clone());
                 }

@@ -1,17 +1,12 @@
 //! Quantities of capacities, and what a share of a device consumes (KEP-5075).
 
-use api::component::devices::list;
+use api::json::fields::items;
 use api::quantity::Quantity;
 use serde_json::Value;
 
 /// Parses a quantity; `None` if it is missing.
 pub(super) fn amount(value: &Value) -> Option<Quantity> {
     value.as_str()?.parse().ok()
-}
-
-/// Returns the entries of a map.
-pub(super) fn members(map: &Value) -> impl Iterator<Item = (&str, &Value)> {
-    map.as_object().into_iter().flatten().map(|(name, value)| (name.as_str(), value))
 }
 
 /// Returns what a share consumes of a capacity: the request, rounded up to what `requestPolicy` allows. Without a
@@ -21,7 +16,7 @@ pub(super) fn consumption(capacity: &Value, requested: Option<Quantity>) -> Opti
     let Some(requested) = requested else {
         return amount(&policy["default"]).or_else(|| amount(&capacity["value"]));
     };
-    let values = list(&policy["validValues"]);
+    let values = items(&policy["validValues"]);
     if !values.is_empty() {
         return values.iter().filter_map(amount).filter(|valid| *valid >= requested).min();
     }

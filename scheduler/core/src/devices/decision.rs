@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use api::component::devices::list;
+use api::json::fields::items;
 use api_typed::devices::{accepts_consumer, is_reserved_for, pod_consumer};
 use api_typed::object::{Object as _, ObjectKey};
 use rand::RngCore;
@@ -235,7 +235,7 @@ impl<'a> Allocator<'a> {
             .partition(|claim| claim.effective_allocation().is_null());
         let mut requests = Vec::new();
         for (index, claim) in pending.iter().copied().enumerate() {
-            for request in list(&claim.spec["requests"]) {
+            for request in items(&claim.spec["requests"]) {
                 requests.push(Request::read(index, &claim.spec, request, &cache.classes)?);
             }
         }

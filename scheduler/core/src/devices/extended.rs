@@ -5,7 +5,8 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use api::component::devices::{EXTENDED_CLAIM_ANNOTATION, FINALIZER, extended_resources, text};
+use api::component::devices::{EXTENDED_CLAIM_ANNOTATION, FINALIZER, extended_resources};
+use api::json::fields::text;
 use api_typed::devices::is_extended_claim;
 use api_typed::json::FromJson as _;
 use api_typed::object::{Object as _, ObjectKey};

@@ -3,15 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use api::component::devices::{DeviceId, list, qualify, results, text};
+use api::component::devices::{DeviceId, qualify, results};
 use api::component::node_affinity::NodeSelectorTerm;
+use api::json::fields::{entries, items, text};
 use api::quantity::Quantity;
 use api_typed::component::node_selector_term;
 use api_typed::object::ObjectKey;
 use k8s_openapi::api::core::v1::NodeSelector;
 use serde_json::Value;
 
-use super::capacity::{amount, members};
+use super::capacity::amount;
 use crate::node::NodeInfo;
 
 /// Amounts of counters or capacities, by their index in [`Inventory::limits`].
@@ -102,7 +103,7 @@ impl Inventory {
             self.limits.push(total);
         }
         for slice in slices {
-            for (position, json) in list(&slice["spec"]["devices"]).iter().enumerate() {
+            for (position, json) in items(&slice["spec"]["devices"]).iter().enumerate() {
                 let counters =
                     consumed_counters(json).filter_map(|(name, used)| Some((*indexes.get(&name)?, used)));
                 let mut device = Device {
@@ -115,12 +116,13 @@ impl Inventory {
                 };
                 device.nodes = NodeSelection::of(device.node_fields());
                 let selecting = rules.values().filter(|rule| device.id().is_selected_by(rule));
-                let taints = list(&json["taints"]).iter().chain(selecting.map(|rule| &rule["spec"]["taint"]));
+                let taints =
+                    items(&json["taints"]).iter().chain(selecting.map(|rule| &rule["spec"]["taint"]));
                 let taints =
                     taints.filter(|taint| matches!(text(&taint["effect"]), "NoSchedule" | "NoExecute"));
                 device.taints = taints.cloned().collect();
                 self.limits.extend(
-                    members(&json["capacity"]).map(|(_, it)| amount(&it["value"]).unwrap_or_default()),
+                    entries(&json["capacity"]).map(|(_, it)| amount(&it["value"]).unwrap_or_default()),
                 );
                 self.add_device(device);
             }
@@ -182,7 +184,7 @@ fn pool_defect(slices: &[&Arc<Value>]) -> Option<&'static str> {
     }
     let counters: BTreeSet<_> = shared_counters(slices).into_iter().map(|(name, _)| name).collect();
     let mut names = BTreeSet::new();
-    for device in slices.iter().flat_map(|slice| list(&slice["spec"]["devices"])) {
+    for device in slices.iter().flat_map(|slice| items(&slice["spec"]["devices"])) {
         if !names.insert(text(&device["name"])) {
             return Some("has two devices with the same name");
         }
@@ -197,17 +199,17 @@ fn pool_defect(slices: &[&Arc<Value>]) -> Option<&'static str> {
 type Counter<'a> = ((&'a str, &'a str), Quantity);
 
 fn shared_counters<'a>(slices: &[&'a Arc<Value>]) -> Vec<Counter<'a>> {
-    let sets = slices.iter().copied().flat_map(|slice| list(&slice["spec"]["sharedCounters"]));
+    let sets = slices.iter().copied().flat_map(|slice| items(&slice["spec"]["sharedCounters"]));
     sets.flat_map(|set| counters_of(set, "name")).collect()
 }
 
 fn consumed_counters(device: &Value) -> impl Iterator<Item = Counter<'_>> {
-    list(&device["consumesCounters"]).iter().flat_map(|set| counters_of(set, "counterSet"))
+    items(&device["consumesCounters"]).iter().flat_map(|set| counters_of(set, "counterSet"))
 }
 
 fn counters_of<'a>(set: &'a Value, name_field: &'static str) -> impl Iterator<Item = Counter<'a>> {
     let name = text(&set[name_field]);
-    members(&set["counters"])
+    entries(&set["counters"])
         .map(move |(counter, it)| ((name, counter), amount(&it["value"]).unwrap_or_default()))
 }
 
@@ -242,14 +244,14 @@ impl Device {
     /// Returns each capacity with its index in [`Inventory::limits`] and its name.
     pub(super) fn capacities(&self) -> impl Iterator<Item = (usize, &str, &Value)> {
         let indexes = self.first_capacity..;
-        indexes.zip(members(&self.json()["capacity"])).map(|(index, (name, it))| (index, name, it))
+        indexes.zip(entries(&self.json()["capacity"])).map(|(index, (name, it))| (index, name, it))
     }
 
     /// Returns an entry of a map whose names may lack the domain of the device's driver.
     pub(super) fn member<'a>(&self, map: &'a Value, name: &str) -> Option<&'a Value> {
         let driver = self.id().driver;
         let wanted = qualify(name, driver);
-        members(map).find(|(other, _)| qualify(other, driver) == wanted).map(|(_, value)| value)
+        entries(map).find(|(other, _)| qualify(other, driver) == wanted).map(|(_, value)| value)
     }
 }
 

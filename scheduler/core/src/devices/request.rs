@@ -5,11 +5,12 @@ use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
 use api::cel::DeviceSelector;
-use api::component::devices::{MAX_ALLOCATED_DEVICES, alternatives, list, matching_tolerations, text};
+use api::component::devices::{MAX_ALLOCATED_DEVICES, alternatives, matching_tolerations};
+use api::json::fields::{entries, items, text};
 use api_typed::object::ObjectKey;
 use serde_json::Value;
 
-use super::capacity::{amount, consumption, members};
+use super::capacity::{amount, consumption};
 use super::inventory::{Amounts, Device, Inventory};
 use super::reasons::{CLASS_MISSING, SEARCH_LIMIT, SELECTOR_FAILED, TOO_MANY_DEVICES};
 use crate::diagnosis::Reason;
@@ -94,7 +95,7 @@ impl<'a> Request<'a> {
 
     /// Whether a constraint or configuration of the claim applies to an alternative of this request.
     pub(super) fn is_named_by(&self, entry: &Value, alternative: &Alternative<'_>) -> bool {
-        let names = list(&entry["requests"]);
+        let names = items(&entry["requests"]);
         names.is_empty() || names.iter().map(text).any(|name| name == self.name || name == alternative.name)
     }
 }
@@ -116,7 +117,7 @@ impl Alternative<'_> {
     /// Returns what a share of the device consumes; `None` if the device lacks a requested capacity.
     fn consumed(&self, device: &Device) -> Option<Amounts> {
         let requests = &self.json["capacity"]["requests"];
-        for (name, requested) in members(requests) {
+        for (name, requested) in entries(requests) {
             let total = amount(&device.member(&device.json()["capacity"], name)?["value"])?;
             if amount(requested)? > total {
                 return None;
@@ -161,7 +162,7 @@ impl<'a> Matcher<'a> {
                 continue;
             }
             let Some(consumed) = alternative.consumed(device) else { continue };
-            let has_conditions = !list(&device.json()["bindingConditions"]).is_empty();
+            let has_conditions = !items(&device.json()["bindingConditions"]).is_empty();
             self.skipped_binding_conditions |= has_conditions;
             if alternative.tolerates(device) && !has_conditions {
                 matches.push(Match { device: index, consumed });
@@ -180,7 +181,7 @@ impl<'a> Matcher<'a> {
         device: &Device,
     ) -> Result<bool, Reason> {
         let (class, request): (&'a Value, &'a Value) = (alternative.class, alternative.json);
-        for selector in list(&class["spec"]["selectors"]).iter().chain(list(&request["selectors"])) {
+        for selector in items(&class["spec"]["selectors"]).iter().chain(items(&request["selectors"])) {
             let expression = text(&selector["cel"]["expression"]);
             self.spend(1)?;
             let known = self.selected.get(expression).and_then(|results| results.get(&index)).copied();

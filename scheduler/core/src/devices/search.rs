@@ -1,6 +1,7 @@
 //! Search for the devices of one node that satisfy all requests and constraints: depth-first, with a limit of steps.
 
-use api::component::devices::{MAX_ALLOCATED_DEVICES, list, text};
+use api::component::devices::MAX_ALLOCATED_DEVICES;
+use api::json::fields::{items, text};
 
 use super::inventory::{Inventory, Usage};
 use super::request::{Alternative, Match, Request};
@@ -101,7 +102,7 @@ impl<'a, 'u> Search<'a, 'u> {
             return self.satisfy(position + 1);
         }
         for (at, choice) in options.iter().enumerate().take((options.len() + 1).saturating_sub(count)) {
-            let constraints = list(&choice.request.claim_spec["constraints"]).len();
+            let constraints = items(&choice.request.claim_spec["constraints"]).len();
             self.spend(1 + constraints * self.solution.choices.len())?;
             if !self.is_compatible(choice) {
                 continue;
@@ -133,7 +134,7 @@ impl<'a, 'u> Search<'a, 'u> {
         if !devices[index].is_shareable() && earlier().any(|it| it.matched.device == index) {
             return false;
         }
-        list(&choice.request.claim_spec["constraints"]).iter().all(|constraint| {
+        items(&choice.request.claim_spec["constraints"]).iter().all(|constraint| {
             if !choice.request.is_named_by(constraint, choice.alternative) {
                 return true;
             }

@@ -42,7 +42,7 @@ pub(super) fn check(spec: &Value, root: &FieldPath<'_>, errors: &mut ErrorList) 
 
 /// Checks the length of a list, and returns its first `max` items.
 fn bounded<'a>(value: &'a Value, max: usize, path: &FieldPath<'_>, errors: &mut ErrorList) -> &'a [Value] {
-    let items = list(value);
+    let items = items(value);
     if items.len() > max {
         errors.add(FieldError::too_many(path.to_string(), items.len(), max));
     }
@@ -113,7 +113,7 @@ fn check_failure_rule(spec: &Value, rule: &Value, path: &FieldPath<'_>, errors: 
 
 fn check_exit_codes(pod: &Value, codes: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
     errors.one_of(&path.field("operator"), &codes["operator"], &["In", "NotIn"]);
-    let mut containers = list(&pod["containers"]).iter().chain(list(&pod["initContainers"]));
+    let mut containers = items(&pod["containers"]).iter().chain(items(&pod["initContainers"]));
     if let Some(name) =
         codes["containerName"].as_str().filter(|name| containers.all(|each| each["name"] != *name))
     {
@@ -138,7 +138,7 @@ fn check_exit_codes(pod: &Value, codes: &Value, path: &FieldPath<'_>, errors: &m
 }
 
 fn check_success_rules(rules: &Value, completions: i64, path: &FieldPath<'_>, errors: &mut ErrorList) {
-    if list(rules).is_empty() {
+    if items(rules).is_empty() {
         errors.required(path, "at least one rules must be specified when the successPolicy is specified");
     }
     for (at, rule) in bounded(rules, MAX_RULES, path, errors).iter().enumerate() {

@@ -21,7 +21,7 @@ pub fn outcome(object: &Value) -> Option<&str> {
 fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
     let status = &new["status"];
     let root = FieldPath::root("status.conditions");
-    for (index, condition) in list(&status["conditions"]).iter().enumerate() {
+    for (index, condition) in items(&status["conditions"]).iter().enumerate() {
         let path = root.index(index);
         errors.one_of(&path.field("type"), &condition["type"], OUTCOMES);
         errors.one_of(&path.field("status"), &condition["status"], &["True"]);

@@ -20,7 +20,7 @@ pub const COLUMNS: Columns = Columns {
 
 /// Returns the row condition `Completed` of finished pods. Clients can hide these rows.
 pub fn conditions(pod: &Value) -> Vec<Value> {
-    match cell::str(&pod["status"]["phase"]) {
+    match text(&pod["status"]["phase"]) {
         phase @ ("Succeeded" | "Failed") => {
             let message = match phase {
                 "Succeeded" => "The pod has completed successfully.",
@@ -43,15 +43,14 @@ struct ContainerSummary {
 fn cells(pod: &Value, now: Timestamp) -> Vec<Value> {
     let summary = summarize(pod);
     let (spec, status) = (&pod["spec"], &pod["status"]);
-    let total = cell::list(&spec["containers"]).len() + sidecars(pod).count();
+    let total = items(&spec["containers"]).len() + sidecars(pod).count();
     let restarts = match summary.restarted_at {
         Some(at) if summary.restarts > 0 => {
             format!("{} ({} ago)", summary.restarts, time::human_duration(now.duration_since(at)))
         }
         _ => summary.restarts.to_string(),
     };
-    let ip =
-        cell::list(&status["podIPs"]).first().map_or(cell::str(&status["podIP"]), |ip| cell::str(&ip["ip"]));
+    let ip = items(&status["podIPs"]).first().map_or(text(&status["podIP"]), |ip| text(&ip["ip"]));
     vec![
         cell::name(pod),
         format!("{}/{total}", summary.ready).into(),
@@ -59,39 +58,37 @@ fn cells(pod: &Value, now: Timestamp) -> Vec<Value> {
         restarts.into(),
         cell::age(pod, now),
         cell::or_none(ip),
-        cell::or_none(cell::str(&spec["nodeName"])),
-        cell::or_none(cell::str(&status["nominatedNodeName"])),
+        cell::or_none(text(&spec["nodeName"])),
+        cell::or_none(text(&status["nominatedNodeName"])),
         readiness_gates(pod),
     ]
 }
 
 fn readiness_gates(pod: &Value) -> Value {
-    let readiness_gates = cell::list(&pod["spec"]["readinessGates"]);
+    let readiness_gates = items(&pod["spec"]["readinessGates"]);
     if readiness_gates.is_empty() {
         return "<none>".into();
     }
-    let met = |gate: &&Value| condition(pod, cell::str(&gate["conditionType"])) == Some("True");
+    let met = |gate: &&Value| condition(pod, text(&gate["conditionType"])) == Some("True");
     format!("{}/{}", readiness_gates.iter().filter(met).count(), readiness_gates.len()).into()
 }
 
 fn condition<'a>(pod: &'a Value, kind: &str) -> Option<&'a str> {
-    component::json::condition(pod, kind).map(|condition| cell::str(&condition["status"]))
+    component::json::condition(pod, kind).map(|condition| text(&condition["status"]))
 }
 
 fn sidecars(pod: &Value) -> impl Iterator<Item = &Value> {
-    cell::list(&pod["spec"]["initContainers"])
-        .iter()
-        .filter(|container| component::json::is_sidecar(container))
+    items(&pod["spec"]["initContainers"]).iter().filter(|container| component::json::is_sidecar(container))
 }
 
 fn is_sidecar(pod: &Value, name: &str) -> bool {
-    sidecars(pod).any(|container| cell::str(&container["name"]) == name)
+    sidecars(pod).any(|container| text(&container["name"]) == name)
 }
 
 fn summarize(pod: &Value) -> ContainerSummary {
     let status = &pod["status"];
-    let status_reason = cell::str(&status["reason"]);
-    let phase = cell::str(&status["phase"]);
+    let status_reason = text(&status["reason"]);
+    let phase = text(&status["phase"]);
     let mut summary = ContainerSummary {
         reason: if status_reason.is_empty() { phase.to_owned() } else { status_reason.to_owned() },
         ready: 0,
@@ -99,7 +96,7 @@ fn summarize(pod: &Value) -> ContainerSummary {
         restarted_at: None,
     };
     if let Some(gated) = component::json::condition(pod, "PodScheduled")
-        && cell::str(&gated["reason"]) == "SchedulingGated"
+        && text(&gated["reason"]) == "SchedulingGated"
     {
         summary.reason = "SchedulingGated".to_owned();
     }
@@ -119,10 +116,10 @@ fn summarize(pod: &Value) -> ContainerSummary {
 
 /// Summarizes the init containers. Returns whether the pod is still initializing.
 fn summarize_init(pod: &Value, summary: &mut ContainerSummary) -> bool {
-    let total = cell::list(&pod["spec"]["initContainers"]).len();
-    for (index, container) in cell::list(&pod["status"]["initContainerStatuses"]).iter().enumerate() {
+    let total = items(&pod["spec"]["initContainers"]).len();
+    for (index, container) in items(&pod["status"]["initContainerStatuses"]).iter().enumerate() {
         count_restarts(container, summary);
-        let sidecar = is_sidecar(pod, cell::str(&container["name"]));
+        let sidecar = is_sidecar(pod, text(&container["name"]));
         if sidecar && container["ready"] == true {
             summary.ready += 1;
         }
@@ -130,7 +127,7 @@ fn summarize_init(pod: &Value, summary: &mut ContainerSummary) -> bool {
         if terminated["exitCode"] == 0 || (sidecar && container["started"] == true) {
             continue;
         }
-        let waiting_reason = cell::str(&waiting["reason"]);
+        let waiting_reason = text(&waiting["reason"]);
         summary.reason = if terminated.is_object() {
             format!("Init:{}", termination_reason(terminated))
         } else if !waiting_reason.is_empty() && waiting_reason != "PodInitializing" {
@@ -147,17 +144,17 @@ fn summarize_main(pod: &Value, summary: &mut ContainerSummary) {
     // Once the pod is initialized, only the restarts of sidecars and main containers count.
     let init_restarts = std::mem::take(&mut summary.restarts);
     let init_restarted_at = summary.restarted_at.take();
-    for container in cell::list(&pod["status"]["initContainerStatuses"]) {
-        if is_sidecar(pod, cell::str(&container["name"])) {
+    for container in items(&pod["status"]["initContainerStatuses"]) {
+        if is_sidecar(pod, text(&container["name"])) {
             count_restarts(container, summary);
         }
     }
-    let statuses = cell::list(&pod["status"]["containerStatuses"]);
+    let statuses = items(&pod["status"]["containerStatuses"]);
     let mut running = false;
     for container in statuses.iter().rev() {
         count_restarts(container, summary);
         let (terminated, waiting) = (&container["state"]["terminated"], &container["state"]["waiting"]);
-        let waiting_reason = cell::str(&waiting["reason"]);
+        let waiting_reason = text(&waiting["reason"]);
         if !waiting_reason.is_empty() {
             summary.reason = waiting_reason.to_owned();
         } else if terminated.is_object() {
@@ -177,7 +174,7 @@ fn summarize_main(pod: &Value, summary: &mut ContainerSummary) {
 }
 
 fn termination_reason(terminated: &Value) -> String {
-    let reason = cell::str(&terminated["reason"]);
+    let reason = text(&terminated["reason"]);
     match (reason, terminated["signal"].as_i64().unwrap_or(0)) {
         ("", 0) => format!("ExitCode:{}", terminated["exitCode"].as_i64().unwrap_or(0)),
         ("", signal) => format!("Signal:{signal}"),
@@ -187,7 +184,7 @@ fn termination_reason(terminated: &Value) -> String {
 
 fn count_restarts(container: &Value, summary: &mut ContainerSummary) {
     summary.restarts += container["restartCount"].as_i64().unwrap_or(0);
-    let finished = cell::str(&container["lastState"]["terminated"]["finishedAt"]);
+    let finished = text(&container["lastState"]["terminated"]["finishedAt"]);
     if let Ok(at) = finished.parse::<Timestamp>() {
         summary.restarted_at = summary.restarted_at.max(Some(at));
     }
@@ -206,7 +203,7 @@ mod tests {
         let mut value: Value = serde_json::from_str(&object).unwrap();
         value["metadata"]["name"] = "it".into();
         let cells = cells(&value, "2026-01-01T01:00:00Z".parse().unwrap());
-        assert_eq!(cells[1..4].iter().map(cell::str).collect::<Vec<_>>().join(" "), expected);
+        assert_eq!(cells[1..4].iter().map(text).collect::<Vec<_>>().join(" "), expected);
     }
 
     #[test]

@@ -30,7 +30,7 @@ fn merge_label_keys(spec: &mut JsonObject, labels: &Value) {
     let merge = |term: &mut JsonObject| {
         let mut added = Vec::new();
         for (field, operator) in [("matchLabelKeys", "In"), ("mismatchLabelKeys", "NotIn")] {
-            for key in term.get(field).map(list).unwrap_or_default() {
+            for key in term.get(field).map(items).unwrap_or_default() {
                 // Labels are not validated yet, and a long one must not be copied many times.
                 if let Some(value) =
                     labels[text(key)].as_str().filter(|value| value.len() <= names::LABEL_MAX)

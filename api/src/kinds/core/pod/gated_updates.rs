@@ -13,7 +13,7 @@ pub fn check_and_restore(spec: &mut Value, old: &Value, errors: &mut ErrorList) 
     }
     check_terms(
         new.get("affinity").get("nodeAffinity").get(scheduling::REQUIRED).get("nodeSelectorTerms"),
-        list(&old["affinity"]["nodeAffinity"][scheduling::REQUIRED]["nodeSelectorTerms"]),
+        items(&old["affinity"]["nodeAffinity"][scheduling::REQUIRED]["nodeSelectorTerms"]),
         errors,
     );
     let same_pod_affinity =
@@ -25,12 +25,12 @@ pub fn check_and_restore(spec: &mut Value, old: &Value, errors: &mut ErrorList) 
 }
 
 fn check_terms(terms: Field<'_, '_>, old: &[Value], errors: &mut ErrorList) {
-    if !old.is_empty() && old.len() != list(terms.value).len() {
+    if !old.is_empty() && old.len() != items(terms.value).len() {
         return terms
             .invalid("no additions/deletions to non-empty NodeSelectorTerms list are allowed", errors);
     }
     for (term, old) in terms.items().zip(old) {
-        let extends = |name: &&str| list(&term.value[name]).starts_with(list(&old[name]));
+        let extends = |name: &&str| items(&term.value[name]).starts_with(items(&old[name]));
         // An empty term matches no node, so any addition would make it wider.
         if is_set(term.value) != is_set(old) || !["matchExpressions", "matchFields"].iter().all(extends) {
             term.invalid("only additions are allowed (no mutations or deletions)", errors);

@@ -58,9 +58,9 @@ fn check_status(new: &Value, old: &Value, errors: &mut ErrorList) {
         }
     }
     for field in ["podIPs", "hostIPs"] {
-        let (addresses, path) = (list(&new["status"][field]), root.field(field));
+        let (addresses, path) = (items(&new["status"][field]), root.field(field));
         for (index, address) in addresses.iter().enumerate() {
-            if !list(&old["status"][field]).contains(address) {
+            if !items(&old["status"][field]).contains(address) {
                 pod_spec::check_ip(&address["ip"], &path.index(index), errors);
             }
         }
@@ -79,8 +79,8 @@ fn check_ephemeral_update(new: &Value, old: &Value, errors: &mut ErrorList) {
     if old["metadata"]["annotations"].get(MIRROR).is_some() {
         return errors.forbidden(&path, "static pods do not support ephemeral containers");
     }
-    let now = list(&new["spec"]["ephemeralContainers"]);
-    for before in list(&old["spec"]["ephemeralContainers"]) {
+    let now = items(&new["spec"]["ephemeralContainers"]);
+    for before in items(&old["spec"]["ephemeralContainers"]) {
         let name = text(&before["name"]);
         match now.iter().find(|container| container["name"] == before["name"]) {
             None => errors.forbidden(
@@ -115,7 +115,7 @@ fn check_resize(new: &Value, old: &Value, errors: &mut ErrorList) {
     let mut others_unchanged = true;
     for field in ["containers", "initContainers"] {
         let field_path = root.field(field);
-        let pairs = list(&new["spec"][field]).iter().zip(list(&old["spec"][field]));
+        let pairs = items(&new["spec"][field]).iter().zip(items(&old["spec"][field]));
         for (index, (now, before)) in pairs.enumerate() {
             let is_resizable = field == "containers" || before["restartPolicy"] == "Always";
             let changed = now["resources"] != before["resources"];
@@ -138,7 +138,7 @@ fn check_same_containers(new: &Value, old: &Value, errors: &mut ErrorList) -> bo
     let root = FieldPath::root("spec");
     let mut are_same = true;
     for field in ["containers", "initContainers"] {
-        let (now, before, path) = (list(&new["spec"][field]), list(&old["spec"][field]), root.field(field));
+        let (now, before, path) = (items(&new["spec"][field]), items(&old["spec"][field]), root.field(field));
         are_same &= has_same_names(now, before);
         if now.len() != before.len() {
             errors.forbidden(&path, format!("{field} may not be added or removed on resize").as_str());
@@ -206,8 +206,8 @@ fn resize_update(new: &mut Value, old: &Value, _: &str) {
     let requested_spec = new["spec"].take();
     restore_except(new, old, |spec| {
         for field in ["containers", "initContainers"] {
-            let requested = list(&requested_spec[field]);
-            if !has_same_names(requested, list(&spec[field])) {
+            let requested = items(&requested_spec[field]);
+            if !has_same_names(requested, items(&spec[field])) {
                 // Validation rejects this. Dropping the change would report a success.
                 spec[field] = requested.into();
             } else if let Some(Value::Array(containers)) = spec.get_mut(field) {

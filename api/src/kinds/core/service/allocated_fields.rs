@@ -27,7 +27,7 @@ pub fn restore_allocated(map: &mut JsonObject, before: &JsonObject) {
         if text_in(new, "clusterIP").is_empty() {
             copy(new, old, "clusterIP");
         }
-        let has_ips = new.get("clusterIPs").is_some_and(|ips| !list(ips).is_empty());
+        let has_ips = new.get("clusterIPs").is_some_and(|ips| !items(ips).is_empty());
         if text_in(new, "clusterIP") == text_in(old, "clusterIP") {
             if !has_ips {
                 copy(new, old, "clusterIPs");

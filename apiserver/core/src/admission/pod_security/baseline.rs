@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use api::json::fields::items;
 use serde_json::Value;
 
 use super::checks::{
     PodView, Violation, bad_values, name, pluralize, quoted, strings, violation, with_names,
 };
-use crate::object::items;
 
 const CAPABILITIES: &[&str] = &[
     "AUDIT_WRITE",

@@ -4,11 +4,11 @@
 
 use std::collections::BTreeSet;
 
+use api::json::fields::items;
 use serde_json::Value;
 
 use super::policy::{LevelVersion, SecurityLevel, SecurityVersion};
 use super::{baseline, restricted};
-use crate::object::items;
 
 /// A pod or a pod template.
 pub(super) struct PodView<'a> {

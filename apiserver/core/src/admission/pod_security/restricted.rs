@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use api::json::fields::items;
 use serde_json::Value;
 
 use super::baseline::unconfined;
 use super::checks::{
     PodView, Violation, bad_values, name, pluralize, quoted, strings, violation, with_names,
 };
-use crate::object::items;
 
 /// Allowed volume types.
 const VOLUMES: &[&str] = &[

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use acme_core::source::CONDITION;
+use api::json::fields::items;
 use api::time::human_duration;
 use apiserver_core::keyring::KeyringStatus;
 use base64::Engine as _;
@@ -12,7 +13,7 @@ use k8s_openapi::Resource as _;
 use k8s_openapi::api::core::v1::Secret;
 use serde_json::Value;
 
-use crate::status::fields::{self, condition_text, items, text_at};
+use crate::status::fields::{self, condition_text, text_at};
 use crate::status::observation::{Cause, GATEWAYS, INGRESSES, Observation, Reading, TLS_SECRETS};
 use crate::status::report::{Finding, Health, Section};
 

@@ -1,10 +1,11 @@
 //! Section about the scheduler and the controllers.
 
+use api::json::fields::number_at;
 use api::time::human_duration;
 use jiff::SignedDuration;
 
 use crate::leader_records::{CONTROLLER_LEASE, NAMESPACE, SCHEDULER_LEASE, SERVER_LEASE};
-use crate::status::fields::{number, text_at, time_at};
+use crate::status::fields::{text_at, time_at};
 use crate::status::observation::{LEASES, Observation, Reading, STANDALONE_COMPONENTS};
 use crate::status::report::{Finding, Health, Section};
 
@@ -48,7 +49,7 @@ fn holder(observation: &Observation, name: &str) -> Reading<Holder> {
     };
     let identity = text_at(lease, "/spec/holderIdentity");
     let age = observation.age(time_at(lease, "/spec/renewTime"));
-    let duration = SignedDuration::from_secs(number(lease, "/spec/leaseDurationSeconds"));
+    let duration = SignedDuration::from_secs(number_at(lease, "/spec/leaseDurationSeconds"));
     let is_expired = age > duration.saturating_add(CLOCK_SKEW);
     let expired = format!("{identity} last renewed the Lease {name} {} ago", human_duration(age));
     if name != SERVER_LEASE {

@@ -2,6 +2,7 @@
 
 use api::component::json;
 use api::cron::{self, Schedule};
+use api::json::fields::{items, number_at};
 use api::time::{self, human_duration};
 use api_typed::app::App;
 use explain_core::apps::active_workloads;
@@ -11,9 +12,7 @@ use k8s_openapi::Resource as _;
 use k8s_openapi::api::batch::v1::Job;
 use serde_json::Value;
 
-use crate::status::fields::{
-    self, condition_text, condition_with, is_controlled_by, items, text_at, time_at,
-};
+use crate::status::fields::{self, condition_text, condition_with, is_controlled_by, text_at, time_at};
 use crate::status::observation::{CRON_JOBS, JOBS, Observation, PODS, Reading};
 use crate::status::pod_health::{self, NOT_READY, START_DEADLINE, STARTING};
 use crate::status::report::{Finding, Health, Section};
@@ -83,7 +82,7 @@ fn check_job(observation: &Observation, job: &Value) -> Reading<Option<Finding>>
             pod["status"]["phase"] == "Running" && [STARTING, NOT_READY].contains(&&*finding.reason);
         (!is_running).then_some(finding)
     };
-    let failed = fields::number(job, "/status/failed");
+    let failed = number_at(job, "/status/failed");
     let retrying =
         (failed > 0).then(|| Health::Warning.finding("Retrying", format!("failed pods so far: {failed}")));
     let findings = pods.into_iter().filter(|pod| !json::is_terminal(pod)).filter_map(check_pod);

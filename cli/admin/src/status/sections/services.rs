@@ -4,12 +4,13 @@ use std::collections::BTreeSet;
 
 use api::component::idle::{IDLE_AFTER, SCALED_TO_ZERO, ScaledToZero};
 use api::component::json;
+use api::json::fields::{items, number_at};
 use api::selector::LabelSelector;
 use api_typed::app::{SERVICE_LABEL, WorkloadState};
 use api_typed::node::HOLLOW_RUNTIME;
 use serde_json::Value;
 
-use crate::status::fields::{self, items, number, text_at};
+use crate::status::fields::{self, text_at};
 use crate::status::node_liveness;
 use crate::status::observation::{
     DAEMON_SETS, DEPLOYMENTS, ENDPOINT_SLICES, NODES, Observation, PODS, Reading, SERVICES, STATEFUL_SETS,
@@ -98,7 +99,7 @@ fn missing_endpoints(
                 return Ok(None);
             }
             desired.push(
-                number(workload, "/spec/replicas") + number(workload, "/status/desiredNumberScheduled"),
+                number_at(workload, "/spec/replicas") + number_at(workload, "/status/desiredNumberScheduled"),
             );
             changed = changed.max(fields::spec_changed(workload));
         }

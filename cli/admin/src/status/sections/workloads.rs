@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 
 use api::component::json;
+use api::json::fields::number_at;
 use jiff::SignedDuration;
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::apps::v1::{DaemonSet, ReplicaSet, StatefulSet};
@@ -10,7 +11,7 @@ use k8s_openapi::api::batch::v1::Job;
 use kubectl::status_viewer;
 use serde_json::Value;
 
-use crate::status::fields::{self, condition_text, condition_with, controller_kind, number};
+use crate::status::fields::{self, condition_text, condition_with, controller_kind};
 use crate::status::observation::{
     DAEMON_SETS, DEPLOYMENTS, Observation, PODS, Reading, STATEFUL_SETS, Source,
 };
@@ -91,7 +92,7 @@ fn check_workload(
     let mut findings: Vec<Finding> =
         pods.iter().filter_map(|pod| pod_health::check(observation, pod, deadline)).collect();
     let ready = i64::try_from(pods.len() - findings.len()).unwrap_or(i64::MAX);
-    let [desired, available] = kind.counts.map(|pointer| number(workload, pointer));
+    let [desired, available] = kind.counts.map(|pointer| number_at(workload, pointer));
     // The status still counts the pods of a node that has just failed.
     let available = available.min(ready);
     let rollout = pending_rollout(kind, workload);
@@ -133,7 +134,7 @@ fn check_workload(
 
 /// Returns what `orlop rollout status` would wait for.
 fn pending_rollout(kind: &Kind, workload: &Value) -> Option<String> {
-    if number(workload, "/metadata/generation") > number(workload, "/status/observedGeneration") {
+    if number_at(workload, "/metadata/generation") > number_at(workload, "/status/observedGeneration") {
         return Some("the controller has not seen the last change".to_owned());
     }
     if workload["spec"]["updateStrategy"]["type"] == "OnDelete" {
@@ -149,6 +150,6 @@ fn pending_rollout(kind: &Kind, workload: &Value) -> Option<String> {
 /// Whether neither a workload nor its pods have changed for too long.
 fn is_stalled(observation: &Observation, workload: &Value, pods: &[&Value]) -> bool {
     let pod_changed = pods.iter().filter_map(|pod| fields::transition_time(pod, "Ready")).max();
-    let min_ready = SignedDuration::from_secs(number(workload, "/spec/minReadySeconds"));
+    let min_ready = SignedDuration::from_secs(number_at(workload, "/spec/minReadySeconds"));
     observation.age(pod_changed.max(fields::spec_changed(workload))) > STALL_TIME.saturating_add(min_ready)
 }

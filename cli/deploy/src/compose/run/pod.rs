@@ -1,5 +1,6 @@
 //! The pod of `compose run`.
 
+use api::json::fields::items;
 use api_typed::annotations::CONTAINER_OPTIONS;
 use api_typed::app::{App, AppSpec, SERVICE_LABEL};
 use api_typed::container_options::PodOptions;
@@ -13,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::RunArgs;
 use crate::compose::deployed::{
-    ONE_OFF_LABEL, belongs_to, container_of, items, service_and_command, template_of, variables,
+    ONE_OFF_LABEL, belongs_to, container_of, service_and_command, template_of, variables,
 };
 
 /// Returns a pod with only the container of the service. It gets no requests, and is deleted with the App.

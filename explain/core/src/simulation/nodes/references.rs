@@ -1,5 +1,6 @@
 //! Finds the ConfigMaps, Secrets and claims without which a pod does not start.
 
+use api::json::fields::items;
 use api_typed::object::ObjectKey;
 use apiserver_core::json_scan;
 use serde_json::Value;
@@ -54,8 +55,4 @@ pub(super) fn missing(api: &ApiServer<'_>, caller: &View<'_>, pod: &ObjectKey) -
     holders
         .into_iter()
         .find_map(|holder| REFERENCES.into_iter().find_map(|reference| check(holder, reference)))
-}
-
-fn items(list: &Value) -> &[Value] {
-    list.as_array().map(Vec::as_slice).unwrap_or_default()
 }

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use api::component::devices::{FINALIZER, results, text};
+use api::component::devices::{FINALIZER, results};
+use api::json::fields::text;
 use api_typed::json::FromJson;
 use client_core::reflector::CacheChange;
 use k8s_openapi::api::core::v1::{Node, Pod};

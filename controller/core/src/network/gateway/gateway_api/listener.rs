@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 
+use api::json::fields::items;
 use api_typed::gateway_api::{FrontendValidation, GROUP, Gateway, ListenerSpec};
 use gateway_core::model::{Certificate, ClientValidation, Protocol, ServerTls};
 use gateway_core::ownership::Transport;
@@ -11,7 +12,7 @@ use serde_json::{Value, json};
 use super::attachment::{allows_kind, listener_protocol};
 use super::resolver::Resolver;
 use super::status::{
-    ACCEPTED, CONFLICTED, Condition, OVERLAPPING_TLS, PROGRAMMED, Problem, RESOLVED_REFS, StatusUpdate, items,
+    ACCEPTED, CONFLICTED, Condition, OVERLAPPING_TLS, PROGRAMMED, Problem, RESOLVED_REFS, StatusUpdate,
 };
 use crate::framework::plan::InvolvedObject;
 use crate::network::gateway::hostname;

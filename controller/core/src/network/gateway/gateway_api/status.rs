@@ -1,6 +1,7 @@
 //! Conditions in the status of Gateway API's objects. Entries of other controllers stay as they are.
 
 use api::component::condition;
+use api::json::fields::items;
 use api_typed::gateway_api::GatewayKind;
 use gateway_core::fragment::Source;
 use jiff::Timestamp;
@@ -74,11 +75,6 @@ pub struct StatusUpdate<'a> {
     now: Timestamp,
     /// Event for the first problem that the status did not have before.
     warning: Option<EventInfo>,
-}
-
-/// Returns the items of a JSON list; none for other values.
-pub fn items(list: &Value) -> &[Value] {
-    list.as_array().map(Vec::as_slice).unwrap_or_default()
 }
 
 // === impl Problem ===

@@ -1,9 +1,9 @@
 //! Tests of the Gateway API controller, together with the controller that assigns addresses.
 
+use api::json::fields::items;
 use gateway_core::model::{BackendProtocol, Filter, PathMatch, Protocol};
 use serde_json::{Value, json};
 
-use super::status::items;
 use super::*;
 use crate::fake_cluster::{FakeCluster, text};
 use crate::framework::write::RestMapping;
