@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use api::component::{condition, service_cidr};
+use api::json::fields::items;
 use api::registry::{Resource, ResourceRegistry};
 use bytes::Bytes;
 use cidr_core::IpFamily;
@@ -233,9 +234,9 @@ impl BootstrapPlanner<'_, '_, '_> {
                 }
             }
             for list in ["rules", "subjects"] {
-                let missing: Vec<Value> = object::items(&desired[list])
+                let missing: Vec<Value> = items(&desired[list])
                     .iter()
-                    .filter(|item| !object::items(&stored[list]).contains(item))
+                    .filter(|item| !items(&stored[list]).contains(item))
                     .cloned()
                     .collect();
                 if !missing.is_empty() {

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use oci::Digest;
 use serde_json::Value;
+use units_core::format_size;
 
-use crate::image::format_size;
 use crate::repository::Replicas;
 
 /// Key in `spec.hard` of a ResourceQuota that limits the size of the blobs of its namespace.

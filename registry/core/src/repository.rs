@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
 use oci::{Descriptor, Digest, Manifest, media_type};
+use units_core::format_size;
 
-use crate::image::{Image, ImageStatus, ManifestEntry, format_size};
+use crate::image::{Image, ImageStatus, ManifestEntry};
 use crate::workloads::Use;
 
 /// Maximum size of an Image as JSON. Each push rewrites the whole object.

@@ -6,8 +6,8 @@ use clap::Args;
 use jiff::Timestamp;
 use kubectl::client_config::CliSession;
 use oci::Platform;
-use registry_core::image::format_size;
 use serde_json::{Value, json};
+use units_core::format_size;
 
 use super::objects::NamedImage;
 use crate::output::{OutputArgs, Report};

@@ -9,8 +9,8 @@ use jiff::Timestamp;
 use kubectl::client_config::CliSession;
 use oci::{Digest, ImageName};
 use registry_core::Image;
-use registry_core::image::format_size;
 use serde_json::json;
+use units_core::format_size;
 
 use super::objects::{self, Health};
 use crate::output::{OutputArgs, Report, by_digest};

@@ -1,20 +1,17 @@
 //! Stream of the revisions of a workload, the latest first, each with its difference from the previous one.
 
-use std::time::Duration;
-
 use admin::status::fields;
 use api::component::revision::POD_TEMPLATE_HASH;
+use api::json::fields::items;
 use jiff::Timestamp;
 use kubectl::error::Result;
 use kubectl::rollout::history::{Revision, revisions};
 use serde_json::{Value, json};
-use similar::TextDiff;
 
 use crate::model::pods::images;
 use crate::stream::{Refresh, Stream};
 
-/// Time after which a longer difference is accepted instead of the shortest one.
-const DIFF_TIME: Duration = Duration::from_millis(50);
+mod diff;
 
 pub async fn run(stream: &Stream) -> Result<()> {
     stream.follow(|| read(stream)).await
@@ -43,7 +40,7 @@ fn started(workload: &Value, all: &[Revision], index: usize) -> Option<Timestamp
     if !is_reused {
         return created(&all[index]);
     }
-    let writers = fields::items(&workload["metadata"]["managedFields"]).iter();
+    let writers = items(&workload["metadata"]["managedFields"]).iter();
     let of_template = writers.filter(|it| it["fieldsV1"]["f:spec"]["f:template"].is_object());
     of_template.filter_map(|it| fields::time_at(it, "/time")).max().filter(|_| index + 1 == all.len())
 }
@@ -57,5 +54,5 @@ fn difference(before: &Revision, after: &Revision) -> String {
         }
         kubectl::yaml::to_string(&template)
     });
-    TextDiff::configure().timeout(DIFF_TIME).diff_lines(&before, &after).unified_diff().to_string()
+    diff::unified(&before, &after)
 }
