@@ -12,7 +12,7 @@ use explain::{Cluster, ExplainError, Job, JobResult, Source};
 use explain_core::Unavailable;
 use explain_core::denials::Denials;
 use explain_core::observation::{DeniedRequest, NetworkStatus, NodeQuery, PodRef};
-use explain_core::review::Question;
+use explain_types::review::Question;
 use futures::future::BoxFuture;
 use http::StatusCode;
 use proto::tunnel::{Logs, frame, session_request};

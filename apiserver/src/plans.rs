@@ -5,7 +5,8 @@ use std::sync::Arc;
 use api::work;
 use apiserver_core::plan_types::explain_plan::ExplainPlan;
 use apiserver_core::{ClusterState, Response, errors};
-use explain_core::plan::{self, Input, PlanSpec, Voter};
+use explain_core::plan::{self, Input};
+use explain_types::plan::{PlanSpec, Voter};
 use store::{Role, Snapshot};
 
 use crate::server_state::{AuthenticatedUser, ServerState};

@@ -7,7 +7,7 @@ use apiserver_core::{ApiServerConfig, ClusterState, StateIndexes, User};
 use explain_core::ObjectCache;
 use explain_core::answer::{self, Input, InvalidQuestion, Step};
 use explain_core::observation::Observations;
-use explain_core::review::{Answer, Question};
+use explain_types::review::{Answer, Question};
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use store_core::Snapshot;

@@ -357,7 +357,7 @@ async fn learners_are_no_quorum_that_depends_on_a_relay() {
     }
     wait_for_hosts(&mut admin, 2).await;
     let answer = admin
-        .post(explain_core::review::PATH, &json!({"spec": {"resource": "nodes", "name": "n1"}}))
+        .post(explain_types::review::PATH, &json!({"spec": {"resource": "nodes", "name": "n1"}}))
         .await
         .1
         .to_string();

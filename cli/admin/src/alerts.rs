@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use client::Client;
 use client::core::writes::PatchType;
 use client::params::Patch;
-use explain_core::alerts::{KEY, NAME, NAMESPACE, Record, TEST_ANNOTATION};
+use explain_types::alerts::{KEY, NAME, NAMESPACE, Record, TEST_ANNOTATION};
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use kubectl::client_config::{CliSession, GlobalArgs};
 use kubectl::error::{Result, message};
@@ -60,7 +60,7 @@ pub async fn request_test(client: &Client, timeout: Duration) -> Result<Record> 
         }
         result => result?,
     };
-    let config = explain_core::alerts::config::Config::of(&secret);
+    let config = explain_types::alerts::config::Config::of(&secret);
     if config.receivers.is_empty() {
         return message(config.errors.join("; "));
     }

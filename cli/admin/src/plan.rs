@@ -3,9 +3,9 @@
 use clap::{ArgGroup, Args};
 use client::core::writes::PatchType;
 use client::{Client, ClientError};
-use explain_core::ObjectId;
-use explain_core::fix::WriteRequest;
-use explain_core::plan::{PATH, PlanSpec, Report, render};
+use explain_types::ObjectId;
+use explain_types::fix::WriteRequest;
+use explain_types::plan::{PATH, PlanSpec, Report, render};
 use http::Method;
 use kubectl::apply;
 use kubectl::client_config::{CliSession, GlobalArgs};

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use clap::Args;
 use client::{Client, ClientError};
-use explain_core::Verdict;
-use explain_core::render::render;
-use explain_core::review::{Answer, PATH, Question};
+use explain_types::Verdict;
+use explain_types::render::render;
+use explain_types::review::{Answer, PATH, Question};
 use http::Method;
 use kubectl::client_config::{CliSession, GlobalArgs};
 use kubectl::duration::parse_duration;

@@ -5,9 +5,9 @@
 use std::sync::Arc;
 
 use client::core::writes::PatchType;
-use explain_core::fix::WriteRequest;
-use explain_core::plan::{Action as Outcome, PlanSpec};
-use explain_core::{ObjectId, Risk};
+use explain_types::fix::WriteRequest;
+use explain_types::plan::{Action as Outcome, PlanSpec};
+use explain_types::{ObjectId, Risk};
 use futures::future::BoxFuture;
 use kubectl::error::{Result, message};
 use kubectl::resource_builder::ResourceInfo;

@@ -9,7 +9,7 @@ use admin::local_error;
 use clap::{Args, Subcommand};
 use client::Client;
 use client::core::object::RestMapping;
-use explain_core::shell::quote;
+use explain_types::shell::quote;
 use http::Method;
 use k8s_openapi::api::core::v1::ServiceAccount;
 use kubectl::client_config::{CliSession, GlobalArgs, text_at};

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use admin::status::observation::{Observation, Reading, Source};
 use admin::status::report::{Health, Report};
 use admin::status::{fields, sections};
-use explain_core::ObjectId;
+use explain_types::ObjectId;
 use serde::Serialize;
 use serde_json::Value;
 

@@ -10,7 +10,7 @@ use admin::status::fetch::Reader;
 use admin::status::watch::Watcher;
 use client::Client;
 use client::core::object::{ObjectRef, RestMapping};
-use explain_core::ObjectId;
+use explain_types::ObjectId;
 use futures::FutureExt as _;
 use http::Method;
 use kubectl::client_config::{CliSession, text_at};

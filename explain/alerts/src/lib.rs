@@ -9,7 +9,8 @@ mod transport;
 use std::time::Duration;
 
 use client::{Client, InformerFactory, ListScope};
-use explain_core::alerts::{INTERVAL, NAME, NAMESPACE};
+use explain_core::alerts::INTERVAL;
+use explain_types::alerts::{NAME, NAMESPACE};
 use k8s_openapi::api::core::v1::Secret;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;

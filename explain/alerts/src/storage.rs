@@ -5,7 +5,7 @@ use client::core::writes::PatchType;
 use client::params::{DeleteOptions, Patch};
 use client::{Client, ClientError};
 use explain_core::alerts::state::State;
-use explain_core::alerts::{KEY, NAME, NAMESPACE, Record, STATE_NAME};
+use explain_types::alerts::{KEY, NAME, NAMESPACE, Record, STATE_NAME};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use serde_json::{Value, json};

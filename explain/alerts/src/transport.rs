@@ -4,9 +4,9 @@ use std::error::Error as _;
 use std::time::Duration;
 
 use explain_core::alerts::Delivery;
-use explain_core::alerts::config::Config;
 use explain_core::alerts::message::Request;
-use explain_core::render::printable;
+use explain_types::alerts::config::Config;
+use explain_types::render::printable;
 use http::header::{CONTENT_TYPE, USER_AGENT};
 use reqwest::Certificate;
 

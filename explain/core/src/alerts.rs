@@ -4,7 +4,6 @@
 //! [`Alerter::deliveries`], reports each result, and stores the state again. So a new leader loses no message, and
 //! repeats only one whose delivery was not stored yet. Durations are sums of the elapsed times that the caller passes.
 
-pub mod config;
 pub mod message;
 pub mod state;
 #[cfg(test)]
@@ -13,24 +12,14 @@ mod tests;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use explain_types::alerts::config::{Config, Format, Receiver};
+use explain_types::alerts::{Record, TestResult};
+use explain_types::review::{Answer, Question};
 use jiff::Timestamp;
-use serde::{Deserialize, Serialize};
 
-use self::config::{Config, Format, Receiver};
 use self::message::Request;
 use self::state::{Alert, Phase, State};
-use crate::review::{Answer, Question};
 
-/// Namespace of the objects below.
-pub const NAMESPACE: &str = "kube-system";
-/// Name of the Secret with the [`Config`], and of the ConfigMap with the [`Record`].
-pub const NAME: &str = "orlop-alerts";
-/// Name of the Secret with the [`State`]. It describes objects of all namespaces, so it is no ConfigMap.
-pub const STATE_NAME: &str = "orlop-alerts-state";
-/// Key of the record and of the state in their objects.
-pub const KEY: &str = "status";
-/// Annotation of the Secret [`NAME`]. Each new value requests one test message.
-pub const TEST_ANNOTATION: &str = "orlop.dev/alert-test";
 /// Time between two rounds.
 pub const INTERVAL: Duration = Duration::from_secs(30);
 
@@ -73,32 +62,6 @@ pub struct Delivery {
     alerts: Vec<u64>,
 }
 
-/// Health of alerting, for `orlop status`. It contains neither URLs nor texts of alerts.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub struct Record {
-    /// Names of the receivers.
-    pub receivers: Vec<String>,
-    /// Number of firing alerts.
-    pub firing: usize,
-    /// Number of root causes that get no alert, because there are too many.
-    pub omitted: usize,
-    /// Everything that keeps messages from being sent.
-    pub errors: Vec<String>,
-    /// Result of the last test.
-    pub test: TestResult,
-}
-
-/// Result of a test message.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct TestResult {
-    /// Value of [`TEST_ANNOTATION`].
-    pub id: String,
-    /// Errors by the name of the receiver. All others have accepted the message.
-    pub errors: BTreeMap<String, String>,
-}
-
 // === impl Alerter ===
 
 impl Alerter {
@@ -132,7 +95,7 @@ impl Alerter {
         }
         self.error = answer.err().map(|error| format!("cannot list the problems: {error}"));
         if let Ok(answer) = answer {
-            self.unchecked = crate::render::unchecked_line(&answer.unchecked_namespaces);
+            self.unchecked = explain_types::render::unchecked_line(&answer.unchecked_namespaces);
             // Nothing is known about a long pause, such as a suspended host.
             self.omitted = self.state.observe(&self.config, answer, elapsed.min(INTERVAL * 2), now);
         }

@@ -10,19 +10,18 @@ use std::sync::Arc;
 
 use api::registry::Resource;
 use apiserver_core::{ClusterState, User};
+use explain_types::finding::OUTPUT_PREFIX;
+use explain_types::render::printable;
+use explain_types::review::{Answer, Question};
+use explain_types::{Finding, ObjectId, Verdict};
 use jiff::Timestamp;
 use registry_core::ImageName;
 
-pub use self::fixes::evident_risk;
 use crate::context::{Context, Registry};
 use crate::destination::{Destination, InvalidDestination};
-use crate::finding::{Finding, OUTPUT_PREFIX, Verdict};
 use crate::kinds::image;
 use crate::near_match;
-use crate::object_id::ObjectId;
 use crate::observation::{Observation, ObservationRequest, Observations};
-use crate::render::printable;
-use crate::review::{Answer, Question};
 use crate::view::{ObjectCache, View};
 
 /// Maximum number of characters of a message or a line of evidence.

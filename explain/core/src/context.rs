@@ -11,12 +11,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 use std::rc::Rc;
 
+use explain_types::{Finding, ObjectId, Verdict};
 use jiff::{SignedDuration, Timestamp};
 
 pub use self::registry::{ExplainResult, Registry};
 use crate::destination::Destination;
-use crate::finding::{Finding, Verdict};
-use crate::object_id::ObjectId;
 use crate::observation::{ObservationRequest, Observations};
 use crate::view::View;
 

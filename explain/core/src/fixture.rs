@@ -23,17 +23,16 @@ use std::sync::Arc;
 
 use api::registry::{ResourceRegistry, split_api_version};
 use apiserver_core::{ApiServerConfig, ClusterState, StateIndexes, User, storage_keys};
+use explain_types::render::{MAX_LINES, render};
+use explain_types::review::{Answer, Question};
+use explain_types::{Finding, ObjectId};
 use serde_json::{Value, json};
 use store_core::Snapshot;
 use upgrade_core::api::REPORT_KEYS;
 
 use crate::answer::{self, Input, Step};
 use crate::context::Registry;
-use crate::finding::Finding;
-use crate::object_id::ObjectId;
 use crate::observation::{Observation, ObservationRequest, Observations, Unavailable};
-use crate::render::{MAX_LINES, render};
-use crate::review::{Answer, Question};
 use crate::view::{ObjectCache, View};
 
 const NOW: &str = "2026-01-01T01:00:00Z";

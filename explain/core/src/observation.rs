@@ -6,11 +6,10 @@ pub use api_typed::observation::{
     AGENT_METHOD, AGENT_PATH, ContainerUsage, DeniedRequest, FailedLookup, GatewayError, ListeningSocket,
     NodeQuery, PodUsage, PolicyDrop, VolumeUsage,
 };
+use explain_types::Permission;
 pub use overlay::status::NetworkStatus;
 use serde::Deserialize;
 pub use upgrade_core::api::Cluster as UpgradeState;
-
-use crate::view::Permission;
 
 /// Maximum number of lines of [`Observation::Log`].
 pub const LOG_LINES: usize = 20;

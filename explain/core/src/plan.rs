@@ -4,20 +4,15 @@ mod apps;
 mod changes;
 mod effects;
 mod node_outage;
-mod render;
-mod report;
 #[cfg(test)]
 mod tests;
 
 use apiserver_core::{ClusterState, User};
+use explain_types::Verdict;
+use explain_types::plan::{PlanSpec, Report, Voter};
+use explain_types::render::printable;
 use jiff::Timestamp;
 
-pub use self::render::render;
-pub use self::report::{
-    Action, ObjectChange, PATH, PlanSpec, Quorum, Report, ServiceEffect, Voter, WorkloadEffect,
-};
-use crate::finding::Verdict;
-use crate::render::printable;
 use crate::simulation::{Cluster, SimulationError};
 use crate::view::{Unreadable, View};
 

@@ -11,12 +11,12 @@ mod nodes;
 mod scheduler;
 
 use apiserver_core::{ApiServerConfig, ClusterState, StateIndexes};
+use explain_types::fix::WriteRequest;
 use jiff::Timestamp;
 use store_core::Snapshot;
 
 pub(crate) use self::api_server::Request;
 pub(crate) use self::cluster::{Cluster, QUIET_PERIOD};
-use crate::fix::WriteRequest;
 use crate::view::{Unreadable, View};
 
 /// State after a simulation.

@@ -6,10 +6,10 @@
 mod cache;
 mod changes;
 mod index;
-mod permission;
 mod related;
 #[cfg(test)]
 mod tests;
+mod unreadable;
 
 use std::any::Any;
 use std::borrow::Cow;
@@ -22,6 +22,7 @@ use api_typed::object::TypedObject;
 use apiserver_core::authz::{self, AuthzAttributes};
 use apiserver_core::{ApiServerConfig, ClusterState, User, storage_keys};
 use bytes::Bytes;
+use explain_types::{ObjectId, Permission};
 use k8s_openapi::api::core::v1::{Pod, Secret};
 use serde_json::Value;
 use store_core::StoredValue;
@@ -29,9 +30,8 @@ use upgrade_core::api::{Phase, REPORT_KEYS, Report};
 
 pub use self::cache::ObjectCache;
 pub(crate) use self::changes::{Change, Listed};
-pub use self::permission::{Permission, Unreadable};
 pub use self::related::PodTemplate;
-use crate::object_id::ObjectId;
+pub use self::unreadable::Unreadable;
 
 /// Keys of a Secret whose values are public.
 const CERTIFICATE_KEYS: [&str; 2] = ["tls.crt", "ca.crt"];

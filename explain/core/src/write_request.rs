@@ -1,11 +1,11 @@
 //! Turns the writes of a fix into API requests, and into a command with the same effect.
 
 use api::registry::Resource;
+use explain_types::ObjectId;
+use explain_types::fix::{Change, Write, WriteRequest};
+use explain_types::shell::quote;
 use serde_json::{Value, json};
 
-use crate::fix::{Change, Write, WriteRequest};
-use crate::object_id::ObjectId;
-use crate::shell::quote;
 use crate::view::{Unreadable, View};
 
 const JSON: &str = "application/json";

@@ -74,7 +74,7 @@ pub fn check_quorum<'a>(cluster: &'a Cluster, server: &MemberInfo) -> Result<&'a
 pub fn check_relay(cluster: &Cluster, server: &MemberInfo) -> Result<()> {
     let others = cluster.members.iter().filter(|it| it.id != server.id && is_voter(it));
     let others: Vec<String> = others.map(|member| member.name.clone()).collect();
-    let hosts = explain_core::network::depending_on(&cluster.network, &server.name, &others);
+    let hosts = explain_types::network::depending_on(&cluster.network, &server.name, &others);
     if hosts.is_empty() {
         return Ok(());
     }

@@ -8,7 +8,7 @@ use client::core::object::RestMapping;
 use client::core::reflector::PAGE_SIZE;
 use client::params::ListParams;
 use client::{Client, ClientError};
-use explain_core::review::{Answer, Question};
+use explain_types::review::{Answer, Question};
 use http::Method;
 use jiff::{SignedDuration, Timestamp};
 use serde::Deserialize;

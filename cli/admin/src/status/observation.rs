@@ -6,7 +6,7 @@ use api_typed::heartbeat::NodeHeartbeat;
 use apiserver_core::admin_api::MemberInfo;
 use apiserver_core::cluster_state::orlop_registry;
 use apiserver_core::keyring::KeyringStatus;
-use explain_core::review::Answer;
+use explain_types::review::Answer;
 use jiff::{SignedDuration, Timestamp};
 use overlay::status::NetworkStatus;
 use serde::de::DeserializeOwned;
@@ -73,7 +73,7 @@ sources! {
     GATEWAYS = source("gateway.networking.k8s.io", "gateways");
     TLS_SECRETS = Source { field: Some(("type", acme_core::tls_secret::TYPE)), ..source("", "secrets") };
     WARNINGS = Source { field: Some(("type", "Warning")), ..source("", "events") };
-    ALERTS = record(explain_core::alerts::NAME);
+    ALERTS = record(explain_types::alerts::NAME);
     BACKUPS = record(leader_records::BACKUPS);
     STANDALONE_COMPONENTS = record(leader_records::STANDALONE_COMPONENTS);
 }

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use explain_core::Verdict;
-use explain_core::network::Pair;
+use explain_types::Verdict;
+use explain_types::network::Pair;
 use jiff::Timestamp;
 use serde::Serialize;
 use serde_json::{Map, Value, json};

@@ -4,10 +4,10 @@ use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use client::Client;
-use explain_core::fix::WriteRequest;
-use explain_core::render::{MAX_FIXES, fix_lines, printable};
-use explain_core::review::{Answer, Question};
-use explain_core::{Fix, Verdict};
+use explain_types::fix::WriteRequest;
+use explain_types::render::{MAX_FIXES, fix_lines, printable};
+use explain_types::review::{Answer, Question};
+use explain_types::{Fix, Verdict};
 use http::Method;
 use kubectl::error::{Error, Result, message};
 use kubectl::printers::print_line;
@@ -183,7 +183,7 @@ fn is_fixed(before: &Answer, after: &Answer) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use explain_core::{Finding, ObjectId, Risk, Write};
+    use explain_types::{Finding, ObjectId, Risk, Write};
 
     use super::*;
 

@@ -30,6 +30,6 @@ async fn prepare(stream: &Stream) -> Result<Prepared> {
     if writes.is_empty() {
         return message("the manifest contains no object");
     }
-    let flag = namespace.map(|name| format!(" -n {}", explain_core::shell::quote(name))).unwrap_or_default();
+    let flag = namespace.map(|name| format!(" -n {}", explain_types::shell::quote(name))).unwrap_or_default();
     Ok(Prepared::new(format!("orlop apply -f manifest.yaml{flag}"), writes))
 }

@@ -1,7 +1,7 @@
 //! Actions that mark a node unschedulable, and schedulable again.
 
 use client::core::writes::PatchType;
-use explain_core::fix::WriteRequest;
+use explain_types::fix::WriteRequest;
 use k8s_openapi::api::core::v1::Node;
 use kubectl::error::{Result, message};
 use kubectl::resource_builder::ResourceInfo;

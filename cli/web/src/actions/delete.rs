@@ -1,8 +1,7 @@
 //! Action that deletes an object, and never another one with the same name.
 
-use explain_core::Write;
-use explain_core::answer::evident_risk;
-use explain_core::fix::WriteRequest;
+use explain_types::Write;
+use explain_types::fix::{WriteRequest, evident_risk};
 use kubectl::error::Result;
 use serde_json::json;
 

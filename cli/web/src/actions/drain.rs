@@ -1,7 +1,7 @@
 //! Action that cordons a node and evicts its pods, with the flags `force` and `deleteEmptyDirData`.
 
 use admin::status::fields::{name, namespace};
-use explain_core::Risk;
+use explain_types::Risk;
 use kubectl::delete::wait_until_deleted;
 use kubectl::drain::{DrainArgs, EVICTION_RETRY_INTERVAL};
 use kubectl::error::Result;

@@ -1,7 +1,8 @@
 //! Action that applies a fix of `orlop why`, if the server still proposes it.
 
-use explain_core::review::Question;
-use explain_core::{Finding, ObjectId};
+use explain_types::review::Question;
+use explain_types::{Finding, ObjectId};
+
 use kubectl::error::{Result, message};
 
 use super::{Action, Prepared};

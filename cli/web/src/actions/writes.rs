@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use admin::why::fix::apply;
-use explain_core::ObjectId;
-use explain_core::fix::WriteRequest;
+use explain_types::ObjectId;
+use explain_types::fix::WriteRequest;
 use kubectl::error::{Error, Result, message};
 use serde_json::{Value, json};
 

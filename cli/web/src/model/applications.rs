@@ -13,7 +13,7 @@ use admin::status::report::Health;
 use api::component::idle::{SCALED_TO_ZERO, ScaledToZero};
 use api::component::revision::POD_TEMPLATE_HASH;
 use api::selector::LabelSelector;
-use explain_core::ObjectId;
+use explain_types::ObjectId;
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::batch::v1::CronJob;
 use serde::Serialize;

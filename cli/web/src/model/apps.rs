@@ -6,7 +6,7 @@ use admin::status::fields;
 use admin::status::observation::{APPS, Cause, Observation, Reading};
 use admin::status::report::Health;
 use admin::status::sections::apps::{KEY, KIND, parse};
-use explain_core::ObjectId;
+use explain_types::ObjectId;
 use jiff::Timestamp;
 use serde::Serialize;
 use serde_json::Value;
@@ -40,7 +40,8 @@ pub(super) fn all(observation: &Observation, marks: &Marks<'_>) -> Reading<Vec<A
             let health = marks.findings.get(&(&*id.kind, &*id.namespace, &*id.name)).map(|it| it.0);
             Object { id, health }
         };
-        let mut objects: Vec<Object> = app.iter().flat_map(explain_core::apps::objects).map(object).collect();
+        let mut objects: Vec<Object> =
+            app.iter().flat_map(explain_types::apps::objects).map(object).collect();
         objects.sort_by_key(|object| Reverse(object.health));
         let phase = value["status"]["phase"].as_str().unwrap_or("Pending");
         App {

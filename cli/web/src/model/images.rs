@@ -107,5 +107,5 @@ pub(super) fn builds(observation: &Observation, marks: &Marks<'_>) -> Reading<Ve
 
 fn failure_text(Failure { line, message, .. }: Failure) -> String {
     let place = line.map(|line| format!("line {line}: ")).unwrap_or_default();
-    explain_core::render::printable(&format!("{place}{message}"), MAX_FAILURE_CHARS)
+    explain_types::render::printable(&format!("{place}{message}"), MAX_FAILURE_CHARS)
 }

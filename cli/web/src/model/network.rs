@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use admin::status::observation::{Observation, Reading};
 use admin::status::report::{Finding, Health, Report};
 use admin::status::sections::network;
-use explain_core::network::{Host, Network, Pair, PathState, Quorum};
+use explain_types::network::{Host, Network, Pair, PathState, Quorum};
 use serde::Serialize;
 
 /// Maximum number of hosts in the drawing.

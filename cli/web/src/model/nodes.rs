@@ -9,7 +9,7 @@ use admin::status::observation::{NODES, Observation, Reading};
 use admin::status::report::Health;
 use admin::status::sections::nodes::pods_by_node;
 use api::quantity::Quantity;
-use explain_core::ObjectId;
+use explain_types::ObjectId;
 use kubectl::describe::node::{pod_totals, sum};
 use serde::Serialize;
 use serde_json::Value;

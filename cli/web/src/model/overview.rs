@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use admin::status::observation::{NAMESPACES, Observation, PODS};
 use admin::status::report::{Finding, Health, NamedSection, Report};
-use explain_core::review::Problem;
-use explain_core::{Confidence, Fix, Risk, Verdict};
+use explain_types::review::Problem;
+use explain_types::{Confidence, Fix, Risk, Verdict};
 use serde::Serialize;
 use serde_json::{Value, json};
 

@@ -8,7 +8,7 @@ use admin::status::pod_health::{self, START_DEADLINE};
 use admin::status::report::Health;
 use api::component::json;
 use api::component::revision::POD_TEMPLATE_HASH;
-use explain_core::ObjectId;
+use explain_types::ObjectId;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use k8s_openapi::api::core::v1::Node;

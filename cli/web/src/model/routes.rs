@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use admin::status::fields::{self, items};
 use admin::status::observation::{INGRESSES, Observation, Source, source};
-use explain_core::ObjectId;
+use explain_types::ObjectId;
 use k8s_openapi::api::core::v1::Service;
 use serde_json::Value;
 

@@ -1,7 +1,7 @@
 //! Streams that show a part of the model. A browser gets one page of a list, however large the cluster is.
 
 use admin::status::observation::Reading;
-use explain_core::ObjectId;
+use explain_types::ObjectId;
 use kubectl::error::{Error, Result};
 use serde_json::json;
 

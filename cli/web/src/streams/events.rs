@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use admin::status::fields::{items, number, text_at};
 use client::core::object::RestMapping;
 use client::params::ListParams;
-use explain_core::ObjectId;
+use explain_types::ObjectId;
 use k8s_openapi::api::core::v1::Event;
 use kubectl::describe::event::last_seen;
 use kubectl::error::Result;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use explain_core::plan::PlanSpec;
-use explain_core::render::gaps;
-use explain_core::shell::quote;
+use explain_types::plan::PlanSpec;
+use explain_types::render::gaps;
+use explain_types::shell::quote;
 use kubectl::error::Result;
 use serde_json::json;
 

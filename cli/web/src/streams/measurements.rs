@@ -5,7 +5,7 @@ use std::time::Duration;
 use admin::status::fields::{self, items, text_at};
 use api::url_encoding::encode;
 use client::core::object::RestMapping;
-use explain_core::ObjectId;
+use explain_types::ObjectId;
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, StatefulSet};
 use k8s_openapi::api::batch::v1::Job;

@@ -3,8 +3,9 @@
 use api::component::json::is_ready;
 use apiserver_core::{ClusterState, User};
 use client_core::writes::PatchType;
-use explain_core::fix::WriteRequest;
-use explain_core::plan::{Input, PlanSpec, Report, Voter, plan};
+use explain_core::plan::{Input, plan};
+use explain_types::fix::WriteRequest;
+use explain_types::plan::{PlanSpec, Report, Voter};
 use http::Method;
 use serde_json::{Value, json};
 

@@ -2,13 +2,14 @@
 
 use std::fmt;
 
+use explain_types::ObjectId;
+use explain_types::alerts::config::{Config, Format, Receiver};
+use explain_types::alerts::{NAME, NAMESPACE};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 use url::Url;
 
-use super::config::{Config, Format, Receiver};
 use super::state::{Alert, Phase};
-use crate::object_id::ObjectId;
 
 /// Time for which Alertmanager keeps an alert that is not repeated. It would report the end after five minutes by default,
 /// although the cluster is only unreachable.
@@ -64,7 +65,7 @@ pub(super) fn heartbeat(receiver: &Receiver) -> Request {
 /// Returns the request of a test.
 pub(super) fn test(config: &Config, receiver: &Receiver, now: Timestamp) -> Request {
     let alert = Alert {
-        source: ObjectId::new("", "Secret", super::NAMESPACE, super::NAME),
+        source: ObjectId::new("", "Secret", NAMESPACE, NAME),
         reason: TEST_REASON.to_owned(),
         phase: Phase::Firing,
         started: now,
@@ -84,7 +85,7 @@ fn status(alert: &Alert) -> &'static str {
 
 fn title(config: &Config, alert: &Alert) -> String {
     let (cluster, status) = (&config.cluster_name, status(alert).to_uppercase());
-    crate::render::printable(&format!("[{cluster}] {status}: {} {}", alert.reason, alert.source), 200)
+    explain_types::render::printable(&format!("[{cluster}] {status}: {} {}", alert.reason, alert.source), 200)
 }
 
 fn summary(alert: &Alert) -> &str {

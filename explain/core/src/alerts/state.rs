@@ -3,16 +3,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use explain_types::alerts::TestResult;
+use explain_types::alerts::config::Config;
+use explain_types::fix::Fix;
+use explain_types::render::{fix_lines, printable, problem_line};
+use explain_types::review::{Answer, Problem};
+use explain_types::{ObjectId, Verdict};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
-
-use super::TestResult;
-use super::config::Config;
-use crate::finding::Verdict;
-use crate::fix::Fix;
-use crate::object_id::ObjectId;
-use crate::render::{fix_lines, printable, problem_line};
-use crate::review::{Answer, Problem};
 
 /// Maximum number of alerts. With the limits below, they fit into one Secret.
 const MAX_ALERTS: usize = 80;

@@ -2,16 +2,17 @@
 
 use std::time::Duration;
 
+use explain_types::alerts::TestResult;
+use explain_types::alerts::config::Config;
+use explain_types::review::{Answer, Problem};
+use explain_types::{Finding, Fix, ObjectId, Verdict};
 use jiff::Timestamp;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use serde_json::Value;
 
-use super::config::Config;
 use super::state::State;
-use super::{Alerter, Delivery, INTERVAL, TestResult};
-use crate::review::{Answer, Problem};
-use crate::{Finding, Fix, ObjectId, Verdict};
+use super::{Alerter, Delivery, INTERVAL};
 
 const WEBHOOK: (&str, &str) = ("webhook", "https://example.com/hook");
 const HEARTBEAT: (&str, &str) = ("heartbeat", "https://example.com/ping");

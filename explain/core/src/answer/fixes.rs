@@ -3,35 +3,20 @@
 use std::collections::BTreeSet;
 
 use api_typed::storage;
+use explain_types::fix::{Change, Confidence, Fix, Risk, Write, WriteRequest, evident_risk};
+use explain_types::review::Answer;
+use explain_types::{Finding, ObjectId, Permission, Verdict};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 
 use super::Subject;
 use crate::context::Context;
-use crate::finding::{Finding, Verdict};
-use crate::fix::{Change, Confidence, Fix, Risk, SECURITY_FIELDS, Write, WriteRequest};
-use crate::object_id::ObjectId;
 use crate::observation::Observations;
-use crate::review::Answer;
 use crate::simulation::{self, SimulationError};
-use crate::view::{Permission, View};
+use crate::view::View;
 use crate::write_request::{self, WriteError};
 
 /// Maximum number of simulations for one answer.
 const MAX_SIMULATIONS: usize = 4;
-
-/// Kinds whose deletion can delete data.
-const DATA_KINDS: [&str; 8] = [
-    "ConfigMap",
-    "CustomResourceDefinition",
-    "Namespace",
-    "PersistentVolume",
-    "PersistentVolumeClaim",
-    "Secret",
-    "VolumeSnapshot",
-    "VolumeSnapshotContent",
-];
-/// API groups whose objects allow or forbid something.
-const SECURITY_GROUPS: [&str; 2] = ["admissionregistration.k8s.io", "rbac.authorization.k8s.io"];
 
 /// Reason and kind of a finding. Names are left out, because a fix replaces pods.
 type Signature = (String, String);
@@ -128,36 +113,6 @@ fn missing_permission(view: &View<'_>, request: &WriteRequest) -> Option<Permiss
     let permission =
         Permission::new(verb, &id.group, &view.resource(&id.group, &id.kind)?.plural, &id.namespace);
     (!view.may(&permission, name)).then_some(permission)
-}
-
-/// Returns the worst risk that a write has whatever the explanation says.
-pub fn evident_risk(write: &Write) -> Option<Risk> {
-    let id = &write.object;
-    let field = match &write.change {
-        Change::Set { field, .. } | Change::Remove { field } => field.as_str(),
-        Change::Create(_) | Change::Delete => "",
-    };
-    let is_deletion = write.change == Change::Delete;
-    // At another port, a webhook must still have the certificate of its Service.
-    let protects = (SECURITY_GROUPS.contains(&id.group.as_str()) && !field.ends_with(".service.port"))
-        || ["NetworkPolicy", "ReferenceGrant"].contains(&id.kind.as_str())
-        || SECURITY_FIELDS.iter().any(|part| field.contains(part))
-        // Another user ID than that of root forbids more.
-        || (field.contains("securityContext") && !matches!(&write.change, Change::Set { value, .. }
-            if field.ends_with(".runAsUser") && value.as_u64().is_some_and(|user| user > 0)));
-    if is_deletion && DATA_KINDS.contains(&id.kind.as_str()) {
-        Some(Risk::DeletesData)
-    } else if protects {
-        Some(Risk::WeakensSecurity)
-    } else if field.contains("finalizers") {
-        Some(Risk::SkipsCleanup)
-    } else if field.starts_with("spec.template")
-        || (is_deletion && ["Pod", "Job"].contains(&id.kind.as_str()))
-    {
-        Some(Risk::RestartsPods)
-    } else {
-        None
-    }
 }
 
 fn signature(finding: &Finding) -> Signature {

@@ -4,13 +4,12 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use api_typed::app::App;
+use explain_types::review::{Answer, Problem};
+use explain_types::{Finding, ObjectId, Verdict};
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Pod;
 
 use crate::context::Context;
-use crate::finding::{Finding, Verdict};
-use crate::object_id::ObjectId;
-use crate::review::{Answer, Problem};
 
 /// Maximum number of problems in an answer.
 const MAX_PROBLEMS: usize = 200;

@@ -1,10 +1,11 @@
 //! Tests of what all explanations share, with two small explanations of their own.
 
 use api_typed::object::Object as _;
+use explain_types::{Finding, Fix, ObjectId, Write};
 use k8s_openapi::api::core::v1::{ConfigMap, Pod, Service};
 
 use crate::context::{Context, ExplainResult, Registry};
-use crate::{Finding, Fix, ObjectId, Write, fixture};
+use crate::fixture;
 
 /// A pod needs the ConfigMap in its label `needs`, and the Service in its label `calls`.
 fn pod(cx: &Context<'_>, pod: &Pod) -> ExplainResult {

@@ -1,11 +1,10 @@
 //! Problems of an upgrade that has stopped. They are about hosts, which need not have an object.
 
+use explain_types::review::Problem;
+use explain_types::{Finding, ObjectId};
 use upgrade_core::api::Phase;
 
 use crate::context::Context;
-use crate::finding::Finding;
-use crate::object_id::ObjectId;
-use crate::review::Problem;
 
 /// Returns a problem for each host that has failed to install the binary of the last upgrade.
 pub(super) fn problems(cx: &Context<'_>) -> Vec<Problem> {

@@ -1,8 +1,7 @@
 //! Bounds the findings about one object. They are copied into the findings about each object that depends on it.
 
+use explain_types::Finding;
 use serde_json::json;
-
-use crate::finding::Finding;
 
 /// Maximum number of findings, with all causes, about one object. Shared causes could multiply without a limit.
 const MAX_FINDINGS: usize = 200;
@@ -70,8 +69,8 @@ fn limit_size(finding: &mut Finding) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fix::{Fix, Write};
-    use crate::object_id::ObjectId;
+    use explain_types::ObjectId;
+    use explain_types::fix::{Fix, Write};
 
     #[test]
     fn a_chain_of_any_length_stays_short_and_keeps_its_root_cause() {

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use explain_types::{ObjectId, Permission};
+
 use super::Context;
-use crate::object_id::ObjectId;
-use crate::view::Permission;
 
 /// Kinds of one API group that are mistaken for each other.
 const RELATED_KINDS: [&[&str]; 3] = [

@@ -83,7 +83,7 @@ impl<'a> Context<'a> {
         let Observation::GatewayErrors(errors) = self.observe(request)? else {
             return Err(Unavailable::NotCollected);
         };
-        let [get, list] = ["get", "list"].map(|verb| crate::view::Permission::new(verb, "", "nodes", ""));
+        let [get, list] = ["get", "list"].map(|verb| explain_types::Permission::new(verb, "", "nodes", ""));
         let mut errors = errors.clone();
         for error in &mut errors {
             if !self.may(&list, "") && !self.may(&get, &error.node) {
@@ -132,7 +132,7 @@ impl<'a> Context<'a> {
     /// Secrets that the caller may not read are not masked: that would confirm a guess of their value.
     pub fn mask_secrets(&self, pod: &Pod, text: &str) -> String {
         let [get, list] =
-            ["get", "list"].map(|verb| crate::view::Permission::new(verb, "", "secrets", pod.namespace()));
+            ["get", "list"].map(|verb| explain_types::Permission::new(verb, "", "secrets", pod.namespace()));
         let names = secret_names(pod).into_iter().filter(|name| self.may(&list, "") || self.may(&get, name));
         let secrets = names.filter_map(|name| self.secret_with_values(pod.namespace(), name).ok().flatten());
         let values = secrets.flat_map(|secret| secret.data.unwrap_or_default().into_values());

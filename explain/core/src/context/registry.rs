@@ -1,12 +1,11 @@
 //! Registry of the explanations of kinds.
 
 use api_typed::object::TypedObject;
+use explain_types::{Finding, ObjectId, Verdict};
 use serde_json::Value;
 
 use super::Context;
 use crate::destination::Destination;
-use crate::finding::{Finding, Verdict};
-use crate::object_id::ObjectId;
 use crate::view::Unreadable;
 
 /// Findings about an object. An error becomes the finding that its state is unknown.

@@ -1,7 +1,9 @@
 //! What exists instead of something that a reference names.
 
+use explain_types::ObjectId;
+
+use crate::Context;
 use crate::near_match::closest;
-use crate::{Context, ObjectId};
 
 /// Maximum number of names in a line.
 const MAX_NAMES: usize = 6;

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use api_typed::app::{App, AppStatus, Phase, SERVICE_LABEL, WorkloadState};
 use api_typed::object::Object as _;
 use apiserver_core::cluster_state::orlop_registry::{APPS, GROUP};
+use explain_types::apps::{self, SUCCEEDED, active_workloads, workload_id};
+use explain_types::{Finding, Fix, ObjectId, Permission, Risk, Verdict};
 use k8s_openapi::api::core::v1::Service;
 
 use super::service::effect;
-use crate::apps::{self, SUCCEEDED, active_workloads, workload_id};
 use crate::context::{Context, ExplainResult};
-use crate::{Finding, Fix, ObjectId, Permission, Risk, Verdict};
 
 pub fn explain(cx: &Context<'_>, app: &App) -> ExplainResult {
     let (id, mut main) = (ObjectId::of(app), apps::state(app, cx.now()));

@@ -5,15 +5,14 @@ use api_typed::condition::{Condition as _, HasConditions as _};
 use api_typed::object::Object;
 use api_typed::pod::{is_active, is_sidecar};
 use controller_core::workload_rules::missing_request;
+use explain_types::fix::{Fix, Write};
+use explain_types::{Finding, ObjectId, Verdict};
 use jiff::SignedDuration;
 use k8s_openapi::api::autoscaling::v2::{HorizontalPodAutoscaler, MetricSpec};
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::Value;
 
 use crate::context::{Context, ExplainResult};
-use crate::finding::{Finding, Verdict};
-use crate::fix::{Fix, Write};
-use crate::object_id::ObjectId;
 
 /// Time in which new pods are expected to have metrics.
 const FIRST_METRICS: SignedDuration = SignedDuration::from_mins(2);

@@ -5,6 +5,7 @@ mod exchange;
 use api_typed::object::ObjectKey;
 use api_typed::service::ip_families;
 use controller_core::network_rules::{BackendError, PortRef, find_backend_port, target_port};
+use explain_types::{Finding, Fix, ObjectId, Write};
 use k8s_openapi::api::core::v1::{Service, ServicePort};
 use proxy_core::network_policy::Direction;
 use serde_json::{Value, json};
@@ -12,7 +13,7 @@ use serde_json::{Value, json};
 use super::alternatives;
 use super::network_policy::flow::{self, Connection, Peer};
 use super::service::{self, effect, port_list, ports};
-use crate::{Context, Finding, Fix, ObjectId, Unreadable, Write};
+use crate::{Context, Unreadable};
 
 /// Reference to a port of a Service.
 pub struct Backend<'a> {

@@ -5,6 +5,9 @@ use std::rc::Rc;
 
 use api_typed::object::Object as _;
 use apiserver_core::cluster_state::orlop_registry::{BUILDS, GROUP};
+use explain_types::finding::OUTPUT_PREFIX;
+use explain_types::fix::Fix;
+use explain_types::{Finding, ObjectId, Permission, Verdict};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use registry_core::build::{Phase, pod};
@@ -15,10 +18,7 @@ use serde_json::Value;
 
 use super::image;
 use crate::context::{Context, ExplainResult};
-use crate::finding::{Finding, OUTPUT_PREFIX, Verdict};
-use crate::fix::Fix;
-use crate::object_id::ObjectId;
-use crate::view::{Permission, Unreadable};
+use crate::view::Unreadable;
 
 pub const KIND: &str = "Build";
 

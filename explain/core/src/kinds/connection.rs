@@ -13,6 +13,7 @@ use api_typed::pod::{addresses, is_terminal, node_name};
 use api_typed::service::{cluster_ips, ip_families};
 use cidr_core::IpFamily;
 use controller_core::network_rules::{is_headless, managed_selector, target_port};
+use explain_types::{Finding, Fix, ObjectId, Verdict, Write};
 use k8s_openapi::api::core::v1::{Pod, ReplicationController, Service};
 use k8s_openapi::api::networking::v1::Ingress;
 use proxy_core::network_policy::Direction;
@@ -25,7 +26,7 @@ use super::service::sockets::{self, Listening};
 use super::service::{self, Traffic, effect, port_list, ports, samples};
 use super::{ingress, overlay_network, route};
 use crate::context::{Context, ExplainResult};
-use crate::{Destination, Finding, Fix, ObjectId, Unreadable, Verdict, Write};
+use crate::{Destination, Unreadable};
 
 /// Returns what stands for a host on the internet whose address is not known (RFC 5737, RFC 3849).
 fn some_address(family: IpFamily) -> IpAddr {

@@ -6,14 +6,13 @@ use api::component::cron_job::SCHEDULE_CHANGED_AT;
 use api::cron::{Schedule, time_zone};
 use api_typed::condition::HasConditions as _;
 use api_typed::object::Object as _;
+use explain_types::fix::{Fix, Write};
+use explain_types::{Finding, ObjectId, Verdict};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 
 use super::{refusal, warnings};
 use crate::context::{Context, ExplainResult};
-use crate::finding::{Finding, Verdict};
-use crate::fix::{Fix, Write};
-use crate::object_id::ObjectId;
 
 /// Time in which the controller is expected to start a run.
 const START_DELAY: SignedDuration = SignedDuration::from_secs(30);

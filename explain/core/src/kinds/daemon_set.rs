@@ -7,6 +7,8 @@ use api_typed::component::{required_node_affinity, untolerated_taint};
 use api_typed::object::Object as _;
 use api_typed::pod::is_active;
 use controller_core::workload_rules::daemon_nodes;
+use explain_types::fix::{Fix, Write};
+use explain_types::{Finding, ObjectId, Verdict};
 use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::{Node, Pod, PodSpec};
 use serde_json::json;
@@ -14,10 +16,7 @@ use serde_json::json;
 use super::refusal::{self, MissingPods};
 use super::workload::{self, Replicas, revisions};
 use crate::context::{Context, ExplainResult};
-use crate::finding::{Finding, Verdict};
-use crate::fix::{Fix, Write};
 use crate::near_match;
-use crate::object_id::ObjectId;
 
 /// Maximum number of nodes that are named.
 const MAX_NODES: usize = 3;

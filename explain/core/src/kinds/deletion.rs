@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 
 use api_typed::condition::HasConditions as _;
 use api_typed::object::Object as _;
+use explain_types::fix::{Fix, Write};
+use explain_types::{Finding, ObjectId, Verdict};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::Namespace;
@@ -12,9 +14,6 @@ use serde_json::Value;
 use super::service_cidr;
 use super::webhook_configuration::service_problems;
 use crate::context::{Context, ExplainResult};
-use crate::finding::{Finding, Verdict};
-use crate::fix::{Fix, Write};
-use crate::object_id::ObjectId;
 
 /// Time that a controller gets for its cleanup.
 const CLEANUP_TIME: SignedDuration = SignedDuration::from_mins(2);

@@ -12,6 +12,8 @@ use api_typed::idle::scaled_to_zero;
 use api_typed::object::Object as _;
 use api_typed::pod::{is_active, is_available, is_ready, is_terminal, node_name};
 use controller_core::workload_rules;
+use explain_types::fix::{Fix, Risk, Write};
+use explain_types::{Finding, ObjectId, Verdict};
 use jiff::SignedDuration;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use k8s_openapi::api::core::v1::{Node, Pod, PodTemplateSpec};
@@ -21,9 +23,6 @@ use super::workload::revisions::{self, Revision};
 use super::workload::{self, Replicas};
 use super::{autoscaler, refusal, replica_set};
 use crate::context::{Context, ExplainResult};
-use crate::finding::{Finding, Verdict};
-use crate::fix::{Fix, Risk, Write};
-use crate::object_id::ObjectId;
 
 /// Time after a rollout in which it is a likely cause of a failure.
 const RECENT_ROLLOUT: SignedDuration = SignedDuration::from_hours(1);

@@ -8,6 +8,8 @@ use api_typed::component::label_selector;
 use api_typed::object::Object as _;
 use api_typed::pod::{is_active, is_ready, is_stateless, node_name};
 use api_typed::replica_set::max_surge;
+use explain_types::fix::Fix;
+use explain_types::{Finding, ObjectId, Verdict};
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
@@ -17,10 +19,7 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use super::service::{label_list, stable_labels};
 use super::workload;
 use crate::context::{Context, ExplainResult};
-use crate::finding::{Finding, Verdict};
-use crate::fix::Fix;
 use crate::near_match;
-use crate::object_id::ObjectId;
 
 /// Maximum number of pods and workloads that are named.
 const MAX_NAMED: usize = 3;

@@ -6,13 +6,14 @@ use annotations_core::class::{CONTROLLER_NAME, OWN_CLASS};
 use api_typed::condition::HasConditions;
 use api_typed::gateway_api::{Gateway, GatewayClass, GatewayKind};
 use api_typed::object::Object;
+use explain_types::{Finding, Fix, ObjectId, Permission, Verdict, Write};
 use k8s_openapi::api::core::v1::{Node, Secret};
 use serde_json::Value;
 
 use super::service::{or_healthy, without_status};
 use super::{alternatives, tls_secret, warnings};
+use crate::Destination;
 use crate::context::{Context, ExplainResult};
-use crate::{Destination, Finding, Fix, ObjectId, Permission, Verdict, Write};
 
 /// Reasons of the warnings that the status of a Gateway or route does not show.
 pub const WARNINGS: [&str; 5] =

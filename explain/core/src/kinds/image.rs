@@ -5,6 +5,9 @@ use std::rc::Rc;
 
 use api_typed::condition::HasConditions as _;
 use apiserver_core::cluster_state::orlop_registry::{GROUP, IMAGES};
+use explain_types::fix::Fix;
+use explain_types::shell::quote;
+use explain_types::{Finding, ObjectId, Permission};
 use k8s_openapi::api::core::v1::Node;
 use registry_core::health::Health;
 use registry_core::image::{BlobEntry, ImageStatus};
@@ -14,11 +17,7 @@ use serde_json::Value;
 
 use super::scheduling::enumerate;
 use crate::context::{Context, ExplainResult};
-use crate::finding::Finding;
-use crate::fix::Fix;
-use crate::object_id::ObjectId;
-use crate::shell::quote;
-use crate::view::{Permission, Unreadable};
+use crate::view::Unreadable;
 
 pub const KIND: &str = "Image";
 

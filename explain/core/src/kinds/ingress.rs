@@ -10,6 +10,7 @@ use annotations_core::class::{CLASS_ANNOTATION, CONTROLLER_NAME, Class, Dialect,
 use annotations_core::reading::{Reading, read};
 use api_typed::object::Object;
 use controller_core::network_rules::{PortRef, class_of, dialect, ingress_host_covers};
+use explain_types::{Finding, Fix, ObjectId, Verdict, Write};
 use k8s_openapi::api::core::v1::{Secret, Service};
 use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress, IngressBackend, IngressClass};
 use serde_json::Value;
@@ -17,8 +18,8 @@ use serde_json::Value;
 use super::backend::{self, Backend};
 use super::service::or_healthy;
 use super::{gateway, tls_secret, warnings};
+use crate::Unreadable;
 use crate::context::{Context, ExplainResult};
-use crate::{Finding, Fix, ObjectId, Unreadable, Verdict, Write};
 
 /// Path of a rule.
 struct Path<'a> {

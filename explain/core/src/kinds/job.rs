@@ -5,15 +5,14 @@ use std::sync::Arc;
 use api_typed::condition::HasConditions as _;
 use api_typed::object::Object as _;
 use api_typed::pod::{container_statuses, is_active, phase};
+use explain_types::fix::Fix;
+use explain_types::{Finding, ObjectId, Verdict};
 use k8s_openapi::api::batch::v1::{Job, JobCondition, JobSpec};
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 
 use super::refusal::{self, MissingPods};
 use super::workload;
 use crate::context::{Context, ExplainResult};
-use crate::finding::{Finding, Verdict};
-use crate::fix::Fix;
-use crate::object_id::ObjectId;
 
 /// Number of lines of a log that are shown.
 const LOG_LINES: usize = 3;

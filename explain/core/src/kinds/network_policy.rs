@@ -6,6 +6,7 @@ mod near_miss;
 
 use api_typed::component::label_selector;
 use api_typed::object::Object;
+use explain_types::{Finding, Fix, ObjectId, Verdict};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 
@@ -13,7 +14,6 @@ use super::service::{label_list, samples};
 use super::warnings;
 use crate::context::{Context, ExplainResult};
 use crate::near_match::label_mismatch;
-use crate::{Finding, Fix, ObjectId, Verdict};
 
 /// Maximum number of dropped connections that are named for each direction.
 const MAX_NOTICES: usize = 3;

@@ -6,16 +6,15 @@ use api_typed::component::label_selector;
 use api_typed::condition::{Condition as _, HasConditions as _};
 use api_typed::object::Object as _;
 use api_typed::pod::is_active;
+use explain_types::fix::{Fix, Write};
+use explain_types::shell::quote;
+use explain_types::{Finding, ObjectId, Verdict};
 use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::{Node, NodeCondition, Pod};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 
 use super::scheduling::enumerate;
 use crate::context::{Context, ExplainResult};
-use crate::finding::{Finding, Verdict};
-use crate::fix::{Fix, Write};
-use crate::object_id::ObjectId;
-use crate::shell::quote;
 
 /// Time after its registration in which a node is expected to become ready.
 const STARTUP: SignedDuration = SignedDuration::from_secs(120);

@@ -1,10 +1,9 @@
 //! Kinds without an explanation of their own, such as custom resources: what their conditions say.
 
+use explain_types::{Finding, ObjectId, Verdict};
 use serde_json::Value;
 
 use crate::context::{Context, ExplainResult};
-use crate::finding::{Finding, Verdict};
-use crate::object_id::ObjectId;
 
 /// Types of conditions that are true if an object works.
 const SUMMARY_CONDITIONS: [&str; 6] =

@@ -6,17 +6,15 @@ use std::sync::Arc;
 use api_typed::condition::HasConditions as _;
 use api_typed::object::Object as _;
 use api_typed::pod::node_name;
+use explain_types::fix::Fix;
+use explain_types::network::{Network, PathState, Reports};
+use explain_types::{Finding, ObjectId, Permission, Verdict};
 use k8s_openapi::api::core::v1::{Node, Pod, Service};
 use overlay::status::HostStatus;
 
 use super::service;
 use crate::context::Context;
-use crate::finding::{Finding, Verdict};
-use crate::fix::Fix;
-use crate::network::{Network, PathState, Reports};
-use crate::object_id::ObjectId;
 use crate::observation::Unavailable;
-use crate::view::Permission;
 
 /// Maximum number of paths that an answer lists, both of those that work and of the others.
 const MAX_SHOWN: usize = 5;

@@ -2,13 +2,12 @@
 
 use api_typed::object::Object as _;
 use api_typed::storage::{claim_key, reclaim_policy, volume_phase};
+use explain_types::fix::Fix;
+use explain_types::{Finding, ObjectId};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 
 use super::volumes::{RECENT, last_seen};
 use crate::context::{Context, ExplainResult};
-use crate::finding::Finding;
-use crate::fix::Fix;
-use crate::object_id::ObjectId;
 
 pub fn explain(cx: &Context<'_>, volume: &PersistentVolume) -> ExplainResult {
     let id = ObjectId::of(volume);

@@ -6,13 +6,12 @@ use api_typed::local_volume::node_of;
 use api_typed::object::Object as _;
 use api_typed::pod::{is_terminal, node_name, phase};
 use api_typed::storage::{blocks_deletion, bound_volume_name, pod_claims, requested_bytes, storage_bytes};
+use explain_types::fix::{Fix, Risk, Write};
+use explain_types::{Finding, ObjectId, Verdict};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 
 use super::volumes::{size, state_of, users};
 use crate::context::{Context, ExplainResult};
-use crate::finding::{Finding, Verdict};
-use crate::fix::{Fix, Risk, Write};
-use crate::object_id::ObjectId;
 
 pub fn explain(cx: &Context<'_>, claim: &PersistentVolumeClaim) -> ExplainResult {
     if claim.is_terminating() {

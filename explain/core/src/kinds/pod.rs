@@ -20,14 +20,13 @@ mod variables;
 use api_typed::condition::{Condition as _, HasConditions as _};
 use api_typed::object::Object as _;
 use api_typed::pod::{holds_state, is_ready, node_name, phase};
+use explain_types::fix::{Fix, Write};
+use explain_types::{Finding, ObjectId, Verdict};
 use k8s_openapi::api::core::v1::{Node, Pod};
 
 use self::subject::{PodEvent, Subject, duration, mentions};
 use super::{scheduling, volumes};
 use crate::context::{Context, ExplainResult};
-use crate::finding::{Finding, Verdict};
-use crate::fix::{Fix, Write};
-use crate::object_id::ObjectId;
 
 /// Seconds for which a node's failures to set up a pod count as part of its start.
 const SETUP_RETRY_SECONDS: i64 = 30;

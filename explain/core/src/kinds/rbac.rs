@@ -3,16 +3,14 @@
 use api_typed::object::Object as _;
 use apiserver_core::User;
 use apiserver_core::authz::{self, AuthzAttributes};
+use explain_types::fix::{Fix, Risk, Write};
+use explain_types::{Finding, ObjectId, Permission};
 use k8s_openapi::api::core::v1::ServiceAccount;
 use serde_json::Value;
 
 use crate::context::{Context, ExplainResult};
-use crate::finding::Finding;
-use crate::fix::{Fix, Risk, Write};
 use crate::near_match;
-use crate::object_id::ObjectId;
 use crate::observation::DeniedRequest;
-use crate::view::Permission;
 
 pub const GROUP: &str = "rbac.authorization.k8s.io";
 /// Maximum number of ServiceAccounts for which a denied request is authorized.

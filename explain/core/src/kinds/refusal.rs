@@ -5,15 +5,14 @@ mod quota;
 
 use api_typed::object::{Object, TypedObject};
 use controller_core::workload_rules::pod_from_template;
+use explain_types::fix::{Fix, Write};
+use explain_types::{Finding, ObjectId, Verdict};
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec, ServiceAccount};
 use serde_json::{Value, json};
 
 pub use self::quota::QUOTA_EXCEEDED;
 use super::webhook_configuration;
 use crate::context::Context;
-use crate::finding::{Finding, Verdict};
-use crate::fix::{Fix, Write};
-use crate::object_id::ObjectId;
 use crate::view::PodTemplate;
 
 /// Maximum number of characters of an owner's name in the name of its pod.

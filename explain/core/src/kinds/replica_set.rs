@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use api_typed::condition::HasConditions as _;
+use explain_types::{Finding, ObjectId};
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::core::v1::{Pod, ReplicationController};
 
@@ -10,8 +11,6 @@ use super::autoscaler;
 use super::refusal::{self, MissingPods};
 use super::workload::{self, Replicas};
 use crate::context::{Context, ExplainResult};
-use crate::finding::Finding;
-use crate::object_id::ObjectId;
 
 pub fn explain(cx: &Context<'_>, set: &ReplicaSet) -> ExplainResult {
     let pods = cx.controlled_by::<Pod>(set)?;

@@ -1,11 +1,10 @@
 //! ResourceQuotas: what is used up.
 
 use api::quota::Quota;
+use explain_types::{Finding, ObjectId};
 use serde_json::Value;
 
 use crate::context::{Context, ExplainResult};
-use crate::finding::Finding;
-use crate::object_id::ObjectId;
 
 pub fn explain(_: &Context<'_>, id: &ObjectId, object: &Value) -> ExplainResult {
     let quota = Quota::of(object);

@@ -9,6 +9,7 @@ use api_typed::gateway_api::{
 };
 use api_typed::object::Object;
 use controller_core::network_rules::{PortRef, allows_namespace, names_listener, shares_hostname};
+use explain_types::{Finding, Fix, ObjectId, Verdict, Write};
 use k8s_openapi::api::core::v1::{Namespace, Service};
 use serde_json::{Value, json};
 
@@ -17,8 +18,8 @@ use super::gateway::{self, failed_condition, of_condition};
 use super::network_policy::flow::NAME_LABEL;
 use super::service::{effect, or_healthy, without_status};
 use super::{alternatives, warnings};
+use crate::Unreadable;
 use crate::context::{Context, ExplainResult};
-use crate::{Finding, Fix, ObjectId, Unreadable, Verdict, Write};
 
 /// Route of any kind.
 struct Route<'a> {

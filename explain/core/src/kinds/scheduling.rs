@@ -16,6 +16,8 @@ use std::sync::Arc;
 
 use api_typed::condition::HasConditions as _;
 use api_typed::object::Object as _;
+use explain_types::fix::{Fix, Write};
+use explain_types::{Finding, ObjectId, Verdict};
 use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::Pod;
 use scheduler_core::node::NodeInfo;
@@ -26,9 +28,6 @@ use self::cluster::Cluster;
 use self::obstacle::Obstacle;
 use super::volumes;
 use crate::context::{Context, ExplainResult};
-use crate::finding::{Finding, Verdict};
-use crate::fix::{Fix, Write};
-use crate::object_id::ObjectId;
 use crate::view::PodTemplate;
 
 const DEFAULT_SCHEDULER: &str = "default-scheduler";

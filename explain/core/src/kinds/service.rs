@@ -16,6 +16,7 @@ use api_typed::pod::{addresses, is_ready, is_terminal};
 use api_typed::service::cluster_ips;
 use cidr_core::IpFamily;
 use controller_core::network_rules::{managed_selector, publishes_not_ready};
+use explain_types::{Finding, Fix, ObjectId, Permission, Verdict, Write};
 use k8s_openapi::api::core::v1::{Endpoints, Pod, Service, ServicePort};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
@@ -24,8 +25,8 @@ use proxy_core::zone::{ClusterZone, DNS_SERVICE, MAX_DNS_ALIASES, dns_aliases, f
 
 use super::network_policy::drops;
 use super::warnings;
+use crate::Unreadable;
 use crate::context::{Context, ExplainResult};
-use crate::{Finding, Fix, ObjectId, Permission, Unreadable, Verdict, Write};
 
 /// Time that a controller may take for a new object, and a program to open its ports.
 pub(super) const START_SECONDS: i64 = 30;

@@ -4,13 +4,12 @@ use api::component::service_cidr::DEFAULT_NAME;
 use api_typed::object::Object as _;
 use api_typed::service::cluster_ips;
 use api_typed::service_cidr::{needs_range, served_ranges};
+use explain_types::fix::Fix;
+use explain_types::{Finding, ObjectId};
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::networking::v1::ServiceCIDR;
 
 use crate::context::{Context, ExplainResult};
-use crate::finding::Finding;
-use crate::fix::Fix;
-use crate::object_id::ObjectId;
 
 /// Maximum number of Services that are named.
 const MAX_SERVICES: usize = 8;

@@ -7,6 +7,8 @@ use api::component::revision::CONTROLLER_REVISION_HASH;
 use api_typed::condition::HasConditions as _;
 use api_typed::object::Object as _;
 use api_typed::pod::{is_active, is_ready};
+use explain_types::fix::{Fix, Risk, Write};
+use explain_types::{Finding, ObjectId, Verdict};
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimVolumeSource, Pod, Volume};
 
@@ -14,9 +16,6 @@ use super::autoscaler;
 use super::refusal::{self, MissingPods};
 use super::workload::{self, Replicas, revisions};
 use crate::context::{Context, ExplainResult};
-use crate::finding::{Finding, Verdict};
-use crate::fix::{Fix, Risk, Write};
-use crate::object_id::ObjectId;
 
 const PARTITION: &str = "spec.updateStrategy.rollingUpdate.partition";
 

@@ -1,11 +1,10 @@
 //! StorageClasses: whether their provisioner can use them.
 
+use explain_types::{Finding, ObjectId};
 use k8s_openapi::api::storage::v1::StorageClass;
 
 use super::volumes::class_problem;
 use crate::context::{Context, ExplainResult};
-use crate::finding::Finding;
-use crate::object_id::ObjectId;
 
 pub fn explain(_: &Context<'_>, class: &StorageClass) -> ExplainResult {
     let finding = class_problem(class).unwrap_or_else(|| {

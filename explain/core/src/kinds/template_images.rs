@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use api_typed::condition::HasConditions as _;
 use api_typed::object::TypedObject;
+use explain_types::{Finding, ObjectId, Verdict};
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use k8s_openapi::api::core::v1::{PodTemplateSpec, ReplicationController};
@@ -13,8 +14,6 @@ use registry_core::{ImageName, isolation};
 
 use super::{build, image};
 use crate::context::Context;
-use crate::finding::{Finding, Verdict};
-use crate::object_id::ObjectId;
 
 /// Maximum number of images of one template that are checked.
 const MAX_IMAGES: usize = 32;

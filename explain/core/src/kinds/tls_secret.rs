@@ -2,12 +2,13 @@
 
 use api_typed::object::Object;
 use controller_core::network_rules::{DEFAULT_SECRET, secret_problem};
+use explain_types::{Finding, Fix, ObjectId, Permission, Verdict, Write};
 use gateway_core::fragment::NAMESPACE;
 use k8s_openapi::api::core::v1::Secret;
 use serde_json::{Value, json};
 
 use super::service::effect;
-use crate::{Context, Finding, Fix, ObjectId, Permission, Unreadable, Verdict, Write};
+use crate::{Context, Unreadable};
 
 /// Maximum number of Secrets in which a replacement is looked for.
 const MAX_CANDIDATES: usize = 64;

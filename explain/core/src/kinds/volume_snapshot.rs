@@ -1,10 +1,10 @@
 //! VolumeSnapshots, whose status has an error and `readyToUse` instead of conditions.
 
+use explain_types::{Finding, ObjectId};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use serde_json::Value;
 
 use crate::context::{Context, ExplainResult};
-use crate::{Finding, ObjectId};
 
 pub const GROUP: &str = "snapshot.storage.k8s.io";
 

@@ -12,6 +12,8 @@ use api_typed::object::Object as _;
 use api_typed::pod::{container_statuses, is_terminal, node_name, phase};
 use api_typed::size::human_size;
 use api_typed::storage::{PodClaim, bound_volume_name, pod_claims};
+use explain_types::fix::Fix;
+use explain_types::{Finding, ObjectId};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Event, PersistentVolume, PersistentVolumeClaim, Pod, Volume};
 
@@ -19,9 +21,6 @@ pub(super) use self::unbound::class_problem;
 use super::alternatives;
 use super::scheduling::change;
 use crate::context::{Context, ExplainResult};
-use crate::finding::Finding;
-use crate::fix::Fix;
-use crate::object_id::ObjectId;
 use crate::view::Unreadable;
 
 /// Age up to which a warning can describe the present. Controllers repeat theirs every 10 minutes.

@@ -3,10 +3,11 @@
 //! An event outlives its cause, so it is a notice, and only while it is recent.
 
 use api_typed::object::Object;
+use explain_types::{Finding, ObjectId, Verdict};
 use jiff::SignedDuration;
 
 use super::volumes::{RECENT, last_seen};
-use crate::{Context, Finding, ObjectId, Verdict};
+use crate::Context;
 
 /// Reasons of the events that are not repeated while their cause lasts. They count until they expire.
 const NOT_REPEATED: [&str; 4] = ["AddressInUse", "GatewayBlocked", "InvalidConfiguration", "PolicyTooLarge"];

@@ -1,15 +1,14 @@
 //! Mutating and validating webhook configurations: whether their webhooks can be called.
 
 use api::selector::LabelSelector;
+use explain_types::fix::{Fix, Risk, Write};
+use explain_types::{Finding, ObjectId, Verdict};
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::Service;
 use serde_json::Value;
 
 use super::service::{self, external_name, port_list, ports};
 use crate::context::{Context, ExplainResult};
-use crate::finding::{Finding, Verdict};
-use crate::fix::{Fix, Risk, Write};
-use crate::object_id::ObjectId;
 
 pub const GROUP: &str = "admissionregistration.k8s.io";
 pub const MUTATING: &str = "MutatingWebhookConfiguration";

@@ -10,14 +10,13 @@ use api::component::disruption::SURGE_UNTIL;
 use api_typed::condition::{Condition as _, HasConditions as _};
 use api_typed::object::Object;
 use api_typed::pod::{container_statuses, is_active, is_available, is_ready, is_terminal, phase};
+use explain_types::fix::{Fix, Risk};
+use explain_types::{Finding, ObjectId, Verdict};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Pod, ServiceAccount};
 
 use super::scheduling::spread;
 use crate::context::Context;
-use crate::finding::{Finding, Verdict};
-use crate::fix::{Fix, Risk};
-use crate::object_id::ObjectId;
 
 /// Maximum number of pods that are explained among those that are not ready.
 const MAX_UNREADY: usize = 32;

@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 
 use api_typed::app::{APPLIED_DIGEST, APPLIED_REPLICAS, App, job_name};
 use apiserver_core::storage_keys;
+use explain_types::plan::{Action, ObjectChange, Report};
+use explain_types::{ObjectId, Permission};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use serde_json::{Value, json};
 use store_core::Snapshot;
 
 use super::changes::changed_fields;
-use super::report::{Action, ObjectChange, Report};
-use crate::object_id::ObjectId;
-use crate::view::{Permission, View};
+use crate::view::View;
 
 const ASSUMPTION: &str = "a new revision of an App causes no crashes, and no errors at the gateway";
 
@@ -48,8 +48,8 @@ pub(super) fn add_effects(view: &View<'_>, states: [&Snapshot; 2], report: &mut 
 /// Returns the objects of an App, with the latest run of each Job.
 fn objects(app: &App) -> BTreeSet<ObjectId> {
     let runs = app.status.iter().flat_map(|status| &status.jobs);
-    let jobs = runs.map(|it| crate::apps::workload_id(app, "Job", &job_name(&it.name, it.revision)));
-    crate::apps::objects(app).into_iter().chain(jobs).collect()
+    let jobs = runs.map(|it| explain_types::apps::workload_id(app, "Job", &job_name(&it.name, it.revision)));
+    explain_types::apps::objects(app).into_iter().chain(jobs).collect()
 }
 
 /// Returns an object before and after the change. `None` if the caller may not read it.

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use api_typed::app::App;
 use client_core::list_watch_codec::JSON;
+use explain_types::fix::WriteRequest;
+use explain_types::plan::{Action, ObjectChange, Report};
 use serde_json::Value;
 
-use super::report::{Action, ObjectChange, Report};
-use crate::fix::WriteRequest;
 use crate::simulation::{Cluster, Request, SimulationError};
 
 /// Maximum number of changed fields that are listed for one object.

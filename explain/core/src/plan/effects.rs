@@ -7,10 +7,10 @@ use api_typed::object::{Object as _, ObjectKey};
 use api_typed::pod::{is_active, is_ready, phase};
 use api_typed::storage;
 use apiserver_core::storage_keys;
+use explain_types::ObjectId;
+use explain_types::plan::{Report, ServiceEffect, WorkloadEffect};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod, Service};
 
-use super::report::{Report, ServiceEffect, WorkloadEffect};
-use crate::object_id::ObjectId;
 use crate::simulation::Cluster;
 
 /// State without the scenario.

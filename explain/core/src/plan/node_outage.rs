@@ -11,14 +11,13 @@ use apiserver_core::admin_api::MEMBERS;
 use apiserver_core::authz::{self, AuthzAttributes};
 use apiserver_core::storage_keys;
 use client_core::object::ObjectRef;
+use explain_types::plan::{PlanSpec, Quorum, Report};
+use explain_types::{ObjectId, Permission};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use serde_json::json;
 
 use super::Input;
-use super::report::{PlanSpec, Quorum, Report};
-use crate::object_id::ObjectId;
 use crate::simulation::{Cluster, QUIET_PERIOD, Request, SimulationError};
-use crate::view::Permission;
 
 /// Delay before refused evictions are tried again. `orlop drain` is more eager, with the same result.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);

@@ -17,15 +17,16 @@ use api::registry::ResourceRegistry;
 use apiserver_core::jwt::SigningKey;
 use apiserver_core::{ApiServerConfig, ClusterState, IdGenerator, StateIndexes, User, bootstrap};
 use client_core::object::RestMapping;
+use explain_types::ObjectId;
+use explain_types::fix::WriteRequest;
+use explain_types::plan::{PlanSpec, Report, Voter, render};
 use jiff::Timestamp;
 use rand::SeedableRng as _;
 use serde_json::{Value, json};
 use store_core::Snapshot;
 use store_core::state::StateMachine;
 
-use super::{Input, PlanSpec, Report, Voter, plan, render};
-use crate::fix::WriteRequest;
-use crate::object_id::ObjectId;
+use super::{Input, plan};
 use crate::simulation::simulate;
 use crate::view::View;
 

@@ -18,6 +18,8 @@ use controller_core::framework::heartbeats::HeartbeatPoll;
 use controller_core::framework::manager::{ControllerIndex, ControllerManager};
 use controller_core::framework::settings::ControllerSettings;
 use controller_core::framework::watches::ChangeKind;
+use explain_types::Permission;
+use explain_types::fix::WriteRequest;
 use http::{Method, StatusCode};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
@@ -31,8 +33,7 @@ use super::informers::{Decoded, Informers};
 use super::nodes::Nodes;
 use super::scheduler::{self, Scheduler};
 use super::{Simulated, SimulationError};
-use crate::fix::WriteRequest;
-use crate::view::{Permission, Unreadable, View};
+use crate::view::{Unreadable, View};
 
 /// Time without a write after which the cluster has settled. It is longer than the default toleration of an
 /// unreachable node, and than the default progress deadline of a Deployment.

@@ -18,10 +18,11 @@ use client_core::transform;
 use controller_core::framework::api_resources::ApiResources;
 use controller_core::framework::manager::{CacheUpdate, ControllerManager, InformerStarter};
 use controller_core::framework::watches::{ChangeKind, FieldSelector};
+use explain_types::Permission;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::storage::v1::{CSINode, CSIStorageCapacity};
 
-use crate::view::{Permission, View};
+use crate::view::View;
 
 /// Resources that only controllers which do not run in a simulation watch.
 const UNUSED: [&str; 4] =

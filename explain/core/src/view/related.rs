@@ -6,15 +6,15 @@ use std::sync::Arc;
 
 use api_typed::object::{Object, TypedObject};
 use apiserver_core::json_scan;
+use explain_types::{ObjectId, Permission};
 use k8s_openapi::api::core::v1::{Event, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use scheduler_core::PodInfo;
 use serde_json::Value;
 use store_core::StoredValue;
 
-use super::{Permission, Unreadable, View, Visible, split_key};
+use super::{Unreadable, View, Visible, split_key};
 use crate::near_match;
-use crate::object_id::ObjectId;
 
 /// Maximum number of controllers between a pod and the workload that a user has written.
 const MAX_OWNERS: usize = 4;

@@ -1,14 +1,15 @@
 //! Tests the limit of the objects that one answer keeps decoded.
 
 use apiserver_core::{ApiServerConfig, ClusterState, StateIndexes, User, storage_keys, user};
+use explain_types::{ObjectId, Verdict};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Service;
 use serde_json::json;
 use store_core::Snapshot;
 
 use super::{MAX_DECODED_BYTES, View};
+use crate::Context;
 use crate::observation::Observations;
-use crate::{Context, ObjectId, Verdict};
 
 #[test]
 fn reaching_the_limit_of_decoded_objects_changes_no_finding() {

@@ -9,8 +9,8 @@ use api_typed::object::Object as _;
 use api_typed::pod::is_ready;
 use client::params::{DeleteOptions, Patch};
 use client_core::writes::PatchType;
-use explain_core::Verdict;
-use explain_core::review::{Answer, Question};
+use explain_types::Verdict;
+use explain_types::review::{Answer, Question};
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::core::v1::Service;
 use serde_json::json;
@@ -182,7 +182,7 @@ async fn wait_for_verdict(demo: &DemoCluster, is_expected: fn(Verdict) -> bool) 
             return Ok(answer);
         }
         if std::time::Instant::now() > deadline {
-            bail!("unexpected answer: {}", explain_core::render::render(&answer).trim_end());
+            bail!("unexpected answer: {}", explain_types::render::render(&answer).trim_end());
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }

@@ -1,6 +1,6 @@
 //! Section about the receivers of alerts.
 
-use explain_core::alerts::Record;
+use explain_types::alerts::Record;
 
 use crate::status::observation::{ALERTS, Observation, Reading};
 use crate::status::report::{Finding, Health, Section};

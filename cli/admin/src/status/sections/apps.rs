@@ -2,7 +2,7 @@
 
 use api::component::json;
 use api_typed::app::App;
-use explain_core::Verdict;
+use explain_types::Verdict;
 use serde::Deserialize as _;
 use serde_json::Value;
 
@@ -37,7 +37,7 @@ fn check_app(observation: &Observation, app: &Value) -> Option<Finding> {
     let Some(app) = parse(app) else {
         return Some(Health::Unknown.finding("Invalid", "it cannot be decoded"));
     };
-    let state = explain_core::apps::state(&app, observation.server.now);
+    let state = explain_types::apps::state(&app, observation.server.now);
     let message = match state.evidence.first() {
         Some(details) => format!("{}: {details}", state.message),
         None => state.message,

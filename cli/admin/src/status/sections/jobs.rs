@@ -4,7 +4,7 @@ use api::component::json;
 use api::cron::{self, Schedule};
 use api::time::{self, human_duration};
 use api_typed::app::App;
-use explain_core::apps::active_workloads;
+use explain_types::apps::active_workloads;
 use jiff::SignedDuration;
 use jiff::tz::TimeZone;
 use k8s_openapi::Resource as _;

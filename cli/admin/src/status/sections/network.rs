@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use explain_core::network::{Network, Pair, PathState, Quorum};
+use explain_types::network::{Network, Pair, PathState, Quorum};
 
 use crate::status::node_liveness;
 use crate::status::observation::{Cause, NODES, Observation, Reading};
@@ -65,7 +65,7 @@ pub fn check(observation: &Observation) -> Reading<Section> {
     })
 }
 
-fn finding(found: &explain_core::Finding) -> Finding {
+fn finding(found: &explain_types::Finding) -> Finding {
     let advice = found.fixes.first().map(|fix| format!("; {}", fix.summary)).unwrap_or_default();
     let finding = Health::from(found.verdict).finding(&found.reason, format!("{}{advice}", found.message));
     finding.named("Node", &found.object.name)

@@ -1,8 +1,8 @@
 //! Section with the root causes that `orlop why` lists.
 
-use explain_core::Verdict;
-use explain_core::render::{gaps, problem_text};
-use explain_core::review::Problem;
+use explain_types::Verdict;
+use explain_types::render::{gaps, problem_text};
+use explain_types::review::Problem;
 
 use crate::status::observation::{Cause, Members, Observation, Reading};
 use crate::status::report::{Finding, Health, Section};

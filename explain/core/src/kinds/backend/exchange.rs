@@ -8,13 +8,14 @@ use api_typed::gateway_api::GROUP;
 use api_typed::observation::GatewayError;
 use api_typed::pod::is_ready;
 use controller_core::network_rules::{class_of, dialect};
+use explain_types::{Finding, Fix, ObjectId, Write};
 use k8s_openapi::api::core::v1::{Pod, ServicePort};
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use serde_json::Value;
 
 use super::Backend;
-use crate::{Context, Finding, Fix, ObjectId, Write};
+use crate::Context;
 
 /// Age after which an error of a gateway says nothing about the present.
 const MAX_ERROR_SECONDS: u64 = 60;

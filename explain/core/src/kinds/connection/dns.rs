@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use api_typed::object::Object;
 use controller_core::network_rules::is_headless;
+use explain_types::{Finding, Fix, ObjectId, Permission, Verdict, Write};
 use k8s_openapi::api::core::v1::{Namespace, Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use nodeagent_core::network_files::{DnsConfig, resolv_conf};
@@ -13,7 +14,7 @@ use proxy_core::zone::{ALIAS_SUBDOMAIN, ClusterZone, DNS_SERVICE, LookupResult, 
 use crate::kinds::network_policy::flow::{self, dns_address, uses_host_network};
 use crate::kinds::service::{self, external_name};
 use crate::near_match::distance;
-use crate::{Context, Finding, Fix, ObjectId, Permission, Unreadable, Verdict, Write};
+use crate::{Context, Unreadable};
 
 /// Maximum number of Services of the type ExternalName that lead to each other.
 const MAX_ALIASES: usize = 4;

@@ -9,6 +9,7 @@ use api_typed::object::Object;
 use api_typed::pod::node_name;
 use api_typed::service::ip_families;
 use cidr_core::IpFamily;
+use explain_types::{Finding, Fix, ObjectId, Permission, Verdict, Write};
 use k8s_openapi::api::core::v1::{Node, Pod, Service, ServicePort};
 use proxy_core::network_policy::Direction;
 
@@ -16,7 +17,7 @@ use super::some_address;
 use crate::kinds::network_policy::flow::{self, Connection, Peer};
 use crate::kinds::service::{self, Traffic, ports};
 use crate::kinds::{overlay_network, warnings};
-use crate::{Context, Destination, Finding, Fix, ObjectId, Permission, Unreadable, Verdict, Write};
+use crate::{Context, Destination, Unreadable};
 
 const POLICY: &str = "spec.externalTrafficPolicy";
 

@@ -3,6 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
+use explain_types::{Finding, ObjectId};
 use gateway_core::forwarded::TrustedProxies;
 use gateway_core::fragment::{Fragment, combine};
 use gateway_core::message::Failure;
@@ -12,7 +13,7 @@ use gateway_core::plan::{Connection, Context, Handshake, plan_request};
 use gateway_core::router::Router;
 use http::{Request, header};
 
-use crate::{Destination, Finding, ObjectId};
+use crate::Destination;
 
 /// Stands for the node and for the client (RFC 5737).
 const ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));

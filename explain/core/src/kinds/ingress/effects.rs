@@ -3,10 +3,10 @@
 use annotations_core::reading::Reading;
 use api_typed::object::Object;
 use controller_core::network_rules::path_text;
+use explain_types::{Finding, Fix, ObjectId};
 use k8s_openapi::api::networking::v1::Ingress;
 
 use super::paths;
-use crate::{Finding, Fix, ObjectId};
 
 /// Names of annotations, and what clients see of them.
 const EFFECTS: [(&[&str], &str); 8] = [

@@ -3,6 +3,7 @@
 use api_typed::gateway_api::{Gateway, HttpRoute};
 use api_typed::object::Object;
 use controller_core::network_rules::{INGRESS_SECRET_PREFIX, has_problems, ingress_host_covers};
+use explain_types::{Finding, Fix, ObjectId, Permission, Verdict};
 use gateway_core::fragment::{Fragment, NAMESPACE, SECRET_KEY};
 use gateway_core::model::Filter;
 use gateway_core::ownership::{Name, RECORD_ANNOTATION, Record, SHARE_ANNOTATION};
@@ -10,9 +11,9 @@ use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::api::networking::v1::Ingress;
 
 use super::has_address;
+use crate::Context;
 use crate::kinds::service::{effect, without_status};
 use crate::kinds::warnings;
-use crate::{Context, Finding, Fix, ObjectId, Permission, Verdict};
 
 /// Returns the problems for one hostname, or for all. With `is_explained`, only conflicts and blocks are added.
 pub(super) fn problems(

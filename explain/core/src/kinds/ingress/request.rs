@@ -10,6 +10,7 @@ use client_core::object::ObjectRef;
 use controller_core::network_rules::{
     IngressObjects, dialect, ingress_host_covers, path_match_in, path_text,
 };
+use explain_types::{Finding, Fix, ObjectId, Permission, Verdict, Write};
 use gateway_core::fragment::Fragment;
 use gateway_core::model::{Filter, PathMatch, Route};
 use k8s_openapi::api::core::v1::{ConfigMap, Secret, Service};
@@ -25,7 +26,7 @@ use crate::kinds::gateway::routing::{self, Outcome};
 use crate::kinds::service::or_healthy;
 use crate::kinds::{gateway, overlay_network, tls_secret};
 use crate::near_match::closest;
-use crate::{Destination, Finding, Fix, ObjectId, Permission, Unreadable, Verdict, Write};
+use crate::{Destination, Unreadable};
 
 /// Ingress that Orlop serves.
 struct Served<'a> {

@@ -7,12 +7,13 @@ use api_typed::object::Object;
 use api_typed::observation::PolicyDrop;
 use api_typed::pod::{addresses, is_terminal};
 use cidr_core::IpFamily;
+use explain_types::{Finding, Fix, ObjectId, Permission, Verdict};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use proxy_core::network_policy::Direction;
 
 use super::flow::{self, Connection, Peer, uses_host_network};
-use crate::{Context, Finding, Fix, ObjectId, Permission, Verdict};
+use crate::Context;
 
 /// Maximum number of drops of one pod that are explained.
 const MAX_DROPS: usize = 2;

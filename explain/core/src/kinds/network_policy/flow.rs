@@ -10,6 +10,7 @@ use api_typed::object::Object;
 use api_typed::pod::{addresses, node_name};
 use api_typed::pod_identity::PodIdentity;
 use cidr_core::{IpFamily, IpNet};
+use explain_types::{Finding, Fix, ObjectId, Write};
 use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use proxy_core::network_policy::{
@@ -21,7 +22,7 @@ use serde_json::{Value, json};
 
 use super::near_miss::{self, rules};
 use crate::kinds::service::stable_labels;
-use crate::{Context, Finding, Fix, ObjectId, Unreadable, Write};
+use crate::{Context, Unreadable};
 
 /// Label with the name of a namespace.
 pub const NAME_LABEL: &str = "kubernetes.io/metadata.name";

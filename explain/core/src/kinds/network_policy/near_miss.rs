@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use api_typed::component::label_selector;
 use api_typed::object::Object;
+use explain_types::{Finding, Fix, ObjectId, Write};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::networking::v1::{
     NetworkPolicy, NetworkPolicyEgressRule, NetworkPolicyIngressRule, NetworkPolicyPeer, NetworkPolicyPort,
@@ -14,9 +15,9 @@ use proxy_core::network_policy::{Direction, PolicyInput, blocking_policies, comp
 use serde_json::json;
 
 use super::flow::{Connection, Dropped, NAME_LABEL, Peer};
+use crate::Context;
 use crate::kinds::service::label_list;
 use crate::near_match::label_mismatch;
-use crate::{Context, Finding, Fix, ObjectId, Write};
 
 /// Maximum number of rules of a policy that are tried.
 const MAX_RULES: usize = 32;

@@ -1,6 +1,9 @@
 //! Images of the cluster's registry that cannot be pulled, and short names that are meant to be one.
 
 use api_typed::object::Object as _;
+use explain_types::Finding;
+use explain_types::fix::Fix;
+use explain_types::shell::quote;
 use registry_core::health::Health;
 use registry_core::image::ImageStatus;
 use registry_core::name::HOST;
@@ -8,11 +11,8 @@ use registry_core::{ImageName, isolation};
 
 use super::subject::{PodContainer, Subject};
 use crate::context::Context;
-use crate::finding::Finding;
-use crate::fix::Fix;
 use crate::kinds::{build, image};
 use crate::near_match;
-use crate::shell::quote;
 
 /// Adds causes and fixes to the finding that a container cannot pull `text`, which starts with the cluster's host.
 pub fn explain(subject: &Subject<'_>, container: &PodContainer<'_>, text: &str, finding: Finding) -> Finding {

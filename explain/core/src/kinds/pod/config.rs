@@ -5,15 +5,14 @@ pub mod contents;
 use std::sync::Arc;
 
 use api_typed::object::Object as _;
+use explain_types::fix::{Fix, Write};
+use explain_types::{Finding, ObjectId};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, KeyToPath, Secret, Volume};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::subject::{PodContainer, Subject, duration};
-use crate::finding::Finding;
-use crate::fix::{Fix, Write};
 use crate::near_match;
-use crate::object_id::ObjectId;
 use crate::view::Unreadable;
 
 /// ConfigMap that a controller creates in each namespace, shortly after the namespace.

@@ -1,11 +1,11 @@
 //! Chooses the explanation of a container by its state.
 
+use explain_types::fix::Fix;
+use explain_types::{Finding, Verdict};
 use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStateWaiting};
 
 use super::subject::{PodContainer, Subject, duration, run_seconds};
 use super::{START_SECONDS, config, dependencies, exit, image, log, probes};
-use crate::finding::{Finding, Verdict};
-use crate::fix::Fix;
 
 /// Seconds after which a running container has left a crash loop. The node then resets its backoff.
 const STABLE_SECONDS: i64 = 600;

@@ -6,15 +6,13 @@ use std::sync::Arc;
 use api_typed::object::Object as _;
 use api_typed::pod::is_ready;
 use api_typed::service::cluster_ips;
+use explain_types::fix::{Fix, Risk, Write};
+use explain_types::{Finding, ObjectId, Permission, Verdict};
 use k8s_openapi::api::core::v1::{Pod, Service};
 use proxy_core::services::has_all_ports;
 
 use super::subject::{PodContainer, Subject, mentions};
 use crate::destination::Destination;
-use crate::finding::{Finding, Verdict};
-use crate::fix::{Fix, Risk, Write};
-use crate::object_id::ObjectId;
-use crate::view::Permission;
 
 /// Reason of a headless Service that lacks the records of the pods that look them up.
 pub const UNPUBLISHED: &str = "PeersNotPublished";

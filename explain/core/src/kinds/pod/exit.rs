@@ -1,11 +1,11 @@
 //! Containers that end or cannot be started: exit codes, signals, and errors of the runtime.
 
+use explain_types::fix::Fix;
+use explain_types::{Finding, Verdict};
 use k8s_openapi::api::core::v1::ContainerStateTerminated;
 
 use super::subject::{PodContainer, Subject, duration, mentions, run_seconds};
 use super::{hints, log, paths, probes, resources, variables, volume_problems};
-use crate::finding::{Finding, Verdict};
-use crate::fix::Fix;
 
 /// Reason of a program that ends with an error.
 pub const CRASHES: &str = "Crashes";

@@ -2,13 +2,12 @@
 
 use api_typed::condition::HasConditions as _;
 use api_typed::pod::node_name;
+use explain_types::fix::Fix;
+use explain_types::{Finding, ObjectId, Verdict};
 use k8s_openapi::api::core::v1::Node;
 
 use super::subject::Subject;
 use super::{exit, resources};
-use crate::finding::{Finding, Verdict};
-use crate::fix::Fix;
-use crate::object_id::ObjectId;
 
 pub fn explain(subject: &Subject<'_>) -> Vec<Finding> {
     let status = subject.pod.status.as_ref();

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use api_typed::condition::HasConditions as _;
 use api_typed::object::Object as _;
+use explain_types::fix::{Fix, Write};
+use explain_types::{Finding, Verdict};
 use k8s_openapi::api::core::v1::Pod;
 
 use super::subject::{Subject, can_change, duration};
-use crate::finding::{Finding, Verdict};
-use crate::fix::{Fix, Write};
 
 /// Seconds in which a controller that runs adds the condition of a gate, at least as false.
 const REACTION_SECONDS: i64 = 5;

@@ -1,9 +1,10 @@
 //! Settings that may be relevant to a failure for which no cause was found. All of them are shown as guesses.
 
+use explain_types::Finding;
+use explain_types::fix::Fix;
+
 use super::subject::{PodContainer, Subject, is_shell, listed, mentions};
 use super::{paths, variables};
-use crate::finding::Finding;
-use crate::fix::Fix;
 
 /// Maximum number of settings that are shown.
 const MAX_HINTS: usize = 4;

@@ -4,14 +4,13 @@ use std::collections::BTreeSet;
 
 use api_typed::object::Object as _;
 use api_typed::pod::node_name;
+use explain_types::fix::Fix;
+use explain_types::{Finding, ObjectId};
 use k8s_openapi::api::core::v1::{Node, Secret};
 
 use super::cluster_image;
 use super::subject::{PodContainer, Subject, mentions};
-use crate::finding::Finding;
-use crate::fix::Fix;
 use crate::near_match;
-use crate::object_id::ObjectId;
 
 /// Like [`PULL_ERRORS`], for errors that do not depend on the registry.
 const NODE_ERRORS: [(&[&str], &str); 2] = [

@@ -3,12 +3,11 @@
 use std::collections::BTreeSet;
 
 use api_typed::object::Object as _;
+use explain_types::fix::Fix;
+use explain_types::{Finding, ObjectId, Verdict};
 
 use super::subject::{PodContainer, Subject, mentions};
 use super::{config, dependencies, paths, values, variables};
-use crate::finding::{Finding, Verdict};
-use crate::fix::Fix;
-use crate::object_id::ObjectId;
 
 /// Number of final lines in which errors are looked for.
 const SEARCHED_LINES: usize = 30;

@@ -1,15 +1,14 @@
 //! Files that a container cannot open, traced to the mounts that cover or miss their paths.
 
 use api_typed::object::Object as _;
+use explain_types::fix::{Fix, Risk, Write};
+use explain_types::{Finding, ObjectId, Verdict};
 use k8s_openapi::api::core::v1::{ServiceAccount, Volume, VolumeMount};
 
 use super::config::contents::{self, Files};
 use super::log::mount_of;
 use super::subject::{PodContainer, Subject, can_change, listed, mentions};
-use crate::finding::{Finding, Verdict};
-use crate::fix::{Fix, Risk, Write};
 use crate::near_match;
-use crate::object_id::ObjectId;
 
 /// Maximum number of paths of one line that are traced.
 const MAX_PATHS: usize = 4;

@@ -1,13 +1,13 @@
 //! Startup, liveness and readiness probes that fail.
 
+use explain_types::fix::Fix;
+use explain_types::{Finding, Verdict};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ContainerStateTerminated, Probe};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use super::subject::{PodContainer, PodEvent, Subject, duration, mentions, run_seconds};
 use super::{dependencies, log};
-use crate::finding::{Finding, Verdict};
-use crate::fix::Fix;
 
 /// Reason of a container that a probe has had killed.
 pub const KILLED: &str = "KilledByProbe";

@@ -4,12 +4,11 @@ use api::quantity::{Quantity, QuantityFormat};
 use api_typed::object::Object as _;
 use api_typed::observation::PodUsage;
 use api_typed::size::human_size;
+use explain_types::fix::Fix;
+use explain_types::{Finding, ObjectId, Verdict};
 use serde_json::Value;
 
 use super::subject::{PodContainer, Subject};
-use crate::finding::{Finding, Verdict};
-use crate::fix::Fix;
-use crate::object_id::ObjectId;
 
 const MEBIBYTE: i64 = 1 << 20;
 /// Share of throttled periods from which a container is slow. Short bursts stay below it.

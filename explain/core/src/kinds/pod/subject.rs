@@ -4,6 +4,8 @@ use std::cell::OnceCell;
 use std::fmt;
 
 use api_typed::pod::{container_statuses, is_sidecar};
+use explain_types::fix::{Fix, RESTARTED_AT, Write};
+use explain_types::{Finding, ObjectId, Permission};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{
     Container, ContainerState, ContainerStateTerminated, ContainerStatus, Event, Pod, PodSpec,
@@ -11,10 +13,7 @@ use k8s_openapi::api::core::v1::{
 use serde_json::Value;
 
 use crate::context::Context;
-use crate::finding::Finding;
-use crate::fix::{Fix, RESTARTED_AT, Write};
-use crate::object_id::ObjectId;
-use crate::view::{Permission, PodTemplate};
+use crate::view::PodTemplate;
 
 /// Maximum number of names in an enumeration.
 const MAX_LISTED: usize = 8;

@@ -1,15 +1,13 @@
 //! Values that a log rejects, traced to the variable, service link, argument or ConfigMap key that provides them.
 
 use api_typed::object::Object as _;
+use explain_types::fix::{Fix, Write};
+use explain_types::{Finding, ObjectId, Permission};
 use k8s_openapi::api::core::v1::Service;
 use nodeagent_core::env::service_env_vars;
 
 use super::config;
 use super::subject::{PodContainer, Subject, can_change, mentions};
-use crate::finding::Finding;
-use crate::fix::{Fix, Write};
-use crate::object_id::ObjectId;
-use crate::view::Permission;
 
 /// Parts of lines that reject a value.
 const COMPLAINTS: [&str; 12] = [

@@ -2,10 +2,11 @@
 
 use std::cell::RefCell;
 
+use explain_types::Finding;
+use explain_types::fix::Fix;
+
 use super::config::{self, contents};
 use super::subject::{PodContainer, Subject, mentions};
-use crate::finding::Finding;
-use crate::fix::Fix;
 use crate::near_match;
 
 /// Maximum number of names in one text that are traced.

@@ -4,13 +4,14 @@ use apiserver_core::authz::{self, AuthzAttributes};
 use apiserver_core::{
     IdGenerator, ParsedRequest, PlanProgress, RequestInfo, RequestPlan, User, resume_request,
 };
+use explain_types::Permission;
 use http::{HeaderMap, HeaderValue, Method, header};
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use serde_json::{Value, json};
 
 use crate::context::Context;
-use crate::view::{Permission, Unreadable};
+use crate::view::Unreadable;
 
 /// Maximum number of times that planning waits for webhooks. Mutating ones are called one after the other.
 const MAX_WEBHOOK_ROUNDS: usize = 32;

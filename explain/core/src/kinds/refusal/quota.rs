@@ -3,13 +3,12 @@
 use api::quantity::{Quantity, QuantityFormat};
 use api::quota::{Quota, ResourceList};
 use api_typed::component::amounts;
+use explain_types::fix::{Fix, Risk, Write};
+use explain_types::{Finding, ObjectId};
 use k8s_openapi::api::core::v1::{Container, ResourceQuota};
 
 use super::Refusal;
 use crate::context::Context;
-use crate::finding::Finding;
-use crate::fix::{Fix, Risk, Write};
-use crate::object_id::ObjectId;
 
 /// Reason of the finding that a quota has no room.
 pub const QUOTA_EXCEEDED: &str = "QuotaExceeded";

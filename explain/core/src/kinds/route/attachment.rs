@@ -3,10 +3,11 @@
 use api_typed::gateway_api::{HttpRoute, ListenerSpec, Reference, RuleSpec};
 use api_typed::object::Object;
 use controller_core::network_rules::{allows_kind, listener_protocol, names_listener};
+use explain_types::{Finding, Fix, ObjectId, Verdict, Write};
 
 use super::Route;
+use crate::Context;
 use crate::near_match::closest;
-use crate::{Context, Finding, Fix, ObjectId, Verdict, Write};
 
 /// Returns the finding that the Gateway has no listener `lack`, with those that it has.
 pub(super) fn no_listener(

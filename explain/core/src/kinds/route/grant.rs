@@ -1,9 +1,9 @@
 //! ReferenceGrants that would allow a reference, but for one field or their namespace.
 
 use api_typed::gateway_api::{GROUP, Reference, ReferenceGrant};
+use explain_types::{Finding, ObjectId};
 
 use crate::context::Context;
-use crate::{Finding, ObjectId};
 
 /// Field of a grant that keeps it from applying.
 struct Difference {

@@ -5,17 +5,18 @@ use api_typed::object::Object;
 use controller_core::network_rules::{
     allows_namespace, hostname_contains, listener_protocol, names_listener, request_match,
 };
+use explain_types::{Finding, Fix, ObjectId, Write};
 use gateway_core::fragment::{Address, Attachment, Fragment, Host};
 use gateway_core::model::{self, PathMatch, Protocol, VirtualHost};
 use k8s_openapi::api::core::v1::{Namespace, Service};
 
 use super::{Route, attachment};
+use crate::Destination;
 use crate::context::{Context, ExplainResult};
 use crate::kinds::gateway::routing::{self, Outcome};
 use crate::kinds::gateway::{self, request_path};
 use crate::kinds::overlay_network;
 use crate::kinds::service::or_healthy;
-use crate::{Destination, Finding, Fix, ObjectId, Write};
 
 /// Follows a request through the route of a Gateway that gets it.
 pub fn through_gateway(cx: &Context<'_>, gateway: &Gateway, to: &Destination) -> ExplainResult {

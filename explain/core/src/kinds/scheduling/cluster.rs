@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use api_typed::object::{Object as _, ObjectKey, TypedObject};
+use explain_types::Permission;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
 use scheduler_core::node::NodeInfo;
@@ -14,7 +15,7 @@ use scheduler_core::selector::Labels;
 use scheduler_core::{PodInfo, Reason, SchedulerCache, StorageChange, StorageObject};
 
 use crate::context::Context;
-use crate::view::{Change, Listed, ObjectCache, Permission, Unreadable};
+use crate::view::{Change, Listed, ObjectCache, Unreadable};
 
 /// Taint that follows `spec.unschedulable` with a delay.
 const CORDON_TAINT: &str = "node.kubernetes.io/unschedulable";

@@ -4,6 +4,9 @@ use api::component::taints::PREFER_NO_SCHEDULE;
 use api_typed::object::Object as _;
 use api_typed::size::human_size;
 use api_typed::storage::{bound_volume_name, claim_access_modes, requested_bytes, volume_node_affinity};
+use explain_types::fix::{Fix, Write};
+use explain_types::shell::quote;
+use explain_types::{Finding, ObjectId};
 use k8s_openapi::api::core::v1::{Node, NodeSelectorRequirement, PersistentVolume, PersistentVolumeClaim};
 use scheduler_core::Reason;
 use scheduler_core::node::NodeInfo;
@@ -11,12 +14,8 @@ use serde_json::json;
 
 use super::obstacle::{CONDITION_TAINTS, Obstacle, describe};
 use super::{Unschedulable, change, enumerate};
-use crate::finding::Finding;
-use crate::fix::{Fix, Write};
 use crate::kinds::volumes;
 use crate::near_match::closest;
-use crate::object_id::ObjectId;
-use crate::shell::quote;
 
 const NODE_AFFINITY: &str = "spec.affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution";
 /// Labels that state facts about a node. Its agent sets them, so nobody is advised to change them.
@@ -70,10 +69,10 @@ impl Unschedulable<'_> {
             ));
         }
         findings.push(
-            finding.fix(tolerate.risk(crate::Risk::AffectsOthers)).fix(
+            finding.fix(tolerate.risk(explain_types::Risk::AffectsOthers)).fix(
                 Fix::guess("remove the taint, if it is obsolete")
                     .command(untaint)
-                    .risk(crate::Risk::AffectsOthers),
+                    .risk(explain_types::Risk::AffectsOthers),
             ),
         );
         findings

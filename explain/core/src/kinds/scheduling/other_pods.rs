@@ -3,6 +3,8 @@
 //! If those pods are the old ones of a rollout, the explanation of the Deployment adds that.
 
 use api_typed::storage::claim_access_modes;
+use explain_types::fix::{Fix, Write};
+use explain_types::{Finding, ObjectId};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use scheduler_core::node::NodeInfo;
 use scheduler_core::selector::PodSelector;
@@ -10,9 +12,6 @@ use scheduler_core::selector::PodSelector;
 use super::cluster::PlacedPod;
 use super::obstacle::Obstacle;
 use super::{Unschedulable, change, enumerate};
-use crate::finding::Finding;
-use crate::fix::{Fix, Write};
-use crate::object_id::ObjectId;
 
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 

@@ -4,16 +4,15 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use api::quantity::{Quantity, QuantityFormat};
+use explain_types::fix::Fix;
+use explain_types::{Finding, ObjectId};
 use k8s_openapi::api::core::v1::Node;
 use scheduler_core::node::NodeInfo;
 use scheduler_core::resources::Resources;
 
 use super::Unschedulable;
 use super::cluster::PlacedPod;
-use crate::finding::Finding;
-use crate::fix::Fix;
 use crate::kinds::volumes::size;
-use crate::object_id::ObjectId;
 
 /// Number of pods that are named as the largest on a node.
 const LARGEST_PODS: usize = 3;

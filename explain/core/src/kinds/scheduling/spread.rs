@@ -6,15 +6,14 @@ use std::sync::Arc;
 use api_typed::component::label_selector;
 use api_typed::object::Object as _;
 use api_typed::pod::is_active;
+use explain_types::fix::{Fix, Risk};
+use explain_types::{Finding, ObjectId};
 use k8s_openapi::api::core::v1::{Node, Pod, TopologySpreadConstraint};
 use scheduler_core::{ExceededSpread, SchedulerCache};
 
 use super::cluster::with_own_limit;
 use crate::context::Context;
-use crate::finding::Finding;
-use crate::fix::{Fix, Risk};
 use crate::kinds::workload::is_being_replaced;
-use crate::object_id::ObjectId;
 use crate::view::Unreadable;
 
 /// Scheduler's cache with all nodes. It has pods only during a check, which needs no pods of other namespaces.

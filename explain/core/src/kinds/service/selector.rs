@@ -3,12 +3,13 @@
 use api_typed::annotations::IDLE_AFTER;
 use api_typed::idle::scaled_to_zero;
 use api_typed::object::Object;
+use explain_types::{Finding, Fix, ObjectId, Write};
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, StatefulSet};
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec, Service};
 
 use super::{IDLE, Labels, effect, label_list, one_per_controller, selector_of, stable_labels};
 use crate::near_match::label_mismatch;
-use crate::{Context, Finding, Fix, ObjectId, Unreadable, Write};
+use crate::{Context, Unreadable};
 
 /// Maximum number of workloads whose labels are shown.
 const MAX_SHOWN: usize = 3;

@@ -7,11 +7,12 @@ use api_typed::object::Object;
 use api_typed::observation::ListeningSocket;
 use api_typed::pod::ready_since;
 use controller_core::network_rules::target_port;
+use explain_types::{Finding, Fix, ObjectId, Write};
 use k8s_openapi::api::core::v1::{ContainerPort, Pod, Service};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use super::{START_SECONDS, Traffic, effect, ports, protocol, stable_labels};
-use crate::{Context, Finding, Fix, ObjectId, Write};
+use crate::Context;
 
 /// What a pod does with connections of other pods to a port.
 pub enum Listening {

@@ -8,11 +8,12 @@ use api_typed::load_balancer;
 use api_typed::node::HOLLOW_RUNTIME;
 use api_typed::object::Object;
 use cidr_core::IpFamily;
+use explain_types::{Finding, Fix, ObjectId};
 use k8s_openapi::api::core::v1::{Node, Service, ServicePort};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 use proxy_core::zone::DNS_SERVICE;
 
-use crate::{Context, Finding, Fix, ObjectId, Unreadable};
+use crate::{Context, Unreadable};
 
 const SERVICE_LABEL: &str = "kubernetes.io/service-name";
 

@@ -11,6 +11,8 @@ use api_typed::storage::{
     bound_volume_name, claim_access_modes, claim_class, claim_phase, csi_source, find_class, pod_claims,
     requested_bytes, storage_bytes, volume_access_modes,
 };
+use explain_types::fix::{Fix, Risk, Write};
+use explain_types::{Finding, ObjectId, Verdict};
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::{CSIDriver, StorageClass};
@@ -18,9 +20,6 @@ use serde_json::json;
 
 use super::{last_warning, size, users};
 use crate::context::{Context, ExplainResult};
-use crate::finding::{Finding, Verdict};
-use crate::fix::{Fix, Risk, Write};
-use crate::object_id::ObjectId;
 
 /// Percentage from which writes are likely to fail.
 const FULL: u64 = 98;

@@ -11,6 +11,8 @@ use api_typed::storage::{
     default_class, find_class, is_released, is_reserved_for, reclaim_policy, requested_bytes, selected_node,
     volume_access_modes, volume_class, volume_name, waits_for_first_consumer,
 };
+use explain_types::fix::{Fix, Risk, Write};
+use explain_types::{Finding, ObjectId, Verdict};
 use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::{CSIDriver, StorageClass};
@@ -18,11 +20,8 @@ use serde_json::{Value, json};
 
 use super::{last_warning, size, users};
 use crate::context::{Context, ExplainResult};
-use crate::finding::{Finding, Verdict};
-use crate::fix::{Fix, Risk, Write};
 use crate::kinds::scheduling::{change, enumerate};
 use crate::near_match::closest;
-use crate::object_id::ObjectId;
 use crate::view::Unreadable;
 
 /// Time in which a provisioner that runs reacts to a claim.

@@ -4,14 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api_typed::object::Object as _;
+use explain_types::{Finding, Permission, Verdict};
 use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::Event;
 
 use super::{RECENT_FAILURE, Replicas};
 use crate::context::Context;
-use crate::finding::{Finding, Verdict};
 use crate::kinds::volumes::last_seen;
-use crate::view::Permission;
 
 /// Time in which the replacement is created. A later pod has another cause, such as a corrected template.
 const REPLACEMENT: SignedDuration = SignedDuration::from_secs(10);

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use api::component::revision::{CONTROLLER_REVISION_HASH, POD_TEMPLATE_HASH};
 use api_typed::object::Object;
 use api_typed::pod::{is_active, is_ready};
+use explain_types::fix::{Fix, Risk, SECURITY_FIELDS, Write};
+use explain_types::{Finding, Verdict};
 use k8s_openapi::api::apps::v1::ControllerRevision;
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
 use serde_json::{Value, json};
 
 use crate::context::Context;
-use crate::finding::{Finding, Verdict};
-use crate::fix::{Fix, Risk, SECURITY_FIELDS, Write};
 
 /// Maximum number of differences that are shown.
 const MAX_DIFFERENCES: usize = 4;
@@ -133,7 +133,7 @@ fn flatten<'a>(path: String, value: &'a Value, leaves: &mut BTreeMap<String, &'a
 
 #[test]
 fn a_rollback_of_a_security_setting_says_so() {
-    let mut finding = Finding::broken("Stuck", crate::object_id::ObjectId::default(), "is stuck");
+    let mut finding = Finding::broken("Stuck", explain_types::ObjectId::default(), "is stuck");
     let template = json!({"spec": {"hostPID": true, "containers": []}});
     compare(&mut finding, &PodTemplateSpec::default(), Revision { number: 1, template, works: true });
     assert_eq!(finding.fixes[0].risks, [Risk::WeakensSecurity]);

@@ -4,19 +4,19 @@ use std::time::Duration;
 
 use api_typed::pod::{is_ready, node_name};
 use apiserver_core::{ClusterState, StateIndexes, User};
+use explain_types::Verdict;
+use explain_types::alerts::config::Config;
+use explain_types::review::{Answer, Question};
 use jiff::Timestamp;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use serde_json::{Value, json};
 
 use super::{Fixture, admin, app, apply, node, yaml};
-use crate::alerts::config::Config;
 use crate::alerts::state::State;
 use crate::alerts::{Alerter, INTERVAL};
 use crate::answer::{self, Input, Step};
-use crate::finding::Verdict;
 use crate::observation::Observations;
-use crate::review::{Answer, Question};
 use crate::simulation::Cluster;
 use crate::view::View;
 

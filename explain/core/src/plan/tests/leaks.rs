@@ -1,16 +1,17 @@
 //! What a caller may not read changes no byte of a plan, nor of an answer with simulated fixes.
 
 use apiserver_core::{ClusterState, StateIndexes, User};
+use explain_types::Permission;
+use explain_types::fix::WriteRequest;
+use explain_types::plan::PlanSpec;
+use explain_types::review::Question;
 use serde_json::{Value, json};
 
 use super::{Fixture, admin, app, apply, node, yaml};
 use crate::answer::{self, Step};
-use crate::fix::WriteRequest;
 use crate::observation::Observations;
-use crate::plan::PlanSpec;
-use crate::review::Question;
 use crate::simulation::{Cluster, Request};
-use crate::view::{Permission, View};
+use crate::view::View;
 
 /// Objects that are hidden unless a plan requires their resource. They block the deletion of the Deployment `web`.
 const HIDDEN: &str = "\

@@ -4,14 +4,16 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use apiserver_core::{ClusterState, StateIndexes, storage_keys};
+use explain_types::plan::PlanSpec;
+use explain_types::review::{Answer, Question};
+use explain_types::{Confidence, ObjectId, Verdict};
 use serde_json::{Value, json};
 
 use super::{Fixture, app, apply, eviction_cycle, node};
 use crate::answer::{self, Step};
 use crate::observation::Observations;
-use crate::plan::{self, PlanSpec};
-use crate::review::{Answer, Question};
-use crate::{Confidence, Context, ObjectCache, ObjectId, Verdict, View};
+use crate::plan;
+use crate::{Context, ObjectCache, View};
 
 /// Limit for the findings about an object, after an earlier question.
 const FINDINGS: Duration = Duration::from_millis(10);

@@ -2,10 +2,11 @@
 
 use api_typed::object::ObjectKey;
 use apiserver_core::json_scan;
+use explain_types::Permission;
 use serde_json::Value;
 
 use crate::simulation::api_server::ApiServer;
-use crate::view::{Permission, View};
+use crate::view::View;
 
 /// ConfigMap that a controller which does not run in a simulation creates in each namespace.
 const ROOT_CA: &str = "kube-root-ca.crt";

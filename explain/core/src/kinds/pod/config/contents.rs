@@ -1,11 +1,11 @@
 //! What ConfigMaps and Secrets provide to a container: the names of files and variables.
 
 use api_typed::object::Object as _;
+use explain_types::Finding;
+use explain_types::fix::Fix;
 use k8s_openapi::api::core::v1::{KeyToPath, Volume};
 
 use super::{of_volume, variable_references};
-use crate::finding::Finding;
-use crate::fix::Fix;
 use crate::kinds::pod::subject::{PodContainer, Subject};
 
 /// Contents of a volume that is made from API objects.

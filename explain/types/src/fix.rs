@@ -6,10 +6,10 @@ use serde_json::Value;
 use crate::object_id::ObjectId;
 
 /// Field of a template that `rollout restart` sets to the current time.
-pub(crate) const RESTARTED_AT: &str = "metadata.annotations[kubectl.kubernetes.io/restartedAt]";
+pub const RESTARTED_AT: &str = "metadata.annotations[kubectl.kubernetes.io/restartedAt]";
 
 /// Parts of the paths of fields that allow or forbid something, apart from `securityContext`.
-pub(crate) const SECURITY_FIELDS: [&str; 10] = [
+pub const SECURITY_FIELDS: [&str; 10] = [
     "allowedRoutes",
     "automountServiceAccountToken",
     "hostIPC",
@@ -21,6 +21,20 @@ pub(crate) const SECURITY_FIELDS: [&str; 10] = [
     "runtimeClassName",
     "serviceAccountName",
 ];
+
+/// Kinds whose deletion can delete data.
+const DATA_KINDS: [&str; 8] = [
+    "ConfigMap",
+    "CustomResourceDefinition",
+    "Namespace",
+    "PersistentVolume",
+    "PersistentVolumeClaim",
+    "Secret",
+    "VolumeSnapshot",
+    "VolumeSnapshotContent",
+];
+/// API groups whose objects allow or forbid something.
+const SECURITY_GROUPS: [&str; 2] = ["admissionregistration.k8s.io", "rbac.authorization.k8s.io"];
 
 /// Proposed fix. One without writes is advice, which `--fix` cannot apply.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -194,6 +208,36 @@ impl Write {
     /// Returns a [`Change::Delete`].
     pub fn delete(object: ObjectId) -> Self {
         Self { object, change: Change::Delete }
+    }
+}
+
+/// Returns the worst risk that a write has whatever the explanation says.
+pub fn evident_risk(write: &Write) -> Option<Risk> {
+    let id = &write.object;
+    let field = match &write.change {
+        Change::Set { field, .. } | Change::Remove { field } => field.as_str(),
+        Change::Create(_) | Change::Delete => "",
+    };
+    let is_deletion = write.change == Change::Delete;
+    // At another port, a webhook must still have the certificate of its Service.
+    let protects = (SECURITY_GROUPS.contains(&id.group.as_str()) && !field.ends_with(".service.port"))
+        || ["NetworkPolicy", "ReferenceGrant"].contains(&id.kind.as_str())
+        || SECURITY_FIELDS.iter().any(|part| field.contains(part))
+        // Another user ID than that of root forbids more.
+        || (field.contains("securityContext") && !matches!(&write.change, Change::Set { value, .. }
+            if field.ends_with(".runAsUser") && value.as_u64().is_some_and(|user| user > 0)));
+    if is_deletion && DATA_KINDS.contains(&id.kind.as_str()) {
+        Some(Risk::DeletesData)
+    } else if protects {
+        Some(Risk::WeakensSecurity)
+    } else if field.contains("finalizers") {
+        Some(Risk::SkipsCleanup)
+    } else if field.starts_with("spec.template")
+        || (is_deletion && ["Pod", "Job"].contains(&id.kind.as_str()))
+    {
+        Some(Risk::RestartsPods)
+    } else {
+        None
     }
 }
 

@@ -13,7 +13,7 @@ use crate::object_id::ObjectId;
 /// Time in which the controller is expected to act on a change or on a deadline.
 const CONTROLLER_DELAY: SignedDuration = SignedDuration::from_secs(90);
 /// Reason of the finding about an App whose last revision has succeeded, and that is ready.
-pub(crate) const SUCCEEDED: &str = "Succeeded";
+pub const SUCCEEDED: &str = "Succeeded";
 
 /// Returns the state of the last revision, without a look at the objects. A failed one is broken also after its rollback:
 /// what its owner has asked for does not run.
@@ -102,7 +102,7 @@ fn unfinished(status: &AppStatus) -> impl Iterator<Item = String> {
 }
 
 /// Returns the identity of a workload in the status of an App.
-pub(crate) fn workload_id(app: &App, kind: &str, name: &str) -> ObjectId {
+pub fn workload_id(app: &App, kind: &str, name: &str) -> ObjectId {
     ObjectId::new(if kind == "Job" { "batch" } else { "apps" }, kind, app.namespace(), name)
 }
 

@@ -1,11 +1,8 @@
-//! Permissions that a read needs, and the errors of reads.
+//! Permissions that a caller lacks, as answers and reports name them.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
-
-use crate::finding::Finding;
-use crate::object_id::ObjectId;
 
 /// Permission for a verb on a resource. It is displayed as `get pods/log in namespace shop`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -19,20 +16,6 @@ pub struct Permission {
     pub resource: String,
     /// Namespace; empty for the whole cluster.
     pub namespace: String,
-}
-
-/// Why objects cannot be read. It says nothing about whether they exist.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Unreadable {
-    /// The caller lacks a permission.
-    #[error("you may not {0}")]
-    Forbidden(Permission),
-    /// The stored object does not fit its type. The error of the decoder is left out, because it can quote a Secret.
-    #[error("{0} cannot be decoded")]
-    Undecodable(String),
-    /// Reading the objects needs too much work.
-    #[error("there are too many objects")]
-    TooMany,
 }
 
 // === impl Permission ===
@@ -57,19 +40,5 @@ impl fmt::Display for Permission {
         } else {
             write!(f, "{verb} {resource} in namespace {namespace}")
         }
-    }
-}
-
-// === impl Unreadable ===
-
-impl Unreadable {
-    /// Returns the finding that the state of `object` is unknown for this reason.
-    pub fn finding(&self, object: ObjectId) -> Finding {
-        let reason = match self {
-            Self::Forbidden(_) => "Forbidden",
-            Self::Undecodable(_) => "Undecodable",
-            Self::TooMany => "TooManyObjects",
-        };
-        Finding::unknown(reason, object, format!("cannot be checked, because {self}"))
     }
 }

@@ -11,8 +11,7 @@ mod tests;
 use overlay::status::NetworkStatus;
 use serde::Serialize;
 
-pub(crate) use self::pair::Reports;
-pub use self::pair::{Pair, PathState};
+pub use self::pair::{Pair, PathState, Reports};
 pub use self::quorum::{Quorum, depending_on};
 use crate::finding::Finding;
 

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::finding::{Finding, Verdict};
 use crate::fix::Fix;
 use crate::object_id::ObjectId;
-use crate::view::Permission;
+use crate::permission::Permission;
 
 /// Path to which an `Explanation` is posted.
 pub const PATH: &str = "/apis/orlop.dev/v1/explanations";

@@ -7,7 +7,7 @@ use crate::fix::Fix;
 use crate::object_id::ObjectId;
 
 /// Start of evidence that quotes the output of a build. A question that excludes logs excludes it too.
-pub(crate) const OUTPUT_PREFIX: &str = "output: ";
+pub const OUTPUT_PREFIX: &str = "output: ";
 /// Maximum number of different causes of one finding.
 const MAX_CAUSES: usize = 8;
 

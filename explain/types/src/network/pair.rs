@@ -61,7 +61,8 @@ pub struct Pair {
 }
 
 /// Current reports of all hosts.
-pub(crate) struct Reports<'a> {
+pub struct Reports<'a> {
+    /// Hosts by their names.
     pub hosts: BTreeMap<&'a str, &'a HostStatus>,
     down: BTreeSet<&'a str>,
     /// By the names of the reporting node and of its peer.
@@ -119,6 +120,7 @@ impl Pair {
 // === impl Reports ===
 
 impl<'a> Reports<'a> {
+    /// Indexes the reports. `is_down` gets the name of a node.
     pub fn new(status: &'a NetworkStatus, is_down: &dyn Fn(&str) -> bool) -> Self {
         let hosts: BTreeMap<_, _> = status.hosts.iter().map(|host| (host.name.as_str(), host)).collect();
         let mut directions = BTreeMap::new();
@@ -131,6 +133,7 @@ impl<'a> Reports<'a> {
         Self { hosts, down, directions }
     }
 
+    /// Whether the node of a host is known not to be ready.
     pub fn is_down(&self, host: &HostStatus) -> bool {
         self.down.contains(host.name.as_str())
     }

@@ -1,11 +1,14 @@
 //! Scenario and result: `spec` and `status` of a `Plan` in the API group `orlop.dev`.
 
+mod render;
+
 use serde::{Deserialize, Serialize};
 
+pub use self::render::render;
 use crate::finding::Verdict;
 use crate::fix::WriteRequest;
 use crate::object_id::ObjectId;
-use crate::view::Permission;
+use crate::permission::Permission;
 
 /// Path to which a `Plan` is posted.
 pub const PATH: &str = "/apis/orlop.dev/v1/plans";

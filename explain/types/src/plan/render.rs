@@ -1,6 +1,6 @@
 //! Text of a plan for a terminal.
 
-use super::report::{Action, ObjectChange, Quorum, Report, ServiceEffect, WorkloadEffect};
+use super::{Action, ObjectChange, Quorum, Report, ServiceEffect, WorkloadEffect};
 use crate::render::printable;
 
 /// Maximum number of characters of a line.
