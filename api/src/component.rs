@@ -14,6 +14,7 @@ pub mod host_ports;
 pub mod idle;
 pub mod json;
 pub mod node_affinity;
+pub mod node_labels;
 pub mod platform;
 pub mod pod_status;
 pub mod qos;

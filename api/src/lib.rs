@@ -2,7 +2,8 @@
 //!
 //! Each layer uses only those before it:
 //!
-//! 1. Values and their syntax: `json`, `names`, `quantity`, `selector`, `time`, `url_encoding`, `field_error`.
+//! 1. Values and their syntax: `json`, `names`, `quantity`, `selector`, `time`, `flag_duration`, `url_encoding`,
+//!    `field_error`.
 //! 2. `schema`, then `cel`, then the CEL expressions in objects: `validation_rules`, `admission_policy`.
 //! 3. Parts from which kinds are defined: `checks`, `columns`, `quota_usage`, `pod_defaults`, `disabled_fields`.
 //! 4. `kind` says what a definition contains, and `kinds` has the definitions.
@@ -23,6 +24,7 @@ pub mod cron;
 pub mod defaults;
 mod disabled_fields;
 pub mod field_error;
+pub mod flag_duration;
 pub mod history;
 pub mod int_or_string;
 pub mod json;

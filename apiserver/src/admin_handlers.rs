@@ -3,12 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use apiserver_core::admin_api::{
-    self, BackupMetadata, BackupRequest, JoinNodeRequest, JoinNodeResponse, JoinServerRequest,
-    JoinServerResponse, MemberInfo, RotateKeyRequest, check_name,
+use api_admin::{
+    BackupMetadata, BackupRequest, JoinNodeRequest, JoinNodeResponse, JoinServerRequest, MemberInfo,
+    RotateKeyRequest,
 };
 use apiserver_core::authn::bootstrap;
 use apiserver_core::errors::{self, ApiError};
+use apiserver_core::keyring::JoinServerResponse;
 use apiserver_core::node_keys::{self, NodeAccess};
 use apiserver_core::{IdGenerator, ParsedRequest, Response as CoreResponse, node_names, overlay_hosts};
 use bytes::Bytes;
@@ -31,7 +32,7 @@ use crate::planned_writes::commit_until_done;
 use crate::response_body::{BodyError, ServerBody};
 use crate::server_state::{AuthenticatedUser, ServerState};
 
-pub(crate) use apiserver_core::admin_api::{CA, CERTIFICATE};
+pub(crate) use api_admin::{CA, CERTIFICATE};
 
 /// Lifetime of node certificates. Agents renew them daily, and also after they have expired.
 const NODE_LIFETIME: Duration = Duration::from_secs(30 * 24 * 3600);
@@ -50,7 +51,7 @@ impl ServerState {
         request: &ParsedRequest,
         caller: &AuthenticatedUser,
     ) -> Response<ServerBody> {
-        if request.info.path == admin_api::BACKUP && request.info.method == Method::POST {
+        if request.info.path == api_admin::BACKUP && request.info.method == Method::POST {
             return match self.backup(request).await {
                 Ok(body) => Response::new(body),
                 Err(error) => error.into_http(),
@@ -105,37 +106,37 @@ impl ServerState {
         caller: &AuthenticatedUser,
     ) -> Result<CoreResponse, ApiError> {
         let path = request.info.path.trim_end_matches('/');
-        let member_path = path.strip_prefix(admin_api::MEMBERS).map(|rest| rest.trim_start_matches('/'));
+        let member_path = path.strip_prefix(api_admin::MEMBERS).map(|rest| rest.trim_start_matches('/'));
         match (&request.info.method, path, member_path) {
-            (&Method::GET, admin_api::CA, _) => {
+            (&Method::GET, api_admin::CA, _) => {
                 Ok(with_date(CoreResponse::text(StatusCode::OK, self.ca.ca_pem())))
             }
-            (&Method::POST, admin_api::JOIN_NODE, _) => {
+            (&Method::POST, api_admin::JOIN_NODE, _) => {
                 self.check_node_version(protocol_of(request))?;
                 self.join_node(&parse_body(request)?, caller).await
             }
-            (&Method::POST, admin_api::JOIN_SERVER, _) => {
+            (&Method::POST, api_admin::JOIN_SERVER, _) => {
                 self.join_server(parse_body(request)?, protocol_of(request), caller).await
             }
-            (&Method::POST, admin_api::CERTIFICATE, _) => self.renew(&parse_body(request)?, caller).await,
+            (&Method::POST, api_admin::CERTIFICATE, _) => self.renew(&parse_body(request)?, caller).await,
             (&Method::GET, overlay::status::PATH, _) => Ok(json_response(&self.relay.status())),
-            (&Method::POST, admin_api::ROTATE_WIREGUARD_KEYS, _) => self.rotate_wireguard_keys().await,
+            (&Method::POST, api_admin::ROTATE_WIREGUARD_KEYS, _) => self.rotate_wireguard_keys().await,
             (&Method::GET, _, Some("")) => Ok(json_response(
                 &self.store.members().await.into_iter().map(to_member_info).collect::<Vec<_>>(),
             )),
             (method, _, Some(rest)) if !rest.is_empty() => self.change_member(method, rest).await,
-            (method, path, _) if path.starts_with(admin_api::KEYRING) => {
-                self.keyring(method, path[admin_api::KEYRING.len()..].trim_start_matches('/'), request).await
+            (method, path, _) if path.starts_with(api_admin::KEYRING) => {
+                self.keyring(method, path[api_admin::KEYRING.len()..].trim_start_matches('/'), request).await
             }
             (
                 _,
-                admin_api::CA
-                | admin_api::JOIN_NODE
-                | admin_api::JOIN_SERVER
-                | admin_api::CERTIFICATE
-                | admin_api::ROTATE_WIREGUARD_KEYS
+                api_admin::CA
+                | api_admin::JOIN_NODE
+                | api_admin::JOIN_SERVER
+                | api_admin::CERTIFICATE
+                | api_admin::ROTATE_WIREGUARD_KEYS
                 | overlay::status::PATH
-                | admin_api::BACKUP,
+                | api_admin::BACKUP,
                 _,
             )
             | (_, _, Some(_)) => Err(api::status::Status::method_not_allowed_here().into()),
@@ -230,7 +231,7 @@ impl ServerState {
         protocol: u32,
         caller: &AuthenticatedUser,
     ) -> Result<CoreResponse, ApiError> {
-        check_name(&request.name)?;
+        node_names::check_name(&request.name)?;
         if !is_host_and_port(&request.address) {
             return Err(errors::bad_request("address: must be HOST:PORT"));
         }

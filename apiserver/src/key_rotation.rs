@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use api::status::Status;
-use apiserver_core::admin_api::RotateKeyRequest;
+use api_admin::RotateKeyRequest;
+use api_admin::keys::KeyReport;
 use apiserver_core::errors::{self, ApiError};
 use apiserver_core::jwt::SigningKey;
-use apiserver_core::keyring::{KeyId as _, KeyReport, KeyUsers, Keyring};
+use apiserver_core::keyring::{KeyId as _, KeyUsers, Keyring};
 use apiserver_core::storage_keys;
 use client_core::clock::{ClockReading, StepDetector};
 use jiff::Timestamp;

@@ -2,8 +2,9 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
+use api_admin::certificates::id;
 use apiserver_core::jwt::{JwtError, SigningKey};
 use apiserver_core::keyring::{CaKey, Keyring, TokenKey};
 use arc_swap::ArcSwap;
@@ -17,7 +18,6 @@ use rustls::pki_types::CertificateDer;
 use tokio::sync::watch;
 use zeroize::Zeroizing;
 
-mod ca_ids;
 mod files;
 mod front_proxy;
 mod issue;
@@ -25,12 +25,10 @@ mod key_files;
 pub mod kubeconfig;
 mod requested;
 
-pub use ca_ids::{ids, issuer_of};
 pub use files::write_private;
 pub use issue::{IssuedCert, Subject};
 pub use key_files::StoreKey;
 
-use ca_ids::id;
 use files::{check_pair, create_private_dir, damaged, load_or_create_secret, parse_cert};
 use front_proxy::FrontProxyCa;
 use issue::ca_params;
@@ -351,16 +349,6 @@ impl LoadedKeys {
             FrontProxyCa::derive(&keyring.ca).map_err(|source| issue_error("the front proxy CA", source))?;
         Ok(LoadedKeys { issuer, front_proxy, trusted_cas, cross_signed, signing_keys, store_keys, keyring })
     }
-}
-
-/// Returns the start and end of a certificate's validity; `None` if the certificate (PEM) is invalid.
-pub fn validity(pem: &str) -> Option<(SystemTime, SystemTime)> {
-    let der = parse_cert(Path::new("certificate"), pem).ok()?;
-    let (_, parsed) = x509_parser::parse_x509_certificate(&der).ok()?;
-    let time = |at: x509_parser::time::ASN1Time| {
-        Some(SystemTime::UNIX_EPOCH + Duration::from_secs(u64::try_from(at.timestamp()).ok()?))
-    };
-    Some((time(parsed.validity().not_before)?, time(parsed.validity().not_after)?))
 }
 
 fn issue_error(subject: &str, source: rcgen::Error) -> PkiError {

@@ -45,7 +45,6 @@ mod validating_admission_webhook;
 
 pub(crate) use dynamic::has_policies_or_webhooks;
 pub(crate) use node_restriction::check_token_request;
-pub use node_restriction::node_may_set_label;
 pub(crate) use plugin::Admission;
 pub use resource_quota::contended_key;
 pub(crate) use validating_admission_policy::type_checking::update_policy_status;

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use api_admin::bootstrap_token;
 use jiff::Timestamp;
 use serde_json::Value;
 use store_core::Snapshot;
@@ -76,7 +77,7 @@ pub fn authenticate(
     token: &str,
     now: Timestamp,
 ) -> Result<User, TokenError> {
-    if let Some(parts) = bootstrap::parse(token) {
+    if let Some(parts) = bootstrap_token::parse(token) {
         return bootstrap::user(snapshot, parts, now);
     }
     verify(snapshot, config, token, &config.audiences, now).map(|(user, _)| user)

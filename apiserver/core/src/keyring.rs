@@ -8,18 +8,13 @@
 //! Each step is one write of one value in the store. So all servers take the same steps, and a new leader continues
 //! an unfinished rotation.
 
+use api_admin::keys::{ANNOTATION, KeyReport, KeyRotationStatus, KeyringStatus, NO_EXPIRY};
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use store_core::Snapshot;
 
 use crate::storage_keys;
-
-/// Annotation of a Node with the [`KeyReport`] of its agent, as JSON.
-pub const ANNOTATION: &str = "orlop.dev/certificate";
-
-/// End of the validity of certificates that do not expire: 9999-01-01. RFC 5280 suggests the end of that year, which
-/// [`Timestamp`] cannot represent.
-pub const NO_EXPIRY: Timestamp = Timestamp::constant(253_370_764_800, 0);
 
 /// Keys that all servers share. Stored as one value, which exists only after the first rotation.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,6 +27,18 @@ pub struct Keyring {
     pub token_key: KeyRotation<TokenKey>,
     /// Number of rotations of the stores' encryption keys. Each server has its own key.
     pub store_key: u64,
+}
+
+/// What a server needs to run: its member id, the shared keys and the cluster settings.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct JoinServerResponse {
+    /// Member id of the server.
+    pub member: u64,
+    /// Keys that all servers share: every server issues certificates and tokens.
+    pub keyring: Keyring,
+    /// Settings that are the same on all machines of the cluster.
+    pub cluster: Value,
 }
 
 /// A key, its successor and its predecessors.
@@ -104,25 +111,6 @@ pub trait KeyId {
     fn id(&self) -> &str;
 }
 
-/// Keys that a server or an agent accepts and uses, as it reports them.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct KeyReport {
-    /// Ids of the CAs that it trusts.
-    #[serde(alias = "accepts")]
-    pub trusted_cas: Vec<String>,
-    /// Id of the CA that issued its certificate.
-    pub issuer: String,
-    /// Expiry time of its certificate; [`NO_EXPIRY`] if it does not expire.
-    pub expires: Timestamp,
-    /// Ids of the token keys that a server accepts.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub token_keys: Vec<String>,
-    /// Encryption keys that the files of a server's store need, numbered like [`Keyring::store_key`].
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub store_keys: Vec<u64>,
-}
-
 /// A server or node that uses the keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyUser {
@@ -139,39 +127,6 @@ pub struct KeyUsers {
     pub servers: Vec<KeyUser>,
     /// Nodes that have reported. Other nodes have certificates from elsewhere.
     pub nodes: Vec<KeyUser>,
-}
-
-/// Status of a key rotation, for users.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct KeyRotationStatus {
-    /// Id of the key that is in use.
-    pub current: String,
-    /// Id of the key that is used next.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub next: Option<String>,
-    /// Ids of the keys that are still accepted, and the end of each overlap.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub retired: Vec<(String, Timestamp)>,
-    /// Servers and nodes that block the next step.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub blocked_by: Vec<String>,
-}
-
-/// Status of all keys, for users.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct KeyringStatus {
-    /// CA that signs certificates.
-    pub ca: KeyRotationStatus,
-    /// Key that signs tokens.
-    pub token_key: KeyRotationStatus,
-    /// Encryption keys of the stores: the number of rotations, and the servers that still have files with an older
-    /// key.
-    pub store_key: KeyRotationStatus,
-    /// Expiry times of the certificates of servers and nodes, except those that do not expire.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub certificates: Vec<(String, Timestamp)>,
 }
 
 // === impl CaKey ===
@@ -354,7 +309,7 @@ impl KeyUsers {
         let server =
             |(id, name): &(u64, String)| KeyUser { name: format!("server {name}"), report: report(*id) };
         let nodes = snapshot.prefix(storage_keys::prefix("", "nodes").as_bytes()).filter_map(|(_, found)| {
-            let node: serde_json::Value = serde_json::from_slice(&found.value()).ok()?;
+            let node: Value = serde_json::from_slice(&found.value()).ok()?;
             let report = node["metadata"]["annotations"][ANNOTATION].as_str()?;
             let name = node["metadata"]["name"].as_str()?;
             Some(KeyUser { name: format!("node {name}"), report: serde_json::from_str(report).ok() })

@@ -4,7 +4,6 @@
 //! [`ParsedRequest::required_consistency`], calls [`plan_request`] and executes the plan. If a compare of the
 //! transaction fails, it calls [`plan_request`] again on a newer snapshot.
 
-pub mod admin_api;
 mod admission;
 pub mod aggregator;
 mod allocations;
@@ -42,7 +41,6 @@ pub mod request;
 mod request_context;
 mod resource_ops;
 pub mod response;
-pub mod restore;
 pub mod served_resource;
 pub mod server_nodes;
 mod service_allocator;
@@ -55,7 +53,7 @@ pub mod user;
 mod verbs;
 pub mod webhook_calls;
 
-pub use admission::{contended_key, node_may_set_label};
+pub use admission::contended_key;
 pub use cluster_state::{ClusterState, StateIndexes};
 pub use config::ApiServerConfig;
 pub use id_generator::IdGenerator;

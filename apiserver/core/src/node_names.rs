@@ -4,11 +4,11 @@
 //! Node. So a host cannot register or renew its certificate after its Node was deleted: it has to join again with a
 //! token. Agents of local clusters do not join, and have certificates without UID.
 
+use api::names;
 use api::status::{GroupResource, Status};
 use bytes::Bytes;
 use store_core::{Compare, Condition, Op, Snapshot, Txn};
 
-use crate::admin_api::check_name;
 use crate::errors::{self, ApiError};
 use crate::user::{MASTERS, User};
 use crate::{json_scan, storage_keys};
@@ -17,6 +17,16 @@ use crate::{json_scan, storage_keys};
 const SERVER_NODE_USER: &str = "system:orlop:server-node:";
 /// Prefix of the UID of a server's own node. The name of the server follows.
 const SERVER_NODE_UID: &str = "server-";
+
+/// Rejects names that are invalid for a machine.
+pub fn check_name(name: &str) -> Result<(), ApiError> {
+    let problems = names::dns1123_subdomain(name);
+    if problems.is_empty() {
+        return Ok(());
+    }
+
+    Err(Status::bad_request(format!("name: Invalid value: {name:?}: {}", problems.join("; "))).into())
+}
 
 /// Returns the user with which the server `name` joins its own node.
 pub fn server_node_user(name: &str) -> User {

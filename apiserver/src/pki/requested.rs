@@ -4,7 +4,8 @@ use std::ops::RangeInclusive;
 use std::time::SystemTime;
 
 use api::component::certificate_request::{AlternativeName, CertificateRequest};
-use apiserver_core::{admin_api, user};
+use api_admin::certificates::validity;
+use apiserver_core::user;
 use rcgen::{
     CertificateParams, ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose, SanType, SigningKey as _,
     SubjectPublicKeyInfo,
@@ -12,7 +13,7 @@ use rcgen::{
 use yasna::models::ObjectIdentifier;
 
 use super::issue::SERVER_NAMES;
-use super::{CertificateAuthority, PkiError, issue_error, validity};
+use super::{CertificateAuthority, PkiError, issue_error};
 
 /// Prefix of the users and groups that servers use. A server's certificate gives direct access to the store.
 const RESERVED_PREFIX: &str = "system:orlop:";
@@ -40,7 +41,8 @@ impl CertificateAuthority {
         }
         let error = |source| issue_error(&request.common_name, source);
         let keys = self.current.load();
-        let ca_expiry = validity(&keys.keyring.ca.current.certificate).map_or(*period.end(), |(_, end)| end);
+        let ca_expiry =
+            validity(&keys.keyring.ca.current.certificate).map_or(*period.end(), |(_, end)| end.into());
         let mut params = params(request, usages).map_err(error)?;
         params.not_before = (*period.start()).max(SystemTime::UNIX_EPOCH).into();
         params.not_after = ca_expiry.min(*period.end()).into();
@@ -55,7 +57,7 @@ impl CertificateAuthority {
 /// Returns a user, group or host name of the request that only servers and their administrators may have.
 fn reserved_name(request: &CertificateRequest) -> Option<&str> {
     let is_reserved = |name: &&str| {
-        name.starts_with(RESERVED_PREFIX) || [user::MASTERS, admin_api::SERVER_BOOTSTRAPPERS].contains(name)
+        name.starts_with(RESERVED_PREFIX) || [user::MASTERS, api_admin::SERVER_BOOTSTRAPPERS].contains(name)
     };
     let mut identities = request.organizations.iter().chain([&request.common_name]).map(String::as_str);
     let mut hosts = request.alternative_names.iter().filter_map(|name| match name {

@@ -2,6 +2,7 @@
 
 use std::os::unix::fs::PermissionsExt as _;
 
+use api_admin::certificates::{ids, issuer_of, validity};
 use rcgen::DnType;
 
 use super::*;
@@ -209,7 +210,7 @@ fn client_certificate_contains_user_and_group() {
 fn only_certificates_whose_key_leaves_the_server_depend_on_the_clock() {
     let dir = tempfile::tempdir().expect("temporary folder");
     let ca = CertificateAuthority::load_or_create(dir.path()).expect("created");
-    let (now, years) = (SystemTime::now(), 30 * ADMIN_LIFETIME);
+    let (now, years) = (jiff::Timestamp::now(), 30 * ADMIN_LIFETIME);
     let check = |pem: &str, expected: [bool; 3]| {
         let (from, until) = validity(pem).expect("a certificate");
         assert_eq!([now - years, now, now + years].map(|time| (from..=until).contains(&time)), expected);

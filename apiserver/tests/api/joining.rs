@@ -2,8 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use apiserver::bootstrap;
-use apiserver::join::{JOIN_SERVER, NODE_BOOTSTRAPPERS, SERVER_BOOTSTRAPPERS};
+use api_admin::{JOIN_SERVER, NODE_BOOTSTRAPPERS, SERVER_BOOTSTRAPPERS, bootstrap_token};
 use http::{Method, StatusCode};
 use overlay::peers::{PublicKey, Registration};
 use overlay::protocol::{ALPN, ToServer, encode_message};
@@ -320,8 +319,8 @@ async fn token_for_a_single_use_joins_one_host() {
         ("cccccc", server, true, StatusCode::UNAUTHORIZED),
     ] {
         let data = json!({"token-id": id, "token-secret": "0123456789abcdef", "auth-extra-groups": group,
-            "usage-bootstrap-authentication": "true", (bootstrap::SINGLE_USE): is_single_use.to_string()});
-        let secret = json!({"metadata": {"name": format!("bootstrap-token-{id}")}, "type": bootstrap::SECRET_TYPE, "stringData": data});
+            "usage-bootstrap-authentication": "true", (bootstrap_token::SINGLE_USE): is_single_use.to_string()});
+        let secret = json!({"metadata": {"name": format!("bootstrap-token-{id}")}, "type": bootstrap_token::SECRET_TYPE, "stringData": data});
         assert_eq!(
             admin.post("/api/v1/namespaces/kube-system/secrets", &secret).await.0,
             StatusCode::CREATED

@@ -11,8 +11,9 @@ use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use api::flag_duration::parse_duration;
+use api_admin::{BACKUP, BackupRequest};
 use api_typed::size::human_size;
-use apiserver_core::admin_api::{BACKUP, BackupRequest};
 use backup::{Backup, Location, Mode, Repository};
 use backup_core::catalog::Wanted;
 use clap::{Args, Subcommand};
@@ -29,7 +30,6 @@ use self::repository::{RepositoryArgs, RestoreNamespaceArgs, RestoreVolumesArgs}
 use crate::backup_key;
 use crate::{blocking, local_error};
 use kubectl::client_config::{CliSession, GlobalArgs};
-use kubectl::duration::parse_duration;
 use kubectl::error::{Error, Result};
 use kubectl::tabwriter;
 

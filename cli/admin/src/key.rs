@@ -5,15 +5,15 @@ mod wireguard;
 use std::io::Write as _;
 use std::time::Duration;
 
-use apiserver_core::admin_api::{KEYRING, RotateKeyRequest};
-use apiserver_core::keyring::{KeyRotationStatus, KeyringStatus};
+use api::flag_duration::parse_duration;
+use api_admin::keys::{KeyRotationStatus, KeyringStatus};
+use api_admin::{KEYRING, RotateKeyRequest};
 use clap::{Args, Subcommand, ValueEnum};
 use client::Client;
 use http::Method;
 use serde_json::Value;
 
 use kubectl::client_config::{CliSession, GlobalArgs};
-use kubectl::duration::parse_duration;
 use kubectl::error::{Error, Result};
 use kubectl::tabwriter;
 

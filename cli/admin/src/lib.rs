@@ -9,7 +9,6 @@
 pub mod alerts;
 pub mod backup;
 pub mod backup_key;
-pub mod join;
 pub mod key;
 pub mod leader_records;
 pub mod member;

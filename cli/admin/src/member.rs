@@ -2,7 +2,7 @@
 
 use std::io::Write as _;
 
-use apiserver_core::admin_api::{MEMBERS, MemberInfo};
+use api_admin::{MEMBERS, MemberInfo};
 use clap::{Args, Subcommand};
 use client::Client;
 use http::Method;

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
-use apiserver_core::admin_api::MemberInfo;
+use api_admin::MemberInfo;
+
 use overlay::status::NetworkStatus;
 
 /// Returns the known addresses of a server's API: the one that it advertises, then those of its node.

@@ -6,9 +6,10 @@
 use std::io::Write as _;
 use std::time::Duration;
 
+use admin_client::JoinToken;
+use api::flag_duration::parse_duration;
+use api_admin::bootstrap_token;
 use api_typed::object::ObjectKey;
-use apiserver_core::admin_api;
-use apiserver_core::authn::bootstrap;
 use clap::{Args, Subcommand};
 use client::Client;
 use client::core::object::{ObjectRef, RestMapping};
@@ -16,14 +17,12 @@ use client::params::{DeleteOptions, ListParams, WriteParams};
 use http::Method;
 use jiff::{SignedDuration, Timestamp};
 use kubectl::client_config::{CliSession, GlobalArgs, text_at};
-use kubectl::duration::parse_duration;
 use kubectl::error::{Error, Result};
 use kubectl::tabwriter;
 use overlay::status::NetworkStatus;
 use rand::Rng;
 use serde_json::{Value, json};
 
-use crate::join::JoinToken;
 use crate::server_addresses::join_addresses;
 
 const NAMESPACE: &str = "kube-system";
@@ -102,7 +101,7 @@ fn secrets() -> RestMapping {
 fn target(id: &str) -> ObjectRef {
     ObjectRef {
         resource: secrets(),
-        key: ObjectKey::new(NAMESPACE, format!("{}{id}", bootstrap::SECRET_PREFIX)),
+        key: ObjectKey::new(NAMESPACE, format!("{}{id}", bootstrap_token::SECRET_PREFIX)),
     }
 }
 
@@ -132,7 +131,7 @@ pub async fn create_token(client: &Client, for_server: bool, ttl: Duration) -> R
 
 /// Returns a random join token for the cluster. It is not valid before [`store_token`].
 pub(crate) async fn generate_token(client: &Client) -> Result<JoinToken> {
-    let ca_bundle = client.request_text(Client::new_request(Method::GET, admin_api::CA)?).await?;
+    let ca_bundle = client.request_text(Client::new_request(Method::GET, api_admin::CA)?).await?;
     let bearer = format!("{}.{}", random_text(6), random_text(16));
     JoinToken::new(bearer, &ca_bundle).map_err(|error| Error::Message(error.to_string()))
 }
@@ -145,12 +144,12 @@ pub(crate) async fn store_token(client: &Client, token: &JoinToken, options: Tok
         .and_then(|ttl| Timestamp::now().checked_add(ttl).ok())
         .ok_or_else(|| Error::Message("--ttl is too large".to_owned()))?;
     let (id, secret) = (token.id(), token.secret());
-    let group = if for_server { admin_api::SERVER_BOOTSTRAPPERS } else { admin_api::NODE_BOOTSTRAPPERS };
+    let group = if for_server { api_admin::SERVER_BOOTSTRAPPERS } else { api_admin::NODE_BOOTSTRAPPERS };
     let mut object = json!({
         "apiVersion": "v1",
         "kind": "Secret",
-        "metadata": {"name": format!("{}{id}", bootstrap::SECRET_PREFIX), "namespace": NAMESPACE},
-        "type": bootstrap::SECRET_TYPE,
+        "metadata": {"name": format!("{}{id}", bootstrap_token::SECRET_PREFIX), "namespace": NAMESPACE},
+        "type": bootstrap_token::SECRET_TYPE,
         "stringData": {
             "token-id": id,
             "token-secret": secret,
@@ -160,7 +159,7 @@ pub(crate) async fn store_token(client: &Client, token: &JoinToken, options: Tok
         },
     });
     if is_single_use {
-        object["stringData"][bootstrap::SINGLE_USE] = "true".into();
+        object["stringData"][bootstrap_token::SINGLE_USE] = "true".into();
     }
     client.create_object(&secrets(), Some(NAMESPACE), &object, &WriteParams::default()).await?;
     Ok(())
@@ -174,7 +173,7 @@ pub(crate) async fn revoke_token(client: &Client, id: &str) -> Result<()> {
 
 /// Returns the value of `--join`.
 async fn server_addresses(session: &CliSession) -> Result<String> {
-    let members: Vec<admin_api::MemberInfo> = session.client.get_path(admin_api::MEMBERS).await?;
+    let members: Vec<api_admin::MemberInfo> = session.client.get_path(api_admin::MEMBERS).await?;
     // Without the permission to read it, the announced addresses remain.
     let network: NetworkStatus = session.client.get_path(overlay::status::PATH).await.unwrap_or_default();
     let url = session.client.server_url().unwrap_or_default();
@@ -190,7 +189,7 @@ pub(crate) fn random_text(length: usize) -> String {
 
 async fn list(arguments: &TokenListArgs) -> Result<()> {
     let session = CliSession::open(&arguments.connection, "orlop").await?;
-    let params = ListParams::all().fields(format!("type={}", bootstrap::SECRET_TYPE));
+    let params = ListParams::all().fields(format!("type={}", bootstrap_token::SECRET_TYPE));
     let page = session.client.list_page(&secrets(), Some(NAMESPACE), &params).await;
     let page = page.map_err(|error| session.connection_error(error.into()))?;
     let mut text = "ID\tFOR\tEXPIRES\n".to_owned();
@@ -198,8 +197,8 @@ async fn list(arguments: &TokenListArgs) -> Result<()> {
         let data = |field: &str| decode_base64(text_at(secret, &format!("/data/{field}")));
         let groups = data("auth-extra-groups");
         let role = match groups.as_str() {
-            admin_api::SERVER_BOOTSTRAPPERS => "server",
-            admin_api::NODE_BOOTSTRAPPERS => "node",
+            api_admin::SERVER_BOOTSTRAPPERS => "server",
+            api_admin::NODE_BOOTSTRAPPERS => "node",
             other => other,
         };
         let expires = data("expiration");

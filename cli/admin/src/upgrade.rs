@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use api::flag_duration::parse_duration;
 use clap::Args;
 use client::Client;
 use http::Method;
 use kubectl::client_config::{CliSession, GlobalArgs};
-use kubectl::duration::parse_duration;
 use kubectl::error::{Error, Result};
 use kubectl::report;
 use sha2::{Digest as _, Sha256};
@@ -16,7 +16,7 @@ use upgrade_core::api::{
     BINARIES, Binary, Build, CHUNK_BYTES, Cluster, PATH, Phase, Rollout, elf_architecture,
 };
 
-use crate::{backup, join, local_error};
+use crate::{backup, local_error};
 
 /// Interval at which the progress is read.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

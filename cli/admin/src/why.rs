@@ -4,6 +4,7 @@ pub mod fix;
 
 use std::time::Duration;
 
+use api::flag_duration::parse_duration;
 use clap::Args;
 use client::{Client, ClientError};
 use explain_types::Verdict;
@@ -11,7 +12,6 @@ use explain_types::render::render;
 use explain_types::review::{Answer, PATH, Question};
 use http::Method;
 use kubectl::client_config::{CliSession, GlobalArgs};
-use kubectl::duration::parse_duration;
 use kubectl::error::{Error, Result, message};
 use kubectl::printers::{print_line, write_json};
 use serde_json::{Value, json};

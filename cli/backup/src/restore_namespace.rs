@@ -11,7 +11,7 @@ mod lock;
 mod objects;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use apiserver_core::restore::RestoreLock;
+use api_admin::restore::RestoreLock;
 use backup_core::image;
 use backup_core::namespace::{StoredObject, app, creation_order};
 use backup_core::report::{Outcome, Report};

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use api::flag_duration::parse_duration;
 use clap::{Args, ValueEnum};
 use compose_core::{HostOption, InvalidHost};
 use images::build::ProgressMode;
-use kubectl::duration::parse_duration;
 
 /// Flags for the hosts of an application.
 #[derive(Args, Clone, Debug, Default)]

@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use api::flag_duration::parse_duration;
+use api_admin::data_dir::{ADMIN_KUBECONFIG, DATA_DIR, DATA_DIR_VARIABLE};
 use api_typed::object::ObjectKey;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -14,15 +16,7 @@ use tokio::sync::OnceCell;
 
 use super::discovery::{ApiResource, Discovery};
 use super::error::{Error, Result, message};
-use crate::duration::parse_duration;
 use crate::request_log;
-
-/// Environment variable with the path of the data directory of servers and nodes.
-pub const DATA_DIR_VARIABLE: &str = "ORLOP_DATA_DIR";
-/// Default data directory.
-pub const DATA_DIR: &str = "/var/lib/orlop";
-/// Name of the administrator's kubeconfig in the data directory.
-pub const ADMIN_KUBECONFIG: &str = "kubeconfig";
 
 /// Options of all commands that connect to an API server.
 #[derive(Args, Clone, Debug, Default)]

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use api::flag_duration::parse_duration;
 use clap::Args;
 use client::core::object::ObjectRef;
 use client::core::writes::{Precondition, Propagation};
@@ -14,7 +15,6 @@ use super::error::{Error, Result, message};
 use super::printers::print_line;
 use super::resource_builder::{DryRun, ResourceArgs};
 use super::{flag_help, raw_request, watch_until};
-use crate::duration::parse_duration;
 use crate::help::examples;
 
 /// Delete resources by name, label or manifest

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use api::component;
+use api::flag_duration::parse_duration;
 use clap::Args;
 use client::Client;
 use client::core::writes::{PatchType, Precondition};
@@ -18,7 +19,6 @@ use super::resource_builder::{
     DryRun, PAGE_SIZE, ResourceArgs, ResourceInfo, ResourceNameArgs, SelectorArgs, list_in_chunks,
 };
 use super::{delete, flag_help, pod_lookup};
-use crate::duration::parse_duration;
 use crate::help::examples;
 
 /// Delay before a rejected eviction is tried again.

@@ -41,7 +41,7 @@ pub struct ExecArgs {
     /// Manifest of the pod or workload
     #[arg(short, long, value_name = "FILE", value_delimiter = ',')]
     filename: Vec<String>,
-    #[arg(long, value_name = "DURATION", help = flag_help::POD_RUNNING_TIMEOUT, value_parser = crate::duration::parse_duration, default_value = "1m")]
+    #[arg(long, value_name = "DURATION", help = flag_help::POD_RUNNING_TIMEOUT, value_parser = api::flag_duration::parse_duration, default_value = "1m")]
     pod_running_timeout: std::time::Duration,
     #[command(flatten)]
     streams: StreamArgs,
@@ -56,7 +56,7 @@ pub struct AttachArgs {
     pod: String,
     #[arg(long, value_name = "KEYS", help = flag_help::DETACH_KEYS, value_parser = DetachKeys::parse, default_value = "ctrl-p,ctrl-q")]
     detach_keys: DetachKeys,
-    #[arg(long, value_name = "DURATION", help = flag_help::POD_RUNNING_TIMEOUT, value_parser = crate::duration::parse_duration, default_value = "1m")]
+    #[arg(long, value_name = "DURATION", help = flag_help::POD_RUNNING_TIMEOUT, value_parser = api::flag_duration::parse_duration, default_value = "1m")]
     pod_running_timeout: std::time::Duration,
     #[command(flatten)]
     streams: StreamArgs,

@@ -29,7 +29,6 @@ pub mod delete;
 pub mod describe;
 pub mod discovery;
 pub mod drain;
-pub mod duration;
 mod editor;
 pub mod error;
 mod events;

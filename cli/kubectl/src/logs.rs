@@ -8,6 +8,7 @@ pub mod pod_set;
 use std::io::Write as _;
 use std::time::{Duration, Instant};
 
+use api::flag_duration::parse_duration;
 use api::url_encoding;
 use clap::Args;
 use client::Client;
@@ -24,7 +25,6 @@ use super::client_config::{CliSession, GlobalArgs, text_at};
 use super::error::{Error, Result, message};
 use super::terminal_text::StreamFilter;
 use super::{flag_help, pod_lookup};
-use crate::duration::parse_duration;
 use crate::help::examples;
 
 /// kubectl's default for `--max-log-requests`.
@@ -84,7 +84,7 @@ pub struct LogsArgs {
     /// Maximum number of logs to follow at the same time. Default: no limit if new pods are followed, otherwise 5
     #[arg(long, value_name = "COUNT")]
     max_log_requests: Option<usize>,
-    #[arg(long, value_name = "DURATION", help = flag_help::POD_RUNNING_TIMEOUT, value_parser = crate::duration::parse_duration, default_value = "20s")]
+    #[arg(long, value_name = "DURATION", help = flag_help::POD_RUNNING_TIMEOUT, value_parser = api::flag_duration::parse_duration, default_value = "20s")]
     pod_running_timeout: std::time::Duration,
     /// Let the API server skip the verification of the node's certificate
     #[arg(long)]

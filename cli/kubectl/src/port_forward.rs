@@ -31,7 +31,7 @@ pub struct PortForwardArgs {
     /// IP addresses to listen on, or localhost
     #[arg(long, value_delimiter = ',', default_value = "localhost")]
     address: Vec<String>,
-    #[arg(long, value_name = "DURATION", help = flag_help::POD_RUNNING_TIMEOUT, value_parser = crate::duration::parse_duration, default_value = "1m")]
+    #[arg(long, value_name = "DURATION", help = flag_help::POD_RUNNING_TIMEOUT, value_parser = api::flag_duration::parse_duration, default_value = "1m")]
     pod_running_timeout: std::time::Duration,
     #[command(flatten)]
     connection: GlobalArgs,

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use api::flag_duration::parse_duration;
 use clap::{Args, Subcommand};
 use client::core::writes::PatchType;
 use serde_json::{Value, json};
@@ -12,7 +13,6 @@ use super::print_flags::{self, ObjectPrinter, PrintArgs};
 use super::printers::print_line;
 use super::resource_builder::{DryRun, ResourceArgs, ResourceInfo};
 use super::{flag_help, watch_until};
-use crate::duration::parse_duration;
 use crate::help::examples;
 
 mod app;

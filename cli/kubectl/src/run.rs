@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use api::flag_duration::parse_duration;
 use clap::Args;
 use client::core::object::ObjectRef;
 use client::core::writes::{Precondition, Propagation};
@@ -9,7 +10,6 @@ use client::params::DeleteOptions;
 use serde_json::Value;
 
 use super::client_config::{CliSession, GlobalArgs, text_at};
-use super::duration::parse_duration;
 use super::error::{Error, Result, message};
 use super::exec::{DetachKeys, StreamArgs};
 use super::generator_flags::{GeneratedArgs, reference, services};

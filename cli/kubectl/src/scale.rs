@@ -1,5 +1,6 @@
 //! `scale`: changes the number of replicas.
 
+use api::flag_duration::parse_duration;
 use clap::Args;
 use client::core::writes::PatchType;
 use serde_json::{Value, json};
@@ -10,7 +11,6 @@ use super::flag_help;
 use super::print_flags::PrintArgs;
 use super::printers::{OutputFormat, print_line};
 use super::resource_builder::{DryRun, ResourceArgs};
-use crate::duration::parse_duration;
 use crate::help::examples;
 
 /// Change the number of replicas

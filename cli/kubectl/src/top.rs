@@ -30,7 +30,7 @@ pub struct TopArgs {
     command: Option<TopCommand>,
     /// Draw the usage of the last hour, or of up to 24h, including pods that are gone
     #[arg(long, global = true, value_name = "DURATION", num_args = 0..=1, require_equals = true)]
-    #[arg(default_missing_value = "1h", value_parser = crate::duration::parse_duration)]
+    #[arg(default_missing_value = "1h", value_parser = api::flag_duration::parse_duration)]
     history: Option<std::time::Duration>,
     #[command(flatten)]
     connection: GlobalArgs,

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use api::flag_duration::parse_duration;
 use clap::Args;
 use serde_json::Value;
 
@@ -12,7 +13,6 @@ use super::print_flags::PrintArgs;
 use super::printers::print_line;
 use super::resource_builder::ResourceArgs;
 use super::watch_until;
-use crate::duration::parse_duration;
 use crate::help::examples;
 
 /// Timeout for negative values of `--timeout`, as in kubectl.

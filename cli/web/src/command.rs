@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use admin::local_error;
+use api::flag_duration::parse_duration;
 use clap::{Args, Subcommand};
 use client::Client;
 use client::core::object::RestMapping;
@@ -13,7 +14,6 @@ use explain_types::shell::quote;
 use http::Method;
 use k8s_openapi::api::core::v1::ServiceAccount;
 use kubectl::client_config::{CliSession, GlobalArgs, text_at};
-use kubectl::duration::parse_duration;
 use kubectl::error::{Error, Result, message};
 use kubectl::printers::print_line;
 use kubectl::report;

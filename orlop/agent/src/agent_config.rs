@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use admin::join::SERVER_NAME;
+use admin_client::SERVER_NAME;
 use anyhow::{Context, Result};
 use client::Client;
 use config::cluster_network::ClusterNetwork;
@@ -103,7 +103,7 @@ impl AgentConfig {
     /// # Errors
     /// When the file cannot be written.
     pub fn write(&self, path: &Path) -> Result<()> {
-        Ok(apiserver::pki::write_private(path, &serde_json::to_vec_pretty(self)?)?)
+        config::data_dir::write_private(path, &serde_json::to_vec_pretty(self)?)
     }
 
     /// Deletes the node's identity from this host: certificate, key and CA bundle, and last the configuration file at
@@ -125,8 +125,9 @@ impl AgentConfig {
 
     /// Returns the period in which the agent's certificate is valid; `None` if it cannot be read.
     pub fn validity(&self) -> Option<Validity> {
-        let (from, until) = apiserver::pki::validity(&std::fs::read_to_string(&self.certificate).ok()?)?;
-        Some(Validity { not_before: from.try_into().ok()?, not_after: until.try_into().ok()? })
+        let (not_before, not_after) =
+            api_admin::certificates::validity(std::fs::read(&self.certificate).ok()?)?;
+        Some(Validity { not_before, not_after })
     }
 
     /// Returns one `HOST:PORT` for each server. The agent's own server comes first, with its local address.

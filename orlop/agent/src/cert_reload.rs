@@ -5,14 +5,13 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result};
+use api_admin::certificates;
+use api_admin::keys::{ANNOTATION, KeyReport};
 use api_typed::object::ObjectKey;
-use apiserver::keys::{ANNOTATION, KeyReport};
-use apiserver::pki;
 use client::Client;
 use client::core::object::{ObjectRef, RestMapping};
 use client::core::writes::PatchType;
 use client::params::{Patch, WriteParams};
-use jiff::Timestamp;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
@@ -64,12 +63,12 @@ async fn annotate_node(file: &AgentConfig, client: &Client) -> Result<()> {
     // Hollow nodes share one certificate, which is not reported.
     let NodeKind::Embedded { name, .. } = &file.role else { return Ok(()) };
     let (bundle, certificate) = (read(&file.ca_file)?, read(&file.certificate)?);
-    let (_, expires) = pki::validity(&certificate).context("invalid certificate")?;
+    let (_, expires) = certificates::validity(&certificate).context("invalid certificate")?;
     let report = KeyReport {
-        trusted_cas: pki::ids(&bundle),
-        issuer: pki::issuer_of(&certificate, &bundle)
+        trusted_cas: certificates::ids(&bundle),
+        issuer: certificates::issuer_of(&certificate, &bundle)
             .context("the certificate was not signed by a CA of this cluster")?,
-        expires: Timestamp::try_from(expires)?,
+        expires,
         token_keys: Vec::new(),
         store_keys: Vec::new(),
     };

@@ -3,12 +3,12 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use admin::join::{clock_skew_warning, post};
+use admin_client::{clock_skew_warning, post};
 use anyhow::{Context, Result};
-use apiserver::join::{CA, CERTIFICATE, JoinNodeRequest, JoinNodeResponse};
-use apiserver::pki::write_private;
+use api_admin::{CA, CERTIFICATE, JoinNodeRequest, JoinNodeResponse};
 use client::core::clock::ClockReading;
 use client::{Client, ClientError, clock};
+use config::data_dir::write_private;
 use http::Method;
 use jiff::Timestamp;
 use nodeagent_core::certificate_renewal::ServerClocks;

@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 use std::time::Duration;
 
+use api::flag_duration::parse_duration;
 use clap::Args;
 use clap::builder::OsStringValueParser;
 use config::cluster_network::{NODE_PREFIX, POD_IPS_PER_NODE};
@@ -12,8 +13,6 @@ use nodeagent_core::node_shutdown::ShutdownGracePeriods;
 use nodeagent_core::reservation::Reserved;
 use serde::{Deserialize, Serialize};
 use serde_with::{As, DisplayFromStr};
-
-use kubectl::duration::parse_duration;
 
 use crate::gateway_args::GatewayArgs;
 

@@ -4,17 +4,17 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use admin_client::{BootstrapClient, JoinToken};
 use anyhow::{Context, Result, bail};
-use apiserver::join::{JOIN_NODE, JoinNodeResponse};
-use apiserver::pki::write_private;
+use api_admin::{JOIN_NODE, JoinNodeResponse};
 use clap::Args;
+use config::data_dir::write_private;
 use k8s_openapi::api::core::v1::Node;
 use tracing::warn;
 
 use crate::agent_config::{AgentConfig, NodeKind};
 use crate::cert_renewal::{finish_interrupted, signing_request};
 use crate::node_args::NodeArgs;
-use admin::join::{BootstrapClient, JoinToken};
 use config::data_dir::{self, DataDir};
 use config::host;
 

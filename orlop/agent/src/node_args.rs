@@ -79,7 +79,7 @@ fn parse_label(text: &str) -> Result<(String, String), String> {
     let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE")?;
     check("key", &names::qualified_name(key))?;
     check("value", &names::label_value(value))?;
-    if !apiserver::node_may_set_label(key) {
+    if !api::component::node_labels::node_may_set_label(key) {
         return Err(format!(
             "a node may not set this label on itself (NodeRestriction); run `orlop label node NODE {text}` instead"
         ));

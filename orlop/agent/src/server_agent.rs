@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use anyhow::{Context, Result};
-use apiserver::join::{JOIN_NODE, JoinNodeResponse};
+use api_admin::{JOIN_NODE, JoinNodeResponse};
 use client::Client;
 use config::data_dir::{self, DataDir};
 use k8s_openapi::api::core::v1::Node;
@@ -84,7 +84,7 @@ impl ServerAgent {
     }
 
     /// Requests an identity from the server, unless the node has one that the cluster accepts. `client` has the user
-    /// [`apiserver::node_names::server_node_user`].
+    /// `server_node_user` in `apiserver/core/src/node_names.rs`.
     ///
     /// # Errors
     /// When the server does not respond, or another host has a node of this name.
@@ -98,7 +98,7 @@ impl ServerAgent {
         let name = existing.map(|node| node.name).or_else(|| self.flags.node_name.clone());
         let name = name.unwrap_or_else(|| self.server_name.clone());
         let (key, request) = cert_renewal::signing_request(&name)?;
-        let response = admin::join::post(client, JOIN_NODE, &request).await;
+        let response = admin_client::post(client, JOIN_NODE, &request).await;
         let response = response.with_context(|| format!("cannot join as node {name:?}"))?;
         Ok(Some(NodeIdentity { name, key, response }))
     }

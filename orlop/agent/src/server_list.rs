@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use admin_client::SERVER_NAME;
 use client::{Client, SharedInformer};
 use config::server_discovery::{self, SEARCH_INTERVAL};
 use http::Method;
@@ -19,7 +20,6 @@ use wireguard::control::ServerStatus;
 
 use crate::agent_config::{AgentConfig, NodeKind};
 use crate::wireguard_process::WireGuard;
-use admin::join::SERVER_NAME;
 
 /// Time for a possible server to respond.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
@@ -172,6 +172,6 @@ async fn is_server(file: &AgentConfig, address: &str) -> bool {
 }
 
 async fn responds(client: &Client) -> bool {
-    let Ok(request) = Client::new_request(Method::GET, apiserver::join::CA) else { return false };
+    let Ok(request) = Client::new_request(Method::GET, api_admin::CA) else { return false };
     matches!(tokio::time::timeout(CHECK_TIMEOUT, client.request_text(request)).await, Ok(Ok(_)))
 }

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
-use admin::join::SERVER_NAME;
+use admin_client::SERVER_NAME;
 use anyhow::{Context, Result, bail};
 use runtime::cgroup::CgroupManager;
 use serde::{Deserialize, Serialize};

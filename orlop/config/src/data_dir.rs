@@ -4,14 +4,26 @@ use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use kubectl::client_config::ADMIN_KUBECONFIG;
-pub use kubectl::client_config::{DATA_DIR, DATA_DIR_VARIABLE};
+use api_admin::data_dir::ADMIN_KUBECONFIG;
+pub use api_admin::data_dir::{DATA_DIR, DATA_DIR_VARIABLE};
+use hostfile::{Access, Durability};
 
 /// Lock file in a node's directory, held by its agent.
 pub const AGENT_LOCK: &str = "agent.lock";
 
 /// Configuration file of the agent, in a node's directory.
 pub const AGENT_FILE: &str = "agent.json";
+
+/// Writes a file atomically and durably, readable only by its owner.
+///
+/// # Errors
+/// If the file cannot be written.
+pub fn write_private(path: &Path, content: &[u8]) -> Result<()> {
+    // A key that a killed process has left behind would outlast its rotation.
+    hostfile::remove_leftovers(path);
+    hostfile::write(path, content, Access::Owner, Durability::Synced)
+        .with_context(|| format!("{}: writing failed", path.display()))
+}
 
 /// Paths in one data directory.
 #[derive(Clone, Debug)]

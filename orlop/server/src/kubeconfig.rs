@@ -5,12 +5,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use api::flag_duration::parse_duration;
 use apiserver::pki::{ADMIN_LIFETIME, CertificateAuthority, kubeconfig};
 use clap::Args;
 
 use admin::local_error;
 use config::data_dir::{self, DataDir};
-use kubectl::duration::parse_duration;
 
 /// Create a kubeconfig with a client certificate. Run it on a server
 #[derive(Args, Clone, Debug)]

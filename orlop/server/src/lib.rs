@@ -25,6 +25,9 @@ pub mod standalone;
 pub mod toleration_args;
 mod upgrades;
 
+use admin_client::{BootstrapClient, JoinToken, SERVER_NAME};
+use api_admin::{JOIN_SERVER, JoinServerRequest};
+use apiserver::keys::JoinServerResponse;
 use shared_features as _;
 
 use std::fs;
@@ -34,7 +37,6 @@ use std::path::{Path, PathBuf};
 use agent::server_agent::{HostNode, ServerAgent, parent_exit};
 use agent::{NodeArgs, OwnServer};
 use anyhow::{Context, Result, bail};
-use apiserver::join::{JOIN_SERVER, JoinServerRequest, JoinServerResponse};
 use apiserver::node_names::server_node_user;
 use apiserver::pki::CertificateAuthority;
 use clap::Args;
@@ -59,7 +61,6 @@ use crate::server_address::AddressFlags;
 use crate::server_config::ServerConfig;
 use crate::service_args::ServiceArgs;
 use crate::toleration_args::TolerationArgs;
-use admin::join::{BootstrapClient, JoinToken, SERVER_NAME};
 use config::cluster_network::ClusterNetwork;
 use config::data_dir::{self, DataDir};
 use config::lock_file;

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use api::cron::Schedule;
+use api::flag_duration::parse_duration;
 use backup::Location;
 use clap::Args;
 use client::Client;
@@ -20,7 +21,6 @@ use client::event_recorder::EventRecorder;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use k8s_openapi::api::core::v1::ObjectReference;
-use kubectl::duration::parse_duration;
 use serde::{Deserialize, Serialize};
 use serde_with::{As, DisplayFromStr};
 use tokio::process::Command;

@@ -1,6 +1,6 @@
 //! Connection of a server to rolling upgrades.
 
-use admin::join::SERVER_NAME;
+use admin_client::SERVER_NAME;
 use apiserver::User;
 use client::Client;
 use config::data_dir::DataDir;

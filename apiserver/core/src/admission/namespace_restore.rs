@@ -1,9 +1,10 @@
 //! NamespaceRestore: rejects new objects that the unfinished restore of their namespace must create first, and pods whose
 //! claims do not have their data yet. Kubernetes does not have this plugin.
 
+use api_admin::restore::{RESTORING, RestoreLock};
+
 use super::plugin::prelude::*;
 use crate::json_scan;
-use crate::restore::{RESTORING, RestoreLock};
 
 pub const PLUGIN: Plugin = Plugin { handles, validate, ..Plugin::NO_OP };
 

@@ -1,6 +1,7 @@
 //! NodeRestriction: node agents may write only their own Node and the pods that are bound to it.
 
 use api::component::certificate_request::{NODE_CLIENT_SIGNER, NODE_SERVING_SIGNER};
+use api::component::node_labels::node_may_set_label;
 use store_core::Txn;
 
 use super::plugin::certificates::parse_request;
@@ -11,22 +12,6 @@ use crate::{json_scan, node_names, storage_keys};
 
 pub const PLUGIN: Plugin =
     Plugin { handles: |admission| admission.call.user.node().is_some(), mutate, ..Plugin::NO_OP };
-
-/// Labels below kubernetes.io and k8s.io that a node may set on itself.
-const OWN_LABELS: &[&str] = &[
-    "kubernetes.io/hostname",
-    "kubernetes.io/arch",
-    "kubernetes.io/os",
-    "beta.kubernetes.io/arch",
-    "beta.kubernetes.io/os",
-    "beta.kubernetes.io/instance-type",
-    "node.kubernetes.io/instance-type",
-    "failure-domain.beta.kubernetes.io/region",
-    "failure-domain.beta.kubernetes.io/zone",
-    "topology.kubernetes.io/region",
-    "topology.kubernetes.io/zone",
-];
-const OWN_LABEL_DOMAINS: &[&str] = &["kubelet.kubernetes.io", "node.kubernetes.io"];
 
 /// Signers of the certificates of nodes.
 const NODE_SIGNERS: &[&str] = &[NODE_SERVING_SIGNER, NODE_CLIENT_SIGNER];
@@ -211,18 +196,6 @@ fn check_labels(call: &RequestContext<'_>, own: &str, new: &Value, old: &Value) 
             format!("is not allowed to modify labels: {} (node {own:?})", rejected.join(", ")),
         )),
     }
-}
-
-/// Returns whether a node may set the label with this key on itself.
-pub fn node_may_set_label(label: &str) -> bool {
-    let Some((domain, _)) = label.split_once('/') else { return true };
-    let within = |parent: &str| domain == parent || domain.ends_with(&format!(".{parent}"));
-    if !within("kubernetes.io") && !within("k8s.io") {
-        return true;
-    }
-    let restricted =
-        domain == "node-restriction.kubernetes.io" || domain.ends_with(".node-restriction.kubernetes.io");
-    !restricted && (OWN_LABELS.contains(&label) || OWN_LABEL_DOMAINS.iter().any(|own| within(own)))
 }
 
 /// A node may create only mirror pods. They may not refer to other API objects, because a node may read what its pods

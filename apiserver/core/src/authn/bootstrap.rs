@@ -5,6 +5,7 @@
 //! revoked like any other object.
 
 use api::status::Status;
+use api_admin::bootstrap_token::{GROUP, SECRET_PREFIX, SECRET_TYPE, SINGLE_USE};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -16,27 +17,8 @@ use crate::errors::ApiError;
 use crate::user::User;
 use crate::{json_scan, storage_keys};
 
-/// `type` of the Secrets that contain bootstrap tokens.
-pub const SECRET_TYPE: &str = "bootstrap.kubernetes.io/token";
-/// Name prefix of these Secrets. The token id follows.
-pub const SECRET_PREFIX: &str = "bootstrap-token-";
-/// Group of all users with a bootstrap token, and prefix of their additional groups.
-pub const GROUP: &str = "system:bootstrappers";
-/// Key in such a Secret. With the value `true`, the first join deletes the token.
-pub const SINGLE_USE: &str = "orlop-single-use";
-
 /// Prefix of the user of a token. The token id follows.
 const USER_PREFIX: &str = "system:bootstrap:";
-const ID_LENGTH: usize = 6;
-const SECRET_LENGTH: usize = 16;
-
-/// Splits a token into id and secret. Returns `None` if it is not a bootstrap token.
-pub fn parse(token: &str) -> Option<(&str, &str)> {
-    let (id, secret) = token.split_once('.')?;
-    let plain = |part: &str| part.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit());
-    let fits = id.len() == ID_LENGTH && secret.len() == SECRET_LENGTH && plain(id) && plain(secret);
-    fits.then_some((id, secret))
-}
 
 /// Returns the user `system:bootstrap:ID` of a token.
 pub(super) fn user(

@@ -7,7 +7,7 @@ use api::kind::{Access, DefaultRole};
 use api::registry::{ResourceRegistry, ResourceVerb};
 use serde_json::{Value, json};
 
-use crate::{admin_api, user};
+use crate::user;
 
 mod alerts;
 mod certificates;
@@ -237,7 +237,7 @@ fn cluster_roles() -> Vec<(&'static str, Value)> {
         ("system:discovery", vec![paths(DISCOVERY)], json!({})),
         (
             "system:public-info-viewer",
-            vec![paths(&["/healthz", "/livez", "/readyz", "/version", "/version/", admin_api::CA])],
+            vec![paths(&["/healthz", "/livez", "/readyz", "/version", "/version/", api_admin::CA])],
             json!({}),
         ),
         ("system:monitoring", vec![paths(MONITORING)], json!({})),
@@ -271,9 +271,9 @@ fn cluster_roles() -> Vec<(&'static str, Value)> {
         ("system:node-proxier", rules_of(&[NODE_PROXIER]), json!({})),
         ("system:orlop:proxy-synced-revision", rules_of(&[SYNCED_REVISION]), json!({})),
         ("system:kube-dns", rules_of(&[DNS]), json!({})),
-        ("system:orlop:join-node", vec![posts(admin_api::JOIN_NODE)], json!({})),
-        ("system:orlop:join-server", vec![posts(admin_api::JOIN_SERVER)], json!({})),
-        ("system:orlop:renew-certificate", vec![posts(admin_api::CERTIFICATE)], json!({})),
+        ("system:orlop:join-node", vec![posts(api_admin::JOIN_NODE)], json!({})),
+        ("system:orlop:join-server", vec![posts(api_admin::JOIN_SERVER)], json!({})),
+        ("system:orlop:renew-certificate", vec![posts(api_admin::CERTIFICATE)], json!({})),
         (
             "system:orlop:upgrade-node",
             vec![posts("/orlop/v1/upgrade/report"), paths(&["/orlop/v1/upgrade/binaries/*"])],
@@ -311,8 +311,8 @@ fn bindings() -> Vec<(&'static str, Value)> {
         ("system:volume-scheduler", "system:volume-scheduler", user("system:kube-scheduler")),
         ("system:monitoring", "system:monitoring", group("system:monitoring")),
         ("system:node-proxier", "system:node-proxier", kube_proxy()),
-        ("system:orlop:join-node", "system:orlop:join-node", group(admin_api::NODE_BOOTSTRAPPERS)),
-        ("system:orlop:join-server", "system:orlop:join-server", group(admin_api::SERVER_BOOTSTRAPPERS)),
+        ("system:orlop:join-node", "system:orlop:join-node", group(api_admin::NODE_BOOTSTRAPPERS)),
+        ("system:orlop:join-server", "system:orlop:join-server", group(api_admin::SERVER_BOOTSTRAPPERS)),
         ("system:orlop:renew-certificate", "system:orlop:renew-certificate", group(user::NODES)),
         ("system:orlop:upgrade-node", "system:orlop:upgrade-node", group(user::NODES)),
         (

@@ -3,6 +3,7 @@
 
 use api::status::Status;
 use api::{conversion, kinds};
+use api_admin::restore::RESTORE;
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue, StatusCode};
 use serde_json::Value;
@@ -18,7 +19,6 @@ use crate::request::body::{self, ExpectedKind};
 use crate::request_context::RequestContext;
 use crate::resource_ops::{self, ObjectPart};
 use crate::response::{Response, warning};
-use crate::restore::RESTORE;
 use crate::verbs::field_manager;
 use crate::{allocations, served_resource};
 

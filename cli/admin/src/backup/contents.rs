@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use apiserver_core::admin_api::BackupMetadata;
+use api_admin::BackupMetadata;
 use backup_core::image::{self, Selected};
 use backup_core::namespace::StoredObject;
 use store_core::backup::{self, BackupError};

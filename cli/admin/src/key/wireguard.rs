@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use apiserver_core::admin_api::ROTATE_WIREGUARD_KEYS;
+use api_admin::ROTATE_WIREGUARD_KEYS;
 use kubectl::client_config::CliSession;
 use kubectl::error::Result;
 use overlay::status::{NetworkStatus, PATH};
@@ -19,7 +19,7 @@ pub(super) async fn list_line(session: &CliSession) -> Result<Option<String>> {
 
 /// Requests new keys. With `wait`, returns when no node accepts its previous key.
 pub(super) async fn rotate(session: &CliSession, wait: bool) -> Result<()> {
-    let generation: u64 = crate::join::post(&session.client, ROTATE_WIREGUARD_KEYS, &()).await?;
+    let generation: u64 = admin_client::post(&session.client, ROTATE_WIREGUARD_KEYS, &()).await?;
     if !wait {
         kubectl::report!("rotation of the wireguard keys started; `orlop key list` shows its progress");
         return Ok(());

@@ -3,15 +3,16 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use admin_client::{JoinToken, is_same_cluster};
+use api::flag_duration::parse_duration;
+use api_admin::data_dir::{ADMIN_KUBECONFIG, DATA_DIR};
 use api_typed::node::is_node_ready;
-use apiserver_core::admin_api;
 use clap::Args;
 use client::Client;
 use client::core::writes::PatchType;
 use client::params::Patch;
 use k8s_openapi::api::core::v1::Node;
-use kubectl::client_config::{ADMIN_KUBECONFIG, CliSession, DATA_DIR, GlobalArgs};
-use kubectl::duration::parse_duration;
+use kubectl::client_config::{CliSession, GlobalArgs};
 use kubectl::error::{Error, Result, message};
 use kubectl::help::examples;
 use kubectl::printers::print_line;
@@ -29,7 +30,6 @@ use super::host_config::{self, UserConfig};
 use super::kubeconfig::{self, Credentials};
 use super::probe::{self, POLL_INTERVAL};
 use super::ssh::{HostKey, Shell, SshArgs};
-use crate::join::{JoinToken, is_same_cluster};
 use crate::token::{TokenOptions, generate_token, revoke_token, store_token};
 
 /// Path of an executable that is uploaded and not installed yet.
@@ -213,7 +213,7 @@ impl Addition<'_> {
         let mut failures = String::new();
         let mut addresses = add_plan::addresses_to_try(cluster);
         for (index, address) in addresses.clone().into_iter().enumerate() {
-            let output = self.shell.run(GET_CA, &[executable, &address, admin_api::CA]).await?;
+            let output = self.shell.run(GET_CA, &[executable, &address, api_admin::CA]).await?;
             if output.is_success && is_same_cluster(&output.text, &cluster.ca) {
                 addresses[..=index].rotate_right(1);
                 return Ok(addresses.join(","));

@@ -2,13 +2,13 @@
 
 use std::net::IpAddr;
 
+use admin_client::is_same_cluster;
 use api::names::is_dns1123_subdomain;
 use kubectl::error::{Result, message};
 
 use super::cluster::{Cluster, is_other_machine, is_voter};
 use super::host::{HostFacts, Installation, Role};
 use super::host_config::{self, UserConfig};
-use crate::join::is_same_cluster;
 use crate::server_addresses::{is_loopback, join_addresses};
 
 /// Minimum free space for the data directory.

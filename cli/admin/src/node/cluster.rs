@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
+use api_admin::MemberInfo;
 use api_typed::object::Object as _;
-use apiserver_core::admin_api::{self, MemberInfo};
 use clap::Args;
 use client::Client;
 use client::params::ListParams;
@@ -75,7 +75,7 @@ impl ClusterArgs {
 impl Cluster {
     /// Reads the state.
     pub async fn read(client: &Client) -> Result<Cluster> {
-        let ca = client.request_text(Client::new_request(Method::GET, admin_api::CA)?).await?;
+        let ca = client.request_text(Client::new_request(Method::GET, api_admin::CA)?).await?;
         let network = match client.get_path(overlay::status::PATH).await {
             Err(error) if error.is_not_found() => NetworkStatus::default(),
             network => network?,
@@ -84,7 +84,7 @@ impl Cluster {
             url: client.server_url().unwrap_or_default(),
             ca,
             nodes: client.list(None, &ListParams::all()).await?.items,
-            members: client.get_path(admin_api::MEMBERS).await?,
+            members: client.get_path(api_admin::MEMBERS).await?,
             network,
         })
     }

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use kubectl::client_config::{DATA_DIR, text_at};
+use api_admin::data_dir::DATA_DIR;
+use kubectl::client_config::text_at;
 use kubectl::error::{Result, message};
 use serde_json::Value;
 

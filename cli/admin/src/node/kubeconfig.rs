@@ -1,5 +1,6 @@
 //! Adds a new cluster to the user's kubeconfig, without changing the entries of other clusters.
 
+use admin_client::{SERVER_NAME, is_same_cluster};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kubectl::client_config::{GlobalArgs, text_at};
@@ -7,8 +8,6 @@ use kubectl::error::{Result, message};
 use kubectl::kubeconfig_file::{self as file, entries, has_entry};
 use kubectl::report;
 use serde_json::{Value, json};
-
-use crate::join::{SERVER_NAME, is_same_cluster};
 
 const LISTS: [&str; 3] = ["clusters", "users", "contexts"];
 

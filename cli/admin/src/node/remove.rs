@@ -5,8 +5,9 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use api::flag_duration::parse_duration;
+use api_admin::{MEMBERS, MemberInfo};
 use api_typed::object::Object as _;
-use apiserver_core::admin_api::{MEMBERS, MemberInfo};
 use clap::Args;
 use client::Client;
 use client::params::{DeleteOptions, ListParams};
@@ -14,7 +15,6 @@ use http::Method;
 use k8s_openapi::api::core::v1::Node;
 use kubectl::client_config::CliSession;
 use kubectl::drain::DrainArgs;
-use kubectl::duration::parse_duration;
 use kubectl::error::{Error, Result, message};
 use kubectl::help::examples;
 use kubectl::printers::print_line;

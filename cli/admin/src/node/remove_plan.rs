@@ -2,16 +2,16 @@
 
 use std::net::IpAddr;
 
+use admin_client::is_same_cluster;
+use api_admin::MemberInfo;
 use api_typed::node::is_node_ready;
 use api_typed::object::Object as _;
 use api_typed::storage::{claim_ref, volume_node_affinity};
-use apiserver_core::admin_api::MemberInfo;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use kubectl::error::{Result, message};
 
 use super::cluster::{Cluster, is_other_machine, is_voter};
 use super::host::{HostFacts, Installation};
-use crate::join::is_same_cluster;
 
 /// Returns the installation of a host, after checking that the host is the node `name` of this cluster. `None` if an
 /// earlier command has cleaned the host.

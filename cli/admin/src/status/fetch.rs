@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use api::url_encoding::encode;
-use apiserver_core::admin_api::{self, MemberInfo};
+use api_admin::MemberInfo;
 use client::core::object::RestMapping;
 use client::core::reflector::PAGE_SIZE;
 use client::params::ListParams;
@@ -101,8 +101,8 @@ impl Reader {
             self.read("/readyz", self.failed_checks()),
             self.members(),
             self.read("heartbeats", self.client.node_heartbeats()),
-            self.read("the CA", self.text_with_offset(admin_api::CA)),
-            self.read("the keyring", self.client.get_path(admin_api::KEYRING)),
+            self.read("the CA", self.text_with_offset(api_admin::CA)),
+            self.read("the keyring", self.client.get_path(api_admin::KEYRING)),
             self.read("the network", self.client.get_path(overlay::status::PATH)),
             self.read("the versions", self.client.get_path(upgrade_core::api::PATH)),
         );
@@ -149,7 +149,7 @@ impl Reader {
 
     /// Reads the members. They answer at slightly different times, so one that is behind is checked again.
     async fn members(&self) -> Reading<Members> {
-        let read = || self.read("the servers", self.client.get_path::<Vec<MemberInfo>>(admin_api::MEMBERS));
+        let read = || self.read("the servers", self.client.get_path::<Vec<MemberInfo>>(api_admin::MEMBERS));
         let list = read().await?;
         let expected_index = list.iter().filter_map(|member| member.applied_index).max().unwrap_or(0);
         let mut members = Members { list, expected_index };

@@ -2,10 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use api_admin::MemberInfo;
+use api_admin::keys::KeyringStatus;
 use api_typed::heartbeat::NodeHeartbeat;
-use apiserver_core::admin_api::MemberInfo;
-use apiserver_core::cluster_state::orlop_registry;
-use apiserver_core::keyring::KeyringStatus;
 use explain_types::review::Answer;
 use jiff::{SignedDuration, Timestamp};
 use overlay::status::NetworkStatus;
@@ -58,7 +57,7 @@ sources! {
     NODE_LEASES = leases("node-leases", "kube-node-lease");
     LEASES = leases("leases", leader_records::NAMESPACE);
     PODS = source("", "pods");
-    APPS = source(orlop_registry::GROUP, orlop_registry::APPS);
+    APPS = source("orlop.dev", "apps");
     DEPLOYMENTS = source("apps", "deployments");
     STATEFUL_SETS = source("apps", "statefulsets");
     DAEMON_SETS = source("apps", "daemonsets");
@@ -66,7 +65,7 @@ sources! {
     CRON_JOBS = source("batch", "cronjobs");
     CLAIMS = source("", "persistentvolumeclaims");
     STORAGE_CLASSES = Source { scope: Scope::Cluster, ..source("storage.k8s.io", "storageclasses") };
-    IMAGES = source(orlop_registry::GROUP, orlop_registry::IMAGES);
+    IMAGES = source("orlop.dev", "images");
     SERVICES = source("", "services");
     ENDPOINT_SLICES = source("discovery.k8s.io", "endpointslices");
     INGRESSES = source("networking.k8s.io", "ingresses");

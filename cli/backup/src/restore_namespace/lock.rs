@@ -1,8 +1,8 @@
 //! Sets and removes the annotation by which the API server locks a namespace that is being restored.
 
 use anyhow::{Context as _, Result, ensure};
+use api_admin::restore::{RESTORE, RESTORING, RestoreLock};
 use api_typed::object::TypedObject;
-use apiserver_core::restore::{RESTORE, RESTORING, RestoreLock};
 use backup_core::namespace::StoredObject;
 use client::core::object::RestMapping;
 use client::params::WriteParams;

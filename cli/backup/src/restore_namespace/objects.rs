@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Result, ensure};
-use apiserver_core::restore::RESTORE;
+use api_admin::restore::RESTORE;
 use backup_core::namespace::{OWNERS_PENDING, StoredObject, app};
 use backup_core::report::{Outcome, Report};
 use client::core::writes::PatchType;

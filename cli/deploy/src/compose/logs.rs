@@ -62,7 +62,7 @@ fn parse_tail(text: &str) -> Result<i64, std::num::ParseIntError> {
 }
 
 fn parse_since(text: &str) -> Result<Since, &'static str> {
-    let duration = || kubectl::duration::parse_duration(text).ok().filter(|_| text.parse::<f64>().is_err());
+    let duration = || api::flag_duration::parse_duration(text).ok().filter(|_| text.parse::<f64>().is_err());
     let since = text.parse().ok().map(Since::Time).or_else(|| duration().map(Since::Ago));
     since.ok_or("expected a time such as 2026-01-31T12:00:00Z, or a duration such as 5m")
 }

@@ -4,6 +4,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use api::flag_duration::parse_duration;
 use api::url_encoding::{encode, encode_segment};
 use clap::Args;
 use client::Client;
@@ -11,7 +12,6 @@ use client::params::ListParams;
 use serde_json::{Value, json};
 
 use crate::client_config::{CliSession, text_at};
-use crate::duration::parse_duration;
 use crate::error::{Error, Result};
 use crate::print_flags::{ObjectPrinter, PrintArgs};
 use crate::printers::{OutputFormat, items, print_line, without_managed_fields};

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use api::flag_duration::parse_duration;
 use clap::{Args, Subcommand};
 use client::core::object::RestMapping;
 use serde_json::{Map, Value, json};
 
 use super::name_hash::{self, go_json};
 use crate::client_config::CliSession;
-use crate::duration::parse_duration;
 use crate::error::{Error, Result, message};
 
 /// Maximum size of a file: the size limit of a ConfigMap or Secret.

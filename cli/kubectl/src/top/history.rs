@@ -103,7 +103,7 @@ pub(super) async fn run(
 }
 
 fn no_history(name: &str) -> String {
-    let advice = if crate::duration::parse_duration(name).is_ok() {
+    let advice = if api::flag_duration::parse_duration(name).is_ok() {
         format!("for a duration, write --history={name}")
     } else {
         "check the name and the namespace, or use a longer --history=DURATION".to_owned()

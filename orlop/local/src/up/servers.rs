@@ -7,6 +7,7 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
+use admin_client::{JoinToken, SERVER_NAME};
 use anyhow::{Context, Result, bail};
 use apiserver::pki::CertificateAuthority;
 use client::Client;
@@ -20,7 +21,6 @@ use tracing::warn;
 
 use super::{UpArgs, load_balancer};
 use crate::timeouts;
-use admin::join::{JoinToken, SERVER_NAME};
 use admin::token;
 use config::data_dir::DataDir;
 use hostfile::{Access, Durability};

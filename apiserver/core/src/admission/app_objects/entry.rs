@@ -6,6 +6,7 @@ use api::field_error::{ErrorKind, FieldError};
 use api::kind::Kind;
 use api::registry::{Resource, split_api_version};
 use api::status::Status;
+use api_admin::restore::RESTORE;
 use api_typed::app::{App, AppSpec, ObjectId, Revision};
 use bytes::Bytes;
 use http::StatusCode;
@@ -15,7 +16,6 @@ use crate::admission::plugin::prelude::*;
 use crate::authz::{self, AuthzAttributes};
 use crate::cluster_state::orlop_registry::GROUP;
 use crate::response::Response;
-use crate::restore::RESTORE;
 use crate::served_resource::ServedResource;
 use crate::storage_keys;
 

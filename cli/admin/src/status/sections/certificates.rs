@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use acme_core::source::CONDITION;
 use api::time::human_duration;
-use apiserver_core::keyring::KeyringStatus;
+use api_admin::certificates::validity;
+use api_admin::keys::KeyringStatus;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use jiff::{SignedDuration, Timestamp};
@@ -77,16 +78,6 @@ fn check_pem(observation: &Observation, pem: &[u8]) -> (String, Option<Finding>)
     };
     let lifetime = end.duration_since(start);
     check_expiry(observation, end, [EXPIRY[0].min(lifetime / 4), EXPIRY[1].min(lifetime / 10)])
-}
-
-fn validity(pem: &[u8]) -> Option<(Timestamp, Timestamp)> {
-    let (_, pem) = x509_parser::pem::parse_x509_pem(pem).ok()?;
-    let certificate = pem.parse_x509().ok()?;
-    let time = |seconds| Timestamp::from_second(seconds).unwrap_or(Timestamp::MAX);
-    Some((
-        time(certificate.validity().not_before.timestamp()),
-        time(certificate.validity().not_after.timestamp()),
-    ))
 }
 
 fn check_expiry(

@@ -1,8 +1,8 @@
 //! Section about PersistentVolumeClaims.
 
 use api::component::json;
+use api_admin::restore::RestoreLock;
 use api_typed::storage::{claim_class, find_class, pod_claim_keys, volume_name, waits_for_first_consumer};
-use apiserver_core::restore::RestoreLock;
 use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;

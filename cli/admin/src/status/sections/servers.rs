@@ -1,7 +1,7 @@
 //! Section about the servers: reachability, quorum and fault tolerance.
 
+use api_admin::MemberInfo;
 use api_typed::size::human_size;
-use apiserver_core::admin_api::MemberInfo;
 
 use crate::status::observation::{Cause, Members, Observation, ReadFailure, Reading};
 use crate::status::report::{Finding, Health, Section};

@@ -1,4 +1,4 @@
-//! Join tokens, and the client that a host uses to join a cluster.
+//! Client of the API under `/orlop/v1`, and the tokens with which hosts join a cluster.
 //!
 //! A token contains a hash of the cluster's CA certificate, which prevents man-in-the-middle attacks: its secret is
 //! sent only to a server whose certificate was signed by that CA.
@@ -7,8 +7,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use anyhow::{Context, Result, bail};
-use apiserver_core::admin_api;
-use apiserver_core::authn::bootstrap;
+use api_admin::bootstrap_token;
 use client::kube;
 use client::{Client, ClientError};
 use futures::StreamExt as _;
@@ -67,7 +66,7 @@ impl JoinToken {
     }
 
     /// Returns the secret.
-    pub(crate) fn secret(&self) -> &str {
+    pub fn secret(&self) -> &str {
         self.bearer.split_once('.').unwrap_or_default().1
     }
 
@@ -84,7 +83,7 @@ impl FromStr for JoinToken {
         let (bearer, hash) = text.trim().rsplit_once('.').ok_or(InvalidToken)?;
         let valid_hash = hash.len() == 64
             && hash.bytes().all(|byte| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte));
-        match bootstrap::parse(bearer).is_some() && valid_hash {
+        match bootstrap_token::parse(bearer).is_some() && valid_hash {
             true => Ok(JoinToken { bearer: bearer.to_owned(), hash: hash.to_owned() }),
             false => Err(InvalidToken),
         }
@@ -118,7 +117,7 @@ fn find_ca(bundle: &str, expected_hash: &str) -> Result<Option<CertificateDer<'s
 }
 
 /// Whether two CA bundles (PEM) have a certificate in common, which makes them those of one cluster.
-pub(crate) fn is_same_cluster(first: &str, second: &str) -> bool {
+pub fn is_same_cluster(first: &str, second: &str) -> bool {
     let (Ok(first), Ok(second)) = (certificates(first), certificates(second)) else { return false };
     first.iter().any(|certificate| second.contains(certificate))
 }
@@ -170,7 +169,7 @@ impl BootstrapClient {
         config.accept_invalid_certs = true;
         let unverified = Client::from_config(config)?;
         let context = || format!("getting the CA certificate from {server}");
-        let request = Client::new_request(Method::GET, admin_api::CA)?;
+        let request = Client::new_request(Method::GET, api_admin::CA)?;
         let (date, bundle) = unverified.request_with_date(request).await.with_context(context)?;
         let Some(ca) = find_ca(&bundle, &token.hash)? else {
             bail!(
@@ -187,7 +186,7 @@ impl BootstrapClient {
         Ok(BootstrapClient { client: Client::from_config(config)?, server: server.to_owned() })
     }
 
-    /// Sends a POST request to one of the paths in [`admin_api`].
+    /// Sends a POST request to one of the paths in [`api_admin`].
     ///
     /// # Errors
     /// When the server rejects the request or does not respond.
@@ -201,7 +200,7 @@ impl BootstrapClient {
     }
 }
 
-/// Sends a POST request to one of the paths in [`admin_api`].
+/// Sends a POST request to one of the paths in [`api_admin`].
 ///
 /// # Errors
 /// When the server rejects the request or does not respond.

@@ -2,14 +2,17 @@
 //! keys.
 //!
 //! These paths are not API resources. RBAC controls them through `nonResourceURLs`.
+//!
+//! The modules have what else servers, agents and commands must agree on. So only servers link the API server.
 
-use api::names;
-use api::status::Status;
+pub mod bootstrap_token;
+pub mod certificates;
+pub mod data_dir;
+pub mod keys;
+pub mod restore;
+
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-
-use crate::errors::ApiError;
-use crate::keyring::Keyring;
 
 /// The CA certificate, readable by everyone. A joining machine checks it against the hash in its join token.
 pub const CA: &str = "/orlop/v1/ca";
@@ -70,18 +73,6 @@ pub struct JoinServerRequest {
     pub address: String,
 }
 
-/// What a server needs to run: its member id, the shared keys and the cluster settings.
-#[derive(Clone, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct JoinServerResponse {
-    /// Member id of the server.
-    pub member: u64,
-    /// Keys that all servers share: every server issues certificates and tokens.
-    pub keyring: Keyring,
-    /// Settings that are the same on all machines of the cluster.
-    pub cluster: Value,
-}
-
 /// Request to rotate a key.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
@@ -139,15 +130,4 @@ pub struct MemberInfo {
     /// Available space on the disk of the member's store, in bytes. `None` if it did not answer or does not report it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub available_bytes: Option<u64>,
-}
-
-/// Rejects names that are invalid for a machine.
-pub fn check_name(name: &str) -> Result<(), ApiError> {
-    let problems = names::dns1123_subdomain(name);
-    match problems.is_empty() {
-        true => Ok(()),
-        false => {
-            Err(Status::bad_request(format!("name: Invalid value: {name:?}: {}", problems.join("; "))).into())
-        }
-    }
 }

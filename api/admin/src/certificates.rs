@@ -1,18 +1,26 @@
-//! Ids of CAs, and the CA that issued a certificate.
+//! Ids of CAs, and the issuer and the validity of a certificate.
 
-use std::path::Path;
-
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject as _;
+use jiff::Timestamp;
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject as _;
 use sha2::{Digest as _, Sha256};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::ParsedExtension;
+use x509_parser::time::ASN1Time;
 
-use super::files::parse_cert;
+/// Returns the start and end of the validity of the first certificate (PEM); `None` if it is invalid.
+pub fn validity(pem: impl AsRef<[u8]>) -> Option<(Timestamp, Timestamp)> {
+    let der = CertificateDer::from_pem_slice(pem.as_ref()).ok()?;
+    let (_, parsed) = x509_parser::parse_x509_certificate(&der).ok()?;
+
+    // The date of RFC 5280 for certificates that do not expire is later than the latest timestamp.
+    let time = |at: ASN1Time| Timestamp::from_second(at.timestamp()).unwrap_or(Timestamp::MAX);
+    Some((time(parsed.validity().not_before), time(parsed.validity().not_after)))
+}
 
 /// Returns the id of the CA in `bundle` that issued a certificate; `None` if none of them did. Both are PEM.
 pub fn issuer_of(certificate: &str, bundle: &str) -> Option<String> {
-    let der = parse_cert(Path::new("certificate"), certificate).ok()?;
+    let der = CertificateDer::from_pem_slice(certificate.as_bytes()).ok()?;
     let (_, parsed) = x509_parser::parse_x509_certificate(&der).ok()?;
     let cas = certificates(bundle);
     let signed = |ca: &&CertificateDer<'_>| {
@@ -46,6 +54,6 @@ fn subject_key_id<'a>(certificate: &'a X509Certificate<'_>) -> Option<&'a [u8]> 
 }
 
 /// Returns the id of a CA: the first 8 bytes of its certificate's SHA-256 hash, in hexadecimal.
-pub(super) fn id(certificate: &CertificateDer<'_>) -> String {
+pub fn id(certificate: &CertificateDer<'_>) -> String {
     Sha256::digest(certificate).iter().take(8).map(|byte| format!("{byte:02x}")).collect()
 }

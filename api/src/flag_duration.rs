@@ -1,4 +1,4 @@
-//! Parses durations of command line flags.
+//! Parses durations of command line flags, for commands and for components.
 
 use std::time::Duration;
 
