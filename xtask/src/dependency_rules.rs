@@ -79,6 +79,31 @@ const BOUNDARIES: &[(&str, &str, &str)] = &[
 /// Crates of this workspace that need Linux. The clients in `cli/` must not depend on them.
 const LINUX_CRATES: &[&str] = &["hostfs", "hostnet", "store", "apiserver", "config"];
 
+/// Crates of the control plane, and `explain-core`, which depends on all its cores. `store-core` is not among them: it
+/// has the format of backups, which clients read.
+const CONTROL_PLANE_CRATES: &[&str] = &[
+    "apiserver",
+    "apiserver-core",
+    "store",
+    "scheduler",
+    "scheduler-core",
+    "controller",
+    "controller-core",
+    "explain-core",
+];
+
+/// Crates that every node runs. They must depend neither on the control plane nor on the clients in `cli/`.
+const NODE_CRATES: &[&str] = &["agent", "config", "upgrade"];
+
+/// Crates that must be free of I/O although their names do not end with `-core`, with their directories.
+const OTHER_CORES: &[(&str, &str)] = &[
+    ("api", "api/src/"),
+    ("api-admin", "api/admin/src/"),
+    ("api-typed", "api/typed/src/"),
+    ("cri", "nodeagent/cri/src/"),
+    ("explain-types", "explain/types/src/"),
+];
+
 /// Returns all violations, one line each.
 pub fn check() -> Result<Vec<String>> {
     let mut violations = check_dependencies(&metadata()?)?;
@@ -98,7 +123,7 @@ pub fn metadata() -> Result<Metadata> {
 
 /// Whether the package of this workspace with the short name `name` must be free of I/O.
 pub fn is_core(name: &str) -> bool {
-    ["api", "api-typed", "cri"].contains(&name) || name.ends_with("-core")
+    OTHER_CORES.iter().any(|(core, _)| *core == name) || name.ends_with("-core")
 }
 
 /// Returns the name of a package without the prefix of this workspace.
@@ -121,13 +146,15 @@ fn check_dependencies(metadata: &Metadata) -> Result<Vec<String>> {
             (&node.id, normal.map(|dep| &dep.pkg).collect())
         })
         .collect();
+    let clients = clients(metadata);
     let mut violations = Vec::new();
     for member in &metadata.workspace_members {
         let name = names[member];
         let dependencies = transitive_dependencies(member, &edges);
         let dependencies: BTreeSet<&str> =
             dependencies.iter().filter_map(|id| names.get(id).copied()).collect();
-        if metadata[member].manifest_path.starts_with(metadata.workspace_root.join("cli")) {
+        violations.extend(check_layers(name, &dependencies, &clients));
+        if clients.contains(name) {
             let linux = LINUX_CRATES.iter().filter(|other| dependencies.contains(**other));
             violations.extend(
                 linux.map(|other| format!("{name}: a client must not depend on {other}, which needs Linux")),
@@ -169,6 +196,33 @@ fn check_dependencies(metadata: &Metadata) -> Result<Vec<String>> {
     Ok(violations)
 }
 
+/// Returns the short names of the crates in `cli/`.
+fn clients(metadata: &Metadata) -> BTreeSet<&str> {
+    let dir = metadata.workspace_root.join("cli");
+    let packages = metadata.workspace_packages().into_iter();
+    packages
+        .filter(|package| package.manifest_path.starts_with(&dir))
+        .map(|package| short_name(&package.name))
+        .collect()
+}
+
+/// Checks that a client or a crate of nodes does not link the control plane, and that the latter links no client.
+fn check_layers(name: &str, dependencies: &BTreeSet<&str>, clients: &BTreeSet<&str>) -> Vec<String> {
+    let runs_on_nodes = NODE_CRATES.contains(&name);
+    if !runs_on_nodes && !clients.contains(name) {
+        return Vec::new();
+    }
+
+    let is_forbidden =
+        |other: &str| CONTROL_PLANE_CRATES.contains(&other) || (runs_on_nodes && clients.contains(other));
+    let forbidden = dependencies.iter().filter(|other| is_forbidden(other));
+    forbidden
+        .map(|other| {
+            format!("{name}: must not depend on {other}; move what both need to api/ or explain/types")
+        })
+        .collect()
+}
+
 fn transitive_dependencies<'a>(
     start: &'a PackageId,
     edges: &BTreeMap<&'a PackageId, Vec<&'a PackageId>>,
@@ -190,10 +244,7 @@ fn check_names(all: &[Source]) -> Vec<String> {
 }
 
 fn in_core(path: &str) -> bool {
-    let core = path.starts_with("api/src/")
-        || path.starts_with("api/typed/src/")
-        || path.starts_with("nodeagent/cri/src/")
-        || path.contains("/core/src/");
+    let core = OTHER_CORES.iter().any(|(_, dir)| path.starts_with(dir)) || path.contains("/core/src/");
     core && !path.ends_with("/tests.rs") && !path.contains("/tests/")
 }
 
@@ -219,6 +270,39 @@ mod tests {
     fn workspace_follows_dependency_rules() {
         let violations = check().unwrap();
         assert!(violations.is_empty(), "{}", violations.join("\n"));
+    }
+
+    /// Returns the violations of the workspace after one more dependency.
+    fn violations_with(metadata: &Metadata, from: &str, to: &str) -> String {
+        let id = |name: &str| {
+            let packages = metadata.workspace_packages();
+            packages.into_iter().find(|package| short_name(&package.name) == name).unwrap().id.clone()
+        };
+        let mut changed = metadata.clone();
+        let nodes = &mut changed.resolve.as_mut().unwrap().nodes;
+        let node = nodes.iter_mut().find(|node| node.id == id(from)).unwrap();
+
+        let normal = node.deps.iter().find(|dep| dep.dep_kinds[0].kind == DependencyKind::Normal);
+        let mut added = normal.unwrap().clone();
+        added.pkg = id(to);
+        node.deps.push(added);
+        check_dependencies(&changed).unwrap().join("\n")
+    }
+
+    #[test]
+    fn reports_control_plane_in_clients_and_on_nodes() {
+        let metadata = metadata().unwrap();
+        let check = |from: &str, to: &str, expected: &str| {
+            let violations = violations_with(&metadata, from, to);
+            assert!(violations.contains(expected), "{violations}");
+        };
+
+        check("web", "explain-core", "web: must not depend on explain-core;");
+        check("explain-types", "apiserver-core", "deploy: must not depend on apiserver-core;");
+        check("agent", "apiserver", "agent: must not depend on apiserver;");
+        check("config", "kubectl", "upgrade: must not depend on kubectl;");
+        check("api-admin", "hostfile", "api-admin: a core crate must not depend on hostfile");
+        assert_eq!(violations_with(&metadata, "server", "web"), "");
     }
 
     #[test]
