@@ -15,6 +15,7 @@ use apiserver_core::authn::oidc::OidcIssuer;
 use apiserver_core::overlay_hosts::OverlayConfig;
 use apiserver_core::{ApiServerConfig, StateIndexes, bootstrap};
 use arc_swap::ArcSwap;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use registry::{Builds, Registry};
 use socket2::SockRef;
@@ -155,7 +156,11 @@ impl ServerOptions {
 
 impl Server {
     /// Starts listening, creates the bootstrap objects, and returns when the server is ready.
-    pub async fn start(options: ServerOptions) -> Result<Server, StartError> {
+    pub fn start(options: ServerOptions) -> BoxFuture<'static, Result<Server, StartError>> {
+        Box::pin(Self::listen_and_spawn(options))
+    }
+
+    async fn listen_and_spawn(options: ServerOptions) -> Result<Server, StartError> {
         let ServerOptions {
             listen,
             store,
@@ -294,17 +299,19 @@ impl Server {
     }
 
     /// Stops listening, ends watches and streams, and lets other requests finish. The store stays open.
-    pub async fn shutdown(&self) {
-        self.state.stop.cancel();
-        self.state.tasks.close();
-        if tokio::time::timeout(SHUTDOWN_TIMEOUT, self.state.tasks.wait()).await.is_err() {
-            tracing::warn!("shutdown timeout: some connections are still open");
-        }
-        if let Some(log) = &self.state.audit_log
-            && tokio::time::timeout(SHUTDOWN_TIMEOUT, log.flush()).await.is_err()
-        {
-            tracing::warn!("shutdown timeout: some audit events are not written");
-        }
+    pub fn shutdown(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.state.stop.cancel();
+            self.state.tasks.close();
+            if tokio::time::timeout(SHUTDOWN_TIMEOUT, self.state.tasks.wait()).await.is_err() {
+                tracing::warn!("shutdown timeout: some connections are still open");
+            }
+            if let Some(log) = &self.state.audit_log
+                && tokio::time::timeout(SHUTDOWN_TIMEOUT, log.flush()).await.is_err()
+            {
+                tracing::warn!("shutdown timeout: some audit events are not written");
+            }
+        })
     }
 }
 

@@ -18,6 +18,7 @@ pub use controller_core::framework::settings::{
     LoadBalancerOptions, NodeLifecycleOptions,
 };
 pub use controller_core::registry::roles;
+use futures::future::BoxFuture;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -46,16 +47,27 @@ impl Default for Config {
     }
 }
 
-/// Runs the controllers until `shutdown`. `clients` returns the client for a ServiceAccount in `kube-system`, so that
-/// each controller has its own identity. Must be called within a runtime.
+/// Returns the client for a ServiceAccount in `kube-system`, so that each controller has its own identity.
+pub type ClientFactory = Box<dyn Fn(&str) -> Client + Send>;
+
+/// Runs the controllers until `shutdown`. Must be called within a runtime.
 ///
 /// If several processes can run the controllers, the caller must hold the leader election lease.
 ///
 /// # Errors
 /// If a controller panics.
-pub async fn run(
+pub fn run(
     config: Config,
-    clients: impl Fn(&str) -> Client,
+    clients: ClientFactory,
+    informers: InformerFactory,
+    shutdown: CancellationToken,
+) -> BoxFuture<'static, Result<(), Error>> {
+    Box::pin(run_controllers(config, clients, informers, shutdown))
+}
+
+async fn run_controllers(
+    config: Config,
+    clients: ClientFactory,
     informers: InformerFactory,
     shutdown: CancellationToken,
 ) -> Result<(), Error> {

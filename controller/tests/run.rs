@@ -82,8 +82,12 @@ async fn missing_objects_are_created_once() {
     let stop = CancellationToken::new();
     let clients = client.clone();
     let informers = InformerFactory::new(client);
-    let running =
-        tokio::spawn(controller::run(config, move |_| clients.clone(), informers.clone(), stop.clone()));
+    let running = tokio::spawn(controller::run(
+        config,
+        Box::new(move |_| clients.clone()),
+        informers.clone(),
+        stop.clone(),
+    ));
     let mut created = Vec::new();
     while created.len() < 5 {
         let (path, object) = received.recv().await.unwrap();

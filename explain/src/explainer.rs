@@ -8,6 +8,7 @@ use explain_core::ObjectCache;
 use explain_core::answer::{self, Input, InvalidQuestion, Step};
 use explain_core::observation::Observations;
 use explain_types::review::{Answer, Question};
+use futures::future::BoxFuture;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use store_core::Snapshot;
@@ -80,7 +81,17 @@ impl Default for Explainer {
 
 impl Explainer {
     /// Answers a question with the permissions of `user`.
-    pub async fn answer(
+    pub fn answer<'a>(
+        &'a self,
+        source: &'a dyn Source,
+        cluster: Cluster,
+        user: Arc<User>,
+        question: Question,
+    ) -> BoxFuture<'a, Result<Answer, ExplainError>> {
+        Box::pin(self.compute_answer(source, cluster, user, question))
+    }
+
+    async fn compute_answer(
         &self,
         source: &dyn Source,
         cluster: Cluster,

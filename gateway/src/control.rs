@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use gateway_core::error_counts::{Query, Report};
 use gateway_core::model::Config;
 use rustix::net::{
@@ -188,36 +189,40 @@ impl SocketDir {
 }
 
 /// Returns the metrics of a node's gateway in the text format of Prometheus. Empty if no gateway process runs.
-pub async fn metrics(state_dir: PathBuf) -> String {
-    let Ok(dir) = SocketDir::open(&state_dir) else { return String::new() };
-    for (_, channel) in dir.connect_all().await {
-        if let Some(mut channel) = channel
-            && let Ok((text, _)) = channel.call(&Command::Metrics, &[]).await
-        {
-            return text;
+pub fn metrics(state_dir: PathBuf) -> BoxFuture<'static, String> {
+    Box::pin(async move {
+        let Ok(dir) = SocketDir::open(&state_dir) else { return String::new() };
+        for (_, channel) in dir.connect_all().await {
+            if let Some(mut channel) = channel
+                && let Ok((text, _)) = channel.call(&Command::Metrics, &[]).await
+            {
+                return text;
+            }
         }
-    }
-    String::new()
+        String::new()
+    })
 }
 
 /// Returns the [`Report`] of a node's gateway for a [`Query`], both as JSON. It is empty if no gateway process runs.
 ///
 /// # Errors
 /// If the query is invalid, or gateway processes run but none replies.
-pub async fn route_errors(state_dir: PathBuf, query: String) -> io::Result<String> {
-    let command = Command::RouteErrors(serde_json::from_str(&query)?);
-    let mut result = Ok(serde_json::to_string(&Report::default())?);
-    let dir = match SocketDir::open(&state_dir) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return result,
-        dir => dir?,
-    };
-    for mut channel in dir.connect_all().await.into_iter().filter_map(|(_, channel)| channel) {
-        match channel.call(&command, &[]).await {
-            Ok((json, _)) => return Ok(json),
-            Err(error) => result = Err(error),
+pub fn route_errors(state_dir: PathBuf, query: String) -> BoxFuture<'static, io::Result<String>> {
+    Box::pin(async move {
+        let command = Command::RouteErrors(serde_json::from_str(&query)?);
+        let mut result = Ok(serde_json::to_string(&Report::default())?);
+        let dir = match SocketDir::open(&state_dir) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return result,
+            dir => dir?,
+        };
+        for mut channel in dir.connect_all().await.into_iter().filter_map(|(_, channel)| channel) {
+            match channel.call(&command, &[]).await {
+                Ok((json, _)) => return Ok(json),
+                Err(error) => result = Err(error),
+            }
         }
-    }
-    result
+        result
+    })
 }
 
 /// Returns the last failure of a node's gateway to reach an endpoint of the Service `NAMESPACE/NAME`, unless that endpoint
@@ -225,22 +230,27 @@ pub async fn route_errors(state_dir: PathBuf, query: String) -> io::Result<Strin
 ///
 /// # Errors
 /// If gateway processes run, but none replies.
-pub async fn last_error(state_dir: PathBuf, service: String) -> io::Result<Option<BackendError>> {
-    let dir = match SocketDir::open(&state_dir) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        dir => dir?,
-    };
-    let (command, mut result, mut has_replied) = (Command::LastError(service), Ok(None), false);
-    for (_, channel) in dir.connect_all().await {
-        let Some(mut channel) = channel else { continue };
-        match channel.call(&command, &[]).await {
-            Ok((json, _)) => match serde_json::from_str::<Option<BackendError>>(&json)? {
-                Some(error) => return Ok(Some(error)),
-                // Another process may have taken over from this one.
-                None => has_replied = true,
-            },
-            Err(error) => result = Err(error),
+pub fn last_error(
+    state_dir: PathBuf,
+    service: String,
+) -> BoxFuture<'static, io::Result<Option<BackendError>>> {
+    Box::pin(async move {
+        let dir = match SocketDir::open(&state_dir) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            dir => dir?,
+        };
+        let (command, mut result, mut has_replied) = (Command::LastError(service), Ok(None), false);
+        for (_, channel) in dir.connect_all().await {
+            let Some(mut channel) = channel else { continue };
+            match channel.call(&command, &[]).await {
+                Ok((json, _)) => match serde_json::from_str::<Option<BackendError>>(&json)? {
+                    Some(error) => return Ok(Some(error)),
+                    // Another process may have taken over from this one.
+                    None => has_replied = true,
+                },
+                Err(error) => result = Err(error),
+            }
         }
-    }
-    if has_replied { Ok(None) } else { result }
+        if has_replied { Ok(None) } else { result }
+    })
 }

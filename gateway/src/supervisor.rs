@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use gateway_core::model::Config;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -55,11 +56,21 @@ pub struct Progress {
 /// `config` must already be complete: an empty one stops that process.
 ///
 /// `report` is called when a listener fails, and again if the reason changes. The listener is retried until it works.
-pub async fn supervise(
+pub fn supervise<'a>(
+    settings: Settings,
+    config: watch::Receiver<Arc<Config>>,
+    progress: Progress,
+    report: Box<dyn Fn(ListenError) + Send + 'a>,
+    shutdown: CancellationToken,
+) -> BoxFuture<'a, ()> {
+    Box::pin(reconcile_until_shutdown(settings, config, progress, report, shutdown))
+}
+
+async fn reconcile_until_shutdown(
     settings: Settings,
     mut config: watch::Receiver<Arc<Config>>,
     progress: Progress,
-    report: impl Fn(ListenError),
+    report: Box<dyn Fn(ListenError) + Send + '_>,
     shutdown: CancellationToken,
 ) {
     let stopped = shutdown.clone();

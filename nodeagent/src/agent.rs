@@ -8,6 +8,7 @@ use std::sync::Arc;
 use client::event_recorder::EventRecorder;
 use client::{Client, InformerFactory};
 use cri::{ContainerRuntime, RuntimeError};
+use futures::future::BoxFuture;
 use hostfs::blocking::may_block;
 use nodeagent_core::reservation::ReservationTooLarge;
 use tokio_util::sync::CancellationToken;
@@ -47,7 +48,17 @@ pub enum KubeletError {
 /// # Errors
 /// If the state directory or the container runtime is unusable. If the API server is not available, the agent waits
 /// for it.
-pub async fn run(
+pub fn run(
+    config: KubeletConfig,
+    client: Client,
+    informers: InformerFactory,
+    runtime: Arc<dyn ContainerRuntime>,
+    shutdown: CancellationToken,
+) -> BoxFuture<'static, Result<(), KubeletError>> {
+    Box::pin(run_kubelet(config, client, informers, runtime, shutdown))
+}
+
+async fn run_kubelet(
     mut config: KubeletConfig,
     client: Client,
     informers: InformerFactory,

@@ -17,6 +17,7 @@ use client::core::transform::{self, Transform};
 use client::event_recorder::EventRecorder;
 use client::{Client, InformerFactory, ListScope};
 use cri::{ContainerId, ContainerState, ContainerStatus, Image, SandboxId, SandboxStatus};
+use futures::future::BoxFuture;
 use jiff::Timestamp;
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::batch::v1::Job;
@@ -96,26 +97,31 @@ struct HollowExecutor(Arc<HollowContext>);
 ///
 /// # Errors
 /// Currently none. If the API server is not available, the nodes wait for it.
-pub async fn run(
+pub fn run(
     config: HollowConfig,
     client: Client,
     shutdown: CancellationToken,
-) -> Result<(), KubeletError> {
-    let recorder =
-        if config.events { EventRecorder::new(&client, "kubelet", None) } else { EventRecorder::disabled() };
-    let (writes, queue) = unbounded_channel();
-    let mut tasks = tokio::task::JoinSet::new();
-    let queue = Arc::new(tokio::sync::Mutex::new(queue));
-    for _ in 0..MAX_PARALLEL_WRITES {
-        tasks.spawn(run_write_worker(client.clone(), queue.clone()));
-    }
-    let hollow = Arc::new(HollowContext { config, client, recorder, next_ip: AtomicU32::new(1), writes });
-    let shared = hollow.clone();
-    tasks.spawn(async move { nodes::run(&shared.config, &shared.client).await });
-    tasks.spawn(run_pods(hollow));
-    shutdown.cancelled().await;
-    tasks.shutdown().await;
-    Ok(())
+) -> BoxFuture<'static, Result<(), KubeletError>> {
+    Box::pin(async move {
+        let recorder = if config.events {
+            EventRecorder::new(&client, "kubelet", None)
+        } else {
+            EventRecorder::disabled()
+        };
+        let (writes, queue) = unbounded_channel();
+        let mut tasks = tokio::task::JoinSet::new();
+        let queue = Arc::new(tokio::sync::Mutex::new(queue));
+        for _ in 0..MAX_PARALLEL_WRITES {
+            tasks.spawn(run_write_worker(client.clone(), queue.clone()));
+        }
+        let hollow = Arc::new(HollowContext { config, client, recorder, next_ip: AtomicU32::new(1), writes });
+        let shared = hollow.clone();
+        tasks.spawn(async move { nodes::run(&shared.config, &shared.client).await });
+        tasks.spawn(run_pods(hollow));
+        shutdown.cancelled().await;
+        tasks.shutdown().await;
+        Ok(())
+    })
 }
 
 /// Sends queued writes, one after another.

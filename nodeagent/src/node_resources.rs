@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use api_typed::heartbeat::NodeUsage;
 use cri::{CgroupResources, ContainerRuntime};
+use futures::future::BoxFuture;
 use nodeagent_core::usage_window::{SAMPLE_INTERVAL, UsageWindow};
 use tokio::sync::watch;
 
@@ -12,15 +13,20 @@ use tokio::sync::watch;
 const LIMIT_RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Sends the smoothed usage of the node periodically, or `None` while it is unknown. Runs until it is dropped.
-pub async fn measure_usage(runtime: Arc<dyn ContainerRuntime>, usage: watch::Sender<Option<NodeUsage>>) {
-    let (mut window, started_at) = (UsageWindow::default(), Instant::now());
-    loop {
-        // The task that collects the statistics of containers logs errors.
-        let sample = tokio::time::timeout(SAMPLE_INTERVAL, runtime.node_stats()).await;
-        let sample = sample.ok().and_then(Result::ok);
-        usage.send_replace(sample.and_then(|sample| window.add_sample(started_at.elapsed(), sample)));
-        tokio::time::sleep(SAMPLE_INTERVAL).await;
-    }
+pub fn measure_usage(
+    runtime: Arc<dyn ContainerRuntime>,
+    usage: watch::Sender<Option<NodeUsage>>,
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let (mut window, started_at) = (UsageWindow::default(), Instant::now());
+        loop {
+            // The task that collects the statistics of containers logs errors.
+            let sample = tokio::time::timeout(SAMPLE_INTERVAL, runtime.node_stats()).await;
+            let sample = sample.ok().and_then(Result::ok);
+            usage.send_replace(sample.and_then(|sample| window.add_sample(started_at.elapsed(), sample)));
+            tokio::time::sleep(SAMPLE_INTERVAL).await;
+        }
+    })
 }
 
 /// Sets the limits of all pods together. Retries, because a memory limit cannot be set until enough pods are evicted.

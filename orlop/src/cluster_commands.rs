@@ -10,10 +10,15 @@ use config::config_file::ConfigFileArgs;
 use config::logging::{self, LogFormat, LoggingArgs, SERVICE_FILTER};
 use config::threads::{ProcessRole, ThreadArgs};
 use config::{oom_score, resource_limits, restart};
+use futures::TryFutureExt as _;
+use futures::future::LocalBoxFuture;
 use local::{demo, demo_server, sudo, up};
 use server::standalone;
 
 use crate::{container_init, memory};
+
+/// Main task of a process. With a box, the runtime is compiled once for all commands.
+type Task<T> = LocalBoxFuture<'static, anyhow::Result<T>>;
 
 /// Commands that run clusters, in the order of `orlop --help`.
 #[derive(Subcommand)]
@@ -210,30 +215,22 @@ impl InternalCommand {
 
 impl<A: Args> Daemon<A> {
     /// Runs the daemon, with its log on stderr. `filter` is the default of `ORLOP_LOG`.
-    fn run(
-        self,
-        daemon: impl AsyncFnOnce(A) -> anyhow::Result<()>,
-        role: ProcessRole,
-        filter: &str,
-    ) -> anyhow::Result<ExitCode> {
+    fn run(self, daemon: fn(A) -> Task<()>, role: ProcessRole, filter: &str) -> anyhow::Result<ExitCode> {
         let Daemon { arguments, logging, threads } = self;
-        let task = async { daemon(arguments).await.map(|()| true) };
+        let task = Box::pin(daemon(arguments).map_ok(|()| true));
         run_with_log(task, threads.apply(role), filter, logging.logging_format)
     }
 }
 
 /// Runs a server or an agent whose parent passes the settings of log and threads in the environment.
-fn run_child(
-    daemon: impl Future<Output = anyhow::Result<()>>,
-    role: ProcessRole,
-) -> anyhow::Result<ExitCode> {
+fn run_child(daemon: Task<()>, role: ProcessRole) -> anyhow::Result<ExitCode> {
     let threads = ThreadArgs::from_environment()?.apply(role);
-    run_with_log(async { daemon.await.map(|()| true) }, threads, "warn", LogFormat::from_environment()?)
+    run_with_log(Box::pin(daemon.map_ok(|()| true)), threads, "warn", LogFormat::from_environment()?)
 }
 
 /// Runs a task with a log on stderr. The task returns whether it succeeded. `filter` is the default of `ORLOP_LOG`.
 fn run_with_log(
-    task: impl Future<Output = anyhow::Result<bool>>,
+    task: Task<bool>,
     threads: usize,
     filter: &str,
     format: LogFormat,
@@ -243,7 +240,6 @@ fn run_with_log(
     // A failure matters only on a host with pods, whose agent reports it.
     let _ = oom_score::lower();
     let runtime = memory::runtime_builder(threads).enable_all().build()?;
-    let task = Box::pin(task);
     let result = runtime.block_on(async {
         tokio::select! {
             result = task => result,

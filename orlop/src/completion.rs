@@ -68,5 +68,5 @@ pub async fn run(arguments: &CompletionArgs) -> Result<()> {
 pub fn print_candidates() -> std::process::ExitCode {
     let words: Vec<String> =
         std::env::args_os().skip(2).map(|word| word.to_string_lossy().into_owned()).collect();
-    kubectl::block_on(Box::pin(kubectl::completion::run(crate::Cli::command(), &words)))
+    kubectl::block_on(kubectl::completion::run(crate::Cli::command(), &words))
 }

@@ -37,6 +37,7 @@ use client::event_recorder::EventRecorder;
 use client::{Client, InformerFactory, ListScope, SharedInformer};
 use client_core::event_correlator::EventType;
 use client_core::reflector::CacheChange;
+use futures::future::BoxFuture;
 use hostnet::NetError;
 use hostnet::links::Netlink;
 use hostnet::nfnetlink::NetlinkError;
@@ -134,7 +135,16 @@ pub enum Error {
 ///
 /// # Errors
 /// If the start fails. Later failures are logged and retried.
-pub async fn run(
+pub fn run(
+    config: ProxyConfig,
+    client: Client,
+    informers: InformerFactory,
+    shutdown: CancellationToken,
+) -> BoxFuture<'static, Result<(), Error>> {
+    Box::pin(run_proxy(config, client, informers, shutdown))
+}
+
+async fn run_proxy(
     config: ProxyConfig,
     client: Client,
     informers: InformerFactory,
@@ -213,10 +223,12 @@ fn serve_dns(config: &ProxyConfig, zone: &Arc<ArcSwap<ClusterZone>>) -> io::Resu
 ///
 /// # Errors
 /// If the namespace cannot be entered or the kernel rejects the change.
-pub async fn remove(netns: Option<&Path>) -> Result<(), Error> {
-    proxier::remove(netns)?;
-    network_policy::remove(&proxier::open_socket(netns)?).map_err(Error::Install)?;
-    service_device::remove_device(&open_links(netns)?).await.map_err(Error::ServiceDevice)
+pub fn remove(netns: Option<&Path>) -> BoxFuture<'_, Result<(), Error>> {
+    Box::pin(async move {
+        proxier::remove(netns)?;
+        network_policy::remove(&proxier::open_socket(netns)?).map_err(Error::Install)?;
+        service_device::remove_device(&open_links(netns)?).await.map_err(Error::ServiceDevice)
+    })
 }
 
 /// Creates the service device in the network namespace at `netns`: it has the address of the cluster DNS and the route

@@ -23,6 +23,7 @@ use client::params::ListParams;
 use client::{Client, ClientError, InformerFactory, ListScope, SharedInformer};
 use client_core::event_correlator::EventType;
 use client_core::reflector::{CacheChange, Indexer};
+use futures::future::BoxFuture;
 use futures::stream::{BoxStream, select_all};
 use futures::{FutureExt, StreamExt};
 use hostnet::nfnetlink::{NetlinkError, Socket};
@@ -151,7 +152,11 @@ impl PolicyEnforcer {
     ///
     /// # Errors
     /// If the API server cannot be reached.
-    pub async fn prepare(&self, pod: &LocalPod) -> Result<BTreeSet<IpAddr>, PolicyError> {
+    pub fn prepare<'a>(&'a self, pod: &'a LocalPod) -> BoxFuture<'a, Result<BTreeSet<IpAddr>, PolicyError>> {
+        Box::pin(self.prepare_pod(pod))
+    }
+
+    async fn prepare_pod(&self, pod: &LocalPod) -> Result<BTreeSet<IpAddr>, PolicyError> {
         let namespace = &*pod.key.namespace;
         with_timeout(async {
             if self.local_pods.find(&pod.key).is_some_and(|pod| pod.metadata.resource_version.is_none()) {
@@ -185,18 +190,25 @@ impl PolicyEnforcer {
     ///
     /// # Errors
     /// If the rules are not in force. The sandbox must then be removed.
-    pub async fn add(&self, sandbox: &str, addresses: &[IpAddr], pod: LocalPod) -> Result<(), PolicyError> {
-        let is_filtered = |address: &IpAddr| self.config.cidrs.iter().any(|it| it.family().has(*address));
-        if addresses.is_empty() || !addresses.iter().all(is_filtered) {
-            return Err(PolicyError::Addresses(addresses.to_vec()));
-        }
-        {
-            let mut sandboxes = self.sandboxes.lock();
-            // The address is released a moment before its former sandbox is removed here.
-            sandboxes.retain(|_, (used, _)| !used.iter().any(|it| addresses.contains(it)));
-            sandboxes.insert(sandbox.to_owned(), (addresses.to_vec(), pod));
-        }
-        with_timeout(self.sync(addresses)).await.inspect_err(|_| self.outdated.notify_one())
+    pub fn add<'a>(
+        &'a self,
+        sandbox: &'a str,
+        addresses: &'a [IpAddr],
+        pod: LocalPod,
+    ) -> BoxFuture<'a, Result<(), PolicyError>> {
+        Box::pin(async move {
+            let is_filtered = |address: &IpAddr| self.config.cidrs.iter().any(|it| it.family().has(*address));
+            if addresses.is_empty() || !addresses.iter().all(is_filtered) {
+                return Err(PolicyError::Addresses(addresses.to_vec()));
+            }
+            {
+                let mut sandboxes = self.sandboxes.lock();
+                // The address is released a moment before its former sandbox is removed here.
+                sandboxes.retain(|_, (used, _)| !used.iter().any(|it| addresses.contains(it)));
+                sandboxes.insert(sandbox.to_owned(), (addresses.to_vec(), pod));
+            }
+            with_timeout(self.sync(addresses)).await.inspect_err(|_| self.outdated.notify_one())
+        })
     }
 
     /// Removes the rules for a sandbox that has no network device any more.
@@ -211,7 +223,11 @@ impl PolicyEnforcer {
     ///
     /// # Errors
     /// If the start fails. Later failures are logged and retried.
-    pub async fn run(&self) -> Result<(), PolicyError> {
+    pub fn run(&self) -> BoxFuture<'_, Result<(), PolicyError>> {
+        Box::pin(self.enforce_policies())
+    }
+
+    async fn enforce_policies(&self) -> Result<(), PolicyError> {
         let mut monitor = RulesetMonitor::open(self.config.netns.as_deref()).map_err(PolicyError::Open)?;
         // The stream is replaced together with the caches that it follows.
         let mut peers = self.peers().await;

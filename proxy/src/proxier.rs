@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use cidr_core::{IpFamily, IpNet};
+use futures::future::BoxFuture;
 use hostnet::netns;
 use hostnet::nfnetlink::{self, Socket};
 use hostnet::nftables::Fingerprint;
@@ -94,17 +95,21 @@ impl Proxier {
     }
 
     /// Checks that the kernel supports everything that the service rules use.
-    pub async fn check_kernel_support(&self) -> Result<(), nfnetlink::NetlinkError> {
-        let cidrs = self.cidrs;
-        self.blocking(move |socket, _| nft_rules::check_kernel_support(socket, &cidrs)).await
+    pub fn check_kernel_support(&self) -> BoxFuture<'_, Result<(), nfnetlink::NetlinkError>> {
+        Box::pin(async move {
+            let cidrs = self.cidrs;
+            self.blocking(move |socket, _| nft_rules::check_kernel_support(socket, &cidrs)).await
+        })
     }
 
     /// Checks that the nftables table was neither removed by `nft flush ruleset`, nor replaced with a saved copy.
     /// Otherwise the next [`Proxier::apply`] restores it.
-    pub async fn check(&mut self) -> Result<(), nfnetlink::NetlinkError> {
-        let found = self.blocking(nft_rules::fingerprint).await?;
-        self.in_sync &= found.is_some() && found == self.fingerprint;
-        Ok(())
+    pub fn check(&mut self) -> BoxFuture<'_, Result<(), nfnetlink::NetlinkError>> {
+        Box::pin(async move {
+            let found = self.blocking(nft_rules::fingerprint).await?;
+            self.in_sync &= found.is_some() && found == self.fingerprint;
+            Ok(())
+        })
     }
 
     /// Sets the rules of several services, each with its key, in one transaction. After a failure, the next call sends
@@ -142,8 +147,8 @@ impl Proxier {
     }
 
     /// Removes the nftables table.
-    pub async fn remove(&self) -> Result<(), nfnetlink::NetlinkError> {
-        self.blocking(nft_rules::remove).await
+    pub fn remove(&self) -> BoxFuture<'_, Result<(), nfnetlink::NetlinkError>> {
+        Box::pin(async move { self.blocking(nft_rules::remove).await })
     }
 
     async fn delete_stale_entries(&mut self) -> Result<(), nfnetlink::NetlinkError> {

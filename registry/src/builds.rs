@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use build_protocol::UPGRADE_PROTOCOL;
+use futures::future::BoxFuture;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
@@ -65,8 +66,8 @@ impl Builds {
     }
 
     /// Upgrades the connection, and runs the build in the background.
-    pub async fn handle(&self, request: Request<Body>, caller: Caller) -> Response<Body> {
-        self.start(request, caller).await.unwrap_or_else(Error::into_response)
+    pub fn handle(&self, request: Request<Body>, caller: Caller) -> BoxFuture<'_, Response<Body>> {
+        Box::pin(async move { self.start(request, caller).await.unwrap_or_else(Error::into_response) })
     }
 
     async fn start(&self, request: Request<Body>, caller: Caller) -> Result<Response<Body>, Error> {

@@ -7,6 +7,7 @@ use axum::extract::{Path, Request};
 use axum::response::Response;
 use axum::routing::{any, get};
 use axum::{Extension, Router};
+use futures::future::BoxFuture;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use registry_core::ImageName;
 use tower::ServiceExt as _;
@@ -70,13 +71,15 @@ enum Endpoint<'a> {
 
 impl Registry {
     /// Serves a request of an authenticated client for a path below `/v2`.
-    pub async fn handle(self: &Arc<Self>, mut request: Request, caller: Caller) -> Response {
-        request.extensions_mut().insert(Context { registry: self.clone(), caller });
-        let Ok(mut response) = ROUTER.clone().oneshot(request).await;
-        let headers = response.headers_mut();
-        headers.insert("docker-distribution-api-version", HeaderValue::from_static("registry/2.0"));
-        headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-        response
+    pub fn handle(self: &Arc<Self>, mut request: Request, caller: Caller) -> BoxFuture<'_, Response> {
+        Box::pin(async move {
+            request.extensions_mut().insert(Context { registry: self.clone(), caller });
+            let Ok(mut response) = ROUTER.clone().oneshot(request).await;
+            let headers = response.headers_mut();
+            headers.insert("docker-distribution-api-version", HeaderValue::from_static("registry/2.0"));
+            headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+            response
+        })
     }
 }
 

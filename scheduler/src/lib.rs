@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use client::event_recorder::EventRecorder;
 use client::{Client, InformerFactory, ListScope};
+use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::{Namespace, Node};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use tokio_util::sync::CancellationToken;
@@ -59,7 +60,16 @@ impl Default for Config {
 ///
 /// # Errors
 /// Returns an error if an informer cache stops before the scheduler.
-pub async fn run(
+pub fn run(
+    config: Config,
+    client: Client,
+    informers: InformerFactory,
+    shutdown: CancellationToken,
+) -> BoxFuture<'static, Result<(), Error>> {
+    Box::pin(run_scheduler(config, client, informers, shutdown))
+}
+
+async fn run_scheduler(
     config: Config,
     client: Client,
     informers: InformerFactory,

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use client::{Client, ClientError};
+use futures::future::BoxFuture;
 use http::{HeaderMap, Method, StatusCode, header};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -80,21 +81,28 @@ impl DelegatingAuth {
     ///
     /// # Errors
     /// 401 without a valid token, 403 without the permission, 503 if a review fails.
-    pub async fn check(&self, headers: &HeaderMap, permission: Permission) -> Result<(), Refusal> {
-        let credentials = headers.get(header::AUTHORIZATION).and_then(|it| it.to_str().ok()?.split_once(' '));
-        let (_, token) = credentials
-            .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"))
-            .ok_or_else(unauthorized)?;
-        let key = (token.to_owned(), permission);
-        if self.granted.lock().get(&key).is_some_and(|at| at.elapsed() < CACHE_TTL) {
-            return Ok(());
-        }
-        let _permit = self.reviews.acquire().await;
-        self.authorize(token, &key.1).await?;
-        let mut granted = self.granted.lock();
-        granted.retain(|_, at| at.elapsed() < CACHE_TTL);
-        granted.insert(key, Instant::now());
-        Ok(())
+    pub fn check<'a>(
+        &'a self,
+        headers: &'a HeaderMap,
+        permission: Permission,
+    ) -> BoxFuture<'a, Result<(), Refusal>> {
+        Box::pin(async move {
+            let credentials =
+                headers.get(header::AUTHORIZATION).and_then(|it| it.to_str().ok()?.split_once(' '));
+            let (_, token) = credentials
+                .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"))
+                .ok_or_else(unauthorized)?;
+            let key = (token.to_owned(), permission);
+            if self.granted.lock().get(&key).is_some_and(|at| at.elapsed() < CACHE_TTL) {
+                return Ok(());
+            }
+            let _permit = self.reviews.acquire().await;
+            self.authorize(token, &key.1).await?;
+            let mut granted = self.granted.lock();
+            granted.retain(|_, at| at.elapsed() < CACHE_TTL);
+            granted.insert(key, Instant::now());
+            Ok(())
+        })
     }
 
     async fn authorize(&self, token: &str, permission: &Permission) -> Result<(), Refusal> {

@@ -4,6 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 
 use client::Client;
+use futures::future::BoxFuture;
 use http::StatusCode;
 use http::request::Parts;
 use tokio::net::TcpListener;
@@ -18,13 +19,17 @@ struct ComponentEndpoint {
 
 /// Serves HTTPS like kube-scheduler and kube-controller-manager, until the future is dropped. `/metrics` needs a bearer
 /// token with permission for this non-resource URL, which `client` reviews.
-pub async fn serve_secure(address: SocketAddr, client: Client) {
-    serve(address, ComponentEndpoint { auth: Some(DelegatingAuth::new(client)) }).await;
+pub fn serve_secure(address: SocketAddr, client: Client) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        serve(address, ComponentEndpoint { auth: Some(DelegatingAuth::new(client)) }).await;
+    })
 }
 
 /// Serves HTTP without authentication like kube-proxy, until the future is dropped.
-pub async fn serve_insecure(address: SocketAddr) {
-    serve(address, ComponentEndpoint { auth: None }).await;
+pub fn serve_insecure(address: SocketAddr) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        serve(address, ComponentEndpoint { auth: None }).await;
+    })
 }
 
 impl Endpoint for ComponentEndpoint {

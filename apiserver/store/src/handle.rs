@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use proto::peer::raft_peer_server::RaftPeerServer;
 use store_core::checkpoint::CheckpointData;
 use store_core::crypt::EncryptionKey;
@@ -198,7 +199,11 @@ impl Store {
     }
 
     /// Returns the status of all members, ordered by id. Queries the other members, for about one second at most.
-    pub async fn members(&self) -> Vec<MemberStatus> {
+    pub fn members(&self) -> BoxFuture<'_, Vec<MemberStatus>> {
+        Box::pin(self.member_statuses())
+    }
+
+    async fn member_statuses(&self) -> Vec<MemberStatus> {
         let (reply, response) = oneshot::channel();
         if self.inner.requests.send(StoreRequest::Status { reply }).is_err() {
             return Vec::new();

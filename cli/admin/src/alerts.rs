@@ -8,6 +8,7 @@ use client::core::writes::PatchType;
 use client::params::Patch;
 use explain_types::alerts::{KEY, NAME, NAMESPACE, Record, TEST_ANNOTATION};
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
+use kubectl::RunningCommand;
 use kubectl::client_config::{CliSession, GlobalArgs};
 use kubectl::error::{Result, message};
 use kubectl::printers::print_line;
@@ -35,16 +36,19 @@ enum AlertsCommand {
 }
 
 /// Runs `orlop alerts`.
-pub async fn run(arguments: &AlertsArgs) -> Result<()> {
-    let AlertsArgs { command: AlertsCommand::Test, connection } = arguments;
-    let session = CliSession::open(connection, "orlop").await?;
-    let Record { receivers, errors, test, .. } = request_test(&session.client, TIMEOUT).await?;
-    for name in receivers.iter().filter(|name| !test.errors.contains_key(*name)) {
-        print_line(&format!("{name}: accepted"))?;
-    }
-    let failures = test.errors.iter().map(|(name, error)| format!("cannot send the test to {name}: {error}"));
-    let errors: Vec<String> = failures.chain(errors).collect();
-    if errors.is_empty() { Ok(()) } else { message(errors.join("; ")) }
+pub fn run(arguments: &AlertsArgs) -> RunningCommand<'_> {
+    Box::pin(async move {
+        let AlertsArgs { command: AlertsCommand::Test, connection } = arguments;
+        let session = CliSession::open(connection, "orlop").await?;
+        let Record { receivers, errors, test, .. } = request_test(&session.client, TIMEOUT).await?;
+        for name in receivers.iter().filter(|name| !test.errors.contains_key(*name)) {
+            print_line(&format!("{name}: accepted"))?;
+        }
+        let failures =
+            test.errors.iter().map(|(name, error)| format!("cannot send the test to {name}: {error}"));
+        let errors: Vec<String> = failures.chain(errors).collect();
+        if errors.is_empty() { Ok(()) } else { message(errors.join("; ")) }
+    })
 }
 
 /// Requests a test message, and returns the record with its result.

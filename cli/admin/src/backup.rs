@@ -31,7 +31,7 @@ use crate::backup_key;
 use crate::{blocking, local_error};
 use kubectl::client_config::{CliSession, GlobalArgs};
 use kubectl::error::{Error, Result};
-use kubectl::tabwriter;
+use kubectl::{RunningCommand, tabwriter};
 
 /// Subcommands of `orlop backup` that need no data directory.
 #[derive(Subcommand, Debug)]
@@ -100,16 +100,18 @@ pub struct SourceArgs {
 }
 
 /// Runs `orlop backup`.
-pub async fn run(command: &BackupCommand) -> Result<()> {
-    match command {
-        BackupCommand::Create(arguments) => create(arguments).await,
-        BackupCommand::List(arguments) => blocking(arguments, maintenance::list).await,
-        BackupCommand::Verify(arguments) => blocking(arguments, maintenance::verify).await,
-        BackupCommand::Delete(arguments) => blocking(arguments, maintenance::delete).await,
-        BackupCommand::Inspect(arguments) => blocking(arguments, inspect).await,
-        BackupCommand::RestoreVolumes(arguments) => repository::restore_volumes(arguments).await,
-        BackupCommand::RestoreNamespace(arguments) => repository::restore_namespace(arguments).await,
-    }
+pub fn run(command: &BackupCommand) -> RunningCommand<'_> {
+    Box::pin(async move {
+        match command {
+            BackupCommand::Create(arguments) => create(arguments).await,
+            BackupCommand::List(arguments) => blocking(arguments, maintenance::list).await,
+            BackupCommand::Verify(arguments) => blocking(arguments, maintenance::verify).await,
+            BackupCommand::Delete(arguments) => blocking(arguments, maintenance::delete).await,
+            BackupCommand::Inspect(arguments) => blocking(arguments, inspect).await,
+            BackupCommand::RestoreVolumes(arguments) => repository::restore_volumes(arguments).await,
+            BackupCommand::RestoreNamespace(arguments) => repository::restore_namespace(arguments).await,
+        }
+    })
 }
 
 /// Runs `orlop backup create FILE`.

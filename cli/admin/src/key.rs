@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use kubectl::client_config::{CliSession, GlobalArgs};
 use kubectl::error::{Error, Result};
-use kubectl::tabwriter;
+use kubectl::{RunningCommand, tabwriter};
 
 /// How often the progress of a rotation is checked.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -81,12 +81,14 @@ struct KeyPruneArgs {
 }
 
 /// Runs `orlop key`.
-pub async fn run(arguments: &KeyArgs) -> Result<()> {
-    match &arguments.command {
-        KeyCommand::List(arguments) => list(arguments).await,
-        KeyCommand::Rotate(arguments) => rotate(arguments).await,
-        KeyCommand::Prune(arguments) => prune(arguments).await,
-    }
+pub fn run(arguments: &KeyArgs) -> RunningCommand<'_> {
+    Box::pin(async move {
+        match &arguments.command {
+            KeyCommand::List(arguments) => list(arguments).await,
+            KeyCommand::Rotate(arguments) => rotate(arguments).await,
+            KeyCommand::Prune(arguments) => prune(arguments).await,
+        }
+    })
 }
 
 // === impl KeyType ===

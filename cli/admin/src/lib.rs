@@ -21,6 +21,7 @@ pub mod upgrade;
 pub mod volume;
 pub mod why;
 
+use futures::future::BoxFuture;
 use kubectl::client_config::CliSession;
 use kubectl::error::Error;
 
@@ -35,7 +36,14 @@ pub async fn blocking<A: Clone + Send + 'static>(
     command: impl FnOnce(A) -> anyhow::Result<()> + Send + 'static,
 ) -> Result<(), Error> {
     let arguments = arguments.clone();
-    tokio::task::spawn_blocking(move || command(arguments)).await.map_err(local_error)?.map_err(local_error)
+    run_blocking(Box::new(move || command(arguments))).await
+}
+
+/// Takes a box, so that the runtime's task is compiled once for all commands.
+fn run_blocking(
+    command: Box<dyn FnOnce() -> anyhow::Result<()> + Send>,
+) -> BoxFuture<'static, Result<(), Error>> {
+    Box::pin(async { tokio::task::spawn_blocking(command).await.map_err(local_error)?.map_err(local_error) })
 }
 
 /// Returns the cluster of a session, for work on its volumes.

@@ -11,7 +11,7 @@ use serde_json::Value;
 use kubectl::client_config::{CliSession, GlobalArgs};
 use kubectl::error::{Error, Result};
 use kubectl::printers::write_json;
-use kubectl::tabwriter;
+use kubectl::{RunningCommand, tabwriter};
 
 /// Subcommands of `orlop member` that need no data directory.
 #[derive(Subcommand, Debug)]
@@ -46,18 +46,23 @@ pub struct MemberIdArgs {
 }
 
 /// Runs `orlop member`.
-pub async fn run(command: &MemberCommand) -> Result<()> {
-    match command {
-        MemberCommand::List(arguments) => list(arguments).await,
-        MemberCommand::Remove(member) => {
-            let done = "removed; before you delete its data directory, move the local volumes of its node";
-            change(member, Method::DELETE, "", done).await
+pub fn run(command: &MemberCommand) -> RunningCommand<'_> {
+    Box::pin(async move {
+        match command {
+            MemberCommand::List(arguments) => list(arguments).await,
+            MemberCommand::Remove(member) => {
+                let done =
+                    "removed; before you delete its data directory, move the local volumes of its node";
+                change(member, Method::DELETE, "", done).await
+            }
+            MemberCommand::Promote(member) => {
+                change(member, Method::POST, "/promote", "is now a voter").await
+            }
+            MemberCommand::TransferLeader(member) => {
+                change(member, Method::POST, "/transfer-leader", "is now the leader").await
+            }
         }
-        MemberCommand::Promote(member) => change(member, Method::POST, "/promote", "is now a voter").await,
-        MemberCommand::TransferLeader(member) => {
-            change(member, Method::POST, "/transfer-leader", "is now the leader").await
-        }
-    }
+    })
 }
 
 async fn members(session: &CliSession) -> Result<Vec<MemberInfo>> {

@@ -18,6 +18,7 @@ mod ssh;
 mod tests;
 
 use clap::{Args, Subcommand};
+use kubectl::RunningCommand;
 use kubectl::error::Result;
 
 /// Add hosts to the cluster and remove them, through SSH
@@ -36,9 +37,11 @@ enum NodeCommand {
 }
 
 /// Runs `orlop node`.
-pub async fn run(arguments: &NodeArgs) -> Result<()> {
-    match &arguments.command {
-        NodeCommand::Add(arguments) => add::run(arguments).await,
-        NodeCommand::Remove(arguments) => remove::run(arguments).await,
-    }
+pub fn run(arguments: &NodeArgs) -> RunningCommand<'_> {
+    Box::pin(async move {
+        match &arguments.command {
+            NodeCommand::Add(arguments) => add::run(arguments).await,
+            NodeCommand::Remove(arguments) => remove::run(arguments).await,
+        }
+    })
 }

@@ -6,12 +6,13 @@ use client::{Client, ClientError};
 use explain_types::ObjectId;
 use explain_types::fix::WriteRequest;
 use explain_types::plan::{PATH, PlanSpec, Report, render};
+use futures::future::BoxFuture;
 use http::Method;
-use kubectl::apply;
 use kubectl::client_config::{CliSession, GlobalArgs};
 use kubectl::error::{Result, message};
 use kubectl::manifest::{self, FilenameArgs, ManifestObject};
 use kubectl::printers::{print_line, write_json};
+use kubectl::{RunningCommand, apply};
 use serde_json::{Value, json};
 
 use crate::why::exit_status;
@@ -43,7 +44,11 @@ pub struct PlanArgs {
 }
 
 /// Runs `orlop plan`.
-pub async fn run(arguments: &PlanArgs) -> Result<()> {
+pub fn run(arguments: &PlanArgs) -> RunningCommand<'_> {
+    Box::pin(print_plan(arguments))
+}
+
+async fn print_plan(arguments: &PlanArgs) -> Result<()> {
     let documents = if arguments.files.is_empty() { None } else { Some(arguments.files.read()?) };
     let session = CliSession::open(&arguments.connection, "orlop").await?;
     let mut spec = arguments.spec();
@@ -83,7 +88,14 @@ impl PlanArgs {
 }
 
 /// Returns the request that `orlop apply` would send for an object.
-pub async fn apply_request(client: &Client, manifest: &ManifestObject) -> Result<WriteRequest> {
+pub fn apply_request<'a>(
+    client: &'a Client,
+    manifest: &'a ManifestObject,
+) -> BoxFuture<'a, Result<WriteRequest>> {
+    Box::pin(build_apply_request(client, manifest))
+}
+
+async fn build_apply_request(client: &Client, manifest: &ManifestObject) -> Result<WriteRequest> {
     let (resource, key) = (&manifest.target.resource, &manifest.target.key);
     if key.name.is_empty() {
         return message(format!("a {} in {} has no name", resource.kind, manifest.source));
@@ -111,12 +123,14 @@ pub async fn apply_request(client: &Client, manifest: &ManifestObject) -> Result
 }
 
 /// Returns the server's report about a scenario.
-pub async fn ask(client: &Client, spec: &PlanSpec) -> Result<Report, ClientError> {
-    let body = json!({"apiVersion": "orlop.dev/v1", "kind": "Plan", "spec": spec}).to_string();
-    let mut plan: Value =
-        client.request(Client::new_request_with_body(Method::POST, PATH, JSON, body)?).await?;
-    serde_json::from_value(plan.get_mut("status").map(Value::take).unwrap_or_default())
-        .map_err(ClientError::Decode)
+pub fn ask<'a>(client: &'a Client, spec: &'a PlanSpec) -> BoxFuture<'a, Result<Report, ClientError>> {
+    Box::pin(async move {
+        let body = json!({"apiVersion": "orlop.dev/v1", "kind": "Plan", "spec": spec}).to_string();
+        let mut plan: Value =
+            client.request(Client::new_request_with_body(Method::POST, PATH, JSON, body)?).await?;
+        serde_json::from_value(plan.get_mut("status").map(Value::take).unwrap_or_default())
+            .map_err(ClientError::Decode)
+    })
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use std::io::{IsTerminal as _, Write as _};
 use std::time::Duration;
 
 use clap::Args;
+use kubectl::RunningCommand;
 use kubectl::client_config::{CliSession, GlobalArgs};
 use kubectl::error::{Error, Result};
 use kubectl::printers::write_json;
@@ -49,7 +50,11 @@ pub struct StatusArgs {
 }
 
 /// Runs `orlop status`.
-pub async fn run(arguments: &StatusArgs) -> Result<()> {
+pub fn run(arguments: &StatusArgs) -> RunningCommand<'_> {
+    Box::pin(print_status(arguments))
+}
+
+async fn print_status(arguments: &StatusArgs) -> Result<()> {
     let timeout = arguments.connection.request_timeout;
     // The reader limits each request itself. A read timeout of the connection would end idle watches.
     let connection = GlobalArgs { request_timeout: Duration::ZERO, ..arguments.connection.clone() };

@@ -14,11 +14,12 @@ use clap::{Args, Subcommand};
 use client::Client;
 use client::core::object::{ObjectRef, RestMapping};
 use client::params::{DeleteOptions, ListParams, WriteParams};
+use futures::future::BoxFuture;
 use http::Method;
 use jiff::{SignedDuration, Timestamp};
 use kubectl::client_config::{CliSession, GlobalArgs, text_at};
 use kubectl::error::{Error, Result};
-use kubectl::tabwriter;
+use kubectl::{RunningCommand, tabwriter};
 use overlay::status::NetworkStatus;
 use rand::Rng;
 use serde_json::{Value, json};
@@ -86,12 +87,14 @@ pub(crate) struct TokenOptions {
 }
 
 /// Runs `orlop token`.
-pub async fn run(arguments: &TokenArgs) -> Result<()> {
-    match &arguments.command {
-        TokenCommand::Create(arguments) => create(arguments).await,
-        TokenCommand::List(arguments) => list(arguments).await,
-        TokenCommand::Delete(arguments) => delete(arguments).await,
-    }
+pub fn run(arguments: &TokenArgs) -> RunningCommand<'_> {
+    Box::pin(async move {
+        match &arguments.command {
+            TokenCommand::Create(arguments) => create(arguments).await,
+            TokenCommand::List(arguments) => list(arguments).await,
+            TokenCommand::Delete(arguments) => delete(arguments).await,
+        }
+    })
 }
 
 fn secrets() -> RestMapping {
@@ -123,10 +126,12 @@ async fn create(arguments: &TokenCreateArgs) -> Result<()> {
 ///
 /// # Errors
 /// When `ttl` is too large, or the server rejects a request.
-pub async fn create_token(client: &Client, for_server: bool, ttl: Duration) -> Result<JoinToken> {
-    let token = generate_token(client).await?;
-    store_token(client, &token, TokenOptions { for_server, is_single_use: false, ttl }).await?;
-    Ok(token)
+pub fn create_token(client: &Client, for_server: bool, ttl: Duration) -> BoxFuture<'_, Result<JoinToken>> {
+    Box::pin(async move {
+        let token = generate_token(client).await?;
+        store_token(client, &token, TokenOptions { for_server, is_single_use: false, ttl }).await?;
+        Ok(token)
+    })
 }
 
 /// Returns a random join token for the cluster. It is not valid before [`store_token`].

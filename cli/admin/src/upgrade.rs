@@ -10,7 +10,7 @@ use client::Client;
 use http::Method;
 use kubectl::client_config::{CliSession, GlobalArgs};
 use kubectl::error::{Error, Result};
-use kubectl::report;
+use kubectl::{RunningCommand, report};
 use sha2::{Digest as _, Sha256};
 use upgrade_core::api::{
     BINARIES, Binary, Build, CHUNK_BYTES, Cluster, PATH, Phase, Rollout, elf_architecture,
@@ -45,7 +45,11 @@ pub struct UpgradeArgs {
 }
 
 /// Runs `orlop upgrade`.
-pub async fn run(arguments: &UpgradeArgs) -> Result<()> {
+pub fn run(arguments: &UpgradeArgs) -> RunningCommand<'_> {
+    Box::pin(upgrade(arguments))
+}
+
+async fn upgrade(arguments: &UpgradeArgs) -> Result<()> {
     let path = arguments.binary.clone().map_or_else(std::env::current_exe, Ok)?;
     let content = std::fs::read(&path)
         .map_err(|error| Error::Message(format!("cannot read {}: {error}", path.display())))?;

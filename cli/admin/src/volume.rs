@@ -8,7 +8,7 @@ use clap::{Args, Subcommand};
 use jiff::Timestamp;
 use kubectl::client_config::{CliSession, GlobalArgs};
 use kubectl::error::Result;
-use kubectl::tabwriter;
+use kubectl::{RunningCommand, tabwriter};
 
 use crate::{blocking, cluster_of};
 
@@ -55,24 +55,26 @@ struct VolumeRecoverArgs {
 }
 
 /// Runs `orlop volume`.
-pub async fn run(arguments: &VolumeArgs) -> Result<()> {
-    let session = CliSession::open(&arguments.connection, "orlop").await?;
-    let (cluster, namespace) = (cluster_of(&session), session.namespace.clone());
-    match &arguments.command {
-        VolumeCommand::Move(arguments) => {
-            blocking(arguments, move |VolumeMoveArgs { claims, to_node, overwrite, adopt }| {
-                backup::move_volumes(&cluster, &namespace, &claims, &to_node, Choice { adopt, overwrite })
-            })
-            .await
+pub fn run(arguments: &VolumeArgs) -> RunningCommand<'_> {
+    Box::pin(async move {
+        let session = CliSession::open(&arguments.connection, "orlop").await?;
+        let (cluster, namespace) = (cluster_of(&session), session.namespace.clone());
+        match &arguments.command {
+            VolumeCommand::Move(arguments) => {
+                blocking(arguments, move |VolumeMoveArgs { claims, to_node, overwrite, adopt }| {
+                    backup::move_volumes(&cluster, &namespace, &claims, &to_node, Choice { adopt, overwrite })
+                })
+                .await
+            }
+            VolumeCommand::Recover(arguments) => {
+                blocking(arguments, move |VolumeRecoverArgs { claim, file }| match file {
+                    Some(number) => backup::recover_volume(&cluster, &namespace, &claim, number),
+                    None => list_replaced(&cluster, &namespace, &claim),
+                })
+                .await
+            }
         }
-        VolumeCommand::Recover(arguments) => {
-            blocking(arguments, move |VolumeRecoverArgs { claim, file }| match file {
-                Some(number) => backup::recover_volume(&cluster, &namespace, &claim, number),
-                None => list_replaced(&cluster, &namespace, &claim),
-            })
-            .await
-        }
-    }
+    })
 }
 
 fn list_replaced(cluster: &Cluster, namespace: &str, claim: &str) -> anyhow::Result<()> {

@@ -10,7 +10,9 @@ use client::{Client, ClientError};
 use explain_types::Verdict;
 use explain_types::render::render;
 use explain_types::review::{Answer, PATH, Question};
+use futures::future::BoxFuture;
 use http::Method;
+use kubectl::RunningCommand;
 use kubectl::client_config::{CliSession, GlobalArgs};
 use kubectl::error::{Error, Result, message};
 use kubectl::printers::{print_line, write_json};
@@ -45,7 +47,11 @@ pub struct WhyArgs {
 }
 
 /// Runs `orlop why`.
-pub async fn run(arguments: &WhyArgs) -> Result<()> {
+pub fn run(arguments: &WhyArgs) -> RunningCommand<'_> {
+    Box::pin(explain(arguments))
+}
+
+async fn explain(arguments: &WhyArgs) -> Result<()> {
     let (resource, name) = parse_object(&arguments.object)?;
     let session = CliSession::open(&arguments.connection, "orlop").await?;
     let is_cluster_wide = resource.is_empty() && !session.namespace_given;
@@ -79,12 +85,14 @@ pub async fn run(arguments: &WhyArgs) -> Result<()> {
 }
 
 /// Returns the server's answer to a question.
-pub async fn ask(client: &Client, question: &Question) -> Result<Answer, ClientError> {
-    let body = json!({"apiVersion": "orlop.dev/v1", "kind": "Explanation", "spec": question}).to_string();
-    let request = Client::new_request_with_body(Method::POST, PATH, "application/json", body)?;
-    let mut review: Value = client.request(request).await?;
-    serde_json::from_value(review.get_mut("status").map(Value::take).unwrap_or_default())
-        .map_err(ClientError::Decode)
+pub fn ask<'a>(client: &'a Client, question: &'a Question) -> BoxFuture<'a, Result<Answer, ClientError>> {
+    Box::pin(async move {
+        let body = json!({"apiVersion": "orlop.dev/v1", "kind": "Explanation", "spec": question}).to_string();
+        let request = Client::new_request_with_body(Method::POST, PATH, "application/json", body)?;
+        let mut review: Value = client.request(request).await?;
+        serde_json::from_value(review.get_mut("status").map(Value::take).unwrap_or_default())
+            .map_err(ClientError::Decode)
+    })
 }
 
 /// Returns resource and name; both are empty without arguments.

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use kubectl::RunningCommand;
 use kubectl::client_config::GlobalArgs;
 use kubectl::error::Result;
 use kubectl::help::examples;
@@ -42,7 +43,11 @@ pub struct DeployArgs {
 }
 
 /// Runs `orlop deploy`.
-pub async fn run(arguments: &DeployArgs) -> Result<()> {
+pub fn run(arguments: &DeployArgs) -> RunningCommand<'_> {
+    Box::pin(deploy(arguments))
+}
+
+async fn deploy(arguments: &DeployArgs) -> Result<()> {
     let DeployArgs { directory, project, service, rollout, connection } = arguments;
     Box::pin(release::run(Selection { project, directory: Some(directory), service }, rollout, connection))
         .await

@@ -11,6 +11,7 @@ mod run;
 mod up;
 
 use clap::{Args, Subcommand};
+use kubectl::RunningCommand;
 use kubectl::client_config::GlobalArgs;
 use kubectl::error::Result;
 
@@ -43,18 +44,20 @@ enum ComposeCommand {
 }
 
 /// Runs `orlop compose`.
-pub async fn run(arguments: &ComposeArgs) -> Result<()> {
-    let (project, connection) = (&arguments.project, &arguments.connection);
-    match &arguments.command {
-        ComposeCommand::Up(arguments) => Box::pin(up::run(arguments, project, connection)).await,
-        ComposeCommand::Down(arguments) => Box::pin(down::run(arguments, project, connection)).await,
-        ComposeCommand::Ps(arguments) => Box::pin(ps::run(arguments, project, connection)).await,
-        ComposeCommand::Logs(arguments) => Box::pin(logs::run(arguments, project, connection)).await,
-        ComposeCommand::Exec(arguments) => Box::pin(exec::run(arguments, project, connection)).await,
-        ComposeCommand::Run(arguments) => Box::pin(run::run(arguments, project, connection)).await,
-        ComposeCommand::Config(arguments) => config::run(arguments, project),
-        ComposeCommand::Convert(arguments) => convert::run(arguments, project, connection),
-    }
+pub fn run(arguments: &ComposeArgs) -> RunningCommand<'_> {
+    Box::pin(async move {
+        let (project, connection) = (&arguments.project, &arguments.connection);
+        match &arguments.command {
+            ComposeCommand::Up(arguments) => Box::pin(up::run(arguments, project, connection)).await,
+            ComposeCommand::Down(arguments) => Box::pin(down::run(arguments, project, connection)).await,
+            ComposeCommand::Ps(arguments) => Box::pin(ps::run(arguments, project, connection)).await,
+            ComposeCommand::Logs(arguments) => Box::pin(logs::run(arguments, project, connection)).await,
+            ComposeCommand::Exec(arguments) => Box::pin(exec::run(arguments, project, connection)).await,
+            ComposeCommand::Run(arguments) => Box::pin(run::run(arguments, project, connection)).await,
+            ComposeCommand::Config(arguments) => config::run(arguments, project),
+            ComposeCommand::Convert(arguments) => convert::run(arguments, project, connection),
+        }
+    })
 }
 
 #[cfg(test)]

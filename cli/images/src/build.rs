@@ -18,6 +18,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use build_protocol::{Failure, PodOptions, Secret, Start};
 use builder_core::{BuildOptions, Platform};
 use client::Client;
+use futures::future::LocalBoxFuture;
 use registry_core::{Digest, ImageName};
 
 pub use self::command::{BuildArgs, run};
@@ -64,19 +65,21 @@ pub struct BuiltImage {
 ///
 /// # Errors
 /// If the build has failed, or the image is not known to be stored.
-pub async fn build(
-    client: &Client,
-    namespace: &str,
-    request: &BuildRequest,
+pub fn build<'a>(
+    client: &'a Client,
+    namespace: &'a str,
+    request: &'a BuildRequest,
     mode: ProgressMode,
-) -> Result<BuiltImage> {
-    request.names(namespace)?;
-    request.check()?;
-    let mut display = Display::new(mode)?;
-    let (root, rules) = (request.context.clone(), request.dockerfile.ignore_rules(&request.context)?);
-    display.context_started();
-    let context = tokio::task::spawn_blocking(move || Context::scan(&root, &rules)).await??;
-    build_context(client, namespace, request, &context, &mut display).await
+) -> LocalBoxFuture<'a, Result<BuiltImage>> {
+    Box::pin(async move {
+        request.names(namespace)?;
+        request.check()?;
+        let mut display = Display::new(mode)?;
+        let (root, rules) = (request.context.clone(), request.dockerfile.ignore_rules(&request.context)?);
+        display.context_started();
+        let context = tokio::task::spawn_blocking(move || Context::scan(&root, &rules)).await??;
+        build_context(client, namespace, request, &context, &mut display).await
+    })
 }
 
 /// Like [`build`], for a context that was read before. A `label` tells the lines of this build from those of others.
@@ -84,21 +87,23 @@ pub async fn build(
 ///
 /// # Errors
 /// As [`build`].
-pub async fn build_scanned(
-    client: &Client,
-    namespace: &str,
-    request: &BuildRequest,
-    context: &ScannedContext,
+pub fn build_scanned<'a>(
+    client: &'a Client,
+    namespace: &'a str,
+    request: &'a BuildRequest,
+    context: &'a ScannedContext,
     mode: ProgressMode,
-    label: Option<&str>,
-) -> Result<(BuiltImage, bool)> {
-    let mut display = match label {
-        Some(label) if mode != ProgressMode::Quiet => Display::labeled(label)?,
-        _ => Display::new(mode)?,
-    };
-    display.context_started();
-    let image = build_context(client, namespace, request, &context.0, &mut display).await?;
-    Ok((image, display.has_triggers))
+    label: Option<&'a str>,
+) -> LocalBoxFuture<'a, Result<(BuiltImage, bool)>> {
+    Box::pin(async move {
+        let mut display = match label {
+            Some(label) if mode != ProgressMode::Quiet => Display::labeled(label)?,
+            _ => Display::new(mode)?,
+        };
+        display.context_started();
+        let image = build_context(client, namespace, request, &context.0, &mut display).await?;
+        Ok((image, display.has_triggers))
+    })
 }
 
 async fn build_context(

@@ -19,6 +19,7 @@ mod tag;
 mod tests;
 
 use clap::Subcommand;
+use kubectl::RunningCommand;
 use kubectl::client_config::{CliSession, GlobalArgs};
 use kubectl::error::Result;
 
@@ -46,19 +47,23 @@ pub enum ImageCommand {
 }
 
 /// Runs a subcommand of `orlop image`.
-pub async fn run(command: &ImageCommand, connection: &GlobalArgs) -> Result<()> {
-    run_and_print(connection, command.output(), async |session, report| {
-        command.execute(session, report).await
+pub fn run<'a>(command: &'a ImageCommand, connection: &'a GlobalArgs) -> RunningCommand<'a> {
+    Box::pin(async move {
+        run_and_print(connection, command.output(), async |session, report| {
+            command.execute(session, report).await
+        })
+        .await
     })
-    .await
 }
 
 /// Runs `orlop image load`.
-pub async fn load(arguments: &LoadArgs, connection: &GlobalArgs) -> Result<()> {
-    run_and_print(connection, arguments.output, async |session, report| {
-        load::run(arguments, session, report).await
+pub fn load<'a>(arguments: &'a LoadArgs, connection: &'a GlobalArgs) -> RunningCommand<'a> {
+    Box::pin(async move {
+        run_and_print(connection, arguments.output, async |session, report| {
+            load::run(arguments, session, report).await
+        })
+        .await
     })
-    .await
 }
 
 async fn run_and_print(

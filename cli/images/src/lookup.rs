@@ -2,6 +2,7 @@
 
 use anyhow::Result;
 use client::Client;
+use futures::future::LocalBoxFuture;
 use registry_core::{Digest, Image, ImageName};
 use serde_json::Value;
 
@@ -23,16 +24,22 @@ pub fn find(images: &[Image], name: &ImageName) -> Option<Digest> {
 ///
 /// # Errors
 /// If it cannot be read.
-pub async fn config_in_cluster(client: &Client, name: &ImageName) -> Result<Value> {
-    let repository = Repository::in_cluster(client, name);
-    config(&repository, &repository.manifest(&name.reference()).await?).await
+pub fn config_in_cluster<'a>(client: &'a Client, name: &'a ImageName) -> LocalBoxFuture<'a, Result<Value>> {
+    Box::pin(async move {
+        let repository = Repository::in_cluster(client, name);
+        config(&repository, &repository.manifest(&name.reference()).await?).await
+    })
 }
 
 /// Returns the digest and the configuration of an image in another registry, with the credentials of `docker login`.
 ///
 /// # Errors
 /// If the registry cannot be reached, or does not have the image.
-pub async fn in_registry(reference: &str) -> Result<(Digest, Value)> {
+pub fn in_registry(reference: &str) -> LocalBoxFuture<'_, Result<(Digest, Value)>> {
+    Box::pin(read_from_registry(reference))
+}
+
+async fn read_from_registry(reference: &str) -> Result<(Digest, Value)> {
     let name = RemoteName::parse(reference)?;
     let flags = RemoteArgs { docker_config: std::env::var_os("DOCKER_CONFIG"), ..RemoteArgs::default() };
     let repository = Repository::remote(&name, "pull", &flags).await?;
@@ -44,10 +51,16 @@ pub async fn in_registry(reference: &str) -> Result<(Digest, Value)> {
 ///
 /// # Errors
 /// If it is not known to be stored.
-pub async fn copy_in_cluster(client: &Client, from: &ImageName, to: &ImageName) -> Result<Digest> {
-    let (source, target) = (Repository::in_cluster(client, from), Repository::in_cluster(client, to));
-    let root = source.manifest(&from.reference()).await?;
-    copy::copy(&source, root, &target, to.tag_or_default(), &Progress::new(true)).await
+pub fn copy_in_cluster<'a>(
+    client: &'a Client,
+    from: &'a ImageName,
+    to: &'a ImageName,
+) -> LocalBoxFuture<'a, Result<Digest>> {
+    Box::pin(async move {
+        let (source, target) = (Repository::in_cluster(client, from), Repository::in_cluster(client, to));
+        let root = source.manifest(&from.reference()).await?;
+        copy::copy(&source, root, &target, to.tag_or_default(), &Progress::new(true)).await
+    })
 }
 
 async fn config(repository: &Repository, root: &Document) -> Result<Value> {

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use client::Client;
+use futures::future::LocalBoxFuture;
 use registry_core::{Descriptor, Digest, ImageName, Manifest, media_type};
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
@@ -120,9 +121,11 @@ impl PackedImage {
     ///
     /// # Errors
     /// If it is not known to be stored.
-    pub async fn push(&self, client: &Client, name: &ImageName) -> Result<()> {
-        let (target, progress) = (Repository::in_cluster(client, name), Progress::new(true));
-        copy(&self.blobs, self.root.clone(), &target, name.tag_or_default(), &progress).await.map(drop)
+    pub fn push<'a>(&'a self, client: &'a Client, name: &'a ImageName) -> LocalBoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let (target, progress) = (Repository::in_cluster(client, name), Progress::new(true));
+            copy(&self.blobs, self.root.clone(), &target, name.tag_or_default(), &progress).await.map(drop)
+        })
     }
 }
 

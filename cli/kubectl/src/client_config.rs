@@ -10,6 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use clap::Args;
 use client::Client;
 use client::core::object::ObjectRef;
+use futures::future::BoxFuture;
 use kube::config::{AuthInfo, KubeConfigOptions, Kubeconfig};
 use serde_json::Value;
 use tokio::sync::OnceCell;
@@ -290,12 +291,14 @@ impl GlobalArgs {
     }
 
     /// Returns the user's client certificate as PEM. `None` if the kubeconfig has no certificate.
-    pub async fn client_certificate(&self) -> Result<Option<String>> {
-        let auth = self.config().await?.auth_info;
-        Ok(match (auth.client_certificate_data, auth.client_certificate) {
-            (Some(data), _) => STANDARD.decode(data).ok().and_then(|pem| String::from_utf8(pem).ok()),
-            (None, Some(path)) => std::fs::read_to_string(path).ok(),
-            (None, None) => None,
+    pub fn client_certificate(&self) -> BoxFuture<'_, Result<Option<String>>> {
+        Box::pin(async move {
+            let auth = self.config().await?.auth_info;
+            Ok(match (auth.client_certificate_data, auth.client_certificate) {
+                (Some(data), _) => STANDARD.decode(data).ok().and_then(|pem| String::from_utf8(pem).ok()),
+                (None, Some(path)) => std::fs::read_to_string(path).ok(),
+                (None, None) => None,
+            })
         })
     }
 
@@ -350,18 +353,21 @@ fn parse_url(text: &str) -> Result<http::Uri> {
 
 impl CliSession {
     /// Opens a session. `field_manager` is the default field manager of writes.
-    pub async fn open(connection: &GlobalArgs, field_manager: &str) -> Result<Self> {
-        request_log::configure(connection.verbosity.unwrap_or(0), connection.warnings_as_errors);
-        let mut client = Client::from_config(connection.config().await?)?.with_observer(request_log::observe);
-        if !connection.request_timeout.is_zero() {
-            client = client.with_request_timeout(connection.request_timeout);
-        }
-        Ok(Self {
-            namespace: client.default_namespace().to_owned(),
-            namespace_given: connection.namespace.is_some(),
-            client: client.with_field_manager(field_manager),
-            is_local: false,
-            discovery: OnceCell::new(),
+    pub fn open<'a>(connection: &'a GlobalArgs, field_manager: &'a str) -> BoxFuture<'a, Result<Self>> {
+        Box::pin(async move {
+            request_log::configure(connection.verbosity.unwrap_or(0), connection.warnings_as_errors);
+            let mut client =
+                Client::from_config(connection.config().await?)?.with_observer(request_log::observe);
+            if !connection.request_timeout.is_zero() {
+                client = client.with_request_timeout(connection.request_timeout);
+            }
+            Ok(Self {
+                namespace: client.default_namespace().to_owned(),
+                namespace_given: connection.namespace.is_some(),
+                client: client.with_field_manager(field_manager),
+                is_local: false,
+                discovery: OnceCell::new(),
+            })
         })
     }
 
@@ -392,11 +398,13 @@ impl CliSession {
     }
 
     /// Returns the API resources of the server, which are fetched only once.
-    pub async fn discovery(&self) -> Result<&Discovery> {
-        self.discovery
-            .get_or_try_init(|| Discovery::fetch(&self.client))
-            .await
-            .map_err(|error| self.connection_error(error))
+    pub fn discovery(&self) -> BoxFuture<'_, Result<&Discovery>> {
+        Box::pin(async move {
+            self.discovery
+                .get_or_try_init(|| Discovery::fetch(&self.client))
+                .await
+                .map_err(|error| self.connection_error(error))
+        })
     }
 
     /// Makes the next call of [`CliSession::discovery`] ask the server again.

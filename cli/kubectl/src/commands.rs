@@ -4,6 +4,9 @@
 ///
 /// Each line registers a command: its name, its arguments ([`clap::Args`], whose doc comment is the description in the
 /// help), and the function that runs it. Help, shell completion and dispatch follow from this line.
+///
+/// A function of another crate must return a [`RunningCommand`](crate::RunningCommand). The body of an `async fn` would
+/// be compiled in the crate that uses this macro.
 #[macro_export]
 macro_rules! commands {
     ($(#[$attribute:meta])* $group:ident { $($(#[cfg($condition:meta)])? $name:ident($arguments:ty) => $run:path,)+ }) => {

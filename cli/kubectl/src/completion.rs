@@ -11,6 +11,7 @@ use super::error::Result;
 use super::pod_lookup;
 use super::printers::print_line;
 use super::resource_builder::visit_list;
+use crate::RunningCommand;
 
 /// Maximum time to wait for the server, while the user waits for the shell.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -56,20 +57,22 @@ pub(crate) fn value_follows(flag: &Arg, word: &str) -> bool {
 }
 
 /// Prints the candidates for the last of `words`, which follow the name of the program. Without any, shells offer files.
-pub async fn run(mut root: Command, words: &[String]) -> Result<()> {
-    root.build();
-    let line = parse(&root, words);
-    // An error message would garble the command line. The command itself reports it.
-    let Ok(Ok(names)) = tokio::time::timeout(TIMEOUT, candidates(&line)).await else { return Ok(()) };
-    for name in names {
-        // Names of roles can have any character, and shells insert candidates without quotes.
-        let is_plain = name.chars().all(|c| c.is_alphanumeric() || "-_.:/@+".contains(c));
-        let candidate = format!("{}{name}", line.prefix);
-        if is_plain && candidate.starts_with(words.last().map_or("", String::as_str)) {
-            print_line(&candidate)?;
+pub fn run(mut root: Command, words: &[String]) -> RunningCommand<'_> {
+    Box::pin(async move {
+        root.build();
+        let line = parse(&root, words);
+        // An error message would garble the command line. The command itself reports it.
+        let Ok(Ok(names)) = tokio::time::timeout(TIMEOUT, candidates(&line)).await else { return Ok(()) };
+        for name in names {
+            // Names of roles can have any character, and shells insert candidates without quotes.
+            let is_plain = name.chars().all(|c| c.is_alphanumeric() || "-_.:/@+".contains(c));
+            let candidate = format!("{}{name}", line.prefix);
+            if is_plain && candidate.starts_with(words.last().map_or("", String::as_str)) {
+                print_line(&candidate)?;
+            }
         }
-    }
-    Ok(())
+        Ok(())
+    })
 }
 
 fn parse(root: &Command, words: &[String]) -> CommandLine {

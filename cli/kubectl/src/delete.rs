@@ -7,6 +7,7 @@ use clap::Args;
 use client::core::object::ObjectRef;
 use client::core::writes::{Precondition, Propagation};
 use client::params::DeleteOptions;
+use futures::future::BoxFuture;
 use serde_json::Value;
 
 use super::client_config::{CliSession, GlobalArgs, text_at};
@@ -176,25 +177,27 @@ impl RecreateArgs {
 }
 
 /// Waits until an object does not exist any more. With a `uid`, a new object of the same name counts as deleted, too.
-pub async fn wait_until_deleted(
-    session: &CliSession,
-    target: &ObjectRef,
-    uid: Option<&str>,
+pub fn wait_until_deleted<'a>(
+    session: &'a CliSession,
+    target: &'a ObjectRef,
+    uid: Option<&'a str>,
     timeout: Option<Duration>,
-) -> Result<()> {
-    let deleted = watch_until::watch_until(&session.client, target, timeout, |object| {
-        Ok(match object {
-            None => Some(()),
-            Some(object) => uid.is_some_and(|uid| uid != text_at(object, "/metadata/uid")).then_some(()),
-        })
-    });
-    match deleted.await? {
-        Some(()) => Ok(()),
-        None => message(format!(
-            "timed out waiting for the condition on {}/{}",
-            target.resource.plural, target.key.name
-        )),
-    }
+) -> BoxFuture<'a, Result<()>> {
+    Box::pin(async move {
+        let deleted = watch_until::watch_until(&session.client, target, timeout, |object| {
+            Ok(match object {
+                None => Some(()),
+                Some(object) => uid.is_some_and(|uid| uid != text_at(object, "/metadata/uid")).then_some(()),
+            })
+        });
+        match deleted.await? {
+            Some(()) => Ok(()),
+            None => message(format!(
+                "timed out waiting for the condition on {}/{}",
+                target.resource.plural, target.key.name
+            )),
+        }
+    })
 }
 
 // === impl DeleteArgs ===

@@ -2,6 +2,7 @@
 
 use client::Client;
 use client::core::object::RestMapping;
+use futures::future::BoxFuture;
 use http::header;
 use serde_json::Value;
 
@@ -70,17 +71,19 @@ pub fn qualified(name: &str, group: &str) -> String {
 
 impl Discovery {
     /// Fetches the resource types from the server.
-    pub async fn fetch(client: &Client) -> Result<Self> {
-        let (core, groups) = futures::try_join!(fetch_root(client, "/api"), fetch_root(client, "/apis"))?;
-        let mut discovery = Self::default();
-        for (root, response) in [("/api", core), ("/apis", groups)] {
-            if response.get("kind").and_then(Value::as_str) == Some("APIGroupDiscoveryList") {
-                discovery.add_aggregated(&response);
-            } else {
-                discovery.add_unaggregated(client, root, &response).await?;
+    pub fn fetch(client: &Client) -> BoxFuture<'_, Result<Self>> {
+        Box::pin(async move {
+            let (core, groups) = futures::try_join!(fetch_root(client, "/api"), fetch_root(client, "/apis"))?;
+            let mut discovery = Self::default();
+            for (root, response) in [("/api", core), ("/apis", groups)] {
+                if response.get("kind").and_then(Value::as_str) == Some("APIGroupDiscoveryList") {
+                    discovery.add_aggregated(&response);
+                } else {
+                    discovery.add_unaggregated(client, root, &response).await?;
+                }
             }
-        }
-        Ok(discovery)
+            Ok(discovery)
+        })
     }
 
     /// Adds the resources of an `APIGroupDiscoveryList`.

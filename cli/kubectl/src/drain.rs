@@ -8,6 +8,7 @@ use clap::Args;
 use client::Client;
 use client::core::writes::{PatchType, Precondition};
 use client::params::{DeleteOptions, ListParams};
+use futures::future::BoxFuture;
 use http::Method;
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -19,6 +20,7 @@ use super::resource_builder::{
     DryRun, PAGE_SIZE, ResourceArgs, ResourceInfo, ResourceNameArgs, SelectorArgs, list_in_chunks,
 };
 use super::{delete, flag_help, pod_lookup};
+use crate::RunningCommand;
 use crate::help::examples;
 
 /// Delay before a rejected eviction is tried again.
@@ -213,18 +215,33 @@ impl DrainArgs {
     }
 
     /// Cordons a node, evicts its pods, and waits until they are gone, for at most `timeout`.
-    pub async fn drain_node(mut self, session: &CliSession, name: &str, timeout: Duration) -> Result<()> {
-        self.timeout = timeout;
-        self.nodes.names = vec![name.to_owned()];
-        for node in find_nodes(&self.nodes, session).await? {
-            set_unschedulable(session, &node, true, DryRun::None).await?;
-        }
-        let pods = self.pods_to_evict(session, name).await?;
-        self.evict_all(session, &pods).await
+    pub fn drain_node<'a>(
+        mut self,
+        session: &'a CliSession,
+        name: &'a str,
+        timeout: Duration,
+    ) -> RunningCommand<'a> {
+        Box::pin(async move {
+            self.timeout = timeout;
+            self.nodes.names = vec![name.to_owned()];
+            for node in find_nodes(&self.nodes, session).await? {
+                set_unschedulable(session, &node, true, DryRun::None).await?;
+            }
+            let pods = self.pods_to_evict(session, name).await?;
+            self.evict_all(session, &pods).await
+        })
     }
 
     /// Returns the pods of a node that must be evicted. Fails if a pod needs another flag for that.
-    pub async fn pods_to_evict(&self, session: &CliSession, node: &str) -> Result<Vec<Value>> {
+    pub fn pods_to_evict<'a>(
+        &'a self,
+        session: &'a CliSession,
+        node: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<Value>>> {
+        Box::pin(self.select_pods(session, node))
+    }
+
+    async fn select_pods(&self, session: &CliSession, node: &str) -> Result<Vec<Value>> {
         let params = ListParams { label_selector: self.pod_selector.clone(), ..ListParams::all() };
         let params = params.fields(format!("spec.nodeName={node}"));
         let (pods, _) =
@@ -337,11 +354,15 @@ impl DrainArgs {
     }
 
     /// Sends one request to evict or delete a pod. A pod that is deleted anyway is no error.
-    pub async fn request_eviction(
-        &self,
-        session: &CliSession,
-        pod: &Value,
-    ) -> Result<(), client::ClientError> {
+    pub fn request_eviction<'a>(
+        &'a self,
+        session: &'a CliSession,
+        pod: &'a Value,
+    ) -> BoxFuture<'a, Result<(), client::ClientError>> {
+        Box::pin(self.evict_or_delete(session, pod))
+    }
+
+    async fn evict_or_delete(&self, session: &CliSession, pod: &Value) -> Result<(), client::ClientError> {
         let target = pod_lookup::target(pod);
         let grace_period_seconds = (self.grace_period >= 0).then_some(self.grace_period);
         let dry_run = self.nodes.dry_run == DryRun::Server;

@@ -18,6 +18,7 @@ use crate::help::examples;
 mod detach;
 pub(crate) mod terminal;
 
+use crate::RunningCommand;
 pub use detach::DetachKeys;
 use terminal::RawMode;
 
@@ -110,13 +111,13 @@ pub async fn run(arguments: &ExecArgs) -> Result<()> {
 }
 
 /// Runs a command in a container of a pod, and fails with its exit status.
-pub async fn execute(
-    session: &CliSession,
-    pod: &Value,
-    streams: &StreamArgs,
-    command: &[String],
-) -> Result<()> {
-    connect(session, pod, streams, Some(command), None).await
+pub fn execute<'a>(
+    session: &'a CliSession,
+    pod: &'a Value,
+    streams: &'a StreamArgs,
+    command: &'a [String],
+) -> RunningCommand<'a> {
+    Box::pin(async move { connect(session, pod, streams, Some(command), None).await })
 }
 
 /// Runs `attach`.

@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
+use futures::future::LocalBoxFuture;
 use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncWriteExt as _};
 
+use crate::RunningCommand;
 use crate::client_config::{CliSession, text_at};
 use crate::error::{Error, Result, message};
 use crate::exec::{self, DetachKeys, StreamArgs};
@@ -15,7 +17,16 @@ use crate::{logs, pod_lookup};
 const LOG_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Waits until the container has started. Returns whether it is still running.
-pub async fn wait_for_start(
+pub fn wait_for_start<'a>(
+    session: &'a CliSession,
+    pod: &'a Value,
+    container: &'a str,
+    timeout: Option<Duration>,
+) -> LocalBoxFuture<'a, Result<bool>> {
+    Box::pin(watch_start(session, pod, container, timeout))
+}
+
+async fn watch_start(
     session: &CliSession,
     pod: &Value,
     container: &str,
@@ -52,48 +63,52 @@ pub async fn wait_for_start(
 }
 
 /// Prints what a running container has written so far, and attaches to it.
-pub async fn attach(
-    session: &CliSession,
-    pod: &Value,
-    streams: &StreamArgs,
-    keys: &DetachKeys,
-) -> Result<()> {
-    let container = pod_lookup::container(pod, streams.container.as_deref())?;
-    let mut printed = 0;
-    let log = logs::continue_container(session, pod, &container, false, &mut printed);
-    match tokio::time::timeout(LOG_TIMEOUT, log).await {
-        Ok(Ok(())) => {}
-        Ok(Err(error)) if error.is_broken_pipe() => return Err(error),
-        Ok(Err(error)) => report!("warning: couldn't fetch pre-attach logs: {error}"),
-        Err(_) => report!("warning: couldn't fetch pre-attach logs: timed out"),
-    }
-    match exec::attach_to(session, pod, streams, keys).await {
-        Err(error @ Error::Stream(_)) => {
-            let name = text_at(pod, "/metadata/name");
-            report!("warning: couldn't attach to pod/{name}, falling back to streaming logs: {error}");
-            logs::continue_container(session, pod, &container, true, &mut printed).await
+pub fn attach<'a>(
+    session: &'a CliSession,
+    pod: &'a Value,
+    streams: &'a StreamArgs,
+    keys: &'a DetachKeys,
+) -> RunningCommand<'a> {
+    Box::pin(async move {
+        let container = pod_lookup::container(pod, streams.container.as_deref())?;
+        let mut printed = 0;
+        let log = logs::continue_container(session, pod, &container, false, &mut printed);
+        match tokio::time::timeout(LOG_TIMEOUT, log).await {
+            Ok(Ok(())) => {}
+            Ok(Err(error)) if error.is_broken_pipe() => return Err(error),
+            Ok(Err(error)) => report!("warning: couldn't fetch pre-attach logs: {error}"),
+            Err(_) => report!("warning: couldn't fetch pre-attach logs: timed out"),
         }
-        result => result,
-    }
+        match exec::attach_to(session, pod, streams, keys).await {
+            Err(error @ Error::Stream(_)) => {
+                let name = text_at(pod, "/metadata/name");
+                report!("warning: couldn't attach to pod/{name}, falling back to streaming logs: {error}");
+                logs::continue_container(session, pod, &container, true, &mut printed).await
+            }
+            result => result,
+        }
+    })
 }
 
 /// Sends stdin to a running container, and prints its log until it exits.
 ///
 /// Unlike [`attach`], it misses nothing that is written while it connects, but stderr is a part of stdout.
-pub async fn pipe(session: &CliSession, pod: &Value, container: &str) -> Result<()> {
-    let input = async {
-        if let Err(error) = send_stdin(session, pod, container).await {
-            // A short command has exited already. Any other one would wait for its input forever.
-            tokio::time::sleep(LOG_TIMEOUT).await;
-            return Err(error);
+pub fn pipe<'a>(session: &'a CliSession, pod: &'a Value, container: &'a str) -> RunningCommand<'a> {
+    Box::pin(async move {
+        let input = async {
+            if let Err(error) = send_stdin(session, pod, container).await {
+                // A short command has exited already. Any other one would wait for its input forever.
+                tokio::time::sleep(LOG_TIMEOUT).await;
+                return Err(error);
+            }
+            std::future::pending().await
+        };
+        let mut printed = 0;
+        tokio::select! {
+            result = logs::continue_container(session, pod, container, true, &mut printed) => result,
+            result = input => result,
         }
-        std::future::pending().await
-    };
-    let mut printed = 0;
-    tokio::select! {
-        result = logs::continue_container(session, pod, container, true, &mut printed) => result,
-        result = input => result,
-    }
+    })
 }
 
 async fn send_stdin(session: &CliSession, pod: &Value, container: &str) -> Result<()> {
@@ -117,21 +132,23 @@ async fn send_stdin(session: &CliSession, pod: &Value, container: &str) -> Resul
 }
 
 /// Waits until the pod has finished, and fails with the exit status of the container unless it has succeeded.
-pub async fn wait_for_exit(session: &CliSession, pod: &Value, container: &str) -> Result<()> {
-    let target = pod_lookup::target(pod);
-    let finished = watch_until(&session.client, &target, None, |pod| match pod {
-        Some(pod) => Ok(api::component::json::is_terminal(pod).then(|| pod.clone())),
-        None => message("the pod was deleted before it finished"),
-    });
-    let pod = finished.await?.unwrap_or_default();
-    if pod["status"]["phase"] == "Succeeded" {
-        return Ok(());
-    }
-    let terminated = &container_status(&pod, container)["state"]["terminated"];
-    let reason = terminated["reason"].as_str().unwrap_or(text_at(&pod, "/status/reason"));
-    report!("pod {}/{} terminated ({reason})", target.key.namespace, target.key.name);
-    let code = terminated["exitCode"].as_u64().and_then(|code| u8::try_from(code).ok());
-    Err(Error::Exit(code.unwrap_or(1).max(1)))
+pub fn wait_for_exit<'a>(session: &'a CliSession, pod: &'a Value, container: &'a str) -> RunningCommand<'a> {
+    Box::pin(async move {
+        let target = pod_lookup::target(pod);
+        let finished = watch_until(&session.client, &target, None, |pod| match pod {
+            Some(pod) => Ok(api::component::json::is_terminal(pod).then(|| pod.clone())),
+            None => message("the pod was deleted before it finished"),
+        });
+        let pod = finished.await?.unwrap_or_default();
+        if pod["status"]["phase"] == "Succeeded" {
+            return Ok(());
+        }
+        let terminated = &container_status(&pod, container)["state"]["terminated"];
+        let reason = terminated["reason"].as_str().unwrap_or(text_at(&pod, "/status/reason"));
+        report!("pod {}/{} terminated ({reason})", target.key.namespace, target.key.name);
+        let code = terminated["exitCode"].as_u64().and_then(|code| u8::try_from(code).ok());
+        Err(Error::Exit(code.unwrap_or(1).max(1)))
+    })
 }
 
 /// Returns the status of a container or an init container; null if it has none yet.

@@ -25,6 +25,7 @@ use super::client_config::{CliSession, GlobalArgs, text_at};
 use super::error::{Error, Result, message};
 use super::terminal_text::StreamFilter;
 use super::{flag_help, pod_lookup};
+use crate::RunningCommand;
 use crate::help::examples;
 
 /// kubectl's default for `--max-log-requests`.
@@ -287,29 +288,33 @@ pub async fn print_container(session: &CliSession, pod: &Value, container: &str)
 }
 
 /// Prints the lines of a log that query parameters select, each after `prefix`.
-pub async fn print_selected(
-    session: &CliSession,
-    pod: &Value,
-    container: &str,
-    query: &[(&str, String)],
+pub fn print_selected<'a>(
+    session: &'a CliSession,
+    pod: &'a Value,
+    container: &'a str,
+    query: &'a [(&'a str, String)],
     prefix: String,
-) -> Result<()> {
-    let mut path = log_path(pod, container);
-    path.extend(query.iter().map(|(key, value)| format!("&{key}={}", url_encoding::encode(value))));
-    print(session, &ContainerLog { path, prefix }).await
+) -> RunningCommand<'a> {
+    Box::pin(async move {
+        let mut path = log_path(pod, container);
+        path.extend(query.iter().map(|(key, value)| format!("&{key}={}", url_encoding::encode(value))));
+        print(session, &ContainerLog { path, prefix }).await
+    })
 }
 
 /// Prints the log of a container, except its first `printed` bytes, and adds the others to that number. With `follow`,
 /// continues until the container exits.
-pub async fn continue_container(
-    session: &CliSession,
-    pod: &Value,
-    container: &str,
+pub fn continue_container<'a>(
+    session: &'a CliSession,
+    pod: &'a Value,
+    container: &'a str,
     follow: bool,
-    printed: &mut usize,
-) -> Result<()> {
-    let path = format!("{}{}", log_path(pod, container), if follow { "&follow=true" } else { "" });
-    print_rest(session, &ContainerLog { path, prefix: String::new() }, printed).await
+    printed: &'a mut usize,
+) -> RunningCommand<'a> {
+    Box::pin(async move {
+        let path = format!("{}{}", log_path(pod, container), if follow { "&follow=true" } else { "" });
+        print_rest(session, &ContainerLog { path, prefix: String::new() }, printed).await
+    })
 }
 
 fn log_path(pod: &Value, container: &str) -> String {

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use api_typed::object::ObjectKey;
 use clap::Args;
 use client::core::object::ObjectRef;
+use futures::future::BoxFuture;
 use serde_json::Value;
 
 use super::client_config::{CliSession, text_at};
@@ -194,16 +195,18 @@ fn flatten_list(mut value: Value, source: &str, documents: &mut Vec<Document>) -
 }
 
 /// Finds the API resource of each object and sets its namespace.
-pub async fn resolve(session: &CliSession, documents: Vec<Document>) -> Result<Vec<ManifestObject>> {
-    let discovery = session.discovery().await?;
-    documents
-        .into_iter()
-        .map(|document| {
-            let api =
-                discovery.by_kind(text_at(&document.value, "/apiVersion"), text_at(&document.value, "/kind"));
-            resolve_one(session, document, api)
-        })
-        .collect()
+pub fn resolve(session: &CliSession, documents: Vec<Document>) -> BoxFuture<'_, Result<Vec<ManifestObject>>> {
+    Box::pin(async move {
+        let discovery = session.discovery().await?;
+        documents
+            .into_iter()
+            .map(|document| {
+                let api = discovery
+                    .by_kind(text_at(&document.value, "/apiVersion"), text_at(&document.value, "/kind"));
+                resolve_one(session, document, api)
+            })
+            .collect()
+    })
 }
 
 pub(crate) fn resolve_one(

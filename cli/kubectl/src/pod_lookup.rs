@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use api_typed::object::ObjectKey;
 use client::core::object::{ObjectRef, RestMapping};
 use client::params::ListParams;
+use futures::future::LocalBoxFuture;
 use serde_json::Value;
 
 use super::client_config::{CliSession, text_at};
@@ -19,8 +20,8 @@ pub fn resource() -> RestMapping {
 }
 
 /// Returns the pod `NAME` or `pod/NAME`, or one pod of `deployment/NAME`, `service/NAME` or another workload.
-pub async fn one(session: &CliSession, word: &str) -> Result<Value> {
-    one_within(session, word, Duration::ZERO).await
+pub fn one<'a>(session: &'a CliSession, word: &'a str) -> LocalBoxFuture<'a, Result<Value>> {
+    Box::pin(async move { one_within(session, word, Duration::ZERO).await })
 }
 
 /// Like [`one`], but waits up to `timeout` until a workload or service has a pod.
@@ -105,13 +106,19 @@ pub fn selector_of(object: &Value) -> Option<String> {
 }
 
 /// Lists pods.
-pub async fn list(session: &CliSession, namespace: Option<&str>, params: ListParams) -> Result<Vec<Value>> {
-    let page = session.client.list_page(&resource(), namespace, &params).await;
-    let mut page = page.map_err(|error| session.connection_error(error.into()))?;
-    match page.get_mut("items").map(Value::take) {
-        Some(Value::Array(items)) => Ok(items),
-        _ => Ok(Vec::new()),
-    }
+pub fn list<'a>(
+    session: &'a CliSession,
+    namespace: Option<&'a str>,
+    params: ListParams,
+) -> LocalBoxFuture<'a, Result<Vec<Value>>> {
+    Box::pin(async move {
+        let page = session.client.list_page(&resource(), namespace, &params).await;
+        let mut page = page.map_err(|error| session.connection_error(error.into()))?;
+        match page.get_mut("items").map(Value::take) {
+            Some(Value::Array(items)) => Ok(items),
+            _ => Ok(Vec::new()),
+        }
+    })
 }
 
 /// Returns the reference to a pod.

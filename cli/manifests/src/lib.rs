@@ -17,6 +17,7 @@ use client::core::writes::{PatchType, Precondition, Propagation};
 use client::event_recorder::EventRecorder;
 use client::params::{DeleteOptions, Patch, WriteParams};
 use client::{Client, ClientError};
+use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::ObjectReference;
 use kubectl::client_config::text_at;
 use kubectl::discovery::Discovery;
@@ -72,7 +73,11 @@ impl ManifestApplier {
     }
 
     /// Applies manifests until `shutdown` is cancelled.
-    pub async fn run(mut self, shutdown: CancellationToken) {
+    pub fn run(self, shutdown: CancellationToken) -> BoxFuture<'static, ()> {
+        Box::pin(self.apply_until_shutdown(shutdown))
+    }
+
+    async fn apply_until_shutdown(mut self, shutdown: CancellationToken) {
         let applying = async {
             loop {
                 self.apply_due_files().await;

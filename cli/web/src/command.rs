@@ -16,7 +16,7 @@ use k8s_openapi::api::core::v1::ServiceAccount;
 use kubectl::client_config::{CliSession, GlobalArgs, text_at};
 use kubectl::error::{Error, Result, message};
 use kubectl::printers::print_line;
-use kubectl::report;
+use kubectl::{RunningCommand, report};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use url::Url;
@@ -97,7 +97,11 @@ struct LinkArgs {
 }
 
 /// Runs `orlop ui`.
-pub async fn run(arguments: &UiArgs) -> Result<()> {
+pub fn run(arguments: &UiArgs) -> RunningCommand<'_> {
+    Box::pin(serve_page(arguments))
+}
+
+async fn serve_page(arguments: &UiArgs) -> Result<()> {
     let arguments = arguments.clone();
     // Commands have one thread, on which the work for one user would delay all others.
     let start = move || tokio::runtime::Runtime::new()?.block_on(dispatch(&arguments));

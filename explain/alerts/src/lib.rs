@@ -11,6 +11,7 @@ use std::time::Duration;
 use client::{Client, InformerFactory, ListScope};
 use explain_core::alerts::INTERVAL;
 use explain_types::alerts::{NAME, NAMESPACE};
+use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::Secret;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
@@ -21,15 +22,21 @@ use crate::rounds::Rounds;
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(2);
 
 /// Sends alerts until `shutdown`. `client` is the user `system:orlop:alerts`, with the fencing of the leader election.
-pub async fn run(client: Client, informers: InformerFactory, shutdown: CancellationToken) {
-    let deadline = async {
-        shutdown.cancelled().await;
-        tokio::time::sleep(SHUTDOWN_GRACE).await;
-    };
-    tokio::select! {
-        () = follow_config(&client, &informers, &shutdown) => {}
-        () = deadline => {}
-    }
+pub fn run(
+    client: Client,
+    informers: InformerFactory,
+    shutdown: CancellationToken,
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let deadline = async {
+            shutdown.cancelled().await;
+            tokio::time::sleep(SHUTDOWN_GRACE).await;
+        };
+        tokio::select! {
+            () = follow_config(&client, &informers, &shutdown) => {}
+            () = deadline => {}
+        }
+    })
 }
 
 async fn follow_config(client: &Client, informers: &InformerFactory, shutdown: &CancellationToken) {

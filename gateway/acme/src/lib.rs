@@ -20,6 +20,7 @@ use api::rbac::{ComponentRole, Rule};
 use api_typed::object::ObjectKey;
 use client::event_recorder::EventRecorder;
 use client::{Client, InformerFactory};
+use futures::future::BoxFuture;
 use jiff::Timestamp;
 use tokio::task::{self, JoinSet};
 use tokio_util::sync::CancellationToken;
@@ -47,8 +48,14 @@ const MAX_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Orders certificates until `shutdown`. `client` has the identity of [`ROLE`]. The caller must hold the leader election
 /// lease.
-pub async fn run(client: Client, informers: InformerFactory, shutdown: CancellationToken) {
-    shutdown.run_until_cancelled(reconcile_forever(client, informers)).await;
+pub fn run(
+    client: Client,
+    informers: InformerFactory,
+    shutdown: CancellationToken,
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        shutdown.run_until_cancelled(reconcile_forever(client, informers)).await;
+    })
 }
 
 async fn reconcile_forever(client: Client, informers: InformerFactory) {

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use gateway_core::idle::{Reports, node_reports};
 use gateway_core::model::Config;
 use tokio::sync::watch;
@@ -28,17 +29,32 @@ pub struct IdleReports {
 impl IdleReports {
     /// Connects to the running processes, if `config` has a Service that can be scaled to zero. Call this before
     /// [`supervise`](crate::supervise): a process that was replaced accepts no connection, but can have open streams.
-    pub async fn connect(state_dir: PathBuf, config: &Config) -> IdleReports {
-        let mut this = IdleReports { state_dir, processes: watch::Sender::default(), tasks: JoinSet::new() };
-        if !config.idle_services.is_empty() {
-            this.connect_to_others().await;
-        }
-        this
+    pub fn connect(state_dir: PathBuf, config: &Config) -> BoxFuture<'_, IdleReports> {
+        Box::pin(async move {
+            let mut this =
+                IdleReports { state_dir, processes: watch::Sender::default(), tasks: JoinSet::new() };
+            if !config.idle_services.is_empty() {
+                this.connect_to_others().await;
+            }
+            this
+        })
     }
 
     /// Sends the reports of the node to `reports`, until the sender of `applied` is dropped. That is
     /// [`Progress::applied`](crate::Progress::applied).
-    pub async fn run(mut self, mut applied: watch::Receiver<Arc<Config>>, reports: watch::Sender<Reports>) {
+    pub fn run(
+        self,
+        applied: watch::Receiver<Arc<Config>>,
+        reports: watch::Sender<Reports>,
+    ) -> BoxFuture<'static, ()> {
+        Box::pin(self.follow_reports(applied, reports))
+    }
+
+    async fn follow_reports(
+        mut self,
+        mut applied: watch::Receiver<Arc<Config>>,
+        reports: watch::Sender<Reports>,
+    ) {
         let (mut statuses, mut may_have_started) = (self.processes.subscribe(), true);
         loop {
             let config = applied.borrow_and_update().clone();

@@ -84,7 +84,7 @@ impl Gateway {
             settings,
             self.config.subscribe(),
             gateway::Progress::default(),
-            report,
+            Box::new(report),
             shutdown.clone(),
         ));
         self.agent = Some((shutdown, task));

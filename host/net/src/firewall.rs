@@ -10,6 +10,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 
 use crate::nfnetlink::{NetlinkError, Socket};
@@ -132,18 +133,20 @@ impl FirewallExceptions {
     }
 
     /// Inserts the rules where they are missing. A failure is logged; the next call tries again.
-    pub async fn restore(&self) {
-        let this = self.clone();
-        let outcome = tokio::task::spawn_blocking(move || this.apply()).await;
-        let text = match outcome {
-            Ok(Err(error)) => error.to_string(),
-            _ => String::new(),
-        };
-        let mut reported = self.reported.lock();
-        if !text.is_empty() && *reported != text {
-            tracing::warn!("another firewall may block traffic of the cluster: {text}");
-        }
-        *reported = text;
+    pub fn restore(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let this = self.clone();
+            let outcome = tokio::task::spawn_blocking(move || this.apply()).await;
+            let text = match outcome {
+                Ok(Err(error)) => error.to_string(),
+                _ => String::new(),
+            };
+            let mut reported = self.reported.lock();
+            if !text.is_empty() && *reported != text {
+                tracing::warn!("another firewall may block traffic of the cluster: {text}");
+            }
+            *reported = text;
+        })
     }
 
     /// Inserts the rules where they are missing.

@@ -11,6 +11,7 @@ use std::net::IpAddr;
 use std::os::fd::RawFd;
 use std::path::Path;
 
+use futures::future::BoxFuture;
 use futures::{TryStream, TryStreamExt};
 use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressScope};
 use rtnetlink::packet_route::link::{InfoData, InfoVeth, LinkAttribute, LinkLayerType};
@@ -92,7 +93,11 @@ impl Netlink {
     }
 
     /// Returns all links.
-    pub async fn links(&self) -> Result<Vec<Link>, NetError> {
+    pub fn links(&self) -> BoxFuture<'_, Result<Vec<Link>, NetError>> {
+        Box::pin(self.list_links())
+    }
+
+    async fn list_links(&self) -> Result<Vec<Link>, NetError> {
         let messages: Vec<_> =
             self.dump(|| self.handle.link().get().execute()).await.map_err(NetError::of("list links"))?;
         Ok(messages
@@ -117,22 +122,26 @@ impl Netlink {
     }
 
     /// Returns the index of a link. `None` if it does not exist.
-    pub async fn index_of(&self, name: &str) -> Result<Option<u32>, NetError> {
-        let mut found = self.handle.link().get().match_name(name).execute();
-        match found.try_next().await {
-            Ok(message) => Ok(message.map(|message| message.header.index)),
-            Err(error) if has_code(&error, libc::ENODEV) => Ok(None),
-            Err(error) => Err(NetError::of(format!("find network device {name}"))(error)),
-        }
+    pub fn index_of<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<u32>, NetError>> {
+        Box::pin(async move {
+            let mut found = self.handle.link().get().match_name(name).execute();
+            match found.try_next().await {
+                Ok(message) => Ok(message.map(|message| message.header.index)),
+                Err(error) if has_code(&error, libc::ENODEV) => Ok(None),
+                Err(error) => Err(NetError::of(format!("find network device {name}"))(error)),
+            }
+        })
     }
 
     /// Creates a bridge. Returns its index. Fails if the bridge exists.
-    pub async fn add_bridge(&self, name: &str, mac: Mac) -> Result<u32, NetError> {
-        let bridge = LinkBridge::new(name).address(mac.to_vec()).up().build();
-        let failed = || format!("create bridge {name}");
-        self.handle.link().add(bridge).execute().await.map_err(NetError::of(failed()))?;
-        let index = self.index_of(name).await?;
-        index.ok_or_else(|| NetError::new(failed(), "it was removed again"))
+    pub fn add_bridge<'a>(&'a self, name: &'a str, mac: Mac) -> BoxFuture<'a, Result<u32, NetError>> {
+        Box::pin(async move {
+            let bridge = LinkBridge::new(name).address(mac.to_vec()).up().build();
+            let failed = || format!("create bridge {name}");
+            self.handle.link().add(bridge).execute().await.map_err(NetError::of(failed()))?;
+            let index = self.index_of(name).await?;
+            index.ok_or_else(|| NetError::new(failed(), "it was removed again"))
+        })
     }
 
     /// Creates a veth pair. `peer` is in the network namespace `netns`; `end` is up, and a port of `bridge`.
@@ -170,9 +179,11 @@ impl Netlink {
     }
 
     /// Sets a link up.
-    pub async fn up(&self, index: u32) -> Result<(), NetError> {
-        let message = LinkUnspec::new_with_index(index).up().build();
-        self.handle.link().set(message).execute().await.map_err(NetError::of("set a network device up"))
+    pub fn up(&self, index: u32) -> BoxFuture<'_, Result<(), NetError>> {
+        Box::pin(async move {
+            let message = LinkUnspec::new_with_index(index).up().build();
+            self.handle.link().set(message).execute().await.map_err(NetError::of("set a network device up"))
+        })
     }
 
     /// Sets the MTU of a link, in bytes.
@@ -188,14 +199,16 @@ impl Netlink {
     }
 
     /// Deletes a link. Succeeds if it does not exist.
-    pub async fn delete_link(&self, name: &str) -> Result<(), NetError> {
-        let Some(index) = self.index_of(name).await? else { return Ok(()) };
-        match self.handle.link().del(index).execute().await {
-            Err(error) if !has_code(&error, libc::ENODEV) => {
-                Err(NetError::of(format!("delete network device {name}"))(error))
+    pub fn delete_link<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<(), NetError>> {
+        Box::pin(async move {
+            let Some(index) = self.index_of(name).await? else { return Ok(()) };
+            match self.handle.link().del(index).execute().await {
+                Err(error) if !has_code(&error, libc::ENODEV) => {
+                    Err(NetError::of(format!("delete network device {name}"))(error))
+                }
+                _ => Ok(()),
             }
-            _ => Ok(()),
-        }
+        })
     }
 
     /// Adds an address to a link. It can be used at once: there is no duplicate address detection. Succeeds if the link
@@ -219,16 +232,19 @@ impl Netlink {
     }
 
     /// Returns the networks configured on all links, with the link's index.
-    pub async fn addresses(&self) -> Result<Vec<(u32, IpNet)>, NetError> {
-        let failed = NetError::of::<rtnetlink::Error>("list addresses");
-        let messages: Vec<_> = self.dump(|| self.handle.address().get().execute()).await.map_err(failed)?;
-        let network = |attributes: &[AddressAttribute], prefix: u8| {
-            Some(IpNet::new(address(attributes)?, prefix).ok()?.trunc())
-        };
-        Ok(messages
-            .iter()
-            .filter_map(|m| Some((m.header.index, network(&m.attributes, m.header.prefix_len)?)))
-            .collect())
+    pub fn addresses(&self) -> BoxFuture<'_, Result<Vec<(u32, IpNet)>, NetError>> {
+        Box::pin(async move {
+            let failed = NetError::of::<rtnetlink::Error>("list addresses");
+            let messages: Vec<_> =
+                self.dump(|| self.handle.address().get().execute()).await.map_err(failed)?;
+            let network = |attributes: &[AddressAttribute], prefix: u8| {
+                Some(IpNet::new(address(attributes)?, prefix).ok()?.trunc())
+            };
+            Ok(messages
+                .iter()
+                .filter_map(|m| Some((m.header.index, network(&m.attributes, m.header.prefix_len)?)))
+                .collect())
+        })
     }
 
     /// Replaces a link's addresses of the same IP family with this one, except link-local IPv6 addresses. Connections

@@ -21,7 +21,7 @@ use hyper_util::rt::TokioIo;
 use image::BlobStore;
 use layers::{Budget, LayerError, LayerStack, MemoryAccount};
 use registry_core::node_api::{ContainerPart, ContainerPath};
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::DuplexStream;
 use tokio::sync::mpsc;
 
 use crate::claims::{Claims, Want};
@@ -65,21 +65,23 @@ impl ContainerApi {
     }
 
     /// Serves an HTTP/1.1 connection, until that ends. The peer must be an authenticated API server.
-    pub async fn serve(self: Arc<Self>, io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) {
-        let service = hyper::service::service_fn(move |request: Request<Incoming>| {
-            let api = Arc::clone(&self);
-            async move {
-                Ok::<_, Infallible>(match ContainerPath::parse(request.uri().path()) {
-                    Some(path) if request.method() == Method::GET => api.get(path).await,
-                    _ => api.blobs.handle(request).await,
-                })
+    pub fn serve(self: Arc<Self>, io: DuplexStream) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let service = hyper::service::service_fn(move |request: Request<Incoming>| {
+                let api = Arc::clone(&self);
+                async move {
+                    Ok::<_, Infallible>(match ContainerPath::parse(request.uri().path()) {
+                        Some(path) if request.method() == Method::GET => api.get(path).await,
+                        _ => api.blobs.handle(request).await,
+                    })
+                }
+            });
+            let connection =
+                hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(io), service);
+            if let Err(error) = connection.await {
+                tracing::debug!(%error, "a connection to the blob API has failed");
             }
-        });
-        let connection =
-            hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(io), service);
-        if let Err(error) = connection.await {
-            tracing::debug!(%error, "a connection to the blob API has failed");
-        }
+        })
     }
 
     async fn get(&self, path: ContainerPath) -> Response<Body> {

@@ -10,10 +10,11 @@ use build_protocol::{Event, Failure, FrameReader, KEEP_ALIVE_INTERVAL, Request, 
 use builder_core::{Base, BuildOptions, MAX_IMAGES, Plan, Planned, Platform};
 use cri::build::BuildPod;
 use futures::TryStreamExt;
+use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use image::{BlobStore, ImageStore};
 use registry_core::Descriptor;
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, DuplexStream};
 use tokio::sync::{Notify, OnceCell, Semaphore, SetOnce, mpsc};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -76,29 +77,32 @@ impl Builder {
     ///
     /// # Errors
     /// If the cache exists, and cannot be read or cleaned.
-    pub async fn open(config: BuilderConfig) -> io::Result<Arc<Builder>> {
-        let BuilderConfig { dir, images, blobs } = config;
-        let cache = Arc::new(Cache::new(std::path::absolute(dir)?));
-        let recovered = Arc::clone(&cache);
-        let has_cache = tokio::task::spawn_blocking(move || eviction::recover(&recovered)).await??;
-        let build_ended = Arc::new(Notify::new());
-        let task = tokio::spawn(eviction::maintain(Arc::clone(&cache), has_cache, Arc::clone(&build_ended)));
-        Ok(Arc::new(Builder {
-            cache,
-            images,
-            blobs,
-            build_ended,
-            _maintenance: AbortOnDropHandle::new(task),
-        }))
+    pub fn open(config: BuilderConfig) -> BoxFuture<'static, io::Result<Arc<Builder>>> {
+        Box::pin(async move {
+            let BuilderConfig { dir, images, blobs } = config;
+            let cache = Arc::new(Cache::new(std::path::absolute(dir)?));
+            let recovered = Arc::clone(&cache);
+            let has_cache = tokio::task::spawn_blocking(move || eviction::recover(&recovered)).await??;
+            let build_ended = Arc::new(Notify::new());
+            let task =
+                tokio::spawn(eviction::maintain(Arc::clone(&cache), has_cache, Arc::clone(&build_ended)));
+            Ok(Arc::new(Builder {
+                cache,
+                images,
+                blobs,
+                build_ended,
+                _maintenance: AbortOnDropHandle::new(task),
+            }))
+        })
     }
 
     /// Runs the build that the client requests over `io`, and returns when its temporary files are removed. The build is
     /// cancelled if the client closes the connection, or if the future is dropped.
-    pub async fn serve(
-        self: Arc<Self>,
-        pod: Arc<dyn BuildPod>,
-        io: impl AsyncRead + AsyncWrite + Send + 'static,
-    ) {
+    pub fn serve(self: Arc<Self>, pod: Arc<dyn BuildPod>, io: DuplexStream) -> BoxFuture<'static, ()> {
+        Box::pin(self.run_session(pod, io))
+    }
+
+    async fn run_session(self: Arc<Self>, pod: Arc<dyn BuildPod>, io: DuplexStream) {
         let cancelled = CancellationToken::new();
         let _cancel_on_drop = cancelled.clone().drop_guard();
         // A task of its own cleans up also after this future is dropped.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use futures::{StreamExt as _, TryStreamExt as _};
 use http::header::{CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, RANGE};
 use http::{HeaderValue, Request, Response, StatusCode, Uri};
@@ -47,7 +48,11 @@ impl BlobStore {
     }
 
     /// Answers one request of the blob API.
-    pub async fn handle(self: &Arc<Self>, request: Request<Incoming>) -> BlobResponse {
+    pub fn handle(self: &Arc<Self>, request: Request<Incoming>) -> BoxFuture<'_, BlobResponse> {
+        Box::pin(self.route(request))
+    }
+
+    async fn route(self: &Arc<Self>, request: Request<Incoming>) -> BlobResponse {
         let path = request.uri().path().to_owned();
         let outcome = match path.split('/').skip(1).collect::<Vec<_>>()[..] {
             _ if path == node_api::INVENTORY_PATH && request.method() == "GET" => {

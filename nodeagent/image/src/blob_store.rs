@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use registry_core::node_api::{Inventory, StoredBlob};
 use registry_core::{Digest, name};
@@ -113,42 +114,50 @@ impl BlobStore {
     }
 
     /// Adds a small blob to a namespace, and returns its digest when it is on disk.
-    pub async fn put(self: &Arc<Self>, namespace: &str, bytes: &[u8]) -> Result<Digest, BlobError> {
-        let (namespace, bytes) = (namespace.to_owned(), bytes.to_vec());
-        self.blocking(move |store| {
-            let (digest, mut writer) =
-                (Digest::of(&bytes), store.write_blob(&namespace, bytes.len() as u64)?);
-            writer.write(&bytes)?;
-            writer.commit(&digest).map(|_| digest)
+    pub fn put<'a>(
+        self: &'a Arc<Self>,
+        namespace: &'a str,
+        bytes: &'a [u8],
+    ) -> BoxFuture<'a, Result<Digest, BlobError>> {
+        Box::pin(async move {
+            let (namespace, bytes) = (namespace.to_owned(), bytes.to_vec());
+            self.blocking(move |store| {
+                let (digest, mut writer) =
+                    (Digest::of(&bytes), store.write_blob(&namespace, bytes.len() as u64)?);
+                writer.write(&bytes)?;
+                writer.commit(&digest).map(|_| digest)
+            })
+            .await
         })
-        .await
     }
 
     /// Adds a file to a namespace, unless that has the blob. It is verified and synced. The caller may delete the file
     /// afterwards, but must not write to it: the blob is a hard link if possible.
-    pub async fn import(
-        self: &Arc<Self>,
-        namespace: &str,
-        digest: &Digest,
-        file: &Path,
-    ) -> Result<(), BlobError> {
-        let (namespace, digest, file) = (namespace.to_owned(), digest.clone(), file.to_owned());
-        self.blocking(move |store| {
-            let size = fs::metadata(&file).map_err(BlobError::Io)?.len();
-            match store.touch(&namespace, &digest) {
-                Ok(stored) if stored == size => return Ok(()),
-                Ok(_) | Err(BlobError::NotFound) => {}
-                Err(error) => return Err(error),
-            }
-            let temp_path = store.temp_path()?;
-            if fs::hard_link(&file, temp_path.path()).is_err() {
-                disk_space::check(File::open(&store.dir)?, size)?;
-                fs::copy(&file, temp_path.path())?;
-            }
-            let actual = blob_file::digest_of(File::open(temp_path.path())?)?;
-            store.commit(temp_path.path(), &store.blobs_dir(&namespace)?, &digest, actual)
+    pub fn import<'a>(
+        self: &'a Arc<Self>,
+        namespace: &'a str,
+        digest: &'a Digest,
+        file: &'a Path,
+    ) -> BoxFuture<'a, Result<(), BlobError>> {
+        Box::pin(async move {
+            let (namespace, digest, file) = (namespace.to_owned(), digest.clone(), file.to_owned());
+            self.blocking(move |store| {
+                let size = fs::metadata(&file).map_err(BlobError::Io)?.len();
+                match store.touch(&namespace, &digest) {
+                    Ok(stored) if stored == size => return Ok(()),
+                    Ok(_) | Err(BlobError::NotFound) => {}
+                    Err(error) => return Err(error),
+                }
+                let temp_path = store.temp_path()?;
+                if fs::hard_link(&file, temp_path.path()).is_err() {
+                    disk_space::check(File::open(&store.dir)?, size)?;
+                    fs::copy(&file, temp_path.path())?;
+                }
+                let actual = blob_file::digest_of(File::open(temp_path.path())?)?;
+                store.commit(temp_path.path(), &store.blobs_dir(&namespace)?, &digest, actual)
+            })
+            .await
         })
-        .await
     }
 
     /// Runs file operations on another thread.

@@ -34,6 +34,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use cri::{AuthConfig, Image, RuntimeError};
+use futures::future::BoxFuture;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -275,7 +276,15 @@ impl ImageStore {
     }
 
     /// Pulls an image. Concurrent pulls of the same reference share one download.
-    pub async fn pull(
+    pub fn pull<'a>(
+        self: &'a Arc<Self>,
+        reference_text: &'a str,
+        auth: Option<AuthConfig>,
+    ) -> BoxFuture<'a, Result<Arc<ImageRecord>, ImageError>> {
+        Box::pin(self.pull_image(reference_text, auth))
+    }
+
+    async fn pull_image(
         self: &Arc<Self>,
         reference_text: &str,
         auth: Option<AuthConfig>,
@@ -341,14 +350,16 @@ impl ImageStore {
     }
 
     /// Like [`ImageStore::find`], but first builds the image if it is a registered one of this executable.
-    pub async fn find_or_pack(
-        self: &Arc<Self>,
-        reference_text: &str,
-    ) -> Result<Option<Arc<ImageRecord>>, ImageError> {
-        if let Ok(name) = reference::parse(reference_text) {
-            self.pack_on_demand(&name.whole()).await?;
-        }
-        self.find(reference_text)
+    pub fn find_or_pack<'a>(
+        self: &'a Arc<Self>,
+        reference_text: &'a str,
+    ) -> BoxFuture<'a, Result<Option<Arc<ImageRecord>>, ImageError>> {
+        Box::pin(async move {
+            if let Ok(name) = reference::parse(reference_text) {
+                self.pack_on_demand(&name.whole()).await?;
+            }
+            self.find(reference_text)
+        })
     }
 
     /// Returns the registered image of this executable with a canonical name, and builds it if necessary. `None` if there is

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
 use crate::{ImageError, ImageRecord, ImageStore};
@@ -28,24 +29,26 @@ impl ImageRecord {
 impl ImageStore {
     /// Returns whether a new container may use the stored image with this id. For an image of the cluster, it asks a
     /// server whether the namespace is still the same. If none answers soon, what the node last knew decides.
-    pub async fn is_usable(&self, id: &str) -> bool {
-        let Some(record) = self.lock().records.get(id).cloned() else { return true };
-        let Some((owner, cluster)) = record.owner.as_ref().zip(self.cluster.get()) else {
-            return !record.is_orphan();
-        };
-        // An image that is pulled during the request may be newer than the answer.
-        let earlier = self.list();
-        match cluster.client.namespace_uid_soon(&owner.namespace).await {
-            Ok(uid) => {
-                hostfs::blocking::run(|| self.mark_orphans(&earlier, &owner.namespace, &uid));
-                uid == owner.uid
+    pub fn is_usable<'a>(&'a self, id: &'a str) -> BoxFuture<'a, bool> {
+        Box::pin(async move {
+            let Some(record) = self.lock().records.get(id).cloned() else { return true };
+            let Some((owner, cluster)) = record.owner.as_ref().zip(self.cluster.get()) else {
+                return !record.is_orphan();
+            };
+            // An image that is pulled during the request may be newer than the answer.
+            let earlier = self.list();
+            match cluster.client.namespace_uid_soon(&owner.namespace).await {
+                Ok(uid) => {
+                    hostfs::blocking::run(|| self.mark_orphans(&earlier, &owner.namespace, &uid));
+                    uid == owner.uid
+                }
+                Err(ImageError::Unreachable(_)) => !owner.is_gone,
+                Err(error) => {
+                    tracing::info!(image = id, %error, "cannot confirm the namespace of a cached image");
+                    false
+                }
             }
-            Err(ImageError::Unreachable(_)) => !owner.is_gone,
-            Err(error) => {
-                tracing::info!(image = id, %error, "cannot confirm the namespace of a cached image");
-                false
-            }
-        }
+        })
     }
 
     /// Marks those of `records` that are from an earlier namespace with this name. Blocks.

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use cri::AuthConfig;
+use futures::future::BoxFuture;
 use oci_spec::distribution::Reference;
 use registry_core::{Descriptor, Digest, ImageName, isolation};
 
@@ -33,17 +34,19 @@ impl ImageStore {
     ///
     /// # Errors
     /// If the cluster's registry does not answer: then it is unknown which image is meant.
-    pub async fn find_in_namespace(
-        &self,
-        namespace: &str,
-        short_name: &str,
-    ) -> Result<Option<String>, ImageError> {
-        let name = ImageName::parse_short(short_name, namespace).ok();
-        let name = name.filter(|_| !registry_core::name::is_in_cluster(short_name));
-        let Some((name, cluster)) = name.zip(self.cluster.get()) else { return Ok(None) };
-        let exists =
-            cluster.client.exists(&format!("{}/manifests/{}", name.path(), name.reference())).await?;
-        Ok(exists.then(|| name.to_string()))
+    pub fn find_in_namespace<'a>(
+        &'a self,
+        namespace: &'a str,
+        short_name: &'a str,
+    ) -> BoxFuture<'a, Result<Option<String>, ImageError>> {
+        Box::pin(async move {
+            let name = ImageName::parse_short(short_name, namespace).ok();
+            let name = name.filter(|_| !registry_core::name::is_in_cluster(short_name));
+            let Some((name, cluster)) = name.zip(self.cluster.get()) else { return Ok(None) };
+            let exists =
+                cluster.client.exists(&format!("{}/manifests/{}", name.path(), name.reference())).await?;
+            Ok(exists.then(|| name.to_string()))
+        })
     }
 
     /// Looks up an image for a build in `namespace`, at the mirrors and the registry as a pull does. `credentials` are
@@ -51,7 +54,16 @@ impl ImageStore {
     ///
     /// # Errors
     /// [`ImageError::OtherNamespace`] for an image of the cluster that belongs to another namespace.
-    pub async fn resolve(
+    pub fn resolve<'a>(
+        self: &'a Arc<Self>,
+        namespace: &'a str,
+        reference_text: &'a str,
+        credentials: Vec<AuthConfig>,
+    ) -> BoxFuture<'a, Result<RemoteImage, ImageError>> {
+        Box::pin(self.resolve_manifest(namespace, reference_text, credentials))
+    }
+
+    async fn resolve_manifest(
         self: &Arc<Self>,
         namespace: &str,
         reference_text: &str,
@@ -107,7 +119,15 @@ impl RemoteImage {
 
     /// Writes a compressed layer to a new file, and verifies its digest. The file is not synced. After an error or a
     /// cancellation, the caller removes it.
-    pub async fn download(&self, layer: &Descriptor, path: &Path) -> Result<(), ImageError> {
+    pub fn download<'a>(
+        &'a self,
+        layer: &'a Descriptor,
+        path: &'a Path,
+    ) -> BoxFuture<'a, Result<(), ImageError>> {
+        Box::pin(self.download_layer(layer, path))
+    }
+
+    async fn download_layer(&self, layer: &Descriptor, path: &Path) -> Result<(), ImageError> {
         if let Some(mut blob) = self.repository.local_blob(&layer.digest).await {
             // The file is created here, so that none appears after a cancellation.
             let file = hostfs::blocking::run(|| File::create(path));

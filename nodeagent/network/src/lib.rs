@@ -27,6 +27,7 @@ use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use futures::future::BoxFuture;
 use hostnet::firewall::FirewallExceptions;
 use hostnet::links::{Mac, Netlink, VethEnd};
 use hostnet::{IpFamily, NetError};
@@ -99,42 +100,49 @@ pub struct PodNetwork {
 
 impl PodNetwork {
     /// Opens the pod network in the node's network namespace (`None`: the current one).
-    pub async fn open(netns: Option<&Path>, existing: Vec<ExistingPod>) -> Result<PodNetwork, NetworkError> {
-        let used = existing.iter().flat_map(|pod| pod.ips.iter().map(|ip| (*ip, pod.sandbox.clone())));
-        let ipam = HostLocalIpam::new(used);
-        Ok(PodNetwork {
-            netns: netns.map(Path::to_owned),
-            netlink: Netlink::open(netns)?,
-            pod_cidrs: RwLock::default(),
-            ipam: parking_lot::Mutex::new(ipam),
-            existing: parking_lot::Mutex::new(existing),
-            source_filter: Mutex::new(SourceFilter::open(netns)?),
-            cluster_filter: Mutex::new(ClusterFilter::open(netns)?),
-            firewall: RwLock::new(None),
-            answers_probes: AtomicBool::new(false),
+    pub fn open(
+        netns: Option<&Path>,
+        existing: Vec<ExistingPod>,
+    ) -> BoxFuture<'_, Result<PodNetwork, NetworkError>> {
+        Box::pin(async move {
+            let used = existing.iter().flat_map(|pod| pod.ips.iter().map(|ip| (*ip, pod.sandbox.clone())));
+            let ipam = HostLocalIpam::new(used);
+            Ok(PodNetwork {
+                netns: netns.map(Path::to_owned),
+                netlink: Netlink::open(netns)?,
+                pod_cidrs: RwLock::default(),
+                ipam: parking_lot::Mutex::new(ipam),
+                existing: parking_lot::Mutex::new(existing),
+                source_filter: Mutex::new(SourceFilter::open(netns)?),
+                cluster_filter: Mutex::new(ClusterFilter::open(netns)?),
+                firewall: RwLock::new(None),
+                answers_probes: AtomicBool::new(false),
+            })
         })
     }
 
     /// Prepares the node for pods with addresses of `cidrs`, at most one for each IP family, and connects the pods of an
     /// earlier agent. Idempotent. Does nothing without a CIDR.
-    pub async fn set_pod_cidrs(&self, cidrs: &[IpNet]) -> Result<(), NetworkError> {
-        let mut current = self.pod_cidrs.write().await;
-        if cidrs.is_empty() || *current == cidrs {
-            return Ok(());
-        }
-        enable_forwarding(self.netns.as_deref(), cidrs)?;
-        self.restore_source_filter().await?;
-        let existing = std::mem::take(&mut *self.existing.lock());
-        for pod in existing {
-            if let Err(error) = self.reconnect_pod(cidrs, &pod).await {
-                tracing::warn!(sandbox = pod.sandbox, %error, "cannot connect a running pod to the network again");
+    pub fn set_pod_cidrs<'a>(&'a self, cidrs: &'a [IpNet]) -> BoxFuture<'a, Result<(), NetworkError>> {
+        Box::pin(async move {
+            let mut current = self.pod_cidrs.write().await;
+            if cidrs.is_empty() || *current == cidrs {
+                return Ok(());
             }
-        }
-        former::remove_bridge(&self.netlink).await?;
-        former::remove_vxlan(self.netns.as_deref(), &self.netlink).await?;
-        self.ensure_probe_device(cidrs).await?;
-        *current = cidrs.to_vec();
-        Ok(())
+            enable_forwarding(self.netns.as_deref(), cidrs)?;
+            self.restore_source_filter().await?;
+            let existing = std::mem::take(&mut *self.existing.lock());
+            for pod in existing {
+                if let Err(error) = self.reconnect_pod(cidrs, &pod).await {
+                    tracing::warn!(sandbox = pod.sandbox, %error, "cannot connect a running pod to the network again");
+                }
+            }
+            former::remove_bridge(&self.netlink).await?;
+            former::remove_vxlan(self.netns.as_deref(), &self.netlink).await?;
+            self.ensure_probe_device(cidrs).await?;
+            *current = cidrs.to_vec();
+            Ok(())
+        })
     }
 
     /// Returns whether the node has pod CIDRs, so that pods can be connected.
@@ -170,28 +178,30 @@ impl PodNetwork {
 
     /// Connects a pod's network namespace `netns`. `inside` is a netlink socket in that namespace. `ips` are from
     /// [`PodNetwork::allocate_ips`]; without any, the pod gets only its loopback interface.
-    pub async fn add_pod(
-        &self,
-        sandbox: &str,
-        netns: &Path,
-        inside: &PodNetlink,
-        ips: &[IpAddr],
-    ) -> Result<(), NetworkError> {
-        if ips.is_empty() {
-            return Ok(inside.0.up(1).await?);
-        }
-        let cidrs = self.pod_cidrs().await?;
-        let link = link_name(sandbox);
-        // The filter comes first: the pod must not send a single packet without it.
-        for ip in ips {
-            self.allow_source((link.clone(), *ip)).await?;
-        }
-        let file = File::open(netns).map_err(NetError::of("open the pod's network namespace"))?;
-        let node_end = VethEnd { name: &link, mac: Some(GATEWAY_MAC) };
-        let pod_end = VethEnd { name: "eth0", mac: Some(mac(ips)) };
-        self.netlink.add_veth(node_end, None, pod_end, file.as_raw_fd()).await?;
-        self.connect_node_end(&cidrs, &link, ips).await?;
-        Ok(connect_pod_end(&inside.0, ips).await?)
+    pub fn add_pod<'a>(
+        &'a self,
+        sandbox: &'a str,
+        netns: &'a Path,
+        inside: &'a PodNetlink,
+        ips: &'a [IpAddr],
+    ) -> BoxFuture<'a, Result<(), NetworkError>> {
+        Box::pin(async move {
+            if ips.is_empty() {
+                return Ok(inside.0.up(1).await?);
+            }
+            let cidrs = self.pod_cidrs().await?;
+            let link = link_name(sandbox);
+            // The filter comes first: the pod must not send a single packet without it.
+            for ip in ips {
+                self.allow_source((link.clone(), *ip)).await?;
+            }
+            let file = File::open(netns).map_err(NetError::of("open the pod's network namespace"))?;
+            let node_end = VethEnd { name: &link, mac: Some(GATEWAY_MAC) };
+            let pod_end = VethEnd { name: "eth0", mac: Some(mac(ips)) };
+            self.netlink.add_veth(node_end, None, pod_end, file.as_raw_fd()).await?;
+            self.connect_node_end(&cidrs, &link, ips).await?;
+            Ok(connect_pod_end(&inside.0, ips).await?)
+        })
     }
 
     /// Configures the node's end of a pod's veth pair. Idempotent. Does nothing if the device does not exist.
@@ -248,21 +258,32 @@ impl PodNetwork {
     }
 
     /// Disconnects a pod and releases its IPs.
-    pub async fn delete_pod(&self, sandbox: &str) -> Result<(), NetworkError> {
-        let link = link_name(sandbox);
-        self.netlink.delete_link(&link).await?;
-        let mut filter = self.source_filter.lock().await;
-        let ips = self.ipam.lock().release(sandbox);
-        for ip in ips {
-            filter.delete(&(link.clone(), ip)).await?;
-        }
-        Ok(())
+    pub fn delete_pod<'a>(&'a self, sandbox: &'a str) -> BoxFuture<'a, Result<(), NetworkError>> {
+        Box::pin(async move {
+            let link = link_name(sandbox);
+            self.netlink.delete_link(&link).await?;
+            let mut filter = self.source_filter.lock().await;
+            let ips = self.ipam.lock().release(sandbox);
+            for ip in ips {
+                filter.delete(&(link.clone(), ip)).await?;
+            }
+            Ok(())
+        })
     }
 
     /// Makes the other firewalls on this node accept the traffic of the cluster, which may have the plain
     /// `routes`. Of the packets from `closed_links`, the node forwards no others: see [`forwarding::record`]. It must
     /// come before [`PodNetwork::set_pod_cidrs`], which enables IP forwarding. Idempotent.
-    pub async fn set_firewall(
+    pub fn set_firewall<'a>(
+        &'a self,
+        config: &'a NetworkConfig,
+        routes: &'a [PodRoute],
+        closed_links: &'a BTreeSet<ClosedLink>,
+    ) -> BoxFuture<'a, Result<(), NetworkError>> {
+        Box::pin(self.replace_firewall(config, routes, closed_links))
+    }
+
+    async fn replace_firewall(
         &self,
         config: &NetworkConfig,
         routes: &[PodRoute],
@@ -289,7 +310,11 @@ impl PodNetwork {
     }
 
     /// Restores what other programs have removed: rules, routes to pods, IP forwarding.
-    pub async fn restore(&self) -> Result<(), NetworkError> {
+    pub fn restore(&self) -> BoxFuture<'_, Result<(), NetworkError>> {
+        Box::pin(self.restore_rules())
+    }
+
+    async fn restore_rules(&self) -> Result<(), NetworkError> {
         let Ok(cidrs) = self.pod_cidrs().await else { return Ok(()) };
         if !self.source_filter.lock().await.is_intact().await? {
             tracing::warn!("the rules for pods were removed or replaced by another program, restoring them");
@@ -313,17 +338,19 @@ impl PodNetwork {
     }
 
     /// Probes `peers` until their sender is dropped. Returns the results.
-    pub async fn start_probes(
+    pub fn start_probes(
         &self,
         peers: watch::Receiver<BTreeMap<String, Peer>>,
-    ) -> Result<watch::Receiver<ProbeReport>, NetworkError> {
-        probes::start(self.netns.as_deref(), self.primary_cidr().await?, peers)
+    ) -> BoxFuture<'_, Result<watch::Receiver<ProbeReport>, NetworkError>> {
+        Box::pin(async move { probes::start(self.netns.as_deref(), self.primary_cidr().await?, peers) })
     }
 
     /// Lets the kernel answer the probes of other nodes, also without an agent, until the host reboots.
-    pub async fn answer_probes(&self) -> Result<(), NetworkError> {
-        self.answers_probes.store(true, Ordering::Relaxed);
-        self.ensure_probe_device(&self.pod_cidrs().await?).await
+    pub fn answer_probes(&self) -> BoxFuture<'_, Result<(), NetworkError>> {
+        Box::pin(async move {
+            self.answers_probes.store(true, Ordering::Relaxed);
+            self.ensure_probe_device(&self.pod_cidrs().await?).await
+        })
     }
 
     async fn ensure_probe_device(&self, cidrs: &[IpNet]) -> Result<(), NetworkError> {
@@ -334,35 +361,39 @@ impl PodNetwork {
     }
 
     /// Returns the probes for routes through trusted networks.
-    pub async fn route_probes(&self) -> Result<RouteProbes, NetworkError> {
-        RouteProbes::open(self.netns.as_deref(), self.primary_cidr().await?)
+    pub fn route_probes(&self) -> BoxFuture<'_, Result<RouteProbes, NetworkError>> {
+        Box::pin(async move { RouteProbes::open(self.netns.as_deref(), self.primary_cidr().await?) })
     }
 
     /// Replaces the plain routes to other nodes' pods. A route that cannot be set does not affect the others, and a route
     /// of another program to the same network is left alone.
-    pub async fn set_routes(&self, wanted: &[PodRoute]) -> Result<(), NetworkError> {
-        let (installed, foreign) =
-            (routes::installed(&self.netlink).await?, routes::foreign(&self.netlink).await?);
-        let foreign = BTreeSet::from_iter(foreign.iter().map(|it| it.cidr));
-        let wanted = BTreeSet::from_iter(wanted.iter().copied().filter(|it| !foreign.contains(&it.cidr)));
-        let installed = BTreeSet::from_iter(installed);
-        let mut outcome = Ok(());
-        for route in installed.difference(&wanted) {
-            outcome = outcome.and(routes::delete(&self.netlink, *route).await);
-        }
-        for route in wanted.difference(&installed) {
-            outcome = outcome.and(routes::add(&self.netlink, *route).await);
-        }
-        outcome
+    pub fn set_routes<'a>(&'a self, wanted: &'a [PodRoute]) -> BoxFuture<'a, Result<(), NetworkError>> {
+        Box::pin(async move {
+            let (installed, foreign) =
+                (routes::installed(&self.netlink).await?, routes::foreign(&self.netlink).await?);
+            let foreign = BTreeSet::from_iter(foreign.iter().map(|it| it.cidr));
+            let wanted = BTreeSet::from_iter(wanted.iter().copied().filter(|it| !foreign.contains(&it.cidr)));
+            let installed = BTreeSet::from_iter(installed);
+            let mut outcome = Ok(());
+            for route in installed.difference(&wanted) {
+                outcome = outcome.and(routes::delete(&self.netlink, *route).await);
+            }
+            for route in wanted.difference(&installed) {
+                outcome = outcome.and(routes::add(&self.netlink, *route).await);
+            }
+            outcome
+        })
     }
 
     /// Removes everything but the pods' devices.
-    pub async fn remove(&self) -> Result<(), NetworkError> {
-        self.pod_cidrs.write().await.clear();
-        *self.firewall.write().await = None;
-        self.source_filter.lock().await.remove().await?;
-        self.cluster_filter.lock().await.remove().await?;
-        remove_exceptions_and_routes(self.netns.as_deref(), &self.netlink).await
+    pub fn remove(&self) -> BoxFuture<'_, Result<(), NetworkError>> {
+        Box::pin(async move {
+            self.pod_cidrs.write().await.clear();
+            *self.firewall.write().await = None;
+            self.source_filter.lock().await.remove().await?;
+            self.cluster_filter.lock().await.remove().await?;
+            remove_exceptions_and_routes(self.netns.as_deref(), &self.netlink).await
+        })
     }
 }
 
@@ -377,12 +408,16 @@ impl PodNetlink {
 }
 
 /// Returns the addresses and routes in a network namespace (`None`: the current one) that are not Orlop's.
-pub async fn host_networks(netns: Option<&Path>) -> Result<Vec<HostNetwork>, NetworkError> {
-    Ok(routes::foreign(&Netlink::open(netns)?).await?)
+pub fn host_networks(netns: Option<&Path>) -> BoxFuture<'_, Result<Vec<HostNetwork>, NetworkError>> {
+    Box::pin(async move { Ok(routes::foreign(&Netlink::open(netns)?).await?) })
 }
 
 /// Removes the pod interfaces, routes and rules that an earlier agent has left in the node's network namespace.
-pub async fn remove_leftovers(netns: Option<&Path>) -> Result<(), NetworkError> {
+pub fn remove_leftovers(netns: Option<&Path>) -> BoxFuture<'_, Result<(), NetworkError>> {
+    Box::pin(delete_leftovers(netns))
+}
+
+async fn delete_leftovers(netns: Option<&Path>) -> Result<(), NetworkError> {
     let netlink = Netlink::open(netns)?;
     for link in netlink.links().await? {
         if is_pod_link(&link.name) {

@@ -10,6 +10,7 @@ use std::net::Ipv4Addr;
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 
+use futures::future::BoxFuture;
 use hostfile::{Access, Durability};
 use nix::sched::CloneFlags;
 use serde::{Deserialize, Serialize};
@@ -122,7 +123,11 @@ fn io_error(what: impl Into<String>) -> impl FnOnce(io::Error) -> LocalNetworkEr
 }
 
 /// Creates the bridge and the nodes' network namespaces. On failure, removes everything again.
-pub async fn up(config: &LocalNetworkConfig) -> Result<LocalNetwork, LocalNetworkError> {
+pub fn up(config: &LocalNetworkConfig) -> BoxFuture<'_, Result<LocalNetwork, LocalNetworkError>> {
+    Box::pin(create_network(config))
+}
+
+async fn create_network(config: &LocalNetworkConfig) -> Result<LocalNetwork, LocalNetworkError> {
     if config.nodes.len() > MAX_NODES {
         return Err(LocalNetworkError::TooMany(config.nodes.len()));
     }
@@ -151,7 +156,11 @@ pub async fn up(config: &LocalNetworkConfig) -> Result<LocalNetwork, LocalNetwor
 }
 
 /// Removes the local network.
-pub async fn down(network: &LocalNetwork) -> Result<(), LocalNetworkError> {
+pub fn down(network: &LocalNetwork) -> BoxFuture<'_, Result<(), LocalNetworkError>> {
+    Box::pin(remove_network(network))
+}
+
+async fn remove_network(network: &LocalNetwork) -> Result<(), LocalNetworkError> {
     let host = Netlink::open(None)?;
     let mut outcome = Ok(());
     let mut keep_first_error = |result: Result<(), LocalNetworkError>| {
@@ -200,11 +209,13 @@ pub fn firewall_exceptions(network: &LocalNetwork, api_port: u16) -> FirewallExc
 }
 
 /// Connects a node to the local network or disconnects it.
-pub async fn set_link(node: &NodeNetns, up: bool) -> Result<(), LocalNetworkError> {
-    let host = Netlink::open(None)?;
-    let index = host.index_of(&node.link).await?.unwrap_or(0);
-    let set = if up { host.up(index).await } else { host.down(index).await };
-    Ok(set?)
+pub fn set_link(node: &NodeNetns, up: bool) -> BoxFuture<'_, Result<(), LocalNetworkError>> {
+    Box::pin(async move {
+        let host = Netlink::open(None)?;
+        let index = host.index_of(&node.link).await?.unwrap_or(0);
+        let set = if up { host.up(index).await } else { host.down(index).await };
+        Ok(set?)
+    })
 }
 
 /// Removes the local network that an earlier process with the same state directory has left.

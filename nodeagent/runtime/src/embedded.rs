@@ -143,7 +143,13 @@ async fn blocking<T: Send + 'static>(
 impl EmbeddedRuntime {
     /// Opens the node's state. Takes over running containers, marks containers without a shim as exited, and deletes
     /// incomplete records.
-    pub async fn open(config: EmbeddedRuntimeConfig) -> Result<Arc<EmbeddedRuntime>, OpenError> {
+    pub fn open(
+        config: EmbeddedRuntimeConfig,
+    ) -> BoxFuture<'static, Result<Arc<EmbeddedRuntime>, OpenError>> {
+        Box::pin(Self::load(config))
+    }
+
+    async fn load(config: EmbeddedRuntimeConfig) -> Result<Arc<EmbeddedRuntime>, OpenError> {
         // The path must be absolute, because shims have a different working directory.
         std::fs::create_dir_all(&config.state_dir)?;
         let config = EmbeddedRuntimeConfig { state_dir: config.state_dir.canonicalize()?, ..config };
@@ -247,7 +253,11 @@ impl EmbeddedRuntime {
 
     /// Shuts the runtime down. Unless `keep_containers` is set, kills all containers and removes their mounts, network
     /// devices and cgroups; only the records stay on disk.
-    pub async fn shutdown(&self, keep_containers: bool) {
+    pub fn shutdown(&self, keep_containers: bool) -> BoxFuture<'_, ()> {
+        Box::pin(self.release_sandboxes(keep_containers))
+    }
+
+    async fn release_sandboxes(&self, keep_containers: bool) {
         if !keep_containers {
             let ids: Vec<String> = self.lock().sandboxes.keys().cloned().collect();
             let stops = ids.iter().map(|id| self.stop_sandbox_inner(id));

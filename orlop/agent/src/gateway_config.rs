@@ -163,7 +163,7 @@ impl NodeGateway {
             }
         };
         tokio::select! {
-            () = gateway::supervise(settings, config, Progress { applied, sockets, failures }, report, shutdown) => {}
+            () = gateway::supervise(settings, config, Progress { applied, sockets, failures }, Box::new(report), shutdown) => {}
             () = follow => {}
             () = idle => {}
             () = idle_reports::publish(informers.client(), &node_name, first, current_reports) => {}

@@ -7,6 +7,7 @@ use anyhow::{Result, bail};
 use client::core::event_correlator::{EventInfo, EventType};
 use client::event_recorder::EventRecorder;
 use config::cluster_network::ClusterNetwork;
+use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::ObjectReference;
 use network_core::host_networks::{Overlap, find_overlaps};
 use tracing::warn;
@@ -21,14 +22,19 @@ const REMOVE_NETWORK: &str = "the CIDRs of a cluster cannot be changed, so remov
 ///
 /// # Errors
 /// If one overlaps a network of the host.
-pub async fn check_for_new_cluster(cluster: &ClusterNetwork) -> Result<()> {
-    let overlaps = overlaps(cluster, None).await?;
-    if overlaps.is_empty() {
-        return Ok(());
-    }
-    let flags: Vec<&str> = overlaps.iter().map(|overlap| overlap.flag).collect();
-    let flags = flags.join(" and ");
-    bail!("cannot create the cluster: {}; choose a range that no host uses with {flags}", describe(&overlaps))
+pub fn check_for_new_cluster(cluster: &ClusterNetwork) -> BoxFuture<'_, Result<()>> {
+    Box::pin(async move {
+        let overlaps = overlaps(cluster, None).await?;
+        if overlaps.is_empty() {
+            return Ok(());
+        }
+        let flags: Vec<&str> = overlaps.iter().map(|overlap| overlap.flag).collect();
+        let flags = flags.join(" and ");
+        bail!(
+            "cannot create the cluster: {}; choose a range that no host uses with {flags}",
+            describe(&overlaps)
+        )
+    })
 }
 
 /// Checks the CIDRs before the first start of a node on this host.

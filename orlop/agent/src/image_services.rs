@@ -45,15 +45,15 @@ impl NodeImageServices {
 
 impl ImageServices for NodeImageServices {
     fn serve_blobs(&self, connection: DuplexStream) -> BoxFuture<'static, ()> {
-        Box::pin(Arc::clone(&self.api).serve(connection))
+        Arc::clone(&self.api).serve(connection)
     }
 
     fn serve_build(&self, pod: Arc<dyn BuildPod>, connection: DuplexStream) -> BoxFuture<'static, ()> {
-        Box::pin(Arc::clone(&self.builder).serve(pod, connection))
+        Arc::clone(&self.builder).serve(pod, connection)
     }
 
     fn is_image_usable<'a>(&'a self, id: &'a str) -> BoxFuture<'a, bool> {
-        Box::pin(self.images.is_usable(id))
+        self.images.is_usable(id)
     }
 }
 
@@ -64,7 +64,7 @@ impl Containers for RuntimeContainers {
         pod: &'a str,
         name: &'a str,
     ) -> BoxFuture<'a, Result<ContainerFiles, RuntimeError>> {
-        Box::pin(self.0.container_files(namespace, pod, name))
+        self.0.container_files(namespace, pod, name)
     }
 }
 

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use anyhow::{Context, Result};
 use clap::Args;
 use client::InformerFactory;
+use futures::future::LocalBoxFuture;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -42,7 +43,11 @@ pub struct ProxyArgs {
 }
 
 /// Runs `orlop kube-proxy`.
-pub async fn run(arguments: ProxyArgs) -> Result<()> {
+pub fn run(arguments: ProxyArgs) -> LocalBoxFuture<'static, Result<()>> {
+    Box::pin(run_proxy(arguments))
+}
+
+async fn run_proxy(arguments: ProxyArgs) -> Result<()> {
     let mut networks = ClusterNetwork::default();
     if let Some(pods) = &arguments.cluster_cidr {
         networks.cluster_cidr.clone_from(pods);

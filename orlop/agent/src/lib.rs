@@ -47,6 +47,7 @@ use api_typed::heartbeat::NodeUsage;
 use clap::Args;
 use client::disk_cache::DiskCache;
 use client::{Client, InformerFactory};
+use futures::future::LocalBoxFuture;
 use hostfs::blocking::may_block;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use nodeagent_core::lifecycle::NodeStopReason;
@@ -97,18 +98,24 @@ impl AgentArgs {
 }
 
 /// Runs `orlop agent` until it gets a signal.
-pub async fn run(arguments: AgentArgs) -> Result<()> {
-    let AgentArgs { join, node: flags } = &arguments;
-    flags.validate()?;
-    doctor::first_problem(&join.data_dir)?;
-    let _lock = host_lock::take().await?;
-    let path = join::prepare(join, flags).await?;
-    let (file, address_changed) = node_address::update(&path, flags, join.join.as_deref(), None).await?;
-    serve(path, file, flags, StopRequests::from_signals(Box::pin(address_changed))?).await
+pub fn run(arguments: AgentArgs) -> LocalBoxFuture<'static, Result<()>> {
+    Box::pin(async move {
+        let AgentArgs { join, node: flags } = &arguments;
+        flags.validate()?;
+        doctor::first_problem(&join.data_dir)?;
+        let _lock = host_lock::take().await?;
+        let path = join::prepare(join, flags).await?;
+        let (file, address_changed) = node_address::update(&path, flags, join.join.as_deref(), None).await?;
+        serve(path, file, flags, StopRequests::from_signals(Box::pin(address_changed))?).await
+    })
 }
 
 /// Runs the agent of `orlop server`, until it gets a signal or the server has exited.
-pub async fn run_for_server() -> Result<()> {
+pub fn run_for_server() -> LocalBoxFuture<'static, Result<()>> {
+    Box::pin(follow_server())
+}
+
+async fn follow_server() -> Result<()> {
     let agent = ServerAgent::from_environment()?;
     let mut server_exit = Box::pin(server_agent::parent_exit());
     let preparing = async {
@@ -135,10 +142,12 @@ pub async fn run_for_server() -> Result<()> {
 }
 
 /// Runs an agent of `orlop up`, with the configuration at `path`, until that process stops it.
-pub async fn run_as_child(path: PathBuf) -> Result<()> {
-    let (file, requests) = (AgentConfig::read(&path)?, StopRequests::from_parent()?);
-    let flags = NodeArgs { host: file.host.clone().unwrap_or_default(), ..NodeArgs::default() };
-    serve(path, file, &flags, requests).await
+pub fn run_as_child(path: PathBuf) -> LocalBoxFuture<'static, Result<()>> {
+    Box::pin(async move {
+        let (file, requests) = (AgentConfig::read(&path)?, StopRequests::from_parent()?);
+        let flags = NodeArgs { host: file.host.clone().unwrap_or_default(), ..NodeArgs::default() };
+        serve(path, file, &flags, requests).await
+    })
 }
 
 async fn serve(path: PathBuf, file: AgentConfig, flags: &NodeArgs, mut requests: StopRequests) -> Result<()> {

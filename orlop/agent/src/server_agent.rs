@@ -8,6 +8,7 @@ use anyhow::{Context, Result};
 use api_admin::{JOIN_NODE, JoinNodeResponse};
 use client::Client;
 use config::data_dir::{self, DataDir};
+use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::Node;
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncReadExt;
@@ -88,19 +89,21 @@ impl ServerAgent {
     ///
     /// # Errors
     /// When the server does not respond, or another host has a node of this name.
-    pub async fn request_identity(&self, client: &Client) -> Result<Option<NodeIdentity>> {
-        let existing = join::existing_node(&self.layout())?;
-        if let Some(node) = &existing
-            && self.is_accepted(&node.name, &node.file).await?
-        {
-            return Ok(None);
-        }
-        let name = existing.map(|node| node.name).or_else(|| self.flags.node_name.clone());
-        let name = name.unwrap_or_else(|| self.server_name.clone());
-        let (key, request) = cert_renewal::signing_request(&name)?;
-        let response = admin_client::post(client, JOIN_NODE, &request).await;
-        let response = response.with_context(|| format!("cannot join as node {name:?}"))?;
-        Ok(Some(NodeIdentity { name, key, response }))
+    pub fn request_identity<'a>(&'a self, client: &'a Client) -> BoxFuture<'a, Result<Option<NodeIdentity>>> {
+        Box::pin(async move {
+            let existing = join::existing_node(&self.layout())?;
+            if let Some(node) = &existing
+                && self.is_accepted(&node.name, &node.file).await?
+            {
+                return Ok(None);
+            }
+            let name = existing.map(|node| node.name).or_else(|| self.flags.node_name.clone());
+            let name = name.unwrap_or_else(|| self.server_name.clone());
+            let (key, request) = cert_renewal::signing_request(&name)?;
+            let response = admin_client::post(client, JOIN_NODE, &request).await;
+            let response = response.with_context(|| format!("cannot join as node {name:?}"))?;
+            Ok(Some(NodeIdentity { name, key, response }))
+        })
     }
 
     /// Returns whether the server accepts the node's identity, and has its Node. After a restore, neither is certain.

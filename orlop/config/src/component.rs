@@ -4,6 +4,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 use client::Client;
+use futures::future::BoxFuture;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
@@ -28,8 +29,10 @@ pub fn stop_on_signal(stopping: CancellationToken) -> Result<()> {
 ///
 /// # Errors
 /// When the file cannot be read, or is invalid.
-pub async fn connect(kubeconfig: &Path) -> Result<Client> {
-    Client::from_kubeconfig(Some(kubeconfig), None)
-        .await
-        .with_context(|| format!("cannot use kubeconfig {}", kubeconfig.display()))
+pub fn connect(kubeconfig: &Path) -> BoxFuture<'_, Result<Client>> {
+    Box::pin(async move {
+        Client::from_kubeconfig(Some(kubeconfig), None)
+            .await
+            .with_context(|| format!("cannot use kubeconfig {}", kubeconfig.display()))
+    })
 }

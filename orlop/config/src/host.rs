@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 use anyhow::{Context, Result, bail};
 use cidr_core::IpFamily;
+use futures::future::BoxFuture;
 
 /// Address from a documentation range (RFC 5737). A UDP socket connected to it shows the source address of the default
 /// route, without sending anything.
@@ -69,9 +70,11 @@ pub(crate) fn own_address(target: SocketAddr) -> Option<IpAddr> {
 }
 
 /// Returns this host's source address for connections to `HOST:PORT`. A host with IPv4 gets an IPv4 address.
-pub async fn own_address_towards(server: &str) -> Result<IpAddr> {
-    let (ipv4, ipv6): (Vec<_>, Vec<_>) =
-        tokio::net::lookup_host(server).await?.partition(SocketAddr::is_ipv4);
-    let mut targets = ipv4.into_iter().chain([DEFAULT_ROUTE_TARGET.into()]).chain(ipv6);
-    targets.find_map(own_address).with_context(|| format!("no route to {server}"))
+pub fn own_address_towards(server: &str) -> BoxFuture<'_, Result<IpAddr>> {
+    Box::pin(async move {
+        let (ipv4, ipv6): (Vec<_>, Vec<_>) =
+            tokio::net::lookup_host(server).await?.partition(SocketAddr::is_ipv4);
+        let mut targets = ipv4.into_iter().chain([DEFAULT_ROUTE_TARGET.into()]).chain(ipv6);
+        targets.find_map(own_address).with_context(|| format!("no route to {server}"))
+    })
 }

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use cidr_core::IpNet;
+use futures::future::BoxFuture;
 use nix::net::if_::InterfaceFlags;
 use serde::{Deserialize, Serialize};
 
@@ -100,7 +101,11 @@ impl AddressSelector {
 
     /// Waits until another address than `current` is selected twice in a row. A host that only loses its address keeps
     /// waiting, because it usually gets the same one back.
-    pub async fn changed(self, current: IpAddr) -> IpAddr {
+    pub fn changed(self, current: IpAddr) -> BoxFuture<'static, IpAddr> {
+        Box::pin(self.wait_for_change(current))
+    }
+
+    async fn wait_for_change(self, current: IpAddr) -> IpAddr {
         let mut last = Some(current);
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;

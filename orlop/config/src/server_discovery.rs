@@ -7,6 +7,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use tokio::net::UdpSocket;
 
 /// Time without any server after which a host begins to search, and the interval between searches.
@@ -41,9 +42,11 @@ async fn answer_on(socket: UdpSocket) {
 }
 
 /// Returns the addresses of the hosts that answer on one of `ports`, in the network of this host's address `own`.
-pub async fn search(own: IpAddr, ports: &BTreeSet<u16>) -> BTreeSet<SocketAddr> {
-    let found = ask(own, Ipv4Addr::BROADCAST, ports).await;
-    found.inspect_err(|error| tracing::debug!(%error, "cannot search for servers")).unwrap_or_default()
+pub fn search(own: IpAddr, ports: &BTreeSet<u16>) -> BoxFuture<'_, BTreeSet<SocketAddr>> {
+    Box::pin(async move {
+        let found = ask(own, Ipv4Addr::BROADCAST, ports).await;
+        found.inspect_err(|error| tracing::debug!(%error, "cannot search for servers")).unwrap_or_default()
+    })
 }
 
 async fn ask(own: IpAddr, target: Ipv4Addr, ports: &BTreeSet<u16>) -> io::Result<BTreeSet<SocketAddr>> {

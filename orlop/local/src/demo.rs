@@ -11,6 +11,7 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
 
 use anyhow::{Context, Result, bail};
+use futures::future::LocalBoxFuture;
 
 use crate::stop_signals::StopSignals;
 use crate::up::{LocalCluster, RuntimeKind, UpArgs};
@@ -30,7 +31,11 @@ use server::toleration_args::TolerationArgs;
 const NODES: usize = 3;
 
 /// Runs the demo. Returns whether all steps passed.
-pub async fn run() -> Result<bool> {
+pub fn run() -> LocalBoxFuture<'static, Result<bool>> {
+    Box::pin(run_demo())
+}
+
+async fn run_demo() -> Result<bool> {
     let folder = tempfile::Builder::new()
         .prefix("orlop-demo-")
         .tempdir()

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::Args;
+use futures::future::LocalBoxFuture;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::signal::unix::{SignalKind, signal};
@@ -39,7 +40,11 @@ pub struct DemoServerArgs {
 }
 
 /// Serves until SIGTERM or SIGINT, then finishes pending requests and returns.
-pub async fn run(arguments: DemoServerArgs) -> Result<()> {
+pub fn run(arguments: DemoServerArgs) -> LocalBoxFuture<'static, Result<()>> {
+    Box::pin(listen_and_serve(arguments))
+}
+
+async fn listen_and_serve(arguments: DemoServerArgs) -> Result<()> {
     if !arguments.probe.is_empty() {
         return probe(&arguments.probe, PROBE_TIMEOUT).await;
     }

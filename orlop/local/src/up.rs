@@ -17,6 +17,7 @@ use anyhow::{Context, Result, bail};
 use clap::{Args, ValueEnum};
 use client::core::reflector::CacheChange;
 use client::{Client, InformerFactory, ListScope};
+use futures::future::LocalBoxFuture;
 use hostnet::Ipv4Net;
 use hostnet::ruleset_monitor::RulesetMonitor;
 use jiff::{SignedDuration, Timestamp};
@@ -155,7 +156,11 @@ impl UpArgs {
 }
 
 /// Runs `orlop up`.
-pub async fn run(arguments: UpArgs) -> Result<()> {
+pub fn run(arguments: UpArgs) -> LocalBoxFuture<'static, Result<()>> {
+    Box::pin(run_cluster(arguments))
+}
+
+async fn run_cluster(arguments: UpArgs) -> Result<()> {
     let mut signals = StopSignals::new()?;
     let cluster = LocalCluster::start(&arguments).await?;
     let ready = async {

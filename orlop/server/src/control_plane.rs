@@ -12,6 +12,7 @@ use apiserver::{PeerConnector, Server, User};
 use client::Client;
 use client::clock::WALL_CLOCK_INTERVAL;
 use controller::NodeLifecycleOptions;
+use futures::future::{BoxFuture, LocalBoxFuture};
 use jiff::{SignedDuration, Timestamp};
 use store::{InitialCluster, Role, Store};
 use store_core::crypt::EncryptionKey;
@@ -96,7 +97,11 @@ pub struct ControlPlane {
 impl ControlPlane {
     /// Opens the store, starts the API server, writes the administrator's kubeconfig, and takes part in the leader
     /// election for scheduler and controllers. If the cluster has other servers, waits until there is a quorum.
-    pub async fn start(options: ControlPlaneConfig) -> Result<ControlPlane> {
+    pub fn start(options: ControlPlaneConfig) -> LocalBoxFuture<'static, Result<ControlPlane>> {
+        Box::pin(Self::start_components(options))
+    }
+
+    async fn start_components(options: ControlPlaneConfig) -> Result<ControlPlane> {
         let ControlPlaneConfig {
             layout,
             member,
@@ -195,13 +200,15 @@ impl ControlPlane {
     }
 
     /// Stops scheduler and controllers, then the API server, then the store.
-    pub async fn stop(self) {
-        self.stopping.cancel();
-        // A panic of a component was logged already.
-        let _ = self.components.await;
-        transfer_leader(&self.store).await;
-        self.server.shutdown().await;
-        self.store.close().await;
+    pub fn stop(self) -> LocalBoxFuture<'static, ()> {
+        Box::pin(async move {
+            self.stopping.cancel();
+            // A panic of a component was logged already.
+            let _ = self.components.await;
+            transfer_leader(&self.store).await;
+            self.server.shutdown().await;
+            self.store.close().await;
+        })
     }
 }
 
@@ -290,7 +297,16 @@ pub fn write_kubeconfig(layout: &DataDir, url: &str, ca: &CertificateAuthority) 
 }
 
 /// Rewrites the administrator's kubeconfig daily, after a large step of the clock, and whenever the CA bundle changes.
-pub async fn update_kubeconfig(
+pub fn update_kubeconfig(
+    layout: DataDir,
+    url: String,
+    ca: Arc<CertificateAuthority>,
+    stopping: CancellationToken,
+) -> BoxFuture<'static, ()> {
+    Box::pin(rewrite_kubeconfig(layout, url, ca, stopping))
+}
+
+async fn rewrite_kubeconfig(
     layout: DataDir,
     url: String,
     ca: Arc<CertificateAuthority>,

@@ -8,6 +8,7 @@ use anyhow::{Context, Result, bail};
 use api::flag_duration::parse_duration;
 use apiserver::pki::{ADMIN_LIFETIME, CertificateAuthority, kubeconfig};
 use clap::Args;
+use kubectl::RunningCommand;
 
 use admin::local_error;
 use config::data_dir::{self, DataDir};
@@ -33,8 +34,8 @@ pub struct KubeconfigArgs {
 }
 
 /// Runs `orlop kubeconfig`.
-pub async fn run(arguments: &KubeconfigArgs) -> kubectl::error::Result<()> {
-    create(arguments).map_err(local_error)
+pub fn run(arguments: &KubeconfigArgs) -> RunningCommand<'_> {
+    Box::pin(async move { create(arguments).map_err(local_error) })
 }
 
 fn create(arguments: &KubeconfigArgs) -> Result<()> {

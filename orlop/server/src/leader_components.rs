@@ -238,7 +238,7 @@ pub fn spawn_controllers(
     let config = controller::Config { settings, ..controller::Config::default() };
     // Tools such as Argo CD recognize the fields of controllers by this manager name.
     let client = move |name: &str| service_account_client(name).with_user_agent("kube-controller-manager");
-    let controllers = controller::run(config, client, informers, shutdown.clone());
+    let controllers = controller::run(config, Box::new(client), informers, shutdown.clone());
     running.spawn(async move {
         if let Err(error) = controllers.await {
             error!(error = &error as &dyn std::error::Error, "controllers exited");

@@ -28,6 +28,7 @@ mod upgrades;
 use admin_client::{BootstrapClient, JoinToken, SERVER_NAME};
 use api_admin::{JOIN_SERVER, JoinServerRequest};
 use apiserver::keys::JoinServerResponse;
+use futures::future::LocalBoxFuture;
 use shared_features as _;
 
 use std::fs;
@@ -228,7 +229,11 @@ impl ServerArgs {
 }
 
 /// Runs `orlop server`.
-pub async fn run(mut arguments: ServerArgs) -> Result<()> {
+pub fn run(arguments: ServerArgs) -> LocalBoxFuture<'static, Result<()>> {
+    Box::pin(run_server(arguments))
+}
+
+async fn run_server(mut arguments: ServerArgs) -> Result<()> {
     arguments.node.validate()?;
     let mut signals = StopSignals::new(&arguments)?;
     let layout = DataDir::prepare(&arguments.data_dir)?;

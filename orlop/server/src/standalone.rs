@@ -14,6 +14,7 @@ use clap::Args;
 use client::Client;
 use client::core::leader_election::LeaderTerm;
 use controller::ControllerSettings;
+use futures::future::LocalBoxFuture;
 use rand::RngCore;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -67,26 +68,32 @@ pub struct ControllerManagerArgs {
 }
 
 /// Runs `orlop kube-scheduler`.
-pub async fn scheduler(arguments: SchedulerArgs) -> Result<()> {
-    let client = connect(&arguments.kubeconfig).await?;
-    start_serving("kube-scheduler", &client, (arguments.bind_address, arguments.secure_port).into());
-    let informers = shared_informers(client.clone());
-    let start = |term: &LeaderTerm, shutdown: &CancellationToken| {
-        let mut running = JoinSet::new();
-        leader_components::spawn_scheduler(
-            &mut running,
-            arguments.scheduling,
-            &client.with_fencing(term),
-            informers.clone(),
-            shutdown,
-        );
-        Ok(running)
-    };
-    run_elected("scheduler", client.clone(), SCHEDULER_LEASE, start).await
+pub fn scheduler(arguments: SchedulerArgs) -> LocalBoxFuture<'static, Result<()>> {
+    Box::pin(async move {
+        let client = connect(&arguments.kubeconfig).await?;
+        start_serving("kube-scheduler", &client, (arguments.bind_address, arguments.secure_port).into());
+        let informers = shared_informers(client.clone());
+        let start = |term: &LeaderTerm, shutdown: &CancellationToken| {
+            let mut running = JoinSet::new();
+            leader_components::spawn_scheduler(
+                &mut running,
+                arguments.scheduling,
+                &client.with_fencing(term),
+                informers.clone(),
+                shutdown,
+            );
+            Ok(running)
+        };
+        run_elected("scheduler", client.clone(), SCHEDULER_LEASE, start).await
+    })
 }
 
 /// Runs `orlop kube-controller-manager`.
-pub async fn controller(arguments: ControllerManagerArgs) -> Result<()> {
+pub fn controller(arguments: ControllerManagerArgs) -> LocalBoxFuture<'static, Result<()>> {
+    Box::pin(run_controller_manager(arguments))
+}
+
+async fn run_controller_manager(arguments: ControllerManagerArgs) -> Result<()> {
     let mut networks = ClusterNetwork::default();
     if let Some(pods) = &arguments.cluster_cidr {
         networks.cluster_cidr.clone_from(pods);

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use client::Client;
+use futures::future::BoxFuture;
 use tracing::{debug, info, warn};
 use upgrade_core::api::{Build, Instruction, Order, Phase, Progress, REPORT, Report, is_digest};
 use upgrade_core::host::{self, Action, STABLE_TIME};
@@ -54,7 +55,11 @@ enum Next {
 
 impl Follower {
     /// Runs until the process must restart to try a new binary. Start it when all components have started.
-    pub async fn run(self) {
+    pub fn run(self) -> BoxFuture<'static, ()> {
+        Box::pin(self.report_and_follow())
+    }
+
+    async fn report_and_follow(self) {
         let (mut healthy_since, mut has_warned) = (None, false);
         loop {
             let pause = match self.step(&mut healthy_since).await {

@@ -11,6 +11,7 @@ use api_admin::bootstrap_token;
 use client::kube;
 use client::{Client, ClientError};
 use futures::StreamExt as _;
+use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use http::Method;
 use jiff::Timestamp;
@@ -144,17 +145,19 @@ impl BootstrapClient {
     ///
     /// # Errors
     /// When each of them cannot be reached or belongs to another cluster.
-    pub async fn connect(servers: &str, token: &JoinToken) -> Result<BootstrapClient> {
-        let mut attempts: FuturesUnordered<_> =
-            servers.split(',').map(|it| Self::connect_to(it, token)).collect();
-        let mut failures = Vec::new();
-        while let Some(outcome) = attempts.next().await {
-            match outcome {
-                Ok(client) => return Ok(client),
-                Err(error) => failures.push(format!("{error:#}")),
+    pub fn connect<'a>(servers: &'a str, token: &'a JoinToken) -> BoxFuture<'a, Result<BootstrapClient>> {
+        Box::pin(async move {
+            let mut attempts: FuturesUnordered<_> =
+                servers.split(',').map(|it| Self::connect_to(it, token)).collect();
+            let mut failures = Vec::new();
+            while let Some(outcome) = attempts.next().await {
+                match outcome {
+                    Ok(client) => return Ok(client),
+                    Err(error) => failures.push(format!("{error:#}")),
+                }
             }
-        }
-        bail!("{}", failures.join("; "))
+            bail!("{}", failures.join("; "))
+        })
     }
 
     async fn connect_to(server: &str, token: &JoinToken) -> Result<BootstrapClient> {

@@ -8,6 +8,7 @@ use explain_types::fix::WriteRequest;
 use explain_types::render::{MAX_FIXES, fix_lines, printable};
 use explain_types::review::{Answer, Question};
 use explain_types::{Fix, Verdict};
+use futures::future::BoxFuture;
 use http::Method;
 use kubectl::error::{Error, Result, message};
 use kubectl::printers::print_line;
@@ -134,7 +135,16 @@ async fn confirm() -> Result<()> {
 }
 
 /// Sends a request. With `waits`, a deletion is complete only when the object is gone.
-pub async fn apply(client: &Client, request: &WriteRequest, waits: bool, timeout: Duration) -> Result<()> {
+pub fn apply<'a>(
+    client: &'a Client,
+    request: &'a WriteRequest,
+    waits: bool,
+    timeout: Duration,
+) -> BoxFuture<'a, Result<()>> {
+    Box::pin(send_request(client, request, waits, timeout))
+}
+
+async fn send_request(client: &Client, request: &WriteRequest, waits: bool, timeout: Duration) -> Result<()> {
     let method = Method::from_bytes(request.method.as_bytes()).map_err(local_error)?;
     let waits = waits && method == Method::DELETE;
     let body = request.body.to_string();

@@ -6,6 +6,7 @@ use anyhow::{Context as _, Result, ensure};
 use build_protocol::PodOptions;
 use builder_core::{BuildOptions, Platform};
 use clap::Args;
+use kubectl::RunningCommand;
 use kubectl::client_config::{CliSession, GlobalArgs};
 use kubectl::help::examples;
 use serde_json::json;
@@ -83,7 +84,11 @@ pub struct BuildArgs {
 }
 
 /// Runs `orlop build`.
-pub async fn run(arguments: &BuildArgs) -> kubectl::error::Result<()> {
+pub fn run(arguments: &BuildArgs) -> RunningCommand<'_> {
+    Box::pin(build_and_print(arguments))
+}
+
+async fn build_and_print(arguments: &BuildArgs) -> kubectl::error::Result<()> {
     let request = arguments.request(&|name| std::env::var_os(name)).map_err(command_error)?;
     request.check().map_err(command_error)?;
     let session = CliSession::open(&arguments.connection, "orlop").await?;

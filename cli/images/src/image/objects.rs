@@ -2,6 +2,7 @@
 
 use anyhow::{Context as _, Result};
 use client::Client;
+use futures::future::BoxFuture;
 use kubectl::client_config::CliSession;
 use registry_core::{API_VERSION, Digest, Image, ImageName, health};
 use serde::Deserialize;
@@ -41,12 +42,14 @@ struct Page<T> {
 }
 
 /// Returns the Images of a namespace, or of all.
-pub async fn list(client: &Client, namespace: Option<&str>) -> Result<Vec<Image>> {
-    let scope = namespace.map(|namespace| format!("/namespaces/{namespace}")).unwrap_or_default();
-    let mut images = Vec::new();
-    let path = format!("/apis/{API_VERSION}{scope}/images");
-    for_each(client, &path, |image| images.push(image)).await.context("cannot list the images")?;
-    Ok(images)
+pub fn list<'a>(client: &'a Client, namespace: Option<&'a str>) -> BoxFuture<'a, Result<Vec<Image>>> {
+    Box::pin(async move {
+        let scope = namespace.map(|namespace| format!("/namespaces/{namespace}")).unwrap_or_default();
+        let mut images = Vec::new();
+        let path = format!("/apis/{API_VERSION}{scope}/images");
+        for_each(client, &path, |image| images.push(image)).await.context("cannot list the images")?;
+        Ok(images)
+    })
 }
 
 /// Calls `visit` for each object of a collection, which is read in pages.

@@ -16,6 +16,7 @@ use tokio::sync::{mpsc, watch};
 
 use super::container_stream::{ContainerStream, StreamOptions};
 use super::follower::{Follower, Instance, retry_delay};
+use crate::RunningCommand;
 use crate::client_config::{CliSession, text_at};
 use crate::error::{Error, Result, message};
 use crate::pod_lookup;
@@ -75,7 +76,15 @@ struct PodSet<'a> {
 }
 
 /// Prints the logs until the command is interrupted, or the Job has finished.
-pub async fn follow(session: &CliSession, selection: &Selection, options: &StreamOptions) -> Result<()> {
+pub fn follow<'a>(
+    session: &'a CliSession,
+    selection: &'a Selection,
+    options: &'a StreamOptions,
+) -> RunningCommand<'a> {
+    Box::pin(follow_pods(session, selection, options))
+}
+
+async fn follow_pods(session: &CliSession, selection: &Selection, options: &StreamOptions) -> Result<()> {
     let has_colors =
         std::io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
     let (pods, streams) = (BTreeMap::new(), FuturesUnordered::new());

@@ -4,6 +4,7 @@ use api::component::revision::{DEPLOYMENT_REVISION, POD_TEMPLATE_HASH};
 use client::core::object::RestMapping;
 use client::core::writes::PatchType;
 use client::params::ListParams;
+use futures::future::BoxFuture;
 use serde_json::{Value, json};
 
 use super::{app, revision_of};
@@ -113,7 +114,15 @@ pub async fn undo(
 }
 
 /// Returns the change that rolls back to a revision. 0 is the previous one.
-pub async fn rollback(session: &CliSession, found: &ResourceInfo, to_revision: i64) -> Result<Rollback> {
+pub fn rollback<'a>(
+    session: &'a CliSession,
+    found: &'a ResourceInfo,
+    to_revision: i64,
+) -> BoxFuture<'a, Result<Rollback>> {
+    Box::pin(plan_rollback(session, found, to_revision))
+}
+
+async fn plan_rollback(session: &CliSession, found: &ResourceInfo, to_revision: i64) -> Result<Rollback> {
     if app::is_app(&found.value) {
         let (revision, patch) = app::rollback(session, found, to_revision).await?;
         return Ok(Rollback { revision, patch });
@@ -186,7 +195,14 @@ fn deployment_patch(deployment: &Value, replica_set: &Value) -> Option<Value> {
 }
 
 /// Returns all revisions, oldest first.
-pub async fn revisions(session: &CliSession, found: &ResourceInfo) -> Result<Vec<Revision>> {
+pub fn revisions<'a>(
+    session: &'a CliSession,
+    found: &'a ResourceInfo,
+) -> BoxFuture<'a, Result<Vec<Revision>>> {
+    Box::pin(list_revisions(session, found))
+}
+
+async fn list_revisions(session: &CliSession, found: &ResourceInfo) -> Result<Vec<Revision>> {
     let kind = match &*found.api.resource.kind {
         "Deployment" => RestMapping::new("apps", "v1", "ReplicaSet", "replicasets", true),
         "DaemonSet" | "StatefulSet" => {

@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use cidr_core::IpNet;
 use futures::TryStreamExt;
+use futures::future::BoxFuture;
 use rtnetlink::AddressMessageBuilder;
 use rtnetlink::packet_route::address::{AddressAttribute, AddressFlags, CacheInfo};
 use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags};
@@ -22,10 +23,12 @@ pub struct EthernetLink {
 
 impl Netlink {
     /// Returns the index of the link that has an address.
-    pub async fn link_with_address(&self, ip: IpAddr) -> Result<Option<u32>, NetError> {
-        let request = self.handle.address().get().set_address_filter(ip);
-        let found = self.dump(|| request.execute()).await.map_err(NetError::of("list addresses"))?;
-        Ok(found.first().map(|message| message.header.index))
+    pub fn link_with_address(&self, ip: IpAddr) -> BoxFuture<'_, Result<Option<u32>, NetError>> {
+        Box::pin(async move {
+            let request = self.handle.address().get().set_address_filter(ip);
+            let found = self.dump(|| request.execute()).await.map_err(NetError::of("list addresses"))?;
+            Ok(found.first().map(|message| message.header.index))
+        })
     }
 
     /// Returns the state of a link. `None` if it has no MAC address, like a WireGuard device.

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::Path;
 
+use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
 use rtnetlink::MulticastGroup;
 use rtnetlink::packet_core::{NetlinkMessage, NetlinkPayload};
@@ -22,7 +23,13 @@ const MAX_FLOATING_SECONDS: u32 = 10;
 ///
 /// # Errors
 /// If the addresses cannot be listed.
-pub async fn watch_addresses(netns: Option<&Path>) -> Result<watch::Receiver<BTreeSet<IpAddr>>, NetError> {
+pub fn watch_addresses(
+    netns: Option<&Path>,
+) -> BoxFuture<'_, Result<watch::Receiver<BTreeSet<IpAddr>>, NetError>> {
+    Box::pin(spawn_watcher(netns))
+}
+
+async fn spawn_watcher(netns: Option<&Path>) -> Result<watch::Receiver<BTreeSet<IpAddr>>, NetError> {
     let runtime = tokio::runtime::Handle::current();
     let subscribe = || {
         let _context = runtime.enter();

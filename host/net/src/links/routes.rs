@@ -3,6 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use futures::TryStreamExt;
+use futures::future::BoxFuture;
 use rtnetlink::RouteMessageBuilder;
 use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::route::{
@@ -125,10 +126,13 @@ impl Netlink {
     }
 
     /// Returns the routes with a routing protocol number.
-    pub async fn routes(&self, protocol: u8) -> Result<Vec<Route>, NetError> {
-        let routes = self.all_routes().await?;
-        let own = routes.iter().filter(|message| message.header.protocol == RouteProtocol::from(protocol));
-        Ok(own.filter_map(route).collect())
+    pub fn routes(&self, protocol: u8) -> BoxFuture<'_, Result<Vec<Route>, NetError>> {
+        Box::pin(async move {
+            let routes = self.all_routes().await?;
+            let own =
+                routes.iter().filter(|message| message.header.protocol == RouteProtocol::from(protocol));
+            Ok(own.filter_map(route).collect())
+        })
     }
 
     /// Returns the route that the kernel chooses for another host. `None` if it has none, or if the address is not
@@ -146,8 +150,8 @@ impl Netlink {
     }
 
     /// Returns the destinations in all routing tables, without default routes.
-    pub async fn route_destinations(&self) -> Result<Vec<IpNet>, NetError> {
-        Ok(self.all_routes().await?.iter().filter_map(destination).collect())
+    pub fn route_destinations(&self) -> BoxFuture<'_, Result<Vec<IpNet>, NetError>> {
+        Box::pin(async move { Ok(self.all_routes().await?.iter().filter_map(destination).collect()) })
     }
 
     /// Returns the routes of all tables.

@@ -1,5 +1,6 @@
 //! Networks to which a host has routes, for finding overlaps with those of the cluster.
 
+use futures::future::BoxFuture;
 use rtnetlink::packet_route::route::RouteType;
 
 use super::Netlink;
@@ -20,14 +21,18 @@ pub struct UsedNetwork {
 impl Netlink {
     /// Returns the networks and local addresses in all routing tables, without default routes and those that only
     /// refuse packets.
-    pub async fn used_networks(&self) -> Result<Vec<UsedNetwork>, NetError> {
-        let (links, routes) = (self.links().await?, self.all_routes().await?);
-        let used = routes.iter().filter(|it| matches!(it.header.kind, RouteType::Unicast | RouteType::Local));
-        let used = used.filter_map(|message| {
-            let route = route(message)?;
-            let link = links.iter().find(|link| Some(link.index) == route.link).map(|link| link.name.clone());
-            Some(UsedNetwork { network: route.to, link, protocol: message.header.protocol.into() })
-        });
-        Ok(used.collect())
+    pub fn used_networks(&self) -> BoxFuture<'_, Result<Vec<UsedNetwork>, NetError>> {
+        Box::pin(async move {
+            let (links, routes) = (self.links().await?, self.all_routes().await?);
+            let used =
+                routes.iter().filter(|it| matches!(it.header.kind, RouteType::Unicast | RouteType::Local));
+            let used = used.filter_map(|message| {
+                let route = route(message)?;
+                let link =
+                    links.iter().find(|link| Some(link.index) == route.link).map(|link| link.name.clone());
+                Some(UsedNetwork { network: route.to, link, protocol: message.header.protocol.into() })
+            });
+            Ok(used.collect())
+        })
     }
 }

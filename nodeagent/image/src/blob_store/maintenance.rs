@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use futures::future::BoxFuture;
 use registry_core::node_api::StoredBlob;
 
 use super::{BlobError, BlobStore, age};
@@ -23,7 +24,11 @@ const VERIFIED_FILE: &str = "verified";
 
 impl BlobStore {
     /// Maintains the store, and never returns. It has no timer until the store is first written to.
-    pub async fn maintain(self: Arc<Self>) {
+    pub fn maintain(self: Arc<Self>) -> BoxFuture<'static, ()> {
+        Box::pin(self.maintenance_loop())
+    }
+
+    async fn maintenance_loop(self: Arc<Self>) {
         if let Ok(false) = self.blocking(|store| Ok(store.dir.exists())).await {
             self.written.notified().await;
         }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use hostnet::firewall::{AcceptRule, FilterHook, FirewallExceptions, Match, Transport};
 use hostnet::links::{DeviceRoute, Netlink};
 use hostnet::{IpFamily, NetError};
@@ -44,9 +45,11 @@ pub(crate) struct Applied {
 ///
 /// # Errors
 /// If the kernel refuses.
-pub async fn remove() -> Result<(), NetError> {
-    Netlink::open(None)?.delete_link(DEVICE).await?;
-    FirewallExceptions::new(None, FIREWALL_OWNER, Vec::new()).remove()
+pub fn remove() -> BoxFuture<'static, Result<(), NetError>> {
+    Box::pin(async move {
+        Netlink::open(None)?.delete_link(DEVICE).await?;
+        FirewallExceptions::new(None, FIREWALL_OWNER, Vec::new()).remove()
+    })
 }
 
 /// Applies each change of `desired`, until its sender is dropped.

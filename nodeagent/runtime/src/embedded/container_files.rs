@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use cri::RuntimeError;
 use cri::build::ContainerFiles;
+use futures::future::BoxFuture;
 use serde_json::Value;
 
 use super::metadata::{self, ContainerRecord};
@@ -14,7 +15,16 @@ impl EmbeddedRuntime {
     ///
     /// # Errors
     /// [`RuntimeError::NotFound`] if there is none, also from the moment at which its removal begins.
-    pub async fn container_files(
+    pub fn container_files<'a>(
+        &'a self,
+        namespace: &'a str,
+        pod: &'a str,
+        name: &'a str,
+    ) -> BoxFuture<'a, Result<ContainerFiles, RuntimeError>> {
+        Box::pin(self.find_container_files(namespace, pod, name))
+    }
+
+    async fn find_container_files(
         &self,
         namespace: &str,
         pod: &str,

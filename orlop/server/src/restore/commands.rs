@@ -7,6 +7,7 @@ use admin::backup::{SourceArgs, open, summary};
 use admin::{blocking, local_error};
 use clap::Args;
 use config::{data_dir, host};
+use kubectl::RunningCommand;
 use kubectl::error::{Error, Result};
 
 /// Restore a backup into an empty data directory, as the first server
@@ -40,8 +41,8 @@ pub struct MemberRecoverArgs {
 }
 
 /// Runs `orlop backup restore`.
-pub async fn restore(arguments: &BackupRestoreArgs) -> Result<()> {
-    blocking(arguments, restore_backup).await
+pub fn restore(arguments: &BackupRestoreArgs) -> RunningCommand<'_> {
+    Box::pin(blocking(arguments, restore_backup))
 }
 
 fn restore_backup(arguments: BackupRestoreArgs) -> anyhow::Result<()> {
