@@ -19,7 +19,6 @@ mod tests;
 
 use clap::{Args, Subcommand};
 use kubectl::RunningCommand;
-use kubectl::error::Result;
 
 /// Add hosts to the cluster and remove them, through SSH
 #[derive(Args, Debug)]

@@ -84,7 +84,7 @@ async fn upgrade(arguments: &UpgradeArgs) -> Result<()> {
         client.request_text(request).await?;
     }
     drop(content);
-    let rollout: Rollout = join::post(client, PATH, &binary).await?;
+    let rollout: Rollout = admin_client::post(client, PATH, &binary).await?;
     report!("the upgrade has started, and continues if this command is interrupted");
     wait(client, &rollout, arguments.timeout).await
 }

@@ -7,7 +7,6 @@ use backup_core::volume_file::Choice;
 use clap::{Args, Subcommand};
 use jiff::Timestamp;
 use kubectl::client_config::{CliSession, GlobalArgs};
-use kubectl::error::Result;
 use kubectl::{RunningCommand, tabwriter};
 
 use crate::{blocking, cluster_of};

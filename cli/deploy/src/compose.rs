@@ -13,7 +13,6 @@ mod up;
 use clap::{Args, Subcommand};
 use kubectl::RunningCommand;
 use kubectl::client_config::GlobalArgs;
-use kubectl::error::Result;
 
 use crate::project::ProjectArgs;
 

@@ -536,6 +536,6 @@ fn kubelet_config(
     }
     config.taints = flags.node_taint.clone();
     config.tunnels = tunnels;
-    config.gateway_metrics = |state_dir| Box::pin(gateway::metrics(state_dir));
+    config.gateway_metrics = gateway::metrics;
     Ok(config)
 }

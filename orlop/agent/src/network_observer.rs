@@ -44,7 +44,7 @@ impl nodeagent::NetworkObserver for NodeObserver {
     }
 
     fn route_errors(&self, query: String) -> BoxFuture<'static, io::Result<String>> {
-        Box::pin(gateway::route_errors(self.state_dir.clone(), query))
+        gateway::route_errors(self.state_dir.clone(), query)
     }
 
     fn gateway_error(&self, service: String) -> BoxFuture<'static, io::Result<Option<GatewayError>>> {

@@ -16,7 +16,6 @@ use tokio::sync::{mpsc, watch};
 
 use super::container_stream::{ContainerStream, StreamOptions};
 use super::follower::{Follower, Instance, retry_delay};
-use crate::RunningCommand;
 use crate::client_config::{CliSession, text_at};
 use crate::error::{Error, Result, message};
 use crate::pod_lookup;
@@ -80,7 +79,7 @@ pub fn follow<'a>(
     session: &'a CliSession,
     selection: &'a Selection,
     options: &'a StreamOptions,
-) -> RunningCommand<'a> {
+) -> BoxFuture<'a, Result<()>> {
     Box::pin(follow_pods(session, selection, options))
 }
 

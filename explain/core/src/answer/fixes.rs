@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use api_typed::storage;
-use explain_types::fix::{Change, Confidence, Fix, Risk, Write, WriteRequest, evident_risk};
+use explain_types::fix::{Confidence, Fix, Risk, WriteRequest, evident_risk};
 use explain_types::review::Answer;
 use explain_types::{Finding, ObjectId, Permission, Verdict};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;

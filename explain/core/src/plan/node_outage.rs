@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use api_admin::MEMBERS;
 use api_typed::node::is_node_ready;
 use api_typed::object::{Object as _, ObjectKey};
 use api_typed::pod::{is_terminal, node_name};
 use api_typed::storage;
-use apiserver_core::admin_api::MEMBERS;
 use apiserver_core::authz::{self, AuthzAttributes};
 use apiserver_core::storage_keys;
 use client_core::object::ObjectRef;
