@@ -11,8 +11,9 @@ use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use api::flag_duration::parse_duration;
+use api_admin::{BACKUP, BackupRequest};
 use api_typed::size::human_size;
-use apiserver_core::admin_api::{BACKUP, BackupRequest};
 use backup::{Backup, Location, Mode, Repository};
 use backup_core::catalog::Wanted;
 use clap::{Args, Subcommand};
@@ -29,9 +30,8 @@ use self::repository::{RepositoryArgs, RestoreNamespaceArgs, RestoreVolumesArgs}
 use crate::backup_key;
 use crate::{blocking, local_error};
 use kubectl::client_config::{CliSession, GlobalArgs};
-use kubectl::duration::parse_duration;
 use kubectl::error::{Error, Result};
-use kubectl::tabwriter;
+use kubectl::{RunningCommand, tabwriter};
 
 /// Subcommands of `orlop backup` that need no data directory.
 #[derive(Subcommand, Debug)]
@@ -100,16 +100,18 @@ pub struct SourceArgs {
 }
 
 /// Runs `orlop backup`.
-pub async fn run(command: &BackupCommand) -> Result<()> {
-    match command {
-        BackupCommand::Create(arguments) => create(arguments).await,
-        BackupCommand::List(arguments) => blocking(arguments, maintenance::list).await,
-        BackupCommand::Verify(arguments) => blocking(arguments, maintenance::verify).await,
-        BackupCommand::Delete(arguments) => blocking(arguments, maintenance::delete).await,
-        BackupCommand::Inspect(arguments) => blocking(arguments, inspect).await,
-        BackupCommand::RestoreVolumes(arguments) => repository::restore_volumes(arguments).await,
-        BackupCommand::RestoreNamespace(arguments) => repository::restore_namespace(arguments).await,
-    }
+pub fn run(command: &BackupCommand) -> RunningCommand<'_> {
+    Box::pin(async move {
+        match command {
+            BackupCommand::Create(arguments) => create(arguments).await,
+            BackupCommand::List(arguments) => blocking(arguments, maintenance::list).await,
+            BackupCommand::Verify(arguments) => blocking(arguments, maintenance::verify).await,
+            BackupCommand::Delete(arguments) => blocking(arguments, maintenance::delete).await,
+            BackupCommand::Inspect(arguments) => blocking(arguments, inspect).await,
+            BackupCommand::RestoreVolumes(arguments) => repository::restore_volumes(arguments).await,
+            BackupCommand::RestoreNamespace(arguments) => repository::restore_namespace(arguments).await,
+        }
+    })
 }
 
 /// Runs `orlop backup create FILE`.

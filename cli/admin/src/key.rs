@@ -5,17 +5,17 @@ mod wireguard;
 use std::io::Write as _;
 use std::time::Duration;
 
-use apiserver_core::admin_api::{KEYRING, RotateKeyRequest};
-use apiserver_core::keyring::{KeyRotationStatus, KeyringStatus};
+use api::flag_duration::parse_duration;
+use api_admin::keys::{KeyRotationStatus, KeyringStatus};
+use api_admin::{KEYRING, RotateKeyRequest};
 use clap::{Args, Subcommand, ValueEnum};
 use client::Client;
 use http::Method;
 use serde_json::Value;
 
 use kubectl::client_config::{CliSession, GlobalArgs};
-use kubectl::duration::parse_duration;
 use kubectl::error::{Error, Result};
-use kubectl::tabwriter;
+use kubectl::{RunningCommand, tabwriter};
 
 /// How often the progress of a rotation is checked.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -81,12 +81,14 @@ struct KeyPruneArgs {
 }
 
 /// Runs `orlop key`.
-pub async fn run(arguments: &KeyArgs) -> Result<()> {
-    match &arguments.command {
-        KeyCommand::List(arguments) => list(arguments).await,
-        KeyCommand::Rotate(arguments) => rotate(arguments).await,
-        KeyCommand::Prune(arguments) => prune(arguments).await,
-    }
+pub fn run(arguments: &KeyArgs) -> RunningCommand<'_> {
+    Box::pin(async move {
+        match &arguments.command {
+            KeyCommand::List(arguments) => list(arguments).await,
+            KeyCommand::Rotate(arguments) => rotate(arguments).await,
+            KeyCommand::Prune(arguments) => prune(arguments).await,
+        }
+    })
 }
 
 // === impl KeyType ===

@@ -18,7 +18,7 @@ mod ssh;
 mod tests;
 
 use clap::{Args, Subcommand};
-use kubectl::error::Result;
+use kubectl::RunningCommand;
 
 /// Add hosts to the cluster and remove them, through SSH
 #[derive(Args, Debug)]
@@ -36,9 +36,11 @@ enum NodeCommand {
 }
 
 /// Runs `orlop node`.
-pub async fn run(arguments: &NodeArgs) -> Result<()> {
-    match &arguments.command {
-        NodeCommand::Add(arguments) => add::run(arguments).await,
-        NodeCommand::Remove(arguments) => remove::run(arguments).await,
-    }
+pub fn run(arguments: &NodeArgs) -> RunningCommand<'_> {
+    Box::pin(async move {
+        match &arguments.command {
+            NodeCommand::Add(arguments) => add::run(arguments).await,
+            NodeCommand::Remove(arguments) => remove::run(arguments).await,
+        }
+    })
 }

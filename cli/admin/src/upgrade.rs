@@ -4,19 +4,19 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use api::flag_duration::parse_duration;
 use clap::Args;
 use client::Client;
 use http::Method;
 use kubectl::client_config::{CliSession, GlobalArgs};
-use kubectl::duration::parse_duration;
 use kubectl::error::{Error, Result};
-use kubectl::report;
+use kubectl::{RunningCommand, report};
 use sha2::{Digest as _, Sha256};
 use upgrade_core::api::{
     BINARIES, Binary, Build, CHUNK_BYTES, Cluster, PATH, Phase, Rollout, elf_architecture,
 };
 
-use crate::{backup, join, local_error};
+use crate::{backup, local_error};
 
 /// Interval at which the progress is read.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -45,7 +45,11 @@ pub struct UpgradeArgs {
 }
 
 /// Runs `orlop upgrade`.
-pub async fn run(arguments: &UpgradeArgs) -> Result<()> {
+pub fn run(arguments: &UpgradeArgs) -> RunningCommand<'_> {
+    Box::pin(upgrade(arguments))
+}
+
+async fn upgrade(arguments: &UpgradeArgs) -> Result<()> {
     let path = arguments.binary.clone().map_or_else(std::env::current_exe, Ok)?;
     let content = std::fs::read(&path)
         .map_err(|error| Error::Message(format!("cannot read {}: {error}", path.display())))?;
@@ -80,7 +84,7 @@ pub async fn run(arguments: &UpgradeArgs) -> Result<()> {
         client.request_text(request).await?;
     }
     drop(content);
-    let rollout: Rollout = join::post(client, PATH, &binary).await?;
+    let rollout: Rollout = admin_client::post(client, PATH, &binary).await?;
     report!("the upgrade has started, and continues if this command is interrupted");
     wait(client, &rollout, arguments.timeout).await
 }

@@ -18,6 +18,7 @@ use crate::help::examples;
 mod detach;
 pub(crate) mod terminal;
 
+use crate::RunningCommand;
 pub use detach::DetachKeys;
 use terminal::RawMode;
 
@@ -41,7 +42,7 @@ pub struct ExecArgs {
     /// Manifest of the pod or workload
     #[arg(short, long, value_name = "FILE", value_delimiter = ',')]
     filename: Vec<String>,
-    #[arg(long, value_name = "DURATION", help = flag_help::POD_RUNNING_TIMEOUT, value_parser = crate::duration::parse_duration, default_value = "1m")]
+    #[arg(long, value_name = "DURATION", help = flag_help::POD_RUNNING_TIMEOUT, value_parser = api::flag_duration::parse_duration, default_value = "1m")]
     pod_running_timeout: std::time::Duration,
     #[command(flatten)]
     streams: StreamArgs,
@@ -56,7 +57,7 @@ pub struct AttachArgs {
     pod: String,
     #[arg(long, value_name = "KEYS", help = flag_help::DETACH_KEYS, value_parser = DetachKeys::parse, default_value = "ctrl-p,ctrl-q")]
     detach_keys: DetachKeys,
-    #[arg(long, value_name = "DURATION", help = flag_help::POD_RUNNING_TIMEOUT, value_parser = crate::duration::parse_duration, default_value = "1m")]
+    #[arg(long, value_name = "DURATION", help = flag_help::POD_RUNNING_TIMEOUT, value_parser = api::flag_duration::parse_duration, default_value = "1m")]
     pod_running_timeout: std::time::Duration,
     #[command(flatten)]
     streams: StreamArgs,
@@ -110,13 +111,13 @@ pub async fn run(arguments: &ExecArgs) -> Result<()> {
 }
 
 /// Runs a command in a container of a pod, and fails with its exit status.
-pub async fn execute(
-    session: &CliSession,
-    pod: &Value,
-    streams: &StreamArgs,
-    command: &[String],
-) -> Result<()> {
-    connect(session, pod, streams, Some(command), None).await
+pub fn execute<'a>(
+    session: &'a CliSession,
+    pod: &'a Value,
+    streams: &'a StreamArgs,
+    command: &'a [String],
+) -> RunningCommand<'a> {
+    Box::pin(async move { connect(session, pod, streams, Some(command), None).await })
 }
 
 /// Runs `attach`.

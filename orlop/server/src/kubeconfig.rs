@@ -5,12 +5,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use api::flag_duration::parse_duration;
 use apiserver::pki::{ADMIN_LIFETIME, CertificateAuthority, kubeconfig};
 use clap::Args;
+use kubectl::RunningCommand;
 
 use admin::local_error;
 use config::data_dir::{self, DataDir};
-use kubectl::duration::parse_duration;
 
 /// Create a kubeconfig with a client certificate. Run it on a server
 #[derive(Args, Clone, Debug)]
@@ -33,8 +34,8 @@ pub struct KubeconfigArgs {
 }
 
 /// Runs `orlop kubeconfig`.
-pub async fn run(arguments: &KubeconfigArgs) -> kubectl::error::Result<()> {
-    create(arguments).map_err(local_error)
+pub fn run(arguments: &KubeconfigArgs) -> RunningCommand<'_> {
+    Box::pin(async move { create(arguments).map_err(local_error) })
 }
 
 fn create(arguments: &KubeconfigArgs) -> Result<()> {

@@ -2,11 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use api_admin::MemberInfo;
+use api_admin::keys::KeyringStatus;
 use api_typed::heartbeat::NodeHeartbeat;
-use apiserver_core::admin_api::MemberInfo;
-use apiserver_core::cluster_state::orlop_registry;
-use apiserver_core::keyring::KeyringStatus;
-use explain_core::review::Answer;
+use explain_types::review::Answer;
 use jiff::{SignedDuration, Timestamp};
 use overlay::status::NetworkStatus;
 use serde::de::DeserializeOwned;
@@ -58,7 +57,7 @@ sources! {
     NODE_LEASES = leases("node-leases", "kube-node-lease");
     LEASES = leases("leases", leader_records::NAMESPACE);
     PODS = source("", "pods");
-    APPS = source(orlop_registry::GROUP, orlop_registry::APPS);
+    APPS = source("orlop.dev", "apps");
     DEPLOYMENTS = source("apps", "deployments");
     STATEFUL_SETS = source("apps", "statefulsets");
     DAEMON_SETS = source("apps", "daemonsets");
@@ -66,14 +65,14 @@ sources! {
     CRON_JOBS = source("batch", "cronjobs");
     CLAIMS = source("", "persistentvolumeclaims");
     STORAGE_CLASSES = Source { scope: Scope::Cluster, ..source("storage.k8s.io", "storageclasses") };
-    IMAGES = source(orlop_registry::GROUP, orlop_registry::IMAGES);
+    IMAGES = source("orlop.dev", "images");
     SERVICES = source("", "services");
     ENDPOINT_SLICES = source("discovery.k8s.io", "endpointslices");
     INGRESSES = source("networking.k8s.io", "ingresses");
     GATEWAYS = source("gateway.networking.k8s.io", "gateways");
     TLS_SECRETS = Source { field: Some(("type", acme_core::tls_secret::TYPE)), ..source("", "secrets") };
     WARNINGS = Source { field: Some(("type", "Warning")), ..source("", "events") };
-    ALERTS = record(explain_core::alerts::NAME);
+    ALERTS = record(explain_types::alerts::NAME);
     BACKUPS = record(leader_records::BACKUPS);
     STANDALONE_COMPONENTS = record(leader_records::STANDALONE_COMPONENTS);
 }

@@ -1,6 +1,7 @@
 //! Sets and removes the annotation by which the API server locks a namespace that is being restored.
 
 use anyhow::{Context as _, Result};
+use api_admin::restore::{RESTORE, RESTORING, RestoreLock};
 use api_typed::object::TypedObject;
 use apiserver_core::restore::{RESTORING, RestoreLock};
 use backup_core::namespace::StoredObject;

@@ -14,7 +14,7 @@ use api::component::idle::{SCALED_TO_ZERO, ScaledToZero};
 use api::component::revision::POD_TEMPLATE_HASH;
 use api::json::fields::{items, number_at};
 use api::selector::LabelSelector;
-use explain_core::ObjectId;
+use explain_types::ObjectId;
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::batch::v1::CronJob;
 use serde::Serialize;

@@ -6,7 +6,7 @@ use admin::status::fields::text_at;
 use api::json::fields::{items, number_at};
 use client::core::object::RestMapping;
 use client::params::ListParams;
-use explain_core::ObjectId;
+use explain_types::ObjectId;
 use k8s_openapi::api::core::v1::Event;
 use kubectl::describe::event::last_seen;
 use kubectl::error::Result;
