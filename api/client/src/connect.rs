@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use futures::future::BoxFuture;
 use kube::config::{KubeConfigOptions, Kubeconfig};
 
 use crate::Client;
@@ -15,18 +16,23 @@ impl Client {
     ///
     /// # Errors
     /// If the file, the context or its credentials are invalid.
-    pub async fn from_kubeconfig(path: Option<&Path>, context: Option<&str>) -> Result<Self, ConnectError> {
-        install_crypto_provider();
-        let options =
-            KubeConfigOptions { context: context.map(str::to_owned), ..KubeConfigOptions::default() };
-        let config = match (path, context) {
-            (Some(path), _) => {
-                kube::Config::from_custom_kubeconfig(Kubeconfig::read_from(path)?, &options).await?
-            }
-            (None, Some(_)) => kube::Config::from_kubeconfig(&options).await?,
-            (None, None) => kube::Config::infer().await?,
-        };
-        Self::from_config(config)
+    pub fn from_kubeconfig<'a>(
+        path: Option<&'a Path>,
+        context: Option<&'a str>,
+    ) -> BoxFuture<'a, Result<Self, ConnectError>> {
+        Box::pin(async move {
+            install_crypto_provider();
+            let options =
+                KubeConfigOptions { context: context.map(str::to_owned), ..KubeConfigOptions::default() };
+            let config = match (path, context) {
+                (Some(path), _) => {
+                    kube::Config::from_custom_kubeconfig(Kubeconfig::read_from(path)?, &options).await?
+                }
+                (None, Some(_)) => kube::Config::from_kubeconfig(&options).await?,
+                (None, None) => kube::Config::infer().await?,
+            };
+            Self::from_config(config)
+        })
     }
 
     /// Creates a client with its own certificate, for components of a cluster. `urls` are the servers, and

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use client_core::object::{ObjectRef, RestMapping};
 use client_core::writes::{ApiWrite, delete_options};
+use futures::future::BoxFuture;
 use http::{Method, Request, header};
 use kube::client::Body;
 use serde::de::DeserializeOwned;
@@ -52,7 +53,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn get_path<T: DeserializeOwned>(&self, path: &str) -> Result<T, ClientError> {
-        self.request(Self::new_request(Method::GET, path)?).await
+        serde_json::from_slice(&self.get_bytes(path).await?).map_err(ClientError::Decode)
     }
 
     /// Reads one object.
@@ -192,40 +193,60 @@ impl Client {
         }
     }
 
-    pub(crate) async fn patch_bytes(&self, target: &ObjectRef, patch: &Patch) -> Result<Bytes, ClientError> {
-        let mut query = Query::new(target.path(patch.subresource.as_deref()) + &patch.kind.query());
-        patch.params.add_to(&mut query, self.field_manager());
-        let body = serde_json::to_vec(&patch.body).map_err(ClientError::request)?;
-        let request =
-            Self::new_request_with_body(Method::PATCH, &query.finish(), patch.kind.content_type(), body)?;
-        self.request_bytes(request).await
+    pub(crate) fn get_bytes<'a>(&'a self, path: &'a str) -> BoxFuture<'a, Result<Bytes, ClientError>> {
+        Box::pin(async move { self.request_bytes(Self::new_request(Method::GET, path)?).await })
     }
 
-    pub(crate) async fn delete_bytes(
-        &self,
-        path: &str,
-        options: &DeleteOptions,
-    ) -> Result<Bytes, ClientError> {
-        let mut document =
-            delete_options(&options.precondition, options.grace_period_seconds, options.propagation);
-        if let (true, Value::Object(map)) = (options.dry_run, &mut document) {
-            map.insert("dryRun".to_owned(), serde_json::json!(["All"]));
-        }
-        let body = serde_json::to_vec(&document).map_err(ClientError::request)?;
-        self.request_bytes(Self::new_request_with_body(Method::DELETE, path, "application/json", body)?).await
+    pub(crate) fn patch_bytes<'a>(
+        &'a self,
+        target: &'a ObjectRef,
+        patch: &'a Patch,
+    ) -> BoxFuture<'a, Result<Bytes, ClientError>> {
+        Box::pin(async move {
+            let mut query = Query::new(target.path(patch.subresource.as_deref()) + &patch.kind.query());
+            patch.params.add_to(&mut query, self.field_manager());
+            let body = serde_json::to_vec(&patch.body).map_err(ClientError::request)?;
+            let request =
+                Self::new_request_with_body(Method::PATCH, &query.finish(), patch.kind.content_type(), body)?;
+            self.request_bytes(request).await
+        })
     }
 
-    pub(crate) async fn send_bytes(
-        &self,
+    pub(crate) fn delete_bytes<'a>(
+        &'a self,
+        path: &'a str,
+        options: &'a DeleteOptions,
+    ) -> BoxFuture<'a, Result<Bytes, ClientError>> {
+        Box::pin(async move {
+            let mut document =
+                delete_options(&options.precondition, options.grace_period_seconds, options.propagation);
+            if let (true, Value::Object(map)) = (options.dry_run, &mut document) {
+                map.insert("dryRun".to_owned(), serde_json::json!(["All"]));
+            }
+            let body = serde_json::to_vec(&document).map_err(ClientError::request)?;
+            self.request_bytes(Self::new_request_with_body(Method::DELETE, path, "application/json", body)?)
+                .await
+        })
+    }
+
+    pub(crate) fn send_bytes<'a>(
+        &'a self,
         method: Method,
         path: String,
         body: Vec<u8>,
-        params: &WriteParams,
-    ) -> Result<Bytes, ClientError> {
-        let mut query = Query::new(path);
-        params.add_to(&mut query, self.field_manager());
-        self.request_bytes(Self::new_request_with_body(method, &query.finish(), "application/json", body)?)
+        params: &'a WriteParams,
+    ) -> BoxFuture<'a, Result<Bytes, ClientError>> {
+        Box::pin(async move {
+            let mut query = Query::new(path);
+            params.add_to(&mut query, self.field_manager());
+            self.request_bytes(Self::new_request_with_body(
+                method,
+                &query.finish(),
+                "application/json",
+                body,
+            )?)
             .await
+        })
     }
 
     async fn send_document(

@@ -1,4 +1,6 @@
 //! Transport of requests: over the network with kube-client, or in-process to the service of the API server.
+//!
+//! The futures are boxed. Otherwise each crate that awaits one would compile the whole transport again.
 
 use std::fmt;
 use std::sync::Arc;
@@ -234,10 +236,12 @@ impl Client {
 
     /// Observes whether a server is available, until the future is dropped. Without it, and for in-process clients, the
     /// servers always count as available.
-    pub async fn monitor_servers(self) {
-        if let ClientTransport::Network(network) = &self.inner.transport {
-            network.availability.monitor(|| network.probe()).await;
-        }
+    pub fn monitor_servers(self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            if let ClientTransport::Network(network) = &self.inner.transport {
+                network.availability.monitor(|| network.probe()).await;
+            }
+        })
     }
 
     /// Whether no server is available. See [`Client::monitor_servers`].
@@ -309,7 +313,11 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError::Transport`] if there was no response.
-    pub async fn send(&self, mut request: Request<Body>) -> Result<Response<ResponseBody>, ClientError> {
+    pub fn send(&self, request: Request<Body>) -> BoxFuture<'_, Result<Response<ResponseBody>, ClientError>> {
+        Box::pin(self.round_trip(request))
+    }
+
+    async fn round_trip(&self, mut request: Request<Body>) -> Result<Response<ResponseBody>, ClientError> {
         if let Some(leader_term) = self.inner.leader_term.as_ref().filter(|_| !request.method().is_safe()) {
             request.headers_mut().insert(LEADER_TERM_HEADER, leader_term.clone());
         }
@@ -342,15 +350,20 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError::Status`] if the server rejected the request, [`ClientError::Transport`] if there was no response.
-    pub async fn stream(&self, request: Request<Body>) -> Result<Response<ResponseBody>, ClientError> {
-        let response = tokio::time::timeout(self.inner.request_timeout, self.send(request))
-            .await
-            .map_err(ClientError::transport)??;
-        let code = response.status();
-        if code.is_success() || code == StatusCode::SWITCHING_PROTOCOLS {
-            return Ok(response);
-        }
-        Err(ClientError::from_response(code, &collect(response.into_body()).await?))
+    pub fn stream(
+        &self,
+        request: Request<Body>,
+    ) -> BoxFuture<'_, Result<Response<ResponseBody>, ClientError>> {
+        Box::pin(async move {
+            let response = tokio::time::timeout(self.inner.request_timeout, self.round_trip(request))
+                .await
+                .map_err(ClientError::transport)??;
+            let code = response.status();
+            if code.is_success() || code == StatusCode::SWITCHING_PROTOCOLS {
+                return Ok(response);
+            }
+            Err(ClientError::from_response(code, &collect(response.into_body()).await?))
+        })
     }
 
     /// Sends a request and returns the body of a successful response.
@@ -358,14 +371,18 @@ impl Client {
     /// # Errors
     /// [`ClientError::Status`] if the server rejected the request, [`ClientError::Transport`] if it did not respond
     /// in time.
-    pub async fn request_bytes(&self, request: Request<Body>) -> Result<Bytes, ClientError> {
-        let response = async {
-            let response = self.send(request).await?;
-            let code = response.status();
-            let body = collect(response.into_body()).await?;
-            if code.is_success() { Ok(body) } else { Err(ClientError::from_response(code, &body)) }
-        };
-        tokio::time::timeout(self.inner.request_timeout, response).await.map_err(ClientError::transport)?
+    pub fn request_bytes(&self, request: Request<Body>) -> BoxFuture<'_, Result<Bytes, ClientError>> {
+        Box::pin(async move {
+            let response = async {
+                let response = self.round_trip(request).await?;
+                let code = response.status();
+                let body = collect(response.into_body()).await?;
+                if code.is_success() { Ok(body) } else { Err(ClientError::from_response(code, &body)) }
+            };
+            tokio::time::timeout(self.inner.request_timeout, response)
+                .await
+                .map_err(ClientError::transport)?
+        })
     }
 
     /// Sends a request and returns the body of a successful response as text.
@@ -381,23 +398,27 @@ impl Client {
     ///
     /// # Errors
     /// See [`Client::request_bytes`].
-    pub async fn request_with_date(
+    pub fn request_with_date(
         &self,
         request: Request<Body>,
-    ) -> Result<(Option<Timestamp>, String), ClientError> {
-        let response = async {
-            let response = self.send(request).await?;
-            let (parts, body) = response.into_parts();
-            let date = parts.headers.get(header::DATE).and_then(|date| date.to_str().ok());
-            let date =
-                date.and_then(|date| jiff::fmt::rfc2822::parse(date).ok()).map(|date| date.timestamp());
-            let body = collect(body).await?;
-            match parts.status.is_success() {
-                true => Ok((date, String::from_utf8(body.into()).map_err(ClientError::transport)?)),
-                false => Err(ClientError::from_response(parts.status, &body)),
-            }
-        };
-        tokio::time::timeout(self.inner.request_timeout, response).await.map_err(ClientError::transport)?
+    ) -> BoxFuture<'_, Result<(Option<Timestamp>, String), ClientError>> {
+        Box::pin(async move {
+            let response = async {
+                let response = self.round_trip(request).await?;
+                let (parts, body) = response.into_parts();
+                let date = parts.headers.get(header::DATE).and_then(|date| date.to_str().ok());
+                let date =
+                    date.and_then(|date| jiff::fmt::rfc2822::parse(date).ok()).map(|date| date.timestamp());
+                let body = collect(body).await?;
+                match parts.status.is_success() {
+                    true => Ok((date, String::from_utf8(body.into()).map_err(ClientError::transport)?)),
+                    false => Err(ClientError::from_response(parts.status, &body)),
+                }
+            };
+            tokio::time::timeout(self.inner.request_timeout, response)
+                .await
+                .map_err(ClientError::transport)?
+        })
     }
 
     /// Sends a request and decodes the body of a successful response.

@@ -1,9 +1,10 @@
-//! Requests for typed objects.
+//! Requests for typed objects. The generic functions only encode and decode, so that the rest is compiled once.
 
 use api_typed::json::FromJson;
 use api_typed::object::{ObjectKey, TypedObject};
 use bytes::Bytes;
 use client_core::object::{ObjectRef, RestMapping};
+use futures::future::BoxFuture;
 use http::Method;
 use k8s_openapi::api::core::v1::Pod;
 use serde::Deserialize;
@@ -47,7 +48,7 @@ impl Client {
     /// See [`ClientError`].
     pub async fn get<K: TypedObject>(&self, namespace: Option<&str>, name: &str) -> Result<K, ClientError> {
         let path = RestMapping::of::<K>().object_path(namespace, name, None);
-        decode(&self.request_bytes(Self::new_request(Method::GET, &path)?).await?)
+        decode(&self.get_bytes(&path).await?)
     }
 
     /// Reads one object; returns `None` if it does not exist.
@@ -76,29 +77,38 @@ impl Client {
         params: &ListParams,
     ) -> Result<ObjectList<K>, ClientError> {
         let path = RestMapping::of::<K>().collection_path(namespace);
-        let mut params = params.clone();
-        params.limit.get_or_insert(client_core::reflector::PAGE_SIZE);
         let mut items = Vec::new();
-        loop {
-            let mut query = Query::new(path.clone());
-            params.add_to(&mut query);
-            let body = self.request_bytes(Self::new_request(Method::GET, &query.finish())?).await?;
-            let page: ListPage<'_> = serde_json::from_slice(&body).map_err(ClientError::Decode)?;
-            for item in page.items {
-                items.push(K::from_json(item.get()).map_err(ClientError::Decode)?);
-            }
-            match page.metadata.continue_token.filter(|token| !token.is_empty()) {
-                Some(token) => {
-                    params.continue_token = Some(token);
-                    params.resource_version = None;
-                    params.resource_version_match = None;
+        let mut add = |json: &str| K::from_json(json).map(|object| items.push(object));
+        let resource_version = self.list_items(path, params.clone(), &mut add).await?;
+        Ok(ObjectList { resource_version, items })
+    }
+
+    /// Calls `add` with the JSON of each object of a collection. Returns its resource version.
+    fn list_items<'a>(
+        &'a self,
+        path: String,
+        mut params: ListParams,
+        add: &'a mut (dyn FnMut(&str) -> serde_json::Result<()> + Send),
+    ) -> BoxFuture<'a, Result<String, ClientError>> {
+        params.limit.get_or_insert(client_core::reflector::PAGE_SIZE);
+        Box::pin(async move {
+            loop {
+                let mut query = Query::new(path.clone());
+                params.add_to(&mut query);
+                let body = self.request_bytes(Self::new_request(Method::GET, &query.finish())?).await?;
+                let page: ListPage<'_> = serde_json::from_slice(&body).map_err(ClientError::Decode)?;
+                for item in page.items {
+                    add(item.get()).map_err(ClientError::Decode)?;
                 }
-                None => {
-                    let resource_version = page.metadata.resource_version.unwrap_or_default();
-                    return Ok(ObjectList { resource_version, items });
-                }
+
+                let Some(token) = page.metadata.continue_token.filter(|token| !token.is_empty()) else {
+                    return Ok(page.metadata.resource_version.unwrap_or_default());
+                };
+                params.continue_token = Some(token);
+                params.resource_version = None;
+                params.resource_version_match = None;
             }
-        }
+        })
     }
 
     /// Creates an object in its own namespace.

@@ -4,6 +4,7 @@ use bytes::{Bytes, BytesMut};
 use client_core::list_watch_codec::{JSON, RawWatchEvent};
 use client_core::object::RestMapping;
 use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use http::{Method, header};
 use http_body_util::BodyExt as _;
 use memchr::memchr;
@@ -158,27 +159,29 @@ impl Client {
     ///
     /// # Errors
     /// See [`Client::watch`].
-    pub async fn watch_as(
-        &self,
-        resource: &RestMapping,
-        namespace: Option<&str>,
-        params: &ListParams,
+    pub fn watch_as<'a>(
+        &'a self,
+        resource: &'a RestMapping,
+        namespace: Option<&'a str>,
+        params: &'a ListParams,
         timeout: Option<std::time::Duration>,
-        accept: &str,
-    ) -> Result<LineStream, ClientError> {
-        let mut query = Query::new(resource.collection_path(namespace));
-        query.add("watch", "true");
-        query.add("allowWatchBookmarks", "true");
-        params.add_to(&mut query);
-        query.add_opt("timeoutSeconds", timeout.map(|timeout| timeout.as_secs().to_string()).as_deref());
-        let mut request = Self::new_request(Method::GET, &query.finish())?;
-        let accept = http::HeaderValue::from_str(accept).map_err(ClientError::request)?;
-        request.headers_mut().insert(header::ACCEPT, accept);
-        if self.shares_watches() {
-            let last_return = self.availability().and_then(Availability::last_return);
-            request.extensions_mut().insert(SharedWatch { last_return });
-        }
-        Ok(LineStream::new(self.stream(request).await?.into_body()))
+        accept: &'a str,
+    ) -> BoxFuture<'a, Result<LineStream, ClientError>> {
+        Box::pin(async move {
+            let mut query = Query::new(resource.collection_path(namespace));
+            query.add("watch", "true");
+            query.add("allowWatchBookmarks", "true");
+            params.add_to(&mut query);
+            query.add_opt("timeoutSeconds", timeout.map(|timeout| timeout.as_secs().to_string()).as_deref());
+            let mut request = Self::new_request(Method::GET, &query.finish())?;
+            let accept = http::HeaderValue::from_str(accept).map_err(ClientError::request)?;
+            request.headers_mut().insert(header::ACCEPT, accept);
+            if self.shares_watches() {
+                let last_return = self.availability().and_then(Availability::last_return);
+                request.extensions_mut().insert(SharedWatch { last_return });
+            }
+            Ok(LineStream::new(self.stream(request).await?.into_body()))
+        })
     }
 }
 
