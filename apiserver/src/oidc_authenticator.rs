@@ -14,8 +14,6 @@ use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use http::{Request, StatusCode, Uri, header};
 use http_body_util::{BodyExt as _, Empty, Limited};
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
 use jiff::Timestamp;
 use rustls::{
     ClientConfig, RootCertStore,
@@ -190,7 +188,7 @@ impl IssuerState {
         let name = host.trim_start_matches('[').trim_end_matches(']').to_owned();
         let stream = TcpStream::connect((name.as_str(), uri.port_u16().unwrap_or(443))).await?;
         let stream = self.tls.connect(ServerName::try_from(name).map_err(Error::other)?, stream).await?;
-        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(Error::other)?;
+        let (mut sender, connection) = hosthttp::connect(stream).await.map_err(Error::other)?;
         let path = uri.path_and_query().map_or("/", |path| path.as_str());
         let authority = uri.authority().map_or(host, |authority| authority.as_str());
         let request = Request::get(path)
@@ -199,7 +197,8 @@ impl IssuerState {
             .body(Empty::<Bytes>::new())
             .map_err(Error::other)?;
         let exchange = async {
-            let response = sender.send_request(request).await.map_err(Error::other)?;
+            let response =
+                sender.send_request(request.map(hosthttp::box_body)).await.map_err(Error::other)?;
             if response.status() != StatusCode::OK {
                 return Err(Error::other(format!("{url} returned HTTP {}", response.status())));
             }

@@ -13,8 +13,6 @@ use explain_core::observation::{AGENT_METHOD, AGENT_PATH, NodeQuery};
 use futures::StreamExt as _;
 use http::{Method, Request, StatusCode, header};
 use http_body_util::{BodyExt as _, Empty, Limited};
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use proto::tunnel::{KubeletApi, session_request};
 use tokio_util::task::AbortOnDropHandle;
@@ -121,11 +119,11 @@ pub(crate) async fn send(
     max_bytes: usize,
 ) -> Result<(StatusCode, Bytes), BodyError> {
     let session = tunnels.open(node, session_request::Request::KubeletApi(KubeletApi {})).await?;
-    let (mut sender, connection) = http1::handshake(TokioIo::new(session.into_pipe())).await?;
+    let (mut sender, connection) = hosthttp::connect(session.into_pipe()).await?;
     let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
     let request =
         Request::builder().method(method).uri(path).header(header::HOST, node).body(Empty::<Bytes>::new())?;
-    let response = sender.send_request(request).await?;
+    let response = sender.send_request(request.map(hosthttp::box_body)).await?;
     let status = response.status();
     let body = Limited::new(response.into_body(), max_bytes).collect().await?;
     Ok((status, body.to_bytes()))

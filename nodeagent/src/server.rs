@@ -6,7 +6,6 @@ mod node_logs;
 mod observations;
 mod volume_transfer;
 
-use std::convert::Infallible;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -14,9 +13,8 @@ use bytes::Bytes;
 use cri::{ContainerState, ContainerStatus};
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::Full;
+use hyper::body::Incoming;
 use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper_util::rt::TokioIo;
 use nodeagent_core::pod;
 use nodeagent_core::stats::{ContainerRef, ContainerRefs};
 use serde_json::json;
@@ -33,30 +31,28 @@ const PROMETHEUS: &str = ::metrics::CONTENT_TYPE;
 
 /// Serves one connection of the tunnel until the client closes it.
 pub(crate) async fn serve(io: impl AsyncRead + AsyncWrite + Send + Unpin + 'static, pods: Arc<PodManager>) {
-    let service = service_fn(|request: Request<hyper::body::Incoming>| {
-        let pods = pods.clone();
-        async move {
-            if observations::is_requested(&request) {
-                let query = request.uri().query().unwrap_or_default().to_owned();
-                return Ok(observations::serve(query, &pods).await);
-            }
-            if request.uri().path() == api::history::AGENT_PATH {
-                return Ok(match pods.history.report(request.uri().query().unwrap_or_default()) {
-                    Some(report) => respond(StatusCode::OK, JSON, report),
-                    None => respond(StatusCode::BAD_REQUEST, TEXT, "invalid query for the history\n".into()),
-                });
-            }
-            Ok::<_, Infallible>(match volume_transfer::is_requested(&request) {
-                true => volume_transfer::accept(request, pods.node.clone()),
-                false => handle_request(request.method(), request.uri().path(), &pods).await,
-            })
-        }
-    });
-    if let Err(error) =
-        http1::Builder::new().serve_connection(TokioIo::new(io), service).with_upgrades().await
-    {
+    let connection = hosthttp::serve(&http1::Builder::new(), io, move |request| route(request, pods.clone()));
+    if let Err(error) = connection.await {
         tracing::debug!(%error, "a connection to the agent's HTTP API failed");
     }
+}
+
+/// Handles a request that has come through the tunnel.
+async fn route(request: Request<Incoming>, pods: Arc<PodManager>) -> Response<Full<Bytes>> {
+    if observations::is_requested(&request) {
+        let query = request.uri().query().unwrap_or_default().to_owned();
+        return observations::serve(query, &pods).await;
+    }
+    if request.uri().path() == api::history::AGENT_PATH {
+        return match pods.history.report(request.uri().query().unwrap_or_default()) {
+            Some(report) => respond(StatusCode::OK, JSON, report),
+            None => respond(StatusCode::BAD_REQUEST, TEXT, "invalid query for the history\n".into()),
+        };
+    }
+    if volume_transfer::is_requested(&request) {
+        return volume_transfer::accept(request, pods.node.clone());
+    }
+    handle_request(request.method(), request.uri().path(), &pods).await
 }
 
 async fn handle_request(method: &Method, path: &str, pods: &PodManager) -> Response<Full<Bytes>> {

@@ -6,7 +6,6 @@ use std::time::Duration;
 use axum::body::Body;
 use futures::StreamExt as _;
 use http::{Method, Request, Response, StatusCode, header};
-use hyper_util::rt::TokioIo;
 use registry_core::Digest;
 use registry_core::node_api::{self, Inventory};
 use serde::de::DeserializeOwned;
@@ -155,16 +154,16 @@ impl Nodes {
             request.header(header::HOST, "node").body(body).map_err(|error| NodeError::new(node, error))?;
         let stream = timeout(ANSWER_TIMEOUT, self.cluster.connect(node, Session::Blobs)).await;
         let stream = stream.map_err(|_| NodeError::new(node, "no connection in 10 s"))?;
-        let stream = TokioIo::new(stream.map_err(|error| NodeError::new(node, error))?);
+        let stream = stream.map_err(|error| NodeError::new(node, error))?;
         let failed = |error: hyper::Error| match std::error::Error::source(&error) {
             Some(cause) => NodeError::new(node, format!("{error}: {cause}")),
             None => NodeError::new(node, error),
         };
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await.map_err(failed)?;
+        let (mut sender, connection) = hosthttp::connect(stream).await.map_err(failed)?;
         let connection = AbortOnDropHandle::new(tokio::spawn(connection));
         let stalled = async { while timeout(max_wait, progress.notified()).await.is_ok() {} };
         let response = tokio::select! {
-            response = sender.send_request(request) => response.map_err(failed)?,
+            response = sender.send_request(request.map(hosthttp::box_body)) => response.map_err(failed)?,
             () = stalled => return Err(NodeError::new(node, format!("no answer in {} s", max_wait.as_secs()))),
         };
         let response = response.map(|body| body::with_idle_timeout(Body::new(body), connection));

@@ -1,6 +1,5 @@
 //! HTTP server with limits on connections, and a self-signed certificate.
 
-use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Weak};
@@ -11,10 +10,6 @@ use http::request::Parts;
 use http::{HeaderValue, Request, StatusCode, header};
 use http_body_util::Full;
 use hyper::body::Incoming;
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
@@ -148,25 +143,23 @@ async fn serve_connection(
     }
 }
 
-async fn serve_http(
-    stream: impl AsyncRead + AsyncWrite + Unpin,
-    endpoint: Arc<impl Endpoint>,
-) -> io::Result<()> {
-    let service = service_fn(move |request: Request<Incoming>| {
+async fn serve_http(stream: impl hosthttp::Stream, endpoint: Arc<impl Endpoint>) -> io::Result<()> {
+    let handle = move |request: Request<Incoming>| {
         let endpoint = endpoint.clone();
         async move {
             let response = endpoint.handle(request.into_parts().0).await;
-            Ok::<_, Infallible>(response.unwrap_or_else(|(status, message)| {
+            response.unwrap_or_else(|(status, message)| {
                 // A client without permission must not keep one of the connections.
                 let mut response = respond(status, TEXT, message);
                 response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
                 response
-            }))
+            })
         }
-    });
-    let mut server = http1::Builder::new();
-    server.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT).max_buf_size(MAX_HEADER_BYTES);
-    server.serve_connection(TokioIo::new(stream), service).await.map_err(io::Error::other)
+    };
+
+    let mut settings = hosthttp::settings_with_timer();
+    settings.header_read_timeout(IDLE_TIMEOUT).max_buf_size(MAX_HEADER_BYTES);
+    hosthttp::serve(&settings, stream, handle).await.map_err(io::Error::other)
 }
 
 #[cfg(test)]

@@ -11,7 +11,6 @@ use apiserver_core::subresources::proxy_request::headers;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Uri, Version, header, request::Parts};
 use hyper::body::{Body as HttpBody, Frame, Incoming};
-use hyper::client::conn::http1;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use proto::tunnel::{Connect, KubeletApi, session_request};
@@ -162,18 +161,18 @@ async fn send(
     io: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     request: Request<ServerBody>,
 ) -> Result<(Response<Incoming>, DropGuard), BodyError> {
-    let (mut sender, connection) = http1::handshake(TokioIo::new(io)).await?;
+    let (mut sender, connection) = hosthttp::connect(io).await?;
     let closed = CancellationToken::new();
     let guard = closed.clone().drop_guard();
     state.tasks.spawn(async move {
         tokio::select! {
-            ended = connection.with_upgrades() => if let Err(error) = ended {
+            ended = connection => if let Err(error) = ended {
                 tracing::debug!(%error, "backend connection failed");
             },
             () = closed.cancelled() => {}
         }
     });
-    Ok((sender.send_request(request).await?, guard))
+    Ok((sender.send_request(request.map(hosthttp::box_body)).await?, guard))
 }
 
 /// Copies data between two upgraded connections, until one of them ends or the server stops.

@@ -1,6 +1,5 @@
 //! `proxy`: a local HTTP server that passes requests to the API server, with the user's credentials.
 
-use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +9,7 @@ use client::{Client, ResponseBody};
 use http::{HeaderMap, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::{Bytes, Incoming};
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
 
@@ -145,24 +144,17 @@ async fn serve(
         }
     };
     let proxy = Arc::clone(proxy);
-    let service = hyper::service::service_fn(move |request| Arc::clone(&proxy).respond(request));
-    let mut builder = hyper::server::conn::http1::Builder::new();
-    // The timer enables the timeout for the headers of a request.
-    builder.timer(TokioTimer::new());
+    let connection = hosthttp::serve(&hosthttp::settings_with_timer(), stream, move |request| {
+        let proxy = Arc::clone(&proxy);
+        async move { proxy.route(request).await }
+    });
     // An error only means that the client has left or has sent no valid HTTP.
-    tokio::spawn(builder.serve_connection(TokioIo::new(stream), service).with_upgrades());
+    tokio::spawn(connection);
 }
 
 // === impl Proxy ===
 
 impl Proxy {
-    fn respond(
-        self: Arc<Self>,
-        request: Request<Incoming>,
-    ) -> futures::future::BoxFuture<'static, Result<Response<ResponseBody>, Infallible>> {
-        Box::pin(async move { Ok(self.route(request).await) })
-    }
-
     async fn route(&self, mut request: Request<Incoming>) -> Response<ResponseBody> {
         let not_found = || text(StatusCode::NOT_FOUND, "404 page not found");
         let uri = request.uri().clone();

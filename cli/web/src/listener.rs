@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper::service::Service as _;
 use hyper_util::service::TowerToHyperService;
 use kubectl::error::{Error, Result};
 use kubectl::report;
@@ -84,12 +84,11 @@ pub async fn serve(listener: TcpListener, tls: Option<TlsFiles>, router: Router)
 }
 
 async fn serve_http(stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static, router: Router) {
-    let mut builder = hyper::server::conn::http1::Builder::new();
-    // The timer enables the timeout for the headers of a request.
-    builder.timer(TokioTimer::new());
+    let service = TowerToHyperService::new(router);
+    let connection = hosthttp::serve(&hosthttp::settings_with_timer(), stream, move |request| {
+        let response = service.call(request);
+        async move { response.await.unwrap_or_else(|never| match never {}) }
+    });
     // An error only means that the client has left or has sent no valid HTTP.
-    let _ = builder
-        .serve_connection(TokioIo::new(stream), TowerToHyperService::new(router))
-        .with_upgrades()
-        .await;
+    let _ = connection.await;
 }

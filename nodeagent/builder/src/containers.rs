@@ -2,7 +2,6 @@
 //!
 //! `GET /namespaces/NAMESPACE/pods/POD/containers/NAME/…` returns a [`ContainerPart`]. Containers are not paused.
 
-use std::convert::Infallible;
 use std::io::{self, Write};
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +16,7 @@ use http::{HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt as _, Full, StreamBody};
 use hyper::body::{Frame, Incoming};
-use hyper_util::rt::TokioIo;
+use hyper::server::conn::http1;
 use image::BlobStore;
 use layers::{Budget, LayerError, LayerStack, MemoryAccount};
 use registry_core::node_api::{ContainerPart, ContainerPath};
@@ -66,19 +65,17 @@ impl ContainerApi {
 
     /// Serves an HTTP/1.1 connection, until that ends. The peer must be an authenticated API server.
     pub async fn serve(self: Arc<Self>, io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) {
-        let service = hyper::service::service_fn(move |request: Request<Incoming>| {
-            let api = Arc::clone(&self);
-            async move {
-                Ok::<_, Infallible>(match ContainerPath::parse(request.uri().path()) {
-                    Some(path) if request.method() == Method::GET => api.get(path).await,
-                    _ => api.blobs.handle(request).await,
-                })
-            }
-        });
         let connection =
-            hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(io), service);
+            hosthttp::serve(&http1::Builder::new(), io, move |request| Arc::clone(&self).handle(request));
         if let Err(error) = connection.await {
             tracing::debug!(%error, "a connection to the blob API has failed");
+        }
+    }
+
+    async fn handle(self: Arc<Self>, request: Request<Incoming>) -> Response<Body> {
+        match ContainerPath::parse(request.uri().path()) {
+            Some(path) if request.method() == Method::GET => self.get(path).await,
+            _ => self.blobs.handle(request).await,
         }
     }
 
@@ -248,7 +245,7 @@ mod tests {
         let (client, server) = tokio::io::duplex(4096);
         tokio::spawn(api.serve(server));
         let (mut client, connection) =
-            hyper::client::conn::http1::handshake(TokioIo::new(client)).await.unwrap();
+            hyper::client::conn::http1::handshake(hyper_util::rt::TokioIo::new(client)).await.unwrap();
         tokio::spawn(connection);
         let path = path.replace("POD", "/namespaces/shop/pods/a/containers");
         let response = client.send_request(Request::get(path).body(String::new()).unwrap()).await.ok()?;

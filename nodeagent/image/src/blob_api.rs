@@ -1,6 +1,5 @@
 //! The HTTP API with which API servers read and write the blobs of a node: see [`registry_core::node_api`].
 
-use std::convert::Infallible;
 use std::io;
 use std::ops::Range;
 use std::str::FromStr;
@@ -14,7 +13,7 @@ use http::{HeaderValue, Request, Response, StatusCode, Uri};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt as _, Full, StreamBody};
 use hyper::body::{Body as _, Frame, Incoming};
-use hyper_util::rt::TokioIo;
+use hyper::server::conn::http1;
 use registry_core::Digest;
 use registry_core::node_api::{self, UploadSize};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -35,12 +34,10 @@ pub type BlobResponse = Response<UnsyncBoxBody<Bytes, io::Error>>;
 impl BlobStore {
     /// Serves the blob API on an HTTP/1.1 connection, until that ends. The peer must be an authenticated API server.
     pub async fn serve(self: Arc<Self>, io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) {
-        let service = hyper::service::service_fn(move |request| {
+        let connection = hosthttp::serve(&http1::Builder::new(), io, move |request| {
             let store = Arc::clone(&self);
-            async move { Ok::<_, Infallible>(store.handle(request).await) }
+            async move { store.handle(request).await }
         });
-        let connection =
-            hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(io), service);
         if let Err(error) = connection.await {
             tracing::debug!(%error, "a connection to the blob API has failed");
         }
