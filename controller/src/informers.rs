@@ -3,18 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_typed::object::TypedObject;
-use client::{ChangeStream, InformerFactory, ListScope, SharedInformer};
+use client::{AnyChangeStream, AnyInformer, ChangeStream, InformerFactory, ListScope};
 use client_core::compact_meta::CompactMeta;
 use client_core::object::RestMapping;
-use client_core::packed_object::Packed;
-use client_core::reflector::{CacheChange, CacheObject};
+use client_core::reflector::{AnyCacheChange, CacheChange, ObjectType};
 use controller_core::framework::api_resources::ApiResources;
-use controller_core::framework::manager::{CacheUpdate, InformerStarter};
+use controller_core::framework::cache::CachedKind;
+use controller_core::framework::manager::CacheUpdate;
 use controller_core::framework::watches::FieldSelector;
-use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
-use k8s_openapi::api::core::v1::{Endpoints, Pod};
-use k8s_openapi::api::discovery::v1::EndpointSlice;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -36,78 +32,42 @@ const METADATA_SYNC_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Clone)]
 struct CacheSync(Arc<watch::Sender<usize>>);
 
-/// Applies a change that an informer reports.
-type ChangeHandler<T> = fn(&mut CacheUpdate, &RestMapping, CacheChange<T>);
-
-/// Starts informers and feeds their changes into the controller cache.
-struct TypedInformers<'a> {
-    workers: &'a Arc<Workers>,
-    informers: &'a InformerFactory,
-    pending: &'a CacheSync,
-    stop: &'a CancellationToken,
-    tasks: &'a mut JoinSet<()>,
-    /// Watched kinds that were not started, because they are not built in.
-    custom: Vec<CustomKind>,
+/// What an informer reports.
+enum Source {
+    /// Objects of a kind that controllers watch: all, or those that the selector selects.
+    Objects(CachedKind, Option<FieldSelector>),
+    /// Metadata of all objects of a resource.
+    Metadata(RestMapping),
 }
 
-/// Custom resource that a controller watches.
-struct CustomKind {
-    resource: RestMapping,
-    start: fn(&mut TypedInformers<'_>),
-    /// See [`CacheUpdate::reset`].
-    reset: fn(&mut CacheUpdate, bool),
-}
+impl Source {
+    /// Returns the source of a watched kind. If all its objects are watched, they may be packed.
+    fn objects(kind: CachedKind, selector: Option<FieldSelector>) -> Self {
+        let kind = if selector.is_none() { kind.packed_if_numerous() } else { kind };
+        Self::Objects(kind, selector)
+    }
 
-impl TypedInformers<'_> {
-    /// Starts the informer of a resource whose objects are cached packed. Returns false for other resources.
-    ///
-    /// These kinds are numerous, and found by indexes. Nodes and Services stay decoded, because controllers read all of
-    /// them.
-    fn start_if_packed(&mut self, resource: &RestMapping) -> bool {
-        let informers = self.informers;
-        if resource.is::<Pod>() {
-            self.start_packed(informers.packed_pods());
-        } else if resource.is::<Deployment>() {
-            self.start_packed(informers.packed::<Deployment>());
-        } else if resource.is::<ReplicaSet>() {
-            self.start_packed(informers.packed::<ReplicaSet>());
-        } else if resource.is::<EndpointSlice>() {
-            self.start_packed(informers.packed::<EndpointSlice>());
-        } else if resource.is::<Endpoints>() {
-            self.start_packed(informers.packed::<Endpoints>());
-        } else {
-            return false;
+    /// Starts the informer if necessary, and returns it.
+    fn informer(&self, informers: &InformerFactory) -> AnyInformer {
+        match self {
+            Self::Objects(kind, selector) => {
+                let scope = selector.map_or(ListScope::all(), |FieldSelector { path, value }| {
+                    ListScope::fields(format!("{path}={value}"))
+                });
+                informers.get_any(kind.object_type(), kind.resource(), scope)
+            }
+            Self::Metadata(resource) => {
+                informers.get_any(ObjectType::of::<CompactMeta>(), resource.clone(), ListScope::all())
+            }
         }
-        true
     }
 
-    fn start_packed<K: TypedObject, P: Packed<K> + CacheObject>(&mut self, informer: SharedInformer<P>) {
-        let Self { workers, pending, stop, tasks, .. } = self;
-        let handler: ChangeHandler<P> = |cache, _, change| cache.apply_packed::<K, P>(change);
-        spawn_informer(workers, informer, RestMapping::of::<K>(), handler, pending, stop, tasks);
-    }
-}
-
-impl InformerStarter for TypedInformers<'_> {
-    fn start<K: TypedObject>(&mut self, selector: Option<FieldSelector>) {
-        let resource = RestMapping::of::<K>();
-        if selector.is_none() && self.start_if_packed(&resource) {
-            return;
+    /// Applies a change that the informer reports.
+    fn apply(&self, cache: &mut CacheUpdate, change: AnyCacheChange) {
+        match self {
+            Self::Objects(kind, _) => cache.apply_any(kind, change),
+            Self::Metadata(resource) => cache.apply_metadata(resource, change.into_typed()),
         }
-        let Self { workers, informers, pending, stop, tasks, .. } = self;
-        let scope = selector.map_or(ListScope::all(), |FieldSelector { path, value }| {
-            ListScope::fields(format!("{path}={value}"))
-        });
-        let handler: ChangeHandler<K> = |cache, _, change| cache.apply(change);
-        spawn_informer(workers, informers.get(scope), resource, handler, pending, stop, tasks);
-    }
-
-    fn start_when_served<K: TypedObject>(&mut self) {
-        self.custom.push(CustomKind {
-            resource: RestMapping::of::<K>(),
-            start: |typed| typed.start::<K>(None),
-            reset: |cache, is_served| cache.reset::<K>(is_served),
-        });
     }
 }
 
@@ -120,10 +80,20 @@ pub(crate) fn start(
     tasks: &mut JoinSet<()>,
 ) -> impl Future<Output = ()> + use<> {
     let pending = CacheSync(Arc::new(watch::Sender::new(0)));
-    let mut typed = TypedInformers { workers, informers, pending: &pending, stop, tasks, custom: Vec::new() };
-    let mut informed = controller_core::registry::start_informers(&workers.manager, &mut typed);
-    let custom = typed.custom;
-    informed.retain(|resource| custom.iter().all(|kind| kind.resource != *resource));
+    let mut informed = Vec::new();
+    let mut custom = Vec::new();
+    for watched in workers.manager.watched_kinds() {
+        if watched.is_custom() {
+            custom.push(watched.kind());
+            continue;
+        }
+        let source = Source::objects(watched.kind(), watched.selector());
+        spawn_informer(workers, informers, source, &pending, stop, tasks);
+        if watched.selector().is_none() {
+            informed.push(watched.resource().clone());
+        }
+    }
+
     // Counts itself as pending until it has started its informers.
     let pending_metadata = CacheSync(Arc::new(watch::Sender::new(1)));
     let metadata_informers = MetadataInformers {
@@ -148,15 +118,15 @@ pub(crate) fn start(
     }
 }
 
-fn spawn_informer<T: CacheObject>(
+fn spawn_informer(
     workers: &Arc<Workers>,
-    informer: SharedInformer<T>,
-    resource: RestMapping,
-    handler: ChangeHandler<T>,
+    informers: &InformerFactory,
+    source: Source,
     pending: &CacheSync,
     stop: &CancellationToken,
     tasks: &mut JoinSet<()>,
 ) {
+    let informer = source.informer(informers);
     pending.0.send_modify(|count| *count += 1);
     let (workers, pending, stop) = (Arc::clone(workers), pending.clone(), stop.clone());
     tasks.spawn(async move {
@@ -165,17 +135,16 @@ fn spawn_informer<T: CacheObject>(
         drop(informer);
         tokio::select! {
             () = stop.cancelled() => {}
-            () = process_changes(&workers, changes, &resource, handler, &pending) => {}
+            () = process_changes(&workers, changes, &source, &pending) => {}
         }
     });
 }
 
 /// Processes changes in batches, each under one lock.
-async fn process_changes<T: CacheObject>(
+async fn process_changes(
     workers: &Workers,
-    mut changes: ChangeStream<T>,
-    resource: &RestMapping,
-    handler: ChangeHandler<T>,
+    mut changes: AnyChangeStream,
+    source: &Source,
     pending: &CacheSync,
 ) {
     let mut is_pending = true;
@@ -186,7 +155,7 @@ async fn process_changes<T: CacheObject>(
             let mut count = 0;
             while let Some(change) = next {
                 synced |= matches!(change, CacheChange::Synced);
-                handler(cache, resource, change);
+                source.apply(cache, change);
                 count += 1;
                 next = if count < MAX_BATCH_SIZE { changes.try_next() } else { None };
             }
@@ -214,7 +183,8 @@ struct MetadataInformers {
     stop: CancellationToken,
     /// Resources with an informer.
     informed: Vec<RestMapping>,
-    custom: Vec<CustomKind>,
+    /// Custom resources that controllers watch.
+    custom: Vec<CachedKind>,
     /// Resources whose informer was started here.
     started: Vec<RestMapping>,
     changed: Arc<tokio::sync::Notify>,
@@ -245,8 +215,8 @@ impl MetadataInformers {
         let watchable = resources.watchable.clone();
         self.stop_unserved(&resources);
         self.workers.update_cache(|cache| {
-            for kind in self.custom.iter().filter(|kind| !self.informed.contains(&kind.resource)) {
-                (kind.reset)(cache, watchable.contains(&kind.resource));
+            for kind in self.custom.iter().filter(|kind| !self.informed.contains(&kind.resource())) {
+                cache.reset(kind, watchable.contains(&kind.resource()));
             }
             cache.set_api_resources(resources);
         });
@@ -254,38 +224,18 @@ impl MetadataInformers {
             if self.informed.contains(&resource) {
                 continue;
             }
-            if let Some(kind) = self.custom.iter().find(|kind| kind.resource == resource) {
-                let Self { workers, informers, pending, stop, .. } = &*self;
-                (kind.start)(&mut TypedInformers {
-                    workers,
-                    informers,
-                    pending,
-                    stop,
-                    tasks,
-                    custom: Vec::new(),
-                });
-            } else {
-                self.start_metadata_informer(&resource, tasks);
+            let source = match self.custom.iter().find(|kind| kind.resource() == resource) {
+                Some(kind) => Source::objects(*kind, None),
+                None => Source::Metadata(resource.clone()),
+            };
+            if matches!(source, Source::Metadata(_)) && API_DEFINITIONS.contains(&&*resource.plural) {
+                let changes = self.informers.metadata(resource.clone(), ListScope::all()).subscribe();
+                tasks.spawn(watch_definitions(changes, self.workers.clone(), self.changed.clone()));
             }
+            spawn_informer(&self.workers, &self.informers, source, &self.pending, &self.stop, tasks);
             self.started.push(resource.clone());
             self.informed.push(resource);
         }
-    }
-
-    fn start_metadata_informer(&self, resource: &RestMapping, tasks: &mut JoinSet<()>) {
-        let informer = self.informers.metadata(resource.clone(), ListScope::all());
-        if API_DEFINITIONS.contains(&&*resource.plural) {
-            tasks.spawn(watch_definitions(informer.subscribe(), self.workers.clone(), self.changed.clone()));
-        }
-        spawn_informer(
-            &self.workers,
-            informer,
-            resource.clone(),
-            |cache, resource, change| cache.apply_metadata(resource, change),
-            &self.pending,
-            &self.stop,
-            tasks,
-        );
     }
 
     /// Stops informers of resources that are no longer served: they would retry forever. Those of unavailable APIs

@@ -69,7 +69,7 @@ impl CertificateManager {
         let needs_request = self.update(&key, |state| {
             let request =
                 state.pending_request().and_then(|name| requests.get_by_name(pod.namespace(), name));
-            state.observe(request.map(|it| &**it), MAX_REFRESH_JITTER.mul_f64(rand::random()), now);
+            state.observe(request, MAX_REFRESH_JITTER.mul_f64(rand::random()), now);
             if let Some((reason, message)) = state.poll_warning(now) {
                 self.recorder.record(EventInfo::new_for(pod, EventType::Warning, reason, message.to_owned()));
             }

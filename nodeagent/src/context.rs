@@ -170,7 +170,7 @@ impl KubeletContext {
     /// Returns the Node object from the cache, unless that was restored from the disk.
     pub(crate) fn own_node(&self) -> Option<Arc<Node>> {
         let nodes = self.own_node_informer().listed_store()?;
-        nodes.get(&ObjectKey::cluster(self.config.node_name.as_str())).cloned()
+        nodes.get_shared(&ObjectKey::cluster(self.config.node_name.as_str()))
     }
 
     /// Returns what the conditions of the node report.

@@ -137,7 +137,7 @@ impl KubeletContext {
         let informer = self.informers.get::<Service>(ListScope::all());
         informer.synced().await;
         let store = informer.store();
-        let services = env::service_env_vars(pod, store.iter().map(|service| &**service));
+        let services = env::service_env_vars(pod, store.iter());
         env::container_env(&self.fields(pod, ips), spec, &sources, &services).map_err(config_error)
     }
 

@@ -352,7 +352,7 @@ impl ProxyServer {
             return;
         }
         let cidrs = self.service_cidrs.store();
-        let ranges = additional_ranges(cidrs.iter().map(AsRef::as_ref), &self.configured_ranges);
+        let ranges = additional_ranges(cidrs.iter(), &self.configured_ranges);
         if let Err(error) = self.routes.set(&ranges).await {
             warn!(
                 error = &error as &dyn std::error::Error,
@@ -370,7 +370,7 @@ impl ProxyServer {
         }
         let (services, pods) = (self.services.store(), self.pods.store());
         for (namespace, name) in &changes.services {
-            let service = services.get_by_name(namespace, name).map(AsRef::as_ref);
+            let service = services.get_by_name(namespace, name);
             has_changed |= self.port_owners.set_service(
                 ObjectKey::new(namespace.as_str(), name.as_str()),
                 service,
@@ -378,7 +378,7 @@ impl ProxyServer {
             );
         }
         for (namespace, name) in &changes.pods {
-            let pod = pods.get_by_name(namespace, name).map(AsRef::as_ref);
+            let pod = pods.get_by_name(namespace, name);
             has_changed |= self.port_owners.set_pod(ObjectKey::new(namespace.as_str(), name.as_str()), pod);
         }
         if has_changed {
@@ -393,7 +393,7 @@ impl ProxyServer {
     /// Reads the Node object of this node and the sockets of its gateway. Returns the Services that a change affects.
     fn update_node(&mut self) -> Vec<Key> {
         let name = &self.node.name;
-        let node = LocalNode::new(name, self.nodes.store().get_by_name("", name).map(AsRef::as_ref));
+        let node = LocalNode::new(name, self.nodes.store().get_by_name("", name));
         let node = LocalNode { host_addresses: self.host_addresses.borrow_and_update().clone(), ..node };
         let mut previous = std::mem::replace(&mut self.node, node);
         self.node.unreachable_nodes.clone_from(&previous.unreachable_nodes);
@@ -405,7 +405,7 @@ impl ProxyServer {
         }
         let services = self.services.store();
         let affected = services.iter().filter(|service| affects_all || is_gateway(service));
-        affected.map(|service| key(service.as_ref())).collect()
+        affected.map(key).collect()
     }
 
     /// Reads the results of the probes. Returns the Services with endpoints on a node whose state has changed.
@@ -420,7 +420,7 @@ impl ProxyServer {
             proxier.redirect_connection_attempts(slices.iter().flat_map(|it| addresses_on(it, &lost)));
         }
         let affected = slices.iter().filter(|slice| !addresses_on(slice, &changed).is_empty());
-        affected.filter_map(|slice| slice_key(slice)).collect()
+        affected.filter_map(slice_key).collect()
     }
 
     /// Checks that the kernel still has the service rules. If not, the next [`ProxyServer::sync_proxy_rules`] restores
@@ -453,8 +453,9 @@ impl ProxyServer {
         let mut updates = Vec::with_capacity(dirty.len());
         for (namespace, name) in dirty {
             let index = format!("{namespace}/{name}");
-            let service_slices: Vec<_> = slices.by_index(BY_SERVICE, &index).map(AsRef::as_ref).collect();
-            let service = services.get_by_name(&namespace, &name);
+            let service_slices: Vec<_> = slices.by_index(BY_SERVICE, &index).collect();
+            let service = services.get_shared(&ObjectKey::new(namespace.as_str(), name.as_str()));
+            let service = service.as_ref();
             let mut slice_refs = service_slices.iter().copied();
             zone.set(&namespace, &name, service.map(|service| (service.as_ref(), &mut slice_refs as _)));
             let mut rules = service
@@ -474,11 +475,11 @@ impl ProxyServer {
             && let Some(service) = services.get_by_name(DNS_SERVICE.0, DNS_SERVICE.1)
         {
             for problem in &zone.custom().problems {
-                self.events.event(&**service, EventType::Warning, "InvalidDNSConfig", problem.clone());
+                self.events.event(service, EventType::Warning, "InvalidDNSConfig", problem.clone());
             }
         }
         for (namespace, name) in &pods {
-            zone.set_pod(namespace, name, local_pods.get_by_name(namespace, name).map(AsRef::as_ref));
+            zone.set_pod(namespace, name, local_pods.get_by_name(namespace, name));
         }
         zone.mark_synced();
         self.zone.store(Arc::new(zone));

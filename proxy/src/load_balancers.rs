@@ -101,7 +101,7 @@ impl LoadBalancers {
     }
 
     /// Closes the ports and withdraws the addresses that a changed or deleted Service does not need any more.
-    pub fn release(&mut self, key: &Key, service: Option<&Arc<Service>>, node: &LocalNode) {
+    pub fn release(&mut self, key: &Key, service: Option<&Service>, node: &LocalNode) {
         if let Some(ports) = self.ports.get_mut(key) {
             let needed = service.map(|service| needed_ports(service, node)).unwrap_or_default();
             ports.retain(|frontend, _| needed.contains(frontend));

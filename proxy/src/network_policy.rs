@@ -163,7 +163,7 @@ impl PolicyEnforcer {
                 self.client.list(Some(namespace), &ListParams::all()).await.map_err(PolicyError::Read)?;
             self.policies.synced().await;
             wait_until(&self.policies, |cache| {
-                let cached = cache.in_namespace(namespace).map(AsRef::as_ref);
+                let cached = cache.in_namespace(namespace);
                 has_listed_policies(
                     (cache.resource_version(), cached),
                     (&listed.resource_version, &listed.items),
@@ -336,7 +336,7 @@ impl PolicyEnforcer {
         if peers.is_some() {
             let (nodes, endpoints) = (self.nodes.store(), self.config.gateway_endpoints.borrow().clone());
             let name = &self.config.node_name;
-            input.gateways = Gateways::new(nodes.iter().map(AsRef::as_ref), name, cidrs.pods, endpoints);
+            input.gateways = Gateways::new(nodes.iter(), name, cidrs.pods, endpoints);
         }
         input
     }
@@ -392,7 +392,7 @@ impl PolicyEnforcer {
                  {MAX_SIZE_PER_NAMESPACE} rules, selectors and ports; remove some",
                 self.config.node_name
             );
-            self.events.event(&**policy, EventType::Warning, "PolicyTooLarge", message);
+            self.events.event(policy, EventType::Warning, "PolicyTooLarge", message);
         }
         Ok(())
     }
@@ -411,7 +411,7 @@ impl PolicyEnforcer {
                  the gateway; allow the pods with the label {label}={value} in the namespace {GATEWAY_NAMESPACE}"
             );
             warn!(policy = %key, "{message}");
-            self.events.event(&**policy, EventType::Warning, "GatewayBlocked", message);
+            self.events.event(policy, EventType::Warning, "GatewayBlocked", message);
         }
     }
 }

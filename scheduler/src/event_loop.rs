@@ -362,7 +362,7 @@ impl Scheduler {
             });
         }
         let budgets = sources.budgets.store();
-        let preemption = self.cluster.preempt(pod, budgets.iter().map(|budget| &**budget));
+        let preemption = self.cluster.preempt(pod, budgets.iter());
         self.metrics.record_preemption(preemption.as_ref().ok().map(|preemption| preemption.victims.len()));
         self.metrics.record_attempt(AttemptResult::Unschedulable, self.queue.attempts(&pod.key));
         match preemption {

@@ -71,9 +71,9 @@ impl Rebalancing {
         if let Some(list) = self.pod_metrics.try_join_next() {
             self.core.set_pod_usage(&list.unwrap_or_default(), now.moment);
         }
-        let pods = || self.pods.store().iter().cloned().collect::<Vec<_>>();
-        let replica_sets: Vec<_> = self.replica_sets.store().iter().cloned().collect();
-        let budgets: Vec<_> = self.budgets.store().iter().cloned().collect();
+        let pods = || self.pods.store().iter_shared().collect::<Vec<_>>();
+        let replica_sets: Vec<_> = self.replica_sets.store().iter_shared().collect();
+        let budgets: Vec<_> = self.budgets.store().iter_shared().collect();
         let input = RebalancerInput { pods: &pods, replica_sets: &replica_sets, budgets: &budgets, now };
         for action in self.core.poll(cache, &input, rng) {
             let (client, recorder) = (self.client.clone(), self.recorder.clone());

@@ -45,7 +45,7 @@ impl StorageChanges {
 
     /// Returns the next change, if there is one.
     pub(crate) fn try_next(&mut self) -> Option<StorageChange> {
-        fn next<K>(
+        fn next<K: TypedObject>(
             changes: &mut ChangeStream<K>,
             variant: fn(Arc<K>) -> StorageObject,
         ) -> Option<StorageChange> {
@@ -62,7 +62,7 @@ impl StorageChanges {
 
     /// Waits for the next change. Cancelling it loses no change.
     pub(crate) async fn next(&mut self) -> Result<StorageChange, Error> {
-        async fn next<K>(
+        async fn next<K: TypedObject>(
             changes: &mut ChangeStream<K>,
             variant: fn(Arc<K>) -> StorageObject,
         ) -> Option<StorageChange> {

@@ -29,5 +29,7 @@ pub use kube;
 
 pub use self::availability::ServerReturns;
 pub use self::credentials::{ConnectError, parse_ca_certificates};
-pub use self::informer::{ChangeStream, InformerFactory, ListScope, SharedInformer};
+pub use self::informer::{
+    AnyChangeStream, AnyInformer, ChangeStream, InformerFactory, ListScope, SharedInformer,
+};
 pub use self::transport::{Client, ResponseBody};

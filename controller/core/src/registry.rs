@@ -2,10 +2,9 @@
 
 use api::rbac::ComponentRole;
 
-use crate::framework::controller::{Controller, ControllerList, Registry};
-use crate::framework::manager::{ControllerManager, InformerStarter, ManagerBuilder};
+use crate::framework::controller::{Controller, Registry};
+use crate::framework::manager::{ControllerManager, ManagerBuilder};
 use crate::framework::settings::ControllerSettings;
-use crate::framework::write::RestMapping;
 use crate::{cluster, network, storage, workloads};
 
 /// Registers all controllers.
@@ -66,18 +65,6 @@ pub fn manager(settings: &ControllerSettings) -> ControllerManager {
     let mut builder = ManagerBuilder::new(settings);
     register(&mut builder);
     builder.build()
-}
-
-/// Starts an informer for each kind that the controllers watch. Returns the resources of which all objects are watched.
-/// For all others, the caller must watch the metadata.
-pub fn start_informers(manager: &ControllerManager, starter: &mut impl InformerStarter) -> Vec<RestMapping> {
-    struct All;
-    impl ControllerList for All {
-        fn register(registry: &mut impl Registry) {
-            register(registry);
-        }
-    }
-    manager.start_informers::<All>(starter)
 }
 
 /// Returns the RBAC roles of all controllers.

@@ -4,10 +4,11 @@
 #![allow(clippy::expect_used)]
 
 use std::alloc::{GlobalAlloc, Layout, System};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use api_typed::json::FromJson as _;
+use api_typed::json::FromJson;
 use api_typed::object::{ObjectKey, TypedObject};
 use client_core::clock::{ClockReading, MonotonicTime};
 use client_core::packed_object::{Packed, PackedObject};
@@ -18,7 +19,7 @@ use controller_core::framework::manager::ControllerManager;
 use controller_core::framework::settings::ControllerSettings;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
-use k8s_openapi::api::core::v1::{Endpoints, Service};
+use k8s_openapi::api::core::v1::{Endpoints, Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -60,12 +61,12 @@ unsafe impl GlobalAlloc for CountingAllocator {
 
 /// Informers, and the controllers that they feed.
 struct Server {
-    pods: Reflector<PackedPod>,
-    deployments: Reflector<PackedObject<Deployment>>,
-    replica_sets: Reflector<PackedObject<ReplicaSet>>,
-    services: Reflector<Service>,
-    endpoints: Reflector<PackedObject<Endpoints>>,
-    slices: Reflector<PackedObject<EndpointSlice>>,
+    pods: Reflector,
+    deployments: Reflector,
+    replica_sets: Reflector,
+    services: Reflector,
+    endpoints: Reflector,
+    slices: Reflector,
     manager: ControllerManager,
     rng: StdRng,
     now: ClockReading,
@@ -89,7 +90,7 @@ impl Server {
     /// Adds running pods. Returns the bytes in use afterwards.
     fn add_pods(&mut self, numbers: std::ops::Range<usize>) -> usize {
         for number in numbers {
-            add_packed(&self.manager, &mut self.pods, &replica(number));
+            add_packed::<Pod, PackedPod>(&self.manager, &mut self.pods, &replica(number));
         }
         self.idle_bytes()
     }
@@ -98,10 +99,10 @@ impl Server {
     fn add_applications(&mut self, numbers: std::ops::Range<usize>) -> usize {
         for number in numbers {
             let [deployment, set, service, endpoints, slice] = application(number).map(|it| it.to_string());
-            add_packed(&self.manager, &mut self.deployments, &deployment);
-            add_packed(&self.manager, &mut self.replica_sets, &set);
-            add_packed(&self.manager, &mut self.endpoints, &endpoints);
-            add_packed(&self.manager, &mut self.slices, &slice);
+            add_packed::<Deployment, PackedObject<_>>(&self.manager, &mut self.deployments, &deployment);
+            add_packed::<ReplicaSet, PackedObject<_>>(&self.manager, &mut self.replica_sets, &set);
+            add_packed::<Endpoints, PackedObject<_>>(&self.manager, &mut self.endpoints, &endpoints);
+            add_packed::<EndpointSlice, PackedObject<_>>(&self.manager, &mut self.slices, &slice);
             // A server caches a clone, which has no unused capacity.
             let service = Service::clone(&Service::from_json(&service).expect("a Service"));
             let change = watched(&mut self.services, service);
@@ -136,7 +137,7 @@ impl Server {
 }
 
 /// Returns an informer that has listed no objects, and watches.
-fn synced<T: CacheObject>() -> Reflector<T> {
+fn synced() -> Reflector {
     let (mut informer, mut rng) = (Reflector::default(), StdRng::seed_from_u64(1));
     informer.poll_action(MonotonicTime::ZERO, &mut rng);
     let (items, undecodable) = (Vec::new(), Vec::new());
@@ -148,15 +149,15 @@ fn synced<T: CacheObject>() -> Reflector<T> {
 }
 
 /// Passes an object from the watch to an informer, and returns the change.
-fn watched<T: CacheObject>(informer: &mut Reflector<T>, object: T) -> CacheChange<T> {
-    let event = ReflectorEvent::Watch(WatchEvent::Applied(object));
+fn watched<T: CacheObject>(informer: &mut Reflector, object: T) -> CacheChange<T> {
+    let event = ReflectorEvent::Watch(WatchEvent::Applied(Arc::new(object)));
     informer.handle(event, MonotonicTime::ZERO, &mut StdRng::seed_from_u64(1));
-    informer.poll_change().expect("a change")
+    informer.poll_change().expect("a change").into_typed()
 }
 
-fn add_packed<K: TypedObject, P: Packed<K> + CacheObject>(
+fn add_packed<K: TypedObject, P: Packed<K> + CacheObject + FromJson>(
     manager: &ControllerManager,
-    informer: &mut Reflector<P>,
+    informer: &mut Reflector,
     json: &str,
 ) {
     let change = watched(informer, P::from_json(json).expect("an object"));

@@ -6,24 +6,22 @@ use std::rc::Rc;
 use api::registry::{ResourceRegistry, ResourceVerb};
 use api_typed::app::App;
 use api_typed::heartbeat::SILENCE_PATH;
-use api_typed::object::TypedObject;
 use apiserver_core::User;
 use bytes::Bytes;
+use client_core::compact_meta::CompactMeta;
 use client_core::error::ClientError;
 use client_core::list_watch_codec::JSON;
 use client_core::object::RestMapping;
-use client_core::reflector::{CacheChange, CacheObject};
+use client_core::reflector::{AnyCacheChange, CacheChange, CacheObject, ObjectType};
 use controller_core::framework::api_resources::ApiResources;
 use controller_core::framework::attempt::{ApiCall, ApiRequest, Attempt};
-use controller_core::framework::cache::Key;
+use controller_core::framework::cache::{CachedKind, Key};
 use controller_core::framework::heartbeats::{HeartbeatPoll, POLL_INTERVAL};
-use controller_core::framework::manager::{CacheUpdate, ControllerIndex, ControllerManager, InformerStarter};
+use controller_core::framework::manager::{CacheUpdate, ControllerIndex, ControllerManager};
 use controller_core::framework::settings::{CidrSet, ControllerSettings};
-use controller_core::framework::watches::FieldSelector;
 use futures::StreamExt as _;
 use futures::future::select;
 use futures::stream::FuturesUnordered;
-use serde::de::DeserializeOwned;
 
 use crate::api_client::ApiClient;
 use crate::checkers::watch::Selection;
@@ -126,61 +124,41 @@ fn resources() -> impl Iterator<Item = RestMapping> {
         .chain([RestMapping::of::<App>()])
 }
 
-/// Applies a change that an informer reports.
-type ChangeHandler<T> = fn(&mut CacheUpdate, &RestMapping, CacheChange<T>);
-
-/// Starts the informers that the controllers request.
-struct TypedInformers<'a> {
-    manager: &'a Rc<SimControllerManager>,
-    caches: &'a ApiClient,
-    process_id: ProcessId,
-}
-
-impl InformerStarter for TypedInformers<'_> {
-    fn start<K: TypedObject>(&mut self, selector: Option<FieldSelector>) {
-        start_informer::<K>(
-            self.manager,
-            self.caches,
-            self.process_id,
-            RestMapping::of::<K>(),
-            selector.map_or(Selection::All, |selector| Selection::Field(selector.path, selector.value)),
-            false,
-            |cache, _, change| cache.apply(change),
-        );
-    }
-
-    // Simulated clusters have no CRDs.
-    fn start_when_served<K: TypedObject>(&mut self) {
-        if RestMapping::of::<K>().is::<App>() {
-            self.start::<K>(None);
-        }
-    }
-}
-
+/// Starts the informers of the kinds that the controllers watch, and metadata informers for all other resources.
 fn start_informers(
     manager: &Rc<SimControllerManager>,
     watchable: &[RestMapping],
     caches: &ApiClient,
     process_id: ProcessId,
 ) {
-    let known = controller_core::registry::start_informers(
-        &manager.manager,
-        &mut TypedInformers { manager, caches, process_id },
-    );
-    for resource in watchable.iter().filter(|resource| !known.contains(resource)) {
-        let take: ChangeHandler<_> = |cache, resource, change| cache.apply_metadata(resource, change);
-        start_informer(manager, caches, process_id, resource.clone(), Selection::All, true, take);
+    let mut complete = Vec::new();
+    for watched in manager.manager.watched_kinds() {
+        let resource = watched.resource();
+        let selector = watched.selector();
+        if selector.is_none() {
+            complete.push(resource);
+        }
+        // Simulated clusters have no CRDs.
+        if !watched.is_custom() || resource.is::<App>() {
+            let selection =
+                selector.map_or(Selection::All, |selector| Selection::Field(selector.path, selector.value));
+            start_informer(manager, caches, process_id, resource.clone(), selection, Some(watched.kind()));
+        }
+    }
+
+    for resource in watchable.iter().filter(|resource| !complete.contains(resource)) {
+        start_informer(manager, caches, process_id, resource.clone(), Selection::All, None);
     }
 }
 
-fn start_informer<T: CacheObject + DeserializeOwned>(
+/// Starts the informer of a resource. Without `kind`, it requests only metadata.
+fn start_informer(
     manager: &Rc<SimControllerManager>,
     caches: &ApiClient,
     process_id: ProcessId,
     resource: RestMapping,
     selection: Selection,
-    partial: bool,
-    take: ChangeHandler<T>,
+    kind: Option<CachedKind>,
 ) {
     manager.pending.set(manager.pending.get() + 1);
     let source = InformerConfig {
@@ -188,24 +166,28 @@ fn start_informer<T: CacheObject + DeserializeOwned>(
         clock: manager.clock.clone(),
         resource: resource.clone(),
         selection,
-        partial,
+        partial: kind.is_none(),
     };
-    let cache = Informer::<T>::new(source);
+    let object_type = kind.map_or(ObjectType::of::<CompactMeta>(), |kind| kind.object_type());
+    let cache = Informer::<dyn CacheObject>::of_type(source, object_type);
     let checked = cache.clone();
     manager.caches.borrow_mut().push(Box::new(move || checked.check()));
     let changed = {
         let manager = manager.clone();
-        move |change: CacheChange<T>| {
+        move |change: AnyCacheChange| {
             if matches!(change, CacheChange::Synced) {
                 manager.pending.set(manager.pending.get().saturating_sub(1));
                 if manager.pending.get() == 0 {
                     manager.contexts.iter().for_each(|context| context.added.notify_all());
                 }
             }
-            manager.change(|cache| take(cache, &resource, change));
+            manager.change(|cache| match &kind {
+                Some(kind) => cache.apply_any(kind, change),
+                None => cache.apply_metadata(&resource, change.into_typed()),
+            });
         }
     };
-    manager.sim.spawn(process_id, cache.run(changed));
+    manager.sim.spawn(process_id, cache.run_any(changed));
 }
 
 // === impl SimControllerManager ===

@@ -1,9 +1,11 @@
 //! Simulated informer: runs a reflector, and passes all lists and watch events to the watch checker.
 
 use std::cell::RefCell;
+use std::marker::PhantomData;
 use std::rc::Rc;
 use std::time::Duration;
 
+use api_typed::json::FromJson;
 use api_typed::object::ObjectKey;
 use client_core::error::ClientError;
 use client_core::list_watch_codec::{
@@ -11,12 +13,11 @@ use client_core::list_watch_codec::{
 };
 use client_core::object::RestMapping;
 use client_core::reflector::{
-    CacheChange, CacheObject, ObjectPage, Reflector, ReflectorAction, ReflectorError, ReflectorEvent,
-    WatchEvent,
+    AnyCacheChange, CacheChange, CacheObject, ObjectPage, ObjectType, Reflector, ReflectorAction,
+    ReflectorError, ReflectorEvent, WatchEvent,
 };
 use client_core::transform::MANAGED_FIELDS;
 use futures::StreamExt as _;
-use serde::de::DeserializeOwned;
 
 use crate::api_client::ApiClient;
 use crate::checkers::watch::{Selection, Stream};
@@ -41,29 +42,43 @@ pub struct InformerConfig {
     pub partial: bool,
 }
 
-/// Informer with its cache.
-pub struct Informer<T> {
+/// Informer with its cache. `T` is `dyn CacheObject` if the type is known only at run time.
+pub struct Informer<T: ?Sized> {
     config: InformerConfig,
-    reflector: RefCell<Reflector<T>>,
+    object_type: ObjectType,
+    reflector: RefCell<Reflector>,
+    objects: PhantomData<T>,
 }
 
-// === impl Cache ===
+// === impl Informer ===
 
-impl<T: CacheObject + DeserializeOwned> Informer<T> {
+impl<T: CacheObject + FromJson> Informer<T> {
     /// Creates an informer with an empty cache. [`Informer::run`] fills it.
     pub fn new(config: InformerConfig) -> Rc<Self> {
-        Rc::new(Self { config, reflector: RefCell::new(Reflector::default()) })
+        Self::of_type(config, ObjectType::of::<T>())
     }
 
     /// Returns an object from the cache.
     pub fn find(&self, key: &ObjectKey) -> Option<std::sync::Arc<T>> {
-        self.reflector.borrow().store().get(key).cloned()
+        self.reflector.borrow().store().get(key).cloned().map(<dyn CacheObject>::into_typed)
     }
 
     /// Updates the cache and calls `changed` for each change, until the process is killed.
     pub async fn run(self: Rc<Self>, mut changed: impl FnMut(CacheChange<T>)) {
+        self.run_any(|change| changed(change.into_typed())).await;
+    }
+}
+
+impl<T: ?Sized> Informer<T> {
+    /// Like [`Informer::new`], for a type that is known only at run time.
+    pub fn of_type(config: InformerConfig, object_type: ObjectType) -> Rc<Self> {
+        Rc::new(Self { config, object_type, reflector: RefCell::default(), objects: PhantomData })
+    }
+
+    /// Like [`Informer::run`], without the type of the objects.
+    pub async fn run_any(self: Rc<Self>, mut changed: impl FnMut(AnyCacheChange)) {
         let sim = self.config.client.cluster.sim.clone();
-        let mut events: Vec<ReflectorEvent<T>> = Vec::new();
+        let mut events: Vec<ReflectorEvent> = Vec::new();
         loop {
             let action = self.advance(std::mem::take(&mut events), &mut changed);
             match action {
@@ -88,8 +103,8 @@ impl<T: CacheObject + DeserializeOwned> Informer<T> {
 
     fn advance(
         &self,
-        events: Vec<ReflectorEvent<T>>,
-        changed: &mut impl FnMut(CacheChange<T>),
+        events: Vec<ReflectorEvent>,
+        changed: &mut impl FnMut(AnyCacheChange),
     ) -> Option<ReflectorAction> {
         let sim = &self.config.client.cluster.sim;
         let now = self.config.clock.now().moment;
@@ -97,14 +112,14 @@ impl<T: CacheObject + DeserializeOwned> Informer<T> {
         for event in events {
             sim.rng(|rng| reflector.handle(event, now, rng));
         }
-        let changes: Vec<CacheChange<T>> = std::iter::from_fn(|| reflector.poll_change()).collect();
+        let changes: Vec<AnyCacheChange> = std::iter::from_fn(|| reflector.poll_change()).collect();
         let action = sim.rng(|rng| reflector.poll_action(now, rng));
         drop(reflector);
         changes.into_iter().for_each(changed);
         action
     }
 
-    async fn page(&self, limit: u32, token: Option<String>) -> Result<ObjectPage<T>, ClientError> {
+    async fn page(&self, limit: u32, token: Option<String>) -> Result<ObjectPage, ClientError> {
         let path = self.config.resource.collection_path(None);
         let mut target = format!("{path}?limit={limit}{}", self.config.selection.query());
         let is_first = token.is_none();
@@ -115,8 +130,10 @@ impl<T: CacheObject + DeserializeOwned> Informer<T> {
         let accept = if self.config.partial { METADATA_LIST } else { JSON };
         let floor = self.config.client.cluster.checkers.store.acknowledged();
         let body = self.config.client.get_as(&target, accept).await?;
-        let page = decode_page::<T>(&body, IGNORED_FIELDS, &mut |_, error| self.report_undecodable(&error))
-            .map_err(ClientError::Decode)?;
+        let page = decode_page(self.object_type, &body, IGNORED_FIELDS, &mut |_, error| {
+            self.report_undecodable(&error)
+        })
+        .map_err(ClientError::Decode)?;
         if is_first && page.continue_token.is_none() {
             let shown =
                 page.items.iter().map(|item| (item.identity(), item.version().into_owned())).collect();
@@ -138,8 +155,8 @@ impl<T: CacheObject + DeserializeOwned> Informer<T> {
         &self,
         version: &str,
         timeout: Duration,
-        changed: &mut impl FnMut(CacheChange<T>),
-    ) -> Vec<ReflectorEvent<T>> {
+        changed: &mut impl FnMut(AnyCacheChange),
+    ) -> Vec<ReflectorEvent> {
         let path = self.config.resource.collection_path(None);
         let query = self.config.selection.query();
         let seconds = timeout.as_secs();
@@ -156,12 +173,13 @@ impl<T: CacheObject + DeserializeOwned> Informer<T> {
         loop {
             match lines.next().await {
                 Some(Line::Event(line)) => {
-                    let event = match decode_watch_event::<T>(&line, IGNORED_FIELDS, &mut |_, error| {
-                        self.report_undecodable(&error)
-                    }) {
-                        Ok(event) => event,
-                        Err(failure) => return vec![ReflectorEvent::Failed(failure)],
-                    };
+                    let event =
+                        match decode_watch_event(self.object_type, &line, IGNORED_FIELDS, &mut |_, error| {
+                            self.report_undecodable(&error)
+                        }) {
+                            Ok(event) => event,
+                            Err(failure) => return vec![ReflectorEvent::Failed(failure)],
+                        };
                     let (kind, version) = event_type_and_version(&line, &event);
                     checkers.watch.line(&checkers.replicas.event_log(), &mut stream, &kind, &version);
                     if let Some(action) = self.advance(vec![ReflectorEvent::Watch(event)], changed) {
@@ -213,7 +231,7 @@ fn reflector_error(error: &ClientError) -> ReflectorError {
 }
 
 /// Returns the type of a watch event, and its resourceVersion.
-fn event_type_and_version<T: CacheObject>(line: &[u8], event: &WatchEvent<T>) -> (String, String) {
+fn event_type_and_version(line: &[u8], event: &WatchEvent) -> (String, String) {
     let kind = split_event(line).map_or(String::new(), |(kind, _)| kind.into_owned());
     let version = match event {
         WatchEvent::Applied(object) | WatchEvent::Deleted(object) => object.version(),

@@ -126,7 +126,7 @@ fn ingress() -> Result<(), Failed> {
     // Only the elements of a set change.
     for (pod, label) in [(neighbour, &remote.name), (remote, &neighbour.name)] {
         let key = ObjectKey::new("x", &*pod.name);
-        let mut identity = (**policy.input.pods.get(&key).unwrap()).clone();
+        let mut identity = policy.input.pods.get(&key).unwrap().clone();
         identity.metadata.labels = Some([("name".to_owned(), label.clone())].into());
         policy.input.pods.insert(key, identity.into());
     }

@@ -8,6 +8,7 @@ mod transport;
 
 use std::time::Duration;
 
+use api_typed::object::ObjectKey;
 use client::{Client, InformerFactory, ListScope};
 use explain_core::alerts::{INTERVAL, NAME, NAMESPACE};
 use k8s_openapi::api::core::v1::Secret;
@@ -39,7 +40,7 @@ async fn follow_config(client: &Client, informers: &InformerFactory, shutdown: &
     let mut rounds: Option<Rounds> = None;
     while !shutdown.is_cancelled() {
         while changes.try_next().is_some() {}
-        let secret = informer.store().get_by_name(NAMESPACE, NAME).cloned();
+        let secret = informer.find(&ObjectKey::new(NAMESPACE, NAME));
         let needs_timer = match secret {
             Some(secret) => rounds.get_or_insert_with(|| Rounds::new(client)).run(secret, shutdown).await,
             None => {

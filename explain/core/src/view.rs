@@ -22,6 +22,7 @@ use api_typed::object::TypedObject;
 use apiserver_core::authz::{self, AuthzAttributes};
 use apiserver_core::{ApiServerConfig, ClusterState, User, storage_keys};
 use bytes::Bytes;
+use client_core::reflector::AnyObject;
 use k8s_openapi::api::core::v1::{Pod, Secret};
 use serde_json::Value;
 use store_core::StoredValue;
@@ -56,7 +57,7 @@ pub struct View<'a> {
     decisions: RefCell<BTreeMap<Permission, bool>>,
     missing: RefCell<BTreeSet<Permission>>,
     /// Objects as simulations decode them. All simulations for one answer share them.
-    pub(crate) simulation_cache: RefCell<BTreeMap<Bytes, Decoded>>,
+    pub(crate) simulation_cache: RefCell<BTreeMap<Bytes, AnyObject>>,
 }
 
 /// Objects of all namespaces in which the caller may list them.

@@ -79,10 +79,10 @@ impl Watches {
             self.gateways = Some((watch, informers));
         }
         let mut sources: Vec<Source> =
-            self.ingresses.informer.store().iter().map(|it| Source::of_ingress(it)).collect();
+            self.ingresses.informer.store().iter().map(Source::of_ingress).collect();
         let Some((gateways, _)) = &self.gateways else { return (sources, true) };
         let is_complete = gateways.informer.is_synced();
-        sources.extend(gateways.informer.store().iter().map(|it| Source::of_gateway(it)));
+        sources.extend(gateways.informer.store().iter().map(Source::of_gateway));
         (sources, is_complete)
     }
 

@@ -20,7 +20,7 @@ impl PodManager {
     /// Starts workers for the saved pods that may run without a server. Returns their uids.
     pub(super) async fn run_saved_pods(&self, pods: &SharedInformer<Pod>) -> BTreeSet<String> {
         let sandboxes = self.node.runtime.list_sandboxes().await.unwrap_or_default();
-        let (mut uids, saved) = (BTreeSet::new(), pods.store().iter().cloned().collect::<Vec<_>>());
+        let (mut uids, saved) = (BTreeSet::new(), pods.store().iter_shared().collect::<Vec<_>>());
         for pod in saved {
             let plan = offline::plan_saved_pod(&pod, &sandboxes, &self.saved_volumes(&pod).await);
             if !pods.is_restored() {
@@ -75,7 +75,7 @@ impl PodManager {
                 let (store, services) = (slices.store(), services.store());
                 let amended = store.iter().filter_map(|slice| {
                     let name = slice.label("kubernetes.io/service-name").unwrap_or_default();
-                    let service = services.get_by_name(slice.namespace(), name).map(AsRef::as_ref);
+                    let service = services.get_by_name(slice.namespace(), name);
                     offline::with_local_endpoints(slice, service, &self.node.config.node_name, &local)
                 });
                 slices.amend_restored(amended.collect());

@@ -140,7 +140,7 @@ impl VolumeManager {
         }
         let scope = client::ListScope::fields(format!("spec.nodeName={}", self.config.node_name));
         let store = self.informers.get::<Pod>(scope).store();
-        let pods: Vec<&Pod> = store.iter().map(AsRef::as_ref).collect();
+        let pods: Vec<&Pod> = store.iter().collect();
         let state = self.state();
         let Some(uid) = state.table.stopping_writer(record, &pods) else { return Ok(()) };
         let name = pods.iter().find(|pod| pod.uid() == uid).map_or(uid, |pod| pod.name());

@@ -85,7 +85,7 @@ async fn credential_files(
     }
     if let Some(it) = &part.cluster_trust_bundle {
         let bundles = node.trust_bundles.synced().await?.store();
-        let anchors = trust_anchors(it, bundles.iter().map(|bundle| &**bundle));
+        let anchors = trust_anchors(it, bundles.iter());
         add(&it.path, &anchors?, it.user)?;
     }
     if let Some(it) = &part.pod_certificate {

@@ -291,6 +291,6 @@ impl Inputs {
             ..LocalNode::new(&self.node_name, node.as_deref())
         };
         let slices = self.slices.store();
-        Arc::new(self.state.build(&node, |service| slices.by_index(BY_SERVICE, service).cloned().collect()))
+        Arc::new(self.state.build(&node, |service| slices.by_index_shared(BY_SERVICE, service)))
     }
 }

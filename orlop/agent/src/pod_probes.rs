@@ -72,7 +72,7 @@ impl PodProbes {
     }
 
     fn peers(&self, nodes: &SharedInformer<Node>) -> BTreeMap<String, Peer> {
-        probes::peers(&self.name, &self.plan.borrow(), nodes.store().iter().map(AsRef::as_ref))
+        probes::peers(&self.name, &self.plan.borrow(), nodes.store().iter())
     }
 
     async fn update_peers(
@@ -114,7 +114,7 @@ impl PodProbes {
         pods.synced().await;
         loop {
             let containers = self.runtime.list_containers().await.unwrap_or_default();
-            if probes::may_answer(pods.store().iter().map(AsRef::as_ref), &containers) {
+            if probes::may_answer(pods.store().iter(), &containers) {
                 break;
             }
             tokio::time::sleep(ANSWER_POLL_INTERVAL).await;

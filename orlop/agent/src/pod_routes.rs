@@ -212,16 +212,16 @@ async fn follow_nodes(
         services = services.filter(|_| !service_cidrs.is_synced());
         let additional = if let Some((informer, service_changes)) = &mut services {
             while service_changes.try_next().is_some() {}
-            additional_cluster_ips(informer.store().iter().map(AsRef::as_ref), &network.config.service_cidrs)
+            additional_cluster_ips(informer.store().iter(), &network.config.service_cidrs)
         } else {
-            additional_ranges(service_cidrs.store().iter().map(AsRef::as_ref), &network.config.service_cidrs)
+            additional_ranges(service_cidrs.store().iter(), &network.config.service_cidrs)
         };
         if additional != ranges {
             (applied, ranges) = (None, additional);
         }
         let mut config = network.config.clone();
         config.service_cidrs.extend(&ranges);
-        let claims = Vec::from_iter(nodes.store().iter().map(|node| node_claim(node)));
+        let claims = Vec::from_iter(nodes.store().iter().map(node_claim));
         let desired = plan_peers(&config, claims.clone());
         let routes = allowed_routes(&config, &desired, &claims);
         if applied.as_ref() == Some(&desired) && allowed.borrow().as_ref() == Some(&routes) && !due {

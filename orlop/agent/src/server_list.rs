@@ -64,8 +64,7 @@ pub async fn follow(
             while changes.try_next().is_some() {}
             // The disk cache may be older than the saved list of servers.
             let Some(listed) = slices.listed_store() else { continue };
-            let mut current =
-                api_servers::addresses(listed.by_index(BY_SERVICE, "default/kubernetes").map(AsRef::as_ref));
+            let mut current = api_servers::addresses(listed.by_index(BY_SERVICE, "default/kubernetes"));
             if let Some(wireguard) = &wireguard {
                 let servers = &wireguard.status.borrow().servers;
                 // The endpoints have only addresses of the primary family.

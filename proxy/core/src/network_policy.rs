@@ -216,7 +216,7 @@ fn gateway_source(input: &PolicyInput) -> Option<GatewaySource> {
             && rules::needs_identity(input, policy, &gateway)
         {
             let namespace = policy.namespace();
-            let all = || input.pods.in_namespace(namespace).map(AsRef::as_ref).collect();
+            let all = || input.pods.in_namespace(namespace).collect();
             let selector = policy.spec.as_ref().and_then(|spec| spec.pod_selector.as_ref());
             let selector = selector.map(|selector| label_selector(Some(selector)));
             let selected = remaining.entry(namespace).or_insert_with(all).extract_if(.., |pod| {
@@ -314,14 +314,14 @@ impl PolicyInput {
 
     /// Returns `None` if the pod is not in the cache yet, or was deleted while it still runs.
     fn identity(&self, local: &LocalPod) -> Option<&PodIdentity> {
-        self.pods.get(&local.key).map(AsRef::as_ref).filter(|pod| pod.uid() == local.uid)
+        self.pods.get(&local.key).filter(|pod| pod.uid() == local.uid)
     }
 
     /// Returns the pods that can be peers. A status is only a claim of the pod's node: it does not count for the
     /// addresses of local pods, nor for addresses that no pod can have.
     fn addressed_pods(&self) -> impl Iterator<Item = AddressedPod<'_>> {
         let local = self.local.iter().filter_map(|(address, local)| Some((*address, self.identity(local)?)));
-        let claimed = self.pods.iter().filter_map(|pod| Some((pod.address(self.family())?, pod.as_ref())));
+        let claimed = self.pods.iter().filter_map(|pod| Some((pod.address(self.family())?, pod)));
         local.chain(
             claimed
                 .filter(|(address, _)| self.pod_cidr.contains(address) && !self.local.contains_key(address)),

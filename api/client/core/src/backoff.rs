@@ -35,7 +35,7 @@ impl Backoff {
     }
 
     /// Counts a failure and returns the delay before the next attempt.
-    pub fn next_delay(&mut self, rng: &mut impl Rng) -> Duration {
+    pub fn next_delay(&mut self, rng: &mut (impl Rng + ?Sized)) -> Duration {
         let delay = exponential(self.initial, self.limit, self.failures);
         self.failures = self.failures.saturating_add(1);
         if self.jitter > 0.0 { delay.mul_f64(1.0 + rng.random::<f64>() * self.jitter) } else { delay }

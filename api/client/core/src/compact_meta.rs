@@ -10,7 +10,7 @@ use api_typed::object::ObjectKey;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference, Time};
 use serde::Deserialize;
 
-use crate::reflector::{CacheObject, Indexer};
+use crate::reflector::{AnyIndexer, CacheObject};
 use crate::uid::Uid;
 
 /// Identity, resource version, owners and finalizers of an object.
@@ -121,11 +121,11 @@ impl CacheObject for CompactMeta {
         }
     }
 
-    fn is_same_object(&self, other: &Self) -> bool {
-        self.uid == other.uid
+    fn is_same_object(&self, other: &dyn CacheObject) -> bool {
+        self.uid == other.typed::<Self>().uid
     }
 
-    fn share_with_cache(&mut self, key: &ObjectKey, _: &Indexer<Self>) {
+    fn share_with_cache(&mut self, key: &ObjectKey, _: &AnyIndexer) {
         self.key = key.clone();
     }
 }

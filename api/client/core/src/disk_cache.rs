@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use api_typed::json::{self, ToJson};
 use serde_json::Value;
 
 use crate::clock::MonotonicTime;
@@ -22,18 +21,20 @@ pub struct WriteBudget {
     updated_at: MonotonicTime,
 }
 
-/// Encodes objects as a list, without the fields that change while a cluster is idle: the times of heartbeats, and the
+/// Joins the JSON of objects to a list, without the fields that change while a cluster is idle: the times of heartbeats, and the
 /// resource versions. Without these, no watch or write can start from a saved object either.
 ///
 /// # Errors
 /// If an object cannot be represented in JSON.
-pub fn encode_list<'a, T: ToJson + 'a>(objects: impl Iterator<Item = &'a T>) -> serde_json::Result<Vec<u8>> {
+pub fn encode_list(
+    objects: impl Iterator<Item = serde_json::Result<Vec<u8>>>,
+) -> serde_json::Result<Vec<u8>> {
     let mut list = br#"{"items":["#.to_vec();
     for (index, object) in objects.enumerate() {
         if index > 0 {
             list.push(b',');
         }
-        append_stable_fields(json::to_value(object)?, &mut list)?;
+        append_stable_fields(serde_json::from_slice(&object?)?, &mut list)?;
     }
     list.extend_from_slice(b"]}");
     Ok(list)
@@ -69,6 +70,7 @@ impl WriteBudget {
 
 #[cfg(test)]
 mod tests {
+    use api_typed::json::ToJson as _;
     use k8s_openapi::api::core::v1::Node;
     use serde_json::json;
 
@@ -81,7 +83,7 @@ mod tests {
             let metadata = json!({"name": "a", "resourceVersion": version});
             let node = json!({"metadata": metadata, "status": {"conditions": [condition]}});
             let node: Node = serde_json::from_value(node).expect("a node");
-            encode_list([&node, &node].into_iter()).expect("encoded")
+            encode_list([node.to_json(), node.to_json()].into_iter()).expect("encoded")
         };
         let first = encode("1", "2026-01-01T00:00:00Z", "True");
         assert_eq!(first, encode("2", "2026-01-01T00:05:00Z", "True"));

@@ -1,13 +1,14 @@
 //! Decoding of list and watch responses.
 
 use std::borrow::Cow;
+use std::sync::Arc;
 
 use api_typed::json::FromJson as _;
 use api_typed::object::{Object, ObjectKey, PartialObjectMetadata};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use crate::reflector::{CacheObject, ObjectPage, ReflectorError, WatchEvent};
+use crate::reflector::{AnyObject, ObjectPage, ObjectType, ReflectorError, WatchEvent};
 use crate::transform::skip_lists;
 
 /// `Accept` header for complete objects.
@@ -62,20 +63,23 @@ struct ErrorObject {
 ///
 /// # Errors
 /// If the response is not a list. Objects that cannot be decoded are part of the page.
-pub fn decode_page<T: CacheObject>(
+pub fn decode_page(
+    object_type: ObjectType,
     bytes: &[u8],
     lists: &[&str],
     on_error: DecodeErrorHandler<'_>,
-) -> Result<ObjectPage<T>, serde_json::Error> {
+) -> Result<ObjectPage, serde_json::Error> {
     let page: RawPage<'_> = serde_json::from_slice(bytes)?;
     let raw = page.items.unwrap_or_default();
     let mut items = Vec::with_capacity(raw.len());
     let mut undecodable = Vec::new();
     for item in raw {
-        match T::from_json(&skip_lists(item.get(), lists)) {
+        match decode_object(object_type, item.get(), lists) {
             Ok(mut object) => {
-                object.drop_decoded_copy();
-                items.push(without_managed_fields(object));
+                if let Some(object) = Arc::get_mut(&mut object) {
+                    object.drop_decoded_copy();
+                }
+                items.push(object);
             }
             Err(error) => {
                 let key = PartialObjectMetadata::from_json(item.get()).ok().map(|object| object.key());
@@ -96,16 +100,17 @@ pub fn decode_page<T: CacheObject>(
 ///
 /// # Errors
 /// If the line is not a watch event, or the server reports that the watch failed.
-pub fn decode_watch_event<T: CacheObject>(
+pub fn decode_watch_event(
+    object_type: ObjectType,
     line: &[u8],
     lists: &[&str],
     on_error: DecodeErrorHandler<'_>,
-) -> Result<WatchEvent<T>, ReflectorError> {
+) -> Result<WatchEvent, ReflectorError> {
     let Some((kind, json)) = split_event(line) else {
         return Err(ReflectorError::Other("invalid watch event".to_owned()));
     };
-    let mut object = |make: fn(T) -> WatchEvent<T>| match T::from_json(&skip_lists(json, lists)) {
-        Ok(object) => Ok(make(without_managed_fields(object))),
+    let mut object = |make: fn(AnyObject) -> WatchEvent| match decode_object(object_type, json, lists) {
+        Ok(object) => Ok(make(object)),
         Err(error) => {
             on_error(None, error);
             Ok(WatchEvent::Undecodable)
@@ -146,10 +151,17 @@ pub fn split_event(line: &[u8]) -> Option<(Cow<'_, str>, &str)> {
     }
 }
 
-/// Removes managed fields that were not skipped in the JSON.
-fn without_managed_fields<T: CacheObject>(mut object: T) -> T {
-    object.strip_managed_fields();
-    object
+/// Decodes an object without `lists`, and removes managed fields that were not skipped in the JSON.
+fn decode_object(
+    object_type: ObjectType,
+    json: &str,
+    lists: &[&str],
+) -> Result<AnyObject, serde_json::Error> {
+    let mut object = object_type.decode(&skip_lists(json, lists))?;
+    if let Some(object) = Arc::get_mut(&mut object) {
+        object.strip_managed_fields();
+    }
+    Ok(object)
 }
 
 #[cfg(test)]
@@ -159,14 +171,15 @@ mod tests {
     use super::*;
     use crate::transform::MANAGED_FIELDS;
 
-    fn decode(line: &[u8]) -> Result<WatchEvent<Pod>, ReflectorError> {
-        decode_watch_event(line, &[MANAGED_FIELDS], &mut |_, _| {})
+    fn decode(line: &[u8]) -> Result<WatchEvent, ReflectorError> {
+        decode_watch_event(ObjectType::of::<Pod>(), line, &[MANAGED_FIELDS], &mut |_, _| {})
     }
 
     #[test]
     fn watch_events_are_decoded() {
         let line = br#"{"type":"ADDED","object":{"apiVersion":"v1","kind":"Pod","metadata":{"name":"a","resourceVersion":"7","managedFields":[{"manager":"m"}]}}}"#;
         let Ok(WatchEvent::Applied(pod)) = decode(line) else { panic!("applied") };
+        let pod: &Pod = pod.typed();
         assert_eq!((pod.name(), pod.resource_version()), ("a", "7"));
         assert!(pod.metadata.managed_fields.is_none());
         let bookmark = br#"{"type":"BOOKMARK","object":{"apiVersion":"v1","kind":"Pod","metadata":{"resourceVersion":"9"}}}"#;
@@ -183,12 +196,13 @@ mod tests {
     fn page_contains_the_objects_that_can_be_decoded() {
         let page = br#"{"metadata":{"resourceVersion":"9","continue":"t"},"items":[{"metadata":{"name":"a"}},{"metadata":{"name":"b"},"spec":7}]}"#;
         let mut failed = Vec::new();
-        let page =
-            decode_page::<Pod>(page, &[], &mut |key, _| failed.extend(key.map(|key| key.name.to_string())));
+        let page = decode_page(ObjectType::of::<Pod>(), page, &[], &mut |key, _| {
+            failed.extend(key.map(|key| key.name.to_string()))
+        });
         let page = page.expect("a list");
         assert_eq!((page.resource_version.as_str(), page.continue_token.as_deref()), ("9", Some("t")));
         assert_eq!((page.items.len(), page.undecodable.len()), (1, 1));
         assert_eq!(failed, ["b"]);
-        assert!(decode_page::<Pod>(b"[", &[], &mut |_, _| {}).is_err());
+        assert!(decode_page(ObjectType::of::<Pod>(), b"[", &[], &mut |_, _| {}).is_err());
     }
 }

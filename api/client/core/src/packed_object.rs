@@ -9,7 +9,7 @@ use api_typed::json::FromJson;
 use api_typed::object::{ObjectKey, TypedObject};
 use parking_lot::Mutex;
 
-use crate::reflector::{CacheObject, Indexer};
+use crate::reflector::{AnyIndexer, CacheObject};
 
 /// Compact form of an object of the kind `K`.
 pub trait Packed<K>: Send + Sync + 'static {
@@ -85,15 +85,15 @@ impl<K: TypedObject> CacheObject for PackedObject<K> {
         Cow::Borrowed(&self.resource_version)
     }
 
-    fn is_same_object(&self, other: &Self) -> bool {
-        self.uid == other.uid
+    fn is_same_object(&self, other: &dyn CacheObject) -> bool {
+        self.uid == other.typed::<Self>().uid
     }
 
     fn drop_decoded_copy(&mut self) {
         *self.decoded.get_mut() = None;
     }
 
-    fn share_with_cache(&mut self, key: &ObjectKey, _: &Indexer<Self>) {
+    fn share_with_cache(&mut self, key: &ObjectKey, _: &AnyIndexer) {
         self.key = key.clone();
     }
 }
@@ -104,6 +104,7 @@ mod tests {
 
     use super::*;
     use crate::list_watch_codec::decode_page;
+    use crate::reflector::ObjectType;
 
     const JSON: &str = r#"{"metadata":{"name":"a","uid":"u","resourceVersion":"7","managedFields": [{}]},
         "spec":{"selector":{},"template":{"spec":{"containers":[{"name":"c"}]}}}}"#;
@@ -126,8 +127,9 @@ mod tests {
     fn list_is_checked_but_does_not_stay_decoded() {
         let list = format!(r#"{{"items":[{JSON},{{"metadata":{{"name":"b"}},"spec":7}}]}}"#);
         let page =
-            decode_page::<PackedObject<Deployment>>(list.as_bytes(), &[], &mut |_, _| {}).expect("a list");
+            decode_page(ObjectType::of::<PackedObject<Deployment>>(), list.as_bytes(), &[], &mut |_, _| {})
+                .expect("a list");
         assert_eq!(page.undecodable, [ObjectKey::new("", "b")]);
-        assert!(page.items[0].decoded.lock().is_none());
+        assert!(page.items[0].typed::<PackedObject<Deployment>>().decoded.lock().is_none());
     }
 }

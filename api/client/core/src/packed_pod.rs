@@ -16,7 +16,7 @@ use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, PodStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 
 use crate::packed_object::Packed;
-use crate::reflector::{CacheObject, Indexer};
+use crate::reflector::{AnyIndexer, CacheObject};
 use crate::transform::{POD, skip_lists};
 
 /// Number of cached pods before and after a pod with which it may share parts. The names of replicas have the same
@@ -124,13 +124,13 @@ impl CacheObject for PackedPod {
         Cow::Borrowed(self.own.resource_version().unwrap_or_default())
     }
 
-    fn is_same_object(&self, other: &Self) -> bool {
-        self.own.uid() == other.own.uid()
+    fn is_same_object(&self, other: &dyn CacheObject) -> bool {
+        self.own.uid() == other.typed::<Self>().own.uid()
     }
 
-    fn share_with_cache(&mut self, key: &ObjectKey, cache: &Indexer<Self>) {
+    fn share_with_cache(&mut self, key: &ObjectKey, cache: &AnyIndexer) {
         self.key = key.clone();
-        let others: Vec<&Arc<Self>> = cache.around(key, NEIGHBORS).collect();
+        let others: Vec<&Self> = cache.around(key, NEIGHBORS).map(|other| other.typed()).collect();
         share(&mut self.metadata, others.iter().map(|other| &other.metadata));
         share(&mut self.containers, others.iter().map(|other| &other.containers));
         if let Some(spec) = &mut self.spec {

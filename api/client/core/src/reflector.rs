@@ -1,19 +1,19 @@
 //! The reflector keeps a local copy of a collection in sync with the API server, with lists and watches.
 
+mod cache_object;
 mod indexer;
 #[cfg(test)]
 mod tests;
 
-use std::borrow::Cow;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_typed::json::FromJson;
-use api_typed::object::{Object, ObjectKey};
-use rand::Rng;
+use api_typed::object::ObjectKey;
+use rand::{Rng as _, RngCore};
 
-pub use self::indexer::{IndexFn, Indexer};
+pub use self::cache_object::{AnyCacheChange, AnyObject, CacheChange, CacheObject, ObjectType, wrong_type};
+pub use self::indexer::{AnyIndexer, Index, IndexFn, Indexer};
 use crate::backoff::Backoff;
 use crate::clock::MonotonicTime;
 
@@ -23,34 +23,13 @@ pub const PAGE_SIZE: u32 = 500;
 /// A watch that ends sooner without an event counts as a failure, so that the client does not reconnect too often.
 const MIN_WATCH_DURATION: Duration = Duration::from_secs(1);
 
-/// Object that can be cached.
-pub trait CacheObject: FromJson + Send + Sync + 'static {
-    /// Returns the namespace (empty for cluster-scoped objects) and the name.
-    fn identity(&self) -> ObjectKey;
-
-    /// Returns the resource version, or an empty string.
-    fn version(&self) -> Cow<'_, str>;
-
-    /// Whether both are versions of the same object. False if the object was deleted and re-created.
-    fn is_same_object(&self, other: &Self) -> bool;
-
-    /// Removes the managed fields, which no cache needs.
-    fn strip_managed_fields(&mut self) {}
-
-    /// Frees a copy that only speeds up the first read. The objects of a list are too many to keep theirs.
-    fn drop_decoded_copy(&mut self) {}
-
-    /// Replaces parts of the object by equal ones that the cache already has, before it is stored under `key`.
-    fn share_with_cache(&mut self, _key: &ObjectKey, _cache: &Indexer<Self>) {}
-}
-
 /// Input of a [`Reflector`].
 #[derive(Debug)]
-pub enum ReflectorEvent<T> {
+pub enum ReflectorEvent {
     /// Response to [`ReflectorAction::List`].
-    Page(ObjectPage<T>),
+    Page(ObjectPage),
     /// Event of the watch.
-    Watch(WatchEvent<T>),
+    Watch(WatchEvent),
     /// The list request failed, or the watch could not be opened, failed or ended.
     Failed(ReflectorError),
     /// The time of [`Reflector::poll_timeout`] has come.
@@ -61,24 +40,24 @@ pub enum ReflectorEvent<T> {
 
 /// Page of a list.
 #[derive(Debug)]
-pub struct ObjectPage<T> {
+pub struct ObjectPage {
     /// Resource version of the collection, the same on all pages.
     pub resource_version: String,
     /// Token for the next page; `None` on the last one.
     pub continue_token: Option<String>,
     /// Decoded objects.
-    pub items: Vec<T>,
+    pub items: Vec<AnyObject>,
     /// Objects that cannot be decoded. The cache keeps their previous state.
     pub undecodable: Vec<ObjectKey>,
 }
 
 /// Event of a watch.
 #[derive(Debug)]
-pub enum WatchEvent<T> {
+pub enum WatchEvent {
     /// The object was created or changed, or now matches the selectors.
-    Applied(T),
+    Applied(AnyObject),
     /// The object was deleted, or no longer matches the selectors. Contains its last state.
-    Deleted(T),
+    Deleted(AnyObject),
     /// Nothing changed up to this version.
     Bookmark {
         /// Version from which a later watch can start.
@@ -122,30 +101,6 @@ pub enum ReflectorAction {
     },
 }
 
-/// Change of the cache.
-#[derive(Debug)]
-pub enum CacheChange<T> {
-    /// The object is new or changed.
-    Applied {
-        /// New state.
-        new: Arc<T>,
-        /// Previous state, if any. If another object had the same name, it was reported as deleted before.
-        old: Option<Arc<T>>,
-    },
-    /// The object was deleted.
-    Deleted {
-        /// Last known state.
-        last: Arc<T>,
-    },
-    /// The first list is complete. Reported once.
-    Synced,
-    /// A later list is complete. Objects that are as old as the list and were not reported no longer exist.
-    Relisted {
-        /// Resource version of the collection.
-        resource_version: String,
-    },
-}
-
 /// State of a [`Reflector`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum ReflectorState {
@@ -162,14 +117,14 @@ enum ReflectorState {
 }
 
 /// List-watch state machine. Pass inputs to [`Reflector::handle`], then call `poll_action`, `poll_change` and
-/// `poll_timeout`.
+/// `poll_timeout`. All objects must have the same type.
 #[derive(Debug)]
-pub struct Reflector<T> {
+pub struct Reflector {
     state: ReflectorState,
-    store: Indexer<T>,
+    store: AnyIndexer,
     /// Objects of the pages so far. Objects that are missing at the end of a list have been deleted.
     listed: BTreeSet<ObjectKey>,
-    changes: VecDeque<CacheChange<T>>,
+    changes: VecDeque<AnyCacheChange>,
     backoff: Backoff,
     synced: bool,
     /// Whether the objects come from [`Reflector::restore`], and no list has been completed since.
@@ -179,65 +134,30 @@ pub struct Reflector<T> {
 
 // === impl WatchEvent ===
 
-impl<T> WatchEvent<T> {
-    /// Returns the object of the event for changes.
-    pub fn object_mut(&mut self) -> Option<&mut T> {
+impl WatchEvent {
+    /// Returns the object of the event for changes, unless it is shared.
+    pub fn object_mut(&mut self) -> Option<&mut dyn CacheObject> {
         match self {
-            Self::Applied(object) | Self::Deleted(object) => Some(object),
+            Self::Applied(object) | Self::Deleted(object) => Arc::get_mut(object),
             Self::Bookmark { .. } | Self::Undecodable => None,
         }
     }
 }
 
-// === impl CacheChange ===
-
-impl<T> Clone for CacheChange<T> {
-    fn clone(&self) -> Self {
-        match self {
-            Self::Applied { new, old } => Self::Applied { new: Arc::clone(new), old: old.clone() },
-            Self::Deleted { last } => Self::Deleted { last: Arc::clone(last) },
-            Self::Synced => Self::Synced,
-            Self::Relisted { resource_version } => {
-                Self::Relisted { resource_version: resource_version.clone() }
-            }
-        }
-    }
-}
-
-// === impl T ===
-
-impl<T: Object + FromJson> CacheObject for T {
-    fn identity(&self) -> ObjectKey {
-        self.key()
-    }
-
-    fn version(&self) -> Cow<'_, str> {
-        Cow::Borrowed(self.resource_version())
-    }
-
-    fn is_same_object(&self, other: &Self) -> bool {
-        self.uid() == other.uid()
-    }
-
-    fn strip_managed_fields(&mut self) {
-        self.metadata_mut().managed_fields = None;
-    }
-}
-
 // === impl Reflector ===
 
-impl<T: CacheObject> Default for Reflector<T> {
+impl Default for Reflector {
     fn default() -> Self {
         Self::new(Backoff::new(Duration::from_millis(800), Duration::from_secs(30)).with_jitter(1.0))
     }
 }
 
-impl<T: CacheObject> Reflector<T> {
+impl Reflector {
     /// Returns an empty cache that starts with a list, and retries failed requests after `backoff`.
     pub fn new(backoff: Backoff) -> Self {
         Self {
             state: ReflectorState::NeedPage { continue_token: None },
-            store: Indexer::default(),
+            store: AnyIndexer::default(),
             listed: BTreeSet::new(),
             changes: VecDeque::new(),
             backoff,
@@ -248,13 +168,13 @@ impl<T: CacheObject> Reflector<T> {
     }
 
     /// Returns the objects. A clone is a consistent snapshot.
-    pub fn store(&self) -> &Indexer<T> {
+    pub fn store(&self) -> &AnyIndexer {
         &self.store
     }
 
     /// Adds a secondary index for existing and future objects. Does nothing if an index with this name exists.
-    pub fn add_index(&mut self, name: &'static str, function: IndexFn<T>) {
-        self.store.add_index(name, function);
+    pub fn add_index(&mut self, index: Index) {
+        self.store.add_index(index);
     }
 
     /// Whether the first list is complete.
@@ -264,7 +184,7 @@ impl<T: CacheObject> Reflector<T> {
 
     /// Fills an empty cache with saved objects, which have no resource version, and reports it as synced. The first list
     /// still takes place, and reports the differences. Does nothing if a list has already delivered objects.
-    pub fn restore(&mut self, objects: Vec<T>) {
+    pub fn restore(&mut self, objects: Vec<AnyObject>) {
         if self.synced || !self.store.is_empty() {
             return;
         }
@@ -281,7 +201,7 @@ impl<T: CacheObject> Reflector<T> {
     }
 
     /// Replaces objects from [`Reflector::restore`]. Objects from a server stay as they are.
-    pub fn amend_restored(&mut self, objects: Vec<T>) {
+    pub fn amend_restored(&mut self, objects: Vec<AnyObject>) {
         for object in objects {
             if self.restored && self.store.get(&object.identity()).is_some_and(|old| old.version().is_empty())
             {
@@ -296,7 +216,7 @@ impl<T: CacheObject> Reflector<T> {
     }
 
     /// Processes an input.
-    pub fn handle(&mut self, event: ReflectorEvent<T>, now: MonotonicTime, rng: &mut impl Rng) {
+    pub fn handle(&mut self, event: ReflectorEvent, now: MonotonicTime, rng: &mut dyn RngCore) {
         match (event, &self.state) {
             (ReflectorEvent::Page(page), ReflectorState::Listing { first }) => {
                 let first = *first;
@@ -321,7 +241,7 @@ impl<T: CacheObject> Reflector<T> {
     }
 
     /// Returns the next action; `None` until the next event or timeout.
-    pub fn poll_action(&mut self, now: MonotonicTime, rng: &mut impl Rng) -> Option<ReflectorAction> {
+    pub fn poll_action(&mut self, now: MonotonicTime, rng: &mut dyn RngCore) -> Option<ReflectorAction> {
         match &mut self.state {
             ReflectorState::NeedPage { continue_token } => {
                 let continue_token = continue_token.take();
@@ -342,7 +262,7 @@ impl<T: CacheObject> Reflector<T> {
     }
 
     /// Returns the next change of the cache.
-    pub fn poll_change(&mut self) -> Option<CacheChange<T>> {
+    pub fn poll_change(&mut self) -> Option<AnyCacheChange> {
         self.changes.pop_front()
     }
 
@@ -367,7 +287,7 @@ impl<T: CacheObject> Reflector<T> {
         }
     }
 
-    fn handle_page(&mut self, page: ObjectPage<T>, first: bool) {
+    fn handle_page(&mut self, page: ObjectPage, first: bool) {
         if first {
             self.listed.clear();
         }
@@ -401,24 +321,27 @@ impl<T: CacheObject> Reflector<T> {
     }
 
     /// Stores an object and returns its key.
-    fn apply(&mut self, mut item: T) -> ObjectKey {
-        let key = self.store.key_of(&item);
+    fn apply(&mut self, mut item: AnyObject) -> ObjectKey {
+        let key = self.store.key_of(item.identity());
         let old = self.store.get(&key);
         if old.is_some_and(|old| !item.version().is_empty() && old.version() == item.version()) {
             return key;
         }
-        item.share_with_cache(&key, &self.store);
-        let new = Arc::new(item);
-        let mut old = self.store.insert(key.clone(), Arc::clone(&new));
+
+        if let Some(item) = Arc::get_mut(&mut item) {
+            item.share_with_cache(&key, &self.store);
+        }
+        let mut old = self.store.insert(key.clone(), Arc::clone(&item));
+
         // If the object was deleted and re-created, a list contains only the new one. Report the old one as deleted.
-        if let Some(last) = old.take_if(|old| !old.is_same_object(&new)) {
+        if let Some(last) = old.take_if(|old| !old.is_same_object(item.as_ref())) {
             self.changes.push_back(CacheChange::Deleted { last });
         }
-        self.changes.push_back(CacheChange::Applied { new, old });
+        self.changes.push_back(CacheChange::Applied { new: item, old });
         key
     }
 
-    fn handle_watch_event(&mut self, event: WatchEvent<T>) {
+    fn handle_watch_event(&mut self, event: WatchEvent) {
         // A stopping server ends every watch with a bookmark, so a bookmark does not show that the next watch will
         // last.
         if !matches!(event, WatchEvent::Bookmark { .. })
@@ -436,7 +359,7 @@ impl<T: CacheObject> Reflector<T> {
             WatchEvent::Deleted(item) => {
                 self.store.set_resource_version(&item.version());
                 if self.store.remove(&item.identity()).is_some() {
-                    self.changes.push_back(CacheChange::Deleted { last: Arc::new(item) });
+                    self.changes.push_back(CacheChange::Deleted { last: item });
                 }
             }
             WatchEvent::Bookmark { resource_version } => self.store.set_resource_version(&resource_version),
@@ -444,7 +367,7 @@ impl<T: CacheObject> Reflector<T> {
         }
     }
 
-    fn list_failed(&mut self, error: &ReflectorError, now: MonotonicTime, rng: &mut impl Rng) {
+    fn list_failed(&mut self, error: &ReflectorError, now: MonotonicTime, rng: &mut dyn RngCore) {
         self.listed.clear();
         if *error == ReflectorError::Expired && self.backoff.failures() == 0 {
             // The continue token has expired. Start over immediately, and after a delay if it happens again.
@@ -462,7 +385,7 @@ impl<T: CacheObject> Reflector<T> {
         since: MonotonicTime,
         events: u64,
         now: MonotonicTime,
-        rng: &mut impl Rng,
+        rng: &mut dyn RngCore,
     ) {
         match error {
             ReflectorError::Expired => {

@@ -1,11 +1,14 @@
 //! Transforms remove fields that a cache does not need.
 
+use std::any::Any;
 use std::borrow::Cow;
 use std::ops::Range;
 
 use api_typed::pod::{container_statuses, holds_state, is_start_failure};
 use k8s_openapi::api::core::v1::{Container, ContainerStatus, Pod};
 use memchr::memmem;
+
+use crate::reflector::CacheObject;
 
 /// Start of the managed fields in JSON. No cache needs them, and they are often larger than the rest of the object.
 pub const MANAGED_FIELDS: &str = "\"managedFields\":[";
@@ -17,6 +20,27 @@ pub struct Transform<T> {
     pub lists: &'static [&'static str],
     /// Removes the other fields from a decoded object.
     pub object: fn(&mut T),
+}
+
+/// [`Transform`] for objects of any one type.
+pub trait AnyTransform: Sync {
+    /// Returns [`Transform::lists`].
+    fn lists(&self) -> &'static [&'static str];
+
+    /// Calls [`Transform::object`], if the object has its type.
+    fn apply(&self, object: &mut dyn CacheObject);
+}
+
+impl<T: Any> AnyTransform for Transform<T> {
+    fn lists(&self) -> &'static [&'static str] {
+        self.lists
+    }
+
+    fn apply(&self, object: &mut dyn CacheObject) {
+        if let Some(object) = object.downcast_mut() {
+            (self.object)(object);
+        }
+    }
 }
 
 /// Removes fields from cached pods that only the node agent needs: command, env, security context, container IDs, and

@@ -3,13 +3,15 @@
 #![allow(clippy::expect_used, clippy::panic)]
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use api_typed::object::{Object, PartialObjectMetadata};
 use client_core::backoff::Backoff;
 use client_core::clock::MonotonicTime;
 use client_core::reflector::{
-    CacheChange, ObjectPage, Reflector, ReflectorAction, ReflectorError, ReflectorEvent, WatchEvent,
+    AnyObject, CacheChange, ObjectPage, Reflector, ReflectorAction, ReflectorError, ReflectorEvent,
+    WatchEvent,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use proptest::prelude::*;
@@ -73,7 +75,7 @@ impl Server {
         self.past.insert(self.version, self.objects.clone());
     }
 
-    fn list(&self, token: Option<&str>) -> ReflectorEvent<PartialObjectMetadata> {
+    fn list(&self, token: Option<&str>) -> ReflectorEvent {
         let (version, from) = match token.and_then(|token| token.split_once('/')) {
             Some((version, from)) => (version.parse().expect("ours"), from.parse().expect("ours")),
             None => (self.version, 0_usize),
@@ -95,18 +97,18 @@ impl Server {
     }
 }
 
-fn object(name: u8, version: u64) -> PartialObjectMetadata {
+fn object(name: u8, version: u64) -> AnyObject {
     let metadata = ObjectMeta {
         name: Some(name.to_string()),
         resource_version: Some(version.to_string()),
         ..ObjectMeta::default()
     };
-    PartialObjectMetadata { metadata, ..PartialObjectMetadata::default() }
+    Arc::new(PartialObjectMetadata { metadata, ..PartialObjectMetadata::default() })
 }
 
 struct Simulation {
     server: Server,
-    reflector: Reflector<PartialObjectMetadata>,
+    reflector: Reflector,
     rng: ChaCha8Rng,
     now: MonotonicTime,
     /// Version up to which the open watch has delivered events.
@@ -116,13 +118,13 @@ struct Simulation {
 }
 
 impl Simulation {
-    fn handle(&mut self, event: ReflectorEvent<PartialObjectMetadata>) {
+    fn handle(&mut self, event: ReflectorEvent) {
         if matches!(event, ReflectorEvent::Failed(_)) {
             self.watch = None;
         }
         self.reflector.handle(event, self.now, &mut self.rng);
         while let Some(change) = self.reflector.poll_change() {
-            match change {
+            match change.into_typed::<PartialObjectMetadata>() {
                 CacheChange::Applied { new, old } => {
                     let before = self.mirror.insert(new.name().to_owned(), new.resource_version().to_owned());
                     assert_eq!(before.as_deref(), old.as_deref().map(Object::resource_version), "old state");
@@ -228,6 +230,7 @@ proptest! {
             .reflector
             .store()
             .iter()
+            .map(|object| object.typed::<PartialObjectMetadata>())
             .map(|object| (object.name().to_owned(), object.resource_version().to_owned()))
             .collect();
         prop_assert!(simulation.reflector.is_synced());

@@ -2,9 +2,12 @@
 
 use std::convert::Infallible;
 
+use bytes::Bytes;
+use client_core::reflector::CacheChange;
 use futures::StreamExt;
 use http_body_util::{BodyExt, Full, StreamBody};
 
+use super::list_watcher::LARGE_PAGE_BYTES;
 use super::*;
 use crate::ResponseBody;
 
@@ -64,7 +67,9 @@ async fn informer_lists_watches_and_reports_changes() {
     assert_eq!(pods.store().resource_version(), "7");
     assert!(pods.store().is_empty());
     let second = informers.get::<Pod>(ListScope::all());
-    assert!(Arc::ptr_eq(&second.shared, &pods.shared), "both use the same cache");
+    assert!(Arc::ptr_eq(&second.informer.shared, &pods.informer.shared), "both use the same cache");
+    let untyped = informers.get_any(ObjectType::of::<Pod>(), RestMapping::of::<Pod>(), ListScope::all());
+    assert!(Arc::ptr_eq(&untyped.shared, &pods.informer.shared), "so does an informer without a type");
     assert_eq!(watches.lock().len(), 1);
 }
 

@@ -2,11 +2,15 @@
 //!
 //! [`CacheSnapshot`] never changes: a change creates another version that shares nearly all memory with it. So
 //! controllers reconcile at the same time, each on its own snapshot, without a lock.
+//!
+//! Tables do not know the type of their objects, so that they are compiled once and not for each kind. [`Cache`] restores
+//! the type when a controller reads.
 
 mod entry;
+mod kind;
 mod table;
 
-use std::any::{Any, TypeId};
+use std::any::TypeId;
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,10 +20,11 @@ pub use api_typed::object::ObjectKey as Key;
 use api_typed::object::TypedObject;
 use imbl::OrdMap;
 use jiff::Timestamp;
-use parking_lot::Mutex;
 
-use self::entry::UnpackedKeys;
-pub use self::table::{ObjectChange, Table, resource_claim_reference};
+pub(crate) use self::entry::{Entry, SharedObject};
+pub use self::kind::CachedKind;
+pub use self::table::resource_claim_reference;
+pub(crate) use self::table::{ObjectChange, Table};
 use crate::framework::api_resources::ApiResources;
 use crate::framework::selector::Labels;
 use crate::framework::write::RestMapping;
@@ -28,25 +33,14 @@ use crate::framework::write::RestMapping;
 #[derive(Clone, Default)]
 pub struct CacheSnapshot {
     /// A [`Table`] for each type.
-    tables: BTreeMap<TypeId, Arc<dyn Any + Send + Sync>>,
+    tables: BTreeMap<TypeId, Arc<Table>>,
     /// Number of objects by resource and namespace, also of resources without a table.
     counts: OrdMap<(String, Arc<str>), usize>,
     /// Resources that the API server serves.
     resources: Arc<ApiResources>,
     /// Kinds whose tables have packed objects. Only appended to.
-    packed_kinds: Vec<PackedKind>,
+    packed_kinds: Vec<TypeId>,
 }
-
-/// Access to a table with packed objects, whatever its type is.
-#[derive(Clone, Copy)]
-struct PackedKind {
-    id: TypeId,
-    unpacked: fn(&CacheSnapshot) -> Option<UnpackedOfTable<'_>>,
-    drop_copies: fn(&mut CacheSnapshot, Vec<Key>),
-}
-
-/// Keys of the unpacked objects of a table, and the number of all its objects.
-type UnpackedOfTable<'a> = (&'a Mutex<UnpackedKeys>, usize);
 
 /// Number of objects that reads have unpacked so far, for each packed kind.
 pub(crate) struct UnpackCounts(Vec<usize>);
@@ -71,6 +65,9 @@ pub struct Cache<'a> {
     listed: Option<&'a Cell<usize>>,
 }
 
+/// Iterator over objects. It is boxed, so that the code that walks a table is not compiled again for each caller.
+type Objects<'a, 'q> = Box<dyn Iterator<Item = &'a dyn SharedObject> + 'q>;
+
 /// Returns the keys of a set that are in a namespace.
 pub fn keys_in_namespace<'a>(keys: &'a BTreeSet<Key>, namespace: &'a str) -> impl Iterator<Item = &'a Key> {
     keys.range(Key::new(namespace, "")..).take_while(move |key| &*key.namespace == namespace)
@@ -79,36 +76,26 @@ pub fn keys_in_namespace<'a>(keys: &'a BTreeSet<Key>, namespace: &'a str) -> imp
 // === impl CacheSnapshot ===
 
 impl CacheSnapshot {
-    fn table<K: TypedObject>(&self) -> Option<&Table<K>> {
-        self.tables.get(&TypeId::of::<K>())?.downcast_ref()
+    fn table(&self, kind: TypeId) -> Option<&Table> {
+        self.tables.get(&kind).map(Arc::as_ref)
     }
 
-    /// Changes the table of a kind.
-    pub fn update<K: TypedObject, R>(&mut self, change: impl FnOnce(&mut Table<K>) -> R) -> R {
-        let id = TypeId::of::<K>();
-        let table = self.tables.remove(&id).and_then(|table| table.downcast::<Table<K>>().ok());
-        let mut table = table.unwrap_or_default();
-        let result = change(Arc::make_mut(&mut table));
-        self.tables.insert(id, table);
-        result
+    /// Returns the table of a kind for changes.
+    pub(crate) fn table_mut(&mut self, kind: TypeId) -> &mut Table {
+        Arc::make_mut(self.tables.entry(kind).or_default())
     }
 
     /// Records that the table of a kind has packed objects, so that their unpacked copies are limited.
-    pub(crate) fn add_packed_kind<K: TypedObject>(&mut self) {
-        let id = TypeId::of::<K>();
-        if self.packed_kinds.iter().all(|kind| kind.id != id) {
-            self.packed_kinds.push(PackedKind {
-                id,
-                unpacked: |snapshot| snapshot.table::<K>().map(|table| (&*table.unpacked, table.count())),
-                drop_copies: |snapshot, keys| snapshot.update(|table: &mut Table<K>| table.drop_copies(keys)),
-            });
+    pub(crate) fn add_packed_kind(&mut self, kind: TypeId) {
+        if !self.packed_kinds.contains(&kind) {
+            self.packed_kinds.push(kind);
         }
     }
 
     /// Returns how many objects have been unpacked so far, for [`Self::make_room_since`].
     pub(crate) fn unpack_counts(&self) -> UnpackCounts {
-        let tables = self.packed_kinds.iter().map(|kind| (kind.unpacked)(self));
-        UnpackCounts(tables.map(|table| table.map_or(0, |(unpacked, _)| unpacked.lock().reads())).collect())
+        let tables = self.packed_kinds.iter().map(|kind| self.table(*kind));
+        UnpackCounts(tables.map(|table| table.map_or(0, |table| table.unpacked.lock().reads())).collect())
     }
 
     /// Lets the objects that were unpacked since `before` stay so for a while. Returns whether there are any:
@@ -116,8 +103,8 @@ impl CacheSnapshot {
     pub(crate) fn make_room_since(&self, before: &UnpackCounts, now: Timestamp) -> bool {
         let mut has_unpacked = false;
         for (kind, before) in self.packed_kinds.iter().zip(&before.0) {
-            let Some((unpacked, _)) = (kind.unpacked)(self) else { continue };
-            let mut unpacked = unpacked.lock();
+            let Some(table) = self.table(*kind) else { continue };
+            let mut unpacked = table.unpacked.lock();
             let count = unpacked.reads().wrapping_sub(*before);
             unpacked.make_room(count, now);
             has_unpacked |= count > 0;
@@ -129,10 +116,10 @@ impl CacheSnapshot {
     pub(crate) fn limit_unpacked(self: &mut Arc<Self>, now: Timestamp) {
         for index in 0..self.packed_kinds.len() {
             let kind = self.packed_kinds[index];
-            let Some((unpacked, objects)) = (kind.unpacked)(self) else { continue };
-            let excess = unpacked.lock().take_excess(objects, now);
+            let Some(table) = self.table(kind) else { continue };
+            let excess = table.unpacked.lock().take_excess(table.count(), now);
             if !excess.is_empty() {
-                (kind.drop_copies)(Arc::make_mut(self), excess);
+                Arc::make_mut(self).table_mut(kind).drop_copies(excess);
             }
         }
     }
@@ -180,16 +167,23 @@ impl<'a> Cache<'a> {
         Self { listed: Some(listed), ..self }
     }
 
-    fn list<I: IntoIterator>(&self, objects: Option<I>) -> impl Iterator<Item = I::Item> + use<'a, I> {
+    fn list<'q>(
+        &self,
+        objects: Option<impl IntoIterator<Item = &'a dyn SharedObject> + 'q>,
+    ) -> Objects<'a, 'q>
+    where
+        'a: 'q,
+    {
+        let Some(objects) = objects else { return Box::new(std::iter::empty()) };
         let listed = self.listed;
-        objects.into_iter().flatten().inspect(move |_| {
+        Box::new(objects.into_iter().inspect(move |_| {
             if let Some(listed) = listed {
                 listed.set(listed.get() + 1);
             }
-        })
+        }))
     }
 
-    fn table<K: TypedObject>(&self) -> Option<&'a Table<K>> {
+    fn table<K: TypedObject>(&self) -> Option<&'a Table> {
         debug_assert!(
             self.readable.types.contains(&TypeId::of::<K>()),
             "{} reads {}, but does not watch it: add w.reads::<{}>() to its watches",
@@ -197,7 +191,7 @@ impl<'a> Cache<'a> {
             K::plural(&()),
             K::kind(&()),
         );
-        self.snapshot.table()
+        self.snapshot.table(TypeId::of::<K>())
     }
 
     /// Whether objects of a custom resource are missing, because it is served but has not been listed yet.
@@ -207,7 +201,7 @@ impl<'a> Cache<'a> {
 
     /// Returns an object by key.
     pub fn get<K: TypedObject>(&self, key: &Key) -> Option<&'a Arc<K>> {
-        self.table()?.get(key)
+        self.table::<K>()?.get(key).map(typed)
     }
 
     /// Returns an object by namespace and name. The namespace is empty for cluster-scoped objects.
@@ -217,7 +211,7 @@ impl<'a> Cache<'a> {
 
     /// Returns all objects of a kind, ordered by namespace and name.
     pub fn all<K: TypedObject>(&self) -> impl Iterator<Item = &'a Arc<K>> + use<'a, K> {
-        self.list(self.table().map(Table::iter))
+        self.list(self.table::<K>().map(Table::iter)).map(typed)
     }
 
     /// Returns the objects of a namespace, ordered by name.
@@ -225,23 +219,24 @@ impl<'a> Cache<'a> {
         &self,
         namespace: &str,
     ) -> impl Iterator<Item = &'a Arc<K>> + use<'a, K> {
-        self.list(self.table().map(|table| table.in_namespace(namespace)))
+        self.list(self.table::<K>().map(|table| table.in_namespace(namespace))).map(typed)
     }
 
     /// Returns the objects that the controller with this uid owns.
     pub fn owned_by<K: TypedObject>(&self, owner: &str) -> impl Iterator<Item = &'a Arc<K>> + use<'a, K> {
-        self.list(self.table().map(|table| table.owned_by(owner)))
+        self.list(self.table::<K>().map(|table| table.owned_by(owner))).map(typed)
     }
 
     /// Returns the objects that an owner may claim: its own, and those without a controller that it may select.
     pub fn claimable<K: TypedObject>(&self, owner: &impl TypedObject) -> Vec<Arc<K>> {
-        let Some(table) = self.table() else { return Vec::new() };
-        self.list(Some(table.owned_by(owner.uid()).chain(table.adoptable_by(owner)))).cloned().collect()
+        let Some(table) = self.table::<K>() else { return Vec::new() };
+        let objects = table.owned_by(owner.uid()).chain(table.adoptable_by(owner.namespace(), owner));
+        self.list(Some(objects)).map(typed).cloned().collect()
     }
 
     /// Returns the objects that belong to a node, for example its pods.
     pub fn on_node<K: TypedObject>(&self, node: &str) -> impl Iterator<Item = &'a Arc<K>> + use<'a, K> {
-        self.list(self.table().map(|table| table.on_node(node)))
+        self.list(self.table::<K>().map(|table| table.on_node(node))).map(typed)
     }
 
     /// Returns the objects that refer to a key: pods to their claims, volumes to their claim and to their unique name.
@@ -249,7 +244,7 @@ impl<'a> Cache<'a> {
         &self,
         target: &Key,
     ) -> impl Iterator<Item = &'a Arc<K>> + use<'a, K> {
-        self.list(self.table().map(|table| table.referring_to(target)))
+        self.list(self.table::<K>().map(|table| table.referring_to(target))).map(typed)
     }
 
     /// Returns the objects of a namespace that have a label with this value.
@@ -258,32 +253,36 @@ impl<'a> Cache<'a> {
         namespace: &str,
         name: &'q str,
         value: &'q str,
-    ) -> impl Iterator<Item = &'a Arc<K>> + use<'a, 'q, K> {
-        self.list(self.table().map(|table| table.labeled(namespace, name, value)))
+    ) -> impl Iterator<Item = &'a Arc<K>> + use<'a, 'q, K>
+    where
+        'a: 'q,
+    {
+        self.list(self.table::<K>().map(|table| table.labeled(namespace, name, value))).map(typed)
     }
 
     /// Returns the objects of a namespace that have all of these labels, ordered by name.
     pub fn with_labels<K: TypedObject>(&self, namespace: &str, labels: &Labels) -> Vec<&'a Arc<K>> {
         let labels = labels.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-        let objects =
-            self.list(self.table::<K>().map(|table| table.with_rarest_label(namespace, labels.clone())));
-        objects
-            .filter(|object| labels.clone().all(|(name, value)| object.label(name) == Some(value)))
-            .collect()
+        let objects = self.table::<K>().map(|table| table.with_rarest_label(namespace, &mut labels.clone()));
+        let has_labels =
+            |object: &&Arc<K>| labels.clone().all(|(name, value)| object.label(name) == Some(value));
+        self.list(objects).map(typed).filter(has_labels).collect()
     }
 
     /// Returns the objects of a namespace that a selector selects, ordered by name.
     pub fn selected<K: TypedObject>(&self, namespace: &str, selector: &LabelSelector) -> Vec<&'a Arc<K>> {
-        let objects =
-            self.table::<K>().map(|table| table.with_rarest_label(namespace, selector.required_labels()));
-        self.list(objects).filter(|object| selector.matches(&object.metadata().labels)).collect()
+        let objects = self
+            .table::<K>()
+            .map(|table| table.with_rarest_label(namespace, &mut selector.required_labels()));
+        self.list(objects).filter(|object| selector.matches(&object.metadata().labels)).map(typed).collect()
     }
 
     /// Returns the Services, workloads or PodDisruptionBudgets whose selector may select an object, ordered by name. The
     /// caller must check the selectors.
     pub fn selecting<K: TypedObject>(&self, object: &impl TypedObject) -> Vec<&'a Arc<K>> {
         let labels = object.metadata().labels.as_ref();
-        self.list(self.table().map(|table| table.selecting(object.namespace(), labels))).collect()
+        let objects = self.table::<K>().map(|table| table.selecting(object.namespace(), labels));
+        self.list(objects).map(typed).collect()
     }
 
     /// Returns the number of objects of a resource in a namespace. Every served resource is counted, in all its
@@ -296,6 +295,10 @@ impl<'a> Cache<'a> {
     pub fn resources(&self) -> &'a ApiResources {
         &self.snapshot.resources
     }
+}
+
+fn typed<K: TypedObject>(object: &dyn SharedObject) -> &Arc<K> {
+    object.typed()
 }
 
 #[test]

@@ -46,12 +46,6 @@ pub trait Registry {
     fn add<C: Controller>(&mut self, new: impl FnOnce(&ControllerSettings) -> C);
 }
 
-/// List of controllers. A trait instead of a value, because each [`Registry`] needs their types.
-pub(crate) trait ControllerList {
-    /// Adds all controllers to `registry`.
-    fn register(registry: &mut impl Registry);
-}
-
 /// Everything that a reconcile depends on, except the cache.
 pub struct Context<'a> {
     /// Current time.

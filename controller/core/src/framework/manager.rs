@@ -18,13 +18,14 @@ use jiff::Timestamp;
 use parking_lot::Mutex;
 
 pub use self::cache_update::CacheUpdate;
-pub use self::watched_kinds::InformerStarter;
+pub use self::watched_kinds::WatchedKind;
 use self::watched_kinds::WatchedKinds;
 use crate::framework::cache::{Cache, CacheSnapshot, Key, ReadableKinds};
-use crate::framework::controller::{Context, Controller, ControllerList, Registry};
+use crate::framework::controller::{Context, Controller, Registry};
 use crate::framework::plan::{LiveReadResult, Plan, ReconcileFailure};
 use crate::framework::plan_execution::{self, ReconcileResult};
 use crate::framework::settings::ControllerSettings;
+#[cfg(test)]
 use crate::framework::write::RestMapping;
 
 /// Cooldown for each object that a reconcile has read. Without it, the start of n pods would cause n reconciles that each
@@ -116,12 +117,9 @@ impl ControllerManager {
         &self.controllers
     }
 
-    /// Starts an informer for each kind that the controllers watch. `L` is the list that they were created from.
-    pub(crate) fn start_informers<L: ControllerList>(
-        &self,
-        starter: &mut impl InformerStarter,
-    ) -> Vec<RestMapping> {
-        self.watches.start_informers::<L, _>(starter)
+    /// Returns the kinds that the controllers watch. Of all other resources, the caller must watch the metadata.
+    pub fn watched_kinds(&self) -> &[WatchedKind] {
+        &self.watches.kinds
     }
 
     /// Changes the cache, and queues the affected keys. Returns the controllers that have new keys.
@@ -214,13 +212,15 @@ impl ControllerManager {
     /// Returns the resource with this plural name, and whether all its objects are watched.
     #[cfg(test)]
     pub(crate) fn watched_kind(&self, plural: &str) -> Option<(RestMapping, bool)> {
-        self.watches.named(plural).map(|kind| (kind.resource(), kind.selector().is_none()))
+        let kind = self.watched_kinds().iter().find(|kind| kind.resource().plural == plural)?;
+        Some((kind.resource().clone(), kind.selector().is_none()))
     }
 
     /// Returns the kinds that a controller may read.
     #[cfg(test)]
     pub(crate) fn kinds_of(&self, index: ControllerIndex) -> Vec<RestMapping> {
-        self.watches.resources(&self.controllers[index].readable.types)
+        let types = self.controllers[index].readable.types.iter();
+        types.map(|id| self.watches.of(*id).unwrap().resource().clone()).collect()
     }
 
     /// Returns the latest failure of a key, if it should be shown to users.

@@ -9,15 +9,15 @@ use std::sync::Arc;
 
 use api::registry::ResourceVerb;
 use api_typed::json::FromJson as _;
-use api_typed::object::TypedObject;
 use apiserver_core::{json_scan, storage_keys};
 use client_core::compact_meta::CompactMeta;
 use client_core::object::RestMapping;
-use client_core::reflector::CacheChange;
+use client_core::reflector::{AnyObject, CacheChange};
 use client_core::transform;
 use controller_core::framework::api_resources::ApiResources;
-use controller_core::framework::manager::{CacheUpdate, ControllerManager, InformerStarter};
-use controller_core::framework::watches::{ChangeKind, FieldSelector};
+use controller_core::framework::cache::CachedKind;
+use controller_core::framework::manager::{CacheUpdate, ControllerManager};
+use controller_core::framework::watches::ChangeKind;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::storage::v1::{CSINode, CSIStorageCapacity};
 
@@ -47,53 +47,42 @@ const AFTER_PODS: [&str; 4] =
     ["/core/services/", "/discovery.k8s.io/", "/gateway.networking.k8s.io/", "/networking.k8s.io/"];
 
 /// Decoded object of any type.
-pub(super) type Decoded = Arc<dyn Any + Send + Sync>;
+pub(super) type Decoded = AnyObject;
 
 /// Informers by the prefixes of their keys.
 #[derive(Default)]
 pub(super) struct Informers {
-    typed: BTreeMap<String, TypedInformer>,
+    typed: BTreeMap<String, CachedKind>,
     metadata: BTreeMap<String, RestMapping>,
     /// Whether there is a resource whose metadata the caller may not list.
     pub is_incomplete: bool,
 }
 
-struct TypedInformer {
-    resource: RestMapping,
-    decode: fn(&str) -> Option<Decoded>,
-    apply: fn(&mut CacheUpdate<'_>, Decoded, bool),
-}
-
 // === impl Informers ===
-
-impl InformerStarter for Informers {
-    fn start<K: TypedObject>(&mut self, selector: Option<FieldSelector>) {
-        let resource = RestMapping::of::<K>();
-        // Only ConfigMaps and Secrets have selectors, for controllers that do not run.
-        if selector.is_none() && !UNUSED.contains(&resource.plural.as_ref()) {
-            let prefix = storage_keys::prefix(&resource.group, &resource.plural);
-            self.typed.insert(prefix, TypedInformer { resource, decode: decode::<K>, apply: apply::<K> });
-        }
-    }
-
-    fn start_when_served<K: TypedObject>(&mut self) {
-        self.start::<K>(None);
-    }
-}
 
 impl Informers {
     /// Returns the informers of the controllers and of the scheduler.
     pub fn new(manager: &ControllerManager) -> Self {
         let mut informers = Self::default();
-        controller_core::registry::start_informers(manager, &mut informers);
-        informers.start::<CSINode>(None);
-        informers.start::<CSIStorageCapacity>(None);
+        // Only ConfigMaps and Secrets have selectors, for controllers that do not run.
+        for watched in manager.watched_kinds().iter().filter(|watched| watched.selector().is_none()) {
+            informers.start(watched.kind());
+        }
+        informers.start(CachedKind::of::<CSINode>());
+        informers.start(CachedKind::of::<CSIStorageCapacity>());
         informers
+    }
+
+    fn start(&mut self, kind: CachedKind) {
+        let resource = kind.resource();
+        if !UNUSED.contains(&resource.plural.as_ref()) {
+            self.typed.insert(storage_keys::prefix(&resource.group, &resource.plural), kind);
+        }
     }
 
     /// Returns the permissions without which there is no simulation.
     pub fn required_permissions(&self, view: &View<'_>) -> Vec<Permission> {
-        let resources = self.typed.values().map(|informer| &informer.resource);
+        let resources = self.typed.values().map(CachedKind::resource);
         let served = resources.filter(|resource| view.resource(&resource.group, &resource.kind).is_some());
         let mut all: Vec<_> =
             served.map(|resource| Permission::new("list", &resource.group, &resource.plural, "")).collect();
@@ -153,13 +142,18 @@ impl Informers {
         let key = std::str::from_utf8(key).ok()?;
         let (end, _) = key.match_indices('/').nth(2)?;
         let prefix = key.get(..=end)?;
-        if let Some(informer) = self.typed.get(prefix) {
+        if let Some(cached_kind) = self.typed.get(prefix) {
             let object = known.or_else(|| {
                 let value = value();
                 let json = transform::without_managed_fields(std::str::from_utf8(value.as_ref()).ok()?);
-                (informer.decode)(&json)
+                decode(cached_kind, &json)
             })?;
-            (informer.apply)(cache, Arc::clone(&object), kind == ChangeKind::Deleted);
+            let change = if kind == ChangeKind::Deleted {
+                CacheChange::Deleted { last: Arc::clone(&object) }
+            } else {
+                CacheChange::Applied { new: Arc::clone(&object), old: None }
+            };
+            cache.apply_any(cached_kind, change);
             return Some(object);
         }
         let resource = self.metadata.get(prefix)?;
@@ -179,22 +173,13 @@ impl Informers {
 
 /// Returns the object if it has the type `K`.
 pub(super) fn downcast<K: Any + Send + Sync>(object: &Decoded) -> Option<Arc<K>> {
-    Arc::clone(object).downcast().ok()
+    Arc::clone(object).downcast()
 }
 
-fn decode<K: TypedObject>(json: &str) -> Option<Decoded> {
-    let mut object = K::from_json(json).ok()?;
-    if let Some(pod) = (&mut object as &mut dyn Any).downcast_mut::<Pod>() {
+fn decode(kind: &CachedKind, json: &str) -> Option<Decoded> {
+    let mut object = kind.object_type().decode(json).ok()?;
+    if let Some(pod) = Arc::get_mut(&mut object)?.downcast_mut::<Pod>() {
         (transform::POD.object)(pod);
     }
-    Some(Arc::new(object))
-}
-
-fn apply<K: TypedObject>(cache: &mut CacheUpdate<'_>, object: Decoded, is_deleted: bool) {
-    let Ok(object) = object.downcast::<K>() else { return };
-    cache.apply(if is_deleted {
-        CacheChange::Deleted { last: object }
-    } else {
-        CacheChange::Applied { new: object, old: None }
-    });
+    Some(object)
 }

@@ -73,7 +73,7 @@ struct Planner<'a> {
 pub fn plan(snapshot: &Snapshot<'_>, now: Timestamp) -> Plan {
     let secrets = snapshot.storage.iter().filter(|secret| secret.name().starts_with(record::NAME_PREFIX));
     let mut records: BTreeMap<&str, (&Secret, Record)> =
-        secrets.map(|secret| (secret.name(), (&**secret, Record::decode(secret)))).collect();
+        secrets.map(|secret| (secret.name(), (secret, Record::decode(secret)))).collect();
     let mut planner = Planner::new(snapshot, records.values().map(|(_, record)| record), now);
     let mut conditions = BTreeMap::new();
     // Without a record, the Ingress is that of another controller.
@@ -145,7 +145,7 @@ impl<'a> Planner<'a> {
 
     /// Starts an attempt for a request if it needs one, and returns the state of its certificate.
     fn certificate(&mut self, record: Record, request: Request) -> (Reason, String) {
-        let secret = self.snapshot.tls_secrets.get(&request.secret).map(|secret| &**secret);
+        let secret = self.snapshot.tls_secrets.get(&request.secret);
         let certificate = match Contents::of(secret, &request) {
             Contents::Foreign => return (Reason::SecretNotOwned, Failure::not_owned().message),
             Contents::Missing => return self.order(&record, request),

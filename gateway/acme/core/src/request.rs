@@ -144,7 +144,7 @@ impl Request {
         } else {
             name
         };
-        let issuer = Issuer::new(name, configuration(name).map(|secret| &**secret))?;
+        let issuer = Issuer::new(name, configuration(name))?;
         if issuer.namespaces.as_ref().is_some_and(|all| !all.iter().any(|each| **each == *secret.namespace)) {
             return Err(RequestError::Namespace);
         }

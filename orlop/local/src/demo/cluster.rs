@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
 use api::registry::ResourceRegistry;
-use api_typed::object::Object;
+use api_typed::object::{Object, ObjectKey};
 use api_typed::pod::is_ready;
 use client::params::{DeleteOptions, Patch, WriteParams};
 use client::{Client, InformerFactory, ListScope, SharedInformer};
@@ -107,8 +107,8 @@ impl DemoCluster {
     /// Returns the pods with the label `app`, by name, without those that are being deleted.
     pub fn pods_of(&self, app: &str) -> BTreeMap<String, std::sync::Arc<Pod>> {
         let store = self.pods.store();
-        let pods = store.iter().filter(|pod| pod.label("app") == Some(app) && !pod.is_terminating());
-        pods.map(|pod| (pod.name().to_owned(), pod.clone())).collect()
+        let pods = store.iter_shared().filter(|pod| pod.label("app") == Some(app) && !pod.is_terminating());
+        pods.map(|pod| (pod.name().to_owned(), pod)).collect()
     }
 
     /// Waits until `condition` returns a value. Checks it whenever a pod, workload or node changes.
@@ -155,7 +155,7 @@ impl DemoCluster {
     /// Waits until `web` has exactly `count` pods, all are ready, and the Deployment's status agrees.
     pub async fn wait_for_web_pods(&self, count: usize) -> Result<()> {
         self.wait_for(&format!("{count} ready pods"), || {
-            let web = self.deployments.store().get_by_name(NAMESPACE, "web").cloned()?;
+            let web = self.deployments.find(&ObjectKey::new(NAMESPACE, "web"))?;
             let status = web.status.as_ref()?;
             let counts =
                 [status.replicas, status.updated_replicas, status.ready_replicas, status.available_replicas];

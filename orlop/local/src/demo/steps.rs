@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use api::component::revision::{DEPLOYMENT_REVISION, POD_TEMPLATE_HASH};
-use api_typed::object::Object as _;
+use api_typed::object::{Object as _, ObjectKey};
 use api_typed::pod::is_ready;
 use client::params::{DeleteOptions, Patch};
 use client_core::writes::PatchType;
@@ -115,7 +115,7 @@ async fn broken_release(demo: &DemoCluster) -> Result<String> {
     demo.patch_web(json!({"spec": {"progressDeadlineSeconds": PROGRESS_DEADLINE_SECONDS}})).await?;
     demo.update_container(json!({"name": "web", "env": never_ready})).await?;
     demo.wait_for("the stalled rollout", || {
-        let web = demo.deployments.store().get_by_name(NAMESPACE, "web").cloned()?;
+        let web = demo.deployments.find(&ObjectKey::new(NAMESPACE, "web"))?;
         let conditions = web.status.as_ref()?.conditions.as_ref()?;
         conditions.iter().any(|one| one.reason.as_deref() == Some("ProgressDeadlineExceeded")).then_some(())
     })
@@ -137,7 +137,7 @@ async fn broken_release(demo: &DemoCluster) -> Result<String> {
 async fn undo_rollout(demo: &DemoCluster) -> Result<()> {
     let revision = |set: &ReplicaSet| -> Option<u64> { set.annotation(DEPLOYMENT_REVISION)?.parse().ok() };
     let store = demo.replica_sets.store();
-    let mut sets: Vec<_> = store.iter().filter_map(|set| Some((revision(set)?, set.clone()))).collect();
+    let mut sets: Vec<_> = store.iter().filter_map(|set| Some((revision(set)?, set))).collect();
     sets.sort_by_key(|(revision, _)| std::cmp::Reverse(*revision));
     let (_, previous) = sets.get(1).context("no previous revision found")?;
     let mut template = serde_json::to_value(&previous.spec.template)?;
@@ -239,7 +239,7 @@ async fn deleted_pod(demo: &DemoCluster) -> Result<String> {
 async fn daemon_set(demo: &DemoCluster) -> Result<String> {
     demo.create(NODE_WATCH).await?;
     demo.wait_for("a DaemonSet pod on every node", || {
-        let set = demo.daemon_sets.store().get_by_name(NAMESPACE, "node-watch").cloned()?;
+        let set = demo.daemon_sets.find(&ObjectKey::new(NAMESPACE, "node-watch"))?;
         let status = set.status.as_ref()?;
         (status.desired_number_scheduled == 3 && status.number_ready == 3).then_some(())
     })

@@ -24,13 +24,13 @@ fn replica(number: u32) -> Value {
 
 /// Caches a pod between two replicas. `expected` are the parts that it shares with them.
 fn check(pod: &Value, expected: &str) {
-    let mut cache = Indexer::default();
+    let mut cache = AnyIndexer::default();
     let [first, _, packed] = [&replica(1), &replica(3), pod].map(|pod| {
         let mut packed = PackedPod::from_json(&pod.to_string()).expect("a pod");
         let key = packed.identity();
         packed.share_with_cache(&key, &cache);
         let packed = Arc::new(packed);
-        cache.insert(key, Arc::clone(&packed));
+        cache.insert(key, packed.clone());
         packed
     });
     let mut transformed = Pod::from_json(&pod.to_string()).expect("a pod");

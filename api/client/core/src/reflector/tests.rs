@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_typed::object::PartialObjectMetadata;
+use api_typed::object::{Object as _, PartialObjectMetadata};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use rand::SeedableRng;
 use rand_chacha::ChaCha8Rng;
@@ -35,8 +35,12 @@ fn objects(text: &str) -> Vec<PartialObjectMetadata> {
     objects.map(object).collect()
 }
 
+fn any_objects(text: &str) -> Vec<AnyObject> {
+    objects(text).into_iter().map(|object| Arc::new(object) as AnyObject).collect()
+}
+
 struct Harness {
-    reflector: Reflector<PartialObjectMetadata>,
+    reflector: Reflector,
     rng: ChaCha8Rng,
     now: MonotonicTime,
     log: String,
@@ -73,18 +77,18 @@ impl Harness {
                 ReflectorEvent::Page(ObjectPage {
                     resource_version: version,
                     continue_token: token,
-                    items: objects(rest),
+                    items: any_objects(rest),
                     undecodable,
                 })
             }
-            "applied" => ReflectorEvent::Watch(WatchEvent::Applied(objects(rest).remove(0))),
-            "deleted" => ReflectorEvent::Watch(WatchEvent::Deleted(objects(rest).remove(0))),
+            "applied" => ReflectorEvent::Watch(WatchEvent::Applied(any_objects(rest).remove(0))),
+            "deleted" => ReflectorEvent::Watch(WatchEvent::Deleted(any_objects(rest).remove(0))),
             "bookmark" => ReflectorEvent::Watch(WatchEvent::Bookmark { resource_version: rest.to_owned() }),
             "ended" => ReflectorEvent::Failed(ReflectorError::Ended),
             "expired" => ReflectorEvent::Failed(ReflectorError::Expired),
             "error" => ReflectorEvent::Failed(ReflectorError::Other("connection reset".into())),
-            "restore" => return self.reflector.restore(objects(rest)),
-            "amend" => return self.reflector.amend_restored(objects(rest)),
+            "restore" => return self.reflector.restore(any_objects(rest)),
+            "amend" => return self.reflector.amend_restored(any_objects(rest)),
             "returned" => ReflectorEvent::ServerReturned,
             "after" => {
                 self.now += Duration::from_millis(rest.parse().expect("milliseconds"));
@@ -97,7 +101,7 @@ impl Harness {
 
     fn drain(&mut self) {
         while let Some(change) = self.reflector.poll_change() {
-            let _ = match change {
+            let _ = match change.into_typed::<PartialObjectMetadata>() {
                 CacheChange::Applied { new, old } => {
                     let old = old.map(|old| old.resource_version().to_owned()).unwrap_or_default();
                     writeln!(self.log, "+ {} {old}->{}", new.name(), new.resource_version())

@@ -1,11 +1,14 @@
 //! Entries of a table. Of the kinds that are stored packed, only the objects that were used last are also stored unpacked.
 
+use std::any::{Any, type_name};
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
 
-use api_typed::object::{ObjectKey as Key, TypedObject};
+use api_typed::object::{Object, ObjectKey as Key};
 use client_core::packed_object::Packed;
+use client_core::reflector::wrong_type;
 use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 /// Number of objects of a kind that stay unpacked. A pod or a workload needs 10 to 15 KB.
 const UNPACKED_OBJECTS: usize = 256;
@@ -17,17 +20,44 @@ const OBJECTS_PER_UNPACKED_OBJECT: usize = 32;
 /// Time for which more objects stay unpacked after a reconcile or a watch has needed more.
 const RAISED_LIMIT_DURATION: SignedDuration = SignedDuration::from_secs(10);
 
-/// Object in a table.
-pub(super) enum Entry<K> {
-    /// Object of a kind that is not packed, or from the response to a write.
-    Plain(Arc<K>),
-    /// Packed object from the informer.
-    Packed(Arc<PackedEntry<K>>),
+/// `Arc<K>` of any kind `K`.
+pub(crate) trait SharedObject: Any + Send + Sync {
+    /// Returns the metadata.
+    fn metadata(&self) -> &ObjectMeta;
+
+    /// Returns the `K`.
+    fn as_any(&self) -> &dyn Any;
+}
+
+/// Object in a table, of any kind. Cloning is cheap.
+#[derive(Clone)]
+pub(crate) struct Entry(Arc<dyn StoredObject>);
+
+/// Form in which an object is stored: a [`PackedEntry`] from an informer of packed objects, otherwise an `Arc<K>`.
+trait StoredObject: Send + Sync {
+    /// Returns the object. If it has to be unpacked for that, `on_unpack` is called with its key.
+    fn object(&self, on_unpack: &dyn Fn(&Key)) -> &dyn SharedObject;
+
+    /// Returns the key, without unpacking the object.
+    fn key(&self) -> Key;
+
+    /// Returns the revision, without unpacking the object.
+    fn revision(&self) -> Option<u64>;
+
+    /// Whether there is an unpacked copy of a packed object.
+    fn is_unpacked(&self) -> bool {
+        false
+    }
+
+    /// Returns an equal entry without an unpacked copy; `None` if the object is not packed.
+    fn without_copy(&self) -> Option<Entry> {
+        None
+    }
 }
 
 /// Object that is unpacked when it is first read.
-pub(super) struct PackedEntry<K> {
-    packed: Arc<dyn Packed<K>>,
+struct PackedEntry<K, P> {
+    packed: Arc<P>,
     object: OnceLock<Arc<K>>,
 }
 
@@ -42,53 +72,115 @@ pub(super) struct UnpackedKeys {
     raised_limit: Option<(usize, Timestamp)>,
 }
 
+// === impl SharedObject ===
+
+impl<K: Object> SharedObject for Arc<K> {
+    fn metadata(&self) -> &ObjectMeta {
+        K::metadata(self)
+    }
+
+    fn as_any(&self) -> &dyn Any {
+        Arc::<K>::as_ref(self)
+    }
+}
+
+impl dyn SharedObject {
+    /// Returns an object that is known to be of kind `K`, because it is from the table of that kind.
+    pub(crate) fn typed<K: Object>(&self) -> &Arc<K> {
+        let Some(object) = (self as &dyn Any).downcast_ref() else { wrong_type(type_name::<K>()) };
+        object
+    }
+}
+
 // === impl Entry ===
 
-impl<K> Entry<K> {
+impl Entry {
+    /// Returns the entry of an object that is not packed.
+    pub(crate) fn plain<K: Object>(object: Arc<K>) -> Self {
+        // Controllers borrow an `Arc<K>`, so the pointer itself must be stored. Pods do not pay for this allocation.
+        Self(Arc::new(object))
+    }
+
     /// Returns the entry of a packed object, without unpacking it.
-    pub(super) fn packed(packed: Arc<dyn Packed<K>>) -> Self {
-        Self::Packed(Arc::new(PackedEntry { packed, object: OnceLock::new() }))
+    pub(super) fn packed<K: Object, P: Packed<K>>(packed: Arc<P>) -> Self {
+        Self(Arc::new(PackedEntry::<K, P> { packed, object: OnceLock::new() }))
     }
-}
 
-impl<K> Clone for Entry<K> {
-    fn clone(&self) -> Self {
-        match self {
-            Self::Plain(object) => Self::Plain(Arc::clone(object)),
-            Self::Packed(entry) => Self::Packed(Arc::clone(entry)),
-        }
+    /// Returns the object, and unpacks it if necessary.
+    pub(crate) fn object(&self) -> &dyn SharedObject {
+        self.0.object(&|_| {})
     }
-}
 
-impl<K: TypedObject> Entry<K> {
+    /// Returns the metadata, and unpacks the object if necessary.
+    pub(crate) fn metadata(&self) -> &ObjectMeta {
+        self.object().metadata()
+    }
+
     /// Returns the object. If it has to be unpacked for that, `on_unpack` is called with its key.
-    pub(super) fn object(&self, on_unpack: impl FnOnce(&Key)) -> &Arc<K> {
-        match self {
-            Self::Plain(object) => object,
-            Self::Packed(entry) => entry.object.get_or_init(|| {
-                on_unpack(entry.packed.key());
-                Arc::new(entry.packed.unpack())
-            }),
-        }
+    pub(super) fn read(&self, on_unpack: &dyn Fn(&Key)) -> &dyn SharedObject {
+        self.0.object(on_unpack)
+    }
+
+    /// Returns the key of the object, without unpacking it.
+    pub(super) fn key(&self) -> Key {
+        self.0.key()
     }
 
     /// Returns the revision of the object, without unpacking it.
     pub(super) fn revision(&self) -> Option<u64> {
-        match self {
-            Self::Plain(object) => object.revision(),
-            Self::Packed(entry) => entry.packed.revision(),
-        }
+        self.0.revision()
     }
 
     /// Whether the entry has an unpacked copy of a packed object.
     pub(super) fn is_unpacked(&self) -> bool {
-        matches!(self, Self::Packed(entry) if entry.object.get().is_some())
+        self.0.is_unpacked()
     }
 
     /// Returns an equal entry without an unpacked copy; `None` if the object is not packed.
     pub(super) fn without_copy(&self) -> Option<Self> {
-        let Self::Packed(entry) = self else { return None };
-        Some(Self::packed(Arc::clone(&entry.packed)))
+        self.0.without_copy()
+    }
+}
+
+// === impl StoredObject ===
+
+impl<K: Object> StoredObject for Arc<K> {
+    fn object(&self, _: &dyn Fn(&Key)) -> &dyn SharedObject {
+        self
+    }
+
+    fn key(&self) -> Key {
+        Key::of_meta(K::metadata(self))
+    }
+
+    fn revision(&self) -> Option<u64> {
+        K::metadata(self).revision()
+    }
+}
+
+impl<K: Object, P: Packed<K>> StoredObject for PackedEntry<K, P> {
+    fn object(&self, on_unpack: &dyn Fn(&Key)) -> &dyn SharedObject {
+        let object: &Arc<K> = self.object.get_or_init(|| {
+            on_unpack(P::key(&self.packed));
+            Arc::new(self.packed.unpack())
+        });
+        object
+    }
+
+    fn key(&self) -> Key {
+        P::key(&self.packed).clone()
+    }
+
+    fn revision(&self) -> Option<u64> {
+        P::revision(&self.packed)
+    }
+
+    fn is_unpacked(&self) -> bool {
+        self.object.get().is_some()
+    }
+
+    fn without_copy(&self) -> Option<Entry> {
+        Some(Entry::packed::<K, P>(Arc::clone(&self.packed)))
     }
 }
 

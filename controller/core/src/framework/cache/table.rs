@@ -8,30 +8,30 @@
 
 mod selection;
 
-use std::any::Any;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
 use api_typed::devices::pod_device_claims;
-use api_typed::object::{ObjectKey as Key, TypedObject};
+use api_typed::object::{Object as _, ObjectKey as Key};
 use api_typed::pod::node_name;
 use api_typed::storage::{claim_key, pod_claim_keys, unique_name};
-use client_core::packed_object::Packed;
 use client_core::uid::Uid;
 use imbl::{OrdMap, OrdSet};
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use k8s_openapi::api::storage::v1::VolumeAttachment;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use parking_lot::Mutex;
 
-use super::entry::{Entry, UnpackedKeys};
+use super::entry::{Entry, SharedObject, UnpackedKeys};
 use crate::framework::selector::Labels;
 
 /// Object before and after an operation, or `None` if nothing changed.
-pub type ObjectChange<K> = Option<(Option<Arc<K>>, Option<Arc<K>>)>;
+pub(crate) type ObjectChange = Option<(Option<Entry>, Option<Entry>)>;
 
 /// Cached objects of one kind. Cloning is cheap, and a clone does not change with the original.
-pub struct Table<K> {
-    objects: OrdMap<Key, Entry<K>>,
+#[derive(Clone, Default)]
+pub(crate) struct Table {
+    objects: OrdMap<Key, Entry>,
     /// Shared with all clones, because reading any of them can unpack an entry that they have in common.
     pub(super) unpacked: Arc<Mutex<UnpackedKeys>>,
     /// Keys by the uid of the controller; `None` for objects without a controller.
@@ -56,48 +56,7 @@ pub struct Table<K> {
 
 // === impl Table ===
 
-impl<K> Default for Table<K> {
-    fn default() -> Self {
-        Self {
-            objects: OrdMap::new(),
-            unpacked: Arc::default(),
-            by_owner: OrdSet::new(),
-            by_node: OrdSet::new(),
-            by_label: OrdSet::new(),
-            by_selector: OrdSet::new(),
-            by_reference: OrdSet::new(),
-            latest_revision: 0,
-            pending_writes: OrdSet::new(),
-            deleted_writes: OrdMap::new(),
-            is_listing: false,
-        }
-    }
-}
-
-impl<K> Clone for Table<K> {
-    fn clone(&self) -> Self {
-        Self {
-            objects: self.objects.clone(),
-            unpacked: Arc::clone(&self.unpacked),
-            by_owner: self.by_owner.clone(),
-            by_node: self.by_node.clone(),
-            by_label: self.by_label.clone(),
-            by_selector: self.by_selector.clone(),
-            by_reference: self.by_reference.clone(),
-            latest_revision: self.latest_revision,
-            pending_writes: self.pending_writes.clone(),
-            deleted_writes: self.deleted_writes.clone(),
-            is_listing: self.is_listing,
-        }
-    }
-}
-
-impl<K: TypedObject> Table<K> {
-    /// Applies a packed object from the watch or a list. See [`super::CacheSnapshot::add_packed_kind`].
-    pub(crate) fn applied_packed(&mut self, packed: Arc<dyn Packed<K>>) -> ObjectChange<K> {
-        self.apply_entry(packed.key().clone(), Entry::packed(packed))
-    }
-
+impl Table {
     /// Returns the number of objects.
     pub(super) fn count(&self) -> usize {
         self.objects.len()
@@ -113,17 +72,20 @@ impl<K: TypedObject> Table<K> {
     }
 
     /// Returns an object by key.
-    pub fn get(&self, key: &Key) -> Option<&Arc<K>> {
+    pub(crate) fn get(&self, key: &Key) -> Option<&dyn SharedObject> {
         self.objects.get(key).map(|entry| self.read(entry))
     }
 
     /// Returns all objects, ordered by key.
-    pub fn iter(&self) -> impl Iterator<Item = &Arc<K>> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &dyn SharedObject> {
         self.objects.values().map(|entry| self.read(entry))
     }
 
     /// Returns the objects of a namespace, ordered by name.
-    pub fn in_namespace<'a>(&'a self, namespace: &str) -> impl Iterator<Item = &'a Arc<K>> + use<'a, K> {
+    pub(crate) fn in_namespace<'a>(
+        &'a self,
+        namespace: &str,
+    ) -> impl Iterator<Item = &'a dyn SharedObject> + use<'a> {
         let first = Key::new(namespace, "");
         let namespace = Arc::clone(&first.namespace);
         let objects = self.objects.range(first..).take_while(move |(key, _)| key.namespace == namespace);
@@ -131,7 +93,10 @@ impl<K: TypedObject> Table<K> {
     }
 
     /// Returns the objects that the controller with this uid owns.
-    pub fn owned_by<'a>(&'a self, owner: &str) -> impl Iterator<Item = &'a Arc<K>> + use<'a, K> {
+    pub(crate) fn owned_by<'a>(
+        &'a self,
+        owner: &str,
+    ) -> impl Iterator<Item = &'a dyn SharedObject> + use<'a> {
         let owner = Some(Uid::from(owner));
         let first = (owner.clone(), Key::new("", ""));
         let keys = self.by_owner.range(first..).take_while(move |(each, _)| *each == owner);
@@ -139,7 +104,7 @@ impl<K: TypedObject> Table<K> {
     }
 
     /// Returns the keys of the objects of a namespace that have no controller.
-    fn orphan_keys<'a>(&'a self, namespace: &str) -> impl Iterator<Item = &'a Key> + use<'a, K> {
+    fn orphan_keys<'a>(&'a self, namespace: &str) -> impl Iterator<Item = &'a Key> + use<'a> {
         let first = Key::new(namespace, "");
         let namespace = Arc::clone(&first.namespace);
         let keys = self.by_owner.range((None, first)..);
@@ -147,7 +112,7 @@ impl<K: TypedObject> Table<K> {
     }
 
     /// Returns the objects that belong to a node.
-    pub fn on_node<'a>(&'a self, node: &str) -> impl Iterator<Item = &'a Arc<K>> + use<'a, K> {
+    pub(crate) fn on_node<'a>(&'a self, node: &str) -> impl Iterator<Item = &'a dyn SharedObject> + use<'a> {
         let node: Arc<str> = node.into();
         let first = (Arc::clone(&node), Key::new("", ""));
         let keys = self.by_node.range(first..).take_while(move |(each, _)| *each == node);
@@ -155,19 +120,22 @@ impl<K: TypedObject> Table<K> {
     }
 
     /// Returns the objects of a namespace that have a label with this value.
-    pub fn labeled<'a, 'q>(
+    pub(crate) fn labeled<'a, 'q>(
         &'a self,
         namespace: &str,
         name: &'q str,
         value: &'q str,
-    ) -> impl Iterator<Item = &'a Arc<K>> + use<'a, 'q, K> {
+    ) -> impl Iterator<Item = &'a dyn SharedObject> + use<'a, 'q> {
         selection::keys_in(&self.by_label, label_hash(name, value), namespace)
             .filter_map(|key| self.get(key))
-            .filter(move |object| object.label(name) == Some(value))
+            .filter(move |object| object.metadata().label(name) == Some(value))
     }
 
     /// Returns the objects that refer to a key: pods to their claims, volumes to their claim and to their unique name.
-    pub fn referring_to<'a>(&'a self, target: &Key) -> impl Iterator<Item = &'a Arc<K>> + use<'a, K> {
+    pub(crate) fn referring_to<'a>(
+        &'a self,
+        target: &Key,
+    ) -> impl Iterator<Item = &'a dyn SharedObject> + use<'a> {
         let target = target.clone();
         let first = (target.clone(), Key::new("", ""));
         let keys = self.by_reference.range(first..).take_while(move |(each, _)| *each == target);
@@ -175,26 +143,23 @@ impl<K: TypedObject> Table<K> {
     }
 
     /// Whether objects are missing because the first list is not complete.
-    pub fn is_listing(&self) -> bool {
+    pub(crate) fn is_listing(&self) -> bool {
         self.is_listing
     }
 
     /// Forgets everything. `is_listing` says whether a list follows.
-    pub fn reset(&mut self, is_listing: bool) {
+    pub(crate) fn reset(&mut self, is_listing: bool) {
         *self = Self { is_listing, ..Self::default() };
     }
 
     /// Applies the end of the first list.
-    pub fn listed(&mut self) {
+    pub(crate) fn listed(&mut self) {
         self.is_listing = false;
     }
 
     /// Applies an object from the watch or a list.
-    pub fn applied(&mut self, object: Arc<K>) -> ObjectChange<K> {
-        self.apply_entry(object.key(), Entry::Plain(object))
-    }
-
-    fn apply_entry(&mut self, key: Key, entry: Entry<K>) -> ObjectChange<K> {
+    pub(crate) fn applied(&mut self, entry: Entry) -> ObjectChange {
+        let key = entry.key();
         let event_revision = entry.revision().unwrap_or(0);
         self.latest_revision = self.latest_revision.max(event_revision);
         let cached = self.objects.get(&key).and_then(Entry::revision).unwrap_or(0);
@@ -215,7 +180,7 @@ impl<K: TypedObject> Table<K> {
         if event_revision != 0 && event_revision == cached {
             // Keep the watch's copy: its memory is shared with the informer. The two only differ if our write has
             // removed the last finalizer: that response has the previous revision.
-            if self.get(&key)?.metadata().finalizers == entry.object(|_| {}).metadata().finalizers {
+            if self.get(&key)?.metadata().finalizers == entry.metadata().finalizers {
                 self.store(&key, entry);
             }
             return None;
@@ -224,11 +189,11 @@ impl<K: TypedObject> Table<K> {
     }
 
     /// Applies a deletion from the watch. A newer object with the same name stays.
-    pub fn deleted(&mut self, object: &K) -> ObjectChange<K> {
+    pub(crate) fn deleted(&mut self, object: &ObjectMeta) -> ObjectChange {
         let event_revision = object.revision().unwrap_or(0);
         self.latest_revision = self.latest_revision.max(event_revision);
-        let key = Key::of_meta(object.metadata());
-        let cached = self.get(&key)?;
+        let key = object.key();
+        let cached = self.get(&key)?.metadata();
         let newer = cached.revision().is_some_and(|cached| cached > event_revision);
         if newer && cached.uid() != object.uid() {
             return None;
@@ -237,20 +202,20 @@ impl<K: TypedObject> Table<K> {
     }
 
     /// Applies the response to our own write.
-    pub fn written(&mut self, object: Arc<K>) -> ObjectChange<K> {
-        let response_revision = object.revision()?;
-        let key = Key::of_meta(object.metadata());
+    pub(crate) fn written(&mut self, entry: Entry) -> ObjectChange {
+        let response_revision = entry.revision()?;
+        let key = entry.key();
         let cached = self.objects.get(&key).and_then(Entry::revision).unwrap_or(0);
         if response_revision <= self.latest_revision || response_revision <= cached {
             return None;
         }
         self.pending_writes.insert(key.clone());
-        self.insert(&key, Entry::Plain(object))
+        self.insert(&key, entry)
     }
 
     /// Applies our own deletion, if its response says that the object is gone.
-    pub fn deletion_confirmed(&mut self, key: &Key, deleted_uid: &str) -> ObjectChange<K> {
-        let cached = self.get(key)?;
+    pub(crate) fn deletion_confirmed(&mut self, key: &Key, deleted_uid: &str) -> ObjectChange {
+        let cached = self.get(key)?.metadata();
         if cached.uid() != deleted_uid {
             return None;
         }
@@ -262,7 +227,7 @@ impl<K: TypedObject> Table<K> {
 
     /// Applies a complete list at this revision. Removes objects that we wrote earlier and that the list does not
     /// contain: they were deleted again.
-    pub fn relisted(&mut self, revision: u64) -> Vec<ObjectChange<K>> {
+    pub(crate) fn relisted(&mut self, revision: u64) -> Vec<ObjectChange> {
         self.latest_revision = self.latest_revision.max(revision);
         self.deleted_writes = std::mem::take(&mut self.deleted_writes)
             .into_iter()
@@ -274,12 +239,12 @@ impl<K: TypedObject> Table<K> {
         deleted.iter().map(|key| self.remove(key)).collect()
     }
 
-    fn read<'a>(&self, entry: &'a Entry<K>) -> &'a Arc<K> {
-        entry.object(|key| self.unpacked.lock().add_read(key))
+    fn read<'a>(&self, entry: &'a Entry) -> &'a dyn SharedObject {
+        entry.read(&|key| self.unpacked.lock().add_read(key))
     }
 
     /// Stores an entry without changing the indexes, and returns the previous one.
-    fn store(&mut self, key: &Key, entry: Entry<K>) -> Option<Entry<K>> {
+    fn store(&mut self, key: &Key, entry: Entry) -> Option<Entry> {
         let is_unpacked = entry.is_unpacked();
         let old = self.objects.insert(key.clone(), entry);
         if is_unpacked && !old.as_ref().is_some_and(Entry::is_unpacked) {
@@ -288,21 +253,22 @@ impl<K: TypedObject> Table<K> {
         old
     }
 
-    fn insert(&mut self, key: &Key, entry: Entry<K>) -> ObjectChange<K> {
-        let new = Arc::clone(entry.object(|_| {}));
-        let old = self.store(key, entry).map(|old| Arc::clone(old.object(|_| {})));
-        self.update_indexes(key, old.as_deref(), Some(&*new));
-        Some((old, Some(new)))
+    fn insert(&mut self, key: &Key, entry: Entry) -> ObjectChange {
+        // Unpack first, so that `store` counts the copy.
+        let new = entry.object();
+        let old = self.store(key, entry.clone());
+        self.update_indexes(key, old.as_ref().map(Entry::object), Some(new));
+        Some((old, Some(entry)))
     }
 
-    fn remove(&mut self, key: &Key) -> ObjectChange<K> {
+    fn remove(&mut self, key: &Key) -> ObjectChange {
         self.pending_writes.remove(key);
-        let old = Arc::clone(self.objects.remove(key)?.object(|_| {}));
-        self.update_indexes(key, Some(&*old), None);
+        let old = self.objects.remove(key)?;
+        self.update_indexes(key, Some(old.object()), None);
         Some((Some(old), None))
     }
 
-    fn update_indexes(&mut self, key: &Key, old: Option<&K>, new: Option<&K>) {
+    fn update_indexes(&mut self, key: &Key, old: Option<&dyn SharedObject>, new: Option<&dyn SharedObject>) {
         let (old_owner, new_owner) = (old.map(owner), new.map(owner));
         if old_owner != new_owner {
             replace(&mut self.by_owner, old_owner.map(uid_of), new_owner.map(uid_of), key);
@@ -342,11 +308,11 @@ fn replace<I: Ord + Clone>(index: &mut OrdSet<(I, Key)>, old: Option<I>, new: Op
 }
 
 /// Returns the uid of the object's controller.
-fn owner<K: TypedObject>(object: &K) -> Option<&str> {
-    object.controller().map(|owner| owner.uid.as_str())
+fn owner(object: &dyn SharedObject) -> Option<&str> {
+    object.metadata().controller().map(|owner| owner.uid.as_str())
 }
 
-fn labels<K: TypedObject>(object: &K) -> Option<&Labels> {
+fn labels(object: &dyn SharedObject) -> Option<&Labels> {
     object.metadata().labels.as_ref()
 }
 
@@ -355,8 +321,8 @@ fn uid_of(owner: Option<&str>) -> Option<Uid> {
 }
 
 /// Returns the node that a pod or VolumeAttachment belongs to.
-fn node<K: TypedObject>(object: &K) -> Option<&str> {
-    let object = object as &dyn Any;
+fn node(object: &dyn SharedObject) -> Option<&str> {
+    let object = object.as_any();
     match object.downcast_ref::<Pod>() {
         Some(pod) => node_name(pod),
         None => object.downcast_ref::<VolumeAttachment>().map(|attachment| &*attachment.spec.node_name),
@@ -364,8 +330,8 @@ fn node<K: TypedObject>(object: &K) -> Option<&str> {
 }
 
 /// Returns the keys by which [`Table::referring_to`] finds an object.
-fn references<K: TypedObject>(object: &K) -> Vec<Key> {
-    let object = object as &dyn Any;
+fn references(object: &dyn SharedObject) -> Vec<Key> {
+    let object = object.as_any();
     if let Some(volume) = object.downcast_ref::<PersistentVolume>() {
         return claim_key(volume).into_iter().chain(unique_name(volume).map(Key::cluster)).collect();
     }

@@ -2,19 +2,21 @@
 
 use std::sync::Arc;
 
-use api_typed::object::TypedObject;
+use api_typed::json::FromJson;
+use api_typed::object::{Object as _, TypedObject};
 use client_core::clock::MonotonicTime;
 use client_core::compact_meta::CompactMeta;
 use client_core::packed_object::Packed;
-use client_core::reflector::CacheChange;
+use client_core::reflector::{AnyCacheChange, CacheChange, CacheObject};
 use client_core::transform::without_managed_fields;
 use jiff::Timestamp;
 
+use super::watched_kinds::AnyChange;
 use super::{ControllerIndex, ControllerManager};
 use crate::framework::api_resources::ApiResources;
-use crate::framework::cache::{Cache, CacheSnapshot, Key, ObjectChange, Table};
+use crate::framework::cache::{Cache, CacheSnapshot, CachedKind, Entry, Key, ObjectChange, Table};
 use crate::framework::heartbeats::HeartbeatPoll;
-use crate::framework::watches::{Change, ChangeKind, MetadataChange, ObjectSummary};
+use crate::framework::watches::{ChangeKind, MetadataChange, ObjectSummary};
 use crate::framework::write::{RestMapping, WriteTarget};
 
 /// Changes the cache, and collects the affected keys.
@@ -42,37 +44,44 @@ impl<'m> CacheUpdate<'m> {
 
     /// Applies a change that an informer reports.
     pub fn apply<K: TypedObject>(&mut self, change: CacheChange<K>) {
-        match change {
-            CacheChange::Applied { new, .. } => self.update_table(|table| table.applied(new)),
-            CacheChange::Deleted { last } => self.update_table::<K>(|table| table.deleted(&last)),
-            CacheChange::Synced => Arc::make_mut(self.snapshot).update(Table::<K>::listed),
-            CacheChange::Relisted { resource_version } => {
-                let revision = resource_version.parse().unwrap_or(0);
-                let deleted =
-                    Arc::make_mut(self.snapshot).update(|table: &mut Table<K>| table.relisted(revision));
-                deleted.into_iter().for_each(|change| self.object_changed(change));
-            }
-        }
+        self.apply_any(&CachedKind::of::<K>(), change.into_any());
     }
 
     /// Applies a change that an informer of packed objects reports.
-    pub fn apply_packed<K: TypedObject, P: Packed<K>>(&mut self, change: CacheChange<P>) {
+    pub fn apply_packed<K: TypedObject, P: Packed<K> + CacheObject + FromJson>(
+        &mut self,
+        change: CacheChange<P>,
+    ) {
+        self.apply_any(&CachedKind::packed::<K, P>(), change.into_any());
+    }
+
+    /// Applies a change that an informer of [`CachedKind::object_type`] reports.
+    pub fn apply_any(&mut self, kind: &CachedKind, change: AnyCacheChange) {
         match change {
             CacheChange::Applied { new, .. } => {
-                Arc::make_mut(self.snapshot).add_packed_kind::<K>();
-                self.update_table::<K>(|table| table.applied_packed(new));
+                if kind.is_packed() {
+                    Arc::make_mut(self.snapshot).add_packed_kind(kind.id);
+                }
+                let change = self.table(kind).applied(kind.entry(new));
+                self.object_changed(kind, change);
             }
-            CacheChange::Deleted { last } => self.update_table::<K>(|table| table.deleted(&last.unpack())),
-            CacheChange::Synced => self.apply::<K>(CacheChange::Synced),
+            CacheChange::Deleted { last } => {
+                let change = self.table(kind).deleted(kind.entry(last).metadata());
+                self.object_changed(kind, change);
+            }
+            CacheChange::Synced => self.table(kind).listed(),
             CacheChange::Relisted { resource_version } => {
-                self.apply::<K>(CacheChange::Relisted { resource_version });
+                let revision = resource_version.parse().unwrap_or(0);
+                for deleted in self.table(kind).relisted(revision) {
+                    self.object_changed(kind, deleted);
+                }
             }
         }
     }
 
     /// Forgets all objects of a custom resource. If it `is_served`, the cache is incomplete until its informer is synced.
-    pub fn reset<K: TypedObject>(&mut self, is_served: bool) {
-        Arc::make_mut(self.snapshot).update(|table: &mut Table<K>| table.reset(is_served));
+    pub fn reset(&mut self, kind: &CachedKind, is_served: bool) {
+        self.table(kind).reset(is_served);
     }
 
     /// Applies a change that a metadata informer reports.
@@ -92,34 +101,50 @@ impl<'m> CacheUpdate<'m> {
     /// Applies the response to a controller's own write. Responses that are no objects are ignored, and those of kinds
     /// that no controller watches.
     pub fn apply_response(&mut self, write: &WriteTarget, response: &[u8]) {
-        let Some(kind) = self.manager.watches.of_resource(&write.resource) else { return };
-        if let Ok(document) = std::str::from_utf8(response) {
-            kind.apply_response(self, write, &without_managed_fields(document));
-        }
-    }
-
-    pub(super) fn apply_object_response<K: TypedObject>(&mut self, write: &WriteTarget, document: &str) {
+        let Some(watched) = self.manager.watches.of_resource(&write.resource) else { return };
+        let Ok(document) = std::str::from_utf8(response) else { return };
+        let kind = watched.kind();
+        let Ok(object) = kind.object_type().decode(&without_managed_fields(document)) else { return };
+        let entry = kind.entry(object);
+        let metadata = entry.metadata();
         // The response to a deletion can be a Status, which has no uid.
-        let Ok(object) = K::from_json(document) else { return };
-        let Some(uid) = object.metadata().uid.clone() else { return };
-        if self.manager.watches.of::<K>().is_some_and(|watches| !watches.is_watched(&object)) {
+        let Some(uid) = &metadata.uid else { return };
+        if !watched.is_watched(entry.object()) {
             return;
         }
-        self.update_table(|table| {
-            if write.is_deletion && !object.is_terminating() {
-                table.deletion_confirmed(&Key::of_meta(object.metadata()), &uid)
-            } else {
-                table.written(Arc::new(object))
-            }
-        });
+
+        let change = if write.is_deletion && !metadata.is_terminating() {
+            self.table(&kind).deletion_confirmed(&metadata.key(), uid)
+        } else {
+            self.table(&kind).written(entry)
+        };
+        self.object_changed(&kind, change);
     }
 
     /// Applies a watch event, with an object in JSON.
     #[cfg(test)]
     pub(crate) fn apply_document(&mut self, resource: &RestMapping, document: &str, is_deleted: bool) {
-        if let Some(kind) = self.manager.watches.of_resource(resource) {
-            kind.apply_document(self, document, is_deleted);
+        use client_core::packed_pod::PackedPod;
+        use k8s_openapi::api::core::v1::Pod;
+
+        let Some(watched) = self.manager.watches.of_resource(resource) else { return };
+        let mut kind = watched.kind();
+        let mut new = kind.object_type().decode(document).unwrap();
+        if !watched.is_watched(kind.entry(Arc::clone(&new)).object()) {
+            return;
         }
+        // As in production, cached pods do not have all fields.
+        if let Some(pod) = new.downcast_ref::<Pod>() {
+            kind = kind.packed_if_numerous();
+            new = Arc::new(PackedPod::from(pod.clone()));
+        }
+
+        let change = if is_deleted {
+            CacheChange::Deleted { last: new }
+        } else {
+            CacheChange::Applied { new, old: None }
+        };
+        self.apply_any(&kind, change);
     }
 
     /// Stores the result of API discovery.
@@ -144,32 +169,34 @@ impl<'m> CacheUpdate<'m> {
         Arc::make_mut(self.snapshot).set_resources_failure(reason);
     }
 
-    fn update_table<K: TypedObject>(&mut self, change: impl FnOnce(&mut Table<K>) -> ObjectChange<K>) {
-        let change = Arc::make_mut(self.snapshot).update(change);
-        self.object_changed(change);
+    fn table(&mut self, kind: &CachedKind) -> &mut Table {
+        Arc::make_mut(self.snapshot).table_mut(kind.id)
     }
 
-    fn object_changed<K: TypedObject>(&mut self, change: ObjectChange<K>) {
+    fn object_changed(&mut self, kind: &CachedKind, change: ObjectChange) {
         let Some((old, new)) = change else { return };
-        let (old, new) = (old.as_ref(), new.as_ref());
+        let old = old.as_ref().map(Entry::object);
+        let new = new.as_ref().map(Entry::object);
         let Some(object) = new.or(old) else { return };
-        let Some(watches) = self.manager.watches.of::<K>() else { return };
+        let Some(watched) = self.manager.watches.of(kind.id) else { return };
+
         // For a kind of which not all objects are watched, a metadata informer reports the changes.
-        if super::watched_kinds::WatchedKind::selector(watches).is_none() {
-            let resource = RestMapping::of::<K>();
-            let is_same = old.zip(new).is_some_and(|(old, new)| old.uid() == new.uid());
+        if watched.selector().is_none() {
+            let resource = watched.resource();
+            let is_same = old.zip(new).is_some_and(|(old, new)| old.metadata().uid() == new.metadata().uid());
             if let Some(new) = new {
                 let kind = if is_same { ChangeKind::Updated } else { ChangeKind::Created };
-                self.metadata_changed(&resource, &new.metadata().into(), kind);
+                self.metadata_changed(resource, &new.metadata().into(), kind);
             }
             if let Some(old) = old.filter(|_| !is_same) {
-                self.metadata_changed(&resource, &old.metadata().into(), ChangeKind::Deleted);
+                self.metadata_changed(resource, &old.metadata().into(), ChangeKind::Deleted);
             }
         }
-        for watch in &watches.0 {
+
+        for watch in &watched.watches {
             let Some(controller) = self.manager.controllers.get(watch.controller) else { continue };
             let cache = Cache::new(self.snapshot, &controller.readable);
-            let keys = watch.keys(&Change { cache, object, old, new, now: self.now });
+            let keys = watch.keys(&AnyChange { cache, object, old, new, now: self.now });
             self.keys.extend(keys.into_iter().map(|key| (watch.controller, key)));
         }
     }

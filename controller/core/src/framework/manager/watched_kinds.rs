@@ -1,74 +1,65 @@
 //! Watches of all controllers by kind.
 
-use std::any::{Any, TypeId};
+use std::any::TypeId;
 use std::collections::{BTreeMap, BTreeSet};
-use std::marker::PhantomData;
 use std::sync::Arc;
 
 use api::registry::ResourceRegistry;
 use api_typed::object::TypedObject;
 use client_core::clock::MonotonicTime;
-#[cfg(test)]
-use client_core::reflector::CacheChange;
+use jiff::Timestamp;
 
-use super::{CacheUpdate, ControllerIndex};
+use super::ControllerIndex;
 use crate::framework::api_resources::ApiResources;
-use crate::framework::cache::{Cache, Key};
-use crate::framework::controller::{Controller, ControllerList, Registry};
+use crate::framework::cache::{Cache, CachedKind, Key, SharedObject};
+use crate::framework::controller::Controller;
 use crate::framework::heartbeats::HeartbeatPoll;
-use crate::framework::settings::ControllerSettings;
 use crate::framework::watches::{Change, ChangeHandler, FieldSelector, MetadataChange, Restriction, Watches};
-use crate::framework::write::{RestMapping, WriteTarget};
-
-/// Starts informers. The crate that has an API client implements it.
-pub trait InformerStarter {
-    /// Watches a kind: all its objects, or those that the selector selects. Each change must be passed to
-    /// [`CacheUpdate::apply`], or to [`CacheUpdate::apply_packed`].
-    fn start<K: TypedObject>(&mut self, selector: Option<FieldSelector>);
-
-    /// Watches all objects of a custom resource whenever it is served. Before an informer starts and after it has
-    /// stopped, [`CacheUpdate::reset`] must be called.
-    fn start_when_served<K: TypedObject>(&mut self);
-}
+use crate::framework::write::RestMapping;
 
 /// Watches of all controllers.
 #[derive(Default)]
 pub(super) struct WatchedKinds {
-    kinds: BTreeMap<TypeId, Box<dyn WatchedKind>>,
+    /// In the order in which they were first declared.
+    pub(super) kinds: Vec<WatchedKind>,
+    /// Positions in `kinds`.
+    positions: BTreeMap<TypeId, usize>,
     pub(super) metadata: Vec<(ControllerIndex, MetadataHandler)>,
     pub(super) api_resources: Vec<(ControllerIndex, ResourcesHandler)>,
     pub(super) heartbeats: Vec<(ControllerIndex, HeartbeatHandler)>,
 }
 
-type KeysOfChange<K> = Box<dyn Fn(&Change<K>) -> Vec<Key> + Send + Sync>;
-type SelectedField<K> = (FieldSelector, fn(&K) -> &str);
+type KeysOfChange = Box<dyn Fn(&AnyChange) -> Vec<Key> + Send + Sync>;
+type Condition = Box<dyn Fn(&AnyChange) -> bool + Send + Sync>;
+type Selects = Box<dyn Fn(&dyn SharedObject) -> bool + Send + Sync>;
 type MetadataHandler = Box<dyn Fn(&MetadataChange) -> Vec<Key> + Send + Sync>;
 type HeartbeatHandler = Box<dyn Fn(&HeartbeatPoll, MonotonicTime) -> Vec<Key> + Send + Sync>;
 type ResourcesHandler = Box<dyn Fn(&Cache, &ApiResources) -> Vec<Key> + Send + Sync>;
 
-/// Watches of one kind, whatever its type is.
-pub(super) trait WatchedKind: Any + Send + Sync {
-    /// Returns the resource of the kind.
-    fn resource(&self) -> RestMapping;
-    /// Returns the selector of the watched objects, or `None` if all objects are watched.
-    fn selector(&self) -> Option<FieldSelector>;
-    /// Applies the response to a write, an object in JSON.
-    fn apply_response(&self, update: &mut CacheUpdate, write: &WriteTarget, document: &str);
-    /// Applies a watch event, with an object in JSON.
-    #[cfg(test)]
-    fn apply_document(&self, update: &mut CacheUpdate, document: &str, is_deleted: bool);
+/// Kind that controllers watch. It needs an informer, whose changes must be passed to
+/// [`CacheUpdate::apply_any`](super::CacheUpdate::apply_any).
+pub struct WatchedKind {
+    kind: CachedKind,
+    resource: RestMapping,
+    pub(super) watches: Vec<KindWatch>,
 }
 
-/// Watches of the kind `K`.
-pub(super) struct KindWatches<K>(pub(super) Vec<KindWatch<K>>);
-
 /// Watch of one controller.
-pub(super) struct KindWatch<K> {
+pub(super) struct KindWatch {
     pub(super) controller: ControllerIndex,
     /// `None` if the controller only reads the kind.
-    keys: Option<KeysOfChange<K>>,
-    when: Option<fn(&Change<K>) -> bool>,
-    field: Option<SelectedField<K>>,
+    keys: Option<KeysOfChange>,
+    when: Option<Condition>,
+    field: Option<(FieldSelector, Selects)>,
+}
+
+/// [`Change`] of an object of any kind.
+pub(super) struct AnyChange<'a> {
+    pub(super) cache: Cache<'a>,
+    pub(super) object: &'a dyn SharedObject,
+    pub(super) old: Option<&'a dyn SharedObject>,
+    pub(super) new: Option<&'a dyn SharedObject>,
+    pub(super) now: Timestamp,
 }
 
 /// Adds the watches of one controller.
@@ -76,8 +67,6 @@ struct ControllerWatches<'k, C> {
     kinds: &'k mut WatchedKinds,
     controller: &'k Arc<C>,
     index: ControllerIndex,
-    /// Kinds that the controller watches.
-    types: BTreeSet<TypeId>,
 }
 
 // === impl WatchedKinds ===
@@ -89,106 +78,100 @@ impl WatchedKinds {
         controller: &Arc<C>,
         index: ControllerIndex,
     ) -> BTreeSet<TypeId> {
-        let mut watches = ControllerWatches { kinds: self, controller, index, types: BTreeSet::new() };
-        C::watches(&mut watches);
-        watches.types
+        C::watches(&mut ControllerWatches { kinds: self, controller, index });
+        self.types_of(index)
     }
 
     /// Returns the watches of a kind.
-    pub(super) fn of<K: TypedObject>(&self) -> Option<&KindWatches<K>> {
-        let kind: &dyn Any = &**self.kinds.get(&TypeId::of::<K>())?;
-        kind.downcast_ref()
+    pub(super) fn of(&self, kind: TypeId) -> Option<&WatchedKind> {
+        self.kinds.get(*self.positions.get(&kind)?)
     }
 
     /// Returns the kind of a resource, in any version.
-    pub(super) fn of_resource(&self, resource: &RestMapping) -> Option<&dyn WatchedKind> {
-        let is_same = |kind: &&dyn WatchedKind| {
-            let known = kind.resource();
-            known.plural == resource.plural && known.group == resource.group
-        };
-        self.kinds.values().map(|kind| &**kind).find(is_same)
+    pub(super) fn of_resource(&self, resource: &RestMapping) -> Option<&WatchedKind> {
+        self.kinds
+            .iter()
+            .find(|kind| kind.resource.plural == resource.plural && kind.resource.group == resource.group)
     }
 
-    #[cfg(test)]
-    pub(super) fn resources(&self, types: &BTreeSet<TypeId>) -> Vec<RestMapping> {
-        types.iter().map(|id| self.kinds[id].resource()).collect()
+    fn types_of(&self, controller: ControllerIndex) -> BTreeSet<TypeId> {
+        let is_watched =
+            |kind: &&WatchedKind| kind.watches.iter().any(|watch| watch.controller == controller);
+        self.kinds.iter().filter(is_watched).map(|watched| watched.kind.id).collect()
     }
 
-    #[cfg(test)]
-    pub(super) fn named(&self, plural: &str) -> Option<&dyn WatchedKind> {
-        self.kinds.values().map(|kind| &**kind).find(|kind| kind.resource().plural == plural)
+    fn add_watch(&mut self, kind: CachedKind, controller: ControllerIndex, keys: Option<KeysOfChange>) {
+        let position = *self.positions.entry(kind.id).or_insert_with(|| {
+            self.kinds.push(WatchedKind { kind, resource: kind.resource(), watches: Vec::new() });
+            self.kinds.len() - 1
+        });
+        self.kinds[position].watches.push(KindWatch { controller, keys, when: None, field: None });
     }
 
-    /// See [`super::ControllerManager::start_informers`].
-    pub(super) fn start_informers<L: ControllerList, S: InformerStarter>(
-        &self,
-        starter: &mut S,
-    ) -> Vec<RestMapping> {
-        let mut started = StartedInformers { kinds: self, starter, types: BTreeSet::new() };
-        L::register(&mut started);
-        let complete = self.kinds.values().filter(|kind| kind.selector().is_none());
-        complete.map(|kind| kind.resource()).collect()
+    fn last_watch(&mut self, kind: TypeId) -> Option<&mut KindWatch> {
+        self.kinds.get_mut(*self.positions.get(&kind)?)?.watches.last_mut()
     }
 }
 
-// === impl KindWatches ===
+// === impl WatchedKind ===
 
-impl<K: TypedObject> KindWatches<K> {
+impl WatchedKind {
+    /// Returns the kind, with decoded objects.
+    pub fn kind(&self) -> CachedKind {
+        self.kind
+    }
+
+    /// Returns the resource of the kind.
+    pub fn resource(&self) -> &RestMapping {
+        &self.resource
+    }
+
+    /// Returns the selector of the watched objects, or `None` if all objects are watched. With a selector, as for
+    /// resources that no controller watches, a metadata informer must report the changes of all objects.
+    pub fn selector(&self) -> Option<FieldSelector> {
+        let mut selectors =
+            self.watches.iter().map(|watch| watch.field.as_ref().map(|(selector, _)| *selector));
+        let first = selectors.next()??;
+        selectors.all(|selector| selector == Some(first)).then_some(first)
+    }
+
+    /// Whether the kind is a custom resource. All its objects are watched whenever it is served. Before its informer
+    /// starts and after it has stopped, [`CacheUpdate::reset`](super::CacheUpdate::reset) must be called.
+    pub fn is_custom(&self) -> bool {
+        ResourceRegistry::builtin().by_type(&self.resource.api_version(), &self.resource.kind).is_none()
+    }
+
     /// Returns whether the informer of the kind receives the object.
-    pub(super) fn is_watched(&self, object: &K) -> bool {
-        self.selector().is_none() || self.0.iter().all(|watch| watch.selects(object))
-    }
-}
-
-impl<K: TypedObject> WatchedKind for KindWatches<K> {
-    fn resource(&self) -> RestMapping {
-        RestMapping::of::<K>()
-    }
-
-    fn selector(&self) -> Option<FieldSelector> {
-        let (first, _) = self.0.first()?.field?;
-        self.0.iter().all(|watch| watch.field.is_some_and(|(selector, _)| selector == first)).then_some(first)
-    }
-
-    fn apply_response(&self, update: &mut CacheUpdate, write: &WriteTarget, document: &str) {
-        update.apply_object_response::<K>(write, document);
-    }
-
-    #[cfg(test)]
-    fn apply_document(&self, update: &mut CacheUpdate, document: &str, is_deleted: bool) {
-        fn change<T>(object: T, is_deleted: bool) -> CacheChange<T> {
-            let new = Arc::new(object);
-            if is_deleted {
-                CacheChange::Deleted { last: new }
-            } else {
-                CacheChange::Applied { new, old: None }
-            }
-        }
-        let object = K::from_json(document).unwrap();
-        if !self.is_watched(&object) {
-            return;
-        }
-        // As in production, cached pods do not have all fields.
-        match (&object as &dyn Any).downcast_ref::<k8s_openapi::api::core::v1::Pod>() {
-            Some(pod) => {
-                update.apply_packed(change(client_core::packed_pod::PackedPod::from(pod.clone()), is_deleted))
-            }
-            None => update.apply(change(object, is_deleted)),
-        }
+    pub(super) fn is_watched(&self, object: &dyn SharedObject) -> bool {
+        self.selector().is_none() || self.watches.iter().all(|watch| watch.selects(object))
     }
 }
 
 // === impl KindWatch ===
 
-impl<K: TypedObject> KindWatch<K> {
-    fn selects(&self, object: &K) -> bool {
-        self.field.is_none_or(|(selector, field)| field(object) == selector.value)
+impl KindWatch {
+    fn selects(&self, object: &dyn SharedObject) -> bool {
+        self.field.as_ref().is_none_or(|(_, selects)| selects(object))
     }
 
     /// Returns the keys to reconcile after a change.
-    pub(super) fn keys(&self, change: &Change<K>) -> Vec<Key> {
-        let concerns = self.selects(change.object) && self.when.is_none_or(|when| when(change));
+    pub(super) fn keys(&self, change: &AnyChange) -> Vec<Key> {
+        let concerns = self.selects(change.object) && self.when.as_ref().is_none_or(|when| when(change));
         self.keys.as_ref().filter(|_| concerns).map(|keys| keys(change)).unwrap_or_default()
+    }
+}
+
+// === impl AnyChange ===
+
+impl<'a> AnyChange<'a> {
+    fn typed<K: TypedObject>(&self) -> Change<'a, K> {
+        Change {
+            cache: self.cache,
+            object: self.object.typed(),
+            old: self.old.map(<dyn SharedObject>::typed),
+            new: self.new.map(<dyn SharedObject>::typed),
+            now: self.now,
+        }
     }
 }
 
@@ -215,75 +198,22 @@ impl<C: Controller> Watches<C> for ControllerWatches<'_, C> {
     }
 
     fn add_watch<K: TypedObject>(&mut self, keys: Option<ChangeHandler<C, K>>) {
-        self.types.insert(TypeId::of::<K>());
         let controller = Arc::clone(self.controller);
-        let keys = keys.map(|keys| -> KeysOfChange<K> { Box::new(move |change| keys(&controller, change)) });
-        let watch = KindWatch { controller: self.index, keys, when: None, field: None };
-        if let Some(KindWatches(watches)) = self.watches_of::<K>() {
-            watches.push(watch);
-        }
+        let keys =
+            keys.map(|keys| -> KeysOfChange { Box::new(move |change| keys(&controller, &change.typed())) });
+        self.kinds.add_watch(CachedKind::of::<K>(), self.index, keys);
     }
 
     fn restrict_last_watch<K: TypedObject>(&mut self, restriction: Restriction<K>) {
-        let Some(last) = self.watches_of::<K>().and_then(|watches| watches.0.last_mut()) else { return };
+        let Some(last) = self.kinds.last_watch(TypeId::of::<K>()) else { return };
         match restriction {
-            Restriction::When(condition) => last.when = Some(condition),
-            Restriction::Field(selector, field) => last.field = Some((selector, field)),
+            Restriction::When(condition) => {
+                last.when = Some(Box::new(move |change| condition(&change.typed())))
+            }
+            Restriction::Field(selector, field) => {
+                let selects: Selects = Box::new(move |object| field(object.typed::<K>()) == selector.value);
+                last.field = Some((selector, selects));
+            }
         }
     }
-}
-
-impl<C> ControllerWatches<'_, C> {
-    fn watches_of<K: TypedObject>(&mut self) -> Option<&mut KindWatches<K>> {
-        let new = || -> Box<dyn WatchedKind> { Box::new(KindWatches::<K>(Vec::new())) };
-        let kind: &mut dyn Any = &mut **self.kinds.kinds.entry(TypeId::of::<K>()).or_insert_with(new);
-        kind.downcast_mut()
-    }
-}
-
-/// Starts one informer for each kind. The registry is asked again for the controllers' watches, because only there
-/// the types of the kinds are known.
-struct StartedInformers<'k, S> {
-    kinds: &'k WatchedKinds,
-    starter: &'k mut S,
-    types: BTreeSet<TypeId>,
-}
-
-/// [`StartedInformers`] for one controller.
-struct InformersOf<'k, 's, S, C> {
-    started: &'s mut StartedInformers<'k, S>,
-    controller: PhantomData<C>,
-}
-
-impl<S: InformerStarter> Registry for StartedInformers<'_, S> {
-    fn add<C: Controller>(&mut self, _: impl FnOnce(&ControllerSettings) -> C) {
-        C::watches(&mut InformersOf { started: self, controller: PhantomData });
-    }
-}
-
-impl<S: InformerStarter, C> Watches<C> for InformersOf<'_, '_, S, C> {
-    fn all_metadata(&mut self, _: fn(&C, &MetadataChange) -> Vec<Key>) -> &mut Self {
-        self
-    }
-
-    fn api_resources(&mut self, _: fn(&C, &Cache, &ApiResources) -> Vec<Key>) -> &mut Self {
-        self
-    }
-
-    fn heartbeats(&mut self, _: fn(&C, &HeartbeatPoll, MonotonicTime) -> Vec<Key>) -> &mut Self {
-        self
-    }
-
-    fn add_watch<K: TypedObject>(&mut self, _: Option<ChangeHandler<C, K>>) {
-        let StartedInformers { kinds, starter, types } = &mut *self.started;
-        if !types.insert(TypeId::of::<K>()) {
-            return;
-        }
-        match ResourceRegistry::builtin().by_type(&K::api_version(&()), &K::kind(&())) {
-            Some(_) => starter.start::<K>(kinds.of::<K>().and_then(KindWatches::selector)),
-            None => starter.start_when_served::<K>(),
-        }
-    }
-
-    fn restrict_last_watch<K: TypedObject>(&mut self, _: Restriction<K>) {}
 }

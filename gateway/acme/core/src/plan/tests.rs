@@ -84,7 +84,7 @@ impl Cluster {
     /// Sends an order, and changes its record.
     fn order(&mut self, request: &Request, change: impl FnOnce(&mut Record, Timestamp)) {
         let stored = self.storage.get_by_name(storage::NAMESPACE, &record::secret_name(&request.secret));
-        let mut record = stored.map(|secret| Record::decode(secret)).unwrap_or_default().for_request(request);
+        let mut record = stored.map(Record::decode).unwrap_or_default().for_request(request);
         record.count_order(self.now);
         change(&mut record, self.now);
         put(&mut self.storage, record.encode());

@@ -5,7 +5,7 @@ use std::any::Any;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use api_typed::object::{ObjectKey as Key, TypedObject};
+use api_typed::object::{Object as _, ObjectKey as Key};
 use imbl::OrdSet;
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::batch::v1::Job;
@@ -13,7 +13,7 @@ use k8s_openapi::api::core::v1::{ReplicationController, Service};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
-use super::{Table, label_hash};
+use super::{SharedObject, Table, label_hash};
 use crate::framework::selector::Labels;
 
 /// Replaces the hash of a label for a selector that requires none.
@@ -29,36 +29,33 @@ type Keys<'a> = Box<dyn Iterator<Item = &'a Key> + 'a>;
 
 // === impl Table ===
 
-impl<K: TypedObject> Table<K> {
+impl Table {
     /// Returns the objects of a namespace that have the rarest of these labels; all if there is none.
-    pub fn with_rarest_label<'q>(
+    pub(crate) fn with_rarest_label<'q>(
         &self,
         namespace: &str,
-        labels: impl Iterator<Item = (&'q str, &'q str)>,
-    ) -> Vec<&Arc<K>> {
+        labels: &mut dyn Iterator<Item = (&'q str, &'q str)>,
+    ) -> Vec<&dyn SharedObject> {
         match shortest(self.keys_by_label(namespace, labels)) {
             Some(keys) => keys.into_iter().filter_map(|key| self.get(key)).collect(),
             None => self.in_namespace(namespace).collect(),
         }
     }
 
-    /// Returns the objects without a controller that the selector of `owner` may select.
-    pub fn adoptable_by(&self, owner: &impl TypedObject) -> Vec<&Arc<K>> {
+    /// Returns the objects of a namespace without a controller that the selector of `owner` may select.
+    pub(crate) fn adoptable_by(&self, namespace: &str, owner: &dyn Any) -> Vec<&dyn SharedObject> {
         let labels = selector_labels(owner).unwrap_or(&NO_LABELS).iter();
-        let mut lists = vec![Box::new(self.orphan_keys(owner.namespace())) as Keys];
+        let mut lists = vec![Box::new(self.orphan_keys(namespace)) as Keys];
         lists.extend(
-            self.keys_by_label(
-                owner.namespace(),
-                labels.map(|(name, value)| (name.as_str(), value.as_str())),
-            ),
+            self.keys_by_label(namespace, labels.map(|(name, value)| (name.as_str(), value.as_str()))),
         );
         let objects = shortest(lists).into_iter().flatten().filter_map(|key| self.get(key));
-        objects.filter(|object| object.controller().is_none()).collect()
+        objects.filter(|object| object.metadata().controller().is_none()).collect()
     }
 
-    /// Returns the objects of a namespace whose selector may select these labels. `K` must be a kind of
+    /// Returns the objects of a namespace whose selector may select these labels. The table must be of a kind of
     /// [`selector_labels`].
-    pub fn selecting(&self, namespace: &str, labels: Option<&Labels>) -> Vec<&Arc<K>> {
+    pub(crate) fn selecting(&self, namespace: &str, labels: Option<&Labels>) -> Vec<&dyn SharedObject> {
         if self.by_selector.is_empty() {
             return Vec::new();
         }
@@ -69,8 +66,14 @@ impl<K: TypedObject> Table<K> {
 
     /// Files an object under that label of its selector which has the fewest others. Many selectors share a label such
     /// as `app.kubernetes.io/instance`.
-    pub(super) fn update_selector_index(&mut self, key: &Key, old: Option<&K>, new: Option<&K>) {
-        let (old, new) = (old.and_then(selector_labels), new.and_then(selector_labels));
+    pub(super) fn update_selector_index(
+        &mut self,
+        key: &Key,
+        old: Option<&dyn SharedObject>,
+        new: Option<&dyn SharedObject>,
+    ) {
+        let old = old.and_then(|old| selector_labels(old.as_any()));
+        let new = new.and_then(|new| selector_labels(new.as_any()));
         if old == new {
             return;
         }
@@ -98,11 +101,10 @@ impl<K: TypedObject> Table<K> {
 }
 
 /// Returns the labels that the selector of an object requires. `None` if it has no selector.
-fn selector_labels<K: TypedObject>(object: &K) -> Option<&Labels> {
+fn selector_labels(object: &dyn Any) -> Option<&Labels> {
     fn of<T: Any>(object: &dyn Any, selector: fn(&T) -> Option<&LabelSelector>) -> Option<&Labels> {
         Some(selector(object.downcast_ref()?)?.match_labels.as_ref().unwrap_or(&NO_LABELS))
     }
-    let object = object as &dyn Any;
     let service = object.downcast_ref::<Service>().and_then(|it| it.spec.as_ref()?.selector.as_ref());
     service
         .or_else(|| object.downcast_ref::<ReplicationController>()?.spec.as_ref()?.selector.as_ref())
@@ -140,20 +142,19 @@ fn shortest(lists: Vec<Keys<'_>>) -> Option<Vec<&Key>> {
 
 #[cfg(test)]
 mod tests {
-    use api_typed::object::Object as _;
     use serde_json::{Value, json};
 
     use super::*;
+    use crate::framework::cache::Entry;
 
-    fn service(name: &str, labels: &Value, selector: &Value) -> Arc<Service> {
+    fn service(name: &str, labels: &Value, selector: &Value) -> Entry {
         let metadata = json!({"namespace": "a", "name": name, "labels": labels});
-        Arc::new(
-            serde_json::from_value(json!({"metadata": metadata, "spec": {"selector": selector}})).unwrap(),
-        )
+        let service = json!({"metadata": metadata, "spec": {"selector": selector}});
+        Entry::plain::<Service>(Arc::new(serde_json::from_value(service).unwrap()))
     }
 
-    fn names(services: Vec<&Arc<Service>>) -> Vec<&str> {
-        services.into_iter().map(|service| service.name()).collect()
+    fn names(services: Vec<&dyn SharedObject>) -> Vec<&str> {
+        services.into_iter().map(|service| service.metadata().name()).collect()
     }
 
     #[test]
@@ -166,18 +167,18 @@ mod tests {
         let (owner, other) =
             (service("owner", &labels(7), &labels(7)), service("s7", &labels(7), &labels(8)));
         assert_eq!(
-            names(table.with_rarest_label("a", [("group", "all"), ("name", "s7")].into_iter())),
+            names(table.with_rarest_label("a", &mut [("group", "all"), ("name", "s7")].into_iter())),
             ["s7"]
         );
-        assert_eq!(table.with_rarest_label("a", std::iter::empty()).len(), 50);
-        assert_eq!(names(table.adoptable_by(owner.as_ref())), ["s7"]);
-        assert_eq!(names(table.selecting("a", owner.metadata.labels.as_ref())), ["s0", "s7"]);
-        assert!(table.selecting("b", owner.metadata.labels.as_ref()).is_empty());
+        assert_eq!(table.with_rarest_label("a", &mut std::iter::empty()).len(), 50);
+        assert_eq!(names(table.adoptable_by("a", owner.object().as_any())), ["s7"]);
+        assert_eq!(names(table.selecting("a", owner.metadata().labels.as_ref())), ["s0", "s7"]);
+        assert!(table.selecting("b", owner.metadata().labels.as_ref()).is_empty());
 
         table.applied(service("s7", &labels(7), &json!({"name": "s8"})));
         table.applied(service("any", &json!({}), &json!({})));
-        assert_eq!(names(table.selecting("a", owner.metadata.labels.as_ref())), ["any", "s0"]);
-        table.deleted(&other);
+        assert_eq!(names(table.selecting("a", owner.metadata().labels.as_ref())), ["any", "s0"]);
+        table.deleted(other.metadata());
         assert_eq!(table.by_selector.len(), 50);
     }
 }

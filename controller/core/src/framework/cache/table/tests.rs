@@ -14,20 +14,20 @@ fn object(uid: &str, revision: u64) -> Arc<ConfigMap> {
 /// Steps: `w` response to a write, `a` applied, `d` deleted, each followed by `uid@revision`. `l@revision` is a
 /// relist, and `x` the response to a deletion.
 fn check(steps: &str, expected: &str) {
-    let mut table = Table::<ConfigMap>::default();
+    let mut table = Table::default();
     for step in steps.split_whitespace() {
         let (uid, revision) = step[1..].split_once('@').unwrap();
-        let object = object(uid, revision.parse().unwrap());
+        let object = Entry::plain(object(uid, revision.parse().unwrap()));
         match &step[..1] {
             "w" => table.written(object),
             "x" => table.deletion_confirmed(&Key::new("ns", "a"), uid),
             "a" => table.applied(object),
             "l" => table.relisted(revision.parse().unwrap()).pop().flatten(),
-            _ => table.deleted(&object),
+            _ => table.deleted(object.metadata()),
         };
     }
     let revisions: Vec<String> =
-        table.iter().map(|object| object.metadata.resource_version.clone().unwrap_or_default()).collect();
+        table.iter().map(|object| object.metadata().resource_version.clone().unwrap_or_default()).collect();
     assert_eq!(revisions.join(","), expected, "{steps}");
 }
 
@@ -48,12 +48,12 @@ fn late_event_does_not_undo_a_write() {
     check("au@3 wu@5 xu@6 au@4", "");
     check("au@3 wu@5 xu@6 au@4 au@5 du@6 av@7", "7");
 
-    let mut table = Table::<ConfigMap>::default();
-    table.written(object("u", 5));
+    let mut table = Table::default();
+    table.written(Entry::plain(object("u", 5)));
     let mut with_finalizer = object("u", 5);
     Arc::make_mut(&mut with_finalizer).metadata.finalizers = Some(vec!["f".into()]);
-    table.applied(with_finalizer);
-    assert_eq!(table.iter().next(), Some(&object("u", 5)));
+    table.applied(Entry::plain(with_finalizer));
+    assert_eq!(table.iter().next().map(<dyn SharedObject>::typed), Some(&object("u", 5)));
 }
 
 #[test]
@@ -73,7 +73,7 @@ fn list_without_an_earlier_write_deletes_the_object() {
 }
 
 /// A pod as `namespace/name owner node label=value`; `-` for none.
-fn pod(text: &str, revision: usize) -> Arc<Pod> {
+fn pod(text: &str, revision: usize) -> Entry {
     let words: Vec<&str> = text.split_whitespace().collect();
     let (namespace, name) = words[0].split_once('/').unwrap();
     let mut pod = json!({
@@ -91,22 +91,22 @@ fn pod(text: &str, revision: usize) -> Arc<Pod> {
     if let Some((name, value)) = words[3].split_once('=') {
         pod["metadata"]["labels"] = json!({name: value, "common": "1"});
     }
-    Arc::new(serde_json::from_value(pod).unwrap())
+    Entry::plain::<Pod>(Arc::new(serde_json::from_value(pod).unwrap()))
 }
 
 #[test]
 fn indexes_follow_changes() {
-    let mut table = Table::<Pod>::default();
+    let mut table = Table::default();
     let pods = ["a/1 u n app=x", "a/2 - n app=x", "a/3 u - app=y", "b/4 - n app=x", "a/2 u m app=y"];
     for (revision, text) in pods.iter().enumerate() {
         table.applied(pod(text, revision + 1));
     }
     let before = table.clone();
-    table.deleted(&pod(pods[0], 9));
-    let names = |pods: Vec<&Arc<Pod>>| {
-        pods.iter().filter_map(|pod| pod.metadata.name.clone()).collect::<Vec<_>>().join(" ")
+    table.deleted(pod(pods[0], 9).metadata());
+    let names = |pods: Vec<&dyn SharedObject>| {
+        pods.iter().filter_map(|pod| pod.metadata().name.clone()).collect::<Vec<_>>().join(" ")
     };
-    let show = |table: &Table<Pod>| {
+    let show = |table: &Table| {
         [
             names(table.owned_by("u").collect()),
             names(table.orphan_keys("a").filter_map(|key| table.get(key)).collect()),

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use super::status::items;
 use super::*;
 use crate::fake_cluster::{FakeCluster, text};
+use crate::framework::cache::CachedKind;
 use crate::framework::write::RestMapping;
 use crate::network::gateway::classes::ClassController;
 use crate::network::gateway::ingress::IngressController;
@@ -108,7 +109,7 @@ fn nothing_is_withdrawn_while_a_kind_is_being_listed() {
     let mut cluster = cluster(json!([http("http", "")]));
     put(&mut cluster, "httproutes", "default/shop", route());
     let before = served(&mut cluster);
-    let _ = cluster.manager.update(cluster.now, |cache| cache.reset::<HttpRoute>(true));
+    let _ = cluster.manager.update(cluster.now, |cache| cache.reset(&CachedKind::of::<HttpRoute>(), true));
     put_service(&mut cluster, "default", "other");
     assert_eq!(served(&mut cluster), before);
 }

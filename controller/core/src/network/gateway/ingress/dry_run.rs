@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use super::served::Hosts;
 use super::{HTTPS_PORT, Translation, host, served_ingresses};
-use crate::framework::cache::{Cache, CacheSnapshot, ReadableKinds};
+use crate::framework::cache::{Cache, CacheSnapshot, Entry, ReadableKinds};
 use crate::framework::plan::{LiveRead, LiveReadResult, LiveReadResults};
 use crate::framework::write::ObjectRef;
 use crate::network::gateway::annotations::references::References;
@@ -74,7 +74,7 @@ impl IngressObjects<'_> {
 fn add_table<K: TypedObject>((snapshot, readable): &mut (CacheSnapshot, ReadableKinds), objects: &[Arc<K>]) {
     readable.types.insert(TypeId::of::<K>());
     for object in objects {
-        snapshot.update(|table| drop(table.applied(Arc::clone(object))));
+        snapshot.table_mut(TypeId::of::<K>()).applied(Entry::plain(Arc::clone(object)));
     }
 }
 

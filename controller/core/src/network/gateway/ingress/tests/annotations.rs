@@ -10,6 +10,7 @@ use serde_json::{Map, Value, json};
 
 use super::{backend, cluster};
 use crate::fake_cluster::FakeCluster;
+use crate::framework::cache::CachedKind;
 use crate::network::gateway::test_cluster::{config, put_certificate, put_service};
 
 /// Password `password` of the user `admin`.
@@ -278,7 +279,7 @@ fn service_stays_protected_while_routes_are_being_listed() {
     put_ingress(&mut cluster, "open nginx /open>web");
     put_ingress(&mut cluster, "app nginx />web | N/auth-url=http://server.sso.svc/check");
     cluster.settle();
-    let _ = cluster.manager.update(cluster.now, |cache| cache.reset::<HttpRoute>(true));
+    let _ = cluster.manager.update(cluster.now, |cache| cache.reset(&CachedKind::of::<HttpRoute>(), true));
     put_service(&mut cluster, "default", "other");
     let config = config(&mut cluster);
     assert_eq!([send(&config, "GET /"), send(&config, "GET /open")], ["503", "web /open"]);
