@@ -18,8 +18,8 @@ use anyhow::{Context as _, Result, bail, ensure};
 use build_protocol::{Failure, PodOptions, Secret, Start};
 use builder_core::BuildOptions;
 use client::Client;
-use oci::{Digest, ImageName, Platform};
 use futures::future::LocalBoxFuture;
+use oci::{Digest, ImageName, Platform};
 
 pub use self::command::{BuildArgs, run};
 use self::context::Context;

@@ -2,9 +2,9 @@
 
 use anyhow::Result;
 use client::Client;
+use futures::future::LocalBoxFuture;
 use oci::{Digest, ImageName};
 use registry_core::Image;
-use futures::future::LocalBoxFuture;
 use serde_json::Value;
 
 use crate::image::objects::Health;

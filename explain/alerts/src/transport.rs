@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use explain_core::alerts::Delivery;
 use explain_core::alerts::message::Request;
-use http::header::CONTENT_TYPE;
 use explain_types::alerts::config::Config;
 use explain_types::render::printable;
+use http::header::CONTENT_TYPE;
 use reqwest::Certificate;
 
 /// Timeout of a request.

@@ -15,8 +15,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
-use oci::{Digest, name};
 use futures::future::BoxFuture;
+use oci::{Digest, name};
 use parking_lot::Mutex;
 use registry_core::node_api::{Inventory, StoredBlob};
 use tokio::sync::Notify;

@@ -6,9 +6,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use cri::AuthConfig;
+use futures::future::BoxFuture;
 use oci::{Descriptor, Digest, ImageName, QualifiedName};
 use registry_core::isolation;
-use futures::future::BoxFuture;
 
 use crate::content_store::ContentStore;
 use crate::repository::{self, Repository, Source, blocking};

@@ -5,8 +5,8 @@ pub mod placement;
 pub mod pod;
 
 use jiff::Timestamp;
-use schemars::JsonSchema;
 use oci::Digest;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::metadata::Metadata;
