@@ -4,6 +4,9 @@ use std::env;
 use std::path::Path;
 use std::process::Command;
 
+// The build script of raft and the lexer of protox, in the tests of proto, use it with the same features.
+use regex_automata as _;
+
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
     // Whether this build has servers and agents, or only the commands of clients.

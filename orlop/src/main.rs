@@ -32,6 +32,8 @@ mod help;
 mod image_commands;
 #[cfg(runs_clusters)]
 mod memory;
+#[cfg(target_os = "linux")]
+mod shared_features;
 
 use std::ffi::OsString;
 use std::process::ExitCode;

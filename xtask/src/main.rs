@@ -3,9 +3,9 @@
 //! `tidy`, `layers`, `licenses`, `deny` and `unused-dependencies` check the code rules, `codegen` generates the type
 //! table of `api::schema`, `docs` builds the documentation, `dist`, `release-notes` and `release-files` make a release,
 //! `release-data` keeps data of this version for the upgrade test, `sim-sweep` and `sim-mutants` run many simulations,
-//! and `fuzz` runs the fuzz targets.
+//! `fuzz` runs the fuzz targets, and `build-stats` measures the time and code size of each crate.
 //!
-//! `test` and `nightly` exist only on Linux. xtask also builds on macOS, where `dist` makes the client.
+//! `test`, `nightly` and `build-stats` exist only on Linux. xtask also builds on macOS, where `dist` makes the client.
 
 #![cfg_attr(
     not(target_os = "linux"),
@@ -32,15 +32,17 @@ mod string_errors;
 mod syntax;
 #[cfg(target_os = "linux")]
 mod test_runner;
+mod test_targets;
 mod tidy;
 mod unused_dependencies;
 
 use std::process::ExitCode;
 
 const USAGE: &str = "\
-usage: cargo xtask test [--no-run] [--jobs N] [-p PACKAGE]... [--test NAME]... [FILTER]
+usage: cargo xtask test [--no-run] [--jobs N] [--changed[=REVISION]] [-p PACKAGE]... [--test NAME]... [--suite NAME]...
+                        [FILTER]
        cargo xtask nightly [--only STAGE,STAGE]
-       cargo xtask tidy | layers | shared-features | licenses | unused-dependencies
+       cargo xtask tidy | layers | shared-features | test-targets | licenses | unused-dependencies
        cargo xtask codegen KUBERNETES_VERSION
        cargo xtask deny
        cargo xtask docs
@@ -62,6 +64,7 @@ fn main() -> ExitCode {
         "test" => return exit_code(task, test_runner::run(arguments.get(1..).unwrap_or_default())),
         #[cfg(target_os = "linux")]
         "nightly" => return exit_code(task, nightly::run(arguments.get(1..).unwrap_or_default())),
+        "test-targets" => test_targets::check(),
         "shared-features" => shared_features::check(),
         "tidy" => tidy::check().and_then(|found| Ok([found, import_cycles::check()?].concat())),
         "layers" => dependency_rules::check(),

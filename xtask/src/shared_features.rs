@@ -1,16 +1,35 @@
-//! Checks that `cargo build` and the tests use each dependency with the same features, so that they share its compiled
-//! code. One different feature would compile the dependency again, and everything that depends on it.
+//! Checks that `cargo build` and the tests of each package use each dependency with the same features, so that they
+//! share its compiled code. One different feature would compile the dependency again, and everything that depends on it.
 
 use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::cargo;
+use crate::{cargo, dependency_rules};
+
+const BINARY_REMEDY: &str = "remove what enables them (`cargo tree --workspace --edges features --invert NAME`), or \
+                             enable them in orlop/Cargo.toml";
+const TESTS_REMEDY: &str = "run `cargo hakari generate` (to install it: `.ci/install cargo-hakari`)";
 
 /// Returns all violations, one line each.
 pub fn check() -> Result<Vec<String>> {
+    let workspace = tree(&["--workspace", "--edges=normal,build,dev"])?;
     let binary = tree(&["--package=orlop", "--edges=normal,build"])?;
-    Ok(violations(&binary, &tree(&["--workspace", "--edges=normal,build,dev"])?))
+    let mut found = violations(&binary, &workspace, "cargo build", BINARY_REMEDY);
+
+    // All packages would take half a minute. The cores have the fewest dependencies, so they lack a feature first.
+    let metadata = dependency_rules::metadata()?;
+    let packages = metadata.workspace_packages().into_iter();
+    for package in packages.filter(|it| dependency_rules::is_core(dependency_rules::short_name(&it.name))) {
+        let tests = tree(&["--package", &package.name, "--edges=normal,build,dev"])?;
+        found.extend(violations(
+            &tests,
+            &workspace,
+            &format!("cargo test -p {}", package.name),
+            TESTS_REMEDY,
+        ));
+    }
+    Ok(found)
 }
 
 /// Returns a line `PACKAGE|FEATURE,FEATURE` for each compiled package.
@@ -46,18 +65,18 @@ fn flatten(tree: &str) -> String {
     flat
 }
 
-fn violations(binary: &str, tests: &str) -> Vec<String> {
-    let (binary, tests) = (packages(binary), packages(tests));
+/// Compares the packages that `command` compiles with those of the whole workspace.
+fn violations(part: &str, workspace: &str, command: &str, remedy: &str) -> Vec<String> {
+    let part = packages(part);
+    let workspace = packages(workspace);
+
     let violation = |(package, features): &(&str, BTreeSet<&str>)| {
-        let variants = tests.iter().filter(|(name, more)| name == package && more.is_superset(features));
+        let variants = workspace.iter().filter(|(name, more)| name == package && more.is_superset(features));
         let added: BTreeSet<&str> =
             variants.flat_map(|(_, more)| more.difference(features).copied()).collect();
-        format!(
-            "{package}: only the tests enable {added:?}; remove what enables them (`cargo tree --workspace --edges \
-             features --invert NAME`), or enable them in orlop/shared-features"
-        )
+        format!("{package}: `{command}` lacks the features {added:?} of the workspace; {remedy}")
     };
-    binary.difference(&tests).map(violation).collect()
+    part.difference(&workspace).map(violation).collect()
 }
 
 fn packages(tree: &str) -> BTreeSet<(&str, BTreeSet<&str>)> {
@@ -83,7 +102,7 @@ mod tests {
 
     #[test]
     fn additional_feature_is_a_violation() {
-        let found = violations("a v1|std\nb v1|\n", "a v1|std\nb v1|alloc\nc v1|std\n");
-        assert!(matches!(&found[..], [only] if only.starts_with(r#"b v1: only the tests enable {"alloc"}"#)));
+        let found = violations("a v1|std\nb v1|\n", "a v1|std\nb v1|alloc\nc v1|std\n", "build", "add it");
+        assert_eq!(found, [r#"b v1: `build` lacks the features {"alloc"} of the workspace; add it"#]);
     }
 }

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
+use cargo_metadata::{Metadata, Package};
 
 use crate::syntax;
 
@@ -22,6 +23,13 @@ pub fn root() -> PathBuf {
 /// Folder in which cargo builds.
 pub fn target_dir() -> PathBuf {
     std::env::var_os("CARGO_TARGET_DIR").map_or(root().join("target"), |folder| root().join(folder))
+}
+
+/// Returns the folder of a package in the workspace, with a slash at the end.
+pub fn package_folder(metadata: &Metadata, package: &Package) -> Result<String> {
+    let folder = package.manifest_path.parent().and_then(|it| it.strip_prefix(&metadata.workspace_root).ok());
+    let folder = folder.with_context(|| format!("{} is outside of the workspace", package.name))?;
+    Ok(format!("{folder}/"))
 }
 
 /// Returns all files of the workspace with one of `extensions`, sorted by path.

@@ -1,27 +1,29 @@
 //! Finds dependencies whose name does not occur in the sources of their package.
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use cargo_metadata::Metadata;
 
 use crate::dependency_rules;
 use crate::sources::{self, Source};
+use crate::test_targets::WORKSPACE_HACK;
 
 /// Returns all violations, one line each.
 pub fn check() -> Result<Vec<String>> {
     let metadata = dependency_rules::metadata()?;
     let sources = sources::all(&["rs"])?;
-    let folders = metadata.workspace_packages().into_iter().map(|package| {
-        let folder = package.manifest_path.parent()?.strip_prefix(&metadata.workspace_root).ok()?;
-        Some(format!("{folder}/"))
-    });
+    let packages = metadata.workspace_packages().into_iter();
     let folders: Vec<String> =
-        folders.collect::<Option<_>>().context("a package outside of the workspace")?;
+        packages.map(|it| sources::package_folder(&metadata, it)).collect::<Result<_>>()?;
     Ok(violations(&metadata, &folders, &sources))
 }
 
 fn violations(metadata: &Metadata, folders: &[String], sources: &[Source]) -> Vec<String> {
     let mut found = Vec::new();
     for (package, folder) in metadata.workspace_packages().into_iter().zip(folders) {
+        if package.name == WORKSPACE_HACK {
+            continue;
+        }
+
         // The folder of a package can contain other packages.
         let nested: Vec<_> =
             folders.iter().filter(|other| *other != folder && other.starts_with(folder.as_str())).collect();
@@ -30,7 +32,7 @@ fn violations(metadata: &Metadata, folders: &[String], sources: &[Source]) -> Ve
             .filter(|source| source.path.starts_with(folder.as_str()))
             .filter(|source| !nested.iter().any(|other| source.path.starts_with(other.as_str())))
             .collect();
-        for dependency in &package.dependencies {
+        for dependency in package.dependencies.iter().filter(|it| it.name != WORKSPACE_HACK) {
             let name = dependency.rename.as_ref().unwrap_or(&dependency.name).replace('-', "_");
             if !own.iter().any(|source| contains_word(&source.text, &name)) {
                 found.push(format!("{folder}Cargo.toml: {} is not used", dependency.name));

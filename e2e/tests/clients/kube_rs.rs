@@ -1,4 +1,4 @@
-//! kube-rs with its `runtime` and `derive` features: a custom resource from a Rust type, and a controller that uses a
+//! kube-rs with `kube-runtime` and `kube-derive`: a custom resource from a Rust type, and a controller that uses a
 //! finalizer, server-side apply, owned objects and events. Also tests reflectors, leases and pod subresources.
 
 use std::path::Path;
@@ -13,13 +13,14 @@ use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Pod};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::api::{AttachParams, DeleteParams, ListParams, LogParams, Patch, PatchParams, PostParams};
 use kube::config::{KubeConfigOptions, Kubeconfig};
-use kube::runtime::controller::{Action, Controller};
-use kube::runtime::events::{Event as EventRecord, EventType, Recorder, Reporter};
-use kube::runtime::finalizer::{Event, finalizer};
-use kube::runtime::wait::{await_condition, conditions};
-use kube::runtime::{WatchStreamExt as _, reflector, watcher};
-use kube::{Api, Client, Config, CustomResource, CustomResourceExt as _, Resource as _, ResourceExt as _};
 use preconditions::timeouts::default_timeout;
+use kube::{Api, Client, Config, CustomResourceExt as _, Resource as _, ResourceExt as _};
+use kube_derive::CustomResource;
+use kube_runtime::controller::{Action, Controller};
+use kube_runtime::events::{Event as EventRecord, EventType, Recorder, Reporter};
+use kube_runtime::finalizer::{Event, finalizer};
+use kube_runtime::wait::{await_condition, conditions};
+use kube_runtime::{WatchStreamExt as _, reflector, watcher};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -124,7 +125,7 @@ async fn run_controller(client: Client) {
 async fn reconcile(
     window: Arc<Window>,
     context: Arc<Context>,
-) -> Result<Action, kube::runtime::finalizer::Error<kube::Error>> {
+) -> Result<Action, kube_runtime::finalizer::Error<kube::Error>> {
     let windows: Api<Window> = Api::namespaced(context.client.clone(), NAMESPACE);
     finalizer(&windows, FINALIZER, window, |event| async {
         match event {

@@ -29,7 +29,6 @@ use admin_client::{BootstrapClient, JoinToken, SERVER_NAME};
 use api_admin::{JOIN_SERVER, JoinServerRequest};
 use apiserver::keys::JoinServerResponse;
 use futures::future::LocalBoxFuture;
-use shared_features as _;
 
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
