@@ -1,5 +1,4 @@
 //! Property tests: no document makes the steps of a write panic, and repeating a step changes nothing.
-#![allow(clippy::expect_used, reason = "test helpers")]
 
 use api::kind::CreateContext;
 use api::{

@@ -1,5 +1,4 @@
 //! Tests kinds with example objects: decoding, defaulting, validation, printing, protobuf.
-#![allow(clippy::expect_used, reason = "test helpers")]
 
 use api::kind::CreateContext;
 use api::registry::{Resource, ResourceRegistry};

@@ -27,7 +27,7 @@ pub fn run(threads: Threads, tests: impl IntoIterator<Item = Test>) -> ExitCode 
         eprintln!("{error:#}");
         return ExitCode::FAILURE;
     }
-    harness::run(threads, tests)
+    harness::run_suite(threads, tests)
 }
 
 /// Like [`run`], one test at a time, because they use the same ports and check the network namespace for leaks.

@@ -1,9 +1,7 @@
 //! Certificates from Pebble, the ACME server for tests. Its random failures are on: it rejects valid nonces, and delays
 //! validations.
 
-#[path = "acme/cert_manager.rs"]
 mod cert_manager;
-#[path = "acme/wildcard.rs"]
 mod wildcard;
 
 use std::fs::{self, File};
@@ -52,7 +50,7 @@ struct Pebble {
     folder: TempDir,
 }
 
-fn main() -> ExitCode {
+pub fn main() -> ExitCode {
     let challenges = harness::test("one_order_is_served_by_all_nodes", NEEDS, || with_pebble(&[], check));
     let wildcard =
         harness::test("wildcard_is_issued_through_bind", &[NEEDS, &[BIND, DIG]].concat(), wildcard::test);

@@ -2,16 +2,7 @@
 //! kube-rs. Their scripts and transcripts are in `e2e/clients`. Tests of clients that are not installed are reported as
 //! ignored.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    reason = "a test without the usual harness"
-)]
-
-#[path = "clients/help_comparison.rs"]
 mod help_comparison;
-#[path = "clients/kube_rs.rs"]
 mod kube_rs;
 
 use std::collections::BTreeMap;
@@ -72,7 +63,7 @@ struct Shared {
 /// Started by the first test that needs it.
 static SHARED: OnceLock<Result<Shared, String>> = OnceLock::new();
 
-fn main() -> ExitCode {
+pub fn main() -> ExitCode {
     let mut tests = kubectl_tests();
     tests.extend(orlop_tests());
     tests.push(harness::test(

@@ -1,57 +1,27 @@
 //! Tests of kubectl, the API and pods on one shared cluster with three nodes. Each test has its own namespace.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    reason = "a test without the usual harness"
-)]
-
-#[path = "cluster/access.rs"]
 mod access;
-#[path = "cluster/admission.rs"]
 mod admission;
-#[path = "cluster/apps.rs"]
 mod apps;
-#[path = "cluster/auto_rollback.rs"]
 mod auto_rollback;
-#[path = "cluster/bad_input.rs"]
 mod bad_input;
-#[path = "cluster/builds.rs"]
 mod builds;
-#[path = "cluster/container_options.rs"]
 mod container_options;
-#[path = "cluster/custom_resources.rs"]
 mod custom_resources;
-#[path = "cluster/deletion.rs"]
 mod deletion;
-#[path = "cluster/images.rs"]
 mod images;
-#[path = "cluster/ingress.rs"]
 mod ingress;
-#[path = "cluster/metrics.rs"]
 mod metrics;
-#[path = "cluster/network.rs"]
 mod network;
-#[path = "cluster/network_policy.rs"]
 mod network_policy;
-#[path = "cluster/objects.rs"]
 mod objects;
-#[path = "cluster/output.rs"]
 mod output;
-#[path = "cluster/pods.rs"]
 mod pods;
-#[path = "cluster/random_policies.rs"]
 mod random_policies;
-#[path = "cluster/scale_to_zero.rs"]
 mod scale_to_zero;
-#[path = "cluster/silent_node.rs"]
 mod silent_node;
-#[path = "cluster/streams.rs"]
 mod streams;
-#[path = "cluster/volume_mounts.rs"]
 mod volume_mounts;
-#[path = "cluster/workloads.rs"]
 mod workloads;
 
 use std::path::Path;
@@ -89,7 +59,7 @@ struct Shared {
 /// Started by the first test that needs it.
 static SHARED: OnceLock<Result<Shared, String>> = OnceLock::new();
 
-fn main() -> ExitCode {
+pub fn main() -> ExitCode {
     let tests = [
         builds::TESTS,
         images::TESTS,

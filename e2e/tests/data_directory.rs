@@ -1,12 +1,5 @@
 //! Data directories: those of older releases, and the manifests that a cluster applies.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    reason = "a test without the usual harness"
-)]
-
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
@@ -26,7 +19,7 @@ const RELEASES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/releases");
 const COLUMNS: &str =
     "-o=custom-columns=KIND:.kind,NAMESPACE:.metadata.namespace,NAME:.metadata.name,UID:.metadata.uid";
 
-fn main() -> ExitCode {
+pub fn main() -> ExitCode {
     harness::run_sequentially(&[
         ("data_of_each_release_is_served", &[TAR], release_data),
         ("backup_of_each_release_is_restored", &[], release_backups),

@@ -1,6 +1,5 @@
 //! The first steps of a user: `orlop demo` succeeds and leaves nothing behind, and the quick start works as written.
 
-#[path = "demo/quick_start.rs"]
 mod quick_start;
 
 use std::process::{Command, ExitCode, Stdio};
@@ -10,7 +9,7 @@ use e2e::leak_check::HostResources;
 use e2e::{binary, harness};
 use preconditions::{BASH, CURL, USER_NAMESPACES};
 
-fn main() -> ExitCode {
+pub fn main() -> ExitCode {
     harness::run_sequentially(&[
         ("demo_succeeds", &[], demo),
         ("quick_start_works_as_written", &[BASH, CURL, USER_NAMESPACES], quick_start::test),

@@ -21,7 +21,7 @@ const CAP_NET_ADMIN: libc::c_ulong = 12;
 /// User and group `nobody`.
 const NOBODY: u32 = 65534;
 
-fn main() -> ExitCode {
+pub fn main() -> ExitCode {
     harness::run_sequentially(&[
         ("doctor_passes_if_the_preconditions_hold", &[], || check(|| Ok(()), None)),
         ("doctor_fails_without_root", &[], || check(become_nobody, Some("privileges"))),

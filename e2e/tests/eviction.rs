@@ -14,7 +14,7 @@ use preconditions::KUBECTL;
 
 const DISK_PRESSURE: &str = r#"{.status.conditions[?(@.type=="DiskPressure")].status}"#;
 
-fn main() -> ExitCode {
+pub fn main() -> ExitCode {
     harness::run_sequentially(&[("pods_that_write_too_much_are_evicted", &[KUBECTL], evicts)])
 }
 

@@ -1,16 +1,7 @@
 //! Three servers on three hosts under faults. Clients and watchers check that no acknowledged write is lost, reads are
 //! linearizable, and watches are complete.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    reason = "a test without the usual harness"
-)]
-
-#[path = "high_availability/load.rs"]
 mod load;
-#[path = "high_availability/three_servers.rs"]
 mod three_servers;
 
 use std::process::ExitCode;
@@ -37,7 +28,7 @@ const VERY_SLOW_SYNC: Duration = Duration::from_millis(500);
 /// Maximum number of attempts to see a leadership transfer. On a busy host, followers can start an election first.
 const MAX_ATTEMPTS: usize = 5;
 
-fn main() -> ExitCode {
+pub fn main() -> ExitCode {
     harness::run_sequentially(&[
         ("no_write_is_lost_if_servers_are_killed", &[], killed),
         ("paused_servers_cause_no_stale_reads", &[], paused),

@@ -1,21 +1,9 @@
 //! Start, stop, crash and recovery of `orlop up`, and starts that must fail.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    reason = "a test without the usual harness"
-)]
-
-#[path = "lifecycle/backup_targets.rs"]
 mod backup_targets;
-#[path = "lifecycle/backups.rs"]
 mod backups;
-#[path = "lifecycle/image_collection.rs"]
 mod image_collection;
-#[path = "lifecycle/images.rs"]
 mod images;
-#[path = "lifecycle/local_volumes.rs"]
 mod local_volumes;
 
 use std::net::TcpListener;
@@ -88,7 +76,7 @@ const LONG_IMAGE_TESTS: &[Case] = &[
     ("images_are_built_again_after_a_killed_agent", &[KUBECTL], images::agent_killed),
 ];
 
-fn main() -> ExitCode {
+pub fn main() -> ExitCode {
     let test = |(name, needs, run): &Case| harness::test(name, needs, *run);
     let long =
         LONG_TESTS.iter().map(|case| test(case).ignored("long tier: cargo xtask nightly --only backups"));

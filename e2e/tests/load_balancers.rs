@@ -39,7 +39,7 @@ metadata: {name: edge}
 spec: {gatewayClassName: orlop, listeners: [{name: http, protocol: HTTP, port: 8080}]}
 ";
 
-fn main() -> ExitCode {
+pub fn main() -> ExitCode {
     harness::run_sequentially(&[("load_balancers_are_reachable_from_the_host", &[KUBECTL], load_balancers)])
 }
 

@@ -1,12 +1,5 @@
 //! Clusters with servers and nodes on separate hosts: join, restart, reset, key rotation, backup and restore.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    reason = "a test without the usual harness"
-)]
-
 use std::os::unix::fs::PermissionsExt;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -23,7 +16,7 @@ use nix::sys::signal::Signal;
 use preconditions::KUBECTL;
 use preconditions::timeouts::scaled;
 
-fn main() -> ExitCode {
+pub fn main() -> ExitCode {
     harness::run_sequentially(&[
         ("hosts_become_nodes", &[KUBECTL], join_nodes),
         ("addresses_are_in_the_given_cidrs", &[KUBECTL], cidrs),

@@ -2,21 +2,13 @@
 //!
 //! Only the long tests check durations. They print their figures, and need an idle host.
 
-#[path = "networks/changes.rs"]
 mod changes;
-#[path = "networks/cluster.rs"]
 mod cluster;
-#[path = "networks/cost.rs"]
 mod cost;
-#[path = "networks/encryption.rs"]
 mod encryption;
-#[path = "networks/families.rs"]
 mod families;
-#[path = "networks/lab.rs"]
 mod lab;
-#[path = "networks/topologies.rs"]
 mod topologies;
-#[path = "networks/traffic.rs"]
 mod traffic;
 
 use std::process::ExitCode;
@@ -58,7 +50,7 @@ fn anywhere() -> Result<()> {
     })
 }
 
-fn main() -> ExitCode {
+pub fn main() -> ExitCode {
     let test = |(name, needs, run): &Case| harness::test(name, &[lab::NEEDS, needs].concat(), *run);
     let long =
         LONG_TESTS.iter().map(|case| test(case).ignored("long tier: cargo xtask nightly --only networks"));

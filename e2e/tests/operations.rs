@@ -2,25 +2,15 @@
 //!
 //! The long tests measure the figures that the guides state; see `docs/contributing/setup-and-tests.md`.
 
-#[path = "operations/addresses.rs"]
 mod addresses;
-#[path = "operations/clocks.rs"]
 mod clocks;
-#[path = "operations/full_disk.rs"]
 mod full_disk;
-#[path = "operations/installation.rs"]
 mod installation;
-#[path = "operations/lost_node.rs"]
 mod lost_node;
-#[path = "operations/requests.rs"]
 mod requests;
-#[path = "operations/resources.rs"]
 mod resources;
-#[path = "operations/restarts.rs"]
 mod restarts;
-#[path = "operations/status.rs"]
 mod status;
-#[path = "operations/upgrades.rs"]
 mod upgrades;
 
 use std::process::ExitCode;
@@ -49,7 +39,7 @@ const LONG_TESTS: &[Case] = &[
     ("pgbench_is_nearly_as_fast_on_a_volume", &[PGBENCH], full_disk::pgbench),
 ];
 
-fn main() -> ExitCode {
+pub fn main() -> ExitCode {
     let test = |(name, needs, run): &Case| harness::test(name, &[machine::NEEDS, needs].concat(), *run);
     let long =
         LONG_TESTS.iter().map(|case| test(case).ignored("long tier: cargo xtask nightly --only operations"));

@@ -1,13 +1,8 @@
 //! Sends packets between pods, nodes and Services, beside the rules of other firewalls. There are no containers: a pod
 //! is a network namespace. Everything is in namespaces of this program, without a connection to other networks.
 
-#![allow(clippy::unwrap_used, clippy::panic, reason = "a test without the usual harness")]
-
-#[path = "packets/neighbours.rs"]
 mod neighbours;
-#[path = "packets/nodes.rs"]
 mod nodes;
-#[path = "packets/policies.rs"]
 mod policies;
 
 use std::net::Ipv4Addr;
@@ -44,7 +39,7 @@ const IPTABLES: &[&str] = &["iptables-nft-restore"];
 const IPTABLES_LEGACY: &[&str] = &["iptables-legacy-restore"];
 const NFT: &[&str] = &["nft", "-f", "-"];
 
-fn main() -> ExitCode {
+pub fn main() -> ExitCode {
     let test = |name: &str, needs: &[Need], run: fn() -> Result<(), Failed>| {
         harness::Test::new(name, &[&[ROOT, NF_TABLES], needs].concat(), run)
     };

@@ -1,12 +1,5 @@
 //! Scheduler, controller manager and kube-proxy as separate processes, each with only the permissions of its own user.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    reason = "a test without the usual harness"
-)]
-
 use std::process::ExitCode;
 
 use anyhow::{Context, Result, ensure};
@@ -19,7 +12,7 @@ use nix::sys::signal::Signal;
 use preconditions::KUBECTL;
 use serde_json::{Value, json};
 
-fn main() -> ExitCode {
+pub fn main() -> ExitCode {
     harness::run_sequentially(&[
         ("components_run_as_separate_processes", &[KUBECTL], separate_processes),
         ("default_log_has_start_leadership_and_membership_as_json", &[KUBECTL], json_log),

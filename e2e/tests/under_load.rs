@@ -2,42 +2,23 @@
 //!
 //! The measurements are ignored unless they are requested; see `docs/contributing/setup-and-tests.md`.
 
-#[path = "under_load/autoscaling.rs"]
 mod autoscaling;
-#[path = "under_load/backend.rs"]
-mod backend;
-#[path = "under_load/disruptions.rs"]
+pub mod backend;
 mod disruptions;
-#[path = "under_load/load.rs"]
 mod load;
-#[path = "under_load/nginx.rs"]
 mod nginx;
-#[path = "under_load/plans.rs"]
 mod plans;
-#[path = "under_load/protocol.rs"]
 mod protocol;
-#[path = "under_load/workload.rs"]
 mod workload;
 
 use std::process::ExitCode;
 
-use anyhow::Result;
 use e2e::harness::{self, Threads};
 use preconditions::{KUBECTL, NGINX, OAUTH2_PROXY, OPENSSL, PYTHON};
 
 use disruptions::Counts;
 
-fn main() -> Result<ExitCode> {
-    // This executable is also the program of the pods, with the commands that `e2e::image::pack` expects.
-    match std::env::args().nth(1).as_deref() {
-        Some("maps") => print!("{}", std::fs::read_to_string("/proc/self/maps")?),
-        Some("serve") => backend::serve()?,
-        _ => return Ok(run_tests()),
-    }
-    Ok(ExitCode::SUCCESS)
-}
-
-fn run_tests() -> ExitCode {
+pub fn main() -> ExitCode {
     let tests = [
         harness::test("ingress_survives_each_disruption", &[KUBECTL], || {
             disruptions::through_ingress(100, Counts { rollouts: 1, drains: 1, reloads: 1, crashes: 1 })

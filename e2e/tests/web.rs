@@ -21,7 +21,7 @@ const UP_PREFIX: &str = "// $ orlop up";
 /// Default number of tests that run at the same time.
 const THREADS: usize = 2;
 
-fn main() -> Result<ExitCode> {
+pub fn main() -> Result<ExitCode> {
     let long =
         tests("long")?.into_iter().map(|test| test.ignored("long tier: cargo xtask nightly --only web"));
     Ok(harness::run(Threads::Default(THREADS), tests("gate")?.into_iter().chain(long)))

@@ -134,8 +134,8 @@ fn conformance() -> Result<()> {
     execute(&mut script("e2e/conformance/build"))?;
     execute(&mut script("e2e/conformance/images"))?;
     let suite = suite_dir()?;
-    let mut transcripts =
-        cargo::command(&["test", "--release", "-p", "orlop-e2e", "--test", "clients", "kubectl_"]);
+    let mut transcripts = suite_command("clients");
+    transcripts.arg("kubectl_");
     transcripts.env("ORLOP_TEST_BINARY", &orlop).env(programs::KUBECTL_VARIABLE, suite.join("bin/kubectl"));
     let dual_stack = ["--lab", "IPv4,IPv6", "--labels", "Feature:IPv6DualStack && !Feature:SCTPConnectivity"];
     all([
@@ -225,15 +225,15 @@ fn simulator() -> Result<()> {
         std::fs::remove_file(&journal).with_context(|| format!("cannot remove {}", journal.display()))?;
     }
     let flags = ["--journal".to_owned(), journal.display().to_string()];
-    let mut plans = cargo::command(&["test", "--profile", "sim", "-p", "orlop-sim", "--test", "sweep"]);
+    let mut plans = cargo::command(&["test", "--profile", "sim", "-p", "orlop-sim", "--test", "main"]);
     let plans = execute(plans.args(["--", "--nocapture", "plans_predict"]).env("ORLOP_PLAN_SEEDS", "10000"));
     all([plans, sim::sweep(&[]).and_then(no_violations), sim::mutants(&flags).and_then(no_violations)])
 }
 
 fn load() -> Result<()> {
     let orlop = cargo::build_orlop("release")?;
-    let mut tests = cargo::command(&["test", "--release", "-p", "orlop-e2e", "--test", "under_load"]);
-    let cluster = execute(tests.args(["--", "--ignored", "--nocapture"]).env("ORLOP_TEST_BINARY", &orlop));
+    let mut tests = suite_command("under_load");
+    let cluster = execute(tests.args(["--ignored", "--nocapture"]).env("ORLOP_TEST_BINARY", &orlop));
     let cluster = all([cluster, on_shared_cluster(&orlop)]);
     let downloads =
         execute(Command::new("unshare").arg("--net").arg(sources::root().join(STALLED_DOWNLOADS)).arg(orlop));
@@ -244,8 +244,8 @@ fn load() -> Result<()> {
 /// Tests `orlop why` with 1,000 random policies, and with a silent node; and scale to zero.
 fn on_shared_cluster(orlop: &str) -> Result<()> {
     all(["random_policies", "silent_node", "scale_to_zero"].map(|filter| {
-        let mut test = cargo::command(&["test", "--release", "-p", "orlop-e2e", "--test", "cluster"]);
-        test.args(["--", "--include-ignored", "--nocapture", filter]);
+        let mut test = suite_command("cluster");
+        test.args(["--include-ignored", "--nocapture", filter]);
         execute(test.env("ORLOP_TEST_BINARY", orlop).env("ORLOP_TEST_RANDOM_POLICIES", "1000"))
     }))
 }
@@ -265,11 +265,11 @@ fn web() -> Result<()> {
     execute(&mut measurements("web")?)
 }
 
-/// Returns the command that runs the ignored tests of a program one at a time, because they measure time or CPU usage.
-fn measurements(program: &str) -> Result<Command> {
+/// Returns the command that runs the ignored tests of a suite one at a time, because they measure time or CPU usage.
+fn measurements(suite: &str) -> Result<Command> {
     let orlop = cargo::build_orlop("release")?;
-    let mut tests = cargo::command(&["test", "--release", "-p", "orlop-e2e", "--test", program]);
-    tests.args(["--", "--ignored", "--nocapture", "--test-threads=1"]).env("ORLOP_TEST_BINARY", orlop);
+    let mut tests = suite_command(suite);
+    tests.args(["--ignored", "--nocapture", "--test-threads=1"]).env("ORLOP_TEST_BINARY", orlop);
     Ok(tests)
 }
 
@@ -277,15 +277,15 @@ fn backups() -> Result<()> {
     execute(&mut script("e2e/clients/prepare-backups"))?;
     check_needs(&[MINIO, RESTIC, SSHD])?;
     let orlop = cargo::build_orlop("release")?;
-    let mut tests = cargo::command(&["test", "--release", "-p", "orlop-e2e", "--test", "lifecycle"]);
-    let servers = execute(tests.args(["--", "--ignored", "backups_"]).env("ORLOP_TEST_BINARY", orlop));
+    let mut tests = suite_command("lifecycle");
+    let servers = execute(tests.args(["--ignored", "backups_"]).env("ORLOP_TEST_BINARY", orlop));
     all([servers, execute(&mut script("cli/backup/core/bugs/run"))])
 }
 
 fn images() -> Result<()> {
     let orlop = cargo::build_orlop("release")?;
-    let mut tests = cargo::command(&["test", "--release", "-p", "orlop-e2e", "--test", "lifecycle"]);
-    tests.args(["--", "--ignored", "--nocapture", "images_"]).env("ORLOP_TEST_BINARY", &orlop);
+    let mut tests = suite_command("lifecycle");
+    tests.args(["--ignored", "--nocapture", "images_"]).env("ORLOP_TEST_BINARY", &orlop);
     all([execute(&mut tests), execute(script("e2e/conformance/registry").arg(orlop))])
 }
 
@@ -298,8 +298,8 @@ fn certificates() -> Result<()> {
     execute(&mut script("e2e/clients/prepare"))?;
     execute(&mut script("e2e/clients/prepare-cert-manager"))?;
     let orlop = cargo::build_orlop("release")?;
-    let mut tests = cargo::command(&["test", "--release", "-p", "orlop-e2e", "--test", "acme"]);
-    execute(tests.args(["--", "--ignored"]).env("ORLOP_TEST_BINARY", orlop))
+    let mut tests = suite_command("acme");
+    execute(tests.arg("--ignored").env("ORLOP_TEST_BINARY", orlop))
 }
 
 fn fuzz() -> Result<()> {
@@ -313,7 +313,7 @@ fn fuzz() -> Result<()> {
 fn benchmarks() -> Result<()> {
     execute(&mut cargo::command(&["build", "-p", "orlop", "--features", "jemalloc", "--profile", "dist"]))?;
     let mut scheduler =
-        cargo::command(&["test", "--release", "-p", "orlop-scheduler-core", "--test", "speed"]);
+        cargo::command(&["test", "--release", "-p", "orlop-scheduler-core", "--test", "main", "speed::"]);
     let scheduler = execute(scheduler.args(["--", "--ignored", "--nocapture"]));
     let mut explain = cargo::command(&["test", "--release", "-p", "orlop-explain-core", "--lib"]);
     let explain = execute(explain.args(["--", "--ignored", "--nocapture", "large_cluster"]));
@@ -322,6 +322,11 @@ fn benchmarks() -> Result<()> {
 }
 
 // === steps ===
+
+/// Returns the command that runs a suite of the end-to-end tests. Further arguments go to the test harness.
+fn suite_command(suite: &str) -> Command {
+    cargo::command(&["test", "--release", "-p", "orlop-e2e", "--test", "main", "--", suite])
+}
 
 /// Returns the command for a script of the workspace.
 fn script(path: &str) -> Command {

@@ -1,7 +1,5 @@
 //! Tests that a large collection is deleted in batches, and that objects which are created meanwhile stay.
 
-#![allow(clippy::expect_used, clippy::panic, reason = "test helpers")]
-
 use apiserver_core::jwt::SigningKey;
 use apiserver_core::{
     ApiServerConfig, ClusterState, DeletedObjects, DeletionBatch, DeletionCursor, IdGenerator, ParsedRequest,

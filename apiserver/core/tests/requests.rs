@@ -22,7 +22,6 @@
 #[path = "support/harness.rs"]
 mod harness;
 #[cfg(test)]
-#[path = "requests/history_leaks.rs"]
 mod history_leaks;
 
 use harness::check;

@@ -1,7 +1,5 @@
 //! Tests that a status patch has the same result whether the object is parsed partly or completely.
 
-#![allow(clippy::expect_used, clippy::panic, reason = "test helpers")]
-
 use apiserver_core::jwt::SigningKey;
 use apiserver_core::{
     ApiServerConfig, ClusterState, CommitResponse, IdGenerator, ParsedRequest, RequestInfo, RequestPlan,

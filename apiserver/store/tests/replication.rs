@@ -1,11 +1,7 @@
 //! Tests with three stores in real directories, connected with mutual TLS on loopback: joining, followers, restarts,
 //! catching up.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a failure here is a failed test")]
-
-#[path = "replication/network.rs"]
 mod network;
-#[path = "replication/slow_disk.rs"]
 mod slow_disk;
 
 use std::collections::BTreeSet;

@@ -1,7 +1,5 @@
 //! Repeatedly kills a writing process with `kill -9` and checks that each acknowledged write survives.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a failure here is a failed test")]
-
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Stdio};
 
@@ -50,7 +48,7 @@ async fn acknowledged_writes_survive_kill_9() {
     for round in 0..ROUNDS {
         let program = std::env::current_exe().expect("this program");
         let mut child = Command::new(program)
-            .args(["--exact", "writer", "--ignored", "--nocapture"])
+            .args(["--exact", "sigkill::writer", "--ignored", "--nocapture"])
             .env(DIR, &path)
             .stdout(Stdio::piped())
             .stderr(Stdio::null())

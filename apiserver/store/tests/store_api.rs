@@ -1,7 +1,5 @@
 //! Tests of the [`Store`] API on real files.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a failure here is a failed test")]
-
 use std::sync::Arc;
 use std::time::Duration;
 

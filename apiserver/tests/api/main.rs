@@ -18,6 +18,7 @@ mod port_forward;
 mod proxy;
 mod quotas;
 mod registry;
+mod security;
 mod shared_watches;
 mod streams;
 mod support;

@@ -1,6 +1,7 @@
 //! Harness for test programs with `harness = false`: runs the tests whose preconditions hold, and reports the others as
 //! ignored, with the reason.
 
+use std::ffi::OsString;
 use std::process::ExitCode;
 use std::time::Instant;
 
@@ -80,13 +81,23 @@ impl Test {
 
 /// Runs the tests that the command line selects, and returns the exit status of the program.
 pub fn run(threads: Threads, tests: impl IntoIterator<Item = Test>) -> ExitCode {
+    run_with(std::env::args_os().collect(), threads, tests.into_iter().collect())
+}
+
+/// Like [`run`], for a program with several suites, whose first argument names one of them.
+pub fn run_suite(threads: Threads, tests: impl IntoIterator<Item = Test>) -> ExitCode {
+    // The name of the suite takes the place of that of the program.
+    run_with(std::env::args_os().skip(1).collect(), threads, tests.into_iter().collect())
+}
+
+fn run_with(command_line: Vec<OsString>, threads: Threads, tests: Vec<Test>) -> ExitCode {
     if let Err(error) = timeouts::factor() {
         eprintln!("{error}");
         return ExitCode::FAILURE;
     }
 
     // `cargo xtask test` passes this flag of Rust's harness to all programs.
-    let mut arguments = Arguments::from_iter(std::env::args_os().filter(|flag| flag != "--report-time"));
+    let mut arguments = Arguments::from_iter(command_line.into_iter().filter(|flag| flag != "--report-time"));
     arguments.test_threads = match threads {
         Threads::One => Some(1),
         Threads::Default(count) => arguments.test_threads.or(Some(count)),

@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use e2e::raw_client::RawClient;
 use e2e::wait::eventually;
 
-use crate::{Test, TestContext};
+use super::{Test, TestContext};
 
 pub const TESTS: &[Test] = &[
     ("auth_can_i_reports_permissions", can_i),

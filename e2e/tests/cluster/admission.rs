@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use e2e::wait::eventually;
 
-use crate::{Test, TestContext};
+use super::{Test, TestContext};
 
 pub const TESTS: &[Test] = &[
     ("resource_quota_limits_pods", quotas),

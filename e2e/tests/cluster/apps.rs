@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use e2e::builds::Project;
 
-use crate::{Test, TestContext};
+use super::{Test, TestContext};
 
 pub const TESTS: &[Test] = &[("compose_project_is_deployed_and_rolled_back", deploy_and_roll_back)];
 

@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use e2e::binary;
 use serde_json::json;
 
-use crate::{Test, TestContext};
+use super::{Test, TestContext};
 
 pub const TESTS: &[Test] = &[("crashing_deployment_is_rolled_back", crashing_release)];
 

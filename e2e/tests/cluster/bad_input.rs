@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use e2e::raw_client::Response;
 use serde_json::{Value, json};
 
-use crate::{Test, TestContext};
+use super::{Test, TestContext};
 
 pub const TESTS: &[Test] = &[
     ("malformed_bodies_are_rejected", broken),

@@ -7,7 +7,7 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 use e2e::builds::{Built, Project, names_in, noise};
 
-use crate::{Test, TestContext};
+use super::{Test, TestContext};
 
 pub const TESTS: &[Test] = &[
     ("build_is_run_elsewhere_cached_and_reproduced", multi_stage),

@@ -5,7 +5,7 @@ use e2e::image::TOOL;
 use e2e::wait::eventually;
 use serde_json::json;
 
-use crate::{Test, TestContext};
+use super::{Test, TestContext};
 
 pub const TESTS: &[Test] = &[("pod_gets_options_of_docker", options)];
 

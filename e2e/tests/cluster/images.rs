@@ -13,8 +13,8 @@ use e2e::kubectl::Kubectl;
 use e2e::wait::eventually;
 use serde_json::{Value, json};
 
-use crate::builds::{BUILD_NODE, OTHER_NODE};
-use crate::{Test, TestContext};
+use super::builds::{BUILD_NODE, OTHER_NODE};
+use super::{Test, TestContext};
 
 pub const TESTS: &[Test] = &[
     ("image_commands_copy_and_remove_images", copies),

@@ -15,7 +15,7 @@ use rustls::pki_types::CertificateDer;
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use serde_json::json;
 
-use crate::{Test, TestContext};
+use super::{Test, TestContext};
 
 pub const TESTS: &[Test] = &[
     ("ingress_serves_http_and_tls_during_a_rollout", ingress),

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use e2e::netns;
 use e2e::wait::eventually;
 
-use crate::{Test, TestContext};
+use super::{Test, TestContext};
 
 pub const TESTS: &[Test] = &[
     ("pods_reach_services", from_pods),

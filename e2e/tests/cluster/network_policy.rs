@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use e2e::wait::{eventually, eventually_within};
 use preconditions::timeouts::default_timeout;
 
-use crate::{Test, TestContext};
+use super::{Test, TestContext};
 
 pub const TESTS: &[Test] = &[
     ("policy_is_in_force_before_the_first_packet", first_packet),

@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use e2e::wait::eventually;
 
-use crate::{Test, TestContext};
+use super::{Test, TestContext};
 
 pub const TESTS: &[Test] = &[
     ("get_output_formats", formats),

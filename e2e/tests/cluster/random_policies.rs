@@ -17,7 +17,7 @@ use e2e::wait::eventually;
 use serde_json::{Value, json};
 
 use self::generator::{Generator, NAMESPACES, PORTS};
-use crate::{Test, TestContext, process_with};
+use crate::cluster::{Test, TestContext, process_with};
 
 pub const TESTS: &[Test] = &[("why_agrees_with_packets_under_random_policies", compare)];
 

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, anyhow, ensure};
 use preconditions::timeouts::default_timeout;
 
-use crate::ingress::{addresses, connect};
-use crate::{Test, TestContext};
+use super::ingress::{addresses, connect};
+use super::{Test, TestContext};
 
 pub const TESTS: &[Test] = &[("idle_deployment_has_no_pod_until_the_next_request", next_request)];
 /// Test that measures time, and takes five minutes.

@@ -8,7 +8,7 @@ use e2e::wait::eventually;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::{Test, TestContext, process_with};
+use super::{Test, TestContext, process_with};
 
 pub const TEST: Test = ("silent_node_is_named_within_three_seconds", silent_node);
 

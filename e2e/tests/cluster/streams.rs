@@ -12,7 +12,7 @@ use e2e::wait::eventually;
 use preconditions::timeouts::default_timeout;
 use tempfile::NamedTempFile;
 
-use crate::{Test, TestContext};
+use super::{Test, TestContext};
 
 pub const TESTS: &[Test] = &[
     ("exec_with_every_kubectl", commands),

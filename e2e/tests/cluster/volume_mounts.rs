@@ -8,7 +8,7 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 use e2e::wait::eventually;
 
-use crate::{Test, TestContext};
+use super::{Test, TestContext};
 
 pub const TESTS: &[Test] = &[
     ("data_of_static_volumes_outlives_their_pods", directories),

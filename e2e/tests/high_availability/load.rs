@@ -14,7 +14,7 @@ use e2e::watcher::{WatchEvents, Watcher};
 use preconditions::timeouts::scaled;
 use serde_json::json;
 
-use crate::three_servers::ThreeServers;
+use super::three_servers::ThreeServers;
 
 const COLLECTION: &str = "/api/v1/namespaces/default/configmaps";
 const KEYS: usize = 4;
@@ -93,7 +93,7 @@ impl Load {
         })
     }
 
-    /// Writes more data than fits on a [`SmallDisk`](crate::three_servers::SmallDisk).
+    /// Writes more data than fits on a [`SmallDisk`](super::three_servers::SmallDisk).
     ///
     /// # Errors
     /// If the writes do not succeed in time.

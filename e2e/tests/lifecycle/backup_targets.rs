@@ -14,7 +14,7 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::signal::Signal;
 use preconditions::programs;
 
-use crate::local_volumes::{DATABASE, exec, start};
+use super::local_volumes::{DATABASE, exec, start};
 
 /// Access key and secret key of the S3 server.
 const S3_KEY: &str = "orlop-test";

@@ -9,8 +9,8 @@ use e2e::wait::eventually;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::child_of;
-use crate::local_volumes::{DATABASE, exec, files, start};
+use super::child_of;
+use super::local_volumes::{DATABASE, exec, files, start};
 
 /// Runs `orlop` with the words of a line in the folder of the test, and returns its messages and its output.
 fn orlop(dir: &ClusterDir, line: &str) -> Result<String> {

@@ -12,7 +12,7 @@ use e2e::wait::eventually_within;
 use nix::sys::signal::Signal;
 use serde_json::json;
 
-use crate::images::{NODES, blobs_dir};
+use super::images::{NODES, blobs_dir};
 
 const PUSHERS: usize = 4;
 const PUSHES: usize = 50;

@@ -21,8 +21,8 @@ use nix::unistd::Pid;
 use preconditions::timeouts::default_timeout;
 use serde_json::{Value, json};
 
-use crate::backups::backup;
-use crate::{child_of, snapshot};
+use super::backups::backup;
+use super::{child_of, snapshot};
 
 pub const NODES: [&str; 3] = ["node-1", "node-2", "node-3"];
 

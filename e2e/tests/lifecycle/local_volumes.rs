@@ -12,7 +12,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
 
-use crate::{child_of, snapshot};
+use super::{child_of, snapshot};
 
 /// StatefulSet whose pod `db-0` has the claim `data-db-0` at `/data`.
 pub const DATABASE: &str = r#"

@@ -7,9 +7,9 @@ use e2e::wait::eventually;
 use overlay::status::PathKind;
 use preconditions::timeouts::scaled;
 
-use crate::cluster::{self, Cluster, Plan, pairs};
-use crate::topologies::{HOMES, PUBLIC};
-use crate::traffic::{Pings, Pods, Repeater, longest_gap};
+use super::cluster::{self, Cluster, Plan, pairs};
+use super::topologies::{HOMES, PUBLIC};
+use super::traffic::{Pings, Pods, Repeater, longest_gap};
 
 /// Time without a reply after which a host counts as cut off.
 const SILENCE: Duration = Duration::from_secs(3);

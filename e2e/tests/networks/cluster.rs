@@ -8,8 +8,8 @@ use e2e::wait::{eventually, eventually_within};
 use overlay::status::{NetworkStatus, PathKind};
 use serde_json::{Value, json};
 
-use crate::lab::Lab;
-use crate::traffic::{PORT, Pod, Pods};
+use super::lab::Lab;
+use super::traffic::{PORT, Pod, Pods};
 
 const UNITS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/systemd");
 /// Timeout for all pods to start and reach each other, on a busy host.

@@ -11,9 +11,9 @@ use e2e::netns;
 use e2e::wait::eventually;
 use preconditions::timeouts::default_timeout;
 
-use crate::cluster::Plan;
-use crate::lab::Lab;
-use crate::traffic::{self, PORT};
+use super::cluster::Plan;
+use super::lab::Lab;
+use super::traffic::{self, PORT};
 
 /// Environment variable with the path of wireguard-go.
 const VARIABLE: &str = "ORLOP_TEST_WIREGUARD_GO";

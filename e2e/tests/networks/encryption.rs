@@ -14,9 +14,9 @@ use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, setsocko
 use parking_lot::Mutex;
 use preconditions::timeouts::default_timeout;
 
-use crate::cluster::{Cluster, Plan, pairs};
-use crate::topologies;
-use crate::traffic::{self, PORT, Pods, Receiver, Repeater, SECRET, contains, dns_query};
+use super::cluster::{Cluster, Plan, pairs};
+use super::topologies;
+use super::traffic::{self, PORT, Pods, Receiver, Repeater, SECRET, contains, dns_query};
 
 const FORGED_PACKETS: usize = 10_000;
 /// Name in the DNS query that is the payload of forged packets. A response repeats it.

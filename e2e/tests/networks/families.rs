@@ -8,9 +8,9 @@ use e2e::wait::eventually;
 use preconditions::timeouts::scaled;
 use serde_json::{Value, json};
 
-use crate::cluster::{Cluster, Plan};
-use crate::encryption;
-use crate::traffic::{self, PORT, Pods};
+use super::cluster::{Cluster, Plan};
+use super::encryption;
+use super::traffic::{self, PORT, Pods};
 
 /// The hosts reach each other only by IPv4. The outsider is on the link of `a`, which has the addresses of the pool.
 const SITES: Plan = Plan::new("a,outsider=public+v6 b=home", &["b"]);

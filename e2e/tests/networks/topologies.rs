@@ -2,8 +2,8 @@
 
 use anyhow::{Result, ensure};
 
-use crate::cluster::Plan;
-use crate::encryption;
+use super::cluster::Plan;
+use super::encryption;
 
 pub const PUBLIC: Plan = Plan::new("public", &["b", "c"]);
 pub const SEGMENT: Plan = Plan::new("segment", &["b"]);

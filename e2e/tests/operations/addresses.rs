@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use e2e::machine::{self, Machine};
 use e2e::wait::eventually;
 
-use crate::installation::{self, on_machines, wait_until_served};
+use super::installation::{self, on_machines, wait_until_served};
 
 pub fn changed() -> Result<()> {
     on_machines(|[server, node], image| {

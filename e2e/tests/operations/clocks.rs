@@ -5,7 +5,7 @@ use e2e::image::TOOL;
 use e2e::machine::Machine;
 use e2e::wait::eventually;
 
-use crate::installation::{self, on_machines};
+use super::installation::{self, on_machines};
 
 const DAY: i64 = 86_400;
 

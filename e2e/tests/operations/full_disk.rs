@@ -14,7 +14,7 @@ use e2e::machine::Machine;
 use e2e::wait::eventually_within;
 use serde_json::{Value, json};
 
-use crate::installation::{self, on_machines};
+use super::installation::{self, on_machines};
 
 const ROUNDS: usize = 20;
 const TIMEOUT: Duration = Duration::from_secs(300);

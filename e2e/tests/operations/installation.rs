@@ -9,7 +9,7 @@ use e2e::machine::{self, Machine};
 use e2e::wait::eventually;
 use serde_json::Value;
 
-use crate::requests;
+use super::requests;
 
 /// Node port of the Service `web`.
 pub const NODE_PORT: u16 = 30080;

@@ -8,8 +8,8 @@ use e2e::wait::{eventually, eventually_before};
 use preconditions::timeouts::scaled;
 use serde_json::Value;
 
-use crate::installation::{self, NODE_PORT, on_machines, web_pods};
-use crate::requests::Load;
+use super::installation::{self, NODE_PORT, on_machines, web_pods};
+use super::requests::Load;
 
 const REPLICAS: usize = 3;
 const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(150);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use e2e::machine::Machine;
 
-use crate::installation::{self, on_machines};
+use super::installation::{self, on_machines};
 
 /// Length of the measurement: that of the longest periodic write.
 const WINDOW: Duration = Duration::from_secs(300);

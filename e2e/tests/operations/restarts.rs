@@ -7,8 +7,8 @@ use e2e::machine::Machine;
 use e2e::wait::eventually;
 use preconditions::timeouts::{default_timeout, scaled};
 
-use crate::installation::{self, on_machines, wait_until_served};
-use crate::requests::resolve_web;
+use super::installation::{self, on_machines, wait_until_served};
+use super::requests::resolve_web;
 
 pub fn without_server() -> Result<()> {
     on_machines(|[server, node], image| {

@@ -14,8 +14,8 @@ use e2e::wait::eventually;
 use preconditions::timeouts::default_timeout;
 use serde_json::Value;
 
-use crate::installation::{self, on_machines};
-use crate::requests::{Load, Measured, resolve_web};
+use super::installation::{self, on_machines};
+use super::requests::{Load, Measured, resolve_web};
 
 const MARKER: &str = "orlop-version-marker:";
 

@@ -8,8 +8,8 @@ use nix::sched::CloneFlags;
 use preconditions::harness::Failed;
 use preconditions::timeouts::default_timeout;
 
-use crate::nodes::{ADDITIONAL_IP, DNS, TestNodes, check_saved_ruleset, fetch, serve, shell};
-use crate::{Test, check_all};
+use super::nodes::{ADDITIONAL_IP, DNS, TestNodes, check_saved_ruleset, fetch, serve, shell};
+use super::{Test, check_all};
 
 pub const TESTS: &[Test] = &[
     ("neighbour_gets_nothing_that_a_firewall_has_closed", behind_firewall),

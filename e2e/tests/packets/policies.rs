@@ -12,8 +12,8 @@ use proxy::network_policy::{LocalPod, PolicyFilter, dropped_packets};
 use proxy_core::network_policy::{GATEWAY_USER_ID, GatewayNode, Gateways, PolicyInput};
 use serde_json::{Value, from_value, json};
 
-use crate::Test;
-use crate::nodes::{DNS, TestNodes, TestPod, check_saved_ruleset, fetch, pod_cidr, serve, shell};
+use super::Test;
+use super::nodes::{DNS, TestNodes, TestPod, check_saved_ruleset, fetch, pod_cidr, serve, shell};
 
 pub const TESTS: &[Test] = &[
     ("ingress_policies_filter_packets", ingress),

@@ -10,9 +10,9 @@ use e2e::kubectl::Kubectl;
 use e2e::raw_client::RawClient;
 use e2e::wait::eventually;
 
-use crate::backend::WORK;
-use crate::load::{Load, Mode, Traffic};
-use crate::workload::{NODES, REQUEST_MILLICORES, deploy, with_cluster};
+use super::backend::WORK;
+use super::load::{Load, Mode, Traffic};
+use super::workload::{NODES, REQUEST_MILLICORES, deploy, with_cluster};
 
 /// Deployments that get their step one after the other, because the result depends on the time until the next sample
 /// of the CPU usage.

@@ -12,7 +12,7 @@ use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 
-use crate::protocol::{
+use super::protocol::{
     CLIENT_MESSAGE, CONNECTION_CLOSE, Connection, GOING_AWAY, SERVER_MESSAGE, UPGRADE_RESPONSE, read_message,
 };
 

@@ -16,8 +16,8 @@ use nix::unistd::Pid;
 use preconditions::timeouts::default_timeout;
 use serde_json::json;
 
-use crate::load::{Failure, Load, Mode, Stage, Traffic};
-use crate::workload::{NODES, await_response, await_rollout, deploy, node_address, with_cluster};
+use super::load::{Failure, Load, Mode, Stage, Traffic};
+use super::workload::{NODES, await_response, await_rollout, deploy, node_address, with_cluster};
 
 const NAME: &str = "web";
 const REPLICAS: usize = 3;

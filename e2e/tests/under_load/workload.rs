@@ -1,4 +1,4 @@
-//! Cluster of three nodes with Deployments of the [backend](crate::backend).
+//! Cluster of three nodes with Deployments of the [backend](super::backend).
 
 use std::net::{Ipv4Addr, SocketAddr};
 

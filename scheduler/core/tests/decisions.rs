@@ -1,7 +1,5 @@
 //! Scheduling decisions as text fixtures: a cluster, pods in order, and the selected nodes or the reasons.
 
-#![allow(clippy::expect_used, clippy::panic)]
-
 use std::fmt::Write as _;
 use std::sync::Arc;
 

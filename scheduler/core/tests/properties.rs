@@ -1,8 +1,6 @@
 //! Property tests: no node is overcommitted, anti-affinity is respected, and a cache that was updated incrementally
 //! decides like a newly built one, and preemptions are minimal.
 
-#![allow(clippy::expect_used, clippy::panic)]
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

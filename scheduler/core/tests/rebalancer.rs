@@ -1,7 +1,5 @@
 //! The rebalancer and the scheduler in simulated time, with a model of ReplicaSets and nodes.
 
-#![allow(clippy::expect_used, clippy::panic)]
-
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -1,7 +1,5 @@
-//! Measures scheduling decisions per second. Run with `cargo test --release -p orlop-scheduler-core --test speed --
+//! Measures scheduling decisions per second. Run with `cargo test --release -p orlop-scheduler-core --test main speed --
 //! --ignored --nocapture`.
-
-#![allow(clippy::expect_used, clippy::panic)]
 
 use std::sync::Arc;
 use std::time::Instant;

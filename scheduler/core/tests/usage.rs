@@ -1,7 +1,5 @@
 //! Placement by measured usage, with all plugins and the default spreading of a Deployment's pods.
 
-#![allow(clippy::expect_used, clippy::panic)]
-
 use std::time::Duration;
 
 use api_typed::heartbeat::{NodeHeartbeat, NodeUsage};

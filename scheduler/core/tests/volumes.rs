@@ -1,7 +1,5 @@
 //! Scheduling of pods with claims, on the nodes `a` and `b`. Each node is in the zone with its name.
 
-#![allow(clippy::expect_used, clippy::panic)]
-
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -33,7 +33,7 @@ pub fn run(program: &Program, pass: &str, arguments: &[&str]) -> ProgramResult {
 }
 
 fn run_within(timeout: Duration, program: &Program, pass: &str, arguments: &[&str]) -> ProgramResult {
-    let log = |stream| program.log_dir.join(format!("{}.{pass}.{stream}", program.name.replace('/', "-")));
+    let log = |stream| program.log_dir.join(format!("{}.{pass}.{stream}", program.name).replace('/', "-"));
     let (stdout, stderr) = (log("stdout"), log("stderr"));
     let status = start(program, arguments, &stdout, &stderr).and_then(|child| wait(child, timeout));
     // A file is missing only if the start failed, which is reported.

@@ -1,9 +1,6 @@
 //! Clusters of several members: joining, catching up, removal, leadership transfers, reads, restarts and network
 //! faults.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a failure here is a failed test")]
-
-#[path = "cluster/group.rs"]
 mod group;
 
 use std::collections::BTreeMap;

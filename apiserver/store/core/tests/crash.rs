@@ -1,7 +1,5 @@
 //! Power failures, torn writes, flipped bits, full disks and failed syncs, at every point of a scripted workload.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a failure here is a failed test")]
-
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

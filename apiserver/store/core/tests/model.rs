@@ -1,7 +1,5 @@
 //! Property tests: random transactions on the store and on a simple map.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a failure here is a failed test")]
-
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

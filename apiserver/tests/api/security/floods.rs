@@ -6,7 +6,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 
-use crate::raw_sockets::{assert_responsive, response_timeout};
+use super::raw_sockets::{assert_responsive, response_timeout};
 use crate::support::Cluster;
 
 const HEADERS: u8 = 1;

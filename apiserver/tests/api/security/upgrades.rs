@@ -1,7 +1,7 @@
 //! Protocol upgrades: a connection switches only if both sides agree, and data after a request is never misinterpreted.
 
+use super::raw_sockets::{assert_responsive, codes, exchange, user};
 use crate::agent::Agent;
-use crate::raw_sockets::{assert_responsive, codes, exchange, user};
 use crate::support::{Cluster, POD, cluster_with_pod};
 
 const NEXT: &str = "GET /version HTTP/1.1\r\nhost: k\r\nconnection: close\r\n\r\n";

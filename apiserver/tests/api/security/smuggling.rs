@@ -4,8 +4,8 @@ use bytes::Bytes;
 use http::{HeaderValue, Method, Request, StatusCode};
 use http_body_util::Full;
 
+use super::raw_sockets::{assert_responsive, codes, exchange, user};
 use crate::agent::Agent;
-use crate::raw_sockets::{assert_responsive, codes, exchange, user};
 use crate::support::{Cluster, POD, cluster_with_pod};
 
 const SMUGGLED: &str = "GET /api/v1/secrets HTTP/1.1\r\nhost: k\r\nconnection: close\r\n\r\n";

@@ -4,7 +4,7 @@ use base64::Engine as _;
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
 
-use crate::raw_sockets::{codes, exchange, user_with};
+use super::raw_sockets::{codes, exchange, user_with};
 use crate::support::Cluster;
 
 /// Content of a secret that the user must not read: `theirs` in base64.
@@ -61,7 +61,7 @@ async fn alternative_spellings_of_paths_do_not_bypass_authorization() {
         continued("", revision),
     ] {
         let request = format!("GET {path} HTTP/1.1\r\nhost: k\r\nconnection: close\r\n\r\n");
-        let identity = crate::raw_sockets::user(&cluster, "user");
+        let identity = super::raw_sockets::user(&cluster, "user");
         let response = exchange(&cluster, Some(&identity), request).await;
         assert!(!response.contains(THEIRS), "{path}: {response}");
         assert!(!codes(&response).iter().any(|code| *code >= 500), "{path}: {response}");

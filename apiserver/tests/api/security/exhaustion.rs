@@ -7,9 +7,9 @@ use preconditions::timeouts::scaled;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::raw_sockets::{assert_responsive, codes, read_to_end, response_timeout};
+use super::raw_sockets::{assert_responsive, codes, read_to_end, response_timeout};
+use super::tokens::token;
 use crate::support::{Cluster, POD};
-use crate::tokens::token;
 
 /// Limit for connections and requests that must time out.
 const SHORT_TIMEOUT: Duration = Duration::from_millis(500);
@@ -121,7 +121,7 @@ async fn endless_headers_are_rejected() {
     assert!(sent < 32 << 20, "{sent} bytes were accepted");
     assert_responsive(&cluster).await;
     let many = format!("GET /version HTTP/1.1\r\nhost: k\r\n{}\r\n", "a: b\r\n".repeat(1000));
-    let response = crate::raw_sockets::exchange(&cluster, None, many).await;
+    let response = super::raw_sockets::exchange(&cluster, None, many).await;
     assert!(codes(&response).iter().all(|code| *code == 431 || *code == 400), "{response}");
     cluster.stop().await;
 }

@@ -6,7 +6,7 @@ use std::time::Instant;
 use http::{HeaderValue, Method};
 use serde_json::{Value, json};
 
-use crate::raw_sockets::{assert_responsive, response_timeout, user_with};
+use super::raw_sockets::{assert_responsive, response_timeout, user_with};
 use crate::support::{Client, Cluster};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";

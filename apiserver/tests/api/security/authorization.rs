@@ -4,8 +4,8 @@
 use http::{HeaderValue, Method, StatusCode};
 use serde_json::{Value, json};
 
+use super::raw_sockets::user_with;
 use crate::agent::Agent;
-use crate::raw_sockets::user_with;
 use crate::support::{Client, Cluster, POD, cluster_with_pod};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";

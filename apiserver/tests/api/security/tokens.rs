@@ -3,7 +3,7 @@
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
 
-use crate::raw_sockets::{codes, exchange};
+use super::raw_sockets::{codes, exchange};
 use crate::support::{Cluster, POD, cluster_with_pod};
 
 /// Creates a service account in the namespace `default`, and returns a token for it.

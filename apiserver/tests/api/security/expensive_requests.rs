@@ -7,7 +7,7 @@ use http_body_util::{BodyExt as _, Full};
 use serde_json::{Map, Value, json};
 use tower::Service as _;
 
-use crate::raw_sockets::{user, user_with};
+use super::raw_sockets::{user, user_with};
 use crate::support::Cluster;
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";

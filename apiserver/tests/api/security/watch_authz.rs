@@ -4,7 +4,7 @@ use http::{Method, StatusCode};
 use http_body_util::BodyExt as _;
 use serde_json::json;
 
-use crate::raw_sockets::user_with;
+use super::raw_sockets::user_with;
 use crate::support::{Client, Cluster};
 
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
