@@ -27,9 +27,8 @@ const STDERR_LINES: usize = 60;
 
 /// Runs a program with further arguments. `pass` is a part of the names of its log files.
 pub fn run(program: &Program, pass: &str, arguments: &[&str]) -> ProgramResult {
-    let factor = std::env::var("ORLOP_TIMEOUT_FACTOR").ok().and_then(|text| text.parse().ok()).unwrap_or(1);
     let timeout = if schedule::is_background(&program.name) { BACKGROUND_TIMEOUT } else { TIMEOUT };
-    run_within(timeout * factor, program, pass, arguments)
+    run_within(preconditions::timeouts::scaled(timeout), program, pass, arguments)
 }
 
 fn run_within(timeout: Duration, program: &Program, pass: &str, arguments: &[&str]) -> ProgramResult {

@@ -36,6 +36,8 @@ pub enum Outcome {
     Passed,
     /// It failed, with this output.
     Failed(String),
+    /// It failed with this output, and passed when it was repeated alone.
+    Flaky(String),
     /// It did not run, for this reason.
     Ignored(String),
 }

@@ -30,7 +30,7 @@ const LONGEST: &[&str] = &[
     "e2e/acme",
     "e2e/packets",
     "e2e/demo",
-    "sim/sweep",
+    "sim/main",
     "controller-core",
 ];
 
@@ -55,14 +55,12 @@ pub fn check_names(programs: &[Program]) -> Result<()> {
 }
 
 /// Calls `run` for each program, and returns the results in any order. `jobs` limits the programs in the foreground.
-pub fn run<T: Send>(
-    mut programs: Vec<Program>,
-    jobs: Option<usize>,
-    run: impl Fn(&Program) -> T + Sync,
-) -> Vec<T> {
+pub fn run<T: Send>(programs: &[Program], jobs: Option<usize>, run: impl Fn(&Program) -> T + Sync) -> Vec<T> {
     let position = |program: &Program| LONGEST.iter().position(|name| *name == program.name);
+    let mut programs = Vec::from_iter(programs);
     programs.sort_by_key(|program| (position(program).unwrap_or(LONGEST.len()), program.name.clone()));
-    let (background, foreground): (Vec<_>, Vec<_>) = programs.iter().partition(|it| is_background(&it.name));
+    let (background, foreground): (Vec<_>, Vec<_>) =
+        programs.into_iter().partition(|it| is_background(&it.name));
     let (exclusive, shared) = foreground.into_iter().partition(|it| EXCLUSIVE.contains(&it.name.as_str()));
 
     let (sender, results) = mpsc::channel();
@@ -94,7 +92,7 @@ mod tests {
     fn each_program_runs_once_and_the_longest_start_first() {
         let names = ["apiserver/api", "e2e/cluster", "api/kinds", "e2e/lifecycle", "e2e/high_availability"];
         let programs = names.map(|name| Program::new(name, None, Path::new("")));
-        let order = run(programs.into(), Some(1), |program| program.name.clone());
+        let order = run(&programs, Some(1), |program| program.name.clone());
         let (background, foreground): (Vec<_>, Vec<_>) = order.iter().partition(|name| is_background(name));
         assert_eq!(background, ["api/kinds"]);
         assert_eq!(foreground, ["e2e/high_availability", "e2e/lifecycle", "e2e/cluster", "apiserver/api"]);

@@ -34,7 +34,7 @@ pub fn count(results: &[ProgramResult]) -> Counts {
     let mut counts = Counts { failed: errors, ..Counts::default() };
     for (_, test) in tests(results) {
         match test.outcome {
-            Outcome::Passed => counts.passed += 1,
+            Outcome::Passed | Outcome::Flaky(_) => counts.passed += 1,
             Outcome::Failed(_) => counts.failed += 1,
             Outcome::Ignored(_) => counts.skipped += 1,
         }
@@ -60,6 +60,7 @@ pub fn summary(results: &[ProgramResult], stages: &[(&str, Duration)]) -> String
         slowest("Slowest tests", tests(results).map(|(name, test)| (name, test.time))),
         times("Stages", stages.iter().map(|(name, time)| ((*name).to_owned(), *time))),
         failures(results),
+        flaky_tests(results),
         failed_tests(results),
     ];
     format!("{}\n{}\n", sections.concat(), count(results))
@@ -115,13 +116,29 @@ fn failures(results: &[ProgramResult]) -> String {
 
 /// Lists the failed tests with the start of their output, for CI systems that show only the end of a log.
 fn failed_tests(results: &[ProgramResult]) -> String {
-    let failed = tests(results).filter_map(|(name, test)| {
-        let Outcome::Failed(output) = &test.outcome else { return None };
-        let words = output.split_whitespace().collect::<Vec<_>>().join(" ");
-        Some(format!("  {name}: {}\n", words.chars().take(FAILURE_CHARACTERS).collect::<String>()))
+    let failed = tests(results).filter_map(|(name, test)| match &test.outcome {
+        Outcome::Failed(output) => Some((name, output)),
+        _ => None,
     });
-    let rows: String = failed.collect();
-    if rows.is_empty() { rows } else { format!("\nFailed tests\n{rows}") }
+    short_outputs("Failed tests", failed)
+}
+
+fn flaky_tests(results: &[ProgramResult]) -> String {
+    let flaky = tests(results).filter_map(|(name, test)| match &test.outcome {
+        Outcome::Flaky(output) => Some((name, output)),
+        _ => None,
+    });
+    short_outputs("Flaky tests: they failed, and passed when repeated alone. Repair them", flaky)
+}
+
+/// Returns a section with a line for each test and its output, or nothing if there are no tests.
+fn short_outputs<'a>(title: &str, tests: impl Iterator<Item = (String, &'a String)>) -> String {
+    let row = |(name, output): (String, &String)| {
+        let words = output.split_whitespace().collect::<Vec<_>>().join(" ");
+        format!("  {name}: {}\n", words.chars().take(FAILURE_CHARACTERS).collect::<String>())
+    };
+    let rows: String = tests.map(row).collect();
+    if rows.is_empty() { rows } else { format!("\n{title}\n{rows}") }
 }
 
 #[cfg(test)]
@@ -135,7 +152,10 @@ mod tests {
         let time = Duration::from_secs(65);
         let results = [
             ProgramResult { time, ..result("one", &[("a", Outcome::Passed), ("b", ignored), ("c", failed)]) },
-            ProgramResult { error: Some("crashed".to_owned()), ..result("two", &[]) },
+            ProgramResult {
+                error: Some("crashed".to_owned()),
+                ..result("two", &[("d", Outcome::Flaky("late".to_owned()))])
+            },
         ];
         let expected = "
 Skipped: needs nft
@@ -154,10 +174,13 @@ why
 FAIL two
 crashed
 
+Flaky tests: they failed, and passed when repeated alone. Repair them
+  two d: late
+
 Failed tests
   one c: why
 
-1 passed, 2 failed, 1 skipped
+2 passed, 2 failed, 1 skipped
 ";
         assert_eq!(summary(&results, &[("build", time)]), expected);
     }
