@@ -26,7 +26,14 @@ pub fn command(arguments: &[&str]) -> Command {
 
 /// Runs a cargo command that builds, and returns the artifacts that are executables.
 pub fn executables(arguments: &[&str]) -> Result<Vec<Artifact>> {
-    let mut cargo = command(arguments)
+    let mut built = artifacts(command(arguments))?;
+    built.retain(|artifact| artifact.executable.is_some());
+    Ok(built)
+}
+
+/// Runs a cargo command that builds, and returns all artifacts.
+pub fn artifacts(mut command: Command) -> Result<Vec<Artifact>> {
+    let mut cargo = command
         .args(["--locked", "--message-format=json-render-diagnostics"])
         .stdout(Stdio::piped())
         .spawn()
@@ -34,12 +41,12 @@ pub fn executables(arguments: &[&str]) -> Result<Vec<Artifact>> {
     let mut artifacts = Vec::new();
     for message in Message::parse_stream(BufReader::new(cargo.stdout.take().context("cargo has no output")?))
     {
-        if let Message::CompilerArtifact(artifact) = message.context("cannot read the output of cargo")?
-            && artifact.executable.is_some()
-        {
+        if let Message::CompilerArtifact(artifact) = message.context("cannot read the output of cargo")? {
             artifacts.push(artifact);
         }
     }
+
+    let arguments: Vec<_> = command.get_args().map(|argument| argument.to_string_lossy()).collect();
     ensure!(cargo.wait()?.success(), "cargo {} failed", arguments.join(" "));
     Ok(artifacts)
 }

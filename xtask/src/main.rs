@@ -12,6 +12,8 @@
     allow(dead_code, reason = "only `test` and `nightly` use some functions")
 )]
 
+#[cfg(target_os = "linux")]
+mod build_stats;
 mod cargo;
 mod codegen;
 mod conditions_and_finalizers;
@@ -42,6 +44,7 @@ const USAGE: &str = "\
 usage: cargo xtask test [--no-run] [--jobs N] [--changed[=REVISION]] [-p PACKAGE]... [--test NAME]... [--suite NAME]...
                         [FILTER]
        cargo xtask nightly [--only STAGE,STAGE]
+       cargo xtask build-stats [--record]
        cargo xtask tidy | layers | shared-features | test-targets | licenses | unused-dependencies
        cargo xtask codegen KUBERNETES_VERSION
        cargo xtask deny
@@ -57,6 +60,12 @@ usage: cargo xtask test [--no-run] [--jobs N] [--changed[=REVISION]] [-p PACKAGE
        cargo xtask fuzz [--minutes M] [--only NAME] [--add PATH]";
 
 fn main() -> ExitCode {
+    #[cfg(target_os = "linux")]
+    if let Some(log) = std::env::var_os(build_stats::LOG_VARIABLE) {
+        let command: Vec<_> = std::env::args_os().skip(1).collect();
+        return exit_code("build-stats", build_stats::run_compiler(log.as_ref(), &command));
+    }
+
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let task = arguments.first().map(String::as_str).unwrap_or_default();
     let result = match task {
@@ -64,6 +73,8 @@ fn main() -> ExitCode {
         "test" => return exit_code(task, test_runner::run(arguments.get(1..).unwrap_or_default())),
         #[cfg(target_os = "linux")]
         "nightly" => return exit_code(task, nightly::run(arguments.get(1..).unwrap_or_default())),
+        #[cfg(target_os = "linux")]
+        "build-stats" => build_stats::run(arguments.get(1..).unwrap_or_default()),
         "test-targets" => test_targets::check(),
         "shared-features" => shared_features::check(),
         "tidy" => tidy::check().and_then(|found| Ok([found, import_cycles::check()?].concat())),

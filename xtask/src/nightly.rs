@@ -8,7 +8,7 @@ use anyhow::{Context, Result, bail, ensure};
 use preconditions::*;
 
 use crate::test_runner::minutes;
-use crate::{cargo, fuzz, sim, sources};
+use crate::{build_stats, cargo, fuzz, sim, sources};
 
 /// Suite of the long tier.
 struct Stage {
@@ -63,6 +63,7 @@ const STAGES: &[Stage] = &[
     Stage { name: "apps", needs: &[CONTAINERS, &[DEBOOTSTRAP, GO, IP, NFT, OPENSSL, PYTHON]], run: apps },
     Stage { name: "web", needs: &[CONTAINERS, &[CHROMIUM, GO, NODE]], run: web },
     Stage { name: "fuzz", needs: &[&[CXX]], run: fuzz },
+    Stage { name: "build-stats", needs: &[], run: || no_violations(build_stats::run(&[])?) },
     Stage { name: "benchmarks", needs: &[CONTAINERS, &[H2LOAD, MAKE]], run: benchmarks },
 ];
 
