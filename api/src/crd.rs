@@ -46,7 +46,8 @@ impl Crd {
     /// Parses a stored CRD. `since` is the revision at which its current schemas took effect.
     pub fn read(stored: &Bytes, since: u64) -> Option<Crd> {
         let object: Value = serde_json::from_slice(stored).ok()?;
-        let (spec, status) = (&object["spec"], &object["status"]);
+        let spec = &object["spec"];
+        let status = &object["status"];
         let mut definition = Crd {
             name: text(&object["metadata"]["name"]).into(),
             group: text(&spec["group"]).into(),
@@ -85,12 +86,15 @@ struct CrdSource<'a> {
 
 impl CrdSource<'_> {
     fn resource(&self, at: usize) -> Resource {
-        let (spec, status) = (&self.object["spec"], &self.object["status"]);
+        let spec = &self.object["spec"];
+        let status = &self.object["status"];
         let version = &spec["versions"][at];
         let names = &status["acceptedNames"];
         let owned = |value: &Value| CowStr::Owned(text(value).to_owned());
         let all = |value: &Value| items(value).iter().map(owned).collect();
-        let (group, name, kind) = (owned(&spec["group"]), owned(&version["name"]), owned(&names["kind"]));
+        let group = owned(&spec["group"]);
+        let name = owned(&version["name"]);
+        let kind = owned(&names["kind"]);
         let storage = items(&spec["versions"]).iter().find(|version| version["storage"] == true);
         let storage = storage.map_or(CowStr::Borrowed(""), |version| owned(&version["name"]));
         // Whether all objects are stored in this version.

@@ -138,8 +138,8 @@ impl Schedule {
         while second <= after.as_second() + MAX_GAP {
             let time = Timestamp::from_second(second).ok()?;
             let local = zone.to_datetime(time);
-            let (day, weekday) =
-                (has(days, local.day()), has(weekdays, local.weekday().to_sunday_zero_offset()));
+            let day = has(days, local.day());
+            let weekday = has(weekdays, local.weekday().to_sunday_zero_offset());
             // If both fields of days are restricted, one match is enough.
             let is_day = if (days | weekdays) & UNRESTRICTED == 0 { day || weekday } else { day && weekday };
             let (unit, count) = if !is_day || !has(months, local.month()) {
@@ -174,7 +174,8 @@ impl Schedule {
     /// Returns the last of [`Schedule::times`], without visiting all of them.
     pub fn latest(&self, after: Timestamp, until: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
         let first = self.next(after, zone).filter(|first| *first <= until)?;
-        let (mut low, mut high) = (first.as_second(), until.as_second());
+        let mut low = first.as_second();
+        let mut high = until.as_second();
         if let Rule::Every(seconds) = self.0 {
             return Timestamp::from_second(high - (high - low) % seconds).ok();
         }
@@ -248,7 +249,8 @@ mod tests {
     /// Checks the due times in UTC between two days of 2025.
     fn check_times(schedule: &str, zone: &str, days: [&str; 2], expected: &str) {
         let [after, until] = days.map(|day| format!("2025-{day}T00:00:00Z").parse().unwrap());
-        let (schedule, zone) = (Schedule::parse(schedule).unwrap(), time_zone(zone).unwrap());
+        let schedule = Schedule::parse(schedule).unwrap();
+        let zone = time_zone(zone).unwrap();
         let times: Vec<_> = schedule.times(after, until, &zone).collect();
         assert_eq!(schedule.latest(after, until, &zone), times.last().copied());
         let times: Vec<_> = times.iter().map(|time| time.strftime("%d %H:%M").to_string()).collect();

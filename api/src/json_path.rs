@@ -164,7 +164,8 @@ fn name(text: &str) -> (String, &str) {
 
 /// Returns the position of the matching closing bracket.
 fn closing_bracket(text: &str) -> Option<usize> {
-    let (mut depth, mut quoted) = (0, None);
+    let mut depth = 0;
+    let mut quoted = None;
     for (at, ch) in text.char_indices() {
         match (quoted, ch) {
             (Some(mark), ch) if mark == ch => quoted = None,

@@ -97,7 +97,8 @@ fn decode_document(schemas: &Schemas, bytes: &[u8], depth: usize) -> Result<Prot
     if !envelope.content_encoding.is_empty() {
         return Err(ProtobufError::Content(envelope.content_encoding.to_owned()));
     }
-    let (api_version, kind) = (envelope.api_version.to_owned(), envelope.kind.to_owned());
+    let api_version = envelope.api_version.to_owned();
+    let kind = envelope.kind.to_owned();
     let mut value = match envelope.content_type {
         "" | MEDIA_TYPE => {
             let (group, version) = split_api_version(&api_version);
@@ -153,7 +154,9 @@ fn decode_container(
     bytes: &[u8],
 ) -> Result<Map<String, Value>, ProtobufError> {
     let metadata_type = schemas.by_name(item_type.map_or("meta.v1.ObjectMeta", |_| "meta.v1.ListMeta"));
-    let (mut reader, mut document, mut items) = (wire::ProtoReader::new(bytes), Map::new(), Vec::new());
+    let mut reader = wire::ProtoReader::new(bytes);
+    let mut document = Map::new();
+    let mut items = Vec::new();
     while let Some((number, value)) = reader.next()? {
         let bytes = value.bytes("items")?;
         match (number, metadata_type, item_type) {
@@ -189,7 +192,8 @@ pub fn encode_object(schemas: &Schemas, id: TypeId, object: &Value) -> Vec<u8> {
 /// `None` for kinds without a protobuf encoding.
 pub fn encode_document(schemas: &Schemas, document: &Value) -> Option<Vec<u8>> {
     let text = |name: &str| document.get(name).and_then(Value::as_str).unwrap_or_default();
-    let (api_version, kind) = (text("apiVersion"), text("kind"));
+    let api_version = text("apiVersion");
+    let kind = text("kind");
     let message = match MessageType::of(schemas, api_version, kind) {
         Some(message) => message.encode(schemas, document),
         None => {

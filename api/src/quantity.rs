@@ -102,7 +102,8 @@ fn saturate(value: i128) -> i64 {
 }
 
 fn round_away(value: i128, unit: i128) -> i128 {
-    let (whole, rest) = (value / unit, value % unit);
+    let whole = value / unit;
+    let rest = value % unit;
     whole + rest.signum()
 }
 
@@ -224,14 +225,16 @@ impl fmt::Display for Quantity {
         let small = self.nanos.abs() < 1024 * NANO;
         if self.format == QuantityFormat::BinarySi && !small && self.is_whole() {
             const SUFFIXES: [&str; 7] = ["", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"];
-            let (mut value, mut at) = (self.nanos / NANO, 0);
+            let mut value = self.nanos / NANO;
+            let mut at = 0;
             while value % 1024 == 0 && at + 1 < SUFFIXES.len() {
                 value /= 1024;
                 at += 1;
             }
             return write!(f, "{value}{}", SUFFIXES[at]);
         }
-        let (mut value, mut exponent) = (self.nanos, -9);
+        let mut value = self.nanos;
+        let mut exponent = -9;
         while value % 1000 == 0 && exponent < 18 && value != 0 {
             value /= 1000;
             exponent += 3;

@@ -325,7 +325,8 @@ mod tests {
     fn adds_resources_at_run_time() {
         let mut registry = ResourceRegistry::builtin().clone();
         let pods = registry.resource("", "v1", "pods").expect("pods").clone();
-        let (count, versions) = (registry.resources().count(), registry.groups().len());
+        let count = registry.resources().count();
+        let versions = registry.groups().len();
         let widgets =
             Resource { group: "example.com".into(), kind: "Widget".into(), plural: "widgets".into(), ..pods };
         registry.insert(widgets.clone());

@@ -107,7 +107,8 @@ pub fn human_duration(duration: SignedDuration) -> String {
     if seconds < -1 {
         return "<invalid>".to_owned();
     }
-    let (minutes, hours) = (seconds / 60, seconds / 3600);
+    let minutes = seconds / 60;
+    let hours = seconds / 3600;
     let two_units = |big: i64, unit: char, small: i64, small_unit: char| match small {
         0 => format!("{big}{unit}"),
         small => format!("{big}{unit}{small}{small_unit}"),

@@ -215,7 +215,8 @@ proptest! {
 
     #[test]
     fn validates_prints_and_converts_decoded_objects(resource in resource(), first in document(), second in document()) {
-        let (mut old, mut new) = (first, second);
+        let mut old = first;
+        let mut new = second;
         let clean = |object: &mut Value| schema::builtin().decode(resource.schema, object).errors.is_empty();
         if clean(&mut old) && clean(&mut new) {
             write(resource, None, &mut old, "one");

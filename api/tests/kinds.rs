@@ -16,7 +16,8 @@ fn examples() -> Vec<(&'static Resource, Value)> {
 fn read(line: &str) -> (&'static Resource, Value) {
     let mut object: Value = serde_json::from_str(line).expect(line);
     let text = |field: &str| object[field].as_str().expect("text").to_owned();
-    let (version, kind) = (text("apiVersion"), text("kind"));
+    let version = text("apiVersion");
+    let kind = text("kind");
     let resource = ResourceRegistry::builtin().by_type(&version, &kind).expect(&kind);
     let metadata = &mut object["metadata"];
     if metadata["name"].is_null() {

@@ -166,7 +166,8 @@ impl ServerState {
         if caller.user.node() != Some(request.name.as_str()) {
             return Err(errors::bad_request("name: a node can only request certificates for itself"));
         }
-        let (snapshot, now) = (self.latest().await?, jiff::Timestamp::now());
+        let snapshot = self.latest().await?;
+        let now = jiff::Timestamp::now();
         let renewal = node_names::check_renewal(&snapshot, &request.name, &caller.user.uid)?;
         let presented = caller.node_certificate.as_deref();
         // Authentication has used this server's state, which may lag behind.

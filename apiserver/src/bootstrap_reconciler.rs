@@ -44,9 +44,11 @@ pub(crate) async fn run(state: Arc<ServerState>) {
 
 /// Reconciles once.
 pub(crate) async fn reconcile(state: &ServerState) -> Result<(), PlannedWriteError> {
-    let (ca_pem, front_proxy_pem) = (state.ca.ca_pem(), state.ca.front_proxy_pem());
+    let ca_pem = state.ca.ca_pem();
+    let front_proxy_pem = state.ca.front_proxy_pem();
     commit_until_done(state, |snapshot, now, ids| {
-        let (config, derived) = (state.config.load(), state.derived.load());
+        let config = state.config.load();
+        let derived = state.derived.load();
         bootstrap::reconcile_txns(
             snapshot,
             &ReconcileInput {

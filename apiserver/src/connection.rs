@@ -217,7 +217,8 @@ impl ConnectionAcceptor {
     ) -> Option<ConnectionIdentity> {
         let parsed = certificate.and_then(|it| Some((tls::certificate_subject(it)?, certified_key(it)?)));
         let Some((subject, key)) = parsed else { return Some(ConnectionIdentity::Unknown(unauthenticated)) };
-        let (mut caller, key) = (self.state.caller(subject.into_user()), Arc::new(key));
+        let mut caller = self.state.caller(subject.into_user());
+        let key = Arc::new(key);
         caller.node_certificate = caller.user.node().map(|_| key.clone());
         if !tls::has_joined(&caller.user) {
             // The handshake of a resumed session does not verify the certificate.
@@ -241,7 +242,8 @@ impl ConnectionAcceptor {
             ConnectionIdentity::Known(caller) => caller.user,
             // Renewing an expired certificate needs a quorum, and the quorum may need the relay.
             ConnectionIdentity::OutOfDateNode(caller, unauthenticated) => {
-                let (snapshot, now) = (self.state.store.snapshot(), Timestamp::now());
+                let snapshot = self.state.store.snapshot();
+                let now = Timestamp::now();
                 let access =
                     caller.node_certificate.map(|it| node_keys::access(&snapshot, &caller.user, &it, now));
                 if access != Some(NodeAccess::Renewal) {
@@ -289,12 +291,16 @@ impl ConnectionAcceptor {
             }
             return;
         }
-        let (state, peer, http2) = (self.state.clone(), Arc::new(peer), self.protocols.http2(&cert_identity));
+        let state = self.state.clone();
+        let peer = Arc::new(peer);
+        let http2 = self.protocols.http2(&cert_identity);
         let service = service_fn(move |mut request: Request<Incoming>| {
             if let Some(address) = address {
                 request.extensions_mut().insert(PeerAddress(address.ip().to_canonical()));
             }
-            let (state, peer, cert_identity) = (state.clone(), peer.clone(), cert_identity.clone());
+            let state = state.clone();
+            let peer = peer.clone();
+            let cert_identity = cert_identity.clone();
             // With HTTP/2, hyper would send a body even in the response to a HEAD request.
             let omits_body = is_http2 && request.method() == Method::HEAD;
             // The future has several kilobytes, and hyper moves it more than once.
@@ -428,7 +434,8 @@ mod tests {
 
     #[test]
     fn full_listener_warns_once_a_minute() {
-        let (start, mut warning) = (Instant::now(), LimitWarning::default());
+        let start = Instant::now();
+        let mut warning = LimitWarning::default();
         let due = [(1, 0), (0, 1), (0, 50), (0, 62), (1, 200)]
             .map(|(free, second)| warning.is_due(&Semaphore::new(free), start + Duration::from_secs(second)));
         assert_eq!(due, [false, true, false, true, false]);

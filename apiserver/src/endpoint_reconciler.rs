@@ -127,7 +127,8 @@ pub(crate) mod tests {
     #[test]
     fn server_is_removed_from_endpoints_after_repeated_misses() {
         let at = |last: u8| (IpAddr::from([10, 0, 0, last]), 6443);
-        let (one, unreachable) = (member(1, Some(7)), member(2, None));
+        let one = member(1, Some(7));
+        let unreachable = member(2, None);
         let mut missed = BTreeMap::new();
         let mut check = |members: &[MemberStatus], expected: &[u8]| {
             let expected: Vec<_> = expected.iter().copied().map(at).collect();

@@ -65,7 +65,9 @@ pub(crate) fn record_denial(state: &ServerState, user: &User, request: &ParsedRe
     if impersonation::is_requested(&request.headers) {
         return;
     }
-    let (snapshot, derived, config) = (state.store.snapshot(), state.derived.load(), state.config.load());
+    let snapshot = state.store.snapshot();
+    let derived = state.derived.load();
+    let config = state.config.load();
     let cluster = ClusterState { snapshot: &snapshot, derived: &derived, config: &config };
     if let Some(denied) = Denials::denied(&cluster, user, &request.info) {
         state.denials.record(user, denied);
@@ -139,9 +141,12 @@ impl Source for ServerSource<'_> {
     }
 
     fn denied_requests(&self, namespace: &str, service_account: &str) -> Vec<DeniedRequest> {
-        let (state, user) = (self.state, User::service_account(namespace, service_account));
+        let state = self.state;
+        let user = User::service_account(namespace, service_account);
         let mut denied = state.denials.of(&user);
-        let (snapshot, derived, config) = (state.store.snapshot(), state.derived.load(), state.config.load());
+        let snapshot = state.store.snapshot();
+        let derived = state.derived.load();
+        let config = state.config.load();
         let cluster = ClusterState { snapshot: &snapshot, derived: &derived, config: &config };
         denied.retain(|request| Denials::is_still_denied(&cluster, &user, request));
         denied

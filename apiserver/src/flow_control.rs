@@ -143,7 +143,8 @@ mod tests {
 
     #[tokio::test]
     async fn dropped_seat_is_released() {
-        let (controller, config) = (FlowController::default(), FlowConfig::default());
+        let controller = FlowController::default();
+        let config = FlowConfig::default();
         let info = RequestInfo::parse(&http::Method::GET, "/api", "").unwrap_or_else(|_| panic!("parsed"));
         let request = config.classify(&User::anonymous(), &info);
         let mut seats = Vec::new();

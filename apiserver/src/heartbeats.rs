@@ -35,7 +35,8 @@ impl NodeHeartbeats {
 
     /// Records a heartbeat for the node that `user` is. Returns `None` if the user may not send heartbeats.
     pub(crate) fn record(&self, user: &User, heartbeat: NodeHeartbeat) -> Option<HeartbeatAck> {
-        let (snapshot, raft) = (self.store.snapshot(), *self.leadership.borrow());
+        let snapshot = self.store.snapshot();
+        let raft = *self.leadership.borrow();
         let node = user.node().filter(|_| !node_names::is_replaced(&snapshot, user))?;
         let usage = heartbeat
             .usage
@@ -58,7 +59,8 @@ impl NodeHeartbeats {
 
     /// Responds to an authorized request.
     pub(crate) fn respond(&self, request: &RequestInfo) -> Response {
-        let (snapshot, has_quorum) = (self.store.snapshot(), self.leadership.borrow().leader.is_some());
+        let snapshot = self.store.snapshot();
+        let has_quorum = self.leadership.borrow().leader.is_some();
         let mut table = self.table.lock();
         let server = ServerStatus { now: self.started.elapsed(), has_quorum, snapshot: &snapshot };
         table.respond(&request.method, &request.path, server)

@@ -38,7 +38,8 @@ mod tests {
     #[tokio::test]
     async fn writes_to_the_same_key_are_serialized() {
         let locks = KeyedMutex::default();
-        let (one, other) = (Bytes::from("a"), Bytes::from("b"));
+        let one = Bytes::from("a");
+        let other = Bytes::from("b");
         let first = locks.lock(&one).await;
         let mut second = Box::pin(locks.lock(&one));
         assert!((&mut second).now_or_never().is_none());

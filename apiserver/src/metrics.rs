@@ -241,7 +241,8 @@ mod tests {
         let info = RequestInfo::parse(&http::Method::GET, path, "").unwrap_or_else(|_| panic!("parsed"));
         METRICS.record(&info, code, Duration::from_millis(1));
         METRICS.record(&info, code, Duration::from_millis(1));
-        let (text, code) = (text(LeaderStatus::default()), format!("code=\"{code}\""));
+        let text = text(LeaderStatus::default());
+        let code = format!("code=\"{code}\"");
         assert!(text.contains("apiserver_request_duration_seconds_bucket{"), "{text}");
         let mut lines = text.lines().filter(|line| line.starts_with("apiserver_request_total{"));
         lines.find(|line| line.contains(&code)).expect("a line").to_owned()

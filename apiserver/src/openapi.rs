@@ -104,7 +104,8 @@ fn v3_index(config: &ApiServerConfig, crds: &CrdIndex, aggregated: &[(String, St
     let paths: Vec<String> = v3_paths(crds).map(|(path, ..)| path).collect();
     let hash = |path: &String| {
         let crd_revision = crd_revision(crds, &format!("/openapi/v3/{path}"));
-        let (served, program) = (&config.kubernetes_version, &config.program_version);
+        let served = &config.kubernetes_version;
+        let program = &config.program_version;
         openapi::hash(format!("{served}+{program} {crd_revision} {path}").as_bytes())
     };
     let hashes: Vec<String> = paths.iter().map(hash).collect();
@@ -129,7 +130,8 @@ fn generate(
     path: &str,
     as_protobuf: bool,
 ) -> Option<OpenApiDocument> {
-    let (schemas, registry) = (schema::builtin(), ResourceRegistry::builtin());
+    let schemas = schema::builtin();
+    let registry = ResourceRegistry::builtin();
     let version = format!("v{}", config.kubernetes_version);
     let (content_type, bytes) = match path.strip_prefix("/openapi/v3/") {
         Some(requested) => {
@@ -245,9 +247,11 @@ mod tests {
             Bytes::from(definition.to_string())
         };
         let key = Bytes::from("widgets");
-        let (mut crds, path) = (CrdIndex::default(), "/openapi/v3/apis/example.com/v1");
+        let mut crds = CrdIndex::default();
+        let path = "/openapi/v3/apis/example.com/v1";
         crds.put(&key, &definition("red"), None, 1);
-        let (index, first) = (get(&crds, "/openapi/v3"), get(&crds, path));
+        let index = get(&crds, "/openapi/v3");
+        let first = get(&crds, path);
         assert!(String::from_utf8_lossy(&first).contains("\"red\""));
         assert!(String::from_utf8_lossy(&get(&crds, "/openapi/v2")).contains("com.example.v1.Widget"));
         crds.put(&key, &definition("blue"), Some(&definition("red")), 2);

@@ -29,7 +29,9 @@ pub(crate) async fn respond(
         Ok(spec) => spec,
         Err(error) => return Response::bad_request(&format!("the spec of the Plan is invalid: {error}")),
     };
-    let (indexes, config, user) = (state.derived.load_full(), state.config.load_full(), caller.user.clone());
+    let indexes = state.derived.load_full();
+    let config = state.config.load_full();
+    let user = caller.user.clone();
     let now = jiff::Timestamp::now();
     let members = if spec.node().is_some() { state.store.members().await } else { Vec::new() };
     let voters = members.into_iter().filter(|member| member.role == Role::Voter);

@@ -69,7 +69,8 @@ fn cluster(snapshot: &Snapshot, members: &[MemberStatus]) -> Cluster {
     let report_of = |name: &str| read::<Report>(snapshot, &format!("{REPORTS}{name}"));
     let mut hosts = BTreeMap::new();
     for member in members {
-        let (is_leader, is_reachable) = (member.is_leader, member.applied.is_some());
+        let is_leader = member.is_leader;
+        let is_reachable = member.applied.is_some();
         let state = Member { is_leader, is_reachable, available_bytes: member.available_bytes };
         let name = format!("server/{}", member.name);
         let report = report_of(&name);
@@ -81,7 +82,8 @@ fn cluster(snapshot: &Snapshot, members: &[MemberStatus]) -> Cluster {
         if snapshot.get(&storage_keys::object("", "nodes", "", &node)).is_none() {
             continue;
         }
-        let (name, uid) = (format!("node/{node}"), String::from_utf8_lossy(&claim.value()).into_owned());
+        let name = format!("node/{node}");
+        let uid = String::from_utf8_lossy(&claim.value()).into_owned();
         let report = report_of(&name);
         // A node can report anything, but cannot choose its UID.
         let follows_server = report.as_ref().is_some_and(|report| report.follows_server)
@@ -102,7 +104,8 @@ impl ServerState {
         request: &ParsedRequest,
         caller: &AuthenticatedUser,
     ) -> Result<Response, ApiError> {
-        let (method, path) = (&request.info.method, request.info.path.as_str());
+        let method = &request.info.method;
+        let path = request.info.path.as_str();
         if let Some(chunk) = path.strip_prefix(BINARIES) {
             return binaries::handle(self.binaries_dir()?, method, chunk, request.body.clone()).await;
         }
@@ -179,7 +182,8 @@ impl ServerState {
             (None, Some(server)) if caller.user.in_group(user::MASTERS) => format!("server/{server}"),
             _ => return Err(errors::bad_request("a host can only report about itself")),
         };
-        let (key, snapshot) = (format!("{REPORTS}{name}"), self.store.snapshot());
+        let key = format!("{REPORTS}{name}");
+        let snapshot = self.store.snapshot();
         if read::<Report>(&snapshot, &key).as_ref() != Some(&report)
             && !self.try_commit(replace(&snapshot, &key, &report)?).await?
         {

@@ -149,7 +149,8 @@ impl WatchHub {
     /// of watches of one topic that got events.
     fn deliver(&self, events: &[Arc<KvEvent>]) -> usize {
         let Some(last) = events.last() else { return 0 };
-        let (revision, mut fan_out) = (last.revision, 0);
+        let revision = last.revision;
+        let mut fan_out = 0;
         let subscriptions = self.subscriptions.lock();
         if !subscriptions.watchers.is_empty() {
             let mut batches: Vec<(&WatchQueues, Vec<Arc<EncodedEvent>>)> = Vec::new();

@@ -106,7 +106,8 @@ pub(crate) fn start(
         started: Vec::new(),
         changed: Arc::new(tokio::sync::Notify::new()),
     };
-    let (mut typed, mut metadata) = (pending.0.subscribe(), pending_metadata.0.subscribe());
+    let mut typed = pending.0.subscribe();
+    let mut metadata = pending_metadata.0.subscribe();
     tasks.spawn(metadata_informers.run(resources));
     async move {
         // An error means that all tasks have exited: nothing to wait for.
@@ -128,7 +129,9 @@ fn spawn_informer(
 ) {
     let informer = source.informer(informers);
     pending.0.send_modify(|count| *count += 1);
-    let (workers, pending, stop) = (Arc::clone(workers), pending.clone(), stop.clone());
+    let workers = Arc::clone(workers);
+    let pending = pending.clone();
+    let stop = stop.clone();
     tasks.spawn(async move {
         let changes = informer.subscribe();
         // Drop the informer: the stream of changes ends when no informer is left.

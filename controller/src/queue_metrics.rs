@@ -100,7 +100,8 @@ mod tests {
 
     #[test]
     fn keys_wait_in_the_order_of_the_queue() {
-        let (queue, start) = (QueueMetrics::new("test-controller"), Instant::now());
+        let queue = QueueMetrics::new("test-controller");
+        let start = Instant::now();
         for (second, depth, adds) in [(0, 1, 1), (2, 3, 3), (5, 1, 3)] {
             queue.update(|| WorkQueueStats { depth, adds, retries: 1 }, start + Duration::from_secs(second));
         }

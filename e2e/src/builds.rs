@@ -187,7 +187,8 @@ impl Project {
     pub fn run(&self, image: &str, node: &str, script: &str) -> Result<String> {
         let name = format!("run-{}", hex::encode(noise(4)?));
         self.kubectl.apply(&pod(&name, &self.image(image), node, script).to_string())?;
-        let (log, object) = (self.kubectl.log_of_finished(&name), format!("pod/{name}"));
+        let log = self.kubectl.log_of_finished(&name);
+        let object = format!("pod/{name}");
         let log = log.with_context(|| self.kubectl.path(&object, "{.status}").unwrap_or_default())?;
         ensure!(
             self.kubectl.path(&object, "{.status.phase}")? == "Succeeded",

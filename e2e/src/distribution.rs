@@ -61,8 +61,8 @@ impl Repository {
     /// # Errors
     /// If the registry does not acknowledge it.
     pub fn push_manifest(&self, reference: &str, manifest: &Value) -> Result<()> {
-        let (path, media_type) =
-            (format!("{}/manifests/{reference}", self.path), manifest["mediaType"].as_str());
+        let path = format!("{}/manifests/{reference}", self.path);
+        let media_type = manifest["mediaType"].as_str();
         expect(
             201,
             self.api.send("PUT", &path, media_type.unwrap_or_default(), manifest.to_string().as_bytes())?,

@@ -140,7 +140,8 @@ fn check_times(operations: &[&Operation]) -> Result<()> {
     by_end.sort_by_key(|one| one.finished);
     let mut by_start: Vec<&&Operation> = operations.iter().filter(|one| one.revision.is_some()).collect();
     by_start.sort_by_key(|one| one.started);
-    let (mut next, mut highest): (usize, Option<&Operation>) = (0, None);
+    let mut next: usize = 0;
+    let mut highest: Option<&Operation> = None;
     for operation in by_start {
         while let Some(finished_before) =
             by_end.get(next).filter(|one| one.finished < Some(operation.started))

@@ -62,7 +62,8 @@ pub fn pack_shell(name: &str, more_programs: &[&str], archive: &Path) -> Result<
 /// # Errors
 /// If a program is missing, or files cannot be read.
 pub fn shell_layer(more_programs: &[&str]) -> Result<Vec<u8>> {
-    let (mut layer, mut libraries) = (root_layer()?, BTreeSet::new());
+    let mut layer = root_layer()?;
+    let mut libraries = BTreeSet::new();
     append(&mut layer, Path::new("etc/group"), b"root:x:0:\napp:x:1000:\n", 0o644)?;
     for name in SHELL_PROGRAMS.iter().chain(more_programs) {
         let paths = ["/bin", "/usr/bin"].map(|dir| Path::new(dir).join(name));

@@ -84,7 +84,8 @@ impl Kubectl {
     /// If kubectl is not installed.
     pub fn new(kubeconfig: &Path, home: &Path) -> Result<Kubectl> {
         let program = programs::kubectl().context("kubectl is not installed")?;
-        let (kubeconfig, home) = (kubeconfig.to_owned(), home.to_owned());
+        let kubeconfig = kubeconfig.to_owned();
+        let home = home.to_owned();
         Ok(Kubectl { program, kubeconfig, home, namespace: "default".to_owned() })
     }
 

@@ -92,7 +92,10 @@ impl Machine {
     /// # Errors
     /// If its namespaces or its link cannot be created.
     pub fn boot(&mut self) -> Result<()> {
-        let (name, address, disk, folder) = (&self.name, self.address, &self.disk, self.folder.display());
+        let name = &self.name;
+        let address = self.address;
+        let disk = &self.disk;
+        let folder = self.folder.display();
         let script = format!(
             "echo {name} > /proc/sys/kernel/hostname
              mount -o loop {folder}/disk {disk}
@@ -111,7 +114,8 @@ impl Machine {
             .stdout(Stdio::piped())
             .spawn()
             .context("starting unshare")?;
-        let (pid, output) = (init.id(), init.stdout.take().context("no output")?);
+        let pid = init.id();
+        let output = init.stdout.take().context("no output")?;
         self.init = Some(init);
         ensure!(BufReader::new(output).read_line(&mut String::new())? > 0, "{name} does not boot");
         let mac = format!("02:00:00:00:00:{:02x}", address.octets()[3]);
@@ -191,7 +195,9 @@ impl Machine {
     /// # Errors
     /// If the machine is off.
     pub fn start(&self, unit: &str, flags: &str) -> Result<()> {
-        let (orlop, disk, folder) = (self.orlop_command()?, &self.disk, self.folder.display());
+        let orlop = self.orlop_command()?;
+        let disk = &self.disk;
+        let folder = self.folder.display();
         self.shell(&format!(
             "touch /run/{unit}.enabled
              orlop() {{ if [ -e {disk}/orlop ]; then exec {disk}/orlop \"$@\"; else exec env {orlop} \"$@\"; fi; }}
@@ -267,7 +273,8 @@ impl Machine {
 
     /// Returns the beginning of a shell command that runs `orlop` with the machine's clock.
     fn orlop_command(&self) -> Result<String> {
-        let (orlop, clock) = (binary::path()?.display(), self.folder.join("clock"));
+        let orlop = binary::path()?.display();
+        let clock = self.folder.join("clock");
         if !clock.exists() {
             return Ok(orlop.to_string());
         }
@@ -336,7 +343,8 @@ fn shell(script: &str) -> Result<String> {
 }
 
 fn stdout_of(script: &str, output: Output) -> Result<String> {
-    let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "`{script}` ended with {}: {stderr}{stdout}", output.status);
     Ok(stdout.trim().to_owned())
 }

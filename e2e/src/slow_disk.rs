@@ -98,7 +98,8 @@ impl SlowDisk {
 /// Installs the seccomp filter. Runs in the child process, between fork and exec.
 fn install_filter() -> io::Result<()> {
     let program = libc::sock_fprog { len: FILTER.len() as u16, filter: FILTER.as_ptr().cast_mut() };
-    let (operation, flags) = (libc::SECCOMP_SET_MODE_FILTER, libc::SECCOMP_FILTER_FLAG_NEW_LISTENER);
+    let operation = libc::SECCOMP_SET_MODE_FILTER;
+    let flags = libc::SECCOMP_FILTER_FLAG_NEW_LISTENER;
     // SAFETY: the kernel only reads the program, which is valid during the call.
     let listener = unsafe { libc::syscall(libc::SYS_seccomp, operation, flags, &raw const program) };
     let listener = i32::try_from(listener).ok().filter(|it| *it >= 0).ok_or_else(io::Error::last_os_error)?;

@@ -139,7 +139,8 @@ fn matches(expected: &[String], found: &[&str]) -> bool {
 
 fn line_matches(expected: &str, found: &str) -> bool {
     let normalize = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
-    let (expected, found) = (normalize(expected), normalize(found));
+    let expected = normalize(expected);
+    let found = normalize(found);
     let mut parts = expected.split(ANYTHING);
     let Some(mut rest) = parts.next().and_then(|first| found.strip_prefix(first)) else { return false };
     let parts: Vec<&str> = parts.collect();

@@ -32,8 +32,11 @@ pub struct Watcher {
 impl Watcher {
     /// Watches a collection from a revision on. After a disconnect it continues on the next server.
     pub fn start(servers: Vec<RawClient>, path: &str, from: u64) -> Watcher {
-        let (stop, last) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(from)));
-        let (stop_flag, received, path) = (stop.clone(), last.clone(), path.to_owned());
+        let stop = Arc::new(AtomicBool::new(false));
+        let last = Arc::new(AtomicU64::new(from));
+        let stop_flag = stop.clone();
+        let received = last.clone();
+        let path = path.to_owned();
         let thread = std::thread::spawn(move || watch_all(&servers, &path, &received, &stop_flag));
         Watcher { stop, last, thread }
     }

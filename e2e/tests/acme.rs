@@ -107,7 +107,8 @@ fn check(_: &Cluster, kubectl: &Kubectl, pebble: &Pebble, addresses: &[&str]) ->
 
     for name in NAMES {
         for address in addresses {
-            let (resolve, url) = (format!("{name}.example:443:{address}"), format!("https://{name}.example"));
+            let resolve = format!("{name}.example:443:{address}");
+            let url = format!("https://{name}.example");
             eventually_within(TIMEOUT, "the node serves the certificate", || {
                 curl(&["--cacert", &pebble.file("root"), "--resolve", &resolve, &url])
             })?;
@@ -194,7 +195,8 @@ impl Pebble {
             .stderr(log)
             .spawn()?;
         let pebble = Pebble { process, folder };
-        let (own, root) = (pebble.file("cert"), pebble.file("root"));
+        let own = pebble.file("cert");
+        let root = pebble.file("root");
         eventually("Pebble runs", || {
             curl(&["--cacert", &own, "-o", &root, "https://localhost:15000/roots/0"])
         })

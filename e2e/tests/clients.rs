@@ -132,7 +132,8 @@ fn orlop_tests() -> Vec<Test> {
 fn chart_tests() -> Vec<Test> {
     let test = |file: PathBuf| {
         harness::test(&format!("helm_{}", name_of(&file)), &[KUBECTL, HELM, BASH], move || {
-            let (helm, kubectl) = (clients_dir().join("bin/helm"), clients_dir().join("bin/kubectl"));
+            let helm = clients_dir().join("bin/helm");
+            let kubectl = clients_dir().join("bin/kubectl");
             run_transcript(&file, kubectl::version_of(&kubectl)?, &[("helm", &helm), ("kubectl", &kubectl)])
         })
     };
@@ -172,8 +173,9 @@ fn run_transcript(file: &Path, version: Version, programs: &[(&str, &Path)]) -> 
     let _guard = lock.lock();
     let namespace = format!("{name}-{}-{}", version.0, version.1);
     let folder = tempfile::tempdir_in(shared.dir.folder())?;
-    let (bin, work, kubeconfig) =
-        (folder.path().join("bin"), folder.path().join("work"), folder.path().join("kubeconfig"));
+    let bin = folder.path().join("bin");
+    let work = folder.path().join("work");
+    let kubeconfig = folder.path().join("kubeconfig");
     std::fs::create_dir_all(&bin)?;
     std::fs::create_dir_all(&work)?;
     std::fs::copy(shared.cluster.kubeconfig(), &kubeconfig)?;

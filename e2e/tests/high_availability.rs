@@ -239,7 +239,8 @@ fn slow_disk() -> Result<()> {
 fn wait_for_transfer(cluster: &ThreeServers) -> Result<usize> {
     for _ in 0..MAX_ATTEMPTS {
         let leader = cluster.leader_or_follower(true)?;
-        let (before, began) = (cluster.leader_transfers(leader)?, Instant::now());
+        let before = cluster.leader_transfers(leader)?;
+        let began = Instant::now();
         cluster.disk(leader)?.set_delay(SLOW_SYNC);
         let next = wait_for_other_leader(cluster, leader)?;
         // The metric of the former leader changes a little later.

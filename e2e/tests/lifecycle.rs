@@ -347,7 +347,10 @@ fn killed_under_writes() -> Result<()> {
         let stop = AtomicBool::new(false);
         std::thread::scope(|scope| -> Result<()> {
             for writer in 0..WRITERS {
-                let (api, acknowledged, total, stop) = (&api, &acknowledged, &total, &stop);
+                let api = &api;
+                let acknowledged = &acknowledged;
+                let total = &total;
+                let stop = &stop;
                 scope.spawn(move || {
                     for number in 0.. {
                         let name = format!("w{round}-{writer}-{number}");

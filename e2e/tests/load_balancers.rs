@@ -189,7 +189,8 @@ fn public_addresses(cluster: &Cluster, kubectl: &Kubectl) -> Result<()> {
     kubectl.until("service/public", "{.status.loadBalancer.ingress[*].ip}", "203.0.113.1 2001:db8::1")?;
     public.into_iter().try_for_each(|address| {
         eventually("the load balancer is served", || {
-            let (mut stream, mut response) = (connect(address, 81)?, String::new());
+            let mut stream = connect(address, 81)?;
+            let mut response = String::new();
             stream.set_read_timeout(Some(default_timeout()))?;
             stream.write_all(b"GET / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n")?;
             stream.read_to_string(&mut response)?;
@@ -230,7 +231,8 @@ fn local_policy(cluster: &Cluster, kubectl: &Kubectl) -> Result<()> {
     expect_client(address, HOST)?;
     ensure!(announcer(cluster, address)? == 1, "a node without endpoints announces the address");
     let port = |path| Ok::<u16, anyhow::Error>(kubectl.path("service/local", path)?.parse()?);
-    let (health, node_port) = (port("{.spec.healthCheckNodePort}")?, port("{.spec.ports[0].nodePort}")?);
+    let health = port("{.spec.healthCheckNodePort}")?;
+    let node_port = port("{.spec.ports[0].nodePort}")?;
     expect_response(node_address(1), health, "200 OK")?;
     expect_response(node_address(2), health, "503 Service Unavailable")?;
     expect_failure(node_address(2), node_port, io::ErrorKind::TimedOut)?;

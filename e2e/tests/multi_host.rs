@@ -63,7 +63,8 @@ fn cidrs() -> Result<()> {
         "10.70.0.0/24",
     ];
     let server = hosts.server_with(1, "s1", &flags)?;
-    let (join, token) = (server_address(&hosts, 1), hosts.token(1, "s1", false)?);
+    let join = server_address(&hosts, 1);
+    let token = hosts.token(1, "s1", false)?;
     let agent =
         hosts.agent_with(2, "n2", &["--join", &join, "--token", &token, "--wireguard-port", "4500"])?;
     let kubectl = hosts.kubectl(1, "s1")?;
@@ -361,9 +362,13 @@ fn backup() -> Result<()> {
     let server = hosts.server(1, "s1", None)?;
     let kubectl = hosts.kubectl(1, "s1")?;
     kubectl.ok(&["create", "configmap", "kept", "--from-literal=a=b"])?;
-    let (file, key, other) = (hosts.data_dir("backup"), hosts.data_dir("key"), hosts.data_dir("other"));
+    let file = hosts.data_dir("backup");
+    let key = hosts.data_dir("key");
+    let other = hosts.data_dir("other");
     let text = |path: &std::path::Path| path.to_string_lossy().into_owned();
-    let (file, key, other) = (text(&file), text(&key), text(&other));
+    let file = text(&file);
+    let key = text(&key);
+    let other = text(&other);
     let kubeconfig = text(&hosts.kubeconfig(1, "s1")?);
     hosts.orlop_ok(1, &["backup", "create", &file, "--key-file", &key, "--kubeconfig", &kubeconfig])?;
     let api = e2e::raw_client::RawClient::from_kubeconfig(&hosts.kubeconfig(1, "s1")?)?;
@@ -378,7 +383,8 @@ fn backup() -> Result<()> {
         ensure!(!output.status.success() && stderr.contains(error), "{arguments:?}: {stderr}");
         Ok(())
     };
-    let (used_dir, new_dir) = (text(&hosts.data_dir("s1")), text(&hosts.data_dir("r1")));
+    let used_dir = text(&hosts.data_dir("s1"));
+    let new_dir = text(&hosts.data_dir("r1"));
     refused(
         &["backup", "restore", &file, "--key-file", &key, "--data-dir", &used_dir],
         "already contains a cluster",

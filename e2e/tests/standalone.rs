@@ -112,7 +112,8 @@ fn check_metrics(hosts: &TestHosts, kubectl: &Kubectl) -> Result<()> {
         subject,
     ])?;
     let token = |account| kubectl.ok(&["create", "token", account]);
-    let (allowed, denied) = (token("prometheus")?, token("default")?);
+    let allowed = token("prometheus")?;
+    let denied = token("default")?;
     for (port, series) in [
         (10257, "leader_election_master_status{name=\"kube-controller-manager\"} 1"),
         (10359, "scheduler_schedule_attempts_total{profile=\"default-scheduler\",result=\"scheduled\"} 2"),

@@ -101,7 +101,8 @@ impl Explainer {
         let Ok(Ok(_permit)) = tokio::time::timeout(QUEUE_TIMEOUT, self.limit(&user).acquire()).await else {
             return Err(ExplainError::Busy);
         };
-        let (now, mut time_left) = (Timestamp::now(), OBSERVATION_TIME);
+        let now = Timestamp::now();
+        let mut time_left = OBSERVATION_TIME;
         let mut observations = Observations::new();
         for round in 0..=MAX_ROUNDS {
             let owned = (cluster.clone(), user.clone(), question.clone(), observations.clone());
@@ -165,7 +166,8 @@ async fn evict_until_unused(cache: Arc<ObjectCache>) {
 #[test]
 fn users_leave_room_for_administrators() {
     use apiserver_core::user::{ALERTS, MASTERS};
-    let (explainer, masters) = (Explainer::default(), [MASTERS.to_owned()]);
+    let explainer = Explainer::default();
+    let masters = [MASTERS.to_owned()];
     explainer.limit(&User::authenticated("ann", &[])).forget_permits(MAX_QUESTIONS);
     assert_eq!(explainer.limit(&User::authenticated(ALERTS, &[])).available_permits(), MAX_QUESTIONS);
     assert_eq!(explainer.limit(&User::authenticated("admin", &masters)).available_permits(), MAX_QUESTIONS);

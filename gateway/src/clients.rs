@@ -138,7 +138,8 @@ impl Usage {
             responses: started.saturating_sub(finished),
             ..Backlog::default()
         };
-        let (transfers, mut observed) = (self.transfers.get(), self.observed.lock());
+        let transfers = self.transfers.get();
+        let mut observed = self.observed.lock();
         observed.take_if(|(known, _)| *known != transfers || backlog.bytes() == 0);
         backlog.idle = now.saturating_duration_since(observed.get_or_insert((transfers, now)).1);
         backlog

@@ -193,7 +193,8 @@ async fn read_proxy_header(stream: &mut ClientSocket) -> Result<Option<IpAddr>, 
 
 /// Reads the first message of a TLS handshake. Also returns all bytes that were read.
 async fn read_client_hello(stream: &mut ClientSocket) -> Result<(Accepted, Vec<u8>), BoxError> {
-    let (mut acceptor, mut consumed) = (Acceptor::default(), Vec::with_capacity(2048));
+    let mut acceptor = Acceptor::default();
+    let mut consumed = Vec::with_capacity(2048);
     while consumed.len() < MAX_HELLO_BYTES {
         let length = consumed.len();
         if stream.read_buf(&mut consumed).await? == 0 {
@@ -224,7 +225,8 @@ async fn serve_http(client: Arc<Client>, stream: Box<dyn Stream>) {
     let mut connection = pin!(HTTP.serve_connection_with_upgrades(TokioIo::new(stream.clone()), service));
     let mut check = pin!(tokio::time::sleep(CHECK_INTERVAL));
     let mut draining = pin!(rare_event::wait(client.draining.cancelled()));
-    let (mut watchdog, mut is_draining) = (Watchdog::default(), false);
+    let mut watchdog = Watchdog::default();
+    let mut is_draining = false;
     loop {
         let serve = poll_fn(|cx| match (connection.as_mut().poll(cx), stream.poll_send(cx)) {
             (Poll::Pending, Poll::Ready(Err(error))) => Poll::Ready(Err(error.into())),
@@ -283,7 +285,8 @@ impl Relay {
     }
 
     async fn run(mut self, state: &State, connection: &Connection, mut stream: Box<dyn Stream>) {
-        let (started, mut endpoint) = (Instant::now(), None);
+        let started = Instant::now();
+        let mut endpoint = None;
         self.metrics.connections.add(1);
         let activity = state.gates.begin(&state.snapshot.load(), &self.service);
         let relay = async {

@@ -106,7 +106,8 @@ impl Channel {
     }
 
     pub(crate) async fn receive<T: DeserializeOwned>(&mut self) -> io::Result<(T, Vec<TcpListener>)> {
-        let (length, count) = (self.0.read_u32().await?, self.0.read_u32().await?);
+        let length = self.0.read_u32().await?;
+        let count = self.0.read_u32().await?;
         if length > MAX_LENGTH {
             return Err(io::Error::other(format!("a message of {length} bytes is too long")));
         }
@@ -239,7 +240,9 @@ pub fn last_error(
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             dir => dir?,
         };
-        let (command, mut result, mut has_replied) = (Command::LastError(service), Ok(None), false);
+        let command = Command::LastError(service);
+        let mut result = Ok(None);
+        let mut has_replied = false;
         for (_, channel) in dir.connect_all().await {
             let Some(mut channel) = channel else { continue };
             match channel.call(&command, &[]).await {

@@ -30,7 +30,8 @@ impl ErrorCounts {
 
     /// Counts the request of a client. Allocates only for the first requests of a bucket.
     pub(crate) fn record(&self, client: IpAddr, outcome: Outcome, is_probed_path: bool) {
-        let (now, client) = (self.now(), client.into());
+        let now = self.now();
+        let client = client.into();
         self.log.lock().record(now, client, outcome == Outcome::Error, is_probed_path);
     }
 

@@ -53,7 +53,8 @@ async fn probe_round(state: Arc<State>, route: Arc<str>) {
 /// Sends one probe, and counts it. `None` if the route cannot be probed.
 async fn probe_once(state: Arc<State>, route: Arc<str>) -> Option<()> {
     let snapshot = state.snapshot.load_full();
-    let (counts, target) = (&snapshot.metrics_named(&route)?.errors, snapshot.probe_target(&route)?);
+    let counts = &snapshot.metrics_named(&route)?.errors;
+    let target = snapshot.probe_target(&route)?;
     let context = crate::request::context(&state, &snapshot);
     let probe = probe::plan(context, &snapshot.config, (&route, target), &mut rand::random::<u64>)?;
     let outcome = match probe {

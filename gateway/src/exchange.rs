@@ -129,8 +129,9 @@ impl Exchange {
 impl Drop for Exchange {
     fn drop(&mut self) {
         self.set_writing(false);
-        let (state, route, duration) =
-            (&self.client.guard.state, self.route_metrics(), self.started.elapsed());
+        let state = &self.client.guard.state;
+        let route = self.route_metrics();
+        let duration = self.started.elapsed();
         self.client.guard.usage.requests.finished.add(1);
         route.record(self.status, self.response_bytes, duration);
         if let Some((route, outcome)) = self.route.as_ref().zip(self.outcome) {

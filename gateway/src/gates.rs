@@ -97,7 +97,8 @@ impl Gates {
 
     /// Returns the status, and the time after which it can change by itself.
     fn status(&self, is_draining: bool) -> (Status, Option<Duration>) {
-        let (gates, now) = (self.by_service.load(), ORIGIN.elapsed());
+        let gates = self.by_service.load();
+        let now = ORIGIN.elapsed();
         if is_draining {
             let in_use = gates.iter().filter(|(_, gate)| gate.lock().is_in_use());
             return (
@@ -117,7 +118,8 @@ impl Gates {
         channel: &mut Channel,
         draining: &CancellationToken,
     ) -> io::Result<()> {
-        let (mut reported, mut sent) = (self.reported.subscribe(), None);
+        let mut reported = self.reported.subscribe();
+        let mut sent = None;
         loop {
             let is_draining = draining.is_cancelled();
             let (status, timeout) = self.status(is_draining);

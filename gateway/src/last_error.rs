@@ -86,7 +86,8 @@ mod tests {
 
     #[test]
     fn only_consecutive_server_errors_are_a_failure() {
-        let (last, backend) = (LastError::default(), SocketAddr::from(([10, 244, 0, 2], 80)));
+        let last = LastError::default();
+        let backend = SocketAddr::from(([10, 244, 0, 2], 80));
         let fails_after = |count, status| {
             (0..count).for_each(|_| last.record_response(status));
             last.get(backend).is_some()
@@ -97,7 +98,8 @@ mod tests {
 
     #[test]
     fn failure_is_bounded_and_ends_with_a_success() {
-        let (last, backend) = (LastError::default(), SocketAddr::from(([10, 244, 0, 2], 80)));
+        let last = LastError::default();
+        let backend = SocketAddr::from(([10, 244, 0, 2], 80));
         last.set(&"é".repeat(1000));
         assert_eq!(last.get(backend).unwrap().message.chars().count(), MAX_MESSAGE_CHARS);
         last.clear();

@@ -64,7 +64,9 @@ impl Passwords {
         if is_remembered() {
             return Ok(true);
         }
-        let (hash, password, has_user) = (check.hash.clone(), check.password.clone(), check.has_user);
+        let hash = check.hash.clone();
+        let password = check.password.clone();
+        let has_user = check.has_user;
         let (sender, result) = oneshot::channel();
         // The thread has the permit, because it goes on if the client leaves.
         tokio::task::spawn_blocking(move || {

@@ -50,7 +50,9 @@ mod tests {
     #[test]
     fn event_is_polled_for_each_new_task_and_after_it_has_happened() {
         let task = || Arc::new(Signal { is_woken: AtomicBool::new(false), task: Waker::noop().clone() });
-        let (tasks, token, polls) = ([task(), task()], CancellationToken::new(), Cell::new(0));
+        let tasks = [task(), task()];
+        let token = CancellationToken::new();
+        let polls = Cell::new(0);
         let wakers = tasks.clone().map(Waker::from);
         let mut cancelled = pin!(token.cancelled());
         let mut waiting = pin!(wait(poll_fn(|cx| {

@@ -40,7 +40,8 @@ const MIRROR_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) async fn respond(client: Arc<Client>, request: Request<Incoming>) -> Response<ResponseBody> {
     let (mut head, incoming) = request.into_parts();
     let upgrade = head.extensions.remove::<OnUpgrade>();
-    let (is_grpc, is_http1) = (message::is_grpc(&head), head.version < Version::HTTP_2);
+    let is_grpc = message::is_grpc(&head);
+    let is_http1 = head.version < Version::HTTP_2;
     let mut exchange = Exchange::begin(client.clone(), &head);
     let snapshot = client.guard.state.snapshot.load_full();
     let mut plan = plan(&client, &snapshot, &mut head, &mut exchange);
@@ -58,7 +59,8 @@ pub(crate) async fn respond(client: Arc<Client>, request: Request<Incoming>) -> 
         }
         _ => Ok(None),
     };
-    let (route, mut effects) = (plan.route, plan.effects);
+    let route = plan.route;
+    let mut effects = plan.effects;
     let action = resumed.as_ref().map_err(|failure| *failure).and(plan.action);
     let current = resumed.iter().flatten().next().unwrap_or(&snapshot);
     let upstream = if let Ok(Action::Forward(name, _)) = &action { current.upstream(name) } else { None };
@@ -75,9 +77,12 @@ pub(crate) async fn respond(client: Arc<Client>, request: Request<Incoming>) -> 
             for (service, head) in effects.mirrors.drain(..) {
                 start_mirror(&client, &snapshot, service, head, &body);
             }
-            let (preferred_endpoint, timeouts, retry) =
-                (effects.preferred_endpoint, &route.timeouts, route.retry.as_ref());
-            let (client, head, body) = (&client, &head, &body);
+            let preferred_endpoint = effects.preferred_endpoint;
+            let timeouts = &route.timeouts;
+            let retry = route.retry.as_ref();
+            let client = &client;
+            let head = &head;
+            let body = &body;
             let forward =
                 Forward { client, service, upstream, preferred_endpoint, timeouts, retry, head, body };
             forward.run(upgrade, route.streams_requests, &effects, &mut exchange).await
@@ -176,7 +181,8 @@ pub(crate) fn context<'a>(state: &'a State, snapshot: &'a Snapshot) -> Context<'
 
 /// Sends a copy of a request in the background. Does nothing if the service has no endpoint, or the budget is used up.
 fn start_mirror(client: &Client, snapshot: &Snapshot, service: &str, mut head: Parts, body: &RequestBody) {
-    let (budget, worker) = (&client.guard.state.mirror_budget, client.guard.worker);
+    let budget = &client.guard.state.mirror_budget;
+    let worker = client.guard.worker;
     let endpoint = snapshot.upstream(service).and_then(|upstream| upstream.pick(None));
     let (Some(endpoint), Some(permit)) = (endpoint, budget.take(0)) else { return };
     head.headers.remove(header::UPGRADE);
@@ -349,7 +355,8 @@ async fn relay_upgraded(
     let usage = &client.guard.usage;
     usage.requests.started.add(1);
     let relay = async {
-        let (mut downstream, mut upstream) = (TokioIo::new(downstream.await?), TokioIo::new(upstream.await?));
+        let mut downstream = TokioIo::new(downstream.await?);
+        let mut upstream = TokioIo::new(upstream.await?);
         Ok::<_, BoxError>(tokio::io::copy_bidirectional(&mut downstream, &mut upstream).await?)
     };
     if let Some(Err(error)) = usage.evicted.run_until_cancelled(relay).await {

@@ -128,7 +128,8 @@ struct Listener {
 impl Server {
     async fn run(self: Arc<Self>, parent: net::UnixStream, control: net::UnixListener) -> io::Result<()> {
         control.set_nonblocking(true)?;
-        let (parent, control) = (UnixStream::from_std(parent)?, UnixListener::from_std(control)?);
+        let parent = UnixStream::from_std(parent)?;
+        let control = UnixListener::from_std(control)?;
         let server = self.clone();
         tokio::spawn(async move {
             server.clone().execute_commands(Channel(parent)).await;
@@ -166,8 +167,10 @@ impl Server {
     }
 
     async fn evict_under_pressure(self: Arc<Self>) {
-        let (share_warnings, backlog_warnings) = (LogLimit::default(), LogLimit::default());
-        let (mut used, mut measuring) = (0, Duration::ZERO);
+        let share_warnings = LogLimit::default();
+        let backlog_warnings = LogLimit::default();
+        let mut used = 0;
+        let mut measuring = Duration::ZERO;
         loop {
             let is_close = self.state.metrics.open_connections.get() > FEW_CONNECTIONS
                 && used + BURST_BYTES > self.memory.limit;
@@ -219,7 +222,8 @@ impl Server {
             }
             Command::Configure(config) => {
                 let mut listeners = self.listeners.lock().await;
-                let (current, workers) = (self.state.snapshot.load_full(), self.workers.len());
+                let current = self.state.snapshot.load_full();
+                let workers = self.workers.len();
                 // This thread accepts the connections, so it must not wait for a large configuration.
                 let compile = move || Snapshot::new(config, &current, workers);
                 let snapshot = tokio::task::spawn_blocking(compile).await?;

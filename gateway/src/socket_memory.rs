@@ -28,7 +28,8 @@ pub(crate) fn track(socket: &impl AsRawFd) {
 
 /// Returns the memory of all sockets in bytes. Makes a system call for each.
 pub(crate) fn total() -> u64 {
-    let (mut total, mut highest) = (0, 0);
+    let mut total = 0;
+    let mut highest = 0;
     for descriptor in 0..=HIGHEST_DESCRIPTOR.swap(0, Ordering::Relaxed) {
         if let Some(Queues { send, receive, reserved }) = try_queues(descriptor) {
             (total, highest) = (total + send + receive + reserved, descriptor);
@@ -45,7 +46,8 @@ pub(crate) fn queues(descriptor: RawFd) -> Queues {
 
 fn try_queues(descriptor: RawFd) -> Option<Queues> {
     let mut values = [0_u32; 6];
-    let (buffer, mut length) = (values.as_mut_ptr().cast(), size_of_val(&values) as libc::socklen_t);
+    let buffer = values.as_mut_ptr().cast();
+    let mut length = size_of_val(&values) as libc::socklen_t;
     // SAFETY: the kernel writes at most `length` bytes, and the call has no effect on the descriptor.
     if unsafe { libc::getsockopt(descriptor, libc::SOL_SOCKET, SO_MEMINFO, buffer, &raw mut length) } != 0 {
         return None;

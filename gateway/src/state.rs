@@ -118,7 +118,9 @@ impl Drop for ConnectionGuard {
         let lingering = self.usage.lingering.lock().take();
         if let Some(socket) = lingering {
             // The connection still counts, and can be evicted.
-            let (state, usage, id) = (self.state.clone(), self.usage.clone(), self.id);
+            let state = self.state.clone();
+            let usage = self.usage.clone();
+            let id = self.id;
             let guard = ConnectionGuard { state, worker: self.worker, usage, id };
             tokio::spawn(async move {
                 client_socket::linger(socket, &guard.usage).await;

@@ -122,7 +122,8 @@ impl Supervisor {
     /// Takes over the processes of previous agents, with their sockets.
     async fn adopt(settings: Settings, shutdown: CancellationToken) -> Supervisor {
         let mut sockets = Sockets::new(settings.netns.clone());
-        let (mut process, mut obsolete) = (None, Vec::new());
+        let mut process = None;
+        let mut obsolete = Vec::new();
         for adopted in Process::adopt_all(&settings).await {
             sockets.adopt(adopted.sockets);
             match adopted.is_current && process.is_none() {

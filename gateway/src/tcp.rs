@@ -42,7 +42,8 @@ pub(crate) fn set_options(socket: &impl AsFd) -> io::Result<()> {
     sockopt::set_tcp_keepidle(socket, KEEPALIVE_INTERVAL)?;
     sockopt::set_tcp_keepintvl(socket, KEEPALIVE_INTERVAL)?;
     sockopt::set_tcp_user_timeout(socket, USER_TIMEOUT_MILLISECONDS)?;
-    let (descriptor, value) = (socket.as_fd().as_raw_fd(), std::ptr::from_ref(&MAX_UNSENT).cast());
+    let descriptor = socket.as_fd().as_raw_fd();
+    let value = std::ptr::from_ref(&MAX_UNSENT).cast();
     let length = size_of_val(&MAX_UNSENT) as libc::socklen_t;
     // SAFETY: the kernel reads `length` bytes of a constant.
     let result =

@@ -227,7 +227,8 @@ impl Endpoint {
     /// Waits until the endpoint is abandoned. Without this, a request would wait for the timeout of its connection.
     pub(crate) async fn abandoned(&self, worker: usize) -> SendError {
         self.abandoned[worker].cancelled().await;
-        let (outcome, failure) = (Outcome::ReusedConnectionLost, Failure::BackendUnavailable);
+        let outcome = Outcome::ReusedConnectionLost;
+        let failure = Failure::BackendUnavailable;
         SendError { outcome, failure, cause: "the node of the endpoint is unreachable".into() }
     }
 
@@ -386,7 +387,8 @@ impl SendError {
     }
 
     fn from_hyper(error: TrySendError<Request<BackendBody>>, is_reused: bool) -> SendError {
-        let (is_unsent, error) = (error.message().is_some(), error.into_error());
+        let is_unsent = error.message().is_some();
+        let error = error.into_error();
         // Streams that a GOAWAY frame excludes were not processed either (RFC 9113, section 8.7).
         let is_refused = error.source().and_then(|it| it.downcast_ref::<h2::Error>()).is_some_and(|error| {
             error.is_remote()

@@ -65,7 +65,8 @@ impl CertificateManager {
         source: &PodCertificateProjection,
     ) -> Result<Credentials, CertificateError> {
         let requests = self.requests.synced().await?.store();
-        let (key, now) = ((pod.uid().to_owned(), volume.to_owned(), index), Timestamp::now());
+        let key = (pod.uid().to_owned(), volume.to_owned(), index);
+        let now = Timestamp::now();
         let needs_request = self.update(&key, |state| {
             let request =
                 state.pending_request().and_then(|name| requests.get_by_name(pod.namespace(), name));

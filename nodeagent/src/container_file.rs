@@ -17,7 +17,8 @@ pub(crate) struct Located(File);
 impl Located {
     /// Finds `path` below `root`. `resolve` must have `BENEATH` or `IN_ROOT`, so that symlinks cannot lead outside.
     pub(crate) fn find(root: &Path, path: &Path, resolve: ResolveFlags) -> io::Result<Self> {
-        let (flags, resolve) = (OFlags::PATH | OFlags::CLOEXEC, resolve | ResolveFlags::NO_MAGICLINKS);
+        let flags = OFlags::PATH | OFlags::CLOEXEC;
+        let resolve = resolve | ResolveFlags::NO_MAGICLINKS;
         Ok(Self(openat2(File::open(root)?, path, flags, Mode::empty(), resolve)?.into()))
     }
 

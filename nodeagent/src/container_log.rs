@@ -248,7 +248,8 @@ mod tests {
 
     #[test]
     fn rotated_files_keep_their_order_when_the_clock_is_set_back() {
-        let (newest, now) = (PathBuf::from("0.log.20300101-120059"), jiff::Timestamp::UNIX_EPOCH);
+        let newest = PathBuf::from("0.log.20300101-120059");
+        let now = jiff::Timestamp::UNIX_EPOCH;
         assert_eq!(rotation_suffix(None, now), "19700101-000000");
         assert_eq!(rotation_suffix(Some(&newest), now), "20300101-120100");
     }

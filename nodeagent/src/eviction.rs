@@ -30,7 +30,8 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Updates the pressure conditions of the node, and evicts one pod at a time while a threshold is met.
 pub(crate) async fn relieve_pressure(pods: Arc<PodManager>) {
     let node = &pods.node;
-    let (mut tracker, started_at) = (PressureTracker::new(node.config.eviction.clone()), Instant::now());
+    let mut tracker = PressureTracker::new(node.config.eviction.clone());
+    let started_at = Instant::now();
     let mut observe = || {
         let observed = machine::observe(&node.config, node.runtime.available_memory());
         let met = tracker.observe(&observed, started_at.elapsed());
@@ -88,7 +89,8 @@ async fn enforce_limits_of(node: Arc<KubeletContext>, handle: PodHandle) {
 
 /// Evicts a pod for the first threshold that has a victim. Returns that pod.
 async fn evict_one(pods: &PodManager, met: &[MetThreshold]) -> Option<PodHandle> {
-    let (node, mut handles) = (&pods.node, active_pods(pods));
+    let node = &pods.node;
+    let mut handles = active_pods(pods);
     let specs: Vec<_> = handles.iter().map(PodHandle::pod).collect();
     for threshold in met {
         let usages: Vec<PodUsage> = match threshold.signal.pressure() {

@@ -56,7 +56,8 @@ fn instances(handle: &PodHandle) -> Vec<Instance> {
         .filter_map(|container| {
             let (current, previous) = machine.container_instances(&container.name)?;
             let status = current.or(previous)?;
-            let (container, id) = (container.name.clone(), status.id.clone());
+            let container = container.name.clone();
+            let id = status.id.clone();
             Some(Instance { pod: pod.clone(), container, id, attempt: status.attempt })
         })
         .collect()

@@ -91,7 +91,8 @@ impl ImageManager<'_> {
 
     /// Reads the pod's pull secrets. Reports those that are missing or invalid as events.
     pub(crate) async fn keyring(&self) -> Keyring {
-        let (mut keyring, mut missing) = (Keyring::default(), Vec::new());
+        let mut keyring = Keyring::default();
+        let mut missing = Vec::new();
         for reference in pod::spec(self.pod).image_pull_secrets.as_deref().unwrap_or_default() {
             let name = reference.name.as_str();
             if name.is_empty() {

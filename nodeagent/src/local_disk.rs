@@ -137,7 +137,8 @@ impl LocalDisk {
         if self.threads.lock().contains_key(&path) || !balloon.is_adjustable()? {
             return Ok(());
         }
-        let (accounts, detector) = (self.accounts.clone(), FillDetector::default());
+        let accounts = self.accounts.clone();
+        let detector = FillDetector::default();
         let mut balancer =
             Balancer { accounts, path: path.clone(), balloon, detector, started: Instant::now() };
         // The thread repeats this, and logs the error.
@@ -187,7 +188,8 @@ impl LocalDisk {
     pub(crate) fn expire_replaced(&self) -> io::Result<()> {
         let files = replaced::list(&self.accounts.data_dir)?;
         let Some(oldest) = files.first() else { return Ok(()) };
-        let (numbers, space) = (Vec::from_iter(files.iter().map(|file| file.number)), self.space()?);
+        let numbers = Vec::from_iter(files.iter().map(|file| file.number));
+        let space = self.space()?;
         let expiry = self.replaced.lock().expiry_of_oldest(&numbers, space, self.started.elapsed());
         expiry.map_or(Ok(()), |expiry| self.delete_replaced(oldest, expiry))
     }
@@ -227,7 +229,8 @@ impl LocalDisk {
         let started = Instant::now();
         while started.elapsed() < RECLAIM_TIMEOUT {
             let disk = self.disk_without_holes()?;
-            let (mut state, reserve) = (self.accounts.state.lock(), reserve_of(disk.capacity));
+            let mut state = self.accounts.state.lock();
+            let reserve = reserve_of(disk.capacity);
             if state.shared(disk, reserve).check_fit(bytes).map_err(io::Error::other)? {
                 return Ok(());
             }
@@ -274,7 +277,9 @@ impl Balancer {
     fn run(mut self, released: &Receiver<()>) {
         // Without the permission, the thread only reacts later.
         let _ = rustix::process::setpriority_process(Some(rustix::thread::gettid()), NICE);
-        let (mut interval, mut repair_at, mut failure) = (Duration::ZERO, Instant::now(), None);
+        let mut interval = Duration::ZERO;
+        let mut repair_at = Instant::now();
+        let mut failure = None;
         loop {
             match released.recv_timeout(interval) {
                 Err(RecvTimeoutError::Timeout) => {}
@@ -297,7 +302,8 @@ impl Balancer {
 
     /// Makes one change if one is needed. Returns the time until the next call.
     fn adjust(&mut self) -> io::Result<Duration> {
-        let (usage, disk) = (self.balloon.usage()?, self.accounts.disk()?);
+        let usage = self.balloon.usage()?;
+        let disk = self.accounts.disk()?;
         let is_filling = self.detector.observe(usage.used, self.started.elapsed());
         let volume =
             ThinVolume { used: usage.used, free: usage.free, unallocated: usage.unallocated, is_filling };
@@ -351,7 +357,8 @@ mod tests {
     #[ignore = "needs root, loop devices"]
     fn volume_that_was_released_is_not_resumed() {
         make_mounts_private();
-        let (dir, staging) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let dir = tempfile::tempdir().unwrap();
+        let staging = tempfile::tempdir().unwrap();
         let volume = LoopVolume::new(dir.path(), "pvc-1", Content::Ext4).unwrap();
         volume.create_thin(80 << 20, &new_identity()).unwrap();
         // The kernel may still be detaching the device with which the volume was created.

@@ -97,7 +97,8 @@ async fn blocking<T: Send + 'static>(
 /// Writes the responses whose requests still exist. If that fails, the caller tries again later.
 async fn respond(node: &KubeletContext, responses: Vec<(String, Response)>) {
     let Some(cached) = node.own_node() else { return };
-    let (stored, mut annotations) = (NodeRequests::of(&cached), Map::new());
+    let stored = NodeRequests::of(&cached);
+    let mut annotations = Map::new();
     for (name, response) in responses {
         // The text of an error changes with the free space. Every new text would be sent to all nodes.
         let is_reported = |result: Result<(), NodeFailure>| result.is_err() == response.error.is_some();
@@ -261,9 +262,11 @@ impl Snapshotter {
             }
         }
         for group in groups.into_values() {
-            let (requests, freezer) = (group.clone(), self.freezer.clone());
+            let requests = group.clone();
+            let freezer = self.freezer.clone();
             let taken = blocking(node, move |node| take_group(node, &freezer, &requests)).await;
-            let (time, error) = (taken.as_ref().ok().copied(), taken.err().map(|error| error.to_string()));
+            let time = taken.as_ref().ok().copied();
+            let error = taken.err().map(|error| error.to_string());
             for (name, request) in group {
                 let response = Response { request: Request::Snapshot(request), error: error.clone(), time };
                 self.responses.insert(name, response);

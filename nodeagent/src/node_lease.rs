@@ -23,7 +23,8 @@ const EXIT_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Renews the Lease until the task is dropped. `uid` is that of the Node.
 pub(crate) async fn maintain(node: Arc<KubeletContext>, uid: Option<String>) {
     let name = &node.config.node_name;
-    let (mut acks, mut schedule) = (node.acks.subscribe(), LeaseSchedule::default());
+    let mut acks = node.acks.subscribe();
+    let mut schedule = LeaseSchedule::default();
     loop {
         if !node.watchdog.is_healthy() {
             tracing::error!(

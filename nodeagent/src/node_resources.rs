@@ -18,7 +18,8 @@ pub fn measure_usage(
     usage: watch::Sender<Option<NodeUsage>>,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let (mut window, started_at) = (UsageWindow::default(), Instant::now());
+        let mut window = UsageWindow::default();
+        let started_at = Instant::now();
         loop {
             // The task that collects the statistics of containers logs errors.
             let sample = tokio::time::timeout(SAMPLE_INTERVAL, runtime.node_stats()).await;

@@ -56,7 +56,9 @@ pub(crate) async fn run_node_status_loop(node: Arc<KubeletContext>) {
         node.clone(),
         registered.metadata.uid.clone(),
     )));
-    let (mut checks, mut interval, mut acks) = (0_u32, CHECK_INTERVAL, node.acks.subscribe());
+    let mut checks = 0_u32;
+    let mut interval = CHECK_INTERVAL;
+    let mut acks = node.acks.subscribe();
     let mut changes = node.own_node_informer().subscribe();
     let mut has_replaced_addresses = false;
     loop {
@@ -138,7 +140,8 @@ async fn sync_extended_resources(node: &KubeletContext) {
 /// Updates the node status at once. The status loop would do it only at its next check.
 pub(crate) async fn report_now(node: &KubeletContext) {
     let name = &node.config.node_name;
-    let (known, health) = (node.own_node(), node.health().await);
+    let known = node.own_node();
+    let health = node.health().await;
     let images = node.runtime.list_images().await.unwrap_or_default();
     let old = known.as_ref().and_then(|node| node.status.as_ref());
     let status = node_status::status(&node.machine, &health, &images, old, Timestamp::now());
@@ -168,7 +171,8 @@ async fn wait_for_status_mismatch(
     interval: Duration,
 ) -> Option<Arc<core::Node>> {
     let name = &node.config.node_name;
-    let (next_check, ready) = (tokio::time::sleep(interval), wait_until_ready(node, is_not_ready));
+    let next_check = tokio::time::sleep(interval);
+    let ready = wait_until_ready(node, is_not_ready);
     tokio::pin!(next_check, ready);
     loop {
         tokio::select! {
@@ -203,7 +207,8 @@ pub(crate) async fn register(
     health: &NodeHealth,
     images: &[Image],
 ) -> core::Node {
-    let (mut poll_interval, mut server_returns) = (RETRY_INTERVAL, client.server_returns());
+    let mut poll_interval = RETRY_INTERVAL;
+    let mut server_returns = client.server_returns();
     loop {
         match try_register(client, machine, config, health, images).await {
             Ok(node) => return node,

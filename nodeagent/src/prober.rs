@@ -126,8 +126,8 @@ async fn probe_network(
             .map_err(|error| error.to_string())
     } else {
         let action = probe.tcp_socket.as_ref().ok_or(TargetError::NoHandler)?;
-        let (host, port) =
-            (target_host(node, pod, action.host.as_deref())?, resolve_port(&action.port, spec)?);
+        let host = target_host(node, pod, action.host.as_deref())?;
+        let port = resolve_port(&action.port, spec)?;
         dialer.connect_tcp(&host, port).await.map(drop).map_err(|error| error.to_string())
     };
     Ok(outcome.map_or_else(ProbeResult::Failure, |()| ProbeResult::Success))

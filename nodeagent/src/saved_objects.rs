@@ -172,7 +172,8 @@ mod tests {
     #[tokio::test]
     async fn objects_outlast_restarts_until_their_pod_is_removed() {
         let folder = tempfile::tempdir().unwrap();
-        let (cache, pod) = (DiskCache::new(folder.path().join("cache"), "node"), Pod::default());
+        let cache = DiskCache::new(folder.path().join("cache"), "node");
+        let pod = Pod::default();
         let get = async |code, name: &str| {
             let found = agent(&cache, code).get::<Secret>(&pod, Some("d"), name).await.is_ok();
             cache.flush().await;

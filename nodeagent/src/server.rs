@@ -112,7 +112,8 @@ fn pods_json(pods: &PodManager) -> String {
 /// Returns a PodList of the pods that run, as the runtime knows them: with only names, UIDs and images.
 async fn running_pods_json(pods: &PodManager) -> Result<String, cri::RuntimeError> {
     let runtime = &pods.node.runtime;
-    let (sandboxes, mut containers) = (runtime.list_sandboxes().await?, runtime.list_containers().await?);
+    let sandboxes = runtime.list_sandboxes().await?;
+    let mut containers = runtime.list_containers().await?;
     containers.retain(|it| matches!(it.state, ContainerState::Running { .. }));
     let mut items = Vec::new();
     for sandbox in sandboxes {
@@ -131,7 +132,8 @@ async fn cadvisor_metrics(pods: &PodManager) -> Result<String, cri::RuntimeError
     let runtime = &pods.node.runtime;
     // List the containers last: one that has exited in the meantime has no cgroup, and its counters would read 0.
     let metrics = runtime.metrics().await?;
-    let (mut sandboxes, mut containers) = (runtime.list_sandboxes().await?, runtime.list_containers().await?);
+    let mut sandboxes = runtime.list_sandboxes().await?;
+    let mut containers = runtime.list_containers().await?;
     sandboxes.retain(|it| it.ready);
     containers.retain(|it| matches!(it.state, ContainerState::Running { .. }));
     Ok(cadvisor::render(&pods.node.machine, &sandboxes, &containers, &metrics, jiff::Timestamp::now()))

@@ -100,7 +100,9 @@ impl ServerConnector {
             // Each session has a window of its own. Stalled ones must not use up that of the connection.
             .initial_connection_window_size(1 << 30);
         let connect = tower::service_fn(move |_: http::Uri| {
-            let (connector, name, address) = (connector.clone(), name.clone(), address.clone());
+            let connector = connector.clone();
+            let name = name.clone();
+            let address = address.clone();
             async move {
                 let stream = connect_tcp(&address).await?;
                 stream.set_nodelay(true)?;
@@ -158,8 +160,9 @@ fn tls_connector(config: &TunnelConfig) -> Result<TlsConnector, ConnectError> {
     let read = |path: &Path| {
         std::fs::read(path).map_err(|cause| ConnectError::Read { path: path.to_owned(), cause })
     };
-    let (ca_bundle, certificate, key) =
-        (read(&config.ca_file)?, read(&config.certificate)?, read(&config.key)?);
+    let ca_bundle = read(&config.ca_file)?;
+    let certificate = read(&config.certificate)?;
+    let key = read(&config.key)?;
     let mut roots = rustls::RootCertStore::empty();
     for certificate in CertificateDer::pem_slice_iter(&ca_bundle) {
         roots.add(certificate?)?;

@@ -77,7 +77,8 @@ mod tests {
     #[tokio::test]
     async fn silent_plugin_behind_a_long_path_times_out() {
         let folder = tempfile::tempdir().unwrap();
-        let (short, long) = (folder.path().join("s"), folder.path().join("s".repeat(200)));
+        let short = folder.path().join("s");
+        let long = folder.path().join("s".repeat(200));
         let _listener = tokio::net::UnixListener::bind(&short).unwrap();
         std::fs::rename(short, &long).unwrap();
         connect(&long).await.unwrap();

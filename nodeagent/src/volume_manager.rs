@@ -238,7 +238,8 @@ impl VolumeManager {
 
     /// Changes the table and saves it. The change stays in memory even if it cannot be saved.
     fn update_table(&self, change: impl FnOnce(&mut MountTable)) -> io::Result<()> {
-        let (_file, mut state) = (self.table_file.lock(), self.state());
+        let _file = self.table_file.lock();
+        let mut state = self.state();
         change(&mut state.table);
         let content = serde_json::to_vec(&state.table)?;
         drop(state);

@@ -80,7 +80,8 @@ pub fn arena_selector(workers: usize) -> impl Fn() + Send + Sync + 'static {
 }
 
 fn create_arena() -> Option<c_uint> {
-    let (mut arena, mut size): (c_uint, usize) = (0, size_of::<c_uint>());
+    let mut arena: c_uint = 0;
+    let mut size: usize = size_of::<c_uint>();
     // SAFETY: the result has the type `unsigned`.
     let code =
         unsafe { mallctl(c"arenas.create".as_ptr(), (&raw mut arena).cast(), &raw mut size, null_mut(), 0) };

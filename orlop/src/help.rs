@@ -39,7 +39,8 @@ pub fn group_commands(cli: Command) -> Command {
 /// Returns the commands with their descriptions, below the headings of their groups.
 fn command_list() -> String {
     let styles = Styles::styled();
-    let (header, literal) = (*styles.get_header(), *styles.get_literal());
+    let header = *styles.get_header();
+    let literal = *styles.get_literal();
     let groups: Vec<_> =
         GROUPS.iter().map(|(heading, add_commands)| (heading, add_commands(Command::new("orlop")))).collect();
     let commands = groups.iter().flat_map(|(_, group)| group.get_subcommands());

@@ -85,7 +85,8 @@ fn main() -> ExitCode {
     if std::env::args_os().nth(1).is_some_and(|word| word == completion::CANDIDATES_COMMAND) {
         return completion::print_candidates();
     }
-    let (cli, arguments) = (command_line(), kubectl::reorder_global_flags(std::env::args_os()));
+    let cli = command_line();
+    let arguments = kubectl::reorder_global_flags(std::env::args_os());
     if let Some(code) = kubectl::plugin::dispatch(&cli, &arguments) {
         return code;
     }

@@ -79,10 +79,13 @@ fn cpu_time() -> Option<Duration> {
 /// Runs `work` on each worker thread that is free within `timeout`. Each task keeps its worker busy until the others have
 /// started, because tokio cannot address a worker.
 async fn run_on_workers(work: impl Fn() + Clone + Send + 'static, timeout: Duration) {
-    let (workers, deadline) = (Handle::current().metrics().num_workers(), Instant::now() + timeout);
-    let (started, mut tasks) = (Arc::new(AtomicUsize::new(0)), tokio::task::JoinSet::new());
+    let workers = Handle::current().metrics().num_workers();
+    let deadline = Instant::now() + timeout;
+    let started = Arc::new(AtomicUsize::new(0));
+    let mut tasks = tokio::task::JoinSet::new();
     for _ in 0..workers {
-        let (started, work) = (started.clone(), work.clone());
+        let started = started.clone();
+        let work = work.clone();
         tasks.spawn(async move {
             started.fetch_add(1, Ordering::Relaxed);
             work();
@@ -125,7 +128,8 @@ mod tests {
 
     #[test]
     fn release_reaches_every_worker() {
-        let (runtime, (sender, threads)) = (runtime_builder(16).build().unwrap(), std::sync::mpsc::channel());
+        let runtime = runtime_builder(16).build().unwrap();
+        let (sender, threads) = std::sync::mpsc::channel();
         let work = move || sender.send(std::thread::current().id()).unwrap();
         runtime.block_on(run_on_workers(work, Duration::from_secs(20)));
         assert_eq!(threads.try_iter().collect::<HashSet<_>>().len(), 16);

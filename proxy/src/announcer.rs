@@ -85,7 +85,8 @@ impl AnnouncerTask {
         let mut link = uplink.state().await?;
         let mut link_check = tokio::time::interval(LINK_CHECK_INTERVAL);
         link_check.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (mut announcer, start) = (Announcer::new(&self.node_name), Instant::now());
+        let mut announcer = Announcer::new(&self.node_name);
+        let start = Instant::now();
         let mut changes = self.candidates.clone();
         loop {
             let is_needed = {

@@ -203,7 +203,8 @@ mod tests {
             destination: parse(destination),
             protocol: Protocol::Udp.number(),
         };
-        let (original, reply) = (tuple(CLIENT, destination), tuple(reply_source, reply_destination));
+        let original = tuple(CLIENT, destination);
+        let reply = tuple(reply_source, reply_destination);
         assert_eq!(is_stale(&stale, &backends, &original, &reply), expected, "{destination} {reply_source}");
     }
 

@@ -380,7 +380,8 @@ impl ProxyServer {
         if has_changed {
             self.port_owners.set_gateway(self.gateway_ports.borrow_and_update().clone());
         }
-        let (services, pods) = (self.services.store(), self.pods.store());
+        let services = self.services.store();
+        let pods = self.pods.store();
         for (namespace, name) in &changes.services {
             let service = services.get_by_name(namespace, name);
             has_changed |= self.port_owners.set_service(
@@ -427,7 +428,9 @@ impl ProxyServer {
         if previous == current {
             return Vec::new();
         }
-        let (lost, changed, slices) = (&current - &previous, &current ^ &previous, self.slices.store());
+        let lost = &current - &previous;
+        let changed = &current ^ &previous;
+        let slices = self.slices.store();
         for proxier in &mut self.proxiers {
             proxier.redirect_connection_attempts(slices.iter().flat_map(|it| addresses_on(it, &lost)));
         }
@@ -456,7 +459,9 @@ impl ProxyServer {
             return true;
         }
         let start = Instant::now();
-        let (services, slices, local_pods) = (self.services.store(), self.slices.store(), self.pods.store());
+        let services = self.services.store();
+        let slices = self.slices.store();
+        let local_pods = self.pods.store();
         // A port can move from one Service to another.
         for key @ (namespace, name) in &dirty {
             self.load_balancers.release(key, services.get_by_name(namespace, name), &self.node);

@@ -232,7 +232,8 @@ fn add_dispatch_chain(
 fn add_source_check(transaction: &mut NftTransaction, family: IpFamily) {
     transaction.add_chain(CHECK_SOURCE, None);
     let width = address_registers(family);
-    let (first, last) = (REGISTER + width + 2, REGISTER + 2 * width + 2);
+    let first = REGISTER + width + 2;
+    let last = REGISTER + 2 * width + 2;
     for network in (0..=128).rev().filter_map(|length| IpNet::new(family.unspecified(), length).ok()) {
         let mask = address_bytes(network.netmask());
         let mut rule = frontend_key(family, REGISTER, Scope::default());

@@ -243,7 +243,8 @@ fn no_backends_refuses(mut node: Node) -> Result<(), Failed> {
 
 fn additional_range(mut node: Node) -> Result<(), Failed> {
     serve(POD_A);
-    let (range, address) = ("203.0.113.0/24".parse()?, IpAddr::V4(Ipv4Addr::new(203, 0, 113, 10)));
+    let range = "203.0.113.0/24".parse()?;
+    let address = IpAddr::V4(Ipv4Addr::new(203, 0, 113, 10));
     let netns = Path::new("/proc/thread-self/ns/net");
     let routed = node.runtime.block_on(proxy::create_service_device(netns, range, DNS, Some(NODE)));
     routed.map_err(|error| format!("{error:?}"))?;

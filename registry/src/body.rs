@@ -29,7 +29,8 @@ pub(crate) fn with_idle_timeout(body: Body, guard: impl Send + 'static) -> Body 
 pub(crate) fn relay(body: Body, guard: impl Send + 'static) -> Body {
     let (sender, receiver) = mpsc::channel(2);
     tokio::spawn(async move {
-        let (mut chunks, _guard) = (body.into_data_stream(), guard);
+        let mut chunks = body.into_data_stream();
+        let _guard = guard;
         loop {
             let item = chunks.next().await.transpose().map_err(io::Error::other);
             let is_last = !matches!(item, Ok(Some(_)));

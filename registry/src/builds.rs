@@ -92,7 +92,8 @@ impl Builds {
         let permit = self.acquire(&namespace, &caller.name)?;
         let upgrade = hyper::upgrade::on(Request::from_parts(parts, ()));
         let span = tracing::error_span!(parent: None, "build", namespace, user = caller.name);
-        let (registry, stop) = (self.registry.clone(), self.stop.clone());
+        let registry = self.registry.clone();
+        let stop = self.stop.clone();
         let session = BuildSession { images: registry.clone(), registry, caller, namespace, stop };
         let run = async move {
             let _permit = permit;

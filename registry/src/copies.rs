@@ -78,7 +78,8 @@ impl Copies {
     where
         F: Future<Output = Result<T, NodeError>>,
     {
-        let (mut nodes, connected) = (blob.nodes.clone(), self.cluster.connected_nodes());
+        let mut nodes = blob.nodes.clone();
+        let connected = self.cluster.connected_nodes();
         nodes.shuffle(&mut rand::rng());
         let mut errors = Vec::new();
         for node in nodes {
@@ -178,7 +179,8 @@ impl Copies {
             Source::Bytes(_) | Source::Other(_) => {}
         }
         candidates.retain(|node| !holders.contains(node));
-        let (mut candidates, mut errors) = (candidates.into_iter(), Vec::new());
+        let mut candidates = candidates.into_iter();
+        let mut errors = Vec::new();
         loop {
             let targets: Vec<String> =
                 candidates.by_ref().take(COPIES.saturating_sub(holders.len())).collect();

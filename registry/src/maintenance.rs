@@ -98,7 +98,9 @@ impl Maintenance<'_> {
     async fn run(mut self) {
         // Only tests have a grace period that is short enough to matter here.
         let interval = ROUND_INTERVAL.min(self.collection.interval);
-        let (mut log, mut last_round, mut last_connected) = (FailureLog::default(), self.start, Vec::new());
+        let mut log = FailureLog::default();
+        let mut last_round = self.start;
+        let mut last_connected = Vec::new();
         let mut last_change = self.start;
         loop {
             let is_unsettled = last_change.elapsed() < LOSS_DELAY;

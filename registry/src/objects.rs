@@ -247,7 +247,8 @@ impl Objects {
 
     /// Returns whether one copy is enough. Reads the Nodes only if fewer than two are connected.
     pub(crate) async fn redundancy(&self) -> Result<Redundancy, Error> {
-        let (connected, mut nodes) = (self.cluster.connected_nodes(), Vec::new());
+        let connected = self.cluster.connected_nodes();
+        let mut nodes = Vec::new();
         if connected.len() < placement::COPIES {
             self.for_each("/api/v1/nodes", |node: Value| nodes.push(placement_node(&node))).await?;
         }

@@ -21,7 +21,9 @@ impl Registry {
         blobs: &[Replicas],
     ) -> Result<OwnedSemaphorePermit, Error> {
         let permit = self.links.acquire(&name.namespace).await?;
-        let (mut usage, target, path) = (Usage::default(), name.object_name(), images_path(name));
+        let mut usage = Usage::default();
+        let target = name.object_name();
+        let path = images_path(name);
         let count = self
             .objects
             .for_each(&path, |image: Value| usage.add(&image, image["metadata"]["name"] == target));

@@ -58,7 +58,8 @@ impl Registry {
 
     /// Fails unless the caller may use this verb on the Image of a repository.
     pub(crate) async fn authorize(&self, caller: &Caller, verb: &str, name: &ImageName) -> Result<(), Error> {
-        let (namespace, object) = (name.namespace.as_str(), name.object_name());
+        let namespace = name.namespace.as_str();
+        let object = name.object_name();
         if verb == "get" && self.is_node_of(caller, namespace).await? {
             return Ok(());
         }

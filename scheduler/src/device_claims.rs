@@ -54,7 +54,8 @@ impl DeviceChanges {
         if self.own.is_some() {
             return;
         }
-        let (own, shared) = (InformerFactory::new(client.clone()), self.shared.clone());
+        let own = InformerFactory::new(client.clone());
+        let shared = self.shared.clone();
         self.forward(&own, DeviceChange::Claim);
         self.forward(&shared, DeviceChange::Slice);
         self.forward(&shared, DeviceChange::Class);
@@ -67,7 +68,8 @@ impl DeviceChanges {
         informers: &InformerFactory,
         variant: fn(CacheChange<K>) -> DeviceChange,
     ) {
-        let (mut changes, sender) = (informers.get::<K>(ListScope::all()).subscribe(), self.sender.clone());
+        let mut changes = informers.get::<K>(ListScope::all()).subscribe();
+        let sender = self.sender.clone();
         self.tasks.spawn(async move {
             while let Some(change) = changes.next().await {
                 if sender.send(variant(change)).is_err() {

@@ -76,7 +76,8 @@ impl Rebalancing {
         let budgets: Vec<_> = self.budgets.store().iter_shared().collect();
         let input = RebalancerInput { pods: &pods, replica_sets: &replica_sets, budgets: &budgets, now };
         for action in scheduler.poll_rebalancer(&mut self.core, &input, rng) {
-            let (client, recorder) = (self.client.clone(), self.recorder.clone());
+            let client = self.client.clone();
+            let recorder = self.recorder.clone();
             match action {
                 RebalanceAction::ReadPodUsage => self.pod_metrics.spawn(read_pod_metrics(client)),
                 RebalanceAction::Start(update) => {

@@ -32,7 +32,8 @@ impl Server {
         writes: tokio::sync::mpsc::UnboundedSender<(String, Value)>,
         bindings_time_out: bool,
     ) -> Arc<Server> {
-        let (objects, (events, _)) = (Mutex::default(), broadcast::channel(64));
+        let objects = Mutex::default();
+        let (events, _) = broadcast::channel(64);
         Arc::new(Server { objects, events, writes, bindings_time_out })
     }
 
@@ -209,7 +210,8 @@ async fn binds_pod_after_its_claim() {
     server.change("persistentvolumes", "ADDED", &json!({"metadata": {"name": "v"}}));
     server.change("persistentvolumeclaims", "ADDED", &claim);
     server.change("pods", "ADDED", &pod);
-    let (client, shutdown) = (server.client(), CancellationToken::new());
+    let client = server.client();
+    let shutdown = CancellationToken::new();
     let running =
         tokio::spawn(run(Config::default(), client.clone(), InformerFactory::new(client), shutdown.clone()));
     let (path, body) = written.recv().await.expect("runs");

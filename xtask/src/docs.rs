@@ -25,7 +25,8 @@ pub fn run() -> Result<Vec<String>> {
     if !violations.is_empty() {
         return Ok(violations);
     }
-    let (root, book) = (sources::root(), sources::target_dir().join("docs"));
+    let root = sources::root();
+    let book = sources::target_dir().join("docs");
     if book.exists() {
         fs::remove_dir_all(&book).with_context(|| format!("removing {}", book.display()))?;
     }

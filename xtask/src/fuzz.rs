@@ -69,7 +69,8 @@ pub fn run(arguments: &[String]) -> Result<Vec<String>> {
 /// Returns the smallest set of inputs that has the same coverage as the corpus and the new inputs together, or `None` if
 /// libFuzzer fails. Coverage does not include how often code runs.
 fn minimize(root: &Path, name: &str, corpus: &Path, found: &Path, length: &str) -> Result<Option<Corpus>> {
-    let (mut minimized, folder) = (Corpus::default(), found.with_extension("chosen"));
+    let mut minimized = Corpus::default();
+    let folder = found.with_extension("chosen");
     minimized.extract(&folder)?;
     let flags = ["-set_cover_merge=1", "-use_counters=0", length];
     if !fuzz(root, name, &[&folder, corpus, found], &flags)? {

@@ -79,7 +79,8 @@ fn first_segments(text: &str) -> Vec<&str> {
     if !text.starts_with('{') {
         return words(text).next().filter(|word| text.starts_with(word)).into_iter().collect();
     }
-    let (mut names, mut at) = (Vec::new(), 0);
+    let mut names = Vec::new();
+    let mut at = 0;
     while text[at..].starts_with(['{', ',']) {
         let end = syntax::find_outside_brackets(text, at + 1, b",");
         names.extend(words(&text[at..end]).next());
@@ -104,7 +105,8 @@ fn cycles(imports: &Imports) -> Vec<BTreeSet<String>> {
 }
 
 fn reachable(from: &str, imports: &Imports) -> BTreeSet<String> {
-    let (mut reached, mut waiting) = (BTreeSet::new(), vec![from]);
+    let mut reached = BTreeSet::new();
+    let mut waiting = vec![from];
     while let Some(module) = waiting.pop() {
         for used in imports.get(module).into_iter().flat_map(BTreeMap::keys) {
             if reached.insert(used.clone()) {

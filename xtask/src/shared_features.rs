@@ -47,7 +47,8 @@ fn tree(flags: &[&str]) -> Result<String> {
 fn flatten(tree: &str) -> String {
     // For each package above the current line: whether the dependencies that follow are used at build time.
     let mut parents: Vec<bool> = Vec::new();
-    let (mut flat, mut is_build_time) = (String::new(), Vec::new());
+    let mut flat = String::new();
+    let mut is_build_time = Vec::new();
     for line in tree.lines().filter(|line| !line.is_empty()) {
         let text = line.trim_start_matches(['|', '`', '-', ' ']);
         let depth = (line.len() - text.len()) / 4;

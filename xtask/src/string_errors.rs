@@ -28,7 +28,8 @@ fn violations(source: &Source) -> Vec<String> {
     let aliases = syntax::occurrences(&code, "type")
         .filter(|at| has_string_error(&code[*at..syntax::find_outside_brackets(&code, *at, b";")]));
     let describe = |at: usize| {
-        let (line, name) = (code[..at].matches('\n').count() + 1, syntax::words(&code[at..]).nth(1));
+        let line = code[..at].matches('\n').count() + 1;
+        let name = syntax::words(&code[at..]).nth(1);
         format!(
             "{}:{line}: the error of `{}` is a string; give it a type",
             source.path,

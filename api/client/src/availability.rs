@@ -75,7 +75,8 @@ impl Availability {
     }
 
     async fn probe_until_available<F: Future<Output = bool>>(&self, probe: &impl Fn() -> F) {
-        let (mut rounds, mut next_round) = (FuturesUnordered::new(), Instant::now());
+        let mut rounds = FuturesUnordered::new();
+        let mut next_round = Instant::now();
         let silent_at = next_round + SILENCE;
         loop {
             tokio::select! {
@@ -130,7 +131,8 @@ mod tests {
 
     #[tokio::test]
     async fn return_is_reported_once_after_an_outage() {
-        let (availability, is_up) = (Availability::default(), AtomicBool::new(false));
+        let availability = Availability::default();
+        let is_up = AtomicBool::new(false);
         let mut returns = availability.returns();
         let observe = async {
             availability.unavailable().await;

@@ -112,7 +112,8 @@ impl DiskCache {
 
     /// Reads an entry from the disk. Returns `None` if it does not exist, and with a warning if it is unusable.
     pub async fn load(&self, name: &str) -> Option<Vec<u8>> {
-        let (shared, name) = (self.shared.clone(), name.to_owned());
+        let shared = self.shared.clone();
+        let name = name.to_owned();
         let load = move || {
             shared.files.read(&name).unwrap_or_else(|error| {
                 let path = shared.files.path(&name);
@@ -143,7 +144,8 @@ impl DiskCache {
     }
 
     async fn write_round(&self) -> Round {
-        let (shared, mut writer) = (self.shared.clone(), self.shared.writer.clone().lock_owned().await);
+        let shared = self.shared.clone();
+        let mut writer = self.shared.writer.clone().lock_owned().await;
         // This fails only if the runtime is shutting down.
         tokio::task::spawn_blocking(move || shared.write_pending(&mut writer)).await.unwrap_or_default()
     }

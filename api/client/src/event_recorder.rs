@@ -210,7 +210,8 @@ impl EventWriter {
         F: Future<Output = Result<T, ClientError>>,
     {
         let mut delay = Duration::from_millis(250);
-        let (mut attempts, mut server_returns) = (1, self.client.server_returns());
+        let mut attempts = 1;
+        let mut server_returns = self.client.server_returns();
         loop {
             match request().await {
                 Ok(_) => return Ok(()),

@@ -147,7 +147,8 @@ impl ServerPool {
 
     /// Continues with the next server whose `HOST:PORT` is preferred, unless the current one is or none is.
     pub(crate) fn prefer(&self, is_preferred: impl Fn(&str) -> bool) {
-        let (servers, current) = (self.servers.load(), self.current.load(Ordering::Relaxed));
+        let servers = self.servers.load();
+        let current = self.current.load(Ordering::Relaxed);
         let found = (0..servers.len()).map(|step| current.wrapping_add(step)).find(|index| {
             servers[index % servers.len()].0.authority().is_some_and(|address| is_preferred(address.as_str()))
         });

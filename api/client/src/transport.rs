@@ -338,7 +338,8 @@ impl Client {
                 response
             }
             ClientTransport::InProcess(send) => {
-                let (method, start) = (request.method().clone(), Instant::now());
+                let method = request.method().clone();
+                let start = Instant::now();
                 let response = send(request).await;
                 request_metrics::record(&method, None, response.as_ref().ok().map(Response::status), start);
                 response.map_err(ClientError::Transport)

@@ -168,7 +168,8 @@ mod tests {
 
     #[test]
     fn connections_are_limited_per_source() {
-        let (mut sources, source) = (Vec::new(), IpAddr::from([10, 0, 0, 1]));
+        let mut sources = Vec::new();
+        let source = IpAddr::from([10, 0, 0, 1]);
         let permits: Vec<_> = (0..MAX_CONNECTIONS).filter_map(|_| admit(&mut sources, source)).collect();
         assert_eq!(permits.len(), MAX_CONNECTIONS_PER_SOURCE);
         assert!(admit(&mut sources, IpAddr::from([10, 0, 0, 2])).is_some());

@@ -115,7 +115,8 @@ impl Estimator<'_> {
 
     fn comprehension(&mut self, comprehension: &CheckedComprehension) -> (u64, SizeEstimate) {
         let (range, of_range) = self.estimate(&comprehension.range);
-        let (key, item) = (self.part(&of_range, Step::Key), self.part(&of_range, Step::Item));
+        let key = self.part(&of_range, Step::Key);
+        let item = self.part(&of_range, Step::Item);
         let single =
             if matches!(comprehension.range.result, CelType::Map(..)) { &key } else { &item }.clone();
         let outer = self.locals.len();
@@ -126,7 +127,8 @@ impl Estimator<'_> {
         let filter = comprehension.filter.as_ref().map_or(0, |filter| self.estimate(filter).0);
         let (body, of_body) = self.estimate(&comprehension.body);
         self.locals.truncate(outer);
-        let (count, each) = (of_range.size(), sum(iteration_cost(comprehension.kind), [filter, body]));
+        let count = of_range.size();
+        let each = sum(iteration_cost(comprehension.kind), [filter, body]);
         let mut cost = sum(comprehension_cost(comprehension.kind), [range, count.max.saturating_mul(each)]);
         let estimate = match comprehension.kind {
             ComprehensionKind::All | ComprehensionKind::Exists | ComprehensionKind::ExistsOne => {
@@ -218,8 +220,8 @@ fn result_size(overload: &Overload, arguments: &[CheckedExpr], estimates: &[Size
             estimates[0].or(&estimates[1]).with_size(size(0).plus(size(1)))
         }
         "slice" => {
-            let (start, end) =
-                (literal(arguments, 1).unwrap_or(0), literal(arguments, 2).unwrap_or(size(0).max));
+            let start = literal(arguments, 1).unwrap_or(0);
+            let end = literal(arguments, 2).unwrap_or(size(0).max);
             estimates[0].clone().with_size(SizeRange::up_to(end.saturating_sub(start)))
         }
         // Kubernetes counts only the elements of the outer list.

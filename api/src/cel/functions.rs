@@ -144,7 +144,9 @@ fn split_receiver(head: &'static str) -> Option<(CelType, &'static str)> {
 
 /// Splits at commas outside of angle brackets.
 fn split_list(text: &str) -> Vec<&str> {
-    let (mut parts, mut depth, mut start) = (Vec::new(), 0, 0);
+    let mut parts = Vec::new();
+    let mut depth = 0;
+    let mut start = 0;
     for (at, ch) in text.char_indices() {
         match ch {
             '<' => depth += 1,

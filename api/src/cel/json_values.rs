@@ -41,7 +41,8 @@ fn unescape_field_name(name: &str) -> String {
     if let Some(word) = word.filter(|word| is_keyword(word)) {
         return word.to_owned();
     }
-    let (mut out, mut rest) = (String::with_capacity(name.len()), name);
+    let mut out = String::with_capacity(name.len());
+    let mut rest = name;
     while let Some(at) = rest.find("__") {
         out.push_str(&rest[..at]);
         rest = &rest[at..];

@@ -44,7 +44,8 @@ fn object() -> Json {
 
 /// Evaluates an expression and formats the result as in the table.
 fn evaluate(text: &str) -> String {
-    let (schema, object) = (schema(), object());
+    let schema = schema();
+    let object = object();
     let node = StructuralSchema::read(&schema);
     let decl_type = schema_decl_type(&node, "self", false).unwrap();
     let environment =

@@ -253,7 +253,8 @@ impl Checker<'_> {
                 if !fits && self.allows_mixed_literals {
                     *known = Some(CelType::Dyn);
                 } else if !fits {
-                    let (expected, found) = (self.resolve(&expected), self.resolve(&found));
+                    let expected = self.resolve(&expected);
+                    let found = self.resolve(&found);
                     self.report(at, format!("expected type '{expected}' but found '{found}'"));
                 }
             }
@@ -261,7 +262,8 @@ impl Checker<'_> {
     }
 
     fn list(&mut self, items: &[LiteralItem]) -> (CheckedExprKind, CelType) {
-        let (mut checked_exprs, mut kind) = (Vec::with_capacity(items.len()), None);
+        let mut checked_exprs = Vec::with_capacity(items.len());
+        let mut kind = None;
         for item in items {
             let (checked, found) = self.item(item);
             self.unify_element(item.value.at, &mut kind, found);
@@ -272,7 +274,9 @@ impl Checker<'_> {
     }
 
     fn map(&mut self, entries: &[(LiteralItem, Expr)]) -> (CheckedExprKind, CelType) {
-        let (mut checked_exprs, mut keys, mut values) = (Vec::with_capacity(entries.len()), None, None);
+        let mut checked_exprs = Vec::with_capacity(entries.len());
+        let mut keys = None;
+        let mut values = None;
         for (key, value) in entries {
             let of_key = self.check(&key.value);
             self.unify_element(key.value.at, &mut keys, of_key.result.clone());
@@ -471,7 +475,8 @@ impl Checker<'_> {
 
     /// Whether a value of type `found` can be used where `expected` is required. Binds type variables.
     fn is_assignable(&mut self, expected: &CelType, found: &CelType) -> bool {
-        let (expected, found) = (self.resolve(expected), self.resolve(found));
+        let expected = self.resolve(expected);
+        let found = self.resolve(found);
         match (&expected, &found) {
             (CelType::TypeVar(a), CelType::TypeVar(b)) if a == b => true,
             (CelType::TypeVar(at), other) | (other, CelType::TypeVar(at)) => {

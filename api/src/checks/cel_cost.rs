@@ -109,7 +109,8 @@ fn check_rules(
     let field_path = path.field("x-kubernetes-validations");
     for (at, rule) in items(&schema["x-kubernetes-validations"]).iter().enumerate() {
         let field_path = field_path.index(at);
-        let (rule_path, message_path) = (field_path.field("rule"), field_path.field("messageExpression"));
+        let rule_path = field_path.field("rule");
+        let message_path = field_path.field("messageExpression");
         errors.optional_one_of(&field_path.field("reason"), &rule["reason"], REASONS);
         let message = text(&rule["message"]);
         if message.contains('\n') {

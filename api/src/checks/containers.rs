@@ -24,7 +24,8 @@ pub struct PodContext<'a> {
 
 /// Checks all containers of a pod, including init and ephemeral containers.
 pub fn check(pod: &PodContext<'_>, errors: &mut ErrorList) {
-    let (mut names, mut host_ports) = (BTreeSet::new(), BTreeSet::new());
+    let mut names = BTreeSet::new();
+    let mut host_ports = BTreeSet::new();
     pod.spec.get("containers").require(errors);
     for container in pod.spec.get("containers").items() {
         check_common(pod, container, &mut names, errors);
@@ -160,7 +161,8 @@ fn check_resize_policy(policies: Field<'_, '_>, pod_restart_policy: &str, errors
 
 /// Checks the restart policy of a container, and its rules for single exit codes (KEP-5307).
 fn check_restart_policy(container: Field<'_, '_>, errors: &mut ErrorList) {
-    let (policy, rules) = (container.get("restartPolicy"), container.get("restartPolicyRules"));
+    let policy = container.get("restartPolicy");
+    let rules = container.get("restartPolicyRules");
     if policy.value.is_null() && is_set(rules.value) {
         errors.required(&policy, "must specify restartPolicy when restart rules are used");
     }

@@ -124,7 +124,8 @@ pub fn check_field_ref(reference: Field<'_, '_>, accepted: &[&str], errors: &mut
 
 /// Checks a `resourceFieldRef`.
 pub fn check_resource_ref(reference: Field<'_, '_>, errors: &mut ErrorList) {
-    let (resource, divisor) = (reference.get("resource"), reference.get("divisor"));
+    let resource = reference.get("resource");
+    let divisor = reference.get("divisor");
     let (name, divisors, separator): (_, &[&str], _) = match resource.text().split_once('.') {
         Some(("limits" | "requests", "cpu")) => ("cpu", &["1m", "1"], " and "),
         Some(("limits" | "requests", "memory")) => ("memory", BYTE_DIVISORS, ", "),

@@ -9,7 +9,8 @@ const IMMUTABLE: &str = "field is immutable";
 /// Checks that the value at a path is unchanged.
 pub fn check_same(new: &Value, old: &Value, path: &[&str], errors: &mut ErrorList) {
     let value_at = |object: &Value| path.iter().fold(object.clone(), |value, field| value[*field].clone());
-    let (now, before) = (value_at(new), value_at(old));
+    let now = value_at(new);
+    let before = value_at(old);
     if now != before {
         errors.invalid(&FieldPath::root(&path.join(".")), now, IMMUTABLE);
     }

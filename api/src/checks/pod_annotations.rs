@@ -26,7 +26,8 @@ pub fn check(annotations: Field<'_, '_>, spec: Field<'_, '_>, errors: &mut Error
     let mut containers = BTreeSet::new();
     spec.each_container(|container| containers.extend([container.text_of("name")]));
     for (key, value) in entries(annotations.value) {
-        let (path, value) = (annotations.entry(key), text(value));
+        let path = annotations.entry(key);
+        let value = text(value);
         if key == MIRROR && !spec.has("nodeName") {
             errors.invalid(&path, value, "must set spec.nodeName if mirror pod annotation is set");
         } else if key == DELETION_COST
@@ -122,7 +123,8 @@ pub fn check_profiles_match(pod: Field<'_, '_>, errors: &mut ErrorList) {
     let pod_context = spec.get("securityContext");
     compare(pod_context.get("seccompProfile"), POD_SECCOMP, "seccomp", seccomp_profile);
     spec.each_container(|container| {
-        let (name, context) = (container.text_of("name"), container.get("securityContext"));
+        let name = container.text_of("name");
+        let context = container.get("securityContext");
         compare(
             context.get("seccompProfile"),
             &format!("{CONTAINER_SECCOMP}{name}"),
@@ -141,7 +143,8 @@ mod tests {
     #[test]
     fn container_options_are_checked_and_immutable() {
         let options = |value: &str| json!({container_options::ANNOTATION: value});
-        let (spec, valid) = (json!({"containers": [{"name": "a"}]}), options(r#"{"a":{"init":true}}"#));
+        let spec = json!({"containers": [{"name": "a"}]});
+        let valid = options(r#"{"a":{"init":true}}"#);
         for (annotations, count) in [(&valid, 0), (&options(r#"{"b":{}}"#), 1), (&options("init"), 1)] {
             let mut errors = ErrorList::default();
             check(Field::root(annotations), Field::root(&spec), &mut errors);

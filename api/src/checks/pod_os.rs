@@ -64,7 +64,8 @@ pub fn check(spec: Field<'_, '_>, errors: &mut ErrorList) {
 fn check_host_process(spec: Field<'_, '_>, errors: &mut ErrorList) {
     let flag =
         |parent: Field<'_, '_>| parent.value["securityContext"]["windowsOptions"]["hostProcess"].as_bool();
-    let (mut any, mut all) = (false, true);
+    let mut any = false;
+    let mut all = true;
     spec.each_container(|container| {
         if let Some((own, of_pod)) = flag(container).zip(flag(spec)).filter(|(own, of_pod)| own != of_pod) {
             let detail =

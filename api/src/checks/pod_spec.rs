@@ -20,7 +20,8 @@ const MAX_SEARCH_LIST_BYTES: usize = 2048;
 /// Checks a pod. Some rules do not apply to templates, because admission completes the pods that are made from them.
 pub fn check_pod(pod: &Value, errors: &mut ErrorList) {
     let pod = Field::root(pod);
-    let (metadata, spec) = (pod.get("metadata"), pod.get("spec"));
+    let metadata = pod.get("metadata");
+    let spec = pod.get("spec");
     pod_annotations::check(metadata.get("annotations"), spec, errors);
     check_spec(spec, metadata.value, errors);
     for volume in spec.get("volumes").items().filter(|_| !spec.has("serviceAccountName")) {
@@ -43,7 +44,8 @@ pub fn check_template(template: &Value, path: &FieldPath<'_>, errors: &mut Error
     // Kubernetes omits `metadata` in these paths.
     let metadata = Field::new(&template["metadata"], path);
     let template = Field::new(template, path);
-    let (annotations, spec) = (metadata.get("annotations"), template.get("spec"));
+    let annotations = metadata.get("annotations");
+    let spec = template.get("spec");
     labels::check(&metadata.value["labels"], &path.field("labels"), errors);
     annotations::check(annotations.value, &annotations, errors);
     pod_annotations::check(annotations, spec, errors);
@@ -94,7 +96,8 @@ fn check_spec(spec: Field<'_, '_>, metadata: &Value, errors: &mut ErrorList) {
 
 fn check_dns(spec: Field<'_, '_>, errors: &mut ErrorList) {
     let config = spec.get("dnsConfig");
-    let (servers, searches) = (config.get("nameservers"), config.get("searches"));
+    let servers = config.get("nameservers");
+    let searches = config.get("searches");
     if spec.text_of("dnsPolicy") == "None" && !is_set(servers.value) {
         return match config.value {
             Value::Null => errors.required(&config, "must provide `dnsConfig` when `dnsPolicy` is None"),

@@ -25,7 +25,8 @@ struct Warnings(Vec<String>);
 
 /// Returns the warnings about a pod or pod template.
 pub fn of(pod: Field<'_, '_>) -> Vec<String> {
-    let (mut warnings, spec) = (Warnings(Vec::new()), pod.get("spec"));
+    let mut warnings = Warnings(Vec::new());
+    let spec = pod.get("spec");
     warnings.node_labels(spec);
     warnings.annotations(pod);
     spec.get("volumes").items().for_each(|volume| warnings.volume(volume));
@@ -148,7 +149,8 @@ impl Warnings {
     }
 
     fn annotations(&mut self, pod: Field<'_, '_>) {
-        let (metadata, spec) = (pod.get("metadata"), pod.get("spec"));
+        let metadata = pod.get("metadata");
+        let spec = pod.get("spec");
         let Some(annotations) = metadata.find("annotations") else { return };
         let mut deprecated = |key: &str, message: &str| {
             if annotations.has(key) {
@@ -167,7 +169,8 @@ impl Warnings {
         // The annotations of a pod have already been copied to the fields of its containers.
         let is_pod = pod.has("status");
         spec.each_container(|container| {
-            let (name, context) = (container.text_of("name"), container.get("securityContext"));
+            let name = container.text_of("name");
+            let context = container.get("securityContext");
             if !context.has("seccompProfile") {
                 deprecated(&format!("{CONTAINER_SECCOMP}{name}"), USE_SECCOMP_PROFILE);
             }
@@ -270,7 +273,8 @@ impl Warnings {
         let mut seen = BTreeSet::new();
         for variable in container.get("env").items().filter(|variable| !seen.insert(variable.text_of("name")))
         {
-            let (name, value) = (variable.text_of("name"), variable.text_of("value"));
+            let name = variable.text_of("name");
+            let value = variable.text_of("value");
             // A definition such as `PATH=$(PATH):/opt` extends the previous one.
             let reference = format!("$({name})");
             if value == reference || !value.contains(&reference) {
@@ -291,7 +295,8 @@ impl Warnings {
         spec.each_container(|container| {
             for port in container.get("ports").items() {
                 let [name, protocol, ip] = ["name", "protocol", "hostIP"].map(|field| port.text_of(field));
-                let (number, host) = (&port.value["containerPort"], port.value["hostPort"].as_i64());
+                let number = &port.value["containerPort"];
+                let host = port.value["hostPort"].as_i64();
                 if !ip.is_empty() && host.is_none() {
                     let fields = format!(
                         "Name:{name} HostPort:0 ContainerPort:{number} Protocol:{protocol} HostIP:{ip}"

@@ -62,8 +62,10 @@ fn check_requirements(
     check_name: fn(&str, &FieldPath<'_>, &mut ErrorList),
     errors: &mut ErrorList,
 ) {
-    let (limits, requests) = (amounts(&resources.value["limits"]), amounts(&resources.value["requests"]));
-    let (limits_path, requests_path) = (resources.field("limits"), resources.field("requests"));
+    let limits = amounts(&resources.value["limits"]);
+    let requests = amounts(&resources.value["requests"]);
+    let limits_path = resources.field("limits");
+    let requests_path = resources.field("requests");
     for (list, path) in [(&limits, limits_path), (&requests, requests_path)] {
         for (name, amount) in list {
             check_name(name, &path.entry(name), errors);
@@ -131,7 +133,8 @@ pub fn check_pod_level(spec: Field<'_, '_>, claims: &BTreeSet<&str>, errors: &mu
     check_requirements(resources, check_pod_level_name, errors);
     let pod = json!({"spec": spec.value});
     for kind in [ResourceKind::Requests, ResourceKind::Limits] {
-        let (all, list) = (pod_resources(&pod, kind), kind.as_str());
+        let all = pod_resources(&pod, kind);
+        let list = kind.as_str();
         for (name, total) in all.desired_by_containers() {
             // The limits of containers can add up to more than the limit of the pod, except for huge pages.
             let must_fit = kind == ResourceKind::Requests || name.starts_with(HUGE_PAGES);
@@ -191,7 +194,8 @@ fn check_claim_references(references: Field<'_, '_>, claims: &BTreeSet<&str>, er
     // The empty name stands for all requests of a claim.
     let mut used: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for reference in references.items() {
-        let (name, request) = (reference.get("name").at(&reference), reference.get("request"));
+        let name = reference.get("name").at(&reference);
+        let request = reference.get("request");
         if !name.require(errors) {
             continue;
         }

@@ -30,7 +30,8 @@ pub fn check(spec: Field<'_, '_>, errors: &mut ErrorList) {
     let mut seen = BTreeMap::new();
     for constraint in constraints.items() {
         check_spread(constraint, errors);
-        let (key, action) = (constraint.text_of("topologyKey"), constraint.text_of("whenUnsatisfiable"));
+        let key = constraint.text_of("topologyKey");
+        let action = constraint.text_of("whenUnsatisfiable");
         if let Some(earlier) = seen.insert((key, action), constraint) {
             errors.duplicate(
                 &earlier.field("{topologyKey, whenUnsatisfiable}"),
@@ -149,7 +150,8 @@ pub fn check_tolerations(tolerations: Field<'_, '_>, errors: &mut ErrorList) {
     const EMPTY_KEY: &str =
         "operator must be Exists when `key` is empty, which means \"match all values and all keys\"";
     for toleration in tolerations.items() {
-        let (operator, effect) = (toleration.get("operator").or_empty(), toleration.get("effect"));
+        let operator = toleration.get("operator").or_empty();
+        let effect = toleration.get("effect");
         toleration.get("key").check(names::qualified_name, errors);
         if !toleration.has("key") && operator.text() != "Exists" {
             operator.invalid(EMPTY_KEY, errors);
@@ -192,7 +194,8 @@ pub fn check_taints(taints: &Value, path: &FieldPath<'_>, errors: &mut ErrorList
     let mut seen = BTreeSet::new();
     for (index, taint) in items(taints).iter().enumerate() {
         let field_path = path.index(index);
-        let (key, effect) = (text(&taint["key"]), text(&taint["effect"]));
+        let key = text(&taint["key"]);
+        let effect = text(&taint["effect"]);
         errors.reasons(&field_path.field("key"), key, names::qualified_name(key));
         let value = text(&taint["value"]);
         errors.reasons(&field_path.field("value"), value, names::label_value(value));

@@ -157,8 +157,10 @@ fn check_default(schema: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
     if default.is_null() {
         return;
     }
-    let (node, path) = (StructuralSchema::read(schema), path.field("default"));
-    let (mut pruned, mut unknown) = (default.clone(), Vec::new());
+    let node = StructuralSchema::read(schema);
+    let path = path.field("default");
+    let mut pruned = default.clone();
+    let mut unknown = Vec::new();
     node.prune(&mut pruned, &mut unknown);
     if !unknown.is_empty() {
         let detail = format!("must not have unknown fields, found {}", unknown.join(", "));

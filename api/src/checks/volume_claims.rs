@@ -48,7 +48,8 @@ pub fn check_spec(spec: Field<'_, '_>, errors: &mut ErrorList) {
 
 /// Checks access modes, volume mode and class names.
 pub fn check_modes(spec: &Value, root: &FieldPath<'_>, missing_detail: &str, errors: &mut ErrorList) {
-    let (modes, field_path) = (items(&spec["accessModes"]), root.field("accessModes"));
+    let modes = items(&spec["accessModes"]);
+    let field_path = root.field("accessModes");
     if modes.is_empty() {
         errors.required(&field_path, missing_detail);
     }

@@ -136,7 +136,8 @@ fn check_trust_bundle(bundle: Field<'_, '_>, errors: &mut ErrorList) {
 }
 
 fn check_certificate(certificate: Field<'_, '_>, errors: &mut ErrorList) {
-    let (signer, annotations) = (certificate.get("signerName"), certificate.get("userAnnotations"));
+    let signer = certificate.get("signerName");
+    let annotations = certificate.get("userAnnotations");
     check_signer(signer.text(), &signer, errors);
     check_user_annotations(annotations.value, &annotations, errors);
     check_permissions(certificate, errors);

@@ -9,7 +9,8 @@ use crate::names;
 /// Checks `volumeMounts` and `volumeDevices`.
 pub fn check(container: Field<'_, '_>, volumes: &Volumes<'_>, errors: &mut ErrorList) {
     let mounts = container.get("volumeMounts");
-    let (as_mount, as_device) = (("volumeMounts", "mountPath"), ("volumeDevices", "devicePath"));
+    let as_mount = ("volumeMounts", "mountPath");
+    let as_device = ("volumeDevices", "devicePath");
     check_names_and_paths(container, as_mount, as_device, volumes, errors);
     for mount in mounts.items() {
         if mount.has("subPath") && mount.has("subPathExpr") {
@@ -24,7 +25,8 @@ pub fn check(container: Field<'_, '_>, volumes: &Volumes<'_>, errors: &mut Error
     check_names_and_paths(container, as_device, as_mount, volumes, errors);
     let mut seen = BTreeSet::new();
     for device in container.get("volumeDevices").items() {
-        let (name, path) = (device.get("name"), device.get("devicePath"));
+        let name = device.get("name");
+        let path = device.get("devicePath");
         if !seen.insert(name.text()) {
             name.invalid("must be unique", errors);
         }
@@ -58,7 +60,8 @@ fn check_names_and_paths(
         .unzip();
     let mut paths = BTreeSet::new();
     for item in container.get(list).items() {
-        let (name, path) = (item.get("name"), item.get(path_field));
+        let name = item.get("name");
+        let path = item.get(path_field);
         name.require(errors);
         if !volumes.contains_key(name.text()) {
             name.not_found("", errors);
@@ -79,7 +82,8 @@ fn check_names_and_paths(
 fn check_options(mount: Field<'_, '_>, is_privileged: bool, errors: &mut ErrorList) {
     mount.get("subPath").check(names::relative_path, errors);
     mount.get("subPathExpr").check(names::relative_path, errors);
-    let (propagation, recursive) = (mount.get("mountPropagation"), mount.get("recursiveReadOnly"));
+    let propagation = mount.get("mountPropagation");
+    let recursive = mount.get("recursiveReadOnly");
     propagation.one_of(&["Bidirectional", "HostToContainer", "None"], errors);
     if propagation.text() == "Bidirectional" && !is_privileged {
         errors.forbidden(

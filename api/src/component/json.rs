@@ -42,7 +42,8 @@ pub fn qos_class(spec: &Value) -> QosClass {
 
 /// Returns the requests or limits of a pod.
 pub fn pod_resources(pod: &Value, kind: ResourceKind) -> PodResources<'_> {
-    let (spec, status) = (&pod["spec"], &pod["status"]);
+    let spec = &pod["spec"];
+    let status = &pod["status"];
     let convert = |container| container_resources(container, status, kind);
     let pending = condition(pod, "PodResizePending");
     PodResources {

@@ -101,7 +101,8 @@ mod tests {
     /// Checks a term against the node `n1` with the labels `size=5` and `disk=ssd`.
     #[track_caller]
     fn check(expressions: &str, fields: &str, expected: bool) {
-        let (expressions, fields) = (requirements(expressions), requirements(fields));
+        let expressions = requirements(expressions);
+        let fields = requirements(fields);
         let term = NodeSelectorTerm::new(borrow(&expressions), borrow(&fields));
         let labels = [("size", "5"), ("disk", "ssd")].map(|(key, value)| (key.to_owned(), value.to_owned()));
         let matches = term.is_some_and(|term| term.matches("n1", &BTreeMap::from(labels)));

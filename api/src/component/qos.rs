@@ -121,8 +121,8 @@ mod tests {
     #[test]
     fn pod_level_resources_take_precedence() {
         let spec = |resources: Value, container: Value| json!({"resources": resources, "containers": [{"resources": container}]});
-        let (one, two) =
-            (json!({"limits": {"cpu": "1", "memory": "1Gi"}}), json!({"requests": {"cpu": "1"}}));
+        let one = json!({"limits": {"cpu": "1", "memory": "1Gi"}});
+        let two = json!({"requests": {"cpu": "1"}});
         check(spec(one.clone(), two.clone()), QosClass::Guaranteed);
         check(spec(two, one.clone()), QosClass::Burstable);
         check(spec(json!({}), one), QosClass::BestEffort);

@@ -127,7 +127,8 @@ impl<'a> PodResources<'a> {
         for container in &self.containers {
             add(&mut running, amounts(container, self));
         }
-        let (mut sidecars, mut peak) = (ResourceList::new(), ResourceList::new());
+        let mut sidecars = ResourceList::new();
+        let mut peak = ResourceList::new();
         for container in &self.init_containers {
             let own = amounts(container, self);
             let mut step = sidecars.clone();
@@ -230,7 +231,8 @@ mod tests {
             "cpu=2,memory=1Gi",
         );
         // Only the sidecars that started earlier run during an init container.
-        let (early, late) = (sidecar("s", cpu("1")), sidecar("t", cpu("250m")));
+        let early = sidecar("s", cpu("1"));
+        let late = sidecar("t", cpu("250m"));
         let init = container("i", cpu("2"));
         check(
             json!({"containers": [containers[1]], "initContainers": [early, init, late]}),

@@ -39,7 +39,8 @@ pub fn warning(workload: &Value, is_read_write_once: impl Fn(&str) -> bool) -> O
 /// Returns the claims that a container of a pod can write to.
 fn written_claims(pod: &Value) -> impl Iterator<Item = &str> {
     items(&pod["volumes"]).iter().filter_map(move |volume| {
-        let (name, source) = (&volume["name"], &volume["persistentVolumeClaim"]);
+        let name = &volume["name"];
+        let source = &volume["persistentVolumeClaim"];
         let claim = source["claimName"].as_str().filter(|_| source["readOnly"] != true)?;
         let containers = items(&pod["containers"]).iter().chain(items(&pod["initContainers"]));
         let mut uses =

@@ -49,7 +49,8 @@ impl<S: AsRef<str>> Toleration<S> {
         if !is_selected(&self.effect, &taint.effect) || !is_selected(&self.key, &taint.key) {
             return false;
         }
-        let (bound, actual) = (self.value.as_ref(), taint.value.as_ref());
+        let bound = self.value.as_ref();
+        let actual = taint.value.as_ref();
         let numbers = || Some((actual.parse::<i64>().ok()?, bound.parse::<i64>().ok()?));
         match self.operator.as_ref() {
             "" | "Equal" => actual == bound,

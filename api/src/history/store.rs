@@ -240,7 +240,8 @@ mod tests {
             history.trim(round * 10, 20_000);
         }
         let query = |namespace: &str, name: &str| {
-            let (namespace, name) = (namespace.to_owned(), name.to_owned());
+            let namespace = namespace.to_owned();
+            let name = name.to_owned();
             let query = Query { scope: Some(Scope::Pod), namespace, name, seconds: HOUR, ..Query::default() };
             let report = history.query(1990, &query);
             (report.series.first().map(|it| it.2.len()), report.evicted)

@@ -96,7 +96,8 @@ pub fn apply(
     force: bool,
 ) -> Result<ApplyOutcome, ApplyError> {
     check(resource, config)?;
-    let (schemas, merge_type) = (resource.schemas(), MergeType::of_resource(resource));
+    let schemas = resource.schemas();
+    let merge_type = MergeType::of_resource(resource);
     let versions = Versions { converter, requested: resource };
     let mut entries = entries_of(live);
     let live = live.map(without_entries);
@@ -135,7 +136,8 @@ pub fn apply(
 
 fn check(resource: &Resource, config: &Value) -> Result<(), ApplyError> {
     let string = |name: &str| config.get(name).and_then(Value::as_str).unwrap_or_default();
-    let (version, kind) = (string("apiVersion"), string("kind"));
+    let version = string("apiVersion");
+    let kind = string("kind");
     if version != resource.api_version() || kind != resource.kind {
         let slash = if version.contains('/') { "" } else { "/" };
         return Err(ApplyError::Kind(format!("{slash}{version}, Kind={kind}")));
@@ -149,7 +151,8 @@ fn check(resource: &Resource, config: &Value) -> Result<(), ApplyError> {
         return Ok(());
     }
     let name = |name: &str| metadata.and_then(|metadata| metadata.get(name)).and_then(Value::as_str);
-    let (namespace, name) = (name("namespace").unwrap_or_default(), name("name").unwrap_or_default());
+    let namespace = name("namespace").unwrap_or_default();
+    let name = name("name").unwrap_or_default();
     let slash = if version.contains('/') { "" } else { "/" };
     Err(ApplyError::SchemaErrors {
         object: format!("{namespace}/{name}; {slash}{version}, Kind={kind}"),

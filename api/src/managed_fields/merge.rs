@@ -71,8 +71,8 @@ impl<'v> KeyedItems<'v> {
 /// Merges two lists. Items of the configuration keep its order. Items that are only in the live list stay behind
 /// their previous neighbors where possible.
 fn merge_lists(schemas: &Schemas, merge_type: MergeType<'_>, live: &[Value], config: &[Value]) -> Vec<Value> {
-    let (live, config) =
-        (KeyedItems::new(schemas, merge_type, live), KeyedItems::new(schemas, merge_type, config));
+    let live = KeyedItems::new(schemas, merge_type, live);
+    let config = KeyedItems::new(schemas, merge_type, config);
     let merge_item = |element: &str| {
         let config_item = config.by_element.get(element).copied().unwrap_or(&Value::Null);
         match live.by_element.get(element) {
@@ -85,7 +85,8 @@ fn merge_lists(schemas: &Schemas, merge_type: MergeType<'_>, live: &[Value], con
     let mut next_shared = shared.pop_front();
     let mut merged = BTreeSet::new();
     let mut out = Vec::with_capacity(live.items.len() + config.items.len());
-    let (mut live_index, mut config_index) = (0, 0);
+    let mut live_index = 0;
+    let mut config_index = 0;
     while live_index < live.items.len() || config_index < config.items.len() {
         if let (Some(live_element), Some(config_element)) =
             (live.elements.get(live_index), config.elements.get(config_index))

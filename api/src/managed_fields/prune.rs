@@ -22,7 +22,8 @@ pub(super) fn prune(
     others: &[Map<String, Value>],
 ) -> Result<Value, NotConverted> {
     let requested = versions.requested;
-    let (requested_name, last_name) = (requested.api_version(), text_in(previous, "apiVersion"));
+    let requested_name = requested.api_version();
+    let last_name = text_in(previous, "apiVersion");
     let Some(last_version) = versions.get(last_name) else { return Ok(merged) };
     let last_set = fields_of(previous);
     if last_name == requested_name && field_set::difference(&last_set, applied).is_empty() {
@@ -36,7 +37,8 @@ pub(super) fn prune(
 
     // Remove all fields of the last apply, then restore those that have an owner, one version after the other.
     let whole = versions.convert(&merged, requested, last_version)?;
-    let (mut pruned, mut current) = (remove(last_version, &whole, &last_set), last_version);
+    let mut pruned = remove(last_version, &whole, &last_set);
+    let mut current = last_version;
     let first = owned.remove_entry(last_name);
     for (name, set) in first.into_iter().chain(owned) {
         let Some(version) = versions.get(name) else { continue };

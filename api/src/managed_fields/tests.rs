@@ -115,7 +115,8 @@ fn oldest_entries_are_merged_above_the_limit() {
     for at in 1..15 {
         let mut next = object.clone();
         next["data"][format!("k{at}")] = json!("1");
-        let (manager, time) = (format!("m{at:02}"), format!("2024-01-01T00:00:{at:02}Z"));
+        let manager = format!("m{at:02}");
+        let time = format!("2024-01-01T00:00:{at:02}Z");
         object = write("configmaps", Some(&object), next, &writer(&manager, "", &time));
     }
     let entries = object["metadata"]["managedFields"].as_array().expect("entries");

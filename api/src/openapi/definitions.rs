@@ -107,7 +107,8 @@ fn shared_kinds(schemas: &Schemas, resources: &[&Resource], kinds: &mut BTreeMap
 }
 
 fn reachable(schemas: &Schemas, roots: &BTreeSet<TypeId>) -> BTreeSet<TypeId> {
-    let (mut reached, mut pending): (BTreeSet<TypeId>, Vec<TypeId>) = (BTreeSet::new(), Vec::new());
+    let mut reached: BTreeSet<TypeId> = BTreeSet::new();
+    let mut pending: Vec<TypeId> = Vec::new();
     pending.extend(roots);
     while let Some(id) = pending.pop() {
         if reached.insert(id) {

@@ -41,18 +41,21 @@ fn apply_operation(document: &mut Value, operation: &Value, copied: &mut usize) 
     let value = || operation.get("value").cloned().unwrap_or(Value::Null);
     match op {
         "add" => {
-            let (path, value) = (path()?, value());
+            let path = path()?;
+            let value = value();
             check_depth(path, &value)?;
             add(document, path, value, "add")
         }
         "remove" => remove(document, path()?, "remove").map(drop),
         "replace" => {
-            let (path, value) = (path()?, value());
+            let path = path()?;
+            let value = value();
             check_depth(path, &value)?;
             replace(document, path, value)
         }
         "move" => {
-            let (from, path) = (from()?, path()?);
+            let from = from()?;
+            let path = path()?;
             if path.strip_prefix(from).is_some_and(|rest| rest.starts_with('/')) {
                 return Err(failed(format!("move operation does not apply: {path} is below {from}")));
             }

@@ -35,8 +35,10 @@ pub(super) fn enforce(
     server_order: &[Value],
     key: Option<&str>,
 ) -> Vec<Value> {
-    let (in_patch, in_server) = (positions(patch_order, key), positions(server_order, key));
-    let (mut patched, mut server_only) = (Vec::new(), Vec::new());
+    let in_patch = positions(patch_order, key);
+    let in_server = positions(server_order, key);
+    let mut patched = Vec::new();
+    let mut server_only = Vec::new();
     for item in merged {
         let identity = identity(&item, key);
         let server_position = in_server.get(&identity).copied();

@@ -213,7 +213,8 @@ impl ListRule<'_> {
         patch: Vec<Value>,
         key: &str,
     ) -> Result<Vec<Value>, PatchError> {
-        let (mut items, mut replace) = (Vec::with_capacity(patch.len()), false);
+        let mut items = Vec::with_capacity(patch.len());
+        let mut replace = false;
         let mut deleted = BTreeSet::new();
         for mut item in patch {
             let Value::Object(map) = &mut item else {
@@ -243,7 +244,8 @@ impl ListRule<'_> {
         if !deleted.is_empty() {
             original.retain(|current| !deleted.contains(&list_order::identity(current, Some(key))));
         }
-        let (server_items, order) = (original.clone(), items.clone());
+        let server_items = original.clone();
+        let order = items.clone();
         let mut known = list_order::positions(&original, Some(key));
         for item in items {
             if item.get(key).is_none() {

@@ -28,7 +28,8 @@ pub(super) struct Envelope<'a> {
 
 /// Decodes the envelope.
 pub(super) fn envelope(bytes: &[u8]) -> Result<Envelope<'_>, ProtobufError> {
-    let (mut envelope, mut reader) = (Envelope::default(), ProtoReader::new(bytes));
+    let mut envelope = Envelope::default();
+    let mut reader = ProtoReader::new(bytes);
     while let Some((number, item)) = reader.next()? {
         match number {
             1 => {
@@ -175,7 +176,8 @@ impl Decoder<'_> {
         item: WireValue<'_>,
         depth: usize,
     ) -> Result<(String, Value), ProtobufError> {
-        let (mut key, mut value) = (String::new(), None);
+        let mut key = String::new();
+        let mut value = None;
         let mut reader = ProtoReader::new(item.bytes(&field.name)?);
         while let Some((number, item)) = reader.next()? {
             match number {
@@ -230,7 +232,8 @@ impl Decoder<'_> {
                 Value::Object(map)
             }
             FieldType::Wrapped(inner) | FieldType::List(inner) => {
-                let (mut items, mut reader) = (Vec::new(), ProtoReader::new(item.bytes(name)?));
+                let mut items = Vec::new();
+                let mut reader = ProtoReader::new(item.bytes(name)?);
                 while let Some((number, item)) = reader.next()? {
                     if number == 1 {
                         self.push(inner, field, item, &mut items, depth + 1)?;
@@ -253,8 +256,9 @@ impl Decoder<'_> {
         depth: usize,
     ) -> Result<Value, ProtobufError> {
         let (schema_number, other_number) = super::schema_or_numbers(other);
-        let (mut schema, mut items, mut flag) =
-            (None, Vec::new(), (*other == FieldType::Bool).then_some(false));
+        let mut schema = None;
+        let mut items = Vec::new();
+        let mut flag = (*other == FieldType::Bool).then_some(false);
         let mut reader = ProtoReader::new(bytes);
         while let Some((number, item)) = reader.next()? {
             if number == schema_number {
@@ -286,7 +290,8 @@ impl Decoder<'_> {
 
 /// Returns field 1 of a message that wraps a single value.
 fn wrapped_value(bytes: &[u8]) -> Result<Option<WireValue<'_>>, ProtobufError> {
-    let (mut found, mut reader) = (None, ProtoReader::new(bytes));
+    let mut found = None;
+    let mut reader = ProtoReader::new(bytes);
     while let Some((number, item)) = reader.next()? {
         if number == 1 {
             found = Some(item);
@@ -296,7 +301,9 @@ fn wrapped_value(bytes: &[u8]) -> Result<Option<WireValue<'_>>, ProtobufError> {
 }
 
 fn int_or_string(name: &str, bytes: &[u8]) -> Result<Value, ProtobufError> {
-    let (mut is_string, mut number, mut text) = (false, 0, "");
+    let mut is_string = false;
+    let mut number = 0;
+    let mut text = "";
     let mut reader = ProtoReader::new(bytes);
     while let Some((field, item)) = reader.next()? {
         match field {
@@ -314,7 +321,8 @@ fn timestamp(kind: &FieldType, name: &str, bytes: &[u8]) -> Result<Value, Protob
     if bytes.is_empty() {
         return Ok(Value::Null);
     }
-    let (mut seconds, mut nanos) = (0i64, 0i32);
+    let mut seconds = 0i64;
+    let mut nanos = 0i32;
     let mut reader = ProtoReader::new(bytes);
     while let Some((field, item)) = reader.next()? {
         match field {

@@ -132,8 +132,8 @@ fn claim_counts_as_extended_resources_except_for_what_its_pod_is_charged() {
             "metadata": {"name": name, "ownerReferences": [{"name": "p", "uid": "u", "controller": true}]},
             "spec": {"devices": {"requests": [{"exactly": {"deviceClassName": "gpu", "count": 3}}]}},
         });
-        let (resource, now) =
-            (QuotaResource { group: "resource.k8s.io", plural: "resourceclaims" }, Timestamp::UNIX_EPOCH);
+        let resource = QuotaResource { group: "resource.k8s.io", plural: "resourceclaims" };
+        let now = Timestamp::UNIX_EPOCH;
         let mut usage = resource.usage(&claim, now);
         add_extended_resources(&claim, &|_| class.clone(), &|_| pod.clone(), now, &mut usage);
         assert_eq!(usage["requests.d.io/gpu"].value(), explicit, "{name}");

@@ -75,7 +75,8 @@ impl CrdVersion {
     /// Reads entry `index` of `spec.versions`. `crd` is the parsed form of `stored`.
     pub(crate) fn read(crd: &Value, stored: &Bytes, index: usize, since: u64) -> CrdVersion {
         let spec = &crd["spec"];
-        let (version, conversion) = (&spec["versions"][index], &spec["conversion"]);
+        let version = &spec["versions"][index];
+        let conversion = &spec["conversion"];
         let kind = text(&crd["status"]["acceptedNames"]["kind"]);
         CrdVersion {
             definition: text(&crd["metadata"]["name"]).into(),

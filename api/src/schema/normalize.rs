@@ -107,7 +107,8 @@ impl DecodeReport {
             Value::Array(_) => "array".to_owned(),
             Value::Object(_) => "object".to_owned(),
         };
-        let (owner, path) = (String::new(), String::new());
+        let owner = String::new();
+        let path = String::new();
         self.add_error(TypeError::Mismatch { found, owner, path, expected: expected.into() });
     }
 }
@@ -266,7 +267,8 @@ fn integer(kind: &FieldType, field: &FieldDef, number: &serde_json::Number, repo
             FieldType::IntOrString => "int32".to_owned(),
             kind => element_type(kind, field),
         };
-        let (owner, path) = (String::new(), String::new());
+        let owner = String::new();
+        let path = String::new();
         report.add_error(TypeError::Mismatch { found: format!("number {number}"), owner, path, expected });
     }
 }

@@ -201,7 +201,9 @@ pub(super) fn field_requirements(text: &str) -> Result<Vec<FieldRequirement>, Se
 
 /// Splits at commas that are not escaped.
 fn split_terms(text: &str) -> Vec<&str> {
-    let (mut terms, mut start, mut escaped) = (Vec::new(), 0, false);
+    let mut terms = Vec::new();
+    let mut start = 0;
+    let mut escaped = false;
     for (at, ch) in text.char_indices() {
         match ch {
             _ if escaped => escaped = false,

@@ -36,7 +36,8 @@ pub fn check_update(new: &Value, old: &Value, errors: &mut ErrorList) {
     for field in
         ["name", "namespace", "uid", "creationTimestamp", "deletionTimestamp", "deletionGracePeriodSeconds"]
     {
-        let (new, old) = (&new["metadata"][field], &old["metadata"][field]);
+        let new = &new["metadata"][field];
+        let old = &old["metadata"][field];
         if new != old {
             errors.invalid(&root.field(field), new.clone(), IMMUTABLE);
         }

@@ -88,7 +88,8 @@ fn evaluates_transition_rules_only_for_updates() {
 
 #[test]
 fn unchanged_values_are_checked_only_by_transition_rules() {
-    let (spec, old) = (|| json!({"min": 1}), || Some(json!({"min": 1})));
+    let spec = || json!({"min": 1});
+    let old = || Some(json!({"min": 1}));
     check(json!({"rule": "self.min > 1"}), spec(), old(), &[]);
     let rule = json!({"rule": "self.min > oldSelf.min", "message": "must grow"});
     check(rule, spec(), old(), &["spec: Invalid value: must grow"]);

@@ -5,7 +5,8 @@ use crate::object::impl_object;
 
 /// Returns the JSON of an object with all times that k8s-openapi requires. The API accepts objects without them.
 fn with_required_times(type_name: &str, json: &str) -> Result<String, serde_json::Error> {
-    let (schemas, mut object) = (api::schema::builtin(), serde_json::from_str(json)?);
+    let schemas = api::schema::builtin();
+    let mut object = serde_json::from_str(json)?;
     if let Some(id) = schemas.by_name(type_name) {
         schemas.set_required_times(&api::schema::FieldType::Object(id), &mut object);
     }

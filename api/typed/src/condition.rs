@@ -178,7 +178,8 @@ mod tests {
 
     #[test]
     fn typed_and_json_conditions_get_the_same_times() {
-        let (mut typed, mut documents) = (Vec::<apps::DeploymentCondition>::new(), Vec::new());
+        let mut typed = Vec::<apps::DeploymentCondition>::new();
+        let mut documents = Vec::new();
         for (second, kind, status) in
             [(1, "A", "True"), (2, "B", "True"), (3, "A", "True"), (4, "B", "False")]
         {

@@ -5,7 +5,8 @@ pub fn human_size(bytes: u64) -> String {
     if bytes < 1024 {
         return format!("{bytes}B");
     }
-    let (mut tenths, mut suffix) = (0, "");
+    let mut tenths = 0;
+    let mut suffix = "";
     for (power, name) in (1..).zip(["Ki", "Mi", "Gi", "Ti", "Pi", "Ei"]) {
         let unit = 1024_u128.pow(power);
         (tenths, suffix) = ((u128::from(bytes) * 10 + unit / 2) / unit, name);

@@ -60,8 +60,8 @@ pub(crate) fn release_unused(call: &RequestContext<'_>) -> Option<Txn> {
 
 /// Checks that the values of an object may be released, before its deletion begins.
 pub(crate) fn check_release(call: &RequestContext<'_>, old: &Value) -> Result<(), ApiError> {
-    let (name, is_node) =
-        (meta(old, "name"), call.resource.behavior.allocation == Some(Allocation::NodeName));
+    let name = meta(old, "name");
+    let is_node = call.resource.behavior.allocation == Some(Allocation::NodeName);
     call.protected_nodes.get(name).filter(|_| is_node).map_or(Ok(()), |why| Err(call.forbidden(name, why)))
 }
 

@@ -77,7 +77,8 @@ pub fn forbidden(user: &User, attributes: &AuthzAttributes<'_>, reason: &str) ->
 
 /// Returns the sentence that says what a user cannot do.
 pub(crate) fn forbidden_message(user: &User, attributes: &AuthzAttributes<'_>) -> String {
-    let (name, verb) = (&user.name, attributes.verb);
+    let name = &user.name;
+    let verb = attributes.verb;
     if !attributes.is_resource {
         return format!("User {name:?} cannot {verb} path {:?}", attributes.path);
     }

@@ -338,7 +338,8 @@ impl BootstrapPlanner<'_, '_, '_> {
 
     /// Sets the condition `Dangling` of each FlowSchema.
     fn dangling_conditions(&mut self, resource: &Resource) {
-        let (snapshot, time) = (self.snapshot, api::time::format(self.now));
+        let snapshot = self.snapshot;
+        let time = api::time::format(self.now);
         for (_, entry) in snapshot.prefix(storage_keys::FLOW_SCHEMAS) {
             let Some(old) = object::parse(&entry.value()) else { continue };
             let level = old["spec"]["priorityLevelConfiguration"]["name"].as_str().unwrap_or_default();

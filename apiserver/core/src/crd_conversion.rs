@@ -250,7 +250,8 @@ fn read(
     }
     let converted = items(&response["convertedObjects"]);
     if converted.len() != originals.len() {
-        let (found, expected) = (converted.len(), originals.len());
+        let found = converted.len();
+        let expected = originals.len();
         return Err(InvalidConversion::Objects(format!("returned {found} objects, expected {expected}")));
     }
     let checked = converted.iter().zip(originals).enumerate().map(|(at, (object, original))| {
@@ -292,7 +293,8 @@ fn check_converted(
         return Err(InvalidObject::Kind { expected: kinds.0, found: kinds.1 });
     }
     for (field, word) in [("name", "name"), ("namespace", "namespace"), ("uid", "UID")] {
-        let (expected, found) = (meta(original, field), meta(&object, field));
+        let expected = meta(original, field);
+        let found = meta(&object, field);
         if expected != found {
             return Err(InvalidObject::Identity { word, expected: expected.into(), found: found.into() });
         }

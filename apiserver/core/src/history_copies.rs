@@ -99,7 +99,8 @@ impl Run {
     /// Returns the selected series. For a namespace, it omits the coarse point in which the period begins: that can have
     /// data of an earlier namespace with the same name.
     fn query(&self, now: u64, query: &Query) -> Option<Report> {
-        let (clock, mut query) = (self.clock(now), query.clone());
+        let clock = self.clock(now);
+        let mut query = query.clone();
         if !query.namespace.is_empty() && !query.coarse && clock > query.seconds {
             query.seconds =
                 clock.checked_sub((clock - query.seconds).checked_next_multiple_of(COARSE_STEP)?)?;
@@ -121,7 +122,8 @@ mod tests {
 
     #[test]
     fn node_has_a_past_after_it_fails_and_after_it_restarts() {
-        let (mut copies, mut agent) = (HistoryCopies::default(), History::default());
+        let mut copies = HistoryCopies::default();
+        let mut agent = History::default();
         for uptime in [0, 10, 20] {
             agent.record(uptime, Subject::node("n"), Metric::CpuCores, 2.0);
             agent.record(uptime, Subject::node("n"), Metric::Requests, 5.0);

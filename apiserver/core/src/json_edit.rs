@@ -25,7 +25,8 @@ impl<'a> JsonEdits<'a> {
         let (name, parents) = path.split_last()?;
         let object = json_scan::locate(self.bytes, parents)?;
         let members = json_scan::members(self.bytes.get(object.clone())?);
-        let (mut before, mut is_empty) = (None, true);
+        let mut before = None;
+        let mut is_empty = true;
         for (found, range) in members {
             let range = object.start + range.start..object.start + range.end;
             if found == *name {

@@ -63,7 +63,9 @@ pub fn members(bytes: &[u8]) -> impl Iterator<Item = (Cow<'_, str>, Range<usize>
 /// Returns the parts of a stored object that remain without `apiVersion` and `kind`. Stored objects have no white space.
 pub fn without_type_meta(bytes: &[u8]) -> impl Iterator<Item = Range<usize>> + use<> {
     let mut parts: [Range<usize>; 3] = Default::default();
-    let (mut removed, mut part_start, mut member_start) = (0, 0, 1);
+    let mut removed = 0;
+    let mut part_start = 0;
+    let mut member_start = 1;
     for (name, value) in members(bytes) {
         // Members are sorted, so `metadata` follows both.
         if matches!(&*name, "apiVersion" | "kind") && bytes.get(value.end) == Some(&b',') {

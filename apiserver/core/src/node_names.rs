@@ -68,7 +68,8 @@ pub struct NodeRenewal {
 /// If the name is invalid, or the Node of another host has it.
 pub fn claim(snapshot: &Snapshot, name: &str, uid: &str) -> Result<Txn, ApiError> {
     check_name(name)?;
-    let (node, key) = (node_key(name), storage_keys::node_name(name));
+    let node = node_key(name);
+    let key = storage_keys::node_name(name);
     let is_same_server = server_of(uid).is_some()
         && claimed_by(snapshot, name).as_deref().and_then(server_of) == server_of(uid);
     if let Some(entry) = snapshot.get(&key).filter(|_| is_same_server) {
@@ -140,7 +141,8 @@ pub(crate) fn release(name: &str) -> [Op; 3] {
 
 /// Returns the transaction that releases the name of a host that has joined, but has no Node. `None` if there is no such host.
 pub(crate) fn release_unregistered(snapshot: &Snapshot, name: &str) -> Option<Txn> {
-    let (node, key) = (node_key(name), storage_keys::node_name(name));
+    let node = node_key(name);
+    let key = storage_keys::node_name(name);
     let claim = snapshot.get(&key).filter(|_| snapshot.get(&node).is_none())?;
     let txn = Txn { compares: Vec::new(), ops: release(name).into() };
     Some(

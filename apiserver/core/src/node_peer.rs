@@ -144,7 +144,8 @@ mod tests {
         ] {
             let mut changed = node();
             *changed.pointer_mut(pointer).unwrap() = "other".into();
-            let (value, previous) = (changed.to_string().into(), Some(node().to_string().into()));
+            let value = changed.to_string().into();
+            let previous = Some(node().to_string().into());
             let event = KvEvent::for_tests(8, "/core/nodes/a", KvChange::Put { value, previous });
             assert_eq!(is_changed_by(&event), expected, "{pointer}");
         }

@@ -104,8 +104,8 @@ pub fn register(
         stored.id
     } else {
         // An address is not reused at once: other hosts may still have connections to it.
-        let (used, max): (BTreeSet<HostId>, _) =
-            (others.iter().map(|(_, it)| it.id).collect(), config.max_id());
+        let used: BTreeSet<HostId> = others.iter().map(|(_, it)| it.id).collect();
+        let max = config.max_id();
         let free = (last_id + 1..=max).chain(1..=last_id.min(max)).find(|id| !used.contains(id));
         last_id = free.ok_or(RegistrationError::Exhausted)?;
         last_id

@@ -30,7 +30,8 @@ pub fn of(stored: &[u8]) -> Vec<u8> {
     let is_terminal =
         field(&["status", "phase"]).as_str().is_some_and(api::component::pod_status::is_terminal);
     let has_address = !is_terminal && field(&["spec", "hostNetwork"]) != true;
-    let (containers, init_containers) = (field(&["spec", "containers"]), field(&["spec", "initContainers"]));
+    let containers = field(&["spec", "containers"]);
+    let init_containers = field(&["spec", "initContainers"]);
     let sidecars = items(&init_containers).iter().filter(|container| container["restartPolicy"] == "Always");
     let ports: Vec<Value> = items(&containers)
         .iter()

@@ -65,7 +65,8 @@ struct ServiceRange {
 /// Returns the configured range of a family, then those of the ServiceCIDRs. These are only read if the caller needs
 /// them.
 fn ranges(call: &RequestContext<'_>, family: IpFamily) -> impl Iterator<Item = ServiceRange> {
-    let (configured, snapshot) = (family.first(&call.state.config.service_cidrs), call.state.snapshot);
+    let configured = family.first(&call.state.config.service_cidrs);
+    let snapshot = call.state.snapshot;
     let additional = snapshot.prefix(SERVICE_CIDRS).filter_map(move |(key, entry)| {
         let stored = object::parse(&entry.value()).filter(|stored| !object::is_terminating(stored))?;
         let ready = condition::find(items(&stored["status"]["conditions"]), service_cidr::READY)?;
@@ -120,7 +121,8 @@ pub(crate) fn update(
     txn: &mut Txn,
 ) -> Result<(), ApiError> {
     allocate(call, ids, new, Some(old), txn)?;
-    let (mut before, after) = (claims_of(old), claims_of(new));
+    let mut before = claims_of(old);
+    let after = claims_of(new);
     before.retain(|claim| !after.contains(claim));
     release_claims(before, txn);
     Ok(())
@@ -194,7 +196,8 @@ fn allocate(
     } else if !malformed.is_empty() {
         claims.errors = malformed;
     } else {
-        let (before, families) = (old.map_or(&Value::Null, |old| &old["spec"]), call.state.config.families());
+        let before = old.map_or(&Value::Null, |old| &old["spec"]);
+        let families = call.state.config.families();
         let fields = ip_families::resolve(&service["spec"], before, &families);
         match fields.and_then(|fields| claims.addresses(ids, fields)) {
             Ok(fields) => fields.write(object::object_field_mut(service, "spec")),

@@ -115,7 +115,8 @@ impl WebhookCall {
 
     /// Returns the request body. `uid` identifies this call.
     pub fn body(&self, uid: &str) -> Bytes {
-        let (kind, api_version) = (self.review.kind(), self.review.api_version());
+        let kind = self.review.kind();
+        let api_version = self.review.api_version();
         let rest = self.request.get(1..).unwrap_or_default();
         let mut body =
             format!("{{\"kind\":\"{kind}\",\"apiVersion\":\"{api_version}\",\"request\":{{\"uid\":\"{uid}\"")
@@ -145,9 +146,11 @@ impl WebhookCall {
             return Err(WebhookError::Response(format!("expected response.uid={uid:?}, got {found:?}")));
         }
         let text = |field: &str| document[field].as_str().unwrap_or_default();
-        let (api_version, kind) = (text("apiVersion"), text("kind"));
+        let api_version = text("apiVersion");
+        let kind = text("kind");
         if (api_version, kind) != (self.review.api_version(), self.review.kind()) {
-            let (version, expected) = (self.review.api_version(), self.review.kind());
+            let version = self.review.api_version();
+            let expected = self.review.kind();
             return Err(WebhookError::Response(format!(
                 "expected webhook response of {version}, Kind={expected}, got {api_version}, Kind={kind}"
             )));

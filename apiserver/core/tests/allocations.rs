@@ -52,7 +52,8 @@ struct Cluster {
 impl Cluster {
     fn new() -> Cluster {
         let config = ApiServerConfig::new(vec![SigningKey::from_seed(&[7; 32]).expect("key")]);
-        let (machine, mut rng) = (StateMachine::new(), StdRng::seed_from_u64(1));
+        let machine = StateMachine::new();
+        let mut rng = StdRng::seed_from_u64(1);
         let ids = &mut IdGenerator::new(&mut rng);
         let txns = bootstrap::bootstrap_txns(machine.snapshot(), &config, Timestamp::UNIX_EPOCH, ids);
         let mut cluster = Cluster { machine, derived: StateIndexes::default(), config, rng };
@@ -72,7 +73,8 @@ impl Cluster {
             HeaderMap::from_iter([(header::ACCEPT, HeaderValue::from_static("application/json, */*"))]);
         let state =
             ClusterState { snapshot: self.machine.snapshot(), derived: &self.derived, config: &self.config };
-        let (body, before) = (body.into(), ALLOCATIONS.get());
+        let body = body.into();
+        let before = ALLOCATIONS.get();
         let request =
             ParsedRequest { info: RequestInfo::parse(method, path, "").expect("path"), headers, body };
         let ids = &mut IdGenerator::new(&mut self.rng);

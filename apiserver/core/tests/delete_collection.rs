@@ -65,7 +65,8 @@ fn large_collection_is_deleted_in_batches() {
     expected.iter().for_each(|name| put(&mut machine, name));
     let mut deleted = DeletedObjects::default();
     let mut next = plan_batch(&machine, &config, None);
-    let (mut batches, mut conflicts) = (0, 0);
+    let mut batches = 0;
+    let mut conflicts = 0;
     let response = loop {
         assert!(next.txn.ops.len() < COUNT / 2, "the size of a batch is limited");
         if batches == 1 && conflicts == 0 {

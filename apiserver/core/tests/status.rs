@@ -158,7 +158,8 @@ fn partly_parsed_object_has_the_same_result() {
         assert!(response.status.is_success(), "{}", String::from_utf8_lossy(&response.body.to_bytes()));
         cluster.machine.commit(&txn);
         let created: Value = serde_json::from_slice(&response.body.to_bytes()).expect("JSON");
-        let (mut committed, mut rejected) = (0, 0);
+        let mut committed = 0;
+        let mut rejected = 0;
         for round in 0..150 {
             if round == 40 && path == POD {
                 let binding = json!({"metadata": {"name": "o"}, "target": {"kind": "Node", "name": "n"}});

@@ -45,7 +45,8 @@ impl LogFile {
     /// Appends a line. Rotates the file first if the line does not fit.
     pub(super) fn append(&mut self, line: &str, now: Timestamp) -> io::Result<()> {
         let Some(file) = &mut self.file else { return io::stdout().write_all(line.as_bytes()) };
-        let (size, max) = (file.metadata()?.len(), self.rotation.max_bytes);
+        let size = file.metadata()?.len();
+        let max = self.rotation.max_bytes;
         if max == 0 || size == 0 || size + line.len() as u64 <= max {
             // Remove a partly written line, if possible: it would make the next event invalid too.
             return file.write_all(line.as_bytes()).inspect_err(|_| drop(file.set_len(size)));

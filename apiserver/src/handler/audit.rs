@@ -53,8 +53,9 @@ impl ServerState {
     /// Records the body of a request.
     pub(super) async fn audit_request(&self, (audit, user): &Audited, request: &ParsedRequest) {
         if request.info.is_resource && request.info.is_write() && !request.body.is_empty() {
-            let (size, request, settings) =
-                (request.body.len(), request.clone(), audit.event().settings().clone());
+            let size = request.body.len();
+            let request = request.clone();
+            let settings = audit.event().settings().clone();
             let body =
                 self.decode_body(*user, size, move || AuditedBody::of_request(&request, &settings)).await;
             audit.event().set_request(body);
@@ -72,7 +73,8 @@ impl ServerState {
         }
         let chunks = response.body().chunks().filter(|_| audit.event().needs_response_body(code));
         if let Some(chunks) = chunks {
-            let (size, settings) = (chunks.len(), audit.event().settings().clone());
+            let size = chunks.len();
+            let settings = audit.event().settings().clone();
             let decode = move || AuditedBody::of_response(&chunks.to_bytes(), &settings);
             let body = self.decode_body(*user, size, decode).await;
             audit.event().set_response(code, body);

@@ -36,7 +36,8 @@ impl ServerState {
         peer: &ConnectionIdentity,
         audited: &mut Option<audit::Audited>,
     ) -> Response<ServerBody> {
-        let (start, method) = (Instant::now(), parts.method.clone());
+        let start = Instant::now();
+        let method = parts.method.clone();
         password_as_bearer_token(&mut parts.headers);
         let mut response = match self.identify(&parts, peer, audited).await {
             Ok(caller) => self.serve_caller(parts, body, caller).await,
@@ -68,7 +69,8 @@ impl ServerState {
             return failure(StatusCode::TOO_MANY_REQUESTS, "TOOMANYREQUESTS", message);
         };
         parts.headers.remove(header::AUTHORIZATION);
-        let (name, node) = (user.user.name.clone(), user.user.node().map(str::to_owned));
+        let name = user.user.name.clone();
+        let node = user.user.node().map(str::to_owned);
         // The audit event is complete, and the permit free, when the body is sent.
         let held = (permit, user.audit.clone());
         let caller = Caller { name, node, identity: Arc::new(user) };

@@ -33,7 +33,8 @@ impl ServerState {
         let mut responses = WebhookResponses::default();
         for _ in 0..MAX_WEBHOOK_CALLS {
             let step = {
-                let (snapshot, derived) = (self.store.snapshot(), self.derived.load());
+                let snapshot = self.store.snapshot();
+                let derived = self.derived.load();
                 let config = self.config.load();
                 let cluster = ClusterState { snapshot: &snapshot, derived: &derived, config: &config };
                 convert(&cluster, path, &missing, &responses)
@@ -63,7 +64,8 @@ impl Convert for Arc<ServerState> {
         path: (&str, &str, &str),
         stored: Vec<Bytes>,
     ) -> BoxFuture<'static, Result<ConvertedObjects, Response>> {
-        let (state, path) = (self.clone(), (path.0.to_owned(), path.1.to_owned(), path.2.to_owned()));
+        let state = self.clone();
+        let path = (path.0.to_owned(), path.1.to_owned(), path.2.to_owned());
         Box::pin(async move { state.converted((&path.0, &path.1, &path.2), stored).await })
     }
 }

@@ -18,7 +18,9 @@ pub fn render(
     let ca = BASE64_STANDARD.encode(ca_pem);
     let cert = BASE64_STANDARD.encode(&identity.cert_pem);
     let key = Zeroizing::new(BASE64_STANDARD.encode(identity.key_pem.as_bytes()));
-    let (cluster, user, server) = (quoted(cluster), quoted(user), quoted(server));
+    let cluster = quoted(cluster);
+    let user = quoted(user);
+    let server = quoted(server);
     Zeroizing::new(format!(
         "apiVersion: v1\n\
          kind: Config\n\

@@ -48,7 +48,8 @@ fn clients_that_trust_the_previous_ca_accept_servers_until_it_is_dropped() {
     let dir = tempfile::tempdir().expect("temporary folder");
     let ca = CertificateAuthority::load_or_create(dir.path()).expect("created");
     let server = || ca.issue_server(&[]).expect("issued");
-    let (before, old_server) = (ca.roots().expect("roots"), server());
+    let before = ca.roots().expect("roots");
+    let old_server = server();
     let old_signer = ca.signing_keys()[0].id().to_owned();
     let [staged, active, dropped] = rotation_steps(&ca);
 
@@ -210,7 +211,8 @@ fn client_certificate_contains_user_and_group() {
 fn only_certificates_whose_key_leaves_the_server_depend_on_the_clock() {
     let dir = tempfile::tempdir().expect("temporary folder");
     let ca = CertificateAuthority::load_or_create(dir.path()).expect("created");
-    let (now, years) = (jiff::Timestamp::now(), 30 * ADMIN_LIFETIME);
+    let now = jiff::Timestamp::now();
+    let years = 30 * ADMIN_LIFETIME;
     let check = |pem: &str, expected: [bool; 3]| {
         let (from, until) = validity(pem).expect("a certificate");
         assert_eq!([now - years, now, now + years].map(|time| (from..=until).contains(&time)), expected);

@@ -143,7 +143,8 @@ impl Connection<'_> {
     }
 
     async fn write(&self, writer: &mut Writer, mut frames: mpsc::Receiver<Bytes>) -> io::Result<()> {
-        let (mut lists, mut sent) = (self.relay.peers.subscribe(), Arc::<PeerList>::default());
+        let mut lists = self.relay.peers.subscribe();
+        let mut sent = Arc::<PeerList>::default();
         lists.mark_changed();
         loop {
             let is_linearizable = tokio::select! {
@@ -208,7 +209,8 @@ impl Connection<'_> {
         if previous == id {
             return;
         }
-        let (mut connections, mut queues) = (self.relay.connections.lock(), self.relay.queues.write());
+        let mut connections = self.relay.connections.lock();
+        let mut queues = self.relay.queues.write();
         if let Some(previous) = previous
             && connections.get(self.node).is_some_and(|current| Arc::ptr_eq(current, &self.replaced))
         {

@@ -87,7 +87,8 @@ mod tests {
             let hosts = names.iter().map(|name| ((*name).to_owned(), Host::default())).collect();
             Arc::new(PeerList { revision: 3, key_generation: 2, servers: vec![Server::default()], hosts })
         };
-        let (lists, mut last) = ([list(&["a"]), list(&["a", "b"]), list(&["c"])], LastUpdate::default());
+        let lists = [list(&["a"]), list(&["a", "b"]), list(&["c"])];
+        let mut last = LastUpdate::default();
         let first = last.between(&lists[0], &lists[1]);
         assert!(Arc::ptr_eq(&first, &last.between(&lists[0], &lists[1])));
         for earlier in &lists {

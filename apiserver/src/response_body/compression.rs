@@ -101,7 +101,8 @@ impl GzipStream {
             match std::mem::replace(&mut self.state, GzipState::Ended) {
                 GzipState::Ended => return Poll::Ready(None),
                 GzipState::Ready(state) => {
-                    let (pool, user) = (self.pool.clone(), self.user.clone());
+                    let pool = self.pool.clone();
+                    let user = self.user.clone();
                     let work = async move { pool.run(user.user_key(), move || state.next_part()).await };
                     self.state = GzipState::Working(Box::pin(work));
                 }
@@ -155,9 +156,11 @@ mod tests {
     async fn compressed_body_can_be_decompressed() {
         let chunks = [vec![b'x'; 700_000], b",".to_vec(), vec![b'y'; 100_000], b"end".to_vec()];
         let body = BodyChunks::Many(chunks.map(Bytes::from).map(BodyChunk::from).into());
-        let (pool, user) = (Arc::default(), InflightLimiter::default().user_limit(&User::anonymous()));
+        let pool = Arc::default();
+        let user = InflightLimiter::default().user_limit(&User::anonymous());
         let mut stream = GzipStream::new(body.clone(), pool, user);
-        let (mut compressed, mut parts) = (Vec::new(), 0);
+        let mut compressed = Vec::new();
+        let mut parts = 0;
         while let Some(part) = std::future::poll_fn(|context| stream.poll_next(context)).await {
             compressed.extend_from_slice(&part.expect("compressed"));
             parts += 1;

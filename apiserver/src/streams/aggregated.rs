@@ -21,7 +21,8 @@ pub(crate) fn plan(
     if derived.aggregated().is_empty() {
         return Ok(None);
     }
-    let (snapshot, config) = (state.store.snapshot(), state.config.load());
+    let snapshot = state.store.snapshot();
+    let config = state.config.load();
     aggregator::plan(
         &ClusterState { snapshot: &snapshot, derived: &derived, config: &config },
         request,

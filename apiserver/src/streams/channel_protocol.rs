@@ -31,7 +31,8 @@ impl ChannelEncoding {
             Message::Text(text) => text.into(),
             _ => return None,
         };
-        let (first, data) = (*payload.first()?, payload.slice(1..));
+        let first = *payload.first()?;
+        let data = payload.slice(1..);
         match self {
             ChannelEncoding::Binary => Some((first, data)),
             ChannelEncoding::Base64 => Some((first.checked_sub(b'0')?, STANDARD.decode(data).ok()?.into())),

@@ -183,7 +183,8 @@ fn copy_upgraded(state: &ServerState, client: OnUpgrade, backend: OnUpgrade, gua
         let copy = async {
             match tokio::try_join!(client, backend) {
                 Ok((client, backend)) => {
-                    let (mut client, mut backend) = (TokioIo::new(client), TokioIo::new(backend));
+                    let mut client = TokioIo::new(client);
+                    let mut backend = TokioIo::new(backend);
                     if let Err(error) = tokio::io::copy_bidirectional(&mut client, &mut backend).await {
                         tracing::debug!(%error, "upgraded connection failed");
                     }

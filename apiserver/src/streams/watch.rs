@@ -48,7 +48,8 @@ pub(crate) fn upgrade_if_requested(
         return ApiError::from(Status::too_many_requests(message, 1)).into_http();
     };
     let is_json = watch.headers().get(header::CONTENT_TYPE).is_some_and(|value| value == JSON);
-    let (upgrade, events) = (hyper::upgrade::on(http::Request::from_parts(parts, ())), watch.into_body());
+    let upgrade = hyper::upgrade::on(http::Request::from_parts(parts, ()));
+    let events = watch.into_body();
     let server = state.clone();
     state.tasks.spawn(async move {
         let _permits = (permit, user_permit);

@@ -44,11 +44,13 @@ pub(super) async fn complete(dir: PathBuf, binary: Binary) -> Result<(), ApiErro
         return Err(errors::bad_request("digest: must be 64 hexadecimal digits"));
     }
     blocking(move || {
-        let (upload, target) = (dir.join(UPLOAD), dir.join(&binary.digest));
+        let upload = dir.join(UPLOAD);
+        let target = dir.join(&binary.digest);
         if target.exists() {
             return Ok(());
         }
-        let (mut file, mut hash) = (File::open(&upload)?, Sha256::new());
+        let mut file = File::open(&upload)?;
+        let mut hash = Sha256::new();
         let size = io::copy(&mut file, &mut hash)?;
         if size != binary.size || format!("{:x}", hash.finalize()) != binary.digest {
             let message = "the upload does not match its digest. Use the address of one server, not of a load balancer, and run only one upgrade at a time";
@@ -62,7 +64,8 @@ pub(super) async fn complete(dir: PathBuf, binary: Binary) -> Result<(), ApiErro
 }
 
 fn read_chunk(path: &Path, offset: u64) -> io::Result<Vec<u8>> {
-    let (mut file, mut chunk) = (File::open(path)?, Vec::with_capacity(CHUNK_BYTES));
+    let mut file = File::open(path)?;
+    let mut chunk = Vec::with_capacity(CHUNK_BYTES);
     file.seek(SeekFrom::Start(offset))?;
     file.take(CHUNK_BYTES as u64).read_to_end(&mut chunk)?;
     Ok(chunk)

@@ -89,7 +89,8 @@ mod tests {
 
     #[test]
     fn watches_continue_during_an_election_but_not_without_a_leader() {
-        let (mut absence, start) = (LeaderAbsence::default(), Instant::now());
+        let mut absence = LeaderAbsence::default();
+        let start = Instant::now();
         let at = |ms: u64| start + Duration::from_millis(ms);
         assert_eq!(absence.update(true, at(0)), WatchPolicy::Serve);
         assert_eq!(absence.update(false, at(100)), WatchPolicy::Wait(at(3100)));

@@ -101,7 +101,8 @@ async fn no_gap_and_no_duplicate_over_reconnects_under_writes() {
     let log = Log::default();
     let hub = WatchHub::new(Box::new(log.clone()), 0);
     let writer = std::thread::spawn({
-        let (log, hub) = (log.clone(), hub.clone());
+        let log = log.clone();
+        let hub = hub.clone();
         move || {
             let mut batch = Vec::new();
             for revision in 1..=LAST {
@@ -205,7 +206,8 @@ async fn watches_without_selectors_share_encoded_lines() {
     let mut first = hub.watch(plan(0, None)).expect("started");
     let mut second = hub.watch(plan(0, None)).expect("started");
     hub.deliver(&[log.push(pod(1, "p", "a"))]);
-    let (one, other) = (next(&mut first).await.expect("a line"), next(&mut second).await.expect("a line"));
+    let one = next(&mut first).await.expect("a line");
+    let other = next(&mut second).await.expect("a line");
     assert_eq!(one.as_ptr(), other.as_ptr());
 }
 
@@ -233,7 +235,8 @@ async fn protobuf_watches_share_encoded_frames() {
         previous: None,
     };
     hub.deliver(&[log.push(KvEvent::for_tests(1, "/core/pods/default/p".to_owned(), change))]);
-    let (one, other) = (next(&mut first).await.expect("a frame"), next(&mut second).await.expect("a frame"));
+    let one = next(&mut first).await.expect("a frame");
+    let other = next(&mut second).await.expect("a frame");
     assert_eq!(one.as_ptr(), other.as_ptr());
     let length = u32::from_be_bytes(one[..4].try_into().expect("a length"));
     assert_eq!(one.len(), 4 + length as usize);
@@ -256,7 +259,9 @@ async fn watch_of_custom_resources_ends_when_the_crd_changes() {
         let change = KvChange::Put { value: value.clone(), previous: Some(previous.clone()) };
         KvEvent::for_tests(revision, KEY.to_owned(), change)
     };
-    let (old, status_changed, new) = (crd("[1]", 1), crd("[1]", 2), crd("[1,2]", 2));
+    let old = crd("[1]", 1);
+    let status_changed = crd("[1]", 2);
+    let new = crd("[1,2]", 2);
     let mut early = hub.watch(custom_resource_plan(0, 0)).expect("started");
     hub.deliver(&[log.push(pod(1, "p", "a")), log.push(put(2, &status_changed, &old))]);
     assert_eq!(revisions(&next(&mut early).await.expect("a line")), [1]);

@@ -179,7 +179,8 @@ impl WatchStream {
                 continue;
             }
             if !self.initial.is_empty() {
-                let (events, plan) = (self.initial.split_first(BACKLOG_BATCH_BYTES), self.plan.clone());
+                let events = self.initial.split_first(BACKLOG_BATCH_BYTES);
+                let plan = self.plan.clone();
                 self.queue_lines(events.bytes(), move || events.encode(&plan.output));
                 continue;
             }
@@ -272,7 +273,8 @@ impl WatchStream {
     fn queue_lines(&mut self, bytes: usize, encode: impl FnOnce() -> Vec<Bytes> + Send + 'static) {
         match &self.workers {
             Some((workers, user)) if bytes > MAX_INLINE_BYTES => {
-                let (workers, user) = (workers.clone(), user.clone());
+                let workers = workers.clone();
+                let user = user.clone();
                 self.encoding = Some(Box::pin(async move { workers.run(user.user_key(), encode).await }));
             }
             _ => self.lines.extend(encode()),
@@ -358,7 +360,8 @@ fn next_chunk(lines: &mut VecDeque<Bytes>) -> Option<Bytes> {
     if lines.is_empty() || first.len() >= CHUNK_BYTES {
         return Some(first);
     }
-    let (mut count, mut length) = (0, first.len());
+    let mut count = 0;
+    let mut length = first.len();
     while let Some(next) = lines.get(count).filter(|next| length + next.len() <= CHUNK_BYTES) {
         (count, length) = (count + 1, length + next.len());
     }

@@ -11,7 +11,9 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut args = std::env::args().skip(1);
     let dir = args.next().ok_or("missing argument: DIR")?;
     let mut number = |default: u64| args.next().map_or(Ok(default), |arg| arg.parse());
-    let (waiters, seconds, bytes) = (number(64)?, number(3)?, number(1024)?);
+    let waiters = number(64)?;
+    let seconds = number(3)?;
+    let bytes = number(1024)?;
     let start = Instant::now();
     let store = Store::open(Options::new(dir, EncryptionKey::new(1, [1; 32])))?;
     println!("open: {:?}, {} keys", start.elapsed(), store.snapshot().len());
@@ -19,7 +21,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let deadline = Instant::now() + Duration::from_secs(seconds);
     let tasks: Vec<_> = (0..waiters)
         .map(|waiter| {
-            let (store, count) = (store.clone(), count.clone());
+            let store = store.clone();
+            let count = count.clone();
             let value = bytes::Bytes::from(vec![b'x'; bytes as usize]);
             tokio::spawn(async move {
                 let mut times = Vec::new();

@@ -18,7 +18,8 @@ pub(crate) fn start(
     job: Box<BackgroundJob>,
     requests: UnboundedSender<StoreRequest>,
 ) -> Option<JoinHandle<()>> {
-    let (on_panic, on_spawn_error) = (job.on_abort(), job.on_abort());
+    let on_panic = job.on_abort();
+    let on_spawn_error = job.on_abort();
     let requests_on_error = requests.clone();
     let run = move || {
         // Lowering the priority is always allowed.

@@ -21,7 +21,8 @@ impl ClusterLog {
             self.log_members(members, learners);
             (self.members, self.learners) = (members.clone(), learners.to_vec());
         }
-        let (leader, term) = (status.leader.map(|id| (id, status.term)), status.term);
+        let leader = status.leader.map(|id| (id, status.term));
+        let term = status.term;
         if std::mem::replace(&mut self.leader, leader) == leader {
             return;
         }

@@ -263,7 +263,8 @@ mod tests {
             members.push(member(9, Role::Learner, false, None, None));
             assert_eq!(check_quorum_without(&members, 2), expected, "{applied:?}");
         };
-        let (up, down) = (Some(7), None);
+        let up = Some(7);
+        let down = None;
         check(&[up, up, up], Ok(()));
         check(&[up, up], Ok(()));
         check(&[up, down, up], Ok(()));

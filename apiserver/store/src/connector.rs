@@ -90,14 +90,17 @@ pub(crate) fn channel(
     addresses: &Arc<PeerAddresses>,
     target: Target,
 ) -> Channel {
-    let (connector, addresses) = (connector.clone(), addresses.clone());
+    let connector = connector.clone();
+    let addresses = addresses.clone();
     let endpoint = Endpoint::from_static(PEER_URL)
         .http2_keep_alive_interval(Duration::from_secs(1))
         .keep_alive_timeout(PING_TIMEOUT + 2 * addresses.longest_rtt())
         .initial_stream_window_size(8 << 20)
         .initial_connection_window_size(16 << 20);
     endpoint.connect_with_connector_lazy(tower::service_fn(move |_: http::Uri| {
-        let (connector, addresses, target) = (connector.clone(), addresses.clone(), target.clone());
+        let connector = connector.clone();
+        let addresses = addresses.clone();
+        let target = target.clone();
         async move { connect(&*connector, &addresses, &target, GRPC_PROTOCOL).await.map(TokioIo::new) }
     }))
 }
@@ -111,7 +114,8 @@ async fn connect(
 ) -> io::Result<TlsStream<TcpStream>> {
     let PeerTls { mut config, name } = connector.tls()?;
     config.alpn_protocols = vec![protocol.to_vec()];
-    let (tls, name) = (&TlsConnector::from(Arc::new(config)), &name);
+    let tls = &TlsConnector::from(Arc::new(config));
+    let name = &name;
     let member = match target {
         Target::Member(member) => *member,
         Target::Address(address) => return Ok(connect_to(address, tls, name).await?.0),

@@ -152,14 +152,16 @@ impl AlignedBuffer {
         // Grow by half, so that small appends do not move the data each time.
         let memory = vec![0; needed + needed / 2 + BLOCK];
         let start = memory.as_ptr().align_offset(BLOCK);
-        let (old, at) = (std::mem::replace(&mut self.memory, memory), self.start);
+        let old = std::mem::replace(&mut self.memory, memory);
+        let at = self.start;
         self.memory[start..start + self.len].copy_from_slice(&old[at..at + self.len]);
         self.start = start;
     }
 
     /// Returns all blocks, the last one padded with zeros.
     fn padded_blocks(&mut self) -> &[u8] {
-        let (end, padded_blocks) = (self.start + self.len, self.len.next_multiple_of(BLOCK));
+        let end = self.start + self.len;
+        let padded_blocks = self.len.next_multiple_of(BLOCK);
         self.memory[end..self.start + padded_blocks].fill(0);
         &self.memory[self.start..self.start + padded_blocks]
     }
@@ -167,7 +169,8 @@ impl AlignedBuffer {
     /// Removes the full blocks. Returns their size in bytes.
     fn remove_full_blocks(&mut self) -> usize {
         let full = self.len / BLOCK * BLOCK;
-        let (from, rest) = (self.start + full, self.len - full);
+        let from = self.start + full;
+        let rest = self.len - full;
         if self.memory.len() > MAX_IDLE_BUFFER_BYTES {
             let tail = self.memory[from..from + rest].to_vec();
             *self = Self::default();

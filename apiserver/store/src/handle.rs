@@ -52,7 +52,8 @@ impl Store {
     /// Opens or creates the store. Blocks until the state is recovered from disk. In a single-member cluster the
     /// state is then complete; otherwise wait for [`Self::linearizable_snapshot`].
     pub fn open(options: Options) -> Result<Self, OpenError> {
-        let (max_txn_bytes, connector) = (options.max_txn_bytes, options.peers.clone());
+        let max_txn_bytes = options.max_txn_bytes;
+        let connector = options.peers.clone();
         let StoreHandles { shared_state, requests, leadership, service, addresses } = driver::start(options)?;
         let inner =
             Inner { shared_state, requests, max_txn_bytes, leadership, service, connector, addresses };
@@ -107,7 +108,8 @@ impl Store {
     ///
     /// If the future is dropped, the transaction may still be applied.
     pub async fn commit(&self, txn: Txn) -> Result<TxnOutcome, CommitError> {
-        let (size, limit) = (txn.size(), self.inner.max_txn_bytes);
+        let size = txn.size();
+        let limit = self.inner.max_txn_bytes;
         if size > limit {
             return Err(CommitError::TooLarge { size, limit });
         }

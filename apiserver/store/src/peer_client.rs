@@ -143,7 +143,8 @@ impl PeerClients {
 
     /// Sends a snapshot in the background.
     pub(crate) fn send_snapshot(&self, message: &Message, checkpoint: CheckpointData) {
-        let (context, member) = (self.context.clone(), message.to);
+        let context = self.context.clone();
+        let member = message.to;
         let message = message.write_to_bytes().map(Bytes::from);
         self.context.runtimes.shared.spawn(async move {
             let sent = match message {
@@ -383,7 +384,8 @@ mod tests {
 
     #[test]
     fn long_outage_is_logged_once() {
-        let (start, mut outage) = (Instant::now(), PeerOutage::default());
+        let start = Instant::now();
+        let mut outage = PeerOutage::default();
         // Start and end of a connection in seconds, and whether to log a warning.
         for (started, ended, expected) in [
             (0, 3600, false),

@@ -100,7 +100,8 @@ impl PeerService {
             MessageType::MsgPropose | MessageType::MsgReadIndex | MessageType::MsgTransferLeader
         );
         if message.to != self.inner.member {
-            let (to, own) = (message.to, self.inner.member);
+            let to = message.to;
+            let own = self.inner.member;
             return Err(Status::invalid_argument(format!(
                 "message is addressed to member {to}, but this is member {own}"
             )));

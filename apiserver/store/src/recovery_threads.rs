@@ -57,7 +57,8 @@ mod tests {
     fn checkpoint_that_several_threads_read_is_complete() {
         let snapshot = Snapshot::for_tests((0..20_u8).map(|number| (vec![number], vec![number; 256 << 10])));
         let data = CheckpointData { snapshot: snapshot.clone(), ..CheckpointData::default() };
-        let (disk, keys) = (SimDisk::new(), EncryptionKeys::new(EncryptionKey::new(1, [1; 32]), Vec::new()));
+        let disk = SimDisk::new();
+        let keys = EncryptionKeys::new(EncryptionKey::new(1, [1; 32]), Vec::new());
         checkpoint::write(&disk, &keys, &mut rand::rng(), data).unwrap();
         let mut file = disk.open(&checkpoint::name(0)).unwrap();
         let (_, found) = checkpoint::read_with(&mut *file, &keys, &RecoveryThreads { count: 2 }).unwrap();

@@ -43,7 +43,8 @@ mod tests {
 
     #[tokio::test]
     async fn fires_at_earliest_time() {
-        let (mut timer, start) = (WakeupTimer::new(), Instant::now());
+        let mut timer = WakeupTimer::new();
+        let start = Instant::now();
         timer.set(3 * MINUTE);
         timer.set(MINUTE);
         let at = timer.0.deadline();

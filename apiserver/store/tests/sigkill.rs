@@ -26,7 +26,8 @@ fn writer() {
         let mut number = store.snapshot().revision();
         loop {
             let writes = (0..8).map(|part| {
-                let (store, key) = (store.clone(), format!("k{}", (number + part) % 100));
+                let store = store.clone();
+                let key = format!("k{}", (number + part) % 100);
                 let value = format!("{}:{}", number + part, "x".repeat(500));
                 tokio::spawn(async move { store.commit(Txn::put(key, value)).await })
             });

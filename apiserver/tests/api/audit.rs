@@ -62,7 +62,9 @@ async fn requests_are_logged_with_the_levels_and_stages_of_the_policy() {
             "watch ResponseComplete 200"
         ]
     );
-    let (secret, config_map, forbidden) = (&events[0], &events[2], &events[5]);
+    let secret = &events[0];
+    let config_map = &events[2];
+    let forbidden = &events[5];
     assert_eq!(secret["objectRef"]["name"], "a");
     assert!(!secret.to_string().contains("c2VjcmV0") && !log.contains("managedFields"));
     assert_eq!(config_map["requestObject"], object);

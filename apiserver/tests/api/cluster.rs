@@ -49,7 +49,8 @@ async fn wait_for_keys(client: &mut Client, description: &str, condition: impl F
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ca_is_rotated_without_breaking_clients_that_trust_only_the_previous_one() {
     let cluster = Cluster::start().await;
-    let (before, roots) = (cluster.admin(), cluster.ca.roots().expect("roots"));
+    let before = cluster.admin();
+    let roots = cluster.ca.roots().expect("roots");
     let mut admin = cluster.client(Some(&before)).await;
     let rotate = format!("{KEYS}/ca/rotate");
     let first = cluster.ca.keyring().ca.current.id;

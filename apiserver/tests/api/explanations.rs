@@ -45,7 +45,8 @@ async fn a_plan_writes_nothing_and_needs_permissions() {
     let mut admin = cluster.admin_client().await;
     let user = cluster.ca.issue_client("ann", None, COMPONENT_LIFETIME).expect("issued");
     let mut user = cluster.client(Some(&user)).await;
-    let (plans, secrets) = (explain_types::plan::PATH, "/api/v1/namespaces/default/secrets");
+    let plans = explain_types::plan::PATH;
+    let secrets = "/api/v1/namespaces/default/secrets";
     let secret = json!({"metadata": {"name": "key"}, "data": {"token": "c2VjcmV0"}});
     let write = json!({"method": "POST", "path": secrets, "contentType": "application/json", "body": secret});
     let plan = json!({"spec": {"writes": [write]}});

@@ -149,7 +149,8 @@ async fn connect(cluster: &Cluster, uid: &str, key: &KeyPair, start: SystemTime)
 async fn expired_certificate_allows_only_the_renewal_and_only_with_the_current_key() {
     let cluster = Cluster::start().await;
     let mut admin = cluster.admin_client().await;
-    let (now, weeks) = (SystemTime::now() - Duration::from_secs(60), Duration::from_secs(35 * 86_400));
+    let now = SystemTime::now() - Duration::from_secs(60);
+    let weeks = Duration::from_secs(35 * 86_400);
     let first = certify(&mut admin, JOIN).await;
     let claim = cluster.store.snapshot().get(b"/claims/nodename/n1").expect("a claim").value();
     let uid = std::str::from_utf8(&claim).expect("a UID");

@@ -149,7 +149,8 @@ async fn shutdown_waits_for_recently_connected_clients() {
     let slow = TcpStream::connect(cluster.address()).await.expect("connected");
     let exchange = async {
         until("the listener is closed", async || TcpStream::connect(cluster.address()).await.is_err()).await;
-        let (roots, admin) = (cluster.ca.roots().expect("roots"), cluster.admin());
+        let roots = cluster.ca.roots().expect("roots");
+        let admin = cluster.admin();
         let mut stream = session(slow, roots, Some(&admin), "http/1.1").await.expect("a TLS session");
         // Wait longer than the server accepts new connections.
         tokio::time::sleep(Duration::from_millis(500)).await;
@@ -171,7 +172,8 @@ async fn in_flight_limit_affects_only_one_user() {
         Cluster::start_with(|options| options.limits.request = scaled(Duration::from_secs(600))).await;
     let issue =
         |name: &str| cluster.ca.issue_client(name, None, apiserver::pki::COMPONENT_LIFETIME).expect("issued");
-    let (greedy, modest) = (issue("greedy"), issue("modest"));
+    let greedy = issue("greedy");
+    let modest = issue("modest");
     // Send more requests than the limit allows, without their bodies.
     let mut connections = Vec::new();
     for _ in 0..520 {

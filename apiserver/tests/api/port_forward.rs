@@ -151,7 +151,8 @@ impl Spdy {
         while self.unread.len() >= 8 {
             let word =
                 |offset: usize| u32::from_be_bytes(self.unread[offset..offset + 4].try_into().expect("four"));
-            let (first, second) = (word(0), word(4));
+            let first = word(0);
+            let second = word(4);
             let end = 8 + (second & 0x00ff_ffff) as usize;
             if self.unread.len() < end {
                 return;

@@ -211,7 +211,8 @@ async fn unreachable_backend_is_unavailable() {
 async fn links_in_pages_lead_through_the_proxy() {
     let (cluster, _agent) = cluster_with_backend().await;
     let mut admin = cluster.admin_client().await;
-    let (page, rewritten) = ("<a href=/x>", format!("<a href={POD}/proxy/x>"));
+    let page = "<a href=/x>";
+    let rewritten = format!("<a href={POD}/proxy/x>");
     let mut compressed = Vec::new();
     let mut encoder = flate2::read::GzEncoder::new(page.as_bytes(), flate2::Compression::fast());
     encoder.read_to_end(&mut compressed).expect("compressed");

@@ -37,7 +37,8 @@ async fn concurrent_requests_use_exactly_the_quota() {
             (status, serde_json::from_slice::<Value>(&body).expect("JSON"))
         });
     }
-    let (mut created, mut rejected) = (0, 0);
+    let mut created = 0;
+    let mut rejected = 0;
     while let Some(result) = requests.join_next().await {
         let (status, body) = result.expect("finished");
         match status {

@@ -41,7 +41,8 @@ async fn watch(client: &Client) -> Result<LineStream, ClientError> {
 async fn watches_share_one_connection_after_failover_until_the_certificate_is_replaced() {
     let cluster = Cluster::start().await;
     let (url, connections) = counting_proxy(cluster.address()).await;
-    let (ca, admin) = (cluster.ca.ca_pem(), cluster.admin());
+    let ca = cluster.ca.ca_pem();
+    let admin = cluster.admin();
     let urls = ["https://127.0.0.1:1".to_owned(), url];
     let client = Client::from_identity(&urls, "kubernetes", &ca, &admin.cert_pem, &admin.key_pem).unwrap();
     client.prefer_servers(|address| address == "127.0.0.1:1");

@@ -109,7 +109,8 @@ impl Cluster {
     ) -> TlsStream<TcpStream> {
         let certificate = CertificateDer::from_pem_slice(certificate.as_bytes()).expect("a certificate");
         let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).expect("a key");
-        let (stream, roots) = (TcpStream::connect(self.address()).await, self.ca.roots().expect("roots"));
+        let stream = TcpStream::connect(self.address()).await;
+        let roots = self.ca.roots().expect("roots");
         let identity = Some((certificate, key));
         session_with_key(stream.expect("connected"), roots, identity, protocol).await.expect("a TLS session")
     }

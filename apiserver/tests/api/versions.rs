@@ -63,7 +63,8 @@ async fn refusal_of_relay(cluster: &Cluster, version: u32) -> Option<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn relay_accepts_only_neighbouring_versions() {
-    let (cluster, own) = (Cluster::start().await, version::own().protocol);
+    let cluster = Cluster::start().await;
+    let own = version::own().protocol;
     for neighbour in [own - 1, own, own + 1] {
         assert_eq!(refusal_of_relay(&cluster, neighbour).await, None);
     }

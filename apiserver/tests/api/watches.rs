@@ -64,7 +64,8 @@ async fn each_write_is_seen_once_despite_reconnects() {
     let written = Arc::new(AtomicUsize::new(0));
     let mut tasks = tokio::task::JoinSet::new();
     for writer in 0..WRITERS {
-        let (cluster, written) = (cluster.clone(), written.clone());
+        let cluster = cluster.clone();
+        let written = written.clone();
         tasks.spawn(async move {
             let mut client = cluster.admin_client().await;
             for index in 0..EACH {
@@ -77,7 +78,8 @@ async fn each_write_is_seen_once_despite_reconnects() {
     for reader in 0..4usize {
         let cluster = cluster.clone();
         tasks.spawn(async move {
-            let (mut seen, mut last_revision) = (std::collections::BTreeSet::new(), from);
+            let mut seen = std::collections::BTreeSet::new();
+            let mut last_revision = from;
             while seen.len() < WRITERS * EACH {
                 let mut client = cluster.admin_client().await;
                 let mut lines = Lines::open(&mut client, &format!("resourceVersion={last_revision}")).await;

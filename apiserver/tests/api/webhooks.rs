@@ -74,11 +74,13 @@ impl Webhook {
         let acceptor = TlsAcceptor::from(Arc::new(config));
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("bound");
         let address = listener.local_addr().expect("an address");
-        let (calls, connections) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
+        let calls = Arc::new(AtomicUsize::new(0));
+        let connections = Arc::new(AtomicUsize::new(0));
         let counts = (calls.clone(), connections.clone());
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let (acceptor, respond) = (acceptor.clone(), respond.clone());
+                let acceptor = acceptor.clone();
+                let respond = respond.clone();
                 let (calls, connections) = counts.clone();
                 tokio::spawn(async move {
                     let Ok(stream) = acceptor.accept(stream).await else { return };
@@ -91,7 +93,8 @@ impl Webhook {
                 });
             }
         });
-        let (url, ca_bundle) = (format!("https://{address}"), BASE64.encode(ca));
+        let url = format!("https://{address}");
+        let ca_bundle = BASE64.encode(ca);
         Webhook { url, address, ca_bundle, calls, connections }
     }
 
@@ -338,11 +341,12 @@ async fn watch_events_are_converted_once_for_all_watches_of_a_version() {
     let mut admin = cluster.admin_client().await;
     let hook = Webhook::start("127.0.0.1", |_, request| convert(request)).await;
     define_routes(&mut admin, &hook).await;
-    let (v1, v2) =
-        ("/apis/example.com/v1/namespaces/default/routes", "/apis/example.com/v2/namespaces/default/routes");
+    let v1 = "/apis/example.com/v1/namespaces/default/routes";
+    let v2 = "/apis/example.com/v2/namespaces/default/routes";
     let route = |name: &str, host: &str| json!({"metadata": {"name": name}, "spec": {"hostPort": format!("{host}:80")}});
     assert_eq!(admin.post(v1, &route("a", "one")).await.0, StatusCode::CREATED);
-    let (mut one, mut other) = (cluster.admin_client().await, cluster.admin_client().await);
+    let mut one = cluster.admin_client().await;
+    let mut other = cluster.admin_client().await;
     let mut watches = [
         Lines::open_path(&mut one, v2, "").await,
         Lines::open_path(&mut other, v2, "fieldSelector=metadata.name%3Da").await,
@@ -383,8 +387,8 @@ async fn watch_ends_with_an_error_if_conversion_fails() {
         Webhook::start("127.0.0.1", |_, _| json!({"result": {"status": "Failure", "message": "no way"}}))
             .await;
     define_routes(&mut admin, &hook).await;
-    let (v1, v2) =
-        ("/apis/example.com/v1/namespaces/default/routes", "/apis/example.com/v2/namespaces/default/routes");
+    let v1 = "/apis/example.com/v1/namespaces/default/routes";
+    let v2 = "/apis/example.com/v2/namespaces/default/routes";
     let mut one = cluster.admin_client().await;
     let mut lines = Lines::open_path(&mut one, v2, "").await;
     let route = json!({"metadata": {"name": "a"}, "spec": {"hostPort": "one:80"}});

@@ -123,7 +123,8 @@ async fn list(arguments: &KeyListArgs) -> Result<()> {
         let previous: Vec<String> =
             rotation.retired.iter().map(|(id, until)| format!("{id} ({until:.0})")).collect();
         let next = rotation.next.as_deref().unwrap_or_default();
-        let (previous, blocked_by) = (previous.join(", "), rotation.blocked_by.join(", "));
+        let previous = previous.join(", ");
+        let blocked_by = rotation.blocked_by.join(", ");
         let line = [key.name(), &rotation.current, next, &previous, &blocked_by].join("\t");
         text.push_str(&format!("{line}\n"));
     }
@@ -138,7 +139,8 @@ async fn status(session: &CliSession) -> Result<KeyringStatus> {
 
 async fn rotate(arguments: &KeyRotateArgs) -> Result<()> {
     let session = CliSession::open(&arguments.connection, "orlop").await?;
-    let (key, name) = (arguments.key, arguments.key.name());
+    let key = arguments.key;
+    let name = arguments.key.name();
     let before = status(&session).await?;
     let Some(before) = key.rotation_status(&before) else {
         return wireguard::rotate(&session, arguments.wait).await;

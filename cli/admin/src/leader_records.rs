@@ -50,7 +50,8 @@ impl BackupRecord {
         let unchanged = previous.as_ref().filter(|previous| previous.schedule == schedule);
         let since = unchanged.map_or(now, |previous| previous.since.min(now));
         let (last_success, error) = previous.map(|it| (it.last_success, it.error)).unwrap_or_default();
-        let (server, schedule) = (server.to_owned(), schedule.to_owned());
+        let server = server.to_owned();
+        let schedule = schedule.to_owned();
         Self { server, schedule, since, running_since: None, last_success, error }
     }
 

@@ -82,7 +82,8 @@ async fn print_plan(arguments: &PlanArgs) -> Result<()> {
 impl PlanArgs {
     /// Returns the scenario without its writes.
     fn spec(&self) -> PlanSpec {
-        let (drain, lose) = (self.drain.clone().unwrap_or_default(), self.lose.clone().unwrap_or_default());
+        let drain = self.drain.clone().unwrap_or_default();
+        let lose = self.lose.clone().unwrap_or_default();
         PlanSpec { writes: Vec::new(), drain, lose }
     }
 }
@@ -96,7 +97,8 @@ pub fn apply_request<'a>(
 }
 
 async fn build_apply_request(client: &Client, manifest: &ManifestObject) -> Result<WriteRequest> {
-    let (resource, key) = (&manifest.target.resource, &manifest.target.key);
+    let resource = &manifest.target.resource;
+    let key = &manifest.target.key;
     if key.name.is_empty() {
         return message(format!("a {} in {} has no name", resource.kind, manifest.source));
     }

@@ -148,7 +148,8 @@ pub(crate) async fn store_token(client: &Client, token: &JoinToken, options: Tok
         .ok()
         .and_then(|ttl| Timestamp::now().checked_add(ttl).ok())
         .ok_or_else(|| Error::Message("--ttl is too large".to_owned()))?;
-    let (id, secret) = (token.id(), token.secret());
+    let id = token.id();
+    let secret = token.secret();
     let group = if for_server { api_admin::SERVER_BOOTSTRAPPERS } else { api_admin::NODE_BOOTSTRAPPERS };
     let mut object = json!({
         "apiVersion": "v1",

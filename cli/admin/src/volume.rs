@@ -57,7 +57,8 @@ struct VolumeRecoverArgs {
 pub fn run(arguments: &VolumeArgs) -> RunningCommand<'_> {
     Box::pin(async move {
         let session = CliSession::open(&arguments.connection, "orlop").await?;
-        let (cluster, namespace) = (cluster_of(&session), session.namespace.clone());
+        let cluster = cluster_of(&session);
+        let namespace = session.namespace.clone();
         match &arguments.command {
             VolumeCommand::Move(arguments) => {
                 blocking(arguments, move |VolumeMoveArgs { claims, to_node, overwrite, adopt }| {

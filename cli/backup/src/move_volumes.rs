@@ -56,9 +56,11 @@ pub fn move_volumes(
             "claim {claim} does not exist, or is not bound to a local volume"
         );
     }
-    let (mut starts, mut bytes) = (Vec::new(), 0);
+    let mut starts = Vec::new();
+    let mut bytes = 0;
     for (index, volume) in volumes.iter().enumerate() {
-        let (claim, assigned) = (claim_of(volume), node_of(volume).unwrap_or_default());
+        let claim = claim_of(volume);
+        let assigned = node_of(volume).unwrap_or_default();
         match volume.annotation(MOVING_FROM) {
             None if assigned != to => {
                 let (start, needed) =
@@ -112,7 +114,9 @@ pub fn move_volumes(
 
 /// Assigns a volume to its previous node again, unless the copy is complete: pods may have written to that.
 fn cancel(cluster: &Cluster, volume: &PersistentVolume, from: &str) -> Result<()> {
-    let (id, claim, to) = (id_of(volume), claim_of(volume), node_of(volume).unwrap_or_default());
+    let id = id_of(volume);
+    let claim = claim_of(volume);
+    let to = node_of(volume).unwrap_or_default();
     if cluster.get::<Node>(None, to)?.is_some() {
         let mut destination = cluster
             .connect(to)
@@ -147,8 +151,10 @@ impl Move<'_> {
         others: &[PersistentVolume],
         choice: Choice,
     ) -> Result<(Start, u64)> {
-        let (cluster, id, from, to) =
-            (self.cluster, id_of(volume), node_of(volume).unwrap_or_default(), self.node.name());
+        let cluster = self.cluster;
+        let id = id_of(volume);
+        let from = node_of(volume).unwrap_or_default();
+        let to = self.node.name();
         let is_cordoned = self.node.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true));
         ensure!(!is_cordoned, "node {to} is cordoned, so no pod could use the volume there");
         ensure!(is_node_ready(&self.node), "node {to} is not ready");
@@ -167,7 +173,9 @@ impl Move<'_> {
                 );
             }
         }
-        let (mut source, mut destination, mut obstacle) = (None, None, None);
+        let mut source = None;
+        let mut destination = None;
+        let mut obstacle = None;
         if !cluster.is_lost(from)? && cluster.connect(from)?.exists(&id)? {
             // A block volume cannot be listed while it is in use, and has no limits.
             let listed = summarize(cluster, from, &id)?;
@@ -196,7 +204,9 @@ impl Move<'_> {
 
     /// Prepares the files of both nodes, and assigns a volume to the new one.
     fn begin(&mut self, volume: &PersistentVolume, start: Start) -> Result<PersistentVolume> {
-        let (cluster, id, from) = (self.cluster, id_of(volume), node_of(volume).unwrap_or_default());
+        let cluster = self.cluster;
+        let id = id_of(volume);
+        let from = node_of(volume).unwrap_or_default();
         match start {
             Start::Copy => {}
             Start::Replace => {
@@ -213,7 +223,8 @@ impl Move<'_> {
                 source.set_aside(&renamed(&id), &id.name)?;
             }
         }
-        let (claim, to) = (claim_of(volume), self.node.name());
+        let claim = claim_of(volume);
+        let to = self.node.name();
         (cluster.report)(&if start == Start::Adopt {
             format!(
                 "adopting the file of {claim} on node {to}; if this is interrupted, run the command again"
@@ -227,11 +238,14 @@ impl Move<'_> {
     }
 
     fn finish(&mut self, volume: &PersistentVolume, from: &str) -> Result<()> {
-        let (cluster, id, deadline) = (self.cluster, id_of(volume), Instant::now() + STOP_TIMEOUT);
+        let cluster = self.cluster;
+        let id = id_of(volume);
+        let deadline = Instant::now() + STOP_TIMEOUT;
         // A lost node keeps its file.
         let is_abandoned = cluster.is_lost(from)? && self.destination.exists(&id)?;
         if !is_abandoned {
-            let (mut source, mut is_copied) = (cluster.connect(from)?, false);
+            let mut source = cluster.connect(from)?;
+            let mut is_copied = false;
             loop {
                 let file = match existing_name(&mut source, &id)? {
                     Some(name) if name == id => SourceFile::Usable,

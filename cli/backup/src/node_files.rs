@@ -70,7 +70,8 @@ impl<'a> NodeFiles<'a> {
     /// Returns the connections by the name of the node. Warns once of each node that cannot be reached.
     pub fn clients(&mut self) -> Result<&mut Vec<(String, Client)>> {
         if self.clients.is_none() {
-            let (cluster, mut clients) = (self.cluster, Vec::new());
+            let cluster = self.cluster;
+            let mut clients = Vec::new();
             for node in cluster.list::<Node>(None)? {
                 match is_node_ready(&node).then(|| cluster.connect(node.name())) {
                     Some(Ok(client)) => clients.push((node.name().to_owned(), client)),
@@ -93,7 +94,9 @@ impl<'a> NodeFiles<'a> {
     /// Returns the files of a volume. That on the node `in_use` is listed only if there is another one to compare it
     /// with, because this freezes it.
     pub fn find(&mut self, id: &VolumeId, in_use: Option<&str>) -> Result<Vec<FoundFile>> {
-        let (cluster, mut names, mut files) = (self.cluster, Vec::new(), Vec::new());
+        let cluster = self.cluster;
+        let mut names = Vec::new();
+        let mut files = Vec::new();
         for (node, client) in self.clients()? {
             let name = existing_name(client, id).with_context(|| format!("cannot ask node {node}"))?;
             names.extend(name.map(|name| (node.clone(), name)));

@@ -26,7 +26,8 @@ pub struct ReplacedFile {
 /// # Errors
 /// When the claim has no local volume, or a node fails.
 pub fn replaced_files(cluster: &Cluster, namespace: &str, claim: &str) -> Result<Vec<ReplacedFile>> {
-    let (id, mut files) = (id_of(&volume_of(cluster, namespace, claim)?), Vec::new());
+    let id = id_of(&volume_of(cluster, namespace, claim)?);
+    let mut files = Vec::new();
     for (node, client) in NodeFiles::new(cluster).clients()? {
         match client.replaced(&id) {
             Ok(numbers) => {
@@ -45,8 +46,8 @@ pub fn replaced_files(cluster: &Cluster, namespace: &str, claim: &str) -> Result
 /// # Errors
 /// When there is no such file, or a pod uses the volume.
 pub fn recover_volume(cluster: &Cluster, namespace: &str, claim: &str, number: u64) -> Result<()> {
-    let (volume, mut files) =
-        (volume_of(cluster, namespace, claim)?, replaced_files(cluster, namespace, claim)?);
+    let volume = volume_of(cluster, namespace, claim)?;
+    let mut files = replaced_files(cluster, namespace, claim)?;
     ensure!(
         volume.annotation(MOVING_FROM).is_none(),
         "claim {claim} is being moved; finish or cancel `orlop volume move`"

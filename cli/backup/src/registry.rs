@@ -99,7 +99,8 @@ impl ClusterRegistry {
 
 impl Registry for ClusterRegistry {
     fn status(&self) -> Result<ImageStatus> {
-        let (namespace, name) = (&self.name.namespace, self.name.object_name());
+        let namespace = &self.name.namespace;
+        let name = self.name.object_name();
         let path = format!("/apis/{API_VERSION}/namespaces/{namespace}/images/{name}");
         match self.runtime.block_on(self.client.get_path::<Image>(&path)) {
             Err(error) if error.is_not_found() => Ok(ImageStatus::default()),
@@ -112,7 +113,9 @@ impl Registry for ClusterRegistry {
     }
 
     fn download(&self, blob: &Descriptor) -> Result<Box<dyn Read + Send>> {
-        let ((sender, chunks), this, blob) = (mpsc::channel(QUEUED_CHUNKS), self.clone(), blob.clone());
+        let (sender, chunks) = mpsc::channel(QUEUED_CHUNKS);
+        let this = self.clone();
+        let blob = blob.clone();
         // The streams of the client cannot move between threads, but a reader must.
         std::thread::Builder::new().spawn(move || {
             let result = this.runtime.block_on(this.send_chunks(&blob, &sender));

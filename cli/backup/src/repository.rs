@@ -313,7 +313,8 @@ impl Repository {
         let mut data = Vec::new();
         self.dump(&self.node(snapshot.tree, &format!("{CLUSTER_DIR}/{MANIFEST_FILE}"))?, &mut data)?;
         let manifest = serde_json::from_slice(&data)?;
-        let (id, time) = (snapshot.id.to_string(), snapshot.time.timestamp());
+        let id = snapshot.id.to_string();
+        let time = snapshot.time.timestamp();
         Ok(Backup { id, time, manifest, snapshot: snapshot.clone() })
     }
 

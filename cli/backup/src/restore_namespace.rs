@@ -31,7 +31,8 @@ use crate::volume_data::{Restore, data_name};
 /// When the backup does not have the namespace, another restore of it is unfinished, or it cannot be locked. Objects and
 /// volumes that fail are in the report.
 pub fn restore_namespace(restore: &Restore, objects: &[StoredObject], name: &str) -> Result<Report> {
-    let (cluster, id) = (restore.cluster, &restore.backup.id);
+    let cluster = restore.cluster;
+    let id = &restore.backup.id;
     let stored = objects.iter().find(|it| it.is_core(Namespace::KIND) && it.name() == name);
     let stored = stored.with_context(|| {
         format!("backup {id} has no namespace {name}; choose an earlier one with --backup")
@@ -148,8 +149,11 @@ fn plan<'a>(
     namespace: &'a StoredObject,
     created: &Objects,
 ) -> Result<(Report, Vec<ClaimPlan<'a>>)> {
-    let (name, volumes) = (namespace.name(), restore.cluster.list(None)?);
-    let (mut report, mut plans, mut files) = (Report::default(), Vec::new(), NodeFiles::new(restore.cluster));
+    let name = namespace.name();
+    let volumes = restore.cluster.list(None)?;
+    let mut report = Report::default();
+    let mut plans = Vec::new();
+    let mut files = NodeFiles::new(restore.cluster);
     let own: Vec<_> = objects.iter().filter(|it| it.namespace() == name).collect();
     for skipped in restore.skip_data {
         let claim = skipped.strip_prefix(&format!("{name}/")).unwrap_or(skipped);

@@ -22,8 +22,8 @@ use crate::volume_data::{DataPlan, Restore, data_name};
 /// When `from_node` is ready, or the API fails. Volumes that fail are in the report, and do not stop the others.
 pub fn restore_volumes(restore: &Restore, from_node: Option<&str>) -> Result<Report> {
     let cluster = restore.cluster;
-    let (volumes, claims) =
-        (cluster.list::<PersistentVolume>(None)?, cluster.list::<PersistentVolumeClaim>(None)?);
+    let volumes = cluster.list::<PersistentVolume>(None)?;
+    let claims = cluster.list::<PersistentVolumeClaim>(None)?;
     if let Some(name) = from_node {
         ensure!(
             cluster.is_lost(name)?,
@@ -40,7 +40,9 @@ pub fn restore_volumes(restore: &Restore, from_node: Option<&str>) -> Result<Rep
         let count = claims.iter().filter(|claim| claim.name() == name).count();
         ensure!(count <= 1, "--skip-data {name}: {count} namespaces have such a claim; use NAMESPACE/{name}");
     }
-    let (mut report, mut plans, mut files) = (Report::default(), Vec::new(), NodeFiles::new(cluster));
+    let mut report = Report::default();
+    let mut plans = Vec::new();
+    let mut files = NodeFiles::new(cluster);
     for (volume, node) in volumes.iter().filter_map(|it| Some((it, node_of(it)?))) {
         let name = data_name(volume.name(), &claim_of(volume));
         let claim = claims.iter().find(|claim| storage::is_bound_to(volume, claim));

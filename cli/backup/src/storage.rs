@@ -229,7 +229,8 @@ impl ReadBackend for Backend {
         offset: u32,
         length: u32,
     ) -> RusticResult<Bytes> {
-        let (path, offset) = (path_of(kind, id), u64::from(offset));
+        let path = path_of(kind, id);
+        let offset = u64::from(offset);
         let data = self.storage.read(&path, Some(offset..offset + u64::from(length))).and_then(|data| {
             ensure!(data.len() == length as usize, "the file is truncated");
             Ok(data)

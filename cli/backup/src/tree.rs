@@ -59,7 +59,8 @@ pub(crate) fn to_entry(path: &Path, node: &Node) -> Entry {
         NodeType::Fifo => (FileType::Fifo, 0),
         NodeType::Socket => (FileType::Socket, 0),
     };
-    let (meta, mode) = (&node.meta, node.meta.mode.unwrap_or_default());
+    let meta = &node.meta;
+    let mode = node.meta.mode.unwrap_or_default();
     let special: u32 = SPECIAL_BITS.iter().filter(|(_, go)| mode & go != 0).map(|(unix, _)| unix).sum();
     let time = |time: Option<Timestamp>| {
         let nanoseconds = time.unwrap_or_default().as_nanosecond();

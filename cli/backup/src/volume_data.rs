@@ -121,17 +121,21 @@ impl Restore<'_> {
         for other in found.iter().filter(|file| file.node != node) {
             reason.push_str(&format!("; {}, which is not used", other.describe(summary, "the backup")));
         }
-        let (volume, source, node) = (volume.clone(), source.to_owned(), node.to_owned());
+        let volume = volume.clone();
+        let source = source.to_owned();
+        let node = node.to_owned();
         Ok(DataPlan { volume, source, node, action, stops_pods: false, outcome, reason })
     }
 
     /// Plans to replace the data of a bound volume with that of the volume `source` of the backup.
     pub(crate) fn plan_replacement(&self, volume: &PersistentVolume, source: &str) -> Result<DataPlan> {
-        let (cluster, node) = (self.cluster, node_of(volume).unwrap_or_default());
+        let cluster = self.cluster;
+        let node = node_of(volume).unwrap_or_default();
         let summary = self.summary(source)?.ok_or(volume_file::FileRefusal::NoData)?;
         self.require_no_move(volume.name())?;
         cluster.require_controllers(volume)?;
-        let (mut client, size) = (cluster.connect(node)?, self.size(volume, self.data(source)?));
+        let mut client = cluster.connect(node)?;
+        let size = self.size(volume, self.data(source)?);
         client
             .check_space(summary.bytes.min(size.bytes))
             .with_context(|| format!("it does not fit on node {node}"))?;
@@ -150,7 +154,8 @@ impl Restore<'_> {
 
     /// Gives the node of a plan the file of the volume.
     pub(crate) fn write_data(&self, plan: &DataPlan) -> Result<()> {
-        let (id, mut client) = (id_of(&plan.volume), self.cluster.connect(&plan.node)?);
+        let id = id_of(&plan.volume);
+        let mut client = self.cluster.connect(&plan.node)?;
         let name = existing_name(&mut client, &id)?;
         if name.as_ref().is_some_and(|name| *name != id) {
             client.rename(&renamed(&id), &id.name)?;
@@ -164,7 +169,8 @@ impl Restore<'_> {
                     .commit()?;
             }
             FileAction::Upload { replace } => {
-                let (data, deadline) = (self.data(&plan.source)?, Instant::now() + STOP_TIMEOUT);
+                let data = self.data(&plan.source)?;
+                let deadline = Instant::now() + STOP_TIMEOUT;
                 let may_wait = || plan.stops_pods && Instant::now() < deadline;
                 loop {
                     if plan.stops_pods {
@@ -185,7 +191,8 @@ impl Restore<'_> {
 
     /// Assigns an existing PersistentVolume to the node of its plan, and deletes its pods on other nodes.
     pub(crate) fn assign(&self, plan: &DataPlan) -> Result<()> {
-        let (cluster, previous) = (self.cluster, node_of(&plan.volume).unwrap_or_default());
+        let cluster = self.cluster;
+        let previous = node_of(&plan.volume).unwrap_or_default();
         let current = cluster.get::<PersistentVolume>(None, plan.volume.name())?;
         let current = current
             .filter(|it| node_of(it) == Some(previous))

@@ -70,7 +70,8 @@ impl Builds {
         let mut contexts: BTreeMap<(PathBuf, Option<PathBuf>), Rc<ScannedContext>> = BTreeMap::new();
         let mut scanned = Vec::new();
         for build in builds {
-            let (request, failed) = (&build.request, || format!("cannot build {}", build.label));
+            let request = &build.request;
+            let failed = || format!("cannot build {}", build.label);
             request.check().with_context(failed)?;
             let key = (request.context.clone(), request.dockerfile.path.clone());
             let context = match contexts.get(&key) {
@@ -126,7 +127,8 @@ impl Builds {
         }
         let mut waiting: Vec<usize> =
             (0..self.0.len()).filter(|index| self.0[*index].digest.is_none()).collect();
-        let (has_several, mut running) = (waiting.len() > 1, FuturesUnordered::new());
+        let has_several = waiting.len() > 1;
+        let mut running = FuturesUnordered::new();
         loop {
             waiting.retain(|&index| {
                 let Some(runnable) = self.runnable(index, images).filter(|_| running.len() < PARALLEL_BUILDS)
@@ -134,8 +136,9 @@ impl Builds {
                     return true;
                 };
                 let Scanned { build, context, outline, .. } = &self.0[index];
-                let (label, context, is_complete) =
-                    (build.label.clone(), context.clone(), outline.reads_all_files());
+                let label = build.label.clone();
+                let context = context.clone();
+                let is_complete = outline.reads_all_files();
                 announce(&label, &context, is_complete, mode);
                 running.push(async move {
                     let prefix = has_several.then_some(label.as_str());
@@ -211,7 +214,8 @@ impl Runnable {
             images::build::build_scanned(client, &target.namespace, &self.request, context, mode, label);
         let (built, has_triggers) = build.await?;
         for name in &self.hashed {
-            let (repository, tag) = (Repository::in_cluster(client, name), name.tag_or_default());
+            let repository = Repository::in_cluster(client, name);
+            let tag = name.tag_or_default();
             if has_triggers && !is_complete {
                 // The hash lacks the files that the ONBUILD triggers have read, so it must not prevent a build.
                 repository.delete_manifest(&Reference::Tag(tag.to_owned())).await?;
@@ -251,7 +255,8 @@ mod tests {
     fn image(repository: &str, tags: &[&str]) -> Image {
         let mut status = json!({});
         for (second, tag) in tags.iter().enumerate() {
-            let (digest, time) = (Digest::of(tag.as_bytes()), format!("2026-01-01T00:00:0{second}Z"));
+            let digest = Digest::of(tag.as_bytes());
+            let time = format!("2026-01-01T00:00:0{second}Z");
             status["tags"][*tag] = json!(digest);
             status["manifests"][digest.as_str()] = json!({"mediaType": "", "size": 1, "pushTime": time});
             status["blobs"][digest.as_str()] = json!({"size": 1, "linkTime": time, "holders": ["node"]});

@@ -45,7 +45,8 @@ enum ComposeCommand {
 /// Runs `orlop compose`.
 pub fn run(arguments: &ComposeArgs) -> RunningCommand<'_> {
     Box::pin(async move {
-        let (project, connection) = (&arguments.project, &arguments.connection);
+        let project = &arguments.project;
+        let connection = &arguments.connection;
         match &arguments.command {
             ComposeCommand::Up(arguments) => Box::pin(up::run(arguments, project, connection)).await,
             ComposeCommand::Down(arguments) => Box::pin(down::run(arguments, project, connection)).await,

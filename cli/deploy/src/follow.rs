@@ -43,7 +43,9 @@ async fn watch_app(
     flags: &RolloutArgs,
     sender: watch::Sender<Stage>,
 ) -> anyhow::Error {
-    let (mut tracker, start, reference) = (Tracker::new(app), Instant::now(), target.reference());
+    let mut tracker = Tracker::new(app);
+    let start = Instant::now();
+    let reference = target.reference();
     let mut outage: Option<Instant> = None;
     loop {
         let check = |object: Option<&serde_json::Value>| {
@@ -104,7 +106,8 @@ async fn conclude(
         ended = wait(target, app, flags, &stages) => ended,
         never = diagnosis.collect() => match never {},
     };
-    let (name, argument) = (&target.name, target.argument());
+    let name = &target.name;
+    let argument = target.argument();
     let unanswered = "but the application is not reachable, as reported above";
     match stage {
         Stage::Observing(number) if are_reachable => print_result(&format!(

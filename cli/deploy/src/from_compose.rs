@@ -130,7 +130,8 @@ pub fn local_path(path: &Path) -> Result<LocalPath> {
 }
 
 fn build(deployment: &Deployment<'_>, project: &Project, wanted: &compose_core::Build) -> Result<Build> {
-    let (context, watcher) = (&wanted.context, deployment.watcher);
+    let context = &wanted.context;
+    let watcher = deployment.watcher;
     let path = wanted.dockerfile_inline.is_none().then(|| wanted.dockerfile.clone());
     watcher.track_build(context, path.as_deref());
     ensure!(context.is_dir(), "the context {} is not a directory", context.display());
@@ -154,7 +155,8 @@ fn build(deployment: &Deployment<'_>, project: &Project, wanted: &compose_core::
         ensure!(bytes.len() <= MAX_SECRET_BYTES, "secret {id}: it has more than {MAX_SECRET_BYTES} bytes");
         secrets.insert(id.clone(), Secret(bytes));
     }
-    let (mut repositories, mut tags) = (BTreeMap::new(), Vec::new());
+    let mut repositories = BTreeMap::new();
+    let mut tags = Vec::new();
     for tag in &wanted.tags {
         let name: ImageName = tag.parse()?;
         let is_of_service = wanted.services.iter().any(|service| object_name(service) == name.repository);
@@ -192,9 +194,11 @@ async fn pack_mounts(
     mounts: &[MountSource],
     cluster: &Cluster,
 ) -> Result<(BTreeMap<PathBuf, LocalPath>, Vec<Upload>)> {
-    let (mut paths, mut uploads) = (BTreeMap::new(), Vec::new());
+    let mut paths = BTreeMap::new();
+    let mut uploads = Vec::new();
     for mount in mounts {
-        let (path, needs_image) = (mount.path.clone(), mount.needs_image(cluster));
+        let path = mount.path.clone();
+        let needs_image = mount.needs_image(cluster);
         if needs_image {
             deployment.watcher.track(Root::Tree(path.clone()));
         }

@@ -26,10 +26,12 @@ pub async fn draft(
     context: Option<PathBuf>,
 ) -> Result<Draft> {
     let discovery = session.discovery().await?;
-    let (name, namespace) = (deployment.target.name.clone(), deployment.target.namespace.clone());
+    let name = deployment.target.name.clone();
+    let namespace = deployment.target.namespace.clone();
     let mut objects = Objects::default();
     for Document { value, source } in documents {
-        let (id, version) = (ObjectId::of(&value), text_at(&value, "/apiVersion"));
+        let id = ObjectId::of(&value);
+        let version = text_at(&value, "/apiVersion");
         if id.is("", "Namespace") && id.name == namespace {
             if value["metadata"].as_object().is_some_and(|metadata| metadata.len() > 1) {
                 report!("warning: {source}: the metadata of {id} is ignored; set it with `orlop apply`");

@@ -321,7 +321,8 @@ mod tests {
 
     #[test]
     fn policy_and_pull_decide_whether_a_tag_is_resolved_again() {
-        let (hour, day) = (Duration::from_secs(3600), Duration::from_secs(86400));
+        let hour = Duration::from_secs(3600);
+        let day = Duration::from_secs(86400);
         for (policy, is_pull, age, expected) in [
             (PullPolicy::Missing, false, None, true),
             (PullPolicy::Missing, true, None, false),

@@ -126,7 +126,8 @@ impl ProjectArgs {
         if let Some(name) = &self.name {
             return Ok(object_name(name));
         }
-        let (options, disk) = (self.options(None)?, Disk(&|_| ()));
+        let options = self.options(None)?;
+        let disk = Disk(&|_| ());
         if compose_model::find_files(&options, &disk)?.is_empty() {
             return Ok(directory_name(
                 options.project_directory.as_ref().unwrap_or(&options.current_directory),

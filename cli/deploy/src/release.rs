@@ -142,7 +142,8 @@ impl Command<'_> {
 
     async fn follow(&self, target: &Target, app: &App) -> Result<()> {
         if self.flags.wait == Wait::None {
-            let (name, argument) = (&target.name, target.argument());
+            let name = &target.name;
+            let argument = target.argument();
             print_result(&format!("app/{name} is written; `orlop rollout status {argument}` has the result"));
             return Ok(());
         }

@@ -98,7 +98,8 @@ fn refusal(target: &Target, error: ClientError) -> anyhow::Error {
 }
 
 async fn create_secret(target: &Target, secret: &HashedSecret) -> Result<()> {
-    let (resource, object) = (RestMapping::of::<Secret>(), secret.to_object());
+    let resource = RestMapping::of::<Secret>();
+    let object = secret.to_object();
     match target
         .client
         .create_object(&resource, Some(&target.namespace), &object, &WriteParams::default())

@@ -95,8 +95,8 @@ impl Root {
         while let Some((directory, prefix)) = directories.pop() {
             notifier.watch(&directory);
             for entry in directory.read_dir().into_iter().flatten().flatten() {
-                let (path, relative) =
-                    (entry.path(), format!("{prefix}{}", entry.file_name().to_string_lossy()));
+                let path = entry.path();
+                let relative = format!("{prefix}{}", entry.file_name().to_string_lossy());
                 let is_excluded = rules.is_excluded(&relative);
                 if entry.file_name() == ".git"
                     || (matches!(self, Self::Manifests(_)) && !Self::is_manifest(&path))

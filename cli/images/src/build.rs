@@ -75,7 +75,8 @@ pub fn build<'a>(
         request.names(namespace)?;
         request.check()?;
         let mut display = Display::new(mode)?;
-        let (root, rules) = (request.context.clone(), request.dockerfile.ignore_rules(&request.context)?);
+        let root = request.context.clone();
+        let rules = request.dockerfile.ignore_rules(&request.context)?;
         display.context_started();
         let context = tokio::task::spawn_blocking(move || Context::scan(&root, &rules)).await??;
         build_context(client, namespace, request, &context, &mut display).await

@@ -57,7 +57,8 @@ pub fn copy_in_cluster<'a>(
     to: &'a ImageName,
 ) -> LocalBoxFuture<'a, Result<Digest>> {
     Box::pin(async move {
-        let (source, target) = (Repository::in_cluster(client, from), Repository::in_cluster(client, to));
+        let source = Repository::in_cluster(client, from);
+        let target = Repository::in_cluster(client, to);
         let root = source.manifest(&from.reference()).await?;
         copy::copy(&source, root, &target, to.tag_or_default(), &Progress::new(true)).await
     })

@@ -123,7 +123,8 @@ impl PackedImage {
     /// If it is not known to be stored.
     pub fn push<'a>(&'a self, client: &'a Client, name: &'a ImageName) -> LocalBoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            let (target, progress) = (Repository::in_cluster(client, name), Progress::new(true));
+            let target = Repository::in_cluster(client, name);
+            let progress = Progress::new(true);
             copy(&self.blobs, self.root.clone(), &target, name.tag_or_default(), &progress).await.map(drop)
         })
     }

@@ -137,7 +137,8 @@ impl FakeRegistry {
 
 impl State {
     fn handle(&mut self, request: &Parts, body: Bytes) -> Response<Body> {
-        let (method, path) = (request.method.as_str(), request.uri.path());
+        let method = request.method.as_str();
+        let path = request.uri.path();
         self.requests.push(format!("{method} {}", request.uri));
         let header =
             |name: &str| request.headers.get(name).map(|value| value.to_str().unwrap()).unwrap_or_default();
@@ -204,8 +205,8 @@ impl State {
     }
 
     fn put_manifest(&mut self, path: &str, body: Bytes) -> Response<Body> {
-        let (repository, manifest) =
-            (path.split_once("/manifests/").unwrap().0, Manifest::parse(&body, None).unwrap());
+        let repository = path.split_once("/manifests/").unwrap().0;
+        let manifest = Manifest::parse(&body, None).unwrap();
         let blobs = manifest.blobs().map(|blob| format!("{repository}/blobs/{}", blob.digest));
         let children =
             manifest.manifests.iter().map(|child| format!("{repository}/manifests/{}", child.digest));

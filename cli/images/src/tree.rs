@@ -53,7 +53,9 @@ pub async fn configuration(source: &impl Source, image: &Document) -> Result<Val
 
 /// Returns the container images of a manifest or an index, each with its platform. Attestations are left out.
 pub async fn images(source: &impl Source, root: &Document) -> Result<Vec<(Platform, Descriptor)>> {
-    let (mut images, mut pending, mut seen) = (Vec::new(), vec![root.descriptor.clone()], BTreeSet::new());
+    let mut images = Vec::new();
+    let mut pending = vec![root.descriptor.clone()];
+    let mut seen = BTreeSet::new();
     while let Some(mut entry) = pending.pop() {
         if !seen.insert(entry.digest.clone()) {
             continue;
@@ -107,7 +109,8 @@ pub async fn single_image(
     if platform.is_some() || !root.manifest.is_index() {
         return select(source, root.clone(), &Vec::from_iter(platform.cloned())).await;
     }
-    let (images, own) = (images(source, root).await?, Platform::host());
+    let images = images(source, root).await?;
+    let own = Platform::host();
     let image = images.iter().find(|(platform, _)| *platform == own).or(images.first());
     source.document(&image.context("the index has no container images")?.1.digest).await
 }

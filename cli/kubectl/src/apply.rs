@@ -367,7 +367,8 @@ fn original_of(live: &Value) -> Value {
 
 /// Returns a field that the patch `body` changes, and that others have changed since the last apply.
 fn overwritten_field(resolved: &ManifestObject, body: &Value, live: &Value) -> Option<String> {
-    let (original, mut live) = (original_of(live), live.clone());
+    let original = original_of(live);
+    let mut live = live.clone();
     annotations_of(&mut live)?.remove(LAST_APPLIED);
     let (_, theirs) =
         merge(resolved, MergeInput { original: &original, modified: &live, current: &original })?;

@@ -53,7 +53,8 @@ pub async fn run(arguments: &AutoscaleArgs) -> Result<()> {
     }
     let mut documents = Vec::new();
     for ResourceInfo { target, .. } in workloads {
-        let (kind, name) = (&target.resource.kind, &*target.key.name);
+        let kind = &target.resource.kind;
+        let name = &*target.key.name;
         // Other errors do not matter: creating an autoscaler needs no permission for the scale.
         let scale: std::result::Result<Value, _> = session.client.get_path(&target.path(Some("scale"))).await;
         if scale.is_err_and(|error| error.is_not_found()) {

@@ -17,7 +17,8 @@ pub fn normalize(cli: &Command, arguments: Vec<OsString>) -> Vec<OsString> {
     }
     let mut arguments = arguments.into_iter();
     let mut out: Vec<OsString> = arguments.next().into_iter().collect();
-    let (mut commands, mut given) = (vec![cli], Vec::new());
+    let mut commands = vec![cli];
+    let mut given = Vec::new();
     while let Some(argument) = arguments.next() {
         let text = argument.to_string_lossy().into_owned();
         if text == "--" {

@@ -50,7 +50,8 @@ pub async fn run(arguments: &CertificateArgs) -> Result<()> {
     if decision.names.is_empty() && decision.files.is_empty() {
         return message("one or more CSRs must be specified as <name> or -f <filename>");
     }
-    let (printer, done) = (decision.print.printer()?, condition.to_lowercase());
+    let printer = decision.print.printer()?;
+    let done = condition.to_lowercase();
     let session = CliSession::open(&arguments.connection, "kubectl").await?;
     let qualify = |name: &String| {
         if name.contains('/') { name.clone() } else { format!("certificatesigningrequests/{name}") }

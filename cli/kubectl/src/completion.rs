@@ -78,7 +78,9 @@ pub fn run(mut root: Command, words: &[String]) -> RunningCommand<'_> {
 fn parse(root: &Command, words: &[String]) -> CommandLine {
     let globals = <GlobalArgs as clap::Args>::augment_args(Command::new("orlop"));
     let (last, before) = words.split_last().map_or(("", words), |(last, before)| (last.as_str(), before));
-    let (mut command, mut values, mut positional) = (root, BTreeMap::new(), Vec::new());
+    let mut command = root;
+    let mut values = BTreeMap::new();
+    let mut positional = Vec::new();
     let mut pending: Option<&Arg> = None;
     for word in before {
         if let Some(flag) = pending.take() {
@@ -175,7 +177,8 @@ async fn candidates(line: &CommandLine) -> Result<Vec<String>> {
         }
         Expected::Objects(kind) => {
             let session = CliSession::open(&connection, "kubectl").await?;
-            let (api, mut names) = (session.find(kind).await?, Vec::new());
+            let api = session.find(kind).await?;
+            let mut names = Vec::new();
             visit_list(&session, &api, session.scope(false), ListParams::all(), |object| {
                 names.push(text_at(&object, "/metadata/name").to_owned());
                 Ok(())

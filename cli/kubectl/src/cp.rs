@@ -64,8 +64,8 @@ struct Container {
 
 /// Runs `cp`.
 pub async fn run(arguments: &CpArgs) -> Result<()> {
-    let (source, destination) =
-        (FileSpec::parse(&arguments.source)?, FileSpec::parse(&arguments.destination)?);
+    let source = FileSpec::parse(&arguments.source)?;
+    let destination = FileSpec::parse(&arguments.destination)?;
     match (source.pod, destination.pod) {
         (Some(_), Some(_)) => message("one of src or dest must be a local file specification"),
         _ if source.path.is_empty() || destination.path.is_empty() => message("filepath can not be empty"),
@@ -94,7 +94,9 @@ async fn upload(container: &Container, source: &str, destination: &str, no_prese
     let mut process = container.start(&command, true).await?;
     let Some(mut stdin) = process.stdin() else { return message("the server did not open stdin of tar") };
     let (writer, mut reader) = tokio::io::duplex(BUFFER_BYTES);
-    let (source, name, writer) = (PathBuf::from(source), PathBuf::from(name), SyncIoBridge::new(writer));
+    let source = PathBuf::from(source);
+    let name = PathBuf::from(name);
+    let writer = SyncIoBridge::new(writer);
     let packing = tokio::task::spawn_blocking(move || archive::pack(&source, &name, writer));
     let sending = tokio::spawn(async move {
         tokio::io::copy(&mut reader, &mut stdin).await?;
@@ -112,7 +114,8 @@ async fn upload(container: &Container, source: &str, destination: &str, no_prese
 
 async fn download(container: &Container, source: &str, destination: &str, retries: i64) -> Result<()> {
     let (mut writer, reader) = tokio::io::duplex(BUFFER_BYTES);
-    let (prefix, destination) = (source.to_owned(), PathBuf::from(destination));
+    let prefix = source.to_owned();
+    let destination = PathBuf::from(destination);
     let mut reader = SyncIoBridge::new(reader);
     let unpacking = tokio::task::spawn_blocking(move || {
         archive::unpack(&mut reader, &prefix, &destination, |warning| report!("warning: {warning}"))?;
@@ -134,7 +137,8 @@ async fn receive(
     retries: i64,
     mut output: impl AsyncWrite + Unpin,
 ) -> Result<()> {
-    let (mut received, mut attempt) = (0, 0);
+    let mut received = 0;
+    let mut attempt = 0;
     loop {
         let script = format!("tar cf - \"$0\" | tail -c+{}", received + 1);
         let command = if received == 0 { ["tar", "cf", "-", path] } else { ["sh", "-c", &script, path] };
@@ -150,7 +154,8 @@ async fn receive(
 
 /// Prints the stderr of a process in the container, with control characters escaped.
 async fn print_errors(mut from: impl tokio::io::AsyncRead + Unpin) -> io::Result<()> {
-    let (mut filter, mut chunk) = (StreamFilter::enabled(), [0; 1024]);
+    let mut filter = StreamFilter::enabled();
+    let mut chunk = [0; 1024];
     while let count @ 1.. = tokio::io::AsyncReadExt::read(&mut from, &mut chunk).await? {
         io::Write::write_all(&mut io::stderr(), &filter.push(&chunk[..count]))?;
     }

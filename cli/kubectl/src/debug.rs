@@ -240,7 +240,8 @@ fn container_state<'a>(pod: &'a Value, container: &str) -> &'a Value {
 
 /// Warns if the container has privileges that only root can use, but gets another user from the pod.
 fn warn_about_non_root_user(pod: &Value, container: &Value) {
-    let (user, context) = (&pod["spec"]["securityContext"]["runAsUser"], &container["securityContext"]);
+    let user = &pod["spec"]["securityContext"]["runAsUser"];
+    let context = &container["securityContext"];
     let has_privileges = context["privileged"] == true || !context["capabilities"]["add"][0].is_null();
     if has_privileges && user.as_i64().is_some_and(|user| user != 0) && context["runAsUser"] != 0 {
         report!(
@@ -287,7 +288,8 @@ fn read_custom_profile(path: &str) -> Result<Value, ProfileError> {
 
 impl DebugArgs {
     fn validate(&self) -> Result<()> {
-        let (copy, is_copy) = (&self.copy, self.copy.copy_to.is_some());
+        let copy = &self.copy;
+        let is_copy = self.copy.copy_to.is_some();
         let has_container = self.image.is_some() || self.container.is_some();
         let problems = [
             (

@@ -386,7 +386,8 @@ impl DrainArgs {
             if dry_run {
                 eviction["deleteOptions"]["dryRun"] = json!(["All"]);
             }
-            let (path, body) = (target.path(Some("eviction")), eviction.to_string());
+            let path = target.path(Some("eviction"));
+            let body = eviction.to_string();
             let request = Client::new_request_with_body(Method::POST, &path, "application/json", body)?;
             session.client.request_bytes(request).await.map(drop)
         };

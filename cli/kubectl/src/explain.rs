@@ -100,7 +100,8 @@ fn explanation(document: &Value, api: &ApiResource, fields: &[&str], depth: Opti
         enum_values(&mut out, node.field, "");
     }
     line(&mut out, format_args!("DESCRIPTION:"));
-    let (of_field, of_type) = (text(&node.field["description"]), text(&node.element["description"]));
+    let of_field = text(&node.field["description"]);
+    let of_type = text(&node.element["description"]);
     let descriptions =
         if of_field.is_empty() || of_field == of_type { vec![of_type] } else { vec![of_field, of_type] };
     for text in descriptions {

@@ -25,7 +25,8 @@ pub fn label_selector(text: &str) -> Result<Value> {
     let mut selector = json!({});
     let mut expressions = Vec::new();
     for requirement in parsed.requirements() {
-        let (key, values) = (requirement.key.as_str(), requirement.values.as_slice());
+        let key = requirement.key.as_str();
+        let values = requirement.values.as_slice();
         match (requirement.operator, values) {
             (SelectorOperator::In, [value]) if selector["matchLabels"][key].is_null() => {
                 selector["matchLabels"][key] = json!(value);

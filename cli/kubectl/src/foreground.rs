@@ -126,7 +126,8 @@ async fn send_stdin(session: &CliSession, pod: &Value, container: &str) -> Resul
             let _ = to.shutdown().await;
         }
     };
-    let (stdout, stderr) = (process.stdout(), process.stderr());
+    let stdout = process.stdout();
+    let stderr = process.stderr();
     tokio::join!(send, discard(stdout), discard(stderr));
     Ok(())
 }

@@ -101,7 +101,8 @@ pub async fn run(arguments: &GetArgs) -> Result<()> {
         return Ok(());
     }
     let printer = arguments.print.printer()?;
-    let (output, show_managed_fields) = (printer.format, printer.show_managed_fields);
+    let output = printer.format;
+    let show_managed_fields = printer.show_managed_fields;
     if arguments.output_watch_events && !arguments.watch && !arguments.watch_only {
         return message("--output-watch-events option can only be used with --watch or --watch-only");
     }
@@ -120,7 +121,8 @@ pub async fn run(arguments: &GetArgs) -> Result<()> {
 }
 
 async fn targets(arguments: &GetArgs, session: &CliSession) -> Result<Vec<GetTarget>> {
-    let (names, selectors) = (&arguments.selection.names, &arguments.selection.selectors);
+    let names = &arguments.selection.names;
+    let selectors = &arguments.selection.selectors;
     if !names.files.is_empty() {
         let resolved = manifest::resolve(session, names.files.read()?).await?;
         return Ok(resolved

@@ -215,7 +215,8 @@ pub(crate) fn resolve_one(
     api: Option<&ApiResource>,
 ) -> Result<ManifestObject> {
     let Document { mut value, source } = document;
-    let (version, kind) = (text_at(&value, "/apiVersion"), text_at(&value, "/kind"));
+    let version = text_at(&value, "/apiVersion");
+    let kind = text_at(&value, "/kind");
     let name = text_at(&value, "/metadata/name").to_owned();
     let namespace = text_at(&value, "/metadata/namespace").to_owned();
     let Some(api) = api.cloned() else {

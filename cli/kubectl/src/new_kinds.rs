@@ -54,8 +54,8 @@ impl NewKinds {
         }
         let mut objects = Vec::new();
         for (position, document) in documents.into_iter().enumerate() {
-            let (version, kind) =
-                (text_at(&document.value, "/apiVersion"), text_at(&document.value, "/kind"));
+            let version = text_at(&document.value, "/apiVersion");
+            let kind = text_at(&document.value, "/kind");
             let defined = kinds
                 .iter()
                 .find(|known| known.api.resource.kind == kind && known.api.resource.api_version() == version);
@@ -126,9 +126,10 @@ fn defined_by(object: &Value) -> Vec<ApiResource> {
     if object["apiVersion"] != "apiextensions.k8s.io/v1" || object["kind"] != "CustomResourceDefinition" {
         return Vec::new();
     }
-    let (group, kind) = (text_at(object, "/spec/group"), text_at(object, "/spec/names/kind"));
-    let (plural, namespaced) =
-        (text_at(object, "/spec/names/plural"), object["spec"]["scope"] == "Namespaced");
+    let group = text_at(object, "/spec/group");
+    let kind = text_at(object, "/spec/names/kind");
+    let plural = text_at(object, "/spec/names/plural");
+    let namespaced = object["spec"]["scope"] == "Namespaced";
     let versions = object["spec"]["versions"].as_array().into_iter().flatten();
     versions
         .filter(|version| version["served"] == true)

@@ -277,7 +277,9 @@ pub async fn edit(arguments: &EditArgs) -> Result<()> {
 /// Returns the patch that turns `original` into `edited`; `None` if they are equal.
 pub fn edit_patch(api: &ApiResource, original: &Value, edited: &Value) -> Option<(PatchType, Value)> {
     let documents = super::three_way_merge::MergeInput { original, modified: edited, current: original };
-    let (resource, schemas, kind) = (&api.resource, api::schema::builtin(), merge_kind(api));
+    let resource = &api.resource;
+    let schemas = api::schema::builtin();
+    let kind = merge_kind(api);
     let body = match (kind, schemas.type_of(&resource.group, &resource.version, &resource.kind)) {
         (PatchType::Strategic, Some(id)) => super::three_way_merge::strategic(schemas, id, documents),
         _ => super::three_way_merge::json_merge(documents),

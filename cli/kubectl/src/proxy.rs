@@ -96,7 +96,8 @@ pub async fn run(arguments: &ProxyArgs) -> Result<()> {
     if arguments.filter.disable_filter {
         report!("Warning: without the filter, every web page that you open can use your credentials");
     }
-    let (address, port) = (arguments.address.trim_matches(['[', ']']), arguments.port);
+    let address = arguments.address.trim_matches(['[', ']']);
+    let port = arguments.port;
     let listener = TcpListener::bind((address, port)).await.map_err(|error| {
         Error::Message(format!(
             "cannot listen on {address}:{port}: {error}; choose another with --address or --port"
@@ -212,7 +213,8 @@ impl Proxy {
             let upstream = hyper::upgrade::on(&mut response);
             tokio::spawn(async move {
                 if let (Ok(downstream), Ok(upstream)) = (downstream.await, upstream.await) {
-                    let (mut downstream, mut upstream) = (TokioIo::new(downstream), TokioIo::new(upstream));
+                    let mut downstream = TokioIo::new(downstream);
+                    let mut upstream = TokioIo::new(upstream);
                     // After an error both connections are closed, which tells both sides.
                     let _ = tokio::io::copy_bidirectional(&mut downstream, &mut upstream).await;
                 }

@@ -367,7 +367,8 @@ impl ResourceInfo {
             return Ok(session.client.patch_object(&self.target, patch).await?);
         }
         let mut value = self.value.clone();
-        let (schemas, resource) = (api::schema::builtin(), &self.api.resource);
+        let schemas = api::schema::builtin();
+        let resource = &self.api.resource;
         let result = match (&patch.kind, schemas.type_of(&resource.group, &resource.version, &resource.kind))
         {
             (PatchType::Json, _) => api::patch::json(&mut value, &patch.body),

@@ -197,7 +197,8 @@ async fn remove(session: &CliSession, arguments: &RunArgs, created: &[(ObjectRef
     };
     // As in `delete`, a grace period of 0 needs --force.
     let grace_period = (removal.grace_period >= 0).then_some(removal.grace_period.max(1));
-    let (mut errors, mut deleted) = (Vec::new(), Vec::new());
+    let mut errors = Vec::new();
+    let mut deleted = Vec::new();
     for (target, object) in created {
         let uid = text_at(object, "/metadata/uid");
         let options = DeleteOptions {

@@ -104,7 +104,8 @@ pub async fn run(arguments: &SetArgs) -> Result<()> {
                     "you must specify an update to requests or limits (in the form of --requests/--limits)",
                 );
             }
-            let (requests, limits) = (parse_quantities(requests)?, parse_quantities(limits)?);
+            let requests = parse_quantities(requests)?;
+            let limits = parse_quantities(limits)?;
             let session = options.open(&arguments.connection).await?;
             patch_each(&session, selection, options, "resource requirements updated", |object| {
                 let patch = containers_patch(object, |container| {
@@ -155,7 +156,8 @@ async fn patch_each(
     done: &str,
     change: impl Fn(&Value) -> Result<Option<Value>>,
 ) -> Result<()> {
-    let (output, dry_run) = (options.print.printer()?, options.dry_run);
+    let output = options.print.printer()?;
+    let dry_run = options.dry_run;
     let mut errors = Vec::new();
     for found in selection.find(session).await.map_err(|error| session.connection_error(error))? {
         let result = async {

@@ -175,7 +175,8 @@ pub fn sort(rows: &mut [Row], path: &Template) -> Result<(), jsonpath::Error> {
 pub fn compare(left: Option<&Value>, right: Option<&Value>) -> Ordering {
     match (left, right) {
         (Some(Value::Number(left)), Some(Value::Number(right))) => {
-            let (left, right) = (left.as_f64().unwrap_or(0.0), right.as_f64().unwrap_or(0.0));
+            let left = left.as_f64().unwrap_or(0.0);
+            let right = right.as_f64().unwrap_or(0.0);
             left.total_cmp(&right)
         }
         (Some(Value::String(left)), Some(Value::String(right))) => {

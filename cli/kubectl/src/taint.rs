@@ -118,7 +118,9 @@ fn apply_changes(
         text_at(taint, "/key") == change.key
             && (change.effect.is_empty() || text_at(taint, "/effect") == change.effect)
     };
-    let (mut added, mut replaced, mut removed) = (false, false, false);
+    let mut added = false;
+    let mut replaced = false;
+    let mut removed = false;
     for change in changes {
         let exists = taints.iter().any(|taint| matches(taint, change));
         if change.remove {

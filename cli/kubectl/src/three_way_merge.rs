@@ -136,8 +136,9 @@ fn keyed_list(
     documents: MergeInput<'_>,
     patch: &mut Map<String, Value>,
 ) {
-    let (new, live, last_applied) =
-        (items(documents.modified), items(documents.current), items(documents.original));
+    let new = items(documents.modified);
+    let live = items(documents.current);
+    let last_applied = items(documents.original);
     if new.iter().any(|item| item.get(key).is_none()) {
         // An item without its merge key cannot be merged. Send the list unchanged, so that the server reports the
         // error.
@@ -190,8 +191,9 @@ fn keyed_list(
 
 /// Merges a list of scalars as a set, such as finalizers.
 fn scalar_list(name: &str, documents: MergeInput<'_>, patch: &mut Map<String, Value>) {
-    let (new, live, last_applied) =
-        (items(documents.modified), items(documents.current), items(documents.original));
+    let new = items(documents.modified);
+    let live = items(documents.current);
+    let last_applied = items(documents.original);
     let added: Vec<&Value> = new.iter().filter(|value| !live.contains(value)).collect();
     let removed: Vec<&Value> =
         last_applied.iter().filter(|value| !new.contains(value) && live.contains(value)).collect();

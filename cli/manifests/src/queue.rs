@@ -96,7 +96,8 @@ mod tests {
 
     #[test]
     fn file_is_applied_when_it_does_not_change_any_more() {
-        let (mut queue, now) = (ManifestQueue::default(), Instant::now());
+        let mut queue = ManifestQueue::default();
+        let now = Instant::now();
         assert!(queue.due(listing(&[("a", 1)]), now).is_empty());
         assert!(queue.due(listing(&[("a", 2), ("b", 1)]), now).is_empty());
         assert_eq!(queue.due(listing(&[("a", 2), ("b", 1)]), now), ["a", "b"]);
@@ -110,7 +111,8 @@ mod tests {
 
     #[test]
     fn failed_file_is_repeated_with_backoff_and_logged_once() {
-        let (mut queue, mut now) = (ManifestQueue::default(), Instant::now());
+        let mut queue = ManifestQueue::default();
+        let mut now = Instant::now();
         let files = || listing(&[("a", 1)]);
         queue.due(files(), now);
         for (attempt, delay) in [1, 2, 4, 8, 16, 32, 60, 60].into_iter().enumerate() {

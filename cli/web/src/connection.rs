@@ -93,7 +93,9 @@ pub async fn serve(upgraded: Upgraded, login: Login) {
 }
 
 fn parse(text: &str) -> Option<Request> {
-    let (mut bytes, mut is_in_string, mut values) = (text.bytes(), false, 0);
+    let mut bytes = text.bytes();
+    let mut is_in_string = false;
+    let mut values = 0;
     while let Some(byte) = bytes.next() {
         match byte {
             b'\\' => _ = bytes.next(),

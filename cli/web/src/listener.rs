@@ -39,7 +39,8 @@ impl TlsFiles {
             let builder = rustls::ServerConfig::builder().with_no_client_auth();
             Ok(builder.with_single_cert(chain, PrivateKeyDer::from_pem_file(&self.key)?)?)
         };
-        let (certificate, key) = (self.certificate.display(), self.key.display());
+        let certificate = self.certificate.display();
+        let key = self.key.display();
         let failure = |error| {
             Error::Message(format!("cannot load the certificate {certificate} with the key {key}: {error}"))
         };

@@ -131,13 +131,15 @@ impl Table {
         } else if entries.len() >= MAX_TOTAL {
             return message("too many users are logged in; try again later");
         }
-        let (secret, expires) = (random_secret(), time.map(|time| Instant::now() + time));
+        let secret = random_secret();
+        let expires = time.map(|time| Instant::now() + time);
         entries.push((hash(&secret), Login { session, quota, ended: CancellationToken::new(), expires }));
         Ok(secret)
     }
 
     fn remove(&self, secret: &str) -> Option<Login> {
-        let (key, mut entries) = (hash(secret), self.valid());
+        let key = hash(secret);
+        let mut entries = self.valid();
         let position = entries.iter().position(|(each, _)| *each == key)?;
         Some(entries.remove(position).1)
     }
@@ -174,8 +176,8 @@ mod tests {
     #[test]
     fn accounts_of_one_namespace_displace_only_each_other() -> Result<()> {
         let logins = Logins::new(None);
-        let (ada, first) =
-            (logins.add(session("ada"))?, logins.add(session("system:serviceaccount:shop:a"))?);
+        let ada = logins.add(session("ada"))?;
+        let first = logins.add(session("system:serviceaccount:shop:a"))?;
         for number in 0..MAX_TOTAL {
             logins.add(session(&format!("system:serviceaccount:shop:{number}")))?;
         }

@@ -97,7 +97,8 @@ impl Server {
     }
 
     async fn login_step(&self, step: &str, body: &Value) -> Result<Value> {
-        let (token, code) = (text_at(body, "/token"), text_at(body, "/code"));
+        let token = text_at(body, "/token");
+        let code = text_at(body, "/code");
         let oidc = self.team.as_ref().and_then(|team| team.oidc.as_ref());
         Ok(match (step, &self.team, oidc) {
             ("state", team, _) => {

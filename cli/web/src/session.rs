@@ -198,7 +198,9 @@ impl Session {
             own_certificate: self.own_certificate.clone(),
         };
         let (current, receiver) = watch::channel(None);
-        let (session, key, sender) = (Arc::downgrade(self), namespace.to_owned(), current.clone());
+        let session = Arc::downgrade(self);
+        let key = namespace.to_owned();
+        let sender = current.clone();
         let task = tokio::spawn(async move {
             // After a panic, the last model must not stay on the page.
             let _ = AssertUnwindSafe(update_while_used(reader, &sender)).catch_unwind().await;

@@ -179,7 +179,8 @@ impl Refresh {
         let params =
             Box::new(ListParams::all().fields(field_equals("metadata.name", &found.target.key.name)));
         let version = text_at(&found.value, "/metadata/resourceVersion").to_owned();
-        let (resource, namespace) = (found.api.resource.clone(), found.target.key.namespace.to_string());
+        let resource = found.api.resource.clone();
+        let namespace = found.target.key.namespace.to_string();
         Self::OnChange { resource, namespace, params, version }
     }
 

@@ -337,7 +337,8 @@ impl FakeCluster {
             },
             LiveRead::AccessReview(spec) => {
                 let spec: Value = serde_json::from_str(spec).unwrap();
-                let (user, subresource) = (&spec["user"], &spec["resourceAttributes"]["subresource"]);
+                let user = &spec["user"];
+                let subresource = &spec["resourceAttributes"]["subresource"];
                 let allowed = self.permissions.iter().any(|each| user == each.0 && subresource == each.1);
                 LiveReadResult::Document(Box::new(json!({"status": {"allowed": allowed}})))
             }

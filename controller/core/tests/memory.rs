@@ -138,9 +138,11 @@ impl Server {
 
 /// Returns an informer that has listed no objects, and watches.
 fn synced() -> Reflector {
-    let (mut informer, mut rng) = (Reflector::default(), StdRng::seed_from_u64(1));
+    let mut informer = Reflector::default();
+    let mut rng = StdRng::seed_from_u64(1);
     informer.poll_action(MonotonicTime::ZERO, &mut rng);
-    let (items, undecodable) = (Vec::new(), Vec::new());
+    let items = Vec::new();
+    let undecodable = Vec::new();
     let page = ObjectPage { resource_version: "1".into(), continue_token: None, items, undecodable };
     informer.handle(ReflectorEvent::Page(page), MonotonicTime::ZERO, &mut rng);
     informer.poll_action(MonotonicTime::ZERO, &mut rng);
@@ -188,7 +190,8 @@ fn template(labels: &Value) -> Value {
 
 /// Returns Deployment, ReplicaSet, Service, Endpoints and EndpointSlice of an application with five replicas.
 fn application(number: usize) -> [Value; 5] {
-    let (name, time) = (format!("app-{number}"), "2026-01-01T00:00:00Z");
+    let name = format!("app-{number}");
+    let time = "2026-01-01T00:00:00Z";
     let labels = json!({"app": name, "group": "load"});
     let uid = |index: usize| format!("{index:08}-0000-4c59-9f0e-{number:012}");
     let metadata = |index: usize, owner: Option<(usize, &str, &str)>| {
@@ -223,7 +226,9 @@ const OWNER: &str = "6f1e0f3a-8a3b-4c59-9f0e-2f9d8f4b7c11";
 
 /// Returns a running pod of a Deployment. Names are not in the order of creation, as with generated ones.
 fn replica(number: usize) -> String {
-    let (name, node, revision) = (number * 7919 % 100_000, number % 50, number + 2);
+    let name = number * 7919 % 100_000;
+    let node = number % 50;
+    let revision = number + 2;
     let time = format!("2026-01-01T00:{:02}:{:02}Z", number / 60, number % 60);
     let address = format!("10.128.{node}.{}", number / 50);
     let resources = r#"{"limits":{"memory":"64Mi"},"requests":{"cpu":"10m","memory":"16Mi"}}"#;
@@ -266,7 +271,8 @@ fn check_replicas() {
     println!("{per_pod} bytes per pod");
     assert!(per_pod <= MAX_BYTES_PER_POD, "{per_pod} bytes per pod");
 
-    let (first, second) = (server.reconcile(1), server.reconcile(2));
+    let first = server.reconcile(1);
+    let second = server.reconcile(2);
     assert!(second < first / 4, "a large workload stays unpacked: {first} bytes, then {second}");
 
     server.now.wall += Duration::from_secs(11);

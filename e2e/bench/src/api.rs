@@ -131,9 +131,11 @@ impl Recorder<'_> {
 
 /// Returns requests that create the ConfigMaps `PREFIX-NUMBER`.
 fn create(path: &str, prefix: &'static str) -> Request {
-    let (path, template) = (path.to_owned(), objects::config_map("NAME").to_string());
+    let path = path.to_owned();
+    let template = objects::config_map("NAME").to_string();
     let (start, end) = template.split_once("NAME").unwrap_or_default();
-    let (start, end) = (start.to_owned(), end.to_owned());
+    let start = start.to_owned();
+    let end = end.to_owned();
     Arc::new(move |number| {
         let body = [start.as_str(), prefix, "-", &number.to_string(), &end].concat();
         (Method::POST, path.clone(), body.into())

@@ -79,7 +79,8 @@ pub async fn serve(folder: &Path) -> Result<()> {
     loop {
         let (stream, _) = listener.accept().await?;
         stream.set_nodelay(true)?;
-        let (acceptor, service) = (acceptor.clone(), TowerToHyperService::new(router.clone()));
+        let acceptor = acceptor.clone();
+        let service = TowerToHyperService::new(router.clone());
         tokio::spawn(async move {
             // Errors mean that the client has disconnected.
             if let Ok(stream) = acceptor.accept(stream).await {

@@ -37,8 +37,10 @@ fn svg(bars: &[(&str, f64)]) -> String {
         format!(r#"<text x="{}" y="18" text-anchor="middle" font-weight="bold">{title}</text>"#, WIDTH / 2),
     ];
     for (index, (label, ratio)) in bars.iter().enumerate() {
-        let (top, length) = (TOP + index * ROW_HEIGHT, ratio * scale);
-        let (text, label) = (top + 15, label.replace('&', "&amp;").replace('<', "&lt;"));
+        let top = TOP + index * ROW_HEIGHT;
+        let length = ratio * scale;
+        let text = top + 15;
+        let label = label.replace('&', "&amp;").replace('<', "&lt;");
         lines.extend([
             format!(r#"<text x="{}" y="{text}" text-anchor="end">{label}</text>"#, LEFT - 8.0),
             format!(r##"<rect x="{LEFT}" y="{top}" width="{length:.1}" height="20" fill="#2f81d6"/>"##),

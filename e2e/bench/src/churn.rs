@@ -84,12 +84,18 @@ pub async fn run(orlop: &Orlop, arguments: Arguments, report: &mut Report) -> Re
 
 /// Returns samples of the server's anonymous memory and of the size of its data directory, in MB.
 async fn sample(server: &Server, data_dir: &Path, duration: Duration) -> Result<[Vec<Sample>; 2]> {
-    let (started, mut memory, mut disk) = (Instant::now(), Vec::new(), Vec::new());
+    let started = Instant::now();
+    let mut memory = Vec::new();
+    let mut disk = Vec::new();
     while let Some(left) = duration.checked_sub(started.elapsed()) {
         tokio::time::sleep(SAMPLE_INTERVAL.min(left)).await;
-        let (at, used, size) = (started.elapsed(), server.memory()?, allocated_bytes(data_dir)? as f64 / 1e6);
+        let at = started.elapsed();
+        let used = server.memory()?;
+        let size = allocated_bytes(data_dir)? as f64 / 1e6;
         if memory.len() % SAMPLES_PER_LINE == 0 {
-            let (seconds, pss, anonymous) = (at.as_secs(), used.pss, used.anonymous);
+            let seconds = at.as_secs();
+            let pss = used.pss;
+            let anonymous = used.anonymous;
             eprintln!(
                 "{seconds} s: memory {pss:.1} MB ({anonymous:.1} anonymous), data directory {size:.1} MB"
             );

@@ -53,7 +53,8 @@ pub async fn run(orlop: &Orlop, arguments: Arguments) -> Result<Vec<Row>> {
     command.args(["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc", "sh", "-ec", HOST]);
     command.arg(&orlop.binary).arg(&data_dir).stdin(Stdio::piped()).stdout(Stdio::null()).kill_on_drop(true);
     let mut host = command.spawn().context("cannot start unshare")?;
-    let (pid, input) = (host.id().context("unshare exited immediately")?, host.stdin.take());
+    let pid = host.id().context("unshare exited immediately")?;
+    let input = host.stdin.take();
     let measured = tokio::select! {
         measured = measure(orlop, pid, &data_dir, arguments) => measured,
         status = host.wait() => anyhow::bail!("cannot create a host for the server, which needs root: {}", status?),
@@ -81,7 +82,8 @@ async fn measure(orlop: &Orlop, unshare: u32, data_dir: &Path, arguments: Argume
     tokio::time::sleep(Duration::from_secs(arguments.settle_seconds)).await;
     // The time of a process that exits moves to its parent, so the sum also has processes that ran only briefly.
     let cpu = || process_tree(unshare).into_iter().map(cpu_seconds).sum::<f64>();
-    let (before, started) = (cpu(), Instant::now());
+    let before = cpu();
+    let started = Instant::now();
     tokio::time::sleep(Duration::from_secs(arguments.idle_seconds)).await;
     let share = (cpu() - before) / started.elapsed().as_secs_f64();
     // The first two are `unshare` and the shell.
@@ -93,8 +95,8 @@ async fn measure(orlop: &Orlop, unshare: u32, data_dir: &Path, arguments: Argume
         Row::plain("… of it anonymous", memory.anonymous, "MB"),
     ];
     for pid in processes {
-        let (memory, command) =
-            (Memory::of(&[pid])?, std::fs::read_to_string(format!("/proc/{pid}/cmdline"))?);
+        let memory = Memory::of(&[pid])?;
+        let command = std::fs::read_to_string(format!("/proc/{pid}/cmdline"))?;
         let words: Vec<&str> =
             command.split('\0').skip(1).take_while(|word| !word.starts_with(['-', '/', '{'])).collect();
         let figure = format!("{:.1} MB, {:.1} MB anonymous", memory.pss, memory.anonymous);

@@ -67,14 +67,16 @@ impl Kubernetes {
     pub async fn start(&self, folder: &Path, port: u16) -> Result<Server> {
         write_credentials(folder, port)?;
         let etcd = {
-            let (client, peer) = (TcpListener::bind("127.0.0.1:0")?, TcpListener::bind("127.0.0.1:0")?);
+            let client = TcpListener::bind("127.0.0.1:0")?;
+            let peer = TcpListener::bind("127.0.0.1:0")?;
             [client.local_addr()?, peer.local_addr()?].map(|address| format!("http://{address}"))
         };
         let mut processes = vec![spawn(&self.etcd, folder, &etcd_flags(&etcd[0], &etcd[1]))?];
         let mut apiserver = spawn(&self.apiserver, folder, &apiserver_flags(&etcd[0], port))?;
         let pid = apiserver.id().context("kube-apiserver exited immediately")?;
         let read = |name: &str| std::fs::read(folder.join(name));
-        let (certificate, key) = (read("admin.crt")?, read("admin.key")?);
+        let certificate = read("admin.crt")?;
+        let key = read("admin.key")?;
         let target =
             Target::new(format!("127.0.0.1:{port}"), pid, &read("ca.crt")?, Some((&certificate, &key)))?;
         let ready = retry::within(START_TIMEOUT, async || {

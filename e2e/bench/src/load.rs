@@ -52,9 +52,12 @@ pub async fn run_until(target: &Target, clients: usize, limit: Limit, request: R
     let started = Instant::now();
     let mut tasks = JoinSet::new();
     for mut connection in connections {
-        let (next, request) = (next.clone(), request.clone());
+        let next = next.clone();
+        let request = request.clone();
         tasks.spawn(async move {
-            let (mut latencies, mut bytes, mut sent) = (Vec::new(), 0, Instant::now());
+            let mut latencies = Vec::new();
+            let mut bytes = 0;
+            let mut sent = Instant::now();
             while sent - started < limit.time {
                 let number = next.fetch_add(1, Ordering::Relaxed);
                 if number >= limit.count {
@@ -69,7 +72,8 @@ pub async fn run_until(target: &Target, clients: usize, limit: Limit, request: R
             anyhow::Ok((latencies, bytes))
         });
     }
-    let (mut latencies, mut bytes) = (Vec::new(), 0);
+    let mut latencies = Vec::new();
+    let mut bytes = 0;
     while let Some(client) = tasks.join_next().await {
         let client = client??;
         latencies.extend(client.0);

@@ -219,7 +219,8 @@ async fn run(benchmark: Benchmark, orlop: &Orlop, report: &mut Report) -> Result
 
 /// Drops a benchmark at SIGINT or SIGTERM, which kills its servers and removes their data.
 async fn until_signal<T>(benchmark: impl Future<Output = Result<T>>) -> Result<T> {
-    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
     tokio::select! {
         result = benchmark => result,
         _ = interrupt.recv() => bail!("interrupted"),

@@ -109,7 +109,8 @@ pub fn service(name: &str) -> Value {
 
 /// Whether all replicas of a Deployment are updated and available.
 pub fn is_rolled_out(deployment: &Value) -> bool {
-    let (status, replicas) = (&deployment["status"], &deployment["spec"]["replicas"]);
+    let status = &deployment["status"];
+    let replicas = &deployment["spec"]["replicas"];
     status["observedGeneration"] == deployment["metadata"]["generation"]
         && ["replicas", "updatedReplicas", "availableReplicas"].iter().all(|field| status[field] == *replicas)
 }

@@ -52,7 +52,8 @@ pub async fn run(target: &Target, count: u64, duration: Duration, request: Reque
     let permits = Semaphore::new(MAX_CONNECTIONS);
     let pool = Arc::new(Pool { target: target.clone(), idle: Mutex::default(), permits });
     on_schedule(count, duration, move |number| {
-        let (pool, request) = (pool.clone(), request.clone());
+        let pool = pool.clone();
+        let request = request.clone();
         async move { pool.send(&request, number).await }
     })
     .await
@@ -62,7 +63,8 @@ async fn on_schedule<F>(count: u64, duration: Duration, send: impl Fn(u64) -> F)
 where
     F: Future<Output = Result<()>> + Send + 'static,
 {
-    let (started, mut tasks) = (Instant::now(), JoinSet::new());
+    let started = Instant::now();
+    let mut tasks = JoinSet::new();
     for number in 0..count {
         let due = started + duration.mul_f64((number + 1) as f64 / count as f64);
         tokio::time::sleep_until(due).await;

@@ -95,7 +95,8 @@ impl Peers {
         let mut rounds = Rounds::new();
         for round in 1..=self.rounds {
             for (role, program) in &programs {
-                let (folder, started) = (tempfile::tempdir()?, Instant::now());
+                let folder = tempfile::tempdir()?;
+                let started = Instant::now();
                 let run = format!("{}, round {round} of {}", role.name(), self.rounds);
                 let server = program.start(folder.path()).await?;
                 let measured = measure(*role, &server).await;

@@ -39,7 +39,8 @@ impl Row {
 
     /// Text instead of a value, such as "not measured".
     pub fn note(what: impl Into<String>, text: impl Into<String>) -> Row {
-        let (what, figure) = (what.into(), text.into());
+        let what = what.into();
+        let figure = text.into();
         Row { what, figure, value: f64::NAN, target: None, rounds: Vec::new(), bar: None }
     }
 

@@ -131,7 +131,9 @@ async fn load(
     report.add(Row::plain("… CPU of the server without pods, share of a core", idle * 100.0, "%"));
 
     let mut pods = track_pods(&server.target).await?;
-    let (cpu_before, hollow_before, started) = (server.cpu_seconds(), hollow.cpu_seconds(), Instant::now());
+    let cpu_before = server.cpu_seconds();
+    let hollow_before = hollow.cpu_seconds();
+    let started = Instant::now();
     let namespaces = workload::plan(pod_count);
     workload::create(&server, &namespaces, &mut pods).await?;
     let what = format!("{pod_count} pods on {node_count} nodes: all Running and ready");

@@ -55,7 +55,8 @@ async fn measure(server: &Server, size: Size) -> Result<Vec<Measurement>> {
 }
 
 async fn bind(server: &Server, size: Size) -> Result<Vec<Measurement>> {
-    let (target, path) = (&server.target, objects::core("bench", "pods"));
+    let target = &server.target;
+    let path = objects::core("bench", "pods");
     let mut nodes = Tracker::start(target, NODES, "", tracker::is_usable).await?;
     nodes.wait_for(size.nodes).await?;
     // One pod shows that the scheduler has started.
@@ -64,7 +65,8 @@ async fn bind(server: &Server, size: Size) -> Result<Vec<Measurement>> {
     pods.wait_for(1).await?;
     server.settle(QUIET, SETTLE_TIMEOUT).await;
 
-    let (cpu_before, started) = (server.cpu_seconds(), Instant::now());
+    let cpu_before = server.cpu_seconds();
+    let started = Instant::now();
     let create = load::run(target, 64, size.pods as u64, post(path, "pod", objects::small_pod));
     let wait = async {
         let all = pods.wait_for(size.pods + 1);
@@ -82,8 +84,8 @@ async fn bind(server: &Server, size: Size) -> Result<Vec<Measurement>> {
     let memory = server.memory()?;
     let failed = nodes.state().left.len();
     ensure!(failed == 0, "{failed} nodes became NotReady");
-    let (load, rate) =
-        (format!("{} pods on {} nodes", size.pods, size.nodes), bound as f64 / elapsed.as_secs_f64());
+    let load = format!("{} pods on {} nodes", size.pods, size.nodes);
+    let rate = bound as f64 / elapsed.as_secs_f64();
     Ok(vec![
         Measurement::rate(format!("binding {load}"), rate, "pods/s").with(&[(Role::Earlier, 1.5)], true),
         Measurement::detail("… bound in time", bound as f64, "pods"),

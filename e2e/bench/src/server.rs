@@ -107,7 +107,8 @@ impl Server {
 
     /// Waits for `window`, and returns the share of a core that the server has used in it.
     pub async fn cpu_share(&self, window: Duration) -> f64 {
-        let (before, started) = (self.cpu_seconds(), Instant::now());
+        let before = self.cpu_seconds();
+        let started = Instant::now();
         tokio::time::sleep(window).await;
         (self.cpu_seconds() - before) / started.elapsed().as_secs_f64()
     }

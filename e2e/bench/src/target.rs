@@ -184,7 +184,8 @@ impl Connection {
     /// Like [`Connection::expect`], but discards the body without copying it. Returns its size.
     pub async fn send(&mut self, method: &http::Method, path: &str, body: Bytes) -> Result<usize> {
         let response = self.open(method, path, body).await?;
-        let (status, mut body) = (response.status(), response.into_body());
+        let status = response.status();
+        let mut body = response.into_body();
         if !status.is_success() {
             let message = body.collect().await?.to_bytes();
             return Err(anyhow!("{method} {path}: {status}: {}", String::from_utf8_lossy(&message)));

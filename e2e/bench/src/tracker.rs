@@ -228,7 +228,8 @@ impl Reflector {
 
     async fn list(&mut self) -> Result<()> {
         let mut connection = self.target.connect().await?;
-        let (mut matching, mut token) = (HashSet::new(), String::new());
+        let mut matching = HashSet::new();
+        let mut token = String::new();
         loop {
             let path = format!("{}&limit={PAGE_SIZE}&continue={token}", self.query);
             let body = connection.expect(&Method::GET, &path, Bytes::new()).await?;
@@ -251,7 +252,8 @@ impl Reflector {
             self.revision = None;
         }
         ensure!(response.status().is_success(), "{}", response.status());
-        let (mut body, mut buffer) = (response.into_body(), Vec::new());
+        let mut body = response.into_body();
+        let mut buffer = Vec::new();
         while let Some(frame) = body.frame().await {
             buffer.extend_from_slice(&frame?.into_data().unwrap_or_default());
             let Some(end) = buffer.iter().rposition(|byte| *byte == b'\n') else { continue };

@@ -49,7 +49,8 @@ pub async fn run(
 
 /// Counts events until their number is the expected one, which is only known after the last write.
 async fn receive(mut body: Incoming, mut expected: watch::Receiver<u64>) -> Result<()> {
-    let (mut received, mut total) = (0, u64::MAX);
+    let mut received = 0;
+    let mut total = u64::MAX;
     let known = async move { expected.changed().await.map(|()| *expected.borrow()) };
     tokio::pin!(known);
     while received < total {

@@ -100,7 +100,8 @@ fn parse_request(input: &[u8]) -> Option<Parts> {
 
 /// Returns the service that gets a request, if any.
 fn plan(router: &Router, request: &mut Parts) -> Option<String> {
-    let (acme, trusted_proxies) = (&AcmeChallenges::default(), &TrustedProxies::default());
+    let acme = &AcmeChallenges::default();
+    let trusted_proxies = &TrustedProxies::default();
     let connection = Connection { listener: LISTENER, peer: IpAddr::from([192, 0, 2, 1]).into(), tls: None };
     let context = Context { router, acme, trusted_proxies, services: &Default::default(), unix_time: || 0 };
     let mut plan = plan_request(context, &connection, request, &mut || 0);

@@ -64,7 +64,8 @@ fn corpus(name: &str) -> Vec<(PathBuf, Vec<u8>)> {
     let file = File::open(&path).unwrap_or_else(|error| panic!("cannot open {}: {error}", path.display()));
     let mut archive = tar::Archive::new(GzDecoder::new(file));
     let inputs = archive.entries().expect("archive").map(|entry| {
-        let (mut entry, mut input) = (entry.expect("entry of the archive"), Vec::new());
+        let mut entry = entry.expect("entry of the archive");
+        let mut input = Vec::new();
         entry.read_to_end(&mut input).expect("content of the entry");
         (entry.path().expect("name of the entry").into_owned(), input)
     });

@@ -290,7 +290,8 @@ impl SimKubelet {
         if worker.woken.replace(true) {
             return;
         }
-        let (agent, uid) = (self.clone(), uid.to_owned());
+        let agent = self.clone();
+        let uid = uid.to_owned();
         self.sim().after(self.sim().between(0, MS), move || {
             if agent.is_current(&uid, &worker) {
                 worker.woken.set(false);
@@ -318,7 +319,9 @@ impl SimKubelet {
             return;
         }
         worker.next_tick.set(Some(at));
-        let (agent, worker, uid) = (self.clone(), worker.clone(), uid.to_owned());
+        let agent = self.clone();
+        let worker = worker.clone();
+        let uid = uid.to_owned();
         self.sim().at(at, move || {
             if agent.is_current(&uid, &worker) && worker.next_tick.get() == Some(at) {
                 worker.next_tick.set(None);
@@ -345,7 +348,9 @@ impl SimKubelet {
                 }
             }
             action => {
-                let (agent, target, process_id) = (self.clone(), target.clone(), self.process.get());
+                let agent = self.clone();
+                let target = target.clone();
+                let process_id = self.process.get();
                 let longest =
                     if matches!(action, PodAction::StopContainer { .. }) { 2000 * MS } else { 200 * MS };
                 self.sim().after(self.sim().between(MS, longest), move || {
@@ -422,7 +427,8 @@ impl SimKubelet {
         if target.spec.as_ref().and_then(|spec| spec.restart_policy.as_deref()) != Some("Never") {
             return;
         }
-        let (agent, uid) = (self.clone(), target.uid().to_owned());
+        let agent = self.clone();
+        let uid = target.uid().to_owned();
         self.sim().after(self.sim().between(10 * MS, 4 * SECOND), move || {
             agent.runtime.stop(&id, agent.sim().chance(0.15).into(), agent.clock.wall());
             agent.observe(&uid);
@@ -507,7 +513,8 @@ async fn run_node(agent: Rc<SimKubelet>) {
     let sim = agent.sim().clone();
     let path = format!("/api/v1/nodes/{}", agent.name);
     let machine = agent.machine_info();
-    let (mut status_sent, mut has_lease_task) = (false, false);
+    let mut status_sent = false;
+    let mut has_lease_task = false;
     let acks = Rc::new(heartbeats::Acknowledgements::default());
     agent.in_process(heartbeats::send_heartbeats(agent.clone(), acks.clone()));
     loop {

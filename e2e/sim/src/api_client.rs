@@ -260,7 +260,8 @@ impl ApiClient {
     }
 
     async fn send_once(&self, request: ApiRequest) -> Option<ApiResponse> {
-        let (cluster, from) = (self.cluster.clone(), self.host_id);
+        let cluster = self.cluster.clone();
+        let from = self.host_id;
         let sim = self.cluster.sim.clone();
         let line = format!("{} {} {}", self.user.name, request.method, request.target);
         let response = self

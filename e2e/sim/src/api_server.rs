@@ -171,7 +171,9 @@ async fn delete_in_batches(
     request: &ApiRequest,
     mut batch: DeletionBatch,
 ) -> ApiResponse {
-    let (mut deleted, mut cursor, mut attempts) = (DeletedObjects::default(), batch.from.clone(), 1);
+    let mut deleted = DeletedObjects::default();
+    let mut cursor = batch.from.clone();
+    let mut attempts = 1;
     loop {
         let txn = std::mem::take(&mut batch.txn);
         cluster.checkers.fences.planned(request.fence.as_deref(), &txn);

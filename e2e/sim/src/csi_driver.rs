@@ -25,7 +25,8 @@ const ATTACHMENTS: &str = "/apis/storage.k8s.io/v1/volumeattachments";
 /// Starts the driver in a process of its own.
 pub fn start(cluster: &Rc<SimCluster>) {
     let user = User::from_certificate("csi-driver", &["system:masters".into()]);
-    let (sim, client) = (cluster.sim.clone(), ApiClient::new(cluster, HostId::Host(501), user));
+    let sim = cluster.sim.clone();
+    let client = ApiClient::new(cluster, HostId::Host(501), user);
     cluster.sim.spawn(sim.new_process(), async move {
         loop {
             sim.sleep(sim.between(200 * MS, 2 * SECOND)).await;
@@ -68,10 +69,12 @@ async fn sync(client: &ApiClient) -> Result<(), ClientError> {
 }
 
 async fn sync_attachment(client: &ApiClient, attachment: &Value) -> Result<(), ClientError> {
-    let (metadata, spec) = (&attachment["metadata"], &attachment["spec"]);
-    let (volume, node) = (text(&spec["source"]["persistentVolumeName"]), text(&spec["nodeName"]));
-    let (path, storage) =
-        (format!("{ATTACHMENTS}/{}", text(&metadata["name"])), &client.cluster.checkers.volumes);
+    let metadata = &attachment["metadata"];
+    let spec = &attachment["spec"];
+    let volume = text(&spec["source"]["persistentVolumeName"]);
+    let node = text(&spec["nodeName"]);
+    let path = format!("{ATTACHMENTS}/{}", text(&metadata["name"]));
+    let storage = &client.cluster.checkers.volumes;
     let set_finalizers = |finalizers: Value| json!({"metadata": {"uid": metadata["uid"], "resourceVersion": metadata["resourceVersion"], "finalizers": finalizers}});
     if metadata["deletionTimestamp"].is_string() {
         storage.detach(volume, node);
@@ -88,7 +91,8 @@ async fn sync_attachment(client: &ApiClient, attachment: &Value) -> Result<(), C
 /// Creates the volume of a claim. Sometimes asks the scheduler for another node instead.
 async fn provision(client: &ApiClient, claim: &Value) -> Result<(), ClientError> {
     let metadata = &claim["metadata"];
-    let (namespace, name) = (text(&metadata["namespace"]), text(&metadata["name"]));
+    let namespace = text(&metadata["namespace"]);
+    let name = text(&metadata["name"]);
     if metadata["annotations"][SELECTED_NODE].is_string() && client.cluster.sim.chance(0.2) {
         let path = format!("/api/v1/namespaces/{namespace}/persistentvolumeclaims/{name}");
         return merge_patch(client, &path, &json!({"metadata": {"annotations": {SELECTED_NODE: null}}}))

@@ -386,7 +386,8 @@ impl Notify {
 
     /// Returns a future that completes at the first notification after this call.
     pub fn wait(self: &Rc<Self>) -> impl Future<Output = ()> + use<> {
-        let (notify, seen) = (Rc::clone(self), self.count.get());
+        let notify = Rc::clone(self);
+        let seen = self.count.get();
         std::future::poll_fn(move |context| {
             if notify.count.get() != seen {
                 return Poll::Ready(());
@@ -407,7 +408,8 @@ mod tests {
         let log = Rc::new(RefCell::new(Vec::new()));
         let processes = [sim.new_process(), sim.new_process()];
         for (number, process_id) in processes.into_iter().enumerate() {
-            let (task, log) = (sim.clone(), log.clone());
+            let task = sim.clone();
+            let log = log.clone();
             sim.spawn(process_id, async move {
                 for _ in 0..3 {
                     task.sleep(SECOND).await;

@@ -299,7 +299,8 @@ fn members(cluster: &Rc<SimCluster>, fault: Fault, server: &Rc<SimServer>) {
 }
 
 fn agent(targets: &FaultTargets) {
-    let (sim, network) = (&targets.cluster.sim, &targets.cluster.network);
+    let sim = &targets.cluster.sim;
+    let network = &targets.cluster.network;
     let Some(agent) = targets.agents.get(sim.index(targets.agents.len().max(1))).cloned() else { return };
     if sim.chance(0.5) {
         agent.kill();

@@ -40,7 +40,11 @@ struct Arguments {
 
 fn main() -> ExitCode {
     let Arguments { seed: first, seeds, level, duration, faults, action, trace } = Arguments::parse();
-    let (mut simulated, mut steps, mut operations, mut hash, mut runs) = (0, 0, 0, 0, 0);
+    let mut simulated = 0;
+    let mut steps = 0;
+    let mut operations = 0;
+    let mut hash = 0;
+    let mut runs = 0;
     let mut preemptions = 0;
     let mut failed = None;
     for seed in first..first.saturating_add(seeds) {
@@ -76,7 +80,8 @@ fn print_violation(options: Options, report: &Report) {
     let Some(violation) = &report.violation else { return };
     report.last_lines.iter().for_each(|line| println!("{line}"));
     let Options { seed, level, duration, faults, action, .. } = options;
-    let (faults, action) = (format_flag("--faults", faults), format_flag("--action", action));
+    let faults = format_flag("--faults", faults);
+    let action = format_flag("--action", action);
     println!("seed {seed} breaks {}: {}", violation.checker, violation.message);
     println!("commit {}", commit());
     println!(

@@ -172,7 +172,8 @@ impl ElectedManager {
 
 async fn run_election(manager: Rc<ElectedManager>) {
     let sim = manager.cluster.sim.clone();
-    let (lease, identity) = (manager.lease.clone(), manager.identity());
+    let lease = manager.lease.clone();
+    let identity = manager.identity();
     let client = ApiClient::new(
         &manager.cluster,
         HostId::Server(manager.number),
@@ -185,7 +186,8 @@ async fn run_election(manager: Rc<ElectedManager>) {
         retry_period: RETRY_PERIOD,
         ..LeaderElectionConfig::new(lease.clone(), identity)
     });
-    let (mut request, mut is_terminating) = (None, false);
+    let mut request = None;
+    let mut is_terminating = false;
     while !election.is_stopped() {
         if request.is_none() {
             let action = election.poll_action(manager.clock.now());

@@ -145,7 +145,8 @@ fn converge(sim: &Sim, cluster: &Rc<SimCluster>) {
     const TIMEOUT_SECONDS: u64 = 30;
     let result = Rc::new(RefCell::new(None));
     let process_id = sim.new_process();
-    let (task, slot) = (registers::write_to_all(cluster.clone(), TIMEOUT_SECONDS), result.clone());
+    let task = registers::write_to_all(cluster.clone(), TIMEOUT_SECONDS);
+    let slot = result.clone();
     sim.spawn(process_id, async move { *slot.borrow_mut() = Some(task.await) });
     let stop = {
         let result = result.clone();

@@ -102,7 +102,8 @@ impl Runtime {
         if status.state == ContainerState::Created {
             status.state = ContainerState::Running { started_at: now };
         }
-        let (uid, name) = (uid.clone(), status.name.clone());
+        let uid = uid.clone();
+        let name = status.name.clone();
         let same = containers.values().filter(|(pod_uid, status)| *pod_uid == uid && status.name == name);
         same.filter(|(_, status)| is_running(status)).count() + already_running
     }

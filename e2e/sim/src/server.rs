@@ -396,7 +396,8 @@ impl SimServer {
 
     /// Reports the applied Raft configuration to the cluster's checkers.
     fn report_configuration(&self) {
-        let (running, cluster) = (self.running.borrow(), self.cluster.upgrade());
+        let running = self.running.borrow();
+        let cluster = self.cluster.upgrade();
         if let (Some(running), Some(cluster)) = (running.as_ref(), cluster) {
             let node = running.replica.node();
             cluster.config_applied(self.member, node.state().applied().index, node.conf_state());
@@ -405,7 +406,8 @@ impl SimServer {
 
     /// Reports the Raft configuration that is now synced to disk.
     fn remember_configuration(&self) {
-        let (running, cluster) = (self.running.borrow(), self.cluster.upgrade());
+        let running = self.running.borrow();
+        let cluster = self.cluster.upgrade();
         if let (Some(running), Some(cluster)) = (running.as_ref(), cluster) {
             cluster.config_synced(self.member, running.replica.node().conf_state());
         }
@@ -469,7 +471,8 @@ impl SimServer {
     }
 
     fn start_job(self: &Rc<Self>, job: Box<BackgroundJob>) {
-        let (server, process_id) = (self.clone(), self.process_id());
+        let server = self.clone();
+        let process_id = self.process_id();
         self.sim.after(self.sim.between(MS, SECOND / 4), move || {
             if server.process_id() != process_id {
                 return;
@@ -486,7 +489,8 @@ impl SimServer {
 
     /// Sends bookmarks and ends expired watches once per second.
     fn run_watchers(self: &Rc<Self>, process_id: ProcessId) {
-        let (server, sim) = (self.clone(), self.sim.clone());
+        let server = self.clone();
+        let sim = self.sim.clone();
         self.sim.spawn(process_id, async move {
             loop {
                 sim.sleep(SECOND).await;

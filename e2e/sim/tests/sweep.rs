@@ -58,7 +58,8 @@ fn apps_end_on_one_revision() {
 fn plans_predict_the_simulated_cluster() {
     let number =
         |name, default: u64| std::env::var(name).map_or(default, |text| text.parse().expect("a number"));
-    let (first, seeds) = (number("ORLOP_PLAN_FIRST_SEED", 0), number("ORLOP_PLAN_SEEDS", 4));
+    let first = number("ORLOP_PLAN_FIRST_SEED", 0);
+    let seeds = number("ORLOP_PLAN_SEEDS", 4);
     let mut differences = 0;
     for seed in first..first + seeds {
         if let Some(text) = sim::run::plans::compare(seed) {

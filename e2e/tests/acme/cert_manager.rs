@@ -74,8 +74,9 @@ fn ingress(name: &str) -> String {
 
 /// Waits until a node responds with a status. With HTTPS, its certificate must be one of Pebble.
 fn wait_for_status(pebble: &Pebble, scheme: &str, name: &str, address: &str, expected: &str) -> Result<()> {
-    let (root, node, url) =
-        (pebble.file("root"), format!("::{address}:"), format!("{scheme}://{name}.example"));
+    let root = pebble.file("root");
+    let node = format!("::{address}:");
+    let url = format!("{scheme}://{name}.example");
     eventually_within(TIMEOUT, "the node responds with the status", || {
         let status =
             curl(&["--cacert", &root, "--connect-to", &node, "-o", "/dev/null", "-w", "%{http_code}", &url])?;

@@ -49,7 +49,8 @@ fn check(_: &Cluster, kubectl: &Kubectl, pebble: &Pebble, addresses: &[&str]) ->
     kubectl.apply(&ingress("shop", &["*.shop.example", "shop.example"], "kubernetes.io/tls-acme", "true"))?;
     for address in addresses {
         for name in ["shop.example", "www.shop.example"] {
-            let (resolve, url) = (format!("{name}:443:{address}"), format!("https://{name}"));
+            let resolve = format!("{name}:443:{address}");
+            let url = format!("https://{name}");
             eventually_within(TIMEOUT, "the node serves the certificate", || {
                 curl(&["--cacert", &pebble.file("root"), "--resolve", &resolve, &url])
             })?;

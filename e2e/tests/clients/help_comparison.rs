@@ -11,7 +11,8 @@ const LEFT_OUT: &str = include_str!("../../clients/left-out.tsv");
 
 /// Fails if `orlop` lacks something that is not listed, or has something that is listed.
 pub fn test() -> Result<()> {
-    let (kubectl, orlop) = (clients_dir().join("bin/kubectl"), e2e::binary::path()?);
+    let kubectl = clients_dir().join("bin/kubectl");
+    let orlop = e2e::binary::path()?;
     let mut missing = BTreeSet::new();
     compare(&kubectl, orlop, &[], &mut missing)?;
     let globals = missing_flags(&output(&kubectl, &["options"])?, orlop, &["get"])?;
@@ -28,8 +29,8 @@ pub fn test() -> Result<()> {
             listed.insert(name.to_owned());
         }
     }
-    let (unlisted, stale): (Vec<_>, Vec<_>) =
-        (missing.difference(&listed).collect(), listed.difference(&missing).collect());
+    let unlisted: Vec<_> = missing.difference(&listed).collect();
+    let stale: Vec<_> = listed.difference(&missing).collect();
     ensure!(
         unlisted.is_empty() && stale.is_empty(),
         "add these, or list them in e2e/clients/left-out.tsv: {unlisted:#?}\nremove these from the list: {stale:#?}"
@@ -46,7 +47,8 @@ fn output(program: &Path, arguments: &[&str]) -> Result<String> {
 /// Adds what `orlop` lacks of a command and its subcommands.
 fn compare(kubectl: &Path, orlop: &Path, command: &[&str], missing: &mut BTreeSet<String>) -> Result<()> {
     let with_help = [command, &["--help"]].concat();
-    let (help, own_help) = (output(kubectl, &with_help)?, output(orlop, &with_help)?);
+    let help = output(kubectl, &with_help)?;
+    let own_help = output(orlop, &with_help)?;
     let name = command.join(" ");
     if !command.is_empty()
         && (own_help.starts_with("error") || !own_help.contains(&format!("Usage: orlop {name}")))

@@ -168,7 +168,8 @@ fn wrong_types(ctx: &TestContext) -> Result<()> {
         );
         Ok(())
     };
-    let (maps, pods) = (path(ctx, "configmaps"), path(ctx, "pods"));
+    let maps = path(ctx, "configmaps");
+    let pods = path(ctx, "pods");
     check(&maps, json!({"metadata": {"name": "a"}, "data": {"x": 1}}), "data")?;
     check(&maps, json!({"metadata": {"name": "a"}, "data": ["x"]}), "data")?;
     check(&maps, json!({"metadata": "a"}), "metadata")?;

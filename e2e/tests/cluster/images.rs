@@ -47,7 +47,8 @@ fn push_and_pull(ctx: &TestContext, project: &Project) -> Result<()> {
 
 fn copies(ctx: &TestContext) -> Result<()> {
     let project = Project::new(ctx.cluster, &ctx.kubectl, &[])?;
-    let (orlop, archive) = (&project.orlop, project.path("saved.tar"));
+    let orlop = &project.orlop;
+    let archive = project.path("saved.tar");
     let base = &image_json(&project, &["inspect", "base:v1"])?[0];
     ensure!(base["Config"]["Cmd"] == json!(["/bin/sh"]) && base["Copies"] == 2, "{base}");
     orlop.ok(&["image", "tag", "base:v1", "team/tagged:v2"])?;
@@ -71,7 +72,8 @@ fn copies(ctx: &TestContext) -> Result<()> {
 fn container(ctx: &TestContext) -> Result<()> {
     const CHECK: &str = "cat /written; echo $ORIGIN; test ! -e /bin/ln";
     let project = Project::new(ctx.cluster, &ctx.kubectl, &[])?;
-    let (orlop, archive) = (&project.orlop, project.path("exported.tar"));
+    let orlop = &project.orlop;
+    let archive = project.path("exported.tar");
     let script = "echo changed > /written; rm /bin/ln; echo ready; sleep 600";
     ctx.kubectl.apply(&pod("source", &project.image("base:v1"), BUILD_NODE, script).to_string())?;
     eventually("the container has changed its files", || {
@@ -145,7 +147,8 @@ fn check_requests(ctx: &TestContext, attacker: &Kubectl, manifest: &Value) -> Re
 
 /// Returns pods that use the base image in each possible way, with their names.
 fn pods_with_base(project: &Project, manifest: &Value) -> Result<Vec<(&'static str, Value)>> {
-    let (name, namespace) = (project.image("base:v1"), project.kubectl.namespace());
+    let name = project.image("base:v1");
+    let namespace = project.kubectl.namespace();
     let inspected = image_json(project, &["inspect", "base:v1"])?;
     let by_digest = inspected[0]["RepoDigests"][0].as_str().context("no digest")?;
     let config = manifest["config"]["digest"].as_str().context("no configuration")?;

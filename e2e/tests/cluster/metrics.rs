@@ -77,7 +77,8 @@ fn sum(text: &str, name: &str, label: &str) -> f64 {
 fn scrape(ctx: &TestContext, path: &str) -> Result<String> {
     let response = ctx.api.get(path)?;
     ensure!(response.head.contains("text/plain; version=0.0.4"), "{}", response.head);
-    let (text, mut names) = (response.text(), BTreeSet::new());
+    let text = response.text();
+    let mut names = BTreeSet::new();
     for name in text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()) {
         ensure!(names.insert(name), "{path} has {name} twice");
     }
@@ -85,7 +86,8 @@ fn scrape(ctx: &TestContext, path: &str) -> Result<String> {
 }
 
 fn growing_values(ctx: &TestContext) -> Result<Vec<f64>> {
-    let (server, node) = (scrape(ctx, SERVER)?, scrape(ctx, NODE)?);
+    let server = scrape(ctx, SERVER)?;
+    let node = scrape(ctx, NODE)?;
     let value = |(path, name, label): &(&str, &str, &str)| {
         sum(if *path == SERVER { &server } else { &node }, name, label)
     };

@@ -68,15 +68,19 @@ fn compare(ctx: &TestContext) -> Result<()> {
         targets.extend(listen(ctx, pod)?);
     }
     let mut generator = Generator::new(pods.iter().flat_map(|pod| [pod.address, pod.node_address]).collect());
-    let (mut policies, mut verdicts) = (BTreeMap::new(), BTreeMap::<String, usize>::new());
+    let mut policies = BTreeMap::new();
+    let mut verdicts = BTreeMap::<String, usize>::new();
     for number in 1..=count {
         let slot = usize::from(number % CONCURRENT_POLICIES);
-        let (namespace, name, spec) = (NAMESPACES[slot % 2], format!("random-{slot}"), generator.policy());
+        let namespace = NAMESPACES[slot % 2];
+        let name = format!("random-{slot}");
+        let spec = generator.policy();
         set_policy(ctx, namespace, &name, &spec)?;
         policies.insert(format!("{namespace}/{name}"), spec);
         pass_barrier(ctx, &barriers, BARRIER_PORT + number)?;
         for _ in 0..CONNECTIONS {
-            let (client, target) = (generator.pick(&pods), generator.pick(&targets));
+            let client = generator.pick(&pods);
+            let target = generator.pick(&targets);
             let node_port = SocketAddr::from((generator.pick(&pods).node_address, target.node_port));
             let to = *generator.pick(&[
                 target.direct,
@@ -151,7 +155,8 @@ fn start_pods(ctx: &TestContext) -> Result<(Vec<Pod>, Vec<Pod>)> {
     let all = all.chain([1, 2].map(|node| (ctx.kubectl.namespace(), node, "barrier")));
     let mut created = Vec::new();
     for (index, (namespace, node, app)) in all.enumerate() {
-        let (name, is_on_host) = (format!("pod-{index}"), index == PODS.len() - 1);
+        let name = format!("pod-{index}");
+        let is_on_host = index == PODS.len() - 1;
         let marker = format!("{}/{name}", ctx.cluster.name()?);
         // A name stands for different ports in different pods.
         let ports = json!([{"name": "web", "containerPort": PORTS[index % 2]}, {"name": "log", "containerPort": PORTS[0], "protocol": "UDP"}]);
@@ -272,7 +277,8 @@ impl Socket {
             }
             Socket::Udp(socket) => {
                 // The text tells this datagram from a late one.
-                let (text, mut buffer) = (format!("{:?}", Instant::now()), [0; 128]);
+                let text = format!("{:?}", Instant::now());
+                let mut buffer = [0; 128];
                 let sender = netns::within(client, || Ok(UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?))?;
                 sender.send_to(text.as_bytes(), to)?;
                 socket.set_read_timeout(Some(PACKET_TIME))?;

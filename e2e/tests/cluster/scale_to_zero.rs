@@ -79,7 +79,8 @@ impl Site<'_> {
 
     /// Sends a request, which must succeed. Its number selects the node.
     fn get(&self, number: usize) -> Result<Response> {
-        let (mut stream, mut text) = (connect(self.nodes[number % self.nodes.len()], 80)?, String::new());
+        let mut stream = connect(self.nodes[number % self.nodes.len()], 80)?;
+        let mut text = String::new();
         let request = format!("GET / HTTP/1.1\r\nhost: {}\r\nconnection: close\r\n\r\n", self.host);
         stream.write_all(request.as_bytes())?;
         stream.read_to_string(&mut text)?;
@@ -108,7 +109,8 @@ impl Site<'_> {
         let start = Instant::now();
         let mut last = start;
         while start.elapsed() < default_timeout() {
-            let (asked, pods) = (Instant::now(), self.ctx.api.get(&path)?.json()?);
+            let asked = Instant::now();
+            let pods = self.ctx.api.get(&path)?.json()?;
             let mut conditions = pods["items"][0]["status"]["conditions"].as_array().into_iter().flatten();
             if conditions.any(|it| it["type"] == "Ready" && it["status"] == "True") {
                 return Ok(last);
@@ -162,7 +164,9 @@ fn fast_and_without_failures(ctx: &TestContext) -> Result<()> {
 /// Sends each request at about the time of scaling down. The pause grows while the pod stays, and shrinks after it was
 /// replaced, so it finds that time on any host.
 fn race(site: &Site<'_>) -> Result<()> {
-    let (mut pod, mut pause_millis, mut replaced) = (site.get(0)?.pod, 1000_u64, 0);
+    let mut pod = site.get(0)?.pod;
+    let mut pause_millis = 1000_u64;
+    let mut replaced = 0;
     for number in 0..RACES {
         std::thread::sleep(Duration::from_millis(pause_millis + rand::random_range(0..30_u64)));
         let next = site.get(number)?.pod;

@@ -56,7 +56,8 @@ fn silent_node(ctx: &TestContext) -> Result<()> {
         })?;
         kill(agent, Signal::SIGSTOP)?;
         let start = Instant::now();
-        let (text, time) = (ask(), start.elapsed());
+        let text = ask();
+        let time = start.elapsed();
         kill(agent, Signal::SIGCONT)?;
         let text = text?;
         println!("orlop {command}: {time:.2?}\n{text}");

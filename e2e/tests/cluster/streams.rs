@@ -99,7 +99,8 @@ fn copy(ctx: &TestContext) -> Result<()> {
         ensure!(std::fs::read(local("received/inner/file"))? == contents, "{version}: the copy differs");
     }
     // The tar of the test image fails on these without reading its input.
-    let (orlop, file) = (ctx.kubectl.with_program(binary::path()?), NamedTempFile::new()?);
+    let orlop = ctx.kubectl.with_program(binary::path()?);
+    let file = NamedTempFile::new()?;
     std::fs::write(&file, &contents)?;
     let file = file.path().to_string_lossy();
     for arguments in

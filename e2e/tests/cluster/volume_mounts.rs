@@ -49,7 +49,8 @@ fn mounts_with(text: &str) -> Result<Vec<String>> {
 
 fn directories(ctx: &TestContext) -> Result<()> {
     let folder = tempfile::tempdir()?;
-    let (local, host) = (folder.path().join("local"), folder.path().join("host"));
+    let local = folder.path().join("local");
+    let host = folder.path().join("host");
     fs::create_dir(&local)?;
     create_claim(ctx, "local", "Filesystem", &format!("local: {{path: {local:?}}}, mountOptions: [noexec]"))?;
     create_claim(ctx, "host", "Filesystem", &format!("hostPath: {{path: {host:?}}}"))?;

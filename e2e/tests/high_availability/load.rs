@@ -60,7 +60,9 @@ impl Load {
             cluster.apis().iter().map(|api| api.with_timeout(scaled(REQUEST_TIMEOUT))).collect();
         let clients = (0..CLIENTS)
             .map(|client| {
-                let (servers, history, stop) = (servers.clone(), history.clone(), stop.clone());
+                let servers = servers.clone();
+                let history = history.clone();
+                let stop = stop.clone();
                 std::thread::spawn(move || run_client(client, &servers, &history, &stop))
             })
             .collect();
@@ -101,7 +103,8 @@ impl Load {
         let text = "x".repeat(900 << 10);
         for number in 0..60 {
             let body = json!({"metadata": {"name": format!("much-{number}")}, "data": {"text": text}});
-            let (body, name) = (body.to_string(), format!("{COLLECTION}/much-{number}"));
+            let body = body.to_string();
+            let name = format!("{COLLECTION}/much-{number}");
             // The server with the small disk may be the leader. It transfers its leadership when the disk is full.
             eventually("the write succeeds", || {
                 let leader = cluster.api(cluster.leader_or_follower(true)?);

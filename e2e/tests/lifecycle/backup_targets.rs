@@ -105,7 +105,8 @@ fn expect_metric(cluster: &Cluster, start: &str, end: &str) -> Result<()> {
 
 pub fn full_shared_and_missing() -> Result<()> {
     let dir = ClusterDir::new(1)?;
-    let (disk, target) = (Disk(dir.folder().join("disk")), Target(&dir, "disk/repository"));
+    let disk = Disk(dir.folder().join("disk"));
+    let target = Target(&dir, "disk/repository");
     fs::create_dir(&disk.0)?;
     mount(Some("orlop-test"), &disk.0, Some("tmpfs"), MsFlags::empty(), Some("size=4m"))?;
     let cluster = dir.start_hollow()?;
@@ -205,8 +206,8 @@ fn wait_for_scheduled_backups(cluster: &Cluster, count: usize) -> Result<()> {
 
 pub fn sftp() -> Result<()> {
     let dir = ClusterDir::new(1)?;
-    let (folder, location) =
-        (dir.folder().display(), format!("sftp:server:{}/repository", dir.folder().display()));
+    let folder = dir.folder().display();
+    let location = format!("sftp:server:{}/repository", dir.folder().display());
     let target = Target(&dir, &location);
     for name in ["host", "user"] {
         ensure!(

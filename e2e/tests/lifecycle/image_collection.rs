@@ -72,7 +72,8 @@ fn keep_pushing(repository: &Repository, pusher: usize) -> Result<BTreeMap<Strin
     let mut tags = BTreeMap::new();
     for round in 0..PUSHES {
         let reused = format!("layer {} of client {pusher}", round % (5 + 4 * pusher));
-        let (tag, own) = (format!("client-{pusher}-{}", round % 2), own_layer(pusher, round));
+        let tag = format!("client-{pusher}-{}", round % 2);
+        let own = own_layer(pusher, round);
         let pushed = push(repository, Some(&tag), &[reused.as_bytes(), &own], round % 3 == 0);
         tags.insert(tag, pushed.with_context(|| format!("push {round} of client {pusher}"))?);
         std::thread::sleep(PAUSE);

@@ -93,7 +93,8 @@ fn check_copies(dir: &ClusterDir, project: &Project) -> Result<()> {
 pub fn building_node_destroyed() -> Result<()> {
     let dir = ClusterDir::new(3)?;
     let (cluster, project) = start(&dir, &[])?;
-    let (agent, node) = (agent_of(&dir, &cluster, "node-1")?, node_dir(&dir, "node-1"));
+    let agent = agent_of(&dir, &cluster, "node-1")?;
+    let node = node_dir(&dir, "node-1");
     let manifest = build_app(&project)?;
     // Without this file, `up` cannot restart the agent.
     fs::remove_file(node.join("agent.json"))?;
@@ -144,7 +145,8 @@ pub fn corrupt_copies() -> Result<()> {
     // A server reads any copy, and must not send all of a corrupt one.
     let (layer, node) = corrupt_a_copy(&dir, &project, &app)?;
     let wanted = layer["digest"].as_str().context("no digest")?;
-    let (corrupt, mut pulls) = (fs::read(blob_path(&dir, &node, wanted))?, 0);
+    let corrupt = fs::read(blob_path(&dir, &node, wanted))?;
+    let mut pulls = 0;
     while fs::read(blob_path(&dir, &node, wanted)).is_ok_and(|copy| copy == corrupt) {
         pulls += 1;
         ensure!(pulls <= 50, "the corrupt copy is not noticed");
@@ -243,7 +245,8 @@ fn public_registry() -> Result<(String, Arc<AtomicUsize>)> {
         (format!("/v2/public/blobs/{}", digest(&config)), config),
         (layer_path.clone(), layer),
     ]);
-    let (listener, downloads) = (TcpListener::bind("127.0.0.1:0")?, Arc::new(AtomicUsize::new(0)));
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let downloads = Arc::new(AtomicUsize::new(0));
     let result = (format!("{}/public:v1", listener.local_addr()?), Arc::clone(&downloads));
     let respond = Arc::new(move |mut stream: TcpStream| -> Result<()> {
         let lines = BufReader::new(&stream).lines().map_while(Result::ok);
@@ -271,15 +274,16 @@ fn public_registry() -> Result<(String, Arc<AtomicUsize>)> {
 /// Restarts the agents with a directory of layers for each, as on separate hosts. Those of `up` share one.
 fn separate_layers(dir: &ClusterDir, cluster: &Cluster) -> Result<()> {
     for node in NODES {
-        let (path, images) =
-            (node_dir(dir, node).join("agent.json"), dir.data_dir().join(format!("images-{node}")));
+        let path = node_dir(dir, node).join("agent.json");
+        let images = dir.data_dir().join(format!("images-{node}"));
         let mut config: Value = serde_json::from_slice(&fs::read(&path)?)?;
         *config.pointer_mut("/role/Embedded/images").context("the agent has no directory of layers")? =
             json!(images);
         fs::write(&path, config.to_string())?;
         kill(agent_of(dir, cluster, node)?, Signal::SIGKILL)?;
         // A log comes through the tunnel, as the layers of other nodes do.
-        let (kubectl, name) = (cluster.kubectl()?, format!("demo-{node}"));
+        let kubectl = cluster.kubectl()?;
+        let name = format!("demo-{node}");
         let overrides = json!({"spec": {"nodeName": node}}).to_string();
         kubectl.ok(&["run", &name, "--image=orlop.dev/demo:v1", "--overrides", &overrides])?;
         kubectl.until(&format!("pod/{name}"), "{.status.phase}", "Running")?;

@@ -178,7 +178,8 @@ pub fn limited_expanded_copied_and_deleted() -> Result<()> {
 
     kubectl.ok(&["delete", "pods,pvc", "--all"])?;
     eventually("all volumes are deleted", || {
-        let (volumes, files) = (kubectl.ok(&["get", "pv", "-o=name"])?, files(&dir)?);
+        let volumes = kubectl.ok(&["get", "pv", "-o=name"])?;
+        let files = files(&dir)?;
         ensure!(volumes.is_empty() && files.is_empty(), "{volumes} {files:?}");
         Ok(())
     })?;

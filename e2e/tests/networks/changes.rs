@@ -79,7 +79,8 @@ fn relay(cluster: &Cluster, from: &str, to: &str) -> Result<String> {
 
 /// Cuts the power of all servers, and then disconnects the only one with a public address.
 pub fn reboot_servers(cluster: &Cluster) -> Result<()> {
-    let (lab, servers) = (&cluster.lab, cluster.plan.nodes());
+    let lab = &cluster.lab;
+    let servers = cluster.plan.nodes();
     let write = |host: &str, value: &str| {
         let seconds = scaled(Duration::from_secs(2)).as_secs();
         let script = format!(
@@ -117,7 +118,8 @@ pub fn keys() -> Result<()> {
 
 pub fn rotate_keys(cluster: &Cluster, pods: &Pods) -> Result<()> {
     let flows = pods.flows(&[("b", "a"), ("b", "c"), ("c", "d")])?;
-    let (load, previous) = (pods.load(), cluster.status()?.key_generation);
+    let load = pods.load();
+    let previous = cluster.status()?.key_generation;
     cluster.orlop("key rotate wireguard")?;
     eventually("no host accepts its previous key", || {
         let hosts = cluster.status()?.hosts;
@@ -148,7 +150,8 @@ pub fn delete_node(cluster: &Cluster, pods: &Pods, node: &str) -> Result<()> {
 
 pub fn killed_processes() -> Result<()> {
     HOMES.measure(|cluster| {
-        let (lab, pods) = (&cluster.lab, cluster.pods()?);
+        let lab = &cluster.lab;
+        let pods = cluster.pods()?;
         let flows = pods.flows(&[("a", "b"), ("c", "b"), ("d", "b")])?;
         let tunnel = lab.wireguard_process("b")?;
         lab.run("b", "kill -9 $(systemctl show --value -p MainPID orlop-agent)")?;
@@ -165,8 +168,8 @@ pub fn killed_processes() -> Result<()> {
 
 /// Peers reject a handshake whose timestamp is before that of the previous one.
 pub fn earlier_clock() -> Result<()> {
-    let (source, library) =
-        (concat!(env!("CARGO_MANIFEST_DIR"), "/networks/earlier_clock.c"), "/var/lib/clock.so");
+    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/networks/earlier_clock.c");
+    let library = "/var/lib/clock.so";
     HOMES.measure(|cluster| {
         let lab = &cluster.lab;
         lab.run(

@@ -113,7 +113,8 @@ impl Cluster {
         let command = self.orlop(&format!("token create {token_flags}"))?;
         let flag = |name| command.split_whitespace().skip_while(|word| *word != name).nth(1);
         let (addresses, token) = flag("--join").zip(flag("--token")).context("no join command")?;
-        let (server, joining) = (self.lab.location("a")?, self.lab.location(host)?);
+        let server = self.lab.location("a")?;
+        let joining = self.lab.location(host)?;
         // A server behind 1:1 NAT cannot know its public address.
         let public =
             server.public.filter(|_| server.public != server.address && server.router != joining.router);
@@ -174,7 +175,8 @@ impl Cluster {
         self.lab.run("a", &format!("echo '{service}' | orlop apply -f -"))?;
         let service = self.orlop("get service lab -o 'jsonpath={.spec.clusterIP}'")?.trim().parse()?;
         let list: Value = serde_json::from_str(&self.orlop("get pods -l app=lab -o json")?)?;
-        let (mut all, mut resolver) = (Vec::new(), String::new());
+        let mut all = Vec::new();
+        let mut resolver = String::new();
         for node in self.plan.nodes() {
             let pod =
                 list["items"].as_array().into_iter().flatten().find(|it| it["spec"]["nodeName"] == node);

@@ -83,7 +83,8 @@ impl Tunnel {
         let mut sender = traffic::connect(&lab.netns("b")?, address, default_timeout())?;
         let (mut receiver, _) = listener.accept()?;
         receiver.set_read_timeout(Some(default_timeout()))?;
-        let (before, started) = (self.cpu_seconds()?, Instant::now());
+        let before = self.cpu_seconds()?;
+        let started = Instant::now();
         let mut megabyte = vec![0; 1_000_000];
         let zeros = megabyte.clone();
         let sending = std::thread::spawn(move || (0..1000).try_for_each(|_| sender.write_all(&zeros)));

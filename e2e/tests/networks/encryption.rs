@@ -43,7 +43,8 @@ impl Capture {
         setsockopt(&socket, sockopt::RcvBufForce, &(32 << 20))?;
         socket.set_read_timeout(Some(Duration::from_millis(200)))?;
         let packets = Arc::new(Mutex::new(Vec::new()));
-        let (kept, mut buffer) = (packets.clone(), vec![0; 1 << 16]);
+        let kept = packets.clone();
+        let mut buffer = vec![0; 1 << 16];
         let thread = Repeater::start(move || {
             if let Ok(length) = socket.recv(&mut buffer) {
                 kept.lock().push(buffer[..length].to_vec());
@@ -105,9 +106,12 @@ fn sees_clear_text(cluster: &Cluster, pods: &Pods, machine: &str) -> Result<bool
 
 /// Sends forged and replayed packets to node `a` from a machine on its link, and checks that none has an effect.
 pub fn check_forgery(cluster: &Cluster, pods: &Pods, neighbour: &str) -> Result<()> {
-    let (lab, pod, peer) = (&cluster.lab, pods.on("a")?, pods.on("b")?);
+    let lab = &cluster.lab;
+    let pod = pods.on("a")?;
+    let peer = pods.on("b")?;
     let address = |host| lab.location(host)?.public.context("no IPv4 address");
-    let (node, peer_node) = (address("a")?, address("b")?);
+    let node = address("a")?;
+    let peer_node = address("b")?;
     let targets = [(ipv4(pod.address)?, PORT), (ipv4(pods.service)?, PORT), (ipv4(pods.dns)?, 53)];
     let peer_address = ipv4(peer.address)?;
     let forge = |from, (to, port)| {
@@ -141,7 +145,8 @@ pub fn check_forgery(cluster: &Cluster, pods: &Pods, neighbour: &str) -> Result<
     let tunnelled = forged_messages(&messages, &inner, [peer_node, own_address], node);
 
     let routes = |verb| targets.map(|(to, _)| format!("ip route {verb} {to} via {node}")).join("; ");
-    let (flows, arrivals) = (pods.flows(&[("b", "a")])?, Capture::start(cluster, "a")?);
+    let flows = pods.flows(&[("b", "a")])?;
+    let arrivals = Capture::start(cluster, "a")?;
     lab.run(neighbour, &routes("add"))?;
     send(&lab.netns(neighbour)?, &plain, FORGED_PACKETS / 2)?;
     send(&lab.netns(neighbour)?, &tunnelled, FORGED_PACKETS / 2)?;
@@ -168,7 +173,8 @@ fn ipv4(address: IpAddr) -> Result<Ipv4Addr> {
 
 /// Sends datagrams from the pod of `b` to that of `a`, and returns the WireGuard data messages between the hosts.
 fn genuine_messages(cluster: &Cluster, pods: &Pods, from: Ipv4Addr, to: Ipv4Addr) -> Result<Vec<Vec<u8>>> {
-    let (capture, pod) = (Capture::start(cluster, "internet")?, pods.on("a")?);
+    let capture = Capture::start(cluster, "internet")?;
+    let pod = pods.on("a")?;
     let socket = traffic::udp_socket(&pods.on("b")?.netns, 0, default_timeout())?;
     for number in 1..=GENUINE_DATAGRAMS {
         // Messages of increasing length are not merged by segmentation offload.

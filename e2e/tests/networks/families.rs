@@ -53,7 +53,8 @@ fn check(cluster: &Cluster, families: usize) -> Result<()> {
         cluster.orlop(&format!("label pods --all --overwrite client={label}"))?;
         for family in 0..families {
             select_family(cluster, &mut pods, family)?;
-            let (from, to) = (pods.on("b")?, pods.on("a")?.address);
+            let from = pods.on("b")?;
+            let to = pods.on("a")?.address;
             eventually(&format!("the policy applies to {to}"), || {
                 let result = traffic::connect(&from.netns, to, scaled(BLOCKED_AFTER));
                 ensure!(result.is_ok() == is_allowed, "client={label}: {result:?}");

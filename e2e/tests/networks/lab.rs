@@ -33,7 +33,8 @@ impl Lab {
     /// Creates the sites, with the binary under test on each host.
     pub fn up(sites: &str) -> Result<Lab> {
         let lab = Lab { dir: tempfile::Builder::new().prefix("lab").tempdir()? };
-        let (orlop, owner) = (e2e::binary::path()?.to_string_lossy(), std::process::id().to_string());
+        let orlop = e2e::binary::path()?.to_string_lossy();
+        let owner = std::process::id().to_string();
         lab.command(&["up", "--orlop", &orlop, "--owner", &owner, sites])?;
         Ok(lab)
     }

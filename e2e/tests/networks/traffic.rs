@@ -104,7 +104,8 @@ impl Receiver {
     pub fn start(netns: &Path) -> Result<Receiver> {
         let socket = udp_socket(netns, PORT, Duration::from_millis(200))?;
         let datagrams = Arc::new(Mutex::new(Vec::new()));
-        let (kept, mut buffer) = (datagrams.clone(), [0; 2048]);
+        let kept = datagrams.clone();
+        let mut buffer = [0; 2048];
         let thread = Repeater::start(move || {
             if let Ok((length, from)) = socket.recv_from(&mut buffer) {
                 if &buffer[..length] == SECRET {
@@ -157,7 +158,10 @@ impl Pods {
     /// Repeats [`Pods::request`] in each pod.
     pub fn load(&self) -> Vec<Repeater> {
         let start = |pod: &Pod| {
-            let (node, netns, dns, service) = (pod.node, pod.netns.clone(), self.dns, self.service);
+            let node = pod.node;
+            let netns = pod.netns.clone();
+            let dns = self.dns;
+            let service = self.service;
             Repeater::start(move || {
                 thread::sleep(INTERVAL);
                 request(&netns, dns, service).with_context(|| format!("request from {node}"))
@@ -179,7 +183,8 @@ impl Pings {
     pub fn start(netns: &Path, to: IpAddr) -> Result<Pings> {
         let socket = udp_socket(netns, 0, INTERVAL)?;
         let replies = Arc::new(Mutex::new((Instant::now(), Duration::ZERO)));
-        let (shared, mut sent) = (replies.clone(), Instant::now());
+        let shared = replies.clone();
+        let mut sent = Instant::now();
         let thread = Repeater::start(move || {
             if sent.elapsed() >= INTERVAL {
                 sent = Instant::now();
@@ -268,7 +273,8 @@ pub fn contains(bytes: &[u8], part: &[u8]) -> bool {
 }
 
 fn request(netns: &Path, dns: IpAddr, service: IpAddr) -> Result<()> {
-    let (socket, mut response) = (udp_socket(netns, 0, scaled(REQUEST_TIMEOUT))?, [0; 512]);
+    let socket = udp_socket(netns, 0, scaled(REQUEST_TIMEOUT))?;
+    let mut response = [0; 512];
     socket.send_to(&dns_query("lab", IpFamily::of(service)), (dns, 53))?;
     let length = socket.recv(&mut response).context("no DNS response")?;
     let octets = match service {

@@ -174,9 +174,11 @@ fn deploy(machine: &Machine, name: &str, server: &str, records: &str, directory:
         .map(|path| (path, path))
         .chain([(records, "/records")])
         .chain(directory.map(|it| (it, "/data")));
-    let (mut volumes, mut mounts): (Vec<Value>, Vec<Value>) = (Vec::new(), Vec::new());
+    let mut volumes: Vec<Value> = Vec::new();
+    let mut mounts: Vec<Value> = Vec::new();
     for (index, (path, target)) in paths.enumerate() {
-        let (name, is_system) = (format!("host-{index}"), path == target);
+        let name = format!("host-{index}");
+        let is_system = path == target;
         volumes.push(json!({"name": name, "hostPath": {"path": path}}));
         mounts.push(json!({"name": name, "mountPath": target, "readOnly": is_system}));
     }

@@ -36,7 +36,8 @@ pub fn resolve_web(machine: &Machine, timeout: Duration) -> Result<()> {
         socket.send(QUERY)?;
         let mut response = [0; 512];
         socket.recv(&mut response).context("no response to a DNS query")?;
-        let (code, answers) = (response[3] & 0xf, response[7]);
+        let code = response[3] & 0xf;
+        let answers = response[7];
         ensure!(code == 0 && answers == 1, "DNS response with code {code} and {answers} answers");
         Ok(())
     })
@@ -65,7 +66,8 @@ impl Load {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let (stop, mut stopped) = oneshot::channel();
         let send = async move {
-            let (mut ticks, mut requests) = (tokio::time::interval(REQUEST_INTERVAL), JoinSet::new());
+            let mut ticks = tokio::time::interval(REQUEST_INTERVAL);
+            let mut requests = JoinSet::new();
             while stopped.try_recv() == Err(oneshot::error::TryRecvError::Empty) {
                 ticks.tick().await;
                 requests.spawn(async move {

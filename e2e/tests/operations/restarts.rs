@@ -36,7 +36,8 @@ pub fn without_server() -> Result<()> {
 fn restart_loses_no_query(node: &Machine, signal: &str) -> Result<()> {
     eventually("the name resolves", || resolve_web(node, scaled(Duration::from_secs(1))))?;
     let starts = || node.log("agent").matches("agent started").count();
-    let (before, deadline) = (starts(), Instant::now() + default_timeout());
+    let before = starts();
+    let deadline = Instant::now() + default_timeout();
     node.signal("agent", signal)?;
     // A query that the agent has read but not answered is lost if it is killed.
     std::thread::sleep(Duration::from_millis(200));

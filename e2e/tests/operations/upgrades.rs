@@ -25,7 +25,8 @@ fn with_protocol(folder: &Path, protocol: u32) -> Result<PathBuf> {
     fs::copy(e2e::binary::path()?, &path)?;
     let found =
         std::process::Command::new("grep").env("LC_ALL", "C").args(["-Fabo", MARKER]).arg(&path).output()?;
-    let (found, file) = (String::from_utf8(found.stdout)?, fs::OpenOptions::new().write(true).open(&path)?);
+    let found = String::from_utf8(found.stdout)?;
+    let file = fs::OpenOptions::new().write(true).open(&path)?;
     ensure!(!found.is_empty(), "the binary has no version marker");
     for (offset, _) in found.lines().filter_map(|line| line.split_once(':')) {
         file.write_all_at(format!("{MARKER}{protocol:04}").as_bytes(), offset.parse()?)?;
@@ -43,7 +44,8 @@ fn exiting_binary(folder: &Path) -> Result<PathBuf> {
 
 /// Runs `orlop upgrade` with the shared binary. Returns whether it has succeeded, and its messages.
 fn upgrade(server: &Machine, binary: &Path) -> Result<(bool, String)> {
-    let (disk, binary) = (&server.disk, binary.display());
+    let disk = &server.disk;
+    let binary = binary.display();
     let output = server.orlop(&format!(
         "upgrade --binary {binary} --backup-dir {disk} --key-file {disk}/key --timeout 3m"
     ))?;
@@ -95,7 +97,8 @@ fn wait_for_helpers(machine: &Machine) -> Result<()> {
 
 /// Runs `work` while requests and DNS queries go to `entry`. None may fail, and no container may restart.
 fn under_load(server: &Machine, entry: &Machine, work: impl FnOnce() -> Result<()> + Send) -> Result<()> {
-    let (before, load) = (containers(server)?, Load::start((entry.address, 80).into())?);
+    let before = containers(server)?;
+    let load = Load::start((entry.address, 80).into())?;
     let mut longest_query = Duration::ZERO;
     let result = std::thread::scope(|scope| {
         let work = scope.spawn(work);
@@ -126,7 +129,8 @@ pub fn server_and_node() -> Result<()> {
         installation::prepare_node(server, server, "server", image)?;
         installation::install_agent(server, node, image)?;
         installation::deploy_web(server, 2, node)?;
-        let (exiting, next) = (exiting_binary(folder)?, with_protocol(folder, 2)?);
+        let exiting = exiting_binary(folder)?;
+        let next = with_protocol(folder, 2)?;
         wait_for_version(server, 2, 1)?;
         under_load(server, node, || {
             let (succeeded, messages) = upgrade(server, &exiting)?;
@@ -197,7 +201,8 @@ pub fn three_servers_and_failures() -> Result<()> {
         let (servers, [node]) = machines.split_first_chunk_mut::<3>().context("no servers")? else {
             anyhow::bail!("no node");
         };
-        let (first, next) = (&servers[0], with_protocol(image.parent().context("no folder")?, 2)?);
+        let first = &servers[0];
+        let next = with_protocol(image.parent().context("no folder")?, 2)?;
         installation::install_servers(servers, "--disable-agent")?;
         installation::install_agent(first, node, image)?;
         wait_for_version(first, 4, 1)?;

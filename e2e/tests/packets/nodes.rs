@@ -94,7 +94,8 @@ impl TestNodes {
         let network = runtime.block_on(local_network::up(&config))?;
         // The servers of earlier tests still run, so the port must be a free one.
         let api_port = serve(None, network.bridge_ip, 0, "host")?;
-        let (pod_networks, pods) = (Vec::new(), Vec::new());
+        let pod_networks = Vec::new();
+        let pods = Vec::new();
         let mut nodes = TestNodes { runtime, network, pod_networks, pods, api_port, _dir: dir };
         for node in 0..2 {
             nodes.start_node(node)?;
@@ -160,7 +161,8 @@ impl TestNodes {
             rules.entry(frontend(ADDITIONAL_IP, 80)).or_insert_with(|| pool(false));
             rules.insert(frontend(Ipv4Addr::UNSPECIFIED, pod.node_port), pool(true));
         }
-        let (space, address) = (self.netns(node), self.address(node));
+        let space = self.netns(node);
+        let address = self.address(node);
         self.runtime.block_on(async {
             proxy::create_service_device(space, cidrs().services, DNS.into(), Some(address.into()))
                 .await

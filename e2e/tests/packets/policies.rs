@@ -177,8 +177,8 @@ fn gateways() -> Result<(), Failed> {
         |index| GatewayNode { pod_cidr: pod_cidr(index).into(), address: Some(nodes.address(index).into()) };
     let view =
         |own: usize| Gateways { local: Some(node(own)), remote: vec![node(1 - own)], ..Gateways::default() };
-    let (mut policy, mut other_filter) =
-        (TestPolicy::open(&nodes)?, PolicyFilter::open(Some(nodes.netns(1)), IpFamily::V4)?);
+    let mut policy = TestPolicy::open(&nodes)?;
+    let mut other_filter = PolicyFilter::open(Some(nodes.netns(1)), IpFamily::V4)?;
     policy.input.gateways = view(0);
     for (peer, is_allowed) in [(json!({"namespaceSelector": {}}), true), (json!({"podSelector": {}}), false)]
     {
@@ -289,7 +289,8 @@ fn restart_and_flush() -> Result<(), Failed> {
 fn reused_address() -> Result<(), Failed> {
     let nodes = TestNodes::create()?;
     let [one, _, remote] = nodes.pods();
-    let (local, peer) = (udp_socket(one, 9000)?, udp_socket(remote, 9000)?);
+    let local = udp_socket(one, 9000)?;
+    let peer = udp_socket(remote, 9000)?;
     let establish = |from, to| [(from, to), (to, from)].map(|(from, to)| check_datagram(from, to, true));
     let mut policy = TestPolicy::open(&nodes)?;
 

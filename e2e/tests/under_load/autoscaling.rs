@@ -45,14 +45,17 @@ struct Replicas {
 
 pub fn load_step() -> Result<()> {
     with_cluster(|cluster, kubectl| {
-        let (api, mut subjects, mut loads) = (cluster.api()?, Vec::new(), Vec::new());
+        let api = cluster.api()?;
+        let mut subjects = Vec::new();
+        let mut loads = Vec::new();
         for name in NAMES {
             let service = deploy(cluster, kubectl, name, 1)?;
             loads.push(start_load(cluster, service, BASE_RATE)?);
             subjects.push(Subject { name, service, step: None, history: Vec::new() });
         }
         NAMES.into_iter().try_for_each(|name| autoscale(kubectl, name))?;
-        let (started, mut steps) = (Instant::now(), 0);
+        let started = Instant::now();
+        let mut steps = 0;
         while started.elapsed() < STEP_OFFSET * NAMES.len() as u32 + OBSERVATION_TIME {
             if let Some(subject) = subjects.get_mut(steps as usize)
                 && started.elapsed() >= STEP_OFFSET * steps

@@ -26,7 +26,8 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 pub async fn serve() -> Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     let listener = TcpListener::bind("0.0.0.0:8080").await?;
-    let (started, stopping) = (cpu_time()?, watch::Sender::new(false));
+    let started = cpu_time()?;
+    let stopping = watch::Sender::new(false);
     loop {
         let (stream, _) = tokio::select! {
             biased;

@@ -67,7 +67,9 @@ pub fn through_ingress(rate: u32, counts: Counts) -> Result<()> {
         let targets = nodes.iter().map(|node| (*node, 80).into()).collect();
         let traffic = Traffic { targets, clients, path: "/", rate };
         let load = Load::start(Path::new("/proc/thread-self/ns/net"), traffic)?;
-        let (api, started, mut crashes) = (cluster.api()?, Instant::now(), Vec::new());
+        let api = cluster.api()?;
+        let started = Instant::now();
+        let mut crashes = Vec::new();
         for round in 1..=counts.rollouts {
             let is_due = |count| round * count / counts.rollouts > (round - 1) * count / counts.rollouts;
             timed(started, "rollout", || roll_out(&api, round))?;
@@ -134,7 +136,8 @@ fn configure_ingress(kubectl: &Kubectl, nodes: &[Ipv4Addr], version: usize) -> R
 
 /// Kills the gateway of a node, and waits until the next one has requests and WebSockets.
 fn crash(cluster: &Cluster, node: usize, address: Ipv4Addr, load: &Load) -> Result<Crash> {
-    let (pid, websockets) = (gateway_pid(cluster, node)?, load.outcomes().websockets);
+    let pid = gateway_pid(cluster, node)?;
+    let websockets = load.outcomes().websockets;
     let killed = Instant::now();
     kill(pid, Signal::SIGKILL)?;
     // Polls more often than `eventually`, because requests may fail until then.

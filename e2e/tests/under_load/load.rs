@@ -110,7 +110,8 @@ impl Load {
     /// Starts the clients in the network namespace at `netns`.
     pub fn start(netns: &Path, traffic: Traffic) -> Result<Load> {
         let shared = Arc::new(Shared::default());
-        let (rate, for_clients) = (traffic.rate, shared.clone());
+        let rate = traffic.rate;
+        let for_clients = shared.clone();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let run = move || runtime.block_on(run_clients(traffic, for_clients));
         // A thread inherits the network namespace of its parent.
@@ -131,7 +132,8 @@ impl Load {
         let mut outcomes = self.outcomes();
         outcomes.latencies.sort();
         let Outcomes { latencies, connections, websockets, websocket_messages, failures } = &*outcomes;
-        let (requests, rate) = (latencies.len(), latencies.len() as f64 / seconds);
+        let requests = latencies.len();
+        let rate = latencies.len() as f64 / seconds;
         let [median, p99, max] = [50, 99, 100].map(|percent| {
             latencies.get(requests.saturating_sub(1) * percent / 100).copied().unwrap_or_default()
         });
@@ -151,7 +153,8 @@ impl Load {
         );
         let unexpected: Vec<&Failure> = failures.iter().filter(|failure| !is_expected(failure)).collect();
         for Failure { target, stage, since, noticed, error } in unexpected.iter().take(20) {
-            let (since, noticed) = (*since - self.started, *noticed - self.started);
+            let since = *since - self.started;
+            let noticed = *noticed - self.started;
             println!("unexpected between {since:.3?} and {noticed:.3?}: {stage:?} to {target}: {error}");
         }
         ensure!(unexpected.is_empty(), "{} unexpected failures", unexpected.len());
@@ -168,7 +171,8 @@ impl Drop for Load {
 
 async fn run_clients(Traffic { targets, clients, path, rate }: Traffic, shared: Arc<Shared>) {
     let senders = targets.len() * clients.iter().filter(|mode| **mode != Mode::WebSocket).count();
-    let (gap, mut tasks) = (Duration::from_secs(1) / rate, JoinSet::new());
+    let gap = Duration::from_secs(1) / rate;
+    let mut tasks = JoinSet::new();
     let mut first = tokio::time::Instant::now();
     for mode in clients {
         for &target in &targets {

@@ -57,7 +57,8 @@ fn create(client: &RawClient, path: &str, object: &Value) -> Result<Value> {
 fn deploy(admin: &RawClient) -> Result<()> {
     for number in 0..APPLICATIONS {
         let name = format!("app-{number}");
-        let (metadata, labels) = (json!({"name": name}), json!({"app": name}));
+        let metadata = json!({"name": name});
+        let labels = json!({"app": name});
         let container = json!({"name": "app", "image": "app:1", "resources": {"requests": {"cpu": "10m"}}});
         let template = json!({"metadata": {"labels": labels}, "spec": {"containers": [container]}});
         let spec = json!({"replicas": REPLICAS, "selector": {"matchLabels": labels}, "template": template});

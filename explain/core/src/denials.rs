@@ -76,7 +76,8 @@ mod tests {
 
     #[test]
     fn only_unauthorized_requests_of_service_accounts_count() {
-        let (group, metadata) = ("rbac.authorization.k8s.io", json!({"name": "logs"}));
+        let group = "rbac.authorization.k8s.io";
+        let metadata = json!({"name": "logs"});
         let rules = json!([{"apiGroups": [""], "resources": ["pods/log"], "verbs": ["get"]}]);
         let binding = json!({"metadata": metadata, "roleRef": {"apiGroup": group, "kind": "ClusterRole", "name": "logs"},
             "subjects": [{"kind": "ServiceAccount", "namespace": "shop", "name": "reader"}]});
@@ -88,19 +89,22 @@ mod tests {
             Snapshot::for_tests(objects.iter().map(|(plural, object)| {
                 (storage_keys::object(group, plural, "", "logs"), object.to_string())
             }));
-        let (derived, config) = (StateIndexes::build(&snapshot), ApiServerConfig::new(Vec::new()));
+        let derived = StateIndexes::build(&snapshot);
+        let config = ApiServerConfig::new(Vec::new());
         let state = ClusterState { snapshot: &snapshot, derived: &derived, config: &config };
         let denied = |user: &User, pod: &str| {
             let path = format!("/api/v1/namespaces/shop/pods/{pod}/log");
             let info = RequestInfo::parse(&"GET".parse().unwrap(), &path, "").unwrap();
             Denials::denied(&state, user, &info)
         };
-        let (web, reader) = (User::service_account("shop", "web"), User::service_account("shop", "reader"));
+        let web = User::service_account("shop", "web");
+        let reader = User::service_account("shop", "reader");
         assert_eq!(denied(&reader, "db"), None);
         assert_eq!(denied(&User::authenticated("ann", &[]), "db"), None);
         assert_eq!(denied(&web, &"x".repeat(MAX_BYTES)), None);
 
-        let (mut denials, request) = (Denials::default(), denied(&web, "db").unwrap());
+        let mut denials = Denials::default();
+        let request = denied(&web, "db").unwrap();
         assert!(Denials::is_still_denied(&state, &web, &request));
         assert!(!Denials::is_still_denied(&state, &reader, &request));
         denials.record(1, &web, request.clone());

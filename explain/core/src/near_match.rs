@@ -30,7 +30,8 @@ pub fn distance(a: &str, b: &str) -> Option<usize> {
     if a.len() > MAX_BYTES || b.len() > MAX_BYTES {
         return None;
     }
-    let (a, b) = (normalize(a), normalize(b));
+    let a = normalize(a);
+    let b = normalize(b);
     let (short, long) = if a.len() <= b.len() { (a, b) } else { (b, a) };
     let extra = long.len() - short.len();
     let allowed = if long.len() < 3 { 0 } else { (long.len() / 4).clamp(1, 3) };
@@ -120,7 +121,8 @@ mod tests {
 
     #[test]
     fn long_names_count_as_work() {
-        let (wanted, other) = ("a".repeat(250), "b".repeat(250));
+        let wanted = "a".repeat(250);
+        let other = "b".repeat(250);
         assert!(api::work::limited(100_000, || closest(&wanted, [other.as_str(); 2])).is_err());
     }
 }

@@ -40,7 +40,8 @@ pub fn requests(view: &View<'_>, writes: &[Write]) -> Result<Vec<WriteRequest>, 
 /// Returns a shell command that makes the requests.
 pub fn command(requests: &[WriteRequest]) -> String {
     let commands = requests.iter().map(|request| {
-        let (object, body) = (request.object.arguments(), quote(&request.body.to_string()));
+        let object = request.object.arguments();
+        let body = quote(&request.body.to_string());
         match request.method.as_str() {
             "PATCH" => format!("orlop patch {object} --type json -p {body}"),
             "POST" => format!("printf %s {body} | orlop create -f -"),
@@ -120,7 +121,8 @@ fn complete_manifest(resource: &Resource, id: &ObjectId, manifest: &Value) -> Va
 
 /// Returns the JSON patch (RFC 6902) of the writes, and its changes for a reader.
 fn patch(mut object: Value, writes: &[Write]) -> Result<(Value, Vec<String>), WriteError> {
-    let (mut operations, mut changes) = (Vec::new(), Vec::new());
+    let mut operations = Vec::new();
+    let mut changes = Vec::new();
     for write in writes {
         let (field, value) = match &write.change {
             Change::Set { field, value } => (field, Some(value)),

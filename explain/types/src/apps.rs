@@ -59,7 +59,9 @@ pub fn state(app: &App, now: Timestamp) -> Finding {
 }
 
 fn rolling_out(app: &App, status: &AppStatus, last: &Revision, now: Timestamp) -> Finding {
-    let (id, number, policy) = (ObjectId::of(app), last.number, &app.spec.rollout);
+    let id = ObjectId::of(app);
+    let number = last.number;
+    let policy = &app.spec.rollout;
     let (reason, message, since, seconds) = if last.phase == Phase::Observing {
         let message = format!("runs revision {number}, which is still observed for crashes and errors");
         ("Observing", message, last.ready_at.as_ref(), policy.observation_seconds)
@@ -78,7 +80,8 @@ fn rolling_out(app: &App, status: &AppStatus, last: &Revision, now: Timestamp) -
 }
 
 fn failed(id: ObjectId, status: &AppStatus, last: &Revision) -> Finding {
-    let (number, target) = (last.number, status.target_revision);
+    let number = last.number;
+    let target = status.target_revision;
     let (reason, outcome) = match last.phase {
         Phase::RollingBack => ("RollingBack", format!("is being rolled back to revision {target}")),
         Phase::RolledBack => ("RolledBack", format!("was rolled back to revision {target}")),

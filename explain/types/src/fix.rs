@@ -248,7 +248,8 @@ fn a_later_restart_is_the_same_change() {
         let request = WriteRequest { body: time.into(), ..WriteRequest::default() };
         Fix { requests: vec![request], ..fix }.requests_without_time()
     };
-    let (first, second) = ("2026-01-01T00:00:00Z", "2026-01-01T00:00:09Z");
+    let first = "2026-01-01T00:00:00Z";
+    let second = "2026-01-01T00:00:09Z";
     assert_eq!(text(RESTARTED_AT, first), text(RESTARTED_AT, second));
     assert_ne!(text("data.since", first), text("data.since", second));
 }

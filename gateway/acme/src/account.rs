@@ -24,7 +24,8 @@ pub(crate) async fn load_or_register(
     transport: Transport,
     lock: &Mutex<()>,
 ) -> Result<Account, Failure> {
-    let (name, builder) = (issuer.account_name(), Account::builder_with_http(Box::new(transport)));
+    let name = issuer.account_name();
+    let builder = Account::builder_with_http(Box::new(transport));
     let guard = lock.lock().await;
     let stored = client.get_opt::<Secret>(Some(storage::NAMESPACE), &name).await;
     if let Some(secret) = stored.map_err(interrupted("cannot read the account"))? {
@@ -63,7 +64,8 @@ pub(crate) async fn load_or_register(
 pub(crate) async fn order_failure(client: &Client, issuer: &Issuer, error: instant_acme::Error) -> Failure {
     if matches!(&error, instant_acme::Error::Api(problem) if problem.r#type.as_deref() == Some(UNKNOWN_ACCOUNT))
     {
-        let (name, options) = (issuer.account_name(), DeleteOptions::default());
+        let name = issuer.account_name();
+        let options = DeleteOptions::default();
         // After an error, the next attempt tries again.
         let _ = client.delete::<Secret>(Some(storage::NAMESPACE), &name, &options).await;
     }

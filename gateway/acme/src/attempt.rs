@@ -167,7 +167,8 @@ impl Attempt<'_> {
             Challenge::Dns01 => (ChallengeType::Dns01, "dns-01"),
         };
         let mut records = BTreeSet::new();
-        let (mut responses, mut authorizations) = (AcmeChallenges::default(), order.authorizations());
+        let mut responses = AcmeChallenges::default();
+        let mut authorizations = order.authorizations();
         while let Some(authorization) = authorizations.next().await {
             let mut authorization = authorization.map_err(failure::of_issuer)?;
             if authorization.status == AuthorizationStatus::Pending {
@@ -232,7 +233,8 @@ impl Attempt<'_> {
 
     /// Removes the TXT records, unless the order continues. A record below a name hides that name from DNS wildcards.
     async fn remove_dns_records(&mut self) -> Result<(), Failure> {
-        let (request, mut result) = (self.request, Ok(()));
+        let request = self.request;
+        let mut result = Ok(());
         let Some(settings) = request.issuer.dns.as_ref().filter(|_| self.record.order.is_none()) else {
             return result;
         };
@@ -264,7 +266,8 @@ impl Attempt<'_> {
 
     /// Writes the record, and returns its Secret. Fails if someone else has changed or deleted it.
     async fn save(&mut self) -> Result<&Secret, ClientError> {
-        let (client, secret) = (&self.shared.client, self.record.encode());
+        let client = &self.shared.client;
+        let secret = self.record.encode();
         let written = match &self.stored {
             Some(stored) if stored.data == secret.data => stored.clone(),
             Some(stored) => client.replace(&Secret { metadata: stored.metadata.clone(), ..secret }).await?,

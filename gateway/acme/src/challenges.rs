@@ -36,7 +36,8 @@ pub(crate) fn add(
     authorization: &KeyAuthorization,
 ) -> Result<(), rcgen::Error> {
     if challenge == Challenge::TlsAlpn01 {
-        let (mut params, key) = (CertificateParams::new([hostname.clone()])?, KeyPair::generate()?);
+        let mut params = CertificateParams::new([hostname.clone()])?;
+        let key = KeyPair::generate()?;
         params.custom_extensions.push(CustomExtension::new_acme_identifier(authorization.digest().as_ref()));
         let certificate =
             Certificate { chain_pem: params.self_signed(&key)?.pem(), key_pem: key.serialize_pem() };

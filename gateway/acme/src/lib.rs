@@ -67,7 +67,8 @@ async fn reconcile_forever(client: Client, informers: InformerFactory) {
     loop {
         let (sources, is_complete) = watches.sources().await;
         let plan = {
-            let ([tls_secrets, fragments], storage) = (&watches.secrets(&sources).await, &watches.storage());
+            let [tls_secrets, fragments] = &watches.secrets(&sources).await;
+            let storage = &watches.storage();
             let running = &running.values().cloned().collect::<BTreeSet<_>>();
             plan(
                 &Snapshot { sources: &sources, is_complete, tls_secrets, storage, fragments, running },

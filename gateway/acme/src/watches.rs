@@ -120,7 +120,9 @@ fn of_type(secret_type: &str) -> ListScope {
 
 impl<T: CacheObject> Watch<T> {
     fn new(informer: SharedInformer<T>, changed: &Arc<Notify>) -> Self {
-        let (mut changes, changed, mut task) = (informer.subscribe(), changed.clone(), JoinSet::new());
+        let mut changes = informer.subscribe();
+        let changed = changed.clone();
+        let mut task = JoinSet::new();
         task.spawn(async move {
             while changes.next().await.is_some() {
                 changed.notify_one();

@@ -52,7 +52,8 @@ pub fn read<'a>(annotations: impl IntoIterator<Item = (&'a str, &'a str)>, diale
     let mut reading = Reading::default();
     for (key, value) in relevant(annotations) {
         let prefix = key.split_once('/').map_or("", |(prefix, _)| prefix);
-        let (is_nginx, is_traefik) = (nginx::FAMILY.has_prefix(prefix), traefik::FAMILY.has_prefix(prefix));
+        let is_nginx = nginx::FAMILY.has_prefix(prefix);
+        let is_traefik = traefik::FAMILY.has_prefix(prefix);
         reading.is_for_nginx |= is_nginx;
         reading.is_for_traefik |= is_traefik;
         let is_foreign = is_nginx && dialect == Dialect::Traefik || is_traefik && dialect == Dialect::Nginx;
@@ -123,7 +124,8 @@ fn relevant<'a>(annotations: impl IntoIterator<Item = (&'a str, &'a str)>) -> Ve
 
 /// Returns a finding if a protection lacks one of its annotations, or cannot be combined with another one.
 fn incomplete(settings: &Settings) -> Option<Finding> {
-    let (access, backend) = (&settings.access, &settings.backend);
+    let access = &settings.access;
+    let backend = &settings.backend;
     let wants_certificate = access.client.subject_pattern.is_some()
         || access.client.verification.is_some_and(|it| it != Verification::Off);
     let wants_server = access.forward.sign_in.is_some() || !access.forward.response_headers.is_empty();

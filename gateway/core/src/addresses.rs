@@ -44,8 +44,8 @@ pub fn equivalent_sockets(
 
 /// Adds the listeners for the `others` addresses of a node to its configuration.
 pub fn add_listeners(config: &mut Config, others: &OtherAddresses) {
-    let (mut added, mut taken) =
-        (Vec::new(), BTreeSet::from_iter(config.listeners.iter().map(|it| it.address)));
+    let mut added = Vec::new();
+    let mut taken = BTreeSet::from_iter(config.listeners.iter().map(|it| it.address));
     for listener in &config.listeners {
         let sockets = equivalent_sockets(listener.address, config.node_address, others);
         let missing = sockets.into_iter().filter(|socket| taken.insert(*socket));

@@ -66,7 +66,8 @@ impl Limits {
         self,
         connections: impl Iterator<Item = (ClientKey, u64, T)>,
     ) -> impl Iterator<Item = (ClientKey, T)> {
-        let (mut current, mut used) = (None, 0);
+        let mut current = None;
+        let mut used = 0;
         connections.filter_map(move |(client, cost, connection)| {
             if current.replace(client) != Some(client) {
                 used = 0;

@@ -125,7 +125,8 @@ impl CorsPolicy {
 }
 
 fn matches_origin(pattern: &str, origin: &str) -> bool {
-    let (pattern, origin) = (without_default_port(pattern), without_default_port(origin));
+    let pattern = without_default_port(pattern);
+    let origin = without_default_port(origin);
     match pattern.split_once('*') {
         None => pattern == origin,
         Some(("", "")) => true,

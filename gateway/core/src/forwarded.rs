@@ -67,7 +67,8 @@ impl TrustedProxies {
         host: &HeaderValue,
         port: u16,
     ) -> IpAddr {
-        let (mut client, mut chain) = (peer.address, Vec::new());
+        let mut client = peer.address;
+        let mut chain = Vec::new();
         if self.sends_headers(peer.address) {
             // The proxy has replaced only the usual spelling. Any other is from its client.
             remove_matching(headers, |name| {

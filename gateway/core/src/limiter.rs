@@ -26,7 +26,8 @@ struct Zone {
 impl Limiter {
     /// Counts a request, unless it exceeds the limit. With [`Quota::InFlight`], [`Self::release`] must follow.
     pub fn admit(&mut self, limit: &Limit, client: IpAddr, now: Duration) -> bool {
-        let (zone, client) = (self.zones.entry(limit.zone.clone()).or_default(), ClientKey::from(client));
+        let zone = self.zones.entry(limit.zone.clone()).or_default();
+        let client = ClientKey::from(client);
         match limit.quota {
             Quota::Rate { requests, period, burst } => {
                 let Some(interval) = period.checked_div(requests) else { return false };
@@ -83,7 +84,8 @@ mod tests {
     fn rate_is_a_token_bucket_for_each_client() {
         let mut limiter = Limiter::default();
         let mut admitted = |client: &str, milliseconds| {
-            let (client, now) = (client.parse().unwrap(), Duration::from_millis(milliseconds));
+            let client = client.parse().unwrap();
+            let now = Duration::from_millis(milliseconds);
             (0..10).filter(|_| limiter.admit(&limit(RATE), client, now)).count()
         };
         assert_eq!([0, 499, 500, 60_000].map(|time| admitted("10.0.0.1", time)), [3, 0, 1, 3]);
@@ -92,8 +94,9 @@ mod tests {
 
     #[test]
     fn finished_request_makes_room() {
-        let (mut limiter, client, limit) =
-            (Limiter::default(), [10, 0, 0, 1].into(), limit(Quota::InFlight(2)));
+        let mut limiter = Limiter::default();
+        let client = [10, 0, 0, 1].into();
+        let limit = limit(Quota::InFlight(2));
         assert_eq!([0; 3].map(|_| limiter.admit(&limit, client, Duration::ZERO)), [true, true, false]);
         limiter.sweep(Duration::MAX);
         limiter.release("a", client);

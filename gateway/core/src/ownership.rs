@@ -265,7 +265,8 @@ impl Owners {
         let rank = self.rank_of(&claimant.namespace, &claim.name).unwrap_or(rank);
         let age = (rank, &*claimant.namespace);
         let is_rival = |other: &Holding| other.age() < age && other.claim.shares_address_with(claim);
-        let (namespace, gateway) = (&*claimant.namespace, claim.gateway.as_deref());
+        let namespace = &*claimant.namespace;
+        let gateway = claim.gateway.as_deref();
         let owner = match &claim.name {
             Name::Hostname(hostname) => refusal(&self.covering(hostname), namespace, gateway, &is_rival),
             Name::TlsWildcard(_) => None,
@@ -387,7 +388,8 @@ mod tests {
 
     /// Claims a hostname for a Gateway with the address `192.0.2.HOST`, or for an Ingress if `host` is 0.
     fn claim(owners: &mut Owners, namespace: &str, shared_with: &str, hostname: &str, host: u8) -> bool {
-        let (uid, shared_with) = (format!("{namespace}{hostname}{host}"), shared_with.to_owned());
+        let uid = format!("{namespace}{hostname}{host}");
+        let shared_with = shared_with.to_owned();
         let claimant = Claimant { uid, namespace: namespace.into(), shared_with, ..Claimant::default() };
         let claim = Claim {
             name: Name::Hostname(hostname.into()),

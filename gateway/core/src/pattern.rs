@@ -124,9 +124,11 @@ pub(crate) fn plain_start(pattern: &str) -> Option<&str> {
 /// Translates an expression for decoded paths into one for their normal form, in which characters such as a space are
 /// percent-encoded. A character class that lists such a character is an error, because it could never match it.
 pub(crate) fn for_normal_path(pattern: &str) -> Result<String, RouteError> {
-    let (mut translated, mut characters) = (String::new(), pattern.chars().peekable());
+    let mut translated = String::new();
+    let mut characters = pattern.chars().peekable();
     // Nesting depth of character classes, and whether the outermost is negated.
-    let (mut depth, mut is_negated) = (0_usize, false);
+    let mut depth = 0_usize;
+    let mut is_negated = false;
     while let Some(first) = characters.next() {
         let escaped = characters.next_if(|_| first == '\\');
         let literal = match (first, escaped) {

@@ -191,7 +191,8 @@ impl Router {
                 (false, self.compile_table(&Vec::from_iter(routes)))
             }
         };
-        let (mut tls, mut filters) = (None, Vec::new());
+        let mut tls = None;
+        let mut filters = Vec::new();
         if let Protocol::Https(settings, _) | Protocol::TlsTerminate(settings, _) = &host.protocol {
             tls = Some(self.server_tls.len());
             self.server_tls.push(settings.clone());
@@ -226,7 +227,8 @@ impl Router {
         let compiled = Arc::new(compiled);
         let is_exact = !route.hostnames.is_empty() && !route.hostnames.iter().any(|it| it.starts_with('*'));
         let namespace: Option<Arc<str>> = namespace_in(&route.name).filter(|_| !is_exact).map(Arc::from);
-        let (all_requests, all_hosts) = ([Match::default()], [String::new()]);
+        let all_requests = [Match::default()];
+        let all_hosts = [String::new()];
         for conditions in if route.matches.is_empty() { &all_requests[..] } else { &route.matches } {
             let Some(matcher) = self.check(route, |it| Matcher::new(conditions, it)) else { continue };
             let single_label_wildcard = route.single_label_wildcard;
@@ -249,7 +251,8 @@ impl Router {
 
     fn compile_route(&mut self, route: &model::Route) -> Route {
         let filters = self.check(route, |it| Filter::compile(&route.filters, it));
-        let (mut backends, mut cumulative_weight) = (Vec::new(), 0);
+        let mut backends = Vec::new();
+        let mut cumulative_weight = 0;
         // A filter may protect a backend, so no request is forwarded without it.
         for backend in route.backends.iter().filter(|_| filters.is_some()) {
             cumulative_weight += u64::from(backend.weight);

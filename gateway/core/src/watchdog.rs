@@ -69,7 +69,8 @@ mod tests {
     /// Checks the first 12 verdicts (`.`, `S` or `C`). `counters` has those of requests and writes at each check.
     #[track_caller]
     fn check(is_obsolete: bool, counters: impl Fn(u64) -> [(u64, u64); 2], expected: &str) {
-        let (mut watchdog, mut verdicts) = (Watchdog::default(), String::new());
+        let mut watchdog = Watchdog::default();
+        let mut verdicts = String::new();
         while verdicts.len() < 12 && !verdicts.ends_with('C') {
             let [requests, writes] =
                 counters(verdicts.len() as u64).map(|(started, finished)| Progress { started, finished });

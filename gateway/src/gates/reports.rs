@@ -55,7 +55,8 @@ impl IdleReports {
         mut applied: watch::Receiver<Arc<Config>>,
         reports: watch::Sender<Reports>,
     ) {
-        let (mut statuses, mut may_have_started) = (self.processes.subscribe(), true);
+        let mut statuses = self.processes.subscribe();
+        let mut may_have_started = true;
         loop {
             let config = applied.borrow_and_update().clone();
             let needs_process = !config.idle_services.is_empty() && !config.listeners.is_empty();
@@ -107,7 +108,8 @@ async fn follow(mut channel: Channel, record: impl Fn(Status)) -> std::io::Error
 
 /// Returns the reports of the node, and whether they are those of a process.
 fn merge(config: &Config, processes: &BTreeMap<u32, Option<Status>>) -> (Reports, bool) {
-    let (mut serving, mut replaced) = (Vec::new(), BTreeSet::new());
+    let mut serving = Vec::new();
+    let mut replaced = BTreeSet::new();
     for status in processes.values() {
         match status {
             Some(Status::Draining(services)) => replaced.extend(services),

@@ -56,7 +56,8 @@ impl Checks<'_> {
     }
 
     async fn check<'a>(&mut self, pending: &Pending<'a>, effects: &mut Effects<'a>) -> Option<Refusal> {
-        let (state, address) = (&self.client.guard.state, self.exchange.client_address);
+        let state = &self.client.guard.state;
+        let address = self.exchange.client_address;
         match &pending.check {
             Check::Limit(limit) => {
                 let is_admitted = state.rate_limits.admit(limit, address, &mut self.exchange.in_flight);

@@ -94,7 +94,8 @@ impl MemoryLimit {
         let length = self.statm.read_at(&mut buffer, 0).unwrap_or(0);
         let fields = str::from_utf8(&buffer[..length]).unwrap_or_default().split(' ').skip(1);
         let mut pages = fields.map(|field| field.parse::<u64>().unwrap_or(0));
-        let (resident, shared) = (pages.next().unwrap_or(0), pages.next().unwrap_or(0));
+        let resident = pages.next().unwrap_or(0);
+        let shared = pages.next().unwrap_or(0);
         resident.saturating_sub(shared) * self.page_size
     }
 

@@ -24,7 +24,8 @@ pub(super) fn enter(launch: &Launch) -> Result<(), ServeError> {
     fs::create_dir_all(&root).map_err(failed("create its root directory"))?;
     chroot(&root).and_then(|()| chdir("/")).map_err(failed("change its root directory"))?;
     // Changing the user clears all capabilities, and forbids processes of the same user to read this one's memory.
-    let (user, group) = (Uid::from_raw(USER_ID), Gid::from_raw(USER_ID));
+    let user = Uid::from_raw(USER_ID);
+    let group = Gid::from_raw(USER_ID);
     setgroups(&[])
         .and_then(|()| setgid(group))
         .and_then(|()| setuid(user))

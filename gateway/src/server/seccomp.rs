@@ -38,7 +38,8 @@ const ALLOWED: &[c_long] = &[
 /// Applies the filter to all threads. Other system calls fail with `ENOSYS`, on which libraries fall back to older ones,
 /// such as `clone` for `clone3`.
 pub(super) fn apply() -> Result<(), seccompiler::Error> {
-    let (denied, architecture) = (SeccompAction::Errno(libc::ENOSYS.cast_unsigned()), std::env::consts::ARCH);
+    let denied = SeccompAction::Errno(libc::ENOSYS.cast_unsigned());
+    let architecture = std::env::consts::ARCH;
     let filter = SeccompFilter::new(rules()?, denied, SeccompAction::Allow, architecture.try_into()?)?;
     seccompiler::apply_filter_all_threads(&BpfProgram::try_from(filter)?)
 }

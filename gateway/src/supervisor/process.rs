@@ -66,7 +66,8 @@ impl Process {
                 warn!("the gateway process has failed with {status}");
             }
         });
-        let (enter_cgroup, pid) = (settings.enter_cgroup.clone(), process.pid);
+        let enter_cgroup = settings.enter_cgroup.clone();
+        let pid = process.pid;
         match tokio::task::spawn_blocking(move || enter_cgroup(pid)).await? {
             Ok(()) => Ok(process),
             Err(error) => {

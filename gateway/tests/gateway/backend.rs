@@ -34,12 +34,14 @@ impl Backend {
 
     pub async fn with_tls(tls: Option<TlsAcceptor>) -> Backend {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (address, log) = (listener.local_addr().unwrap(), Log::default());
+        let address = listener.local_addr().unwrap();
+        let log = Log::default();
         let shared = log.clone();
         let task = tokio::spawn(async move {
             for number in 0.. {
                 let (stream, _) = listener.accept().await.unwrap();
-                let (tls, log) = (tls.clone(), shared.clone());
+                let tls = tls.clone();
+                let log = shared.clone();
                 stream.set_nodelay(true).unwrap();
                 tokio::spawn(async move {
                     match tls {

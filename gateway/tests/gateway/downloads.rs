@@ -27,7 +27,8 @@ pub async fn thousand_stalled_downloads_stay_within_a_small_limit() {
 async fn check(limit: u64) -> u64 {
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
-    let (backend, videos) = (Backend::start().await, serve_videos());
+    let backend = Backend::start().await;
+    let videos = serve_videos();
     let matches = vec![Match { path: PathMatch::Prefix("/video".into()), ..Match::default() }];
     let routes = vec![route("web"), Route { matches, ..route("videos") }];
     let mut both = config(vec![("", Protocol::Http(routes))], service(&[backend.address]));
@@ -35,10 +36,12 @@ async fn check(limit: u64) -> u64 {
     let mut gateway = Gateway::new(both);
     gateway.options.memory_limit = limit;
     let gateway = gateway.started().await;
-    let (process, peak) = (gateway.processes().remove(0), Cell::new(0));
+    let process = gateway.processes().remove(0);
+    let peak = Cell::new(0);
     let measure = || peak.set(peak.get().max(memory(&process, videos)));
 
-    let (mut websocket, mut client) = (WebSocket::open().await, Client::http1(connect().await).await);
+    let mut websocket = WebSocket::open().await;
+    let mut client = Client::http1(connect().await).await;
     let mut downloads = Vec::new();
     // Each address stays within its share.
     for host in (10..250).cycle().take(DOWNLOADS) {
@@ -98,8 +101,9 @@ async fn start_download(host: u8) -> Option<TcpStream> {
 /// both, and v1 only the first. The numbers are the kernel's, and not those of the gateway.
 fn memory(process: &Path, videos: SocketAddr) -> u64 {
     let read = |name| std::fs::read_to_string(process.join(name)).unwrap();
-    let (status, sockets, backend_port) =
-        (read("status"), read("net/tcp"), format!(":{:04X}", videos.port()));
+    let status = read("status");
+    let sockets = read("net/tcp");
+    let backend_port = format!(":{:04X}", videos.port());
     let anonymous = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap();
     let kibibytes: u64 = anonymous.trim().trim_end_matches(" kB").parse().unwrap();
     let rows = sockets.lines().skip(1).map(|line| line.split_whitespace().collect::<Vec<_>>());

@@ -57,7 +57,8 @@ pub async fn changed_password_is_not_remembered() {
 }
 
 pub async fn request_is_forwarded_only_after_the_authentication_server_allows_it() {
-    let (backend, server) = (Backend::start().await, Backend::start().await);
+    let backend = Backend::start().await;
+    let server = Backend::start().await;
     let auth = Filter::ForwardAuth(Box::new(ForwardAuth {
         dialect: AuthDialect::Traefik,
         service: Some("auth".into()),
@@ -145,7 +146,9 @@ pub async fn response_is_compressed_and_page_replaces_a_failure() {
     ];
     let gateway = Gateway::start(filtered(filters.clone(), &backend)).await;
     // With HTTP/1.0, the body has no chunks.
-    let (mut stream, mut response, body) = (connect().await, Vec::new(), "text ".repeat(50_000));
+    let mut stream = connect().await;
+    let mut response = Vec::new();
+    let body = "text ".repeat(50_000);
     let head = format!("POST / HTTP/1.0\r\naccept-encoding: gzip\r\ncontent-length: {}\r\n\r\n", body.len());
     stream.write_all(format!("{head}{body}").as_bytes()).await.unwrap();
     stream.read_to_end(&mut response).await.unwrap();

@@ -67,7 +67,8 @@ impl Gateway {
     }
 
     pub fn start_agent(&mut self) {
-        let (processes, errors) = (self.processes.clone(), self.errors.clone());
+        let processes = self.processes.clone();
+        let errors = self.errors.clone();
         let settings = Settings {
             state_dir: self.dir().to_owned(),
             netns: Some(format!("/proc/{}/task/{}/ns/net", std::process::id(), nix::unistd::gettid()).into()),
@@ -79,7 +80,8 @@ impl Gateway {
                 Ok(())
             }),
         };
-        let (shutdown, report) = (CancellationToken::new(), move |error| errors.lock().push(error));
+        let shutdown = CancellationToken::new();
+        let report = move |error| errors.lock().push(error);
         let task = AGENT.spawn(gateway::supervise(
             settings,
             self.config.subscribe(),
@@ -116,8 +118,8 @@ impl Gateway {
     }
 
     pub async fn metric(&self, name: &str) -> Option<u64> {
-        let (text, prefix) =
-            (gateway::metrics(self.dir().to_owned()).await, format!("orlop_gateway_{name} "));
+        let text = gateway::metrics(self.dir().to_owned()).await;
+        let prefix = format!("orlop_gateway_{name} ");
         text.lines().find_map(|line| line.strip_prefix(&prefix)?.parse().ok())
     }
 }
@@ -230,7 +232,8 @@ impl Client {
 
     /// Sends a POST request for `a.test`, and returns the head of the response.
     pub async fn begin(&mut self, path: &str, body: &str) -> hyper::Result<Response<Incoming>> {
-        let (request, body) = (Request::builder().method("POST"), Full::from(body.to_owned()));
+        let request = Request::builder().method("POST");
+        let body = Full::from(body.to_owned());
         match self {
             Client::Http1(sender) => {
                 sender.ready().await?;
@@ -254,7 +257,8 @@ pub struct WebSocket(TcpStream);
 
 impl WebSocket {
     pub async fn open() -> WebSocket {
-        let (mut stream, mut head) = (connect().await, Vec::new());
+        let mut stream = connect().await;
+        let mut head = Vec::new();
         let request = "GET / HTTP/1.1\r\nhost: a.test\r\nconnection: Upgrade\r\nupgrade: websocket\r\n\r\n";
         stream.write_all(request.as_bytes()).await.unwrap();
         while !head.ends_with(b"\r\n\r\n") {

@@ -71,7 +71,8 @@ pub async fn request_at_zero_is_held_until_the_program_listens() {
     gateway.configure(config(route("web"), (Phase::Running, 2), &[pod.local_addr().unwrap()]));
     reports.wait_for(Reports::is_empty).await.unwrap();
     sleep(Duration::from_millis(100)).await;
-    let (listener, backend) = (pod.listen(8).unwrap(), Backend::start().await);
+    let listener = pod.listen(8).unwrap();
+    let backend = Backend::start().await;
     let address = backend.address;
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {

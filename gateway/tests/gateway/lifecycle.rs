@@ -46,7 +46,8 @@ pub async fn process_has_no_privileges_and_runs_only_with_listeners() {
 }
 
 pub async fn port_in_use_is_reported_and_retried() {
-    let (backend, other) = (Backend::start().await, TcpSocket::new_v4().unwrap());
+    let backend = Backend::start().await;
+    let other = TcpSocket::new_v4().unwrap();
     // Even a program that offers to share its port keeps it.
     other.set_reuseport(true).unwrap();
     other.bind("0.0.0.0:80".parse().unwrap()).unwrap();
@@ -65,7 +66,8 @@ pub async fn port_in_use_is_reported_and_retried() {
 }
 
 pub async fn waiting_request_leaves_an_unreachable_endpoint() {
-    let (backend, silent) = (Backend::start().await, TcpListener::bind("127.0.0.2:0").await.unwrap());
+    let backend = Backend::start().await;
+    let silent = TcpListener::bind("127.0.0.2:0").await.unwrap();
     let lost = silent.local_addr().unwrap();
     let gateway = Gateway::start(http_config(route("web"), &[lost])).await;
     let lose_node = async {
@@ -104,7 +106,8 @@ pub async fn wildcard_and_specific_address_share_a_port() {
 pub async fn rollouts_drop_no_request_and_no_websocket() {
     let mut pods = vec![Backend::start().await];
     let gateway = Gateway::start(http_config(route("web"), &[pods[0].address])).await;
-    let (mut websocket, is_done) = (WebSocket::open().await, Cell::new(false));
+    let mut websocket = WebSocket::open().await;
+    let is_done = Cell::new(false);
     let rollouts = async {
         for port in 1000..1020 {
             let new = Backend::start().await;
@@ -135,9 +138,11 @@ pub async fn crash_refuses_no_connection() {
 }
 
 pub async fn next_agent_adopts_or_replaces_the_process() {
-    let (first, second) = (Backend::start().await, Backend::start().await);
+    let first = Backend::start().await;
+    let second = Backend::start().await;
     let mut gateway = Gateway::start(http_config(route("web"), &[first.address])).await;
-    let (mut websocket, is_done) = (WebSocket::open().await, Cell::new(false));
+    let mut websocket = WebSocket::open().await;
+    let is_done = Cell::new(false);
     let restarts = async {
         gateway.stop_agent().await;
         assert!(is_served().await);

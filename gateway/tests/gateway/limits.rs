@@ -90,7 +90,8 @@ pub async fn loops_end() {
 pub async fn connection_counts_until_the_client_has_taken_its_response() {
     let backend = Backend::start().await;
     let gateway = Gateway::start(http_config(route("web"), &[backend.address])).await;
-    let (mut stream, body) = (connect_with_small_buffer(2).await, "x".repeat(20_000));
+    let mut stream = connect_with_small_buffer(2).await;
+    let body = "x".repeat(20_000);
     let head = "POST / HTTP/1.1\r\nhost: a.test\r\nconnection: close\r\ncontent-length: 20000\r\n\r\n";
     stream.write_all(format!("{head}{body}").as_bytes()).await.unwrap();
     // The gateway has sent all that it can, and has shut down its direction.

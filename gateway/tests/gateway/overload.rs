@@ -49,7 +49,8 @@ async fn occupy(mut stream: TcpStream) -> TcpStream {
 pub async fn connections_are_refused_near_the_memory_limit() {
     let backend = Backend::start().await;
     let gateway = start(&backend, 8 << 20).await;
-    let (mut websocket, mut hogs) = (WebSocket::open().await, Vec::new());
+    let mut websocket = WebSocket::open().await;
+    let mut hogs = Vec::new();
     while is_served(connect().await).await {
         assert!(hogs.len() < 300, "no connection was refused");
         hogs.push(occupy(connect_from(HTTP_PROXY).await).await);
@@ -64,7 +65,8 @@ pub async fn connections_are_refused_near_the_memory_limit() {
 pub async fn connections_of_one_client_do_not_lock_out_others() {
     let backend = Backend::start().await;
     let gateway = start(&backend, 16 << 20).await;
-    let (mut websocket, mut hogs) = (WebSocket::open().await, Vec::new());
+    let mut websocket = WebSocket::open().await;
+    let mut hogs = Vec::new();
     // Without pressure, a client may exceed its share.
     for _ in 0..50 {
         hogs.push(connect_through_proxy("192.0.2.1").await);
@@ -81,8 +83,10 @@ pub async fn connections_of_one_client_do_not_lock_out_others() {
 pub async fn streams_of_one_client_do_not_lock_out_others() {
     let backend = Backend::start().await;
     let gateway = start(&backend, 32 << 20).await;
-    let (mut websocket, mut responses) = (WebSocket::open().await, Vec::new());
-    let (mut clients, padding) = (Vec::new(), "x".repeat(PADDING_BYTES));
+    let mut websocket = WebSocket::open().await;
+    let mut responses = Vec::new();
+    let mut clients = Vec::new();
+    let padding = "x".repeat(PADDING_BYTES);
     for _ in 0..4 {
         let (client, connection) = h2::client::handshake(connect_from(4).await).await.unwrap();
         tokio::spawn(connection);
@@ -102,14 +106,16 @@ pub async fn streams_of_one_client_do_not_lock_out_others() {
 }
 
 pub async fn stalled_downloads_of_many_clients_do_not_lock_out_others() {
-    let (backend, videos) = (Backend::start().await, serve_videos());
+    let backend = Backend::start().await;
+    let videos = serve_videos();
     let gateway = start(&backend, 16 << 20).await;
     let matches = vec![Match { path: PathMatch::Prefix("/video".into()), ..Match::default() }];
     let routes = vec![route("web"), Route { matches, ..route("videos") }];
     let mut both = config(vec![("", Protocol::Http(routes))], service(&[backend.address]));
     both.services.insert("videos".into(), service(&[videos]));
     gateway.configure(both);
-    let (mut websocket, mut downloads) = (WebSocket::open().await, Vec::new());
+    let mut websocket = WebSocket::open().await;
+    let mut downloads = Vec::new();
     // Each client stays within its share, and the process alone within the limit.
     for host in (10..250).cycle() {
         let mut stream = connect_from(host).await;
@@ -129,7 +135,8 @@ pub async fn stalled_downloads_of_many_clients_do_not_lock_out_others() {
 pub async fn bodies_are_streamed_when_the_memory_for_buffering_is_used_up() {
     let backend = Backend::start().await;
     let gateway = start(&backend, 16 << 20).await;
-    let (part, mut uploads) = (vec![b'x'; 1_000_000], Vec::new());
+    let part = vec![b'x'; 1_000_000];
+    let mut uploads = Vec::new();
     // The bodies have more than an eighth of the limit. The backend responds to the head of each request that it gets.
     for _ in 0..gateway.options.memory_limit / 8_000_000 + 2 {
         let head = "POST /early HTTP/1.1\r\nhost: a.test\r\ncontent-length: 1000001\r\n\r\n";

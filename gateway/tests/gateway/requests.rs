@@ -115,7 +115,8 @@ pub async fn streamed_body_is_limited() {
 }
 
 pub async fn mirror_gets_the_body() {
-    let (backend, copy) = (Backend::start().await, Backend::start().await);
+    let backend = Backend::start().await;
+    let copy = Backend::start().await;
     let mirror =
         |service: &str| Filter::Mirror(Mirror { service: service.into(), numerator: 1, denominator: 1 });
     let filters = vec![mirror("down"), mirror("copy")];
@@ -152,7 +153,8 @@ pub async fn slow_clients_are_disconnected() {
     config.listeners.push(listener("127.0.0.1:443", vec![("", Protocol::TlsPassthrough(Vec::new()))]));
     let _gateway = Gateway::start(config).await;
     let tls = TcpStream::connect("127.0.0.1:443").await.unwrap();
-    let (silent, slow) = (connect().await, connect().await);
+    let silent = connect().await;
+    let slow = connect().await;
     let responses = tokio::join!(
         exchange(silent, ""),
         exchange(slow, "GET / HTTP/1.1\r\nhost: a.test\r\nx-slow: "),

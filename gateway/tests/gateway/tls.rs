@@ -30,8 +30,8 @@ impl Authority {
     }
 
     fn issue(&self, name: &str) -> Certificate {
-        let (mut params, key) =
-            (CertificateParams::new([name.to_owned()]).unwrap(), KeyPair::generate().unwrap());
+        let mut params = CertificateParams::new([name.to_owned()]).unwrap();
+        let key = KeyPair::generate().unwrap();
         params.subject_alt_names.push(SanType::URI(URI.try_into().unwrap()));
         Certificate {
             chain_pem: params.signed_by(&key, &self.0).unwrap().pem(),
@@ -97,7 +97,9 @@ fn stream_routes(service: &str) -> Vec<StreamRoute> {
 }
 
 pub async fn server_name_selects_certificate_and_protocol() {
-    let (ca, next_ca, plain) = (Authority::new(), Authority::new(), Backend::start().await);
+    let ca = Authority::new();
+    let next_ca = Authority::new();
+    let plain = Backend::start().await;
     let encrypted = ca.backend("passthrough.test", false).await;
     let hosts = vec![
         ("*.test", Protocol::Https(server_tls(&["broken", "a", "b"]), vec![route("web")])),
@@ -133,7 +135,8 @@ pub async fn server_name_selects_certificate_and_protocol() {
 }
 
 pub async fn client_certificates_are_validated() {
-    let (ca, backend) = (Authority::new(), Backend::start().await);
+    let ca = Authority::new();
+    let backend = Backend::start().await;
     let https = |ca_pem, insecure_fallback| {
         let client_validation = Some(ClientValidation { ca_pem, insecure_fallback, policy: None });
         Protocol::Https(ServerTls { client_validation, ..server_tls(&["all"]) }, vec![route("web")])
@@ -146,7 +149,8 @@ pub async fn client_certificates_are_validated() {
     let mut config = config(hosts, service(&[backend.address]));
     config.certificates.insert("all".into(), ca.issue("*.a.test"));
     let _gateway = Gateway::start(config).await;
-    let (valid, foreign) = (ca.issue("client"), Authority::new().issue("client"));
+    let valid = ca.issue("client");
+    let foreign = Authority::new().issue("client");
     for (server_name, host, certificate, expected) in [
         ("strict", "strict", Some(&valid), "200"),
         ("strict", "strict", Some(&foreign), ""),
@@ -162,7 +166,9 @@ pub async fn client_certificates_are_validated() {
 }
 
 pub async fn client_certificates_are_required_for_each_request() {
-    let (ca, other_ca, backend) = (Authority::new(), Authority::new(), Backend::start().await);
+    let ca = Authority::new();
+    let other_ca = Authority::new();
+    let backend = Backend::start().await;
     let policy = |ca: &Authority| ClientCertificate { ca_pem: ca.0.pem(), ..ClientCertificate::default() };
     let https = |host: Option<ClientCertificate>, own: Option<ClientCertificate>| {
         let filters = Vec::from_iter(own.map(Filter::ClientCertificate));
@@ -183,7 +189,8 @@ pub async fn client_certificates_are_required_for_each_request() {
         tls.certificates = vec!["a".into()];
     }
     let _gateway = Gateway::start(config).await;
-    let (valid, foreign) = (ca.issue("client"), other_ca.issue("client"));
+    let valid = ca.issue("client");
+    let foreign = other_ca.issue("client");
     for (server_name, certificate, expected) in [
         ("a.test", Some(&foreign), "400"),
         ("a.test", None, "400"),
@@ -256,8 +263,8 @@ pub async fn acme_challenge_has_its_own_certificate() {
     let ca = Authority::new();
     let mut config = config(vec![("", Protocol::Https(server_tls(&[]), Vec::new()))], Service::default());
     config.acme.tls_alpn01.insert("a.test".into(), ca.issue("a.test"));
-    let (mut params, key) =
-        (CertificateParams::new(["b.test".to_owned()]).unwrap(), KeyPair::generate().unwrap());
+    let mut params = CertificateParams::new(["b.test".to_owned()]).unwrap();
+    let key = KeyPair::generate().unwrap();
     params.custom_extensions.push(rcgen::CustomExtension::new_acme_identifier(&[0; 32]));
     let real =
         Certificate { chain_pem: params.self_signed(&key).unwrap().pem(), key_pem: key.serialize_pem() };

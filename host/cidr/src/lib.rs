@@ -89,7 +89,8 @@ pub fn may_be_cloud_metadata(ip: IpAddr) -> bool {
 
 /// Returns whether two networks have common addresses.
 pub fn overlap(one: impl Into<IpNet>, other: impl Into<IpNet>) -> bool {
-    let (one, other) = (one.into(), other.into());
+    let one = one.into();
+    let other = other.into();
     one.contains(&other) || other.contains(&one)
 }
 
@@ -135,7 +136,8 @@ mod tests {
             ("0.0.0.0/0", u32::MAX.into(), "255.255.255.255"),
             ("fd00:1::/64", u64::MAX.into(), "fd00:1::ffff:ffff:ffff:ffff"),
         ] {
-            let (network, last_ip) = (net(network), last_ip.parse().unwrap());
+            let network = net(network);
+            let last_ip = last_ip.parse().unwrap();
             assert_eq!((last_offset(network), offset(network, last_ip)), (last, Some(last)));
             assert_eq!((nth(network, last), nth(network, last + 1)), (Some(last_ip), None));
             assert_eq!(nth(network, u128::MAX), None);

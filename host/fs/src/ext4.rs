@@ -195,7 +195,8 @@ fn new_superblock(identity: &Identity, layout: Layout) -> Record {
 fn add_blocks(file: &File, mut superblock: Record, blocks: u32) -> io::Result<()> {
     let first = first_group(&superblock);
     let old_blocks = superblock.u32(S_BLOCKS_COUNT);
-    let (old_groups, groups) = (old_blocks.div_ceil(BLOCKS_PER_GROUP), blocks.div_ceil(BLOCKS_PER_GROUP));
+    let old_groups = old_blocks.div_ceil(BLOCKS_PER_GROUP);
+    let groups = blocks.div_ceil(BLOCKS_PER_GROUP);
     let mut free_blocks = superblock.u32(S_FREE_BLOCKS_COUNT);
     for group in (old_groups - 1..groups).map(|number| Group { number, ..first }) {
         let mut descriptors = Record::read(file, group.descriptor_offset(), BLOCK_SIZE)?;

@@ -60,7 +60,8 @@ mod tests {
     #[test]
     fn deep_tree_with_links_is_removed() {
         let folder = tempfile::tempdir().unwrap();
-        let (dir, outside) = (folder.path().join("tree"), folder.path().join("outside"));
+        let dir = folder.path().join("tree");
+        let outside = folder.path().join("outside");
         fs::create_dir_all(dir.join(".removed-1")).unwrap();
         fs::write(&outside, "").unwrap();
         std::os::unix::fs::symlink(&outside, dir.join("link")).unwrap();

@@ -36,7 +36,8 @@ impl ArpPacket {
     }
 
     fn encode_request(&self) -> Vec<u8> {
-        let (sender, target) = (self.sender_ip.octets(), self.target_ip.octets());
+        let sender = self.sender_ip.octets();
+        let target = self.target_ip.octets();
         [&HEADER[..], &REQUEST, &self.sender_mac, &sender, &Mac::default(), &target].concat()
     }
 }
@@ -66,7 +67,8 @@ mod tests {
 
     #[test]
     fn only_complete_packets_for_ipv4_are_parsed() {
-        let (sender_ip, target_ip) = (Ipv4Addr::new(192, 0, 2, 1), Ipv4Addr::new(192, 0, 2, 2));
+        let sender_ip = Ipv4Addr::new(192, 0, 2, 1);
+        let target_ip = Ipv4Addr::new(192, 0, 2, 2);
         let packet = ArpPacket { sender_mac: [2, 3, 4, 5, 6, 7], sender_ip, target_ip };
         let mut bytes = packet.encode_request();
         assert_eq!(ArpPacket::parse(&bytes), Some(packet));

@@ -123,7 +123,8 @@ impl FirewallExceptions {
     /// Defines the rules of `owner` in the network namespace at `netns` (`None`: the current one). The owner's name
     /// consists of letters, digits and hyphens.
     pub fn new(netns: Option<&Path>, owner: &str, rules: Vec<AcceptRule>) -> FirewallExceptions {
-        let (netns, owner) = (netns.map(Path::to_owned), owner.to_owned());
+        let netns = netns.map(Path::to_owned);
+        let owner = owner.to_owned();
         FirewallExceptions { netns, owner, rules, reported: Arc::default() }
     }
 

@@ -103,7 +103,8 @@ fn address(ip: IpAddr) -> SockaddrStorage {
 
 /// Encodes a request. The identifier is a part of the token, so that all requests to a host share a conntrack entry.
 fn request(protocol: &Protocol, token: u32, sequence: u16) -> Vec<u8> {
-    let (high, low) = ((token >> 16) as u16, token as u16);
+    let high = (token >> 16) as u16;
+    let low = token as u16;
     let mut words = [u16::from_be_bytes([protocol.request, 0]), 0, low, sequence, high, low];
     let add = |sum: u16, word: &u16| {
         let (sum, carry) = sum.overflowing_add(*word);
@@ -128,7 +129,8 @@ fn attach_filter(socket: &OwnedFd, protocol: &Protocol, token: u32) -> Result<()
         instruction(BPF_RET | BPF_K, 0, 0),
     ];
     let program = libc::sock_fprog { len: instructions.len() as u16, filter: instructions.as_mut_ptr() };
-    let (value, length) = ((&raw const program).cast(), size_of_val(&program) as libc::socklen_t);
+    let value = (&raw const program).cast();
+    let length = size_of_val(&program) as libc::socklen_t;
     // SAFETY: `value` points to `length` bytes of a program whose instructions outlive the call, which copies them.
     let result = unsafe {
         libc::setsockopt(socket.as_raw_fd(), libc::SOL_SOCKET, libc::SO_ATTACH_FILTER, value, length)

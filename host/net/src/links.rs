@@ -103,7 +103,10 @@ impl Netlink {
         Ok(messages
             .iter()
             .filter_map(|message| {
-                let (mut name, mut bridge, mut mac, mut mtu) = (None, None, None, 0);
+                let mut name = None;
+                let mut bridge = None;
+                let mut mac = None;
+                let mut mtu = 0;
                 let is_ethernet = message.header.link_layer_type == LinkLayerType::Ether;
                 for attribute in &message.attributes {
                     match attribute {

@@ -103,7 +103,8 @@ fn message(kind: u8, flags: u8, target: Ipv6Addr, option: u8, mac: Mac) -> Vec<u
 
 /// Adds the IPv6 header and the checksum to a [`message`].
 fn packet(source: Ipv6Addr, destination: Ipv6Addr, mut message: Vec<u8>) -> Vec<u8> {
-    let (addresses, length) = ([source.octets(), destination.octets()].concat(), message.len() as u8);
+    let addresses = [source.octets(), destination.octets()].concat();
+    let length = message.len() as u8;
     let summed = [&addresses[..], &[0, length, 0, ICMPV6], &message].concat();
     let sum: u32 = summed.as_chunks().0.iter().map(|word| u32::from(u16::from_be_bytes(*word))).sum();
     let fold = |sum: u32| (sum & 0xffff) + (sum >> 16);
@@ -122,7 +123,8 @@ mod tests {
 
     #[test]
     fn only_complete_advertisements_from_the_link_are_parsed() {
-        let (mac, target) = ([2, 3, 4, 5, 6, 7], "2001:db8::7".parse().unwrap());
+        let mac = [2, 3, 4, 5, 6, 7];
+        let target = "2001:db8::7".parse().unwrap();
         let bytes = unsolicited_advertisement(mac, target);
         assert_eq!(Advertisement::parse(&bytes), Some(Advertisement { target, mac, is_solicited: false }));
         assert_eq!(Advertisement::parse(&bytes[..bytes.len() - 1]), None);

@@ -87,7 +87,8 @@ fn attach_filter(socket: &OwnedFd, required: &[(u32, u8)]) -> io::Result<()> {
     }
     program.push(instruction(libc::BPF_RET, 0, u32::MAX));
     let filter = libc::sock_fprog { len: program.len() as u16, filter: program.as_mut_ptr() };
-    let (value, length) = ((&raw const filter).cast(), size_of_val(&filter) as libc::socklen_t);
+    let value = (&raw const filter).cast();
+    let length = size_of_val(&filter) as libc::socklen_t;
     // SAFETY: `value` refers to `length` bytes, and these to the program. The kernel copies both during the call.
     let result = unsafe {
         libc::setsockopt(socket.as_raw_fd(), libc::SOL_SOCKET, libc::SO_ATTACH_FILTER, value, length)

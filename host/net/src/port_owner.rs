@@ -92,8 +92,10 @@ mod tests {
 
     #[test]
     fn finds_the_process_of_overlapping_addresses() {
-        let (bound, other) = (Ipv4Addr::new(127, 7, 7, 7), Ipv4Addr::new(127, 7, 7, 8));
-        let (tcp, udp) = (TcpListener::bind((bound, 0)).unwrap(), UdpSocket::bind((bound, 0)).unwrap());
+        let bound = Ipv4Addr::new(127, 7, 7, 7);
+        let other = Ipv4Addr::new(127, 7, 7, 8);
+        let tcp = TcpListener::bind((bound, 0)).unwrap();
+        let udp = UdpSocket::bind((bound, 0)).unwrap();
         for (transport, address) in [(Transport::Tcp, tcp.local_addr()), (Transport::Udp, udp.local_addr())] {
             let port = address.unwrap().port();
             let pid = |ip: Ipv4Addr| find(None, transport, (ip, port).into()).map(|owner| owner.pid);

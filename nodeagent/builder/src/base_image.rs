@@ -246,7 +246,9 @@ impl BaseImage {
     }
 
     async fn blob(&self, index: usize) -> Result<PathBuf> {
-        let (blob, layer, lease) = (&self.blobs[index], &self.layers()[index], &self.registries.lease);
+        let blob = &self.blobs[index];
+        let layer = &self.layers()[index];
+        let lease = &self.registries.lease;
         let get = || async {
             let name = layer.digest.hex().to_owned();
             let _claim = lease.claim(&format!("blob/{name}")).await;
@@ -296,7 +298,8 @@ impl BaseImage {
             let lower: Vec<PathBuf> = paths.iter().rev().cloned().collect();
             let diff_id = self.diff_ids[index].clone();
             let unpack = move |lease: &Lease| {
-                let (root, what) = (lease.temporary(), format!("unpack layer {diff_id}"));
+                let root = lease.temporary();
+                let what = format!("unpack layer {diff_id}");
                 fs::create_dir(&root).cannot(WRITE)?;
                 fs::set_permissions(&root, fs::Permissions::from_mode(0o755)).cannot(WRITE)?;
                 let source = Cancellable(File::open(blob).cannot(&what)?, lease);

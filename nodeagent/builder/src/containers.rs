@@ -143,7 +143,8 @@ async fn write_archive(
     files: ContainerFiles,
     output: ChannelWriter,
 ) -> io::Result<()> {
-    let (part, upper) = (path.part, files.upper.clone());
+    let part = path.part;
+    let upper = files.upper.clone();
     let budget = Budget { memory: MemoryAccount::new(&path.namespace), ..Budget::default() };
     let packed = tokio::task::spawn_blocking(move || pack(part, &files, output, &budget));
     packed.await.map_err(io::Error::other)?.map_err(io::Error::other)?;

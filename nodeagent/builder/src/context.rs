@@ -93,7 +93,10 @@ impl Listings {
         let kind = EntryKind::Directory { listing: root };
         let root = Arc::new(Entry { name: String::new(), mode: 0o755, mtime: 0, kind });
         let mut nodes = vec![Node { entry: root, children: 0..0 }];
-        let (mut level, mut depth, mut visits, mut bytes) = (0..1, 0, 0, 0u64);
+        let mut level = 0..1;
+        let mut depth = 0;
+        let mut visits = 0;
+        let mut bytes = 0u64;
         while !level.is_empty() {
             limit(depth, MAX_CONTEXT_DEPTH, "nested directories")?;
             for index in level.clone() {
@@ -160,7 +163,8 @@ impl ContextTree {
 
     fn node(&self, path: &Path) -> Option<&Node> {
         path.iter().try_fold(self.nodes.first()?, |parent, name| {
-            let (children, name) = (&self.nodes[parent.children.clone()], name.to_str()?);
+            let children = &self.nodes[parent.children.clone()];
+            let name = name.to_str()?;
             children.get(children.binary_search_by(|node| node.entry.name.as_str().cmp(name)).ok()?)
         })
     }

@@ -64,7 +64,8 @@ impl Tree for SingleFile {
 }
 
 fn query(copy: &CopyFiles, pattern: &str) -> layers::Source {
-    let (path, excludes) = (pattern.to_owned(), copy.exclude.clone());
+    let path = pattern.to_owned();
+    let excludes = copy.exclude.clone();
     layers::Source { path, wildcards: true, parents: copy.parents, excludes }
 }
 
@@ -170,7 +171,8 @@ async fn prepare(
 
 /// Returns a temporary layer with the directory. `None` if that exists.
 pub async fn mkdir(build: &Build, mkdir: &Mkdir, parent: &Snapshot) -> Result<Option<PathBuf>> {
-    let (lower, Mkdir { path, chown }) = (build.layers(parent).await?, mkdir.clone());
+    let lower = build.layers(parent).await?;
+    let Mkdir { path, chown } = mkdir.clone();
     let create = move |lease: &Lease| {
         let target = lease.temporary();
         Ok(layers::create_directory(&path, chown.as_deref(), &lower, &target, &lease.budget)?

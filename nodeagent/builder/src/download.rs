@@ -43,7 +43,9 @@ pub async fn download(
     report.start().await;
     let enter = "enter the network of the build's pod";
     let netns = pod.network_namespace().cannot(enter)?;
-    let (url, servers, report) = (url.to_owned(), pod.name_servers(), report.clone());
+    let url = url.to_owned();
+    let servers = pod.name_servers();
+    let report = report.clone();
     // Sockets belong to the namespace of the thread that creates them, so all tasks of the client run on that thread.
     let in_namespace = move |lease: &Lease| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().cannot(enter)?;
@@ -85,9 +87,11 @@ async fn get(lease: &Lease, url: &str, servers: Vec<SocketAddr>, report: &StepRe
     let modified = response.headers().get(reqwest::header::LAST_MODIFIED);
     let modified = modified.and_then(|value| jiff::fmt::rfc2822::parse(value.to_str().ok()?).ok());
     let mtime = modified.map_or(0, |time| time.timestamp().as_second());
-    let (path, total) = (lease.temporary(), response.content_length());
+    let path = lease.temporary();
+    let total = response.content_length();
     let mut file = File::create_new(&path).cannot(WRITE)?;
-    let (mut hash, mut size) = (Sha256::new(), 0);
+    let mut hash = Sha256::new();
+    let mut size = 0;
     while let Some(chunk) = response.chunk().await.map_err(reqwest::Error::without_url).cannot(what)? {
         size += chunk.len() as u64;
         if size.max(total.unwrap_or(0)) > MAX_BYTES {

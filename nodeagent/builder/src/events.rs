@@ -103,7 +103,9 @@ impl StepReport {
     /// Forwards the output of a command until it ends.
     pub async fn forward(&self, mut output: impl Stream<Item = Bytes> + Unpin) {
         let mut masker = self.events.secrets.masker();
-        let (mut shown, mut unsent, mut tail) = (0, Vec::new(), Vec::new());
+        let mut shown = 0;
+        let mut unsent = Vec::new();
+        let mut tail = Vec::new();
         loop {
             let chunk = output.next().await;
             let masked = masker.push(chunk.as_deref().unwrap_or_default(), chunk.is_none());

@@ -124,7 +124,8 @@ async fn cached_or_executed(
 
 /// Waits for a stage or a build that runs the same step, whose result is then in the cache.
 async fn claim(build: &Build, step: &Step, key: &Digest) -> Claim {
-    let (claims, wants) = (&build.lease.cache.claims, [build.lease.want(&format!("step/{key}"), 1)]);
+    let claims = &build.lease.cache.claims;
+    let wants = [build.lease.want(&format!("step/{key}"), 1)];
     if let Some(claim) = claims.try_claim(&wants) {
         return claim;
     }

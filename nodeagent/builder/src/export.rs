@@ -87,7 +87,8 @@ async fn pack_all(
     build: &Build,
     steps: UnboundedReceiver<StepResult>,
 ) -> Result<Vec<(StepLayer, Option<Blob>)>> {
-    let (lease, epoch) = (Arc::clone(&build.lease), build.plan.source_date_epoch);
+    let lease = Arc::clone(&build.lease);
+    let epoch = build.plan.source_date_epoch;
     let start = move |step: StepResult| {
         let lease = Arc::clone(&lease);
         async move {

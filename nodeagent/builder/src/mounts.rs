@@ -52,7 +52,8 @@ pub async fn prepare(build: &Build, run: &Run, report: &StepReport) -> Result<Mo
             }
             MountKind::Tmpfs { size } => StepMountSource::Tmpfs { size: *size },
             MountKind::Script { name, content } => {
-                let (name, content) = (name.clone(), content.clone());
+                let name = name.clone();
+                let content = content.clone();
                 let write =
                     move |_: &Lease| write_script(&copy, &name, &content).cannot(WRITE).map(|()| copy);
                 StepMountSource::Path { path: build.lease.blocking(write).await?, read_only: true }

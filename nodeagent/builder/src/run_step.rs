@@ -57,7 +57,8 @@ pub async fn run(build: &Build, run: &Run, parent: &Snapshot, report: &StepRepor
     // An earlier command can have left a secret in a cache mount.
     let is_exposed = |kind: &MountKind| matches!(kind, MountKind::Secret { .. } | MountKind::Cache(_));
     let saw_secrets = !run.secret_env.is_empty() || run.mounts.iter().any(|mount| is_exposed(&mount.kind));
-    let (mapping, secrets) = (build.pod.id_mapping(), Arc::clone(&build.secrets));
+    let mapping = build.pod.id_mapping();
+    let secrets = Arc::clone(&build.secrets);
     let finish = move |lease: &Lease| {
         layers::normalize(&changes, &layers, mapping, &targets, &lease.budget)?;
         if saw_secrets {

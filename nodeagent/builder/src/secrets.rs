@@ -91,7 +91,9 @@ impl Secrets {
         };
         let tree = LayerStack::open(&[layer.to_owned()])?;
         let what = "search the layer for secrets";
-        let (mut pending, mut buffer, mut bytes) = (vec![PathBuf::new()], Vec::new(), 0u64);
+        let mut pending = vec![PathBuf::new()];
+        let mut buffer = Vec::new();
+        let mut bytes = 0u64;
         while let Some(path) = pending.pop() {
             check(&path, path.as_os_str().as_bytes())?;
             let Some(metadata) = tree.metadata(&path).cannot(what)? else { continue };

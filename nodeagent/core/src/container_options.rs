@@ -52,7 +52,8 @@ pub fn apply(
 ) -> Vec<String> {
     let mut warnings = Vec::new();
     let rlimits = options.ulimits.iter().map(|(name, limit)| {
-        let ((soft, hard), max) = (limit.values(), hard_limit(name).unwrap_or(u64::MAX));
+        let (soft, hard) = limit.values();
+        let max = hard_limit(name).unwrap_or(u64::MAX);
         if hard > max {
             warnings.push(format!(
                 "The ulimit {name} is lowered from {} to {max}, the limit of the node's agent; raise that to get more",

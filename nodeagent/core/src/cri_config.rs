@@ -97,7 +97,8 @@ pub fn container_config(pod: &Pod, spec: &Container, options: RunContainerOption
             .map(|argument| env::expand(argument, |name| env.get(name).map(|it| (*it).to_owned())))
             .collect()
     };
-    let (command, args) = (expand(&spec.command), expand(&spec.args));
+    let command = expand(&spec.command);
+    let args = expand(&spec.args);
     let mut labels = labels(pod);
     labels.insert(pod::LABEL_CONTAINER_NAME.to_owned(), spec.name.clone());
     labels.insert(pod::LABEL_IMAGE.to_owned(), spec.image.clone().unwrap_or_default());

@@ -146,7 +146,8 @@ impl Allocation {
         }
         for NodeFile { host_path, container_path, read_only } in self.mounts {
             if config.mounts.iter().all(|it| it.container_path != container_path) {
-                let (options, propagation) = (Vec::new(), MountPropagation::None);
+                let options = Vec::new();
+                let propagation = MountPropagation::None;
                 config.mounts.push(Mount {
                     host_path,
                     image: None,

@@ -63,7 +63,8 @@ pub enum EnvError {
 
 /// Returns the names of the ConfigMaps and Secrets that a container's environment uses.
 pub fn referenced_objects(container: &Container) -> (Vec<&str>, Vec<&str>) {
-    let (mut maps, mut secrets) = (Vec::new(), Vec::new());
+    let mut maps = Vec::new();
+    let mut secrets = Vec::new();
     for from in container.env_from.iter().flatten() {
         maps.extend(from.config_map_ref.iter().map(|it| it.name.as_str()));
         secrets.extend(from.secret_ref.iter().map(|it| it.name.as_str()));
@@ -296,7 +297,8 @@ pub fn service_env_vars<'a>(pod: &Pod, all: impl Iterator<Item = &'a Service>) -
         variables.insert(format!("{prefix}_SERVICE_HOST"), ip.to_owned());
         for (index, port) in spec.ports.iter().flatten().enumerate() {
             let protocol = port.protocol.as_deref().unwrap_or("TCP");
-            let (number, lower_protocol) = (port.port, protocol.to_lowercase());
+            let number = port.port;
+            let lower_protocol = protocol.to_lowercase();
             if index == 0 {
                 variables.insert(format!("{prefix}_SERVICE_PORT"), number.to_string());
                 variables.insert(format!("{prefix}_PORT"), format!("{lower_protocol}://{host}:{number}"));

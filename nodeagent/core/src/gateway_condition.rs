@@ -41,7 +41,8 @@ mod tests {
 
     #[test]
     fn condition_lasts_as_long_as_the_failure_and_is_written_only_on_change() {
-        let (now, failures) = (Timestamp::UNIX_EPOCH, ["cannot listen on 10.0.0.1:80".to_owned()]);
+        let now = Timestamp::UNIX_EPOCH;
+        let failures = ["cannot listen on 10.0.0.1:80".to_owned()];
         let mut node = Node::default();
         assert_eq!(patch(&node, &[], now), None);
         for (current, is_true) in [(&failures[..], true), (&failures[..0], false)] {

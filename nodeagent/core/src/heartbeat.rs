@@ -93,7 +93,8 @@ impl LeaseSchedule {
     /// Processes the current acknowledgements. A renewal is due at once if the reach has changed, or if a server has
     /// stopped hearing the node: the controllers may run there. Returns whether a server has.
     pub fn observe(&mut self, acks: &Acks) -> bool {
-        let (reach, servers) = (acks.reach(), acks.servers());
+        let reach = acks.reach();
+        let servers = acks.servers();
         let has_lost_server = !self.servers.is_subset(&servers);
         if reach != self.reach || has_lost_server {
             (self.due_at, self.backoff) = (Duration::ZERO, Duration::ZERO);
@@ -177,7 +178,8 @@ mod tests {
 
     #[test]
     fn lease_is_renewed_at_once_when_a_server_stops_hearing_the_node() {
-        let (mut schedule, now) = (LeaseSchedule::default(), Duration::from_secs(5));
+        let mut schedule = LeaseSchedule::default();
+        let now = Duration::from_secs(5);
         let mut check = |members: &[u64], is_due: bool, interval: u64| {
             schedule.observe(&acks(members));
             assert_eq!(schedule.delay(now).is_zero(), is_due, "{members:?}");

@@ -88,7 +88,8 @@ mod tests {
 
     #[test]
     fn pinned_images_are_kept_whatever_the_clock_says() {
-        let (full, now) = (Observation { capacity: 200, available: 0 }, Timestamp::UNIX_EPOCH);
+        let full = Observation { capacity: 200, available: 0 };
+        let now = Timestamp::UNIX_EPOCH;
         let images = [
             image("pulled", 9999),
             Image { pinned: true, ..image("future", 9999) },

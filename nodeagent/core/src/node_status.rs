@@ -275,7 +275,9 @@ mod tests {
     #[test]
     fn allocatable_follows_extended_resources() {
         let own = status(&MachineInfo::default(), &NodeHealth::default(), &[], None, Timestamp::UNIX_EPOCH);
-        let (mut stored, name, one) = (own.clone(), "example.com/a".to_owned(), Quantity("1".to_owned()));
+        let mut stored = own.clone();
+        let name = "example.com/a".to_owned();
+        let one = Quantity("1".to_owned());
         stored.capacity.as_mut().unwrap().insert(name.clone(), one.clone());
         let patch = |status: &NodeStatus| extended_resources_patch(status, &BTreeMap::new());
         assert_eq!(patch(&stored), Some(json!({"allocatable": {&name: "1"}})));

@@ -95,8 +95,9 @@ impl PodCertificate {
         let Some(condition) = status.conditions.iter().flatten().next() else { return };
         let Some(Pending { key, .. }) = self.pending.take() else { return };
         if condition.type_ != "Issued" {
-            let (outcome, reason, message) =
-                (condition.type_.to_lowercase(), &condition.reason, &condition.message);
+            let outcome = condition.type_.to_lowercase();
+            let reason = &condition.reason;
+            let message = &condition.message;
             self.refusal = Some(format!(
                 "PodCertificateRequest was permanently {outcome}: reason={reason:?} message={message:?}"
             ));

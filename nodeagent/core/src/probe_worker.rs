@@ -312,7 +312,8 @@ mod tests {
 
     #[test]
     fn failure_during_a_stall_of_the_agent_is_ignored() {
-        let (timeout, failure) = (Duration::from_secs(1), ProbeResult::Failure("timed out".into()));
+        let timeout = Duration::from_secs(1);
+        let failure = ProbeResult::Failure("timed out".into());
         assert_eq!(failure.clone().unless_stalled(timeout / 10, timeout), failure);
         assert!(matches!(failure.unless_stalled(timeout, timeout), ProbeResult::Unknown(_)));
         assert_eq!(ProbeResult::Success.unless_stalled(timeout, timeout), ProbeResult::Success);

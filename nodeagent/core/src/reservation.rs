@@ -52,7 +52,8 @@ pub struct ReservationTooLarge {
 impl Reserved {
     /// Returns the sum of two reservations.
     pub fn plus(self, other: Self) -> Self {
-        let (own, other) = (self.amounts(), other.amounts());
+        let own = self.amounts();
+        let other = other.amounts();
         Self::of_amounts(std::array::from_fn(|index| own[index].saturating_add(other[index])))
     }
 

@@ -113,7 +113,8 @@ fn check_non_root(
     user: Option<i64>,
     image: &Image,
 ) -> Result<(), SecurityContextError> {
-    let (pod, container) = (pod::full_name(pod), container.name.clone());
+    let pod = pod::full_name(pod);
+    let container = container.name.clone();
     if let Some(user) = user {
         return if user == 0 { Err(SecurityContextError::RunAsUser { pod, container }) } else { Ok(()) };
     }

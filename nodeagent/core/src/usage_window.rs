@@ -38,7 +38,8 @@ mod tests {
 
     #[test]
     fn cpu_usage_is_averaged_over_two_intervals() {
-        let (mut window, mut now) = (UsageWindow::default(), Duration::ZERO);
+        let mut window = UsageWindow::default();
+        let mut now = Duration::ZERO;
         let found = [0, 0, 2, 4, 6, 1, 2].map(|seconds| {
             now += SAMPLE_INTERVAL;
             let sample = NodeStats {

@@ -77,7 +77,8 @@ impl BlobStore {
         digest: &str,
         request: Request<Incoming>,
     ) -> Result<BlobResponse, BlobError> {
-        let (namespace, digest) = (namespace.to_owned(), parse_digest(digest)?);
+        let namespace = namespace.to_owned();
+        let digest = parse_digest(digest)?;
         let (head, body) = request.into_parts();
         match head.method.as_str() {
             "HEAD" => self.blocking(move |store| store.touch(&namespace, &digest)).await.map(length_only),
@@ -102,7 +103,8 @@ impl BlobStore {
     }
 
     async fn verify(self: &Arc<Self>, namespace: &str, digest: &str) -> Result<BlobResponse, BlobError> {
-        let (namespace, digest) = (namespace.to_owned(), parse_digest(digest)?);
+        let namespace = namespace.to_owned();
+        let digest = parse_digest(digest)?;
         self.blocking(move |store| Ok(store.open_blob(&namespace, &digest)?.into_verified().map(drop)?))
             .await?;
         Ok(text(StatusCode::OK, ""))
@@ -114,13 +116,16 @@ impl BlobStore {
         id: &str,
         request: Request<Incoming>,
     ) -> Result<BlobResponse, BlobError> {
-        let (namespace, id, (head, body)) = (namespace.to_owned(), id.to_owned(), request.into_parts());
+        let namespace = namespace.to_owned();
+        let id = id.to_owned();
+        let (head, body) = request.into_parts();
         let size = match head.method.as_str() {
             "POST" => self.blocking(move |store| store.create_upload(&namespace, &id)).await?,
             "GET" => self.blocking(move |store| store.upload_size(&namespace, &id)).await?,
             "DELETE" => self.blocking(move |store| store.delete_upload(&namespace, &id)).await?,
             method @ ("PATCH" | "PUT") => {
-                let (offset, digest) = (parameter(&head.uri, "offset")?, parameter(&head.uri, "digest")?);
+                let offset = parameter(&head.uri, "offset")?;
+                let digest = parameter(&head.uri, "digest")?;
                 if digest.is_some() != (method == "PUT") {
                     return Err(BlobError::Invalid("PUT needs a digest, and PATCH takes none".to_owned()));
                 }
@@ -138,7 +143,8 @@ impl BlobStore {
         digest: &str,
         request: Request<Incoming>,
     ) -> Result<BlobResponse, BlobError> {
-        let (digest, head) = (parse_digest(digest)?, request.into_parts().0);
+        let digest = parse_digest(digest)?;
+        let head = request.into_parts().0;
         let cache = Arc::clone(self.layer_cache.get().ok_or(BlobError::NotFound)?);
         self.blocking(move |_| {
             // The state is read first, because a download is announced until its file is there.

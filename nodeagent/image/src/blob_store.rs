@@ -120,10 +120,11 @@ impl BlobStore {
         bytes: &'a [u8],
     ) -> BoxFuture<'a, Result<Digest, BlobError>> {
         Box::pin(async move {
-            let (namespace, bytes) = (namespace.to_owned(), bytes.to_vec());
+            let namespace = namespace.to_owned();
+            let bytes = bytes.to_vec();
             self.blocking(move |store| {
-                let (digest, mut writer) =
-                    (Digest::of(&bytes), store.write_blob(&namespace, bytes.len() as u64)?);
+                let digest = Digest::of(&bytes);
+                let mut writer = store.write_blob(&namespace, bytes.len() as u64)?;
                 writer.write(&bytes)?;
                 writer.commit(&digest).map(|_| digest)
             })
@@ -140,7 +141,9 @@ impl BlobStore {
         file: &'a Path,
     ) -> BoxFuture<'a, Result<(), BlobError>> {
         Box::pin(async move {
-            let (namespace, digest, file) = (namespace.to_owned(), digest.clone(), file.to_owned());
+            let namespace = namespace.to_owned();
+            let digest = digest.clone();
+            let file = file.to_owned();
             self.blocking(move |store| {
                 let size = fs::metadata(&file).map_err(BlobError::Io)?.len();
                 match store.touch(&namespace, &digest) {
@@ -190,7 +193,8 @@ impl BlobStore {
         min_age: Duration,
     ) -> Result<(), BlobError> {
         let dir = self.blobs_dir(namespace)?;
-        let (path, _names) = (dir.join(digest.hex()), blob_file::lock_names());
+        let path = dir.join(digest.hex());
+        let _names = blob_file::lock_names();
         if age(&fs::metadata(&path)?) < min_age {
             return Err(BlobError::RecentlyUsed);
         }
@@ -211,7 +215,8 @@ impl BlobStore {
             for (path, metadata) in files(&dir.path())? {
                 let hex = path.file_name().unwrap_or_default().to_string_lossy();
                 let Ok(digest) = Digest::from_hex(&hex) else { continue };
-                let (size, age_seconds) = (metadata.len(), age(&metadata).as_secs());
+                let size = metadata.len();
+                let age_seconds = age(&metadata).as_secs();
                 blobs.push(StoredBlob { namespace: namespace.clone(), digest, size, age_seconds });
             }
         }

@@ -109,7 +109,8 @@ impl ClusterClient {
     }
 
     async fn download(path: &str, response: ApiResponse) -> Result<Download, ImageError> {
-        let (status, download) = (response.status(), Download::new(ORIGIN.to_owned(), response, TIMEOUT));
+        let status = response.status();
+        let download = Download::new(ORIGIN.to_owned(), response, TIMEOUT);
         if status.is_success() {
             return Ok(download);
         }
@@ -123,7 +124,8 @@ impl ClusterClient {
 
     /// Requests a public layer from the other nodes. Waits while one of them downloads it, but at most for `max_wait`.
     pub async fn get_from_peer(&self, digest: &Digest, max_wait: Duration) -> Result<Download, ImageError> {
-        let (started_at, path) = (Instant::now(), format!("_cache/{digest}"));
+        let started_at = Instant::now();
+        let path = format!("_cache/{digest}");
         let mut delay = Duration::from_millis(50);
         loop {
             let response = within(PEER_TIMEOUT, self.0.send_without_failover(request(&path, 0)?)).await?;

@@ -328,7 +328,8 @@ impl ContentStore {
     fn sweep(&self) -> Result<Vec<TempPath>, ImageError> {
         let mut removed = Vec::new();
         let failed = || "remove unused image content".to_owned();
-        let (mut layers, mut blobs) = (BTreeSet::from([EMPTY_LAYER.to_owned()]), BTreeSet::new());
+        let mut layers = BTreeSet::from([EMPTY_LAYER.to_owned()]);
+        let mut blobs = BTreeSet::new();
         let mut cached = BTreeSet::new();
         for namespace in fs::read_dir(self.dir.join("owners")).map_err(ImageError::io(failed()))? {
             let namespace = namespace.map_err(ImageError::io(failed()))?.file_name();

@@ -364,7 +364,8 @@ impl ImageStore {
         if let Some(record) = self.find(name)?.filter(|_| packed.contains(name)) {
             return Ok(Some(record));
         }
-        let (store, name) = (Arc::clone(self), name.to_owned());
+        let store = Arc::clone(self);
+        let name = name.to_owned();
         // The thread holds the lock, so that a caller who stops waiting does not allow a second build.
         let built = tokio::task::spawn_blocking(move || {
             let record = store.build_self_image(&image)?;

@@ -119,8 +119,10 @@ impl LayerPull<'_> {
         // The sender lives as long as `self`.
         let _ = self.unpacked.subscribe().wait_for(|count| *count == index).await;
         if let Some((file, layer_lock)) = fetched {
-            let (store, names) = (Arc::clone(self.store), self.names[..=index].to_vec());
-            let (diff_id, download) = (diff_id.clone(), store.content.download_path(&names[index], digest));
+            let store = Arc::clone(self.store);
+            let names = self.names[..=index].to_vec();
+            let diff_id = diff_id.clone();
+            let download = store.content.download_path(&names[index], digest);
             blocking(move || {
                 // Hold the lock until the layer is unpacked, even if the pull was cancelled.
                 let _layer_lock = layer_lock;
@@ -139,7 +141,8 @@ impl LayerPull<'_> {
         if let Some(file) = self.repository.local_blob(digest).await {
             return Ok(file);
         }
-        let (cache, is_public) = (&self.store.layer_cache, self.repository.is_public);
+        let cache = &self.store.layer_cache;
+        let is_public = self.repository.is_public;
         let path = self.store.content.download_path(&self.names[index], digest);
         let mut announcements = Vec::new();
         let announce = |state| announcements.extend(is_public.then(|| cache.announce(digest, state)));

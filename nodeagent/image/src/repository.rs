@@ -80,7 +80,8 @@ pub async fn sources(
     if let Some(namespace) = name.cluster_namespace() {
         return Ok(vec![Source::Cluster { namespace: namespace.to_owned(), path: name.repository.clone() }]);
     }
-    let (file, name) = (store.config.registries_file.clone(), name.clone());
+    let file = store.config.registries_file.clone();
+    let name = name.clone();
     let endpoints = blocking(move || registries::endpoints(&file, &name, auth.as_ref())).await?;
     Ok(endpoints.into_iter().map(|endpoint| Source::Registry(Box::new(endpoint))).collect())
 }
@@ -116,7 +117,8 @@ impl Repository {
         match source {
             Source::Registry(endpoint) => {
                 let is_public = endpoint.auth.is_none() && endpoint.tls.cert_file.is_none();
-                let (file, node_address) = (store.config.registries_file.clone(), store.config.node_address);
+                let file = store.config.registries_file.clone();
+                let node_address = store.config.node_address;
                 let client = blocking(move || RemoteClient::new(*endpoint, file, node_address)).await?;
                 Ok(Repository {
                     store,
@@ -171,7 +173,9 @@ impl Repository {
 
     /// Returns a verified blob that the node has: one of the repository's namespace, or a public layer.
     pub async fn local_blob(&self, digest: &Digest) -> Option<File> {
-        let (store, namespace, digest) = (Arc::clone(&self.store), self.namespace.clone(), digest.clone());
+        let store = Arc::clone(&self.store);
+        let namespace = self.namespace.clone();
+        let digest = digest.clone();
         let found = blocking(move || {
             let own =
                 store.cluster.get().zip(namespace).and_then(|(it, ns)| it.blobs.open_blob(&ns, &digest).ok());
@@ -289,7 +293,8 @@ async fn download_from_peer(
 
 /// Returns a download at its start if it has the digest, and otherwise deletes it.
 async fn verify(path: &Path, digest: &Digest) -> Result<File, ImageError> {
-    let (path, digest) = (path.to_owned(), digest.clone());
+    let path = path.to_owned();
+    let digest = digest.clone();
     blocking(move || {
         let failed = || ImageError::io("read the downloaded layer");
         let mut file = File::open(&path).map_err(failed())?;

@@ -78,7 +78,8 @@ pub fn unpack_onto(source: impl Read, root: &Path, lower: &[PathBuf]) -> io::Res
             tar::Archive::new(RecordingReader { inner: &mut digest_reader, recording: &recording });
         for entry in archive.entries()? {
             let mut entry = entry?;
-            let (headers, path) = (recording.take().unwrap_or_default(), entry.path()?.into_owned());
+            let headers = recording.take().unwrap_or_default();
+            let path = entry.path()?.into_owned();
             let written = writer.write_entry(&mut entry, &path, &headers);
             // Entries of any type can have content.
             written.and_then(|()| writer.budget.copy(&mut entry, &mut io::sink())).map_err(|error| {

@@ -343,7 +343,8 @@ fn docker_archive_can_be_loaded_found_and_removed() {
 fn shared_content_is_kept_while_any_node_uses_it() {
     let dir = tempfile::tempdir().unwrap();
     let content = dir.path().join("content");
-    let (one, two) = (store(&content, "node-1"), store(&content, "node-2"));
+    let one = store(&content, "node-1");
+    let two = store(&content, "node-2");
     let archive = docker_archive(dir.path(), "hello:1", "one");
     let first = one.load_archive(&archive).unwrap();
     let second = two.load_archive(&archive).unwrap();
@@ -359,8 +360,8 @@ fn shared_content_is_kept_while_any_node_uses_it() {
 fn layer_with_wrong_digest_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let images = store(&dir.path().join("content"), "node-1");
-    let (valid_layer, archive) =
-        (Layer::new().file("hello", "one").bytes(), docker_archive(dir.path(), "a:1", "one"));
+    let valid_layer = Layer::new().file("hello", "one").bytes();
+    let archive = docker_archive(dir.path(), "a:1", "one");
     assert!(images.load_archive(&archive).is_ok());
     let text = std::fs::read(&archive).unwrap();
     let claim = digest_of(&valid_layer).into_bytes();
@@ -378,7 +379,8 @@ fn layer_with_wrong_digest_is_rejected() {
 fn images_added_by_other_processes_are_found() {
     let dir = tempfile::tempdir().unwrap();
     let content = dir.path().join("content");
-    let (agent, loader) = (store(&content, "node-1"), store(&content, "node-1"));
+    let agent = store(&content, "node-1");
+    let loader = store(&content, "node-1");
     assert_eq!(agent.find("hello:1").unwrap(), None);
     loader.load_archive(&docker_archive(dir.path(), "hello:1", "one")).unwrap();
     assert!(agent.find("hello:1").unwrap().is_some());
@@ -401,7 +403,8 @@ fn loaded_images_are_pinned_until_replaced() {
 
 fn self_image_is_reproducible() {
     let dir = tempfile::tempdir().unwrap();
-    let (one, two) = (store(&dir.path().join("a"), "n"), store(&dir.path().join("b"), "n"));
+    let one = store(&dir.path().join("a"), "n");
+    let two = store(&dir.path().join("b"), "n");
     let image = SelfImage { reference: "orlop.dev/demo:v1".to_owned(), ..SelfImage::default() };
     let first = one.build_self_image(&image).unwrap();
     assert_eq!(first.id, two.build_self_image(&image).unwrap().id);
@@ -416,7 +419,8 @@ fn self_image_is_reproducible() {
 
 fn self_image_is_packed_when_it_is_needed() {
     let dir = tempfile::tempdir().unwrap();
-    let (store, name) = (store(dir.path(), "n"), "orlop.dev/demo:v1");
+    let store = store(dir.path(), "n");
+    let name = "orlop.dev/demo:v1";
     let image = |release: &str| SelfImage {
         reference: name.to_owned(),
         arguments: vec![release.to_owned()],
@@ -459,7 +463,8 @@ fn layer_inherits_from_lower_layers() {
 
 fn replaced_layers_are_removed_with_their_image() {
     let dir = tempfile::tempdir().unwrap();
-    let (content, archive) = (dir.path().join("content"), docker_archive(dir.path(), "hello:1", "one"));
+    let content = dir.path().join("content");
+    let archive = docker_archive(dir.path(), "hello:1", "one");
     let loaded = store(&content, "n").load_archive(&archive).unwrap();
     let mounted = content.join("layers/mounted");
     std::fs::create_dir(&mounted).unwrap();

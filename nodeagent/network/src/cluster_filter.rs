@@ -122,7 +122,8 @@ impl FilterConfig {
         }
 
         let classify = |condition: [NftExpr; 3]| [&condition[..], &[NftExpr::Jump(CLASSIFY.into())]].concat();
-        let (from_pods, to_pods) = (within(self.pods, Source), within(self.pods, Destination));
+        let from_pods = within(self.pods, Source);
+        let to_pods = within(self.pods, Destination);
         let is_marked = [&match_mark(CLUSTER_MARK)[..], &[NftExpr::Accept]].concat();
         table.add_chain("input", Some(Hook { kind: "filter", number: 1, priority: PRIORITY_MARK }));
         table.add_rule("input", &classify(from_pods.clone()));

@@ -86,7 +86,8 @@ pub fn restore(state_dir: &Path) -> Result<Vec<String>, NetError> {
 }
 
 fn record_in(state_dir: &Path, files: &Files) -> io::Result<BTreeSet<String>> {
-    let (settings, path) = (&files.settings, state_dir.join(files.record));
+    let settings = &files.settings;
+    let path = state_dir.join(files.record);
     let record = match Record::load(&path)? {
         Some(record) => record,
         None if is_on(&files.switch)? => return Ok(BTreeSet::new()),
@@ -110,7 +111,8 @@ fn record_in(state_dir: &Path, files: &Files) -> io::Result<BTreeSet<String>> {
 }
 
 fn restore_in(state_dir: &Path, files: &Files) -> io::Result<Vec<String>> {
-    let (settings, path) = (&files.settings, state_dir.join(files.record));
+    let settings = &files.settings;
+    let path = state_dir.join(files.record);
     let Some(record) = Record::load(&path)? else { return Ok(Vec::new()) };
     let current = devices(settings)?;
     let added: Vec<String> =

@@ -356,8 +356,8 @@ impl PodNetwork {
     /// of another program to the same network is left alone.
     pub fn set_routes<'a>(&'a self, wanted: &'a [PodRoute]) -> BoxFuture<'a, Result<(), NetworkError>> {
         Box::pin(async move {
-            let (installed, foreign) =
-                (routes::installed(&self.netlink).await?, routes::foreign(&self.netlink).await?);
+            let installed = routes::installed(&self.netlink).await?;
+            let foreign = routes::foreign(&self.netlink).await?;
             let foreign = BTreeSet::from_iter(foreign.iter().map(|it| it.cidr));
             let wanted = BTreeSet::from_iter(wanted.iter().copied().filter(|it| !foreign.contains(&it.cidr)));
             let installed = BTreeSet::from_iter(installed);

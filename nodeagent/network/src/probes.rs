@@ -38,7 +38,8 @@ impl Wake for Unparker {
 /// Creates the device with the source address of probes, and with `answers` also the probe address. Keeps a probe
 /// address that an earlier agent has added. Idempotent.
 pub async fn ensure_device(netlink: &Netlink, cidr: IpNet, answers: bool) -> Result<(), NetworkError> {
-    let (source, target) = (node_address(cidr)?, probe_address(cidr));
+    let source = node_address(cidr)?;
+    let target = probe_address(cidr);
     let device = match netlink.index_of(DEVICE).await? {
         Some(device) => device,
         None => netlink.add_bridge(DEVICE, MAC).await?,

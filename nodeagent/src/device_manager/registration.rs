@@ -171,7 +171,9 @@ mod tests {
     #[test]
     fn invalid_registrations_are_rejected() {
         let is_valid = |version: &str, endpoint: &str, resource: &str| {
-            let (version, endpoint, resource_name) = (version.into(), endpoint.into(), resource.into());
+            let version = version.into();
+            let endpoint = endpoint.into();
+            let resource_name = resource.into();
             validate(&RegisterRequest { version, endpoint, resource_name }).is_ok()
         };
         assert!(is_valid("v1beta1", "gpu.sock", "example.com/gpu"));

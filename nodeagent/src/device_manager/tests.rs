@@ -86,8 +86,10 @@ async fn run_plugin(dir: PathBuf) {
 
 /// Starts a manager and its plugin, and waits for the devices. Returns the tasks of both.
 async fn start(dir: &Path) -> (Arc<DeviceManager>, [tokio::task::JoinHandle<()>; 2]) {
-    let (manager, sockets) = (DeviceManager::new(dir), tempfile::tempdir_in(dir).unwrap().keep());
-    let (serving, served) = (manager.clone(), sockets.clone());
+    let manager = DeviceManager::new(dir);
+    let sockets = tempfile::tempdir_in(dir).unwrap().keep();
+    let serving = manager.clone();
+    let served = sockets.clone();
     let server = tokio::spawn(async move { serving.run(&served).await });
     while !sockets.join("kubelet.sock").exists() {
         tokio::task::yield_now().await;

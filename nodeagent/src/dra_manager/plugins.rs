@@ -120,7 +120,8 @@ impl DraPlugins {
 
     /// Waits briefly until a driver is registered: a restarted agent may know its pods before their drivers.
     pub(super) async fn wait_for(&self, driver: &str) -> Result<(), DriverError> {
-        let (mut changes, deadline) = (self.registered.subscribe(), Instant::now() + REGISTRATION_WAIT);
+        let mut changes = self.registered.subscribe();
+        let deadline = Instant::now() + REGISTRATION_WAIT;
         while self.of_driver(driver).is_empty() {
             if !matches!(tokio::time::timeout_at(deadline, changes.changed()).await, Ok(Ok(()))) {
                 return Err(DriverError::NotRegistered(driver.to_owned()));
@@ -224,7 +225,8 @@ impl DraPlugins {
 
     async fn wipe(&self, driver: &str) -> Result<(), ClientError> {
         let selector = format!("spec.nodeName={},spec.driver={driver}", self.config.node_name);
-        let (slices, params) = (RestMapping::of::<ResourceSlice>(), ListParams::all().fields(selector));
+        let slices = RestMapping::of::<ResourceSlice>();
+        let params = ListParams::all().fields(selector);
         self.client.delete_collection(&slices, None, &params, &DeleteOptions::default()).await.map(drop)
     }
 }

@@ -22,7 +22,8 @@ struct FakeDriver(Arc<Mutex<(Vec<String>, bool)>>);
 
 impl FakeDriver {
     fn listen(&self, socket: &Path) {
-        let (listener, driver) = (tokio::net::UnixListener::bind(socket).unwrap(), self.clone());
+        let listener = tokio::net::UnixListener::bind(socket).unwrap();
+        let driver = self.clone();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let driver = driver.clone();
@@ -86,7 +87,8 @@ fn pod(uid: &str) -> Pod {
 }
 
 fn driver_in_folder() -> (FakeDriver, tempfile::TempDir) {
-    let (driver, folder) = (FakeDriver::default(), tempfile::tempdir().unwrap());
+    let driver = FakeDriver::default();
+    let folder = tempfile::tempdir().unwrap();
     driver.listen(&folder.path().join("s"));
     (driver, folder)
 }

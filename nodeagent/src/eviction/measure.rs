@@ -19,7 +19,8 @@ pub(super) async fn cgroups(node: &KubeletContext, pods: &[PodHandle]) -> Vec<Po
     let metrics = node.runtime.metrics().await.unwrap_or_default();
     let metrics: BTreeMap<_, _> = metrics.iter().map(|it| (it.id.as_str(), it)).collect();
     let measure = |handle: &PodHandle| {
-        let (machine, mut usage) = (handle.state_machine(), PodUsage::default());
+        let machine = handle.state_machine();
+        let mut usage = PodUsage::default();
         for status in machine.all_instances() {
             if let Some(sandbox) = metrics.get(status.sandbox.0.as_str()) {
                 (usage.memory, usage.processes) = (sandbox.memory_working_set, sandbox.threads);

@@ -42,7 +42,8 @@ struct StatusSchedule {
 
 /// Registers all nodes and keeps them ready, until the future is dropped.
 pub(super) async fn run(config: &HollowConfig, client: &Client) {
-    let (updates, renewals) = (Semaphore::new(MAX_PARALLEL_UPDATES), Semaphore::new(MAX_PARALLEL_RENEWALS));
+    let updates = Semaphore::new(MAX_PARALLEL_UPDATES);
+    let renewals = Semaphore::new(MAX_PARALLEL_RENEWALS);
     let nodes = Nodes { config, client, updates, renewals };
     let all = config.nodes.iter().enumerate().map(|(index, name)| nodes.run_node(index, name));
     futures::stream::FuturesUnordered::from_iter(all).count().await;
@@ -62,7 +63,8 @@ impl Nodes<'_> {
         let uid = limited(&self.updates, || self.register(index, name)).await;
         // The writes of all nodes are evenly spread over their intervals.
         let share = (index + 1) as f64 / self.config.nodes.len() as f64;
-        let (renewed_at, mut delay) = (Instant::now(), LEASE_RENEW_INTERVAL.mul_f64(share));
+        let renewed_at = Instant::now();
+        let mut delay = LEASE_RENEW_INTERVAL.mul_f64(share);
         let update_at = renewed_at + STATUS_UPDATE_INTERVAL.mul_f64(1.0 + share);
         let mut schedule = StatusSchedule { renewed_at, update_at };
         loop {
@@ -88,8 +90,9 @@ impl Nodes<'_> {
     /// Returns whether the status was written. A deleted Node is not created again.
     async fn update_status(&self, index: usize, name: &str) -> bool {
         let Ok(node) = self.client.get::<Node>(None, name).await else { return false };
-        let (machine, health, stored) =
-            (self.describe(index, name).1, NodeHealth::default(), node.status.as_ref());
+        let machine = self.describe(index, name).1;
+        let health = NodeHealth::default();
+        let stored = node.status.as_ref();
         let status = nodeagent_core::node_status::status(&machine, &health, &[], stored, Timestamp::now());
         node_status::send_status(self.client, name, &status).await.is_some()
     }

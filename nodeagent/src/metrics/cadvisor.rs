@@ -66,8 +66,13 @@ pub(crate) fn render(
     metrics: &[CgroupMetrics],
     now: Timestamp,
 ) -> String {
-    let (mut cgroups, mut cpus, mut limits, mut starts) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
-    let (mut disks, mut received, mut transmitted) = (Vec::new(), Vec::new(), Vec::new());
+    let mut cgroups = Vec::new();
+    let mut cpus = Vec::new();
+    let mut limits = Vec::new();
+    let mut starts = Vec::new();
+    let mut disks = Vec::new();
+    let mut received = Vec::new();
+    let mut transmitted = Vec::new();
     for cgroup in metrics {
         let container = containers.iter().find(|it| it.id.0 == cgroup.id);
         let Some(labels) = labels(cgroup, container, sandboxes) else { continue };

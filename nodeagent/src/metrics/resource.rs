@@ -41,7 +41,8 @@ mod tests {
 
     #[test]
     fn samples_have_timestamps_in_milliseconds() {
-        let (id, cpu_usage) = (ContainerId("a".into()), Duration::from_millis(500));
+        let id = ContainerId("a".into());
+        let cpu_usage = Duration::from_millis(500);
         let sample = StatsSample {
             at: "2026-01-01T00:00:00Z".parse().unwrap(),
             node: NodeStats { cpu_usage, memory_working_set_bytes: 8192, ..NodeStats::default() },

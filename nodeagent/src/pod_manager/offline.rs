@@ -20,7 +20,8 @@ impl PodManager {
     /// Starts workers for the saved pods that may run without a server. Returns their uids.
     pub(super) async fn run_saved_pods(&self, pods: &SharedInformer<Pod>) -> BTreeSet<String> {
         let sandboxes = self.node.runtime.list_sandboxes().await.unwrap_or_default();
-        let (mut uids, saved) = (BTreeSet::new(), pods.store().iter_shared().collect::<Vec<_>>());
+        let mut uids = BTreeSet::new();
+        let saved = pods.store().iter_shared().collect::<Vec<_>>();
         for pod in saved {
             let plan = offline::plan_saved_pod(&pod, &sandboxes, &self.saved_volumes(&pod).await);
             if !pods.is_restored() {
@@ -48,7 +49,8 @@ impl PodManager {
 
     /// Returns the saved volumes of a pod, by the names of their claims.
     async fn saved_volumes(&self, pod: &Pod) -> BTreeMap<String, PersistentVolume> {
-        let (saved, mut volumes) = (&self.node.objects.saved, BTreeMap::new());
+        let saved = &self.node.objects.saved;
+        let mut volumes = BTreeMap::new();
         let names: Vec<String> = storage::pod_claims(pod).map(|claim| claim.name.into_owned()).collect();
         for name in names {
             let claim = saved.saved::<PersistentVolumeClaim>(pod, Some(pod.namespace()), &name).await;
@@ -72,7 +74,8 @@ impl PodManager {
         while pods.is_restored() || slices.is_restored() {
             let local = self.local_pods().await;
             if applied.as_ref() != Some(&local) {
-                let (store, services) = (slices.store(), services.store());
+                let store = slices.store();
+                let services = services.store();
                 let amended = store.iter().filter_map(|slice| {
                     let name = slice.label("kubernetes.io/service-name").unwrap_or_default();
                     let service = services.get_by_name(slice.namespace(), name);

@@ -44,7 +44,8 @@ impl Endpoint for KubeletEndpoint {
     }
 
     async fn handle(&self, request: Parts) -> Result<Response, Refusal> {
-        let (name, path) = (self.pods.node.config.node_name.clone(), request.uri.path());
+        let name = self.pods.node.config.node_name.clone();
+        let path = request.uri.path();
         self.auth
             .check(&request.headers, Permission::Node { name, subresources: subresources(path) })
             .await?;

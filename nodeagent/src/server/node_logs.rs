@@ -58,7 +58,8 @@ fn read(root: &Path, path: &str, limit: u64) -> io::Result<Vec<u8>> {
 }
 
 fn list(dir: &Path) -> io::Result<String> {
-    let (mut entries, mut lines) = (std::fs::read_dir(dir)?, Vec::new());
+    let mut entries = std::fs::read_dir(dir)?;
+    let mut lines = Vec::new();
     for entry in entries.by_ref().take(MAX_ENTRIES) {
         let entry = entry?;
         let suffix = if entry.file_type()?.is_dir() { "/" } else { "" };

@@ -152,7 +152,8 @@ async fn policy_drops(node: &KubeletContext, pod: &Pod) -> Result<Vec<PolicyDrop
         return Ok(Vec::new());
     }
     let sandbox = sandbox(node, pod).await?;
-    let (observer, ips) = (observer(node)?, sandbox.ips.clone());
+    let observer = observer(node)?;
+    let ips = sandbox.ips.clone();
     let mut drops = tokio::task::spawn_blocking(move || observer.policy_drops(&ips)).await??;
     // Older ones belong to a former pod with this address.
     if let Ok(age) = u64::try_from(jiff::Timestamp::now().duration_since(sandbox.created_at).as_secs()) {
@@ -162,7 +163,9 @@ async fn policy_drops(node: &KubeletContext, pod: &Pod) -> Result<Vec<PolicyDrop
 }
 
 async fn usage(node: &KubeletContext, handle: &PodHandle) -> Result<PodUsage, ObserveError> {
-    let (pod, instances, runtime) = (handle.pod(), running(handle), node.runtime.clone());
+    let pod = handle.pod();
+    let instances = running(handle);
+    let runtime = node.runtime.clone();
     let read = move || -> Vec<_> {
         instances.into_iter().filter_map(|it| Some((runtime.container_metrics(&it.id)?, it))).collect()
     };

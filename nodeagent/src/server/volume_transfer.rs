@@ -40,7 +40,8 @@ pub(super) fn accept(request: Request<Incoming>, node: Arc<KubeletContext>) -> R
 
 async fn serve(upgrade: OnUpgrade, node: Arc<KubeletContext>) -> io::Result<()> {
     let (input, output) = tokio::io::split(TokioIo::new(upgrade.await.map_err(io::Error::other)?));
-    let (input, output) = (SyncIoBridge::new(input), SyncIoBridge::new(output));
+    let input = SyncIoBridge::new(input);
+    let output = SyncIoBridge::new(output);
     let serving = tokio::task::spawn_blocking(move || {
         let served = transfer::Node {
             dir: &node.config.data_dir,

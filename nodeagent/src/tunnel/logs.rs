@@ -27,7 +27,8 @@ pub(super) async fn read(
     let container = default_container(&pod, &request.container);
     let status = find_container(&handle, &container, &request)?;
     let path = pods.node.logs.path(&pod, &container, status.attempt);
-    let (log_options, follow) = (log_options(&request), request.follow);
+    let log_options = log_options(&request);
+    let follow = request.follow;
     let permit = match follow {
         true => Some(pods.log_followers.clone().try_acquire_owned().map_err(|_| {
             HttpError(

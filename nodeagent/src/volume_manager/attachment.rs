@@ -54,7 +54,8 @@ impl VolumeManager {
     /// Keeps `volumesInUse` up to date, and announces new attachments.
     pub(super) async fn follow_attachments(&self) {
         let mut changes = self.own_node().subscribe();
-        let (mut known, mut released) = (self.cached(attached), false);
+        let mut known = self.cached(attached);
+        let mut released = false;
         loop {
             let before = std::mem::replace(&mut known, self.cached(attached));
             if !known.is_subset(&before) {

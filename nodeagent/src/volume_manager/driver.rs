@@ -172,7 +172,8 @@ mod tests {
 
     #[tokio::test]
     async fn dropped_work_blocks_its_path_until_it_returns() {
-        let (path, (release, released)) = (Path::new("/hanging"), std::sync::mpsc::channel::<()>());
+        let path = Path::new("/hanging");
+        let (release, released) = std::sync::mpsc::channel::<()>();
         assert!(blocking(path, move || Ok(released.recv())).now_or_never().is_none());
         let refused = blocking(path, || Ok(())).await.unwrap_err();
         assert_eq!(refused.to_string(), "an earlier operation on /hanging has not returned");

@@ -23,11 +23,13 @@ impl NodeDriver for LocalPathDriver {
     }
 
     fn stage<'a>(&'a self, request: &'a Request) -> DriverFuture<'a, ()> {
-        let (volume, staging) = (request.volume.clone(), request.staging.clone().unwrap_or_default());
+        let volume = request.volume.clone();
+        let staging = request.staging.clone().unwrap_or_default();
         blocking(&staging.clone(), move || {
             if is_device(&volume)? && !volume.is_block && !is_mount_point(&staging)? {
                 let fs_type = format_if_empty(&volume)?;
-                let (device, options) = (volume.attribute("path"), &volume.mount_options);
+                let device = volume.attribute("path");
+                let options = &volume.mount_options;
                 mount::run(&mut mount::command(&fs_type, device, &staging, options, false), 0)?;
             }
             Ok(())
@@ -49,7 +51,8 @@ impl NodeDriver for LocalPathDriver {
     }
 
     fn expand<'a>(&'a self, request: &'a Request, _bytes: i64) -> DriverFuture<'a, ()> {
-        let (volume, staging) = (request.volume.clone(), request.staging.clone().unwrap_or_default());
+        let volume = request.volume.clone();
+        let staging = request.staging.clone().unwrap_or_default();
         blocking(&staging.clone(), move || {
             // The administrator grows a directory or a raw device.
             if is_device(&volume)? && !volume.is_block {
@@ -93,7 +96,8 @@ fn grow_file_system(device: &str, mount_point: &Path) -> io::Result<()> {
 
 /// Creates a file system on a device that has no known content, and returns the type to mount.
 fn format_if_empty(volume: &VolumeSpec) -> io::Result<String> {
-    let (device, wanted) = (volume.attribute("path"), volume.fs_type.as_str());
+    let device = volume.attribute("path");
+    let wanted = volume.fs_type.as_str();
     // blkid also finds nothing on a device that it cannot read.
     io::Read::read_exact(&mut fs::File::open(device)?, &mut [0; 4096])?;
     let content =

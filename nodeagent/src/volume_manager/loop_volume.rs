@@ -29,7 +29,8 @@ impl LoopVolumeDriver {
     ) -> DriverFuture<'static, ()> {
         let content = if request.volume.is_block { Content::Block } else { Content::Ext4 };
         let volume = LoopVolume::new(&self.node_dir, &request.volume.handle, content);
-        let (request, staging) = (request.clone(), request.staging.clone().unwrap_or_default());
+        let staging = request.staging.clone().unwrap_or_default();
+        let request = request.clone();
         blocking(&staging.clone(), move || {
             let volume = volume?;
             if volume.size()?.is_none() {
@@ -75,7 +76,8 @@ impl NodeDriver for LoopVolumeDriver {
     fn unstage<'a>(&'a self, handle: &'a str, staging: &'a Path) -> DriverFuture<'a, ()> {
         // A volume with an invalid handle was never staged.
         let volumes = Content::ALL.map(|content| LoopVolume::new(&self.node_dir, handle, content).ok());
-        let (path, disk) = (staging.to_owned(), self.disk.clone());
+        let path = staging.to_owned();
+        let disk = self.disk.clone();
         blocking(staging, move || {
             volumes.iter().flatten().for_each(|volume| disk.release(volume));
             Ok(volumes.iter().flatten().try_for_each(|volume| volume.release(Some(&path)))?)
@@ -98,7 +100,9 @@ impl NodeDriver for LoopVolumeDriver {
 
     fn usage<'a>(&'a self, request: &'a Request) -> DriverFuture<'a, Option<VolumeUsage>> {
         let volume = LoopVolume::new(&self.node_dir, &request.volume.handle, Content::Ext4);
-        let (target, is_block, disk) = (request.target.clone(), request.volume.is_block, self.disk.clone());
+        let target = request.target.clone();
+        let is_block = request.volume.is_block;
+        let disk = self.disk.clone();
         blocking(&request.target.join("usage"), move || {
             if is_block {
                 return Ok(None);

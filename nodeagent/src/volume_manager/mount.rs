@@ -24,7 +24,8 @@ const FLAGS: &[(&str, MsFlags)] = &[
 
 /// Splits the `mountOptions` of a volume into the flags and the data of mount(2).
 pub(crate) fn parse_options(options: &[String]) -> (MsFlags, String) {
-    let (mut flags, mut data) = (MsFlags::empty(), Vec::new());
+    let mut flags = MsFlags::empty();
+    let mut data = Vec::new();
     for option in options.iter().flat_map(|option| option.split(',')) {
         match FLAGS.iter().find(|(name, _)| *name == option) {
             Some((_, flag)) => flags |= *flag,

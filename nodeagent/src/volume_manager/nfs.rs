@@ -26,7 +26,9 @@ impl NodeDriver for NfsDriver {
     }
 
     fn publish<'a>(&'a self, request: &'a Request) -> DriverFuture<'a, ()> {
-        let (mut command, target, netns) = (command(request), request.target.clone(), self.netns.clone());
+        let mut command = command(request);
+        let target = request.target.clone();
+        let netns = self.netns.clone();
         let is_block = request.volume.is_block;
         blocking(&request.target, move || {
             if is_block {
@@ -46,7 +48,8 @@ impl NodeDriver for NfsDriver {
 }
 
 fn command(Request { volume, target, .. }: &Request) -> Command {
-    let (server, path) = (volume.attribute("server"), volume.attribute("path"));
+    let server = volume.attribute("server");
+    let path = volume.attribute("path");
     let is_ipv6 = server.parse::<std::net::Ipv6Addr>().is_ok();
     let source = if is_ipv6 { format!("[{server}]:{path}") } else { format!("{server}:{path}") };
     mount::command("nfs", &source, target, &volume.mount_options, volume.read_only)

@@ -159,7 +159,8 @@ impl VolumeManager {
             return self.enter(Phase::Staged, record, Box::pin(async { Ok(()) })).await;
         }
         let secrets = secret(at, request.volume.stage_secret.as_ref()).await?;
-        let (request, dir) = (Request { secrets, ..request.clone() }, staging.clone());
+        let request = Request { secrets, ..request.clone() };
+        let dir = staging.clone();
         with_timeout(blocking(staging, move || Ok(create_dirs(&dir)?))).await?;
         self.enter(Phase::Staged, record, driver.stage(&request)).await?;
         self.state().staged.insert(staging.clone());
@@ -214,7 +215,8 @@ impl VolumeManager {
         record: &Record,
         call: DriverFuture<'_, ()>,
     ) -> Result<(), MountError> {
-        let (before, target) = (self.phase(record), &record.paths.target);
+        let before = self.phase(record);
+        let target = &record.paths.target;
         self.update_table(|table| table.set_phase(target, phase.max(before)))?;
         let outcome = with_timeout(call).await;
         if matches!(outcome, Err(DriverError::Failed(_) | DriverError::Infeasible(_))) {

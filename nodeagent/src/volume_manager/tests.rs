@@ -36,11 +36,13 @@ struct TestNode {
 
 impl TestNode {
     async fn new() -> Self {
-        let (api, driver, folder) = (FakeApi::default(), FakeDriver::default(), tempfile::tempdir().unwrap());
+        let api = FakeApi::default();
+        let driver = FakeDriver::default();
+        let folder = tempfile::tempdir().unwrap();
         api.patch(NODE, &json!({"metadata": {"name": "n", "uid": "n1"}}));
         api.patch(DRIVER, &json!({"spec": {"attachRequired": false}}));
-        let (metadata, size) =
-            (json!({"name": "data", "namespace": "shop", "uid": "c1"}), json!({"storage": "1Ki"}));
+        let metadata = json!({"name": "data", "namespace": "shop", "uid": "c1"});
+        let size = json!({"storage": "1Ki"});
         let status = json!({"phase": "Bound", "capacity": size});
         api.patch(CLAIM, &json!({"metadata": metadata, "spec": {"volumeName": "pv"}, "status": status}));
         let csi = json!({"driver": FakeDriver::NAME, "volumeHandle": "h"});
@@ -196,7 +198,8 @@ async fn files_that_a_driver_leaves_behind_are_never_deleted() {
 
 #[tokio::test]
 async fn volume_is_reported_as_in_use_and_attached_before_it_is_staged() {
-    let (node, name) = (TestNode::new().await, unique_volume_name(FakeDriver::NAME, "h"));
+    let node = TestNode::new().await;
+    let name = unique_volume_name(FakeDriver::NAME, "h");
     node.api.patch(DRIVER, &json!({"spec": {"attachRequired": true}}));
     interrupt(node.set_up("a"), || node.api.get(NODE)["status"]["volumesInUse"] == json!([name])).await;
     node.api.patch(NODE, &json!({"status": {"volumesAttached": [{"name": name, "devicePath": ""}]}}));

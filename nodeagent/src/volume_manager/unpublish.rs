@@ -43,7 +43,8 @@ impl VolumeManager {
     async fn release_volume(&self, record: &Record) -> Result<(), MountError> {
         let _lock = self.lock_volume(record.unique_name()).await?;
         let Some(record) = self.state().table.get(&record.paths.target).cloned() else { return Ok(()) };
-        let (root, target) = (self.dir.path(), &record.paths.target);
+        let root = self.dir.path();
+        let target = &record.paths.target;
         if record.phase >= Phase::Published {
             let driver = self.driver(&record.driver).await?;
             with_timeout(driver.unpublish(&record.handle, &root.join(target))).await?;
@@ -53,7 +54,8 @@ impl VolumeManager {
         let staging = self.state().table.unshared_staging(&record);
         if let Some(staging) = staging {
             if record.phase >= Phase::Staged {
-                let (driver, path) = (self.driver(&record.driver).await?, root.join(staging));
+                let driver = self.driver(&record.driver).await?;
+                let path = root.join(staging);
                 self.state().staged.remove(&path);
                 with_timeout(driver.unstage(&record.handle, &path)).await?;
                 self.revert(|table| table.set_phase(target, Phase::InUse));
@@ -65,7 +67,8 @@ impl VolumeManager {
     }
 
     async fn remove_path(&self, path: &Path) -> Result<(), MountError> {
-        let (root, path) = (self.dir.path().to_owned(), path.to_owned());
+        let root = self.dir.path().to_owned();
+        let path = path.to_owned();
         Ok(with_timeout(blocking(&root.join(&path), move || Ok(remove_mount_point(&root, &path)?))).await?)
     }
 
@@ -87,8 +90,8 @@ pub fn unmount_volumes(state_dir: &Path) -> io::Result<()> {
     if state_dir.join(crate::config::OWN_KUBELET_DIR).exists() {
         return Ok(());
     }
-    let (dir, table) =
-        (KubeletDir::new(&KubeletConfig::new("", state_dir, Vec::new())), load_table(state_dir));
+    let dir = KubeletDir::new(&KubeletConfig::new("", state_dir, Vec::new()));
+    let table = load_table(state_dir);
     let targets = table.records().map(|record| &record.paths.target);
     for path in targets.chain(table.records().filter_map(|record| record.paths.staging.as_ref())) {
         match remove_mount_point(dir.path(), path) {

@@ -22,7 +22,8 @@ pub(crate) fn disk_usage(dir: &Path, deadline: Option<Instant>) -> io::Result<Di
     let root = openat(CWD, dir, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV;
-    let (mut bytes, mut inodes) = (i128::from(fstat(&root)?.st_blocks) * 512, 1);
+    let mut bytes = i128::from(fstat(&root)?.st_blocks) * 512;
+    let mut inodes = 1;
     // Directories share the path of their parent: with a long one, a million empty directories would otherwise need
     // gigabytes of memory.
     let mut pending = vec![(Rc::<Path>::from(Path::new("")), OsString::from("."))];
@@ -44,7 +45,8 @@ pub(crate) fn disk_usage(dir: &Path, deadline: Option<Instant>) -> io::Result<Di
             }
             let Ok(stat) = statat(&current, name, AtFlags::SYMLINK_NOFOLLOW) else { continue };
             // The types of these fields depend on the architecture.
-            let (used, names) = (i128::from(stat.st_blocks) * 512, i128::from(stat.st_nlink));
+            let used = i128::from(stat.st_blocks) * 512;
+            let names = i128::from(stat.st_nlink);
             inodes += 1;
             if FileType::from_raw_mode(stat.st_mode) == FileType::Directory {
                 bytes += used;
@@ -83,7 +85,8 @@ mod tests {
     fn files_cannot_hide_in_deep_directories() {
         let dir = tempfile::tempdir().expect("a directory");
         let root = openat(CWD, dir.path(), OFlags::PATH, Mode::empty()).expect("a directory");
-        let (name, mut parent) = ("d".repeat(250), root);
+        let name = "d".repeat(250);
+        let mut parent = root;
         for _ in 0..20 {
             rustix::fs::mkdirat(&parent, &name, Mode::RWXU).expect("a directory");
             parent = openat(&parent, &name, OFlags::PATH, Mode::empty()).expect("a directory");

@@ -30,7 +30,8 @@ pub(crate) fn read_env_files(
 ) -> Result<(), EnvFileError> {
     let mut limit = MAX_FILE_BYTES;
     for reference in env::referenced_files(container) {
-        let (volume, path) = (&reference.volume_name, &reference.path);
+        let volume = &reference.volume_name;
+        let path = &reference.path;
         let name = (volume.clone(), path.clone());
         if sources.files.contains_key(&name) {
             continue;

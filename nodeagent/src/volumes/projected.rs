@@ -64,7 +64,8 @@ async fn credential_files(
     index: usize,
     part: &VolumeProjection,
 ) -> Result<VolumePayload, VolumeError> {
-    let (node, pod) = (volume.node, volume.pod);
+    let node = volume.node;
+    let pod = volume.pod;
     let mut all = VolumePayload::new();
     let mut add = |path: &str, content: &str, user: Option<i64>| {
         let (mode, owner) = volume_payload::credential_permissions(

@@ -128,7 +128,8 @@ mod tests {
         use std::sync::atomic::{AtomicBool, Ordering};
         const ROUNDS: usize = 2000;
         let dir = tempfile::tempdir().expect("a directory");
-        let (root, out) = (dir.path().join("volume"), dir.path().join("out"));
+        let root = dir.path().join("volume");
+        let out = dir.path().join("out");
         std::fs::create_dir_all(root.join("inner/secret")).expect("made");
         std::fs::create_dir_all(out.join("secret")).expect("made");
         std::os::unix::fs::symlink(&out, root.join("link")).expect("linked");
@@ -138,7 +139,8 @@ mod tests {
             scope.spawn(|| {
                 // Simulates a container that swaps a directory and a symlink while another container with a subPath
                 // starts.
-                let (inner, link) = (root.join("inner"), root.join("link"));
+                let inner = root.join("inner");
+                let link = root.join("link");
                 while !over.load(Ordering::Relaxed) {
                     renameat_with(CWD, &inner, CWD, &link, RenameFlags::EXCHANGE).expect("exchanged");
                 }

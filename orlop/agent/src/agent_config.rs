@@ -132,7 +132,8 @@ impl AgentConfig {
     /// Returns one `HOST:PORT` for each server. The agent's own server comes first, with its local address.
     pub fn server_addresses(&self) -> Vec<String> {
         let Some(own) = self.addresses.own_server else { return self.servers.clone() };
-        let (local, advertised) = (own.local.to_string(), own.advertised.to_string());
+        let local = own.local.to_string();
+        let advertised = own.advertised.to_string();
         let others = self.servers.iter().filter(|server| **server != local && **server != advertised);
         std::iter::once(&local).chain(others).cloned().collect()
     }
@@ -168,7 +169,9 @@ impl AgentConfig {
         let read = |path: &Path| {
             std::fs::read_to_string(path).with_context(|| format!("reading {}", path.display()))
         };
-        let (ca, certificate, key) = (read(&self.ca_file)?, read(&self.certificate)?, read(&self.key)?);
+        let ca = read(&self.ca_file)?;
+        let certificate = read(&self.certificate)?;
+        let key = read(&self.key)?;
         let client = Client::from_identity(&self.urls(), SERVER_NAME, &ca, &certificate, &key)?;
         Ok(client.with_user_agent("kubelet"))
     }

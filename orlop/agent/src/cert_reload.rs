@@ -62,7 +62,8 @@ fn reload(file: &AgentConfig, client: &Client) -> Result<()> {
 async fn annotate_node(file: &AgentConfig, client: &Client) -> Result<()> {
     // Hollow nodes share one certificate, which is not reported.
     let NodeKind::Embedded { name, .. } = &file.role else { return Ok(()) };
-    let (bundle, certificate) = (read(&file.ca_file)?, read(&file.certificate)?);
+    let bundle = read(&file.ca_file)?;
+    let certificate = read(&file.certificate)?;
     let (_, expires) = certificates::validity(&certificate).context("invalid certificate")?;
     let report = KeyReport {
         trusted_cas: certificates::ids(&bundle),

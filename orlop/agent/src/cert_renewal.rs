@@ -112,7 +112,8 @@ impl CertRenewal {
 
     /// Returns whether the clock of a server was set. Warns once if a clock differs from that of this host.
     fn observe_clocks(&mut self, answered: &[(&Client, &ServerAnswer)]) -> bool {
-        let (mut has_stepped, mut skew) = (false, None);
+        let mut has_stepped = false;
+        let mut skew = None;
         for (server, answer) in answered {
             let url = server.server_url().unwrap_or_default();
             has_stepped |= self.clocks.observe(&url, answer.time);

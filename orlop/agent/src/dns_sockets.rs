@@ -73,7 +73,8 @@ impl SocketHolder {
         if bound.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse)
             && let Ok((sockets, previous)) = take_over(&dir, address)
         {
-            let (sockets, previous) = (Arc::new(sockets), Some(previous));
+            let sockets = Arc::new(sockets);
+            let previous = Some(previous);
             return Ok(Self { sockets, dir, cgroup: cgroup(cgroup_root), previous });
         }
         // A previous process does not respond, or has sockets of another address or network namespace.
@@ -207,8 +208,10 @@ mod tests {
 
     #[test]
     fn queries_wait_for_the_next_agent() {
-        let (folder, address) = (tempfile::tempdir().unwrap(), IpAddr::from([127, 0, 0, 1]));
-        let (udp, tcp) = (UdpSocket::bind((address, 0)).unwrap(), TcpListener::bind((address, 0)).unwrap());
+        let folder = tempfile::tempdir().unwrap();
+        let address = IpAddr::from([127, 0, 0, 1]);
+        let udp = UdpSocket::bind((address, 0)).unwrap();
+        let tcp = TcpListener::bind((address, 0)).unwrap();
         UdpSocket::bind((address, 0)).unwrap().send_to(b"query", udp.local_addr().unwrap()).unwrap();
         let listener = with_address(folder.path(), |address| UnixListener::bind(address)).unwrap();
         let holder = std::thread::spawn(move || hand_over(&udp, &tcp, &listener));

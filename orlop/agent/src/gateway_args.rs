@@ -63,7 +63,8 @@ impl GatewayArgs {
     /// Returns the settings for the gateway of a node. Its cgroup is below `cgroup_root`, so the process ends with the
     /// node's containers.
     pub fn settings(&self, state_dir: &Path, netns: Option<PathBuf>, cgroup_root: &str) -> gateway::Settings {
-        let (cgroup, memory_limit) = (format!("{cgroup_root}/gateway"), self.gateway_memory_limit);
+        let cgroup = format!("{cgroup_root}/gateway");
+        let memory_limit = self.gateway_memory_limit;
         let trusted_proxies = TrustedProxies {
             proxy_protocol: self.gateway_proxy_protocol_from.clone(),
             forwarded_headers: self.gateway_forwarded_headers_from.clone(),

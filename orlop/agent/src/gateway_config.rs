@@ -91,7 +91,8 @@ impl NodeGateway {
         settings: gateway::Settings,
         surroundings: Surroundings,
     ) -> Self {
-        let (ports, lost_ports) = (watch::Sender::default(), watch::Sender::default());
+        let ports = watch::Sender::default();
+        let lost_ports = watch::Sender::default();
         Self {
             node_name: node_name.to_owned(),
             address: address.into(),
@@ -153,7 +154,8 @@ impl NodeGateway {
                     return;
                 }
                 if inputs.state.is_outdated() {
-                    let (next, users) = (inputs.build(), inputs.state.ports());
+                    let next = inputs.build();
+                    let users = inputs.state.ports();
                     sources.send_replace(inputs.state.sources());
                     ports.send_if_modified(|sent| std::mem::replace(sent, users.clone()) != users);
                     let used = next.endpoints();

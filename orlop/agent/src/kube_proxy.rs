@@ -65,7 +65,8 @@ async fn run_proxy(arguments: ProxyArgs) -> Result<()> {
     let stopping = CancellationToken::new();
     stop_on_signal(stopping.clone())?;
     let dns = host_dns::follow(arguments.resolv_conf.clone(), networks.dns_ips());
-    let (version, metrics) = (env!("CARGO_PKG_VERSION"), arguments.metrics_bind_address);
+    let version = env!("CARGO_PKG_VERSION");
+    let metrics = arguments.metrics_bind_address;
     tokio::spawn(serving::component::serve_insecure(metrics));
     let server = client.server_url();
     tracing::info!(target: "orlop::process", version, node = name, server, %metrics, "kube-proxy started");

@@ -144,7 +144,8 @@ async fn follow_server() -> Result<()> {
 /// Runs an agent of `orlop up`, with the configuration at `path`, until that process stops it.
 pub fn run_as_child(path: PathBuf) -> LocalBoxFuture<'static, Result<()>> {
     Box::pin(async move {
-        let (file, requests) = (AgentConfig::read(&path)?, StopRequests::from_parent()?);
+        let file = AgentConfig::read(&path)?;
+        let requests = StopRequests::from_parent()?;
         let flags = NodeArgs { host: file.host.clone().unwrap_or_default(), ..NodeArgs::default() };
         serve(path, file, &flags, requests).await
     })
@@ -155,8 +156,8 @@ async fn serve(path: PathBuf, file: AgentConfig, flags: &NodeArgs, mut requests:
     let shutdown = CancellationToken::new();
     tokio::spawn(client.clone().monitor_servers());
     tokio::spawn(may_block(cert_reload::follow(file.clone(), client.clone(), shutdown.clone())));
-    let (renews, (stepped, clock_steps)) =
-        (matches!(requests, StopRequests::Signals { .. }), watch::channel(()));
+    let renews = matches!(requests, StopRequests::Signals { .. });
+    let (stepped, clock_steps) = watch::channel(());
     let renewal = cert_renewal::CertRenewal::new(file.clone(), client.clone(), renews, stepped);
     tokio::spawn(shutdown.clone().run_until_cancelled_owned(may_block(renewal.run())));
     match &file.role {
@@ -262,7 +263,8 @@ impl NodeProcess {
         let NodeKind::Embedded { name, address, netns, cgroup_root, state_dir, .. } = &file.role else {
             bail!("not a node with containers");
         };
-        let (host, overlay_addresses) = (&flags.host, self.wireguard.as_ref().map(|(_, it)| it.clone()));
+        let host = &flags.host;
+        let overlay_addresses = self.wireguard.as_ref().map(|(_, it)| it.clone());
         let informers = InformerFactory::new(client.clone()).with_disk_cache(Some(self.disk_cache.clone()));
         let network = pod_routes::NodeNetwork::new(file, overlay_addresses.clone(), &flags.trusted_network)?;
         let network = network.record_forwarding(state_dir).await?;
@@ -273,7 +275,9 @@ impl NodeProcess {
         let settings = host.gateway.settings(state_dir, netns.clone(), cgroup_root);
         let surroundings = Surroundings::watch(netns.as_deref(), &unreachable_nodes, !flags.disable_proxy);
         let gateway = NodeGateway::new(name, *address, settings, surroundings.await?);
-        let (networks, runtime, endpoints) = (&file.networks, &self.runtime, gateway.endpoints());
+        let networks = &file.networks;
+        let runtime = &self.runtime;
+        let endpoints = gateway.endpoints();
         let lookups = Arc::<proxy::dns::LookupLog>::default();
         let policies =
             network_policy::enforce(name, netns.clone(), networks, &informers, runtime, endpoints, &lookups);
@@ -301,7 +305,8 @@ impl NodeProcess {
         config.image_services =
             Some(Arc::new(NodeImageServices::open(&self.runtime, blobs, state_dir).await?));
         self.spawn_node_agent(config, host, informers);
-        let (version, servers) = (env!("CARGO_PKG_VERSION"), &file.servers);
+        let version = env!("CARGO_PKG_VERSION");
+        let servers = &file.servers;
         tracing::info!(target: "orlop::process", version, node = name, %address, ?servers, "agent started");
         Ok(())
     }
@@ -314,8 +319,8 @@ impl NodeProcess {
         informers: &InformerFactory,
     ) -> watch::Receiver<Vec<nodeagent::TunnelConfig>> {
         let (tunnels, receiver) = watch::channel(server_list::tunnels(file));
-        let (client, slices) =
-            (informers.client().clone(), informers.get::<EndpointSlice>(client::ListScope::all()));
+        let client = informers.client().clone();
+        let slices = informers.get::<EndpointSlice>(client::ListScope::all());
         let wireguard = self.wireguard.clone().map(|(wireguard, _)| wireguard);
         self.tasks.spawn(server_list::follow(
             path.to_owned(),
@@ -362,7 +367,8 @@ impl NodeProcess {
         let (unreachable, receiver) = watch::channel(BTreeSet::new());
         let runtime = self.runtime.clone();
         self.spawn("pod network", pod_routes::follow(network, informers.clone(), runtime.clone(), applied));
-        let (name, informers) = (name.to_owned(), informers.clone());
+        let name = name.to_owned();
+        let informers = informers.clone();
         self.spawn(
             "node probes",
             pod_probes::PodProbes { name, informers, runtime, plan, unreachable }.run(),
@@ -400,7 +406,8 @@ impl NodeProcess {
         informers: InformerFactory,
         config: proxy::ProxyConfig,
     ) -> proxy::ProxyConfig {
-        let (revision, sockets) = (watch::Sender::new(0), watch::Sender::new(None));
+        let revision = watch::Sender::new(0);
+        let sockets = watch::Sender::new(None);
         let config = proxy::ProxyConfig {
             gateway_revision: revision.subscribe(),
             gateway_sockets: sockets.subscribe(),

@@ -45,7 +45,8 @@ pub async fn enforce(
     lookups: &Arc<LookupLog>,
 ) -> Result<impl Future<Output = Result<()>> + use<>> {
     let cidrs = crate::kube_proxy::cluster_cidrs(cluster)?;
-    let (node_name, lookups) = (node_name.to_owned(), lookups.clone());
+    let node_name = node_name.to_owned();
+    let lookups = lookups.clone();
     let config = PolicyConfig { node_name, netns, cidrs, gateway_endpoints };
     let running = runtime.list_sandboxes().await?.into_iter().filter(|sandbox| sandbox.ready);
     let running = running.map(|sandbox| (sandbox.id.0.clone(), (sandbox.ips.clone(), pod(&sandbox))));

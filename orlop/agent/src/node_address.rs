@@ -171,13 +171,15 @@ mod tests {
 
         let check = |line: &[&str], host: [u8; 4], expected: &str| {
             let matches = NodeArgs::augment_args(clap::Command::new("agent")).get_matches_from(line);
-            let (flags, mut file) = (NodeArgs::from_arg_matches(&matches).unwrap(), node());
+            let flags = NodeArgs::from_arg_matches(&matches).unwrap();
+            let mut file = node();
             set_address(&mut file, host.into());
-            let (overlay, tunnels) =
-                (Some(vec![[10, 243, 0, 1].into()]), tokio::sync::watch::channel(Vec::new()).1);
+            let overlay = Some(vec![[10, 243, 0, 1].into()]);
+            let tunnels = tokio::sync::watch::channel(Vec::new()).1;
             let config = crate::kubelet_config(&file, &flags, overlay, tunnels).unwrap();
-            let (first, further, external) =
-                (config.addresses, config.further_addresses, config.external_addresses);
+            let first = config.addresses;
+            let further = config.further_addresses;
+            let external = config.external_addresses;
             assert_eq!(format!("{first:?} {further:?} {external:?}"), expected);
         };
         check(&["agent"], [192, 168, 1, 2], "[10.243.0.1] [192.168.1.2] []");

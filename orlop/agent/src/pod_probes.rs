@@ -80,7 +80,8 @@ impl PodProbes {
         nodes: &SharedInformer<Node>,
         peers: &watch::Sender<BTreeMap<String, Peer>>,
     ) {
-        let (mut changes, mut plan) = (nodes.subscribe(), self.plan.clone());
+        let mut changes = nodes.subscribe();
+        let mut plan = self.plan.clone();
         loop {
             while changes.try_next().is_some() {}
             peers.send_replace(self.peers(nodes));

@@ -56,7 +56,8 @@ impl NodeNetwork {
         let NodeKind::Embedded { name, address, netns, .. } = &file.role else {
             bail!("not a node with containers")
         };
-        let (cluster, node_ips) = (&file.networks, overlay_addresses.clone().unwrap_or(vec![*address]));
+        let cluster = &file.networks;
+        let node_ips = overlay_addresses.clone().unwrap_or(vec![*address]);
         let own_port = file.addresses.own_server.map(|server| server.local.port());
         let own_server = node_ips.iter().filter_map(|ip| Some(SocketAddr::new(*ip, own_port?)));
         let overlay = OverlayConfig {
@@ -95,7 +96,8 @@ impl NodeNetwork {
     pub async fn record_forwarding(mut self, state_dir: &Path) -> Result<NodeNetwork> {
         if self.netns.is_none() {
             for cidr in &self.config.cluster_cidrs {
-                let (dir, family) = (state_dir.to_owned(), IpFamily::of(*cidr));
+                let dir = state_dir.to_owned();
+                let family = IpFamily::of(*cidr);
                 let closed = tokio::task::spawn_blocking(move || network::forwarding::record(&dir, family));
                 self.closed_links.extend(closed.await??);
             }
@@ -131,7 +133,9 @@ async fn keep_routes(
     needs_probe: bool,
     runtime: &EmbeddedRuntime,
 ) {
-    let (mut probes, mut applied, mut applied_at) = (None, None, Instant::now());
+    let mut probes = None;
+    let mut applied = None;
+    let mut applied_at = Instant::now();
     loop {
         let candidates = allowed.borrow_and_update().clone();
         let is_probing = needs_probe && candidates.as_ref().is_some_and(|routes| !routes.is_empty());
@@ -197,7 +201,8 @@ async fn follow_nodes(
     }
     let mut changes = nodes.subscribe();
     let mut check = tokio::time::interval(CHECK_INTERVAL);
-    let (mut applied, mut ranges) = (None::<PeerPlan>, Vec::<IpNet>::new());
+    let mut applied = None::<PeerPlan>;
+    let mut ranges = Vec::<IpNet>::new();
     loop {
         let due = tokio::select! {
             change = changes.next() => match change {

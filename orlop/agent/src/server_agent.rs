@@ -158,7 +158,8 @@ impl ServerAgent {
     /// Returns a function that has the addresses which the node's WireGuard process knows for a member. Among them is
     /// the overlay address, which also works behind NAT. They are followed while the function exists.
     pub fn follow_member_addresses(&self) -> impl Fn(u64) -> Vec<String> + Send + Sync + use<> {
-        let ((sender, servers), layout) = (watch::channel(Vec::<ServerStatus>::new()), self.layout());
+        let (sender, servers) = watch::channel(Vec::<ServerStatus>::new());
+        let layout = self.layout();
         tokio::spawn(async move {
             while !sender.is_closed() {
                 let layout = layout.clone();

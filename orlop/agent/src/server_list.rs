@@ -51,7 +51,8 @@ pub async fn follow(
     slices.add_index(BY_SERVICE, service_of);
     let mut changes = slices.subscribe();
     tokio::spawn(check_join(file.clone(), client.clone()));
-    let (initial, mut endpoints) = (file.servers.clone(), Vec::new());
+    let initial = file.servers.clone();
+    let mut endpoints = Vec::new();
     loop {
         let searched = tokio::select! {
             change = changes.next() => if change.is_some() { None } else { return },

@@ -49,7 +49,8 @@ pub enum StopRequests {
 impl StopRequests {
     /// Handles signals. Also stops when `other` ends.
     pub fn from_signals(other: BoxFuture<'static, StopMode>) -> std::io::Result<StopRequests> {
-        let (interrupt, terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+        let interrupt = signal(SignalKind::interrupt())?;
+        let terminate = signal(SignalKind::terminate())?;
         Ok(StopRequests::Signals { interrupt, terminate, other })
     }
 

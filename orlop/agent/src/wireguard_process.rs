@@ -74,7 +74,8 @@ impl Supervisor {
         let NodeKind::Embedded { name, netns: None, cgroup_root, state_dir, .. } = &file.role else {
             return Ok(None);
         };
-        let (networks, dir) = (&file.networks, wireguard::dir(state_dir));
+        let networks = &file.networks;
+        let dir = wireguard::dir(state_dir);
         let own_server = file.addresses.own_server.filter(|server| server.listens_on_all_addresses);
         let settings = wireguard::Settings {
             node: name.clone(),
@@ -91,8 +92,8 @@ impl Supervisor {
         let program = fs::metadata(EXECUTABLE)?;
         let executable = format!("{}-{}-{}", program.dev(), program.ino(), program.mtime());
         let launch = serde_json::to_string(&Launch { settings, executable })?;
-        let (status, servers) =
-            (watch::channel(LocalStatus::default()), watch::channel(file.all_server_addresses()));
+        let status = watch::channel(LocalStatus::default());
+        let servers = watch::channel(file.all_server_addresses());
         let cgroup = format!("{cgroup_root}/wireguard");
         let supervisor = Supervisor { launch, dir, cgroup, status: status.0, servers: servers.1 };
         Ok(Some((supervisor, WireGuard { status: status.1, servers: servers.0 })))

@@ -82,7 +82,8 @@ impl ClusterNetwork {
     /// # Errors
     /// When a CIDR is invalid or too small, when two overlap, or when the two lists have different families.
     pub fn validate(&self) -> Result<()> {
-        let (pods, services) = (self.pod_cidrs()?, self.service_cidrs()?);
+        let pods = self.pod_cidrs()?;
+        let services = self.service_cidrs()?;
         if !pods.iter().copied().map(IpFamily::of).eq(services.iter().copied().map(IpFamily::of)) {
             bail!(
                 "pod CIDRs {} and service CIDRs {} must have the same IP families in the same order; set both, as in \
@@ -256,7 +257,8 @@ mod tests {
     #[test]
     fn overlay_has_the_families_of_the_cluster() {
         let overlay = |pods: &str, overlay: &str| {
-            let (cluster_cidr, overlay_cidr) = (pods.to_owned(), overlay.to_owned());
+            let cluster_cidr = pods.to_owned();
+            let overlay_cidr = overlay.to_owned();
             let networks = ClusterNetwork { cluster_cidr, overlay_cidr, ..ClusterNetwork::default() };
             let cidrs = networks.validate_overlay().and_then(|()| networks.overlay_cidrs());
             cidrs.map_or_else(|error| error.to_string(), |cidrs| format!("{cidrs:?}"))

@@ -51,7 +51,8 @@ struct ConfigFile {
 /// # Errors
 /// When the command line or the file is invalid, and when help is requested.
 pub fn parse(cli: Command, mut arguments: Vec<OsString>, default_file: &Path) -> Result<Parsed, clap::Error> {
-    let (mut command, mut depth) = (&cli, 1);
+    let mut command = &cli;
+    let mut depth = 1;
     while let Some(subcommand) = arguments.get(depth).and_then(|name| command.find_subcommand(name)) {
         (command, depth) = (subcommand, depth + 1);
     }
@@ -61,7 +62,8 @@ pub fn parse(cli: Command, mut arguments: Vec<OsString>, default_file: &Path) ->
     let (Some(given), Some(mut file)) = (given, file) else {
         return Ok(Parsed { matches: cli.try_get_matches_from(arguments)?, warnings: Vec::new() });
     };
-    let (mut flags, mut warnings) = (Vec::new(), Vec::new());
+    let mut flags = Vec::new();
+    let mut warnings = Vec::new();
     for (key, value) in std::mem::take(&mut file.values) {
         let Some(flag) = find_flag(command, &key).filter(|_| key != CONFIG) else {
             let has_key = |other: &&Command| find_flag(other, CONFIG).and(find_flag(other, &key)).is_some();

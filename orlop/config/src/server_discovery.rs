@@ -56,7 +56,8 @@ async fn ask(own: IpAddr, target: Ipv4Addr, ports: &BTreeSet<u16>) -> io::Result
     for port in ports {
         socket.send_to(QUERY, (target, *port)).await?;
     }
-    let (mut found, mut datagram) = (BTreeSet::new(), [0; 2 * ANSWER.len()]);
+    let mut found = BTreeSet::new();
+    let mut datagram = [0; 2 * ANSWER.len()];
     let deadline = tokio::time::Instant::now() + ANSWER_TIMEOUT;
     while found.len() < MAX_ANSWERS
         && tokio::time::Instant::now() < deadline
@@ -77,7 +78,8 @@ mod tests {
     #[tokio::test]
     async fn only_queries_are_answered() {
         let bind = || UdpSocket::bind((Ipv4Addr::LOCALHOST, 0));
-        let (server, client) = (bind().await.unwrap(), bind().await.unwrap());
+        let server = bind().await.unwrap();
+        let client = bind().await.unwrap();
         let address = server.local_addr().unwrap();
         tokio::spawn(answer_on(server));
         // Two servers must not answer each other's answers.

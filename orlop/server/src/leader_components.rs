@@ -149,7 +149,8 @@ impl LeaderComponents {
                 load_balancer: self.load_balancer.clone(),
                 ..ControllerSettings::default()
             };
-            let (this, term) = (self.clone(), term.clone());
+            let this = self.clone();
+            let term = term.clone();
             let service_account_client =
                 move |name: &str| this.client(User::service_account("kube-system", name)).with_fencing(&term);
             spawn_controllers(&mut running, settings, service_account_client, informers, shutdown);

@@ -170,7 +170,8 @@ struct StopSignals {
 
 impl StopSignals {
     fn new(arguments: &ServerArgs) -> Result<StopSignals> {
-        let (interrupt, terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+        let interrupt = signal(SignalKind::interrupt())?;
+        let terminate = signal(SignalKind::terminate())?;
         Ok(StopSignals { interrupt, terminate, has_parent: arguments.netns.is_some() })
     }
 
@@ -251,7 +252,8 @@ async fn run_server(mut arguments: ServerArgs) -> Result<()> {
         tracing::warn!("{warning}");
     }
     let selector = server_address::update(&layout, &mut file, arguments.address_flags())?;
-    let ((node, member_addresses), mut plane) = (start_node(&arguments, &layout, &file)?.unzip(), None);
+    let (node, member_addresses) = start_node(&arguments, &layout, &file)?.unzip();
+    let mut plane = None;
     let serving = async {
         let plane = plane.insert(start(&arguments, layout.clone(), &file, member_addresses).await?);
         report_ready(&arguments, &layout, &file);
@@ -273,7 +275,8 @@ async fn run_server(mut arguments: ServerArgs) -> Result<()> {
     if plane.is_some() {
         tracing::info!(target: "orlop::process", "server stopping");
     }
-    let (killing, signalled) = (CancellationToken::new(), signals.next());
+    let killing = CancellationToken::new();
+    let signalled = signals.next();
     let stopping = async {
         // When the host shuts down, the agent needs the API server while it stops its pods.
         if let Some(node) = node {
@@ -299,8 +302,8 @@ fn start_node(
     layout: &DataDir,
     file: &ServerConfig,
 ) -> Result<Option<(OwnNode, MemberAddresses)>> {
-    let (local, listens_on_all_addresses) =
-        (arguments.local_address(), arguments.bind_address.is_unspecified());
+    let local = arguments.local_address();
+    let listens_on_all_addresses = arguments.bind_address.is_unspecified();
     let agent = ServerAgent {
         data_dir: layout.root().to_owned(),
         server_name: file.name.clone(),
@@ -311,7 +314,8 @@ fn start_node(
     let Some(node) = OwnNode::start(arguments.own_node, agent.clone()) else { return Ok(None) };
     // Behind NAT, this server gets its first snapshot only through WireGuard. So its node joins at another server.
     if let Some(servers) = agent.join.as_ref().filter(|_| matches!(agent.host_node(), Ok(HostNode::None))) {
-        let (ca, user) = (CertificateAuthority::load_or_create(&layout.pki())?, server_node_user(&file.name));
+        let ca = CertificateAuthority::load_or_create(&layout.pki())?;
+        let user = server_node_user(&file.name);
         let issued = ca.issue_in_memory(&user.name, apiserver::MASTERS)?;
         let urls = Vec::from_iter(servers.split(',').map(|server| format!("https://{server}")));
         node.set_client(client::Client::from_identity(
@@ -348,7 +352,8 @@ async fn start(
     file: &ServerConfig,
     member_addresses: Option<MemberAddresses>,
 ) -> Result<ControlPlane> {
-    let (name, address) = (file.name.clone(), file.address.to_string());
+    let name = file.name.clone();
+    let address = file.address.to_string();
     ControlPlane::start(control_plane::ControlPlaneConfig {
         manifests: arguments.manifests.clone().unwrap_or_else(|| layout.manifests()),
         layout,

@@ -93,7 +93,8 @@ pub(crate) fn enable_by_default(layout: &DataDir) -> Result<()> {
 
 /// Returns the host's node if the server is to run an agent. Logs why not.
 fn node_to_run(flags: OwnNodeArgs, agent: &ServerAgent) -> Result<Option<HostNode>> {
-    let (layout, node) = (DataDir::new(&agent.data_dir), agent.host_node()?);
+    let layout = DataDir::new(&agent.data_dir);
+    let node = agent.host_node()?;
     let is_default = layout.agent_marker().exists();
     let Decision::Skip(warning) = decide(flags, is_default, &node) else {
         if !is_default {
@@ -124,8 +125,10 @@ impl OwnNode {
             node_to_run(flags, &agent).inspect_err(|error| error!("this server runs no pods: {error:#}"));
         let has_identity = node.ok()?? != HostNode::None;
         let (client, receiver) = watch::channel(None);
-        let (stopping, killing) = (CancellationToken::new(), CancellationToken::new());
-        let (stop, kill) = (stopping.clone(), killing.clone());
+        let stopping = CancellationToken::new();
+        let killing = CancellationToken::new();
+        let stop = stopping.clone();
+        let kill = killing.clone();
         let task = tokio::spawn(async move {
             let mut process = None;
             stop.run_until_cancelled(supervise(&agent, has_identity, receiver, &mut process)).await;

@@ -221,7 +221,8 @@ mod tests {
     #[test]
     fn directories_are_swapped_with_and_without_rename_exchange() {
         let folder = tempfile::tempdir().unwrap();
-        let (new, store) = (folder.path().join("store.before-7"), folder.path().join("store"));
+        let new = folder.path().join("store.before-7");
+        let store = folder.path().join("store");
         for (dir, text) in [(&new, "new"), (&store, "old")] {
             std::fs::create_dir(dir).unwrap();
             std::fs::write(dir.join("log"), text).unwrap();

@@ -130,7 +130,8 @@ impl ScheduledBackups {
                         (EventType::Warning, "BackupFailed", format!("{error:#}"))
                     }
                 };
-                let (regarding, reason) = (regarding.clone(), reason.to_owned());
+                let regarding = regarding.clone();
+                let reason = reason.to_owned();
                 recorder.record(EventInfo { regarding, kind, reason, action: String::new(), message });
             }
         };
@@ -152,7 +153,8 @@ impl ScheduledBackups {
     /// Waits for the next time of the schedule. After a step forward of the clock, one backup is due for all missed times.
     async fn next_time(&self) {
         let next = || self.schedule.next(Timestamp::now(), &TimeZone::UTC).unwrap_or(Timestamp::MAX);
-        let (mut due, mut detector) = (next(), StepDetector::default());
+        let mut due = next();
+        let mut detector = StepDetector::default();
         while Timestamp::now() < due {
             if detector.observe(client::clock::now()).is_some_and(|step| step.size.is_negative()) {
                 due = next();

@@ -22,7 +22,8 @@ pub struct AddressFlags {
 
 /// Sets the address in `file` to the current one, and saves it. Returns the selector that finds later changes.
 pub fn update(layout: &DataDir, file: &mut ServerConfig, flags: AddressFlags) -> Result<AddressSelector> {
-    let (previous, path) = (file.address, layout.address_history());
+    let previous = file.address;
+    let path = layout.address_history();
     // A damaged file is no reason to keep the server down: the address in `file` is enough to go on.
     let stored: Option<AddressHistory> =
         std::fs::read(&path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());

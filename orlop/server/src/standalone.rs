@@ -113,7 +113,8 @@ async fn run_controller_manager(arguments: ControllerManagerArgs) -> Result<()> 
     let token_renewal = tokio::spawn(clients.clone().renew_tokens(client.clone()));
     let start = |term: &LeaderTerm, shutdown: &CancellationToken| {
         let mut running = JoinSet::new();
-        let (clients, term) = (clients.clone(), term.clone());
+        let clients = clients.clone();
+        let term = term.clone();
         let service_account_client = move |name: &str| clients.client(name).with_fencing(&term);
         leader_components::spawn_controllers(
             &mut running,
@@ -135,7 +136,8 @@ fn start_serving(component: &str, client: &Client, address: SocketAddr) {
     if let Some(address) = address {
         tokio::spawn(serving::component::serve_secure(address, client.clone()));
     }
-    let (version, server) = (env!("CARGO_PKG_VERSION"), client.server_url());
+    let version = env!("CARGO_PKG_VERSION");
+    let server = client.server_url();
     let metrics = address.map(tracing::field::display);
     tracing::info!(target: "orlop::process", version, server, metrics, "{component} started");
 }

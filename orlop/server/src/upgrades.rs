@@ -17,7 +17,8 @@ const GROUP: &str = "system:masters";
 pub(crate) async fn follow(plane: &ControlPlane, layout: &DataDir, name: &str, has_agent: bool) {
     let ca = plane.ca().clone();
     let connect = move |address: &str| {
-        let (urls, identity) = ([format!("https://{address}")], ca.issue_in_memory(USER, GROUP)?);
+        let urls = [format!("https://{address}")];
+        let identity = ca.issue_in_memory(USER, GROUP)?;
         Ok(Client::from_identity(&urls, SERVER_NAME, &ca.ca_pem(), &identity.cert_pem, &identity.key_pem)?)
     };
     let follower = Follower {

@@ -16,7 +16,8 @@ fn orlop(arguments: &[&str]) -> (TempDir, Command) {
     let home = tempfile::tempdir().unwrap();
     fs::set_permissions(home.path(), Permissions::from_mode(0o777)).unwrap();
     // Another user may have no access to the build directory.
-    let (built, program) = (env!("CARGO_BIN_EXE_orlop"), home.path().join("orlop"));
+    let built = env!("CARGO_BIN_EXE_orlop");
+    let program = home.path().join("orlop");
     if fs::hard_link(built, &program).is_err() {
         // Not `fs::copy`: a process that another test starts meanwhile would keep the file open for writing.
         assert!(Command::new("cp").arg(built).arg(&program).status().unwrap().success());

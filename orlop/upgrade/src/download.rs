@@ -26,8 +26,10 @@ pub(crate) enum DownloadError {
 
 /// Makes sure that `dir` has the binary, and no other one. Continues an interrupted download.
 pub(crate) async fn fetch(client: &Client, binary: &Binary, dir: &Path) -> Result<PathBuf, DownloadError> {
-    let (target, partial) = (dir.join(&binary.digest), dir.join(format!("{}.partial", binary.digest)));
-    let (dir, digest) = (dir.to_owned(), binary.digest.clone());
+    let target = dir.join(&binary.digest);
+    let partial = dir.join(format!("{}.partial", binary.digest));
+    let dir = dir.to_owned();
+    let digest = binary.digest.clone();
     on_disk(move || remove_others(&dir, &digest)).await?;
     let file = if target.exists() { target.clone() } else { partial };
     let mut offset = file.metadata().map_or(0, |metadata| metadata.len());

@@ -60,7 +60,8 @@ impl Follower {
     }
 
     async fn report_and_follow(self) {
-        let (mut healthy_since, mut has_warned) = (None, false);
+        let mut healthy_since = None;
+        let mut has_warned = false;
         loop {
             let pause = match self.step(&mut healthy_since).await {
                 Ok(Next::Restart) => return info!(target: "orlop::process", "restarting to try a new binary"),
@@ -109,7 +110,8 @@ impl Follower {
     }
 
     fn report(&self, marker: Option<&Marker>) -> Report {
-        let (own, architecture) = (version::own(), std::env::consts::ARCH.to_owned());
+        let own = version::own();
+        let architecture = std::env::consts::ARCH.to_owned();
         Report {
             server: self.server.clone(),
             follows_server: self.role == Role::ServerAgent,
@@ -168,7 +170,8 @@ impl Follower {
             return Ok(Phase::Done);
         }
         let others = order.sources.iter().filter_map(|address| (self.connect)(address).ok());
-        let (dir, mut errors) = (installation.binaries(), Vec::new());
+        let dir = installation.binaries();
+        let mut errors = Vec::new();
         for client in [self.client.clone()].into_iter().chain(others).collect::<Vec<_>>() {
             let file = match download::fetch(&client, &order.binary, &dir).await {
                 Ok(file) => file,

@@ -172,7 +172,8 @@ impl Installation {
         let is_over = matches!(phase, Phase::Done | Phase::Failed(_));
         let mut marker = marker.clone();
         marker.progress.phase = phase;
-        let (path, content) = (self.marker_file(), serde_json::to_vec(&marker)?);
+        let path = self.marker_file();
+        let content = serde_json::to_vec(&marker)?;
         if !is_over {
             return self.write(&path, &content);
         }
@@ -262,7 +263,8 @@ mod tests {
     /// Runs the first steps of an upgrade, and then starts the host twice. Returns its binary and its phase.
     fn crash_after(steps: usize) -> (String, Phase) {
         let folder = tempfile::tempdir().unwrap();
-        let (installed, download) = (folder.path().join("orlop"), folder.path().join("download"));
+        let installed = folder.path().join("orlop");
+        let download = folder.path().join("download");
         fs::write(&installed, "old").unwrap();
         fs::write(&download, "new").unwrap();
         let host = Installation { dir: folder.path().join(DIR), command: "agent", installed };
@@ -302,7 +304,8 @@ mod tests {
     #[test]
     fn data_of_a_newer_cluster_version_is_refused() {
         let folder = tempfile::tempdir().unwrap();
-        let (host, own) = (Installation::new(folder.path(), Role::Server).unwrap(), version::own().protocol);
+        let host = Installation::new(folder.path(), Role::Server).unwrap();
+        let own = version::own().protocol;
         for (recorded, is_usable) in [(0, true), (own, true), (own + 1, false), (own, false)] {
             host.record_cluster_version(recorded).unwrap();
             assert_eq!(check_data_dir(folder.path()).is_ok(), is_usable, "{recorded}");

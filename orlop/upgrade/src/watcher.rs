@@ -96,7 +96,8 @@ fn begin(data_dir: &Path, role: Role) -> Result<Option<(Installation, Marker, Fi
 
 /// Returns a command with the arguments of this process.
 fn command(program: &Path) -> Command {
-    let (mut command, mut arguments) = (Command::new(program), std::env::args_os());
+    let mut command = Command::new(program);
+    let mut arguments = std::env::args_os();
     command.arg0(arguments.next().unwrap_or_default()).args(arguments);
     command
 }
@@ -155,7 +156,8 @@ fn record_failure(installation: &Installation, marker: &Marker, error: &anyhow::
 
 impl Watched {
     fn spawn(program: &Path) -> Result<Watched> {
-        let (terminate, interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+        let terminate = signal(SignalKind::terminate())?;
+        let interrupt = signal(SignalKind::interrupt())?;
         let binary = File::open(program)?;
         let mut command = command(program);
         // Ctrl-C must reach the child only once. It dies with the watcher, as the one process that it stands for would.

@@ -37,7 +37,8 @@ fn may_follow(entries: &[Entry], entry: &Entry) -> bool {
     let Some(previous) = entries.last() else {
         return entry.path.is_empty() && entry.file_type() == FileType::Directory;
     };
-    let (path, is_directory) = (entry.path(), previous.file_type() == FileType::Directory);
+    let path = entry.path();
+    let is_directory = previous.file_type() == FileType::Directory;
     let mut open_directories = previous.path().ancestors().skip(usize::from(!is_directory));
     entry.path.len() <= MAX_PATH_BYTES
         && path > previous.path()
@@ -98,7 +99,8 @@ impl Client {
     /// Lists volumes at one point in time. If the previous listing was of the same volumes, the node also keeps a copy of
     /// the files that have changed since the first one.
     pub fn list(&mut self, volumes: &[VolumeId], freeze_timeout: Duration) -> io::Result<Vec<Listing>> {
-        let (mut listings, mut budget) = (Vec::<Listing>::new(), 2 * MAX_LISTING_BYTES);
+        let mut listings = Vec::<Listing>::new();
+        let mut budget = 2 * MAX_LISTING_BYTES;
         let mut response = self.call(&Request::List { volumes: volumes.to_vec(), freeze_timeout })?.0;
         loop {
             let is_last = listings.len() == volumes.len();

@@ -105,7 +105,8 @@ pub fn receive<T: DeserializeOwned>(stream: &mut impl Read) -> io::Result<(T, Ve
             _ => Err(io::Error::other("the peer has sent a message that is too large")),
         }
     };
-    let (mut json, mut data) = (buffer()?, buffer()?);
+    let mut json = buffer()?;
+    let mut data = buffer()?;
     stream.read_exact(&mut json)?;
     stream.read_exact(&mut data)?;
     Ok((serde_json::from_slice(&json)?, data))

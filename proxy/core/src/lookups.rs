@@ -50,7 +50,8 @@ impl RecentLookups {
         let steps = |name: &str| -> Vec<&Query> {
             suffixes.iter().filter_map(|end| by_name.get(format!("{name}{end}").as_str()).copied()).collect()
         };
-        let (mut failed, mut seen) = (Vec::new(), BTreeSet::new());
+        let mut failed = Vec::new();
+        let mut seen = BTreeSet::new();
         for query in self.0.of(now, &client).filter(|query| query.value.is_some()) {
             // The names that the program may have written, each with the queries that a lookup of it makes.
             let names = suffixes.iter().filter_map(|end| query.key.strip_suffix(end.as_str()));

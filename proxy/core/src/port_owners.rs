@@ -60,7 +60,8 @@ pub struct Conflict {
 
 /// Returns the identity and age of an object.
 pub(crate) fn source_of<K: TypedObject>(object: &K) -> Source {
-    let (kind, api_version) = (K::kind(&()).into_owned(), K::api_version(&()).into_owned());
+    let kind = K::kind(&()).into_owned();
+    let api_version = K::api_version(&()).into_owned();
     let [namespace, name, uid] = [object.namespace(), object.name(), object.uid()].map(str::to_owned);
     Source { created: object.creation_timestamp().as_second(), namespace, name, kind, api_version, uid }
 }
@@ -200,7 +201,8 @@ impl fmt::Display for Conflict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let [owner, refused] =
             [&self.owner, &self.refused].map(|it| format!("{} {}/{}", it.kind, it.namespace, it.name));
-        let (port, protocol) = (self.port, self.protocol.name());
+        let port = self.port;
+        let protocol = self.protocol.name();
         write!(f, "port {port}/{protocol} is not served for {refused}, because {owner} had it first")
     }
 }

@@ -159,7 +159,9 @@ impl Ruleset {
         if !frontends.is_empty() {
             self.services.insert(key.to_owned(), frontends);
         }
-        let (mut acquired, mut released, mut update) = (Vec::new(), Vec::new(), RulesetUpdate::default());
+        let mut acquired = Vec::new();
+        let mut released = Vec::new();
+        let mut update = RulesetUpdate::default();
         for frontend in affected {
             let old = self.pools.remove(&frontend);
             let new = self.owner(frontend).map(|pool| with_indices_of(old.as_ref(), pool));

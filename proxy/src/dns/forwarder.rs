@@ -54,7 +54,9 @@ pub(super) struct Flags {
 
 impl Forwarder {
     pub(super) fn new() -> Arc<Forwarder> {
-        let (cache, health, in_flight) = (Mutex::default(), Mutex::default(), Limit::new(MAX_CONCURRENT));
+        let cache = Mutex::default();
+        let health = Mutex::default();
+        let in_flight = Limit::new(MAX_CONCURRENT);
         Arc::new(Forwarder { started: Instant::now(), cache, health, in_flight })
     }
 
@@ -79,7 +81,8 @@ impl Forwarder {
         let servers = self.health.lock().order(servers);
         for &server in servers.iter().skip(1) {
             if self.health.lock().take_probe(server, self.started.elapsed()) {
-                let (forwarder, question) = (self.clone(), question.clone());
+                let forwarder = self.clone();
+                let question = question.clone();
                 tokio::spawn(async move { drop(forwarder.ask(server, &question).await) });
             }
         }
@@ -106,7 +109,8 @@ impl Forwarder {
 
     /// Returns the response of a server, decoded and encoded.
     async fn ask(&self, server: SocketAddr, question: &Question) -> Option<(Message, Vec<u8>)> {
-        let (request, start) = (question.message(), Instant::now());
+        let request = question.message();
+        let start = Instant::now();
         let exchange = async {
             if question.is_udp {
                 query_udp(server, &request).await
@@ -136,7 +140,8 @@ impl Question {
         let Flags { recursion_desired, authentic_data, checking_disabled, dnssec_ok } = self.flags;
         let flags =
             [recursion_desired, authentic_data, checking_disabled, dnssec_ok == Some(true)].map(u8::from);
-        let (kind, class) = (u16::from(self.query.query_type()), u16::from(self.query.query_class()));
+        let kind = u16::from(self.query.query_type());
+        let class = u16::from(self.query.query_class());
         format!("{} {kind} {class} {flags:?} {servers:?}", self.query.name().to_lowercase().to_ascii())
     }
 
@@ -284,7 +289,8 @@ mod tests {
 
     #[test]
     fn cache_has_a_response_for_each_set_of_flags_and_servers() {
-        let (plain, mut validated) = (question("a.example."), question("a.example."));
+        let plain = question("a.example.");
+        let mut validated = question("a.example.");
         validated.flags.authentic_data = true;
         assert_eq!(plain.cache_key(&[]), question("A.Example.").cache_key(&[]));
         assert_ne!(plain.cache_key(&[]), validated.cache_key(&[]));
@@ -313,7 +319,8 @@ mod tests {
         closed.connect(dead).unwrap();
         let invalid = server(|query| query.metadata.id.to_be_bytes().into()).await;
         let working = server(|query| response(query).to_vec().unwrap()).await;
-        let (forwarder, servers) = (Forwarder::new(), vec![dead, invalid, working]);
+        let forwarder = Forwarder::new();
+        let servers = vec![dead, invalid, working];
         for name in ["a.example.", "b.example."] {
             forwarder.resolve(&question(name), servers.clone(), dead.ip()).await.unwrap();
         }
@@ -330,7 +337,9 @@ mod tests {
             message.authorities.push(Record::from_rdata(Name::root(), 60, RData::SOA(soa)));
             message.to_vec().unwrap()
         });
-        let (missing, forwarder, question) = (missing.await, Forwarder::new(), question("a.example."));
+        let missing = missing.await;
+        let forwarder = Forwarder::new();
+        let question = question("a.example.");
         for (servers, is_cached) in [(vec![invalid, missing], false), (vec![missing, invalid], true)] {
             forwarder.resolve(&question, servers.clone(), missing.ip()).await.unwrap();
             assert_eq!(forwarder.cached(&question.cache_key(&servers)).is_some(), is_cached);
@@ -340,7 +349,9 @@ mod tests {
     #[tokio::test]
     async fn client_with_too_many_waiting_queries_is_refused() {
         let working = server(|query| response(query).to_vec().unwrap()).await;
-        let (forwarder, question, client) = (Forwarder::new(), question("a.example."), working.ip());
+        let forwarder = Forwarder::new();
+        let question = question("a.example.");
+        let client = working.ip();
         let permits = Vec::from_iter(std::iter::from_fn(|| forwarder.in_flight.acquire(client)));
         assert_eq!(permits.len(), MAX_CONCURRENT / 2);
         assert_eq!(

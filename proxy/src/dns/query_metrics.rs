@@ -164,7 +164,8 @@ mod tests {
     #[test]
     fn rare_types_and_codes_share_a_series() {
         let queries = [(28, 3), (4711, 9), (4712, 10)].map(|(kind, code)| {
-            let (kind, code) = (Some(RecordType::from(kind)), ResponseCode::from_low(code));
+            let kind = Some(RecordType::from(kind));
+            let code = ResponseCode::from_low(code);
             Query { is_udp: true, kind, code, forwarded: false }
         });
         let [common, rare, other_rare] = queries.map(Query::with_bounded_labels);

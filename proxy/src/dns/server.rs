@@ -77,7 +77,8 @@ impl DnsSockets {
             rustix::net::bind(&socket, &SocketAddr::new(address, PORT))?;
             Ok::<_, io::Error>(socket)
         };
-        let (udp, tcp) = (bind(SocketType::DGRAM)?, bind(SocketType::STREAM)?);
+        let udp = bind(SocketType::DGRAM)?;
+        let tcp = bind(SocketType::STREAM)?;
         // In a user namespace, the size is limited to `net.core.rmem_max`.
         sockopt::set_socket_recv_buffer_size_force(&udp, RECEIVE_BUFFER_BYTES)
             .or_else(|_| sockopt::set_socket_recv_buffer_size(&udp, RECEIVE_BUFFER_BYTES))?;
@@ -92,13 +93,16 @@ impl DnsSockets {
 
 impl DnsServer {
     pub(super) fn start(sockets: &[Arc<DnsSockets>], handler: DnsHandler) -> io::Result<Self> {
-        let (sockets, stop) = (sockets.to_vec(), CancellationToken::new());
-        let (stopped, (report, started)) = (stop.clone(), std::sync::mpsc::channel());
+        let sockets = sockets.to_vec();
+        let stop = CancellationToken::new();
+        let stopped = stop.clone();
+        let (report, started) = std::sync::mpsc::channel();
         let serve = move || {
             let open = || {
                 let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
                 let entered = runtime.enter();
-                let (mut udp, mut tcp) = (Vec::new(), Vec::new());
+                let mut udp = Vec::new();
+                let mut tcp = Vec::new();
                 for pair in sockets {
                     udp.push(tokio::net::UdpSocket::from_std(pair.udp.try_clone()?)?);
                     tcp.push(tokio::net::TcpListener::from_std(pair.tcp.try_clone()?)?);

@@ -176,7 +176,8 @@ fn add_changes(transaction: &mut NftTransaction, family: IpFamily, old: &PolicyR
     for (pod, policies) in
         new.isolated.iter().filter(|(pod, policies)| old.isolated.get(pod) != Some(policies))
     {
-        let ((direction, ip), name) = (*pod, pod_chain(pod));
+        let (direction, ip) = *pod;
+        let name = pod_chain(pod);
         // The element of an isolated pod is never replaced: a packet that finds none would pass.
         let is_isolated = old.isolated.contains_key(pod);
         if !is_isolated {
@@ -268,7 +269,8 @@ fn write_set(transaction: &mut NftTransaction, name: &str, old: Option<&Set>, ne
             transaction.add_set(name, &[Field::Address, Field::Protocol, Field::Port], MapType::Set)
         }
     }
-    let (old, new) = (old.map(keys).unwrap_or_default(), keys(new));
+    let old = old.map(keys).unwrap_or_default();
+    let new = keys(new);
     let element = |key: &Vec<u8>| (key.clone(), ElementValue::Nothing);
     transaction.delete_elements(name, old.difference(&new).map(element));
     transaction.add_elements(name, new.difference(&old).map(element));

@@ -104,7 +104,8 @@ fn selection_rules(family: IpFamily, selector: &Selector) -> Vec<Vec<NftExpr>> {
         rules.push(set_mark(MASQUERADE_MARK, true).to_vec());
     }
     if let SessionAffinity::ClientIp(timeout_seconds) = selector.selection {
-        let (client, set) = (REGISTER, scope.name(AFFINITY));
+        let client = REGISTER;
+        let set = scope.name(AFFINITY);
         let key = [&[load_address(family, client, HeaderAddress::Source)], &key[..]].concat();
         let remember = NftExpr::UpdateElement { set: set.clone(), key: client, value, timeout_seconds };
         let connect = [&find_in(AFFINITY_BACKENDS)[..], &[remember], &translate].concat();

@@ -76,7 +76,8 @@ fn key_suffix(key: FrontendKey) -> &'static str {
 /// Adds all sets and maps, without elements.
 pub fn add_sets(transaction: &mut NftTransaction) {
     const FRONTEND: &[Field] = &[Address, Protocol, Port];
-    let (id, with_port) = (MapType::Data(&[Mark]), MapType::Data(&[Address, Port]));
+    let id = MapType::Data(&[Mark]);
+    let with_port = MapType::Data(&[Address, Port]);
     for (key, is_internal, frontend, backend) in [
         (FrontendKey::AddressAndPort, false, FRONTEND, with_port),
         (FrontendKey::AddressAndPort, true, FRONTEND, with_port),
@@ -85,7 +86,8 @@ pub fn add_sets(transaction: &mut NftTransaction) {
         (FrontendKey::Address, false, &[Address, Protocol], MapType::Data(&[Address])),
     ] {
         let scope = Scope { key, is_internal };
-        let (with_client, with_id) = ([&[Address], frontend].concat(), [frontend, &[Mark]].concat());
+        let with_client = [&[Address], frontend].concat();
+        let with_id = [frontend, &[Mark]].concat();
         transaction.add_set(&scope.name(FRONTENDS), frontend, id);
         transaction.add_set(&scope.name(BACKENDS), &with_id, backend);
         transaction.add_set(&scope.name(AFFINITY), &with_client, MapType::Dynamic(&[Mark]));

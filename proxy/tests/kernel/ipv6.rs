@@ -75,7 +75,8 @@ pub fn services(mut node: Node) -> Result<(), Failed> {
 pub fn policies(_: Node) -> Result<(), Failed> {
     let [pod, peer] = ["fd00::2", "2001:db8::1"].map(ip);
     add_addresses(&[pod, peer]);
-    let (client, server) = (UdpSocket::bind((pod, 0))?, UdpSocket::bind((peer, 8080))?);
+    let client = UdpSocket::bind((pod, 0))?;
+    let server = UdpSocket::bind((peer, 8080))?;
     let mut filter = PolicyFilter::open(None, IpFamily::V6)?;
     for (version, cidr, is_allowed) in [("1", "0.0.0.0/0", false), ("2", "2001:db8::/32", true)] {
         let metadata = json!({"namespace": "x", "name": "p", "uid": "p", "resourceVersion": version});
@@ -105,15 +106,17 @@ pub fn policies(_: Node) -> Result<(), Failed> {
 }
 
 pub fn announcements(node: Node) -> Result<(), Failed> {
-    let (owner_mac, other_mac, address) = ([2, 0, 0, 0, 0, 1], [2, 0, 0, 0, 0, 2], ip("2001:db8::7"));
+    let owner_mac = [2, 0, 0, 0, 0, 1];
+    let other_mac = [2, 0, 0, 0, 0, 2];
+    let address = ip("2001:db8::7");
     shell(
         "ip link add owner address 02:00:00:00:00:01 up type veth peer other address 02:00:00:00:00:02
          ip link set other up",
     );
     node.runtime.block_on(async {
         let links = Netlink::open(None)?;
-        let (owner, other) =
-            (links.index_of("owner").await?.unwrap(), links.index_of("other").await?.unwrap());
+        let owner = links.index_of("owner").await?.unwrap();
+        let other = links.index_of("other").await?.unwrap();
         let [sender, receiver] =
             [owner, other].map(|it| NeighbourSocket::open(None, it, IpFamily::V6).unwrap());
         // Packets are lost until the devices are ready.

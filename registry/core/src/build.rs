@@ -112,7 +112,8 @@ pub struct Failure {
 impl Build {
     /// Returns a pending build.
     pub fn new(metadata: Metadata, spec: BuildSpec) -> Self {
-        let (api_version, kind) = (crate::API_VERSION.to_owned(), "Build".to_owned());
+        let api_version = crate::API_VERSION.to_owned();
+        let kind = "Build".to_owned();
         Self { api_version, kind, metadata, spec, status: BuildStatus::default() }
     }
 }

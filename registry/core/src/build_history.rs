@@ -36,15 +36,16 @@ pub struct BuildHistory {
 impl BuildHistory {
     /// Returns what to do, given all Builds of the cluster.
     pub fn observe<'a>(&mut self, builds: &'a [Build], now: Duration) -> Vec<(Action, &'a Build)> {
-        let (renewed, without_pods) =
-            (std::mem::take(&mut self.renewed), std::mem::take(&mut self.without_pods));
+        let renewed = std::mem::take(&mut self.renewed);
+        let without_pods = std::mem::take(&mut self.without_pods);
         let mut builds: Vec<&Build> = builds.iter().collect();
         builds
             .sort_by_key(|build| Reverse(build.status.completion_time.or(build.metadata.creation_timestamp)));
         let mut finished: BTreeMap<&str, usize> = BTreeMap::new();
         let mut actions = Vec::new();
         for build in builds {
-            let (uid, renew_time) = (&build.metadata.uid, build.status.renew_time);
+            let uid = &build.metadata.uid;
+            let renew_time = build.status.renew_time;
             if !build.status.phase.is_finished() {
                 let since =
                     renewed.get(uid).filter(|(time, _)| *time == renew_time).map_or(now, |(_, since)| *since);
@@ -101,7 +102,8 @@ mod tests {
 
     #[test]
     fn a_build_fails_if_its_renew_time_stays_the_same_whatever_that_time_is() {
-        let (mut history, mut builds) = (BuildHistory::default(), [build("a", 0, Phase::Running)]);
+        let mut history = BuildHistory::default();
+        let mut builds = [build("a", 0, Phase::Running)];
         let mut fails = |renewed: i64, now: u64| {
             builds[0].status.renew_time = Timestamp::from_second(renewed).ok();
             !history.observe(&builds, Duration::from_secs(now)).is_empty()

@@ -234,7 +234,8 @@ fn loss_message(status: &ImageStatus, lost: &BTreeSet<&Digest>) -> String {
     } else {
         format!("bring back one of the nodes {}, or ", list(holders))
     };
-    let (count, all) = (lost.len(), status.blobs.len());
+    let count = lost.len();
+    let all = status.blobs.len();
     format!("no reachable node has {count} of {all} blobs ({affected}); {nodes}build or push the image again")
 }
 

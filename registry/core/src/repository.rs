@@ -100,7 +100,8 @@ pub fn manifest_entry(
     size: u64,
 ) -> Result<ManifestEntry, ChangeError> {
     let check = |descriptor: &Descriptor, actual: Option<u64>| {
-        let (digest, declared) = (descriptor.digest.clone(), descriptor.size);
+        let digest = descriptor.digest.clone();
+        let declared = descriptor.size;
         match actual {
             None => Err(ChangeError::MissingReference(digest)),
             Some(actual) if actual != declared => Err(ChangeError::WrongSize { digest, declared, actual }),

@@ -97,18 +97,21 @@ impl World {
 
     fn start_push(&mut self) {
         let layer = Descriptor::of(media_type::OCI_LAYER, &[self.random(8) as u8]);
-        let (now, exists) = (self.time(), self.image.status.blobs.contains_key(&layer.digest));
+        let now = self.time();
+        let exists = self.image.status.blobs.contains_key(&layer.digest);
         let needs_renewal = repository::needs_renewal(&self.image.status, &layer.digest, now, GRACE_PERIOD);
         if needs_renewal && self.bug != Some(Bug::HeadDoesNotRenew) {
             repository::renew(&mut self.image.status, &layer.digest, now);
         }
         let uploaded = (!exists).then(|| self.store(&layer.digest, layer.size));
-        let (tag, due) = (format!("v{}", self.random(2)), self.now + self.random(GRACE / 5));
+        let tag = format!("v{}", self.random(2));
+        let due = self.now + self.random(GRACE / 5);
         self.pushes.push(Push { layer, uploaded, tag, due });
     }
 
     fn finish_push(&mut self, push: Push) -> Result<(), String> {
-        let (now, manifest) = (self.time(), Manifest::image(push.layer, vec![]));
+        let now = self.time();
+        let manifest = Manifest::image(push.layer, vec![]);
         let blob = Descriptor::of(media_type::OCI_MANIFEST, &manifest.to_bytes());
         let stored = self.store(&blob.digest, blob.size);
         for replicas in push.uploaded.iter().chain([&stored]) {
@@ -123,7 +126,9 @@ impl World {
     }
 
     fn start_round(&mut self) {
-        let (now, survey, observed) = (Duration::from_secs(self.now), self.survey(), self.image.clone());
+        let now = Duration::from_secs(self.now);
+        let survey = self.survey();
+        let observed = self.image.clone();
         let expired = self.collector.observe(&observed, &self.uses, now, GRACE_PERIOD);
         let files =
             self.sweeper.observe(std::slice::from_ref(&observed), &survey, now, Duration::ZERO, GRACE_PERIOD);
@@ -148,7 +153,8 @@ impl World {
     }
 
     fn repair(&mut self) {
-        let (observed, survey) = (self.image.clone(), self.survey());
+        let observed = self.image.clone();
+        let survey = self.survey();
         let repairs = repair::plan(&observed, &survey).into_iter();
         let repaired: Repaired =
             repairs.map(|it| (it.digest.clone(), self.store(&it.digest, it.size).holders)).collect();

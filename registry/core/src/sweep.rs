@@ -63,7 +63,8 @@ impl Sweeper {
         grace_period: Duration,
     ) -> Vec<File> {
         let needs = needs(images, survey);
-        let (previous, was_known) = (std::mem::take(&mut self.unneeded), std::mem::take(&mut self.known));
+        let previous = std::mem::take(&mut self.unneeded);
+        let was_known = std::mem::take(&mut self.known);
         let day = grace_period.saturating_mul(UNKNOWN_FILE_PERIODS);
         let mut expired = Vec::new();
         self.needs_mark = false;
@@ -150,7 +151,8 @@ mod tests {
 
     #[test]
     fn a_file_that_was_never_seen_in_an_image_is_kept_for_a_day() {
-        let (mut sweeper, old) = (Sweeper::default(), survey("a b", 1000 * 3600));
+        let mut sweeper = Sweeper::default();
+        let old = survey("a b", 1000 * 3600);
         let counts =
             [0, 23, 24].map(|hour| sweeper.observe(&[], &old, GRACE * hour, Duration::ZERO, GRACE).len());
         assert_eq!(counts, [0, 0, 2]);
@@ -162,7 +164,8 @@ mod tests {
     #[test]
     fn after_a_restart_the_mark_counts_for_files_that_are_older() {
         for (mark, hours, expected) in [(23, 100, (0, true)), (24, 100, (1, true)), (200, 100, (0, false))] {
-            let (mut sweeper, survey) = (Sweeper::default(), survey("a", hours * 3600));
+            let mut sweeper = Sweeper::default();
+            let survey = survey("a", hours * 3600);
             assert_eq!(sweeper.observe(&[], &survey, Duration::ZERO, GRACE * mark, GRACE), []);
             let files = sweeper.observe(&[], &survey, GRACE, GRACE * mark, GRACE);
             assert_eq!((files.len(), sweeper.needs_mark()), expected, "{mark}");

@@ -92,7 +92,8 @@ mod tests {
             let pod = json!({"containers": [{"image": format!("cluster.local/dev/shop:{tag}")}]});
             json!({"objects": [{"kind": "Deployment", "spec": {"template": {"spec": pod}}}]})
         };
-        let (metadata, mut uses) = (json!({"namespace": "dev", "name": "shop"}), Uses::default());
+        let metadata = json!({"namespace": "dev", "name": "shop"});
+        let mut uses = Uses::default();
         uses.add("App", &json!({"metadata": metadata, "spec": spec("waiting")}));
         uses.add("ControllerRevision", &json!({"metadata": metadata, "data": spec("kept")}));
         let found: Vec<_> = uses.of("shop").iter().map(|it| it.reference.to_string()).collect();

@@ -20,7 +20,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Publishes the state of a pod, until it has ended. Returns why.
 pub(super) async fn follow(registry: &Registry, pod: &Value, states: &watch::Sender<PodState>) -> String {
     let field = |name: &str| pod["metadata"][name].as_str().unwrap_or_default();
-    let (namespace, name) = (field("namespace"), field("name"));
+    let namespace = field("namespace");
+    let name = field("name");
     let path = format!("/api/v1/namespaces/{namespace}/pods?fieldSelector=metadata.name%3D{name}");
     let watcher = PodWatcher { registry, path, uid: field("uid"), states };
     loop {

@@ -47,7 +47,8 @@ impl<'a> BuildRecord<'a> {
         spec: BuildSpec,
     ) -> Result<Self, Abort> {
         let prefix: String = image.object_name().replace('.', "-").chars().take(MAX_PREFIX_CHARS).collect();
-        let (generate_name, namespace) = (format!("{prefix}-"), image.namespace.clone());
+        let generate_name = format!("{prefix}-");
+        let namespace = image.namespace.clone();
         let build = json!(Build::new(Metadata { generate_name, namespace, ..Metadata::default() }, spec));
         let path = builds_path(&image.namespace);
         match registry.objects.send(Actor::Caller(caller), Method::POST, &path, Some(&build)).await {
@@ -58,7 +59,8 @@ impl<'a> BuildRecord<'a> {
 
     /// Creates the pod, and returns it as it is stored.
     pub(super) async fn create_pod(&self, pod: &Value) -> Result<Value, Abort> {
-        let (path, mut attempt) = (self.pods_path(), 1);
+        let path = self.pods_path();
+        let mut attempt = 1;
         let message = loop {
             let message =
                 match self.registry.objects.send(Actor::Registry, Method::POST, &path, Some(pod)).await {
@@ -133,7 +135,9 @@ impl<'a> BuildRecord<'a> {
 
     /// Writes a status on condition of the `known` version, so that a request that arrives late changes no final phase.
     async fn write_unless_finished(&self, known: &mut Build, status: &BuildStatus) -> Result<(), Error> {
-        let (objects, path, mut attempt) = (&self.registry.objects, self.status_path(), 1);
+        let objects = &self.registry.objects;
+        let path = self.status_path();
+        let mut attempt = 1;
         while !known.status.phase.is_finished() {
             let patch =
                 json!({"metadata": {"resourceVersion": known.metadata.resource_version}, "status": status});

@@ -130,7 +130,8 @@ impl BuildSession {
             tell(events, Event::Warning(NO_USER_NAMESPACE.to_owned())).await;
         }
         let tags: Vec<String> = names.iter().map(ToString::to_string).collect();
-        let (target, platform) = (start.options.target.clone(), Some(start.options.platform.to_string()));
+        let target = start.options.target.clone();
+        let platform = Some(start.options.platform.to_string());
         let spec = BuildSpec { tags: tags.clone(), target, platform };
         let record = BuildRecord::create(&self.registry, &self.caller, first, spec).await?;
         let status = Mutex::new(BuildStatus { start_time: Some(Timestamp::now()), ..BuildStatus::default() });
@@ -185,8 +186,10 @@ impl BuildSession {
         if let Some(platform) = platform.as_ref().filter(|platform| platform.os != "linux") {
             return Err(Abort::failed(format!("cannot build for {platform}: nodes run only Linux")));
         }
-        let (objects, connected) = (&self.registry.objects, self.registry.cluster.connected_nodes());
-        let (mut nodes, builds) = (Vec::new(), builds_path(&self.namespace));
+        let objects = &self.registry.objects;
+        let connected = self.registry.cluster.connected_nodes();
+        let mut nodes = Vec::new();
+        let builds = builds_path(&self.namespace);
         let read_nodes =
             objects.for_each("/api/v1/nodes", |node: Value| nodes.extend(BuildNode::read(&node, &connected)));
         let ((), earlier) = tokio::try_join!(read_nodes, objects.list::<Value>(&builds))
@@ -215,7 +218,8 @@ impl ActiveBuild<'_> {
         placement: &Placement,
         reader: &mut FrameReader<impl AsyncRead + Unpin>,
     ) -> Result<Digest, Abort> {
-        let (cpu, memory) = (start.pod.cpu.as_deref(), start.pod.memory.as_deref());
+        let cpu = start.pod.cpu.as_deref();
+        let memory = start.pod.memory.as_deref();
         let container = Container { image: cri::build::PAUSE_IMAGE, cpu, memory };
         let mut output = RecentOutput::default();
         // Nothing interrupts this: the pod could be created after the attempt to delete it.
@@ -296,8 +300,11 @@ impl ActiveBuild<'_> {
 
     /// Returns the node of the pod, once it runs. Tells the client what it waits for.
     async fn wait_for_pod(&self, uid: &str, mut states: watch::Receiver<PodState>) -> Result<String, Abort> {
-        let (name, deadline) = (pod::name(&self.record.build), Instant::now() + PENDING_TIMEOUT);
-        let (mut warning, mut told, mut delay) = (None, None, MIN_WARNING_DELAY);
+        let name = pod::name(&self.record.build);
+        let deadline = Instant::now() + PENDING_TIMEOUT;
+        let mut warning = None;
+        let mut told = None;
+        let mut delay = MIN_WARNING_DELAY;
         loop {
             let state = states.borrow_and_update().clone();
             let why = match state {

@@ -98,7 +98,8 @@ impl Fake {
 
     fn respond(&self, actor: &str, request: &Request<Bytes>) -> (u16, Value) {
         let mut body: Value = serde_json::from_slice(request.body()).unwrap_or_default();
-        let (method, last) = (request.method().as_str(), request.uri().path().rsplit('/').next().unwrap());
+        let method = request.method().as_str();
+        let last = request.uri().path().rsplit('/').next().unwrap();
         if matches!(method, "POST" | "DELETE") {
             self.log.lock().push(format!("{actor} {method} {last}"));
         }
@@ -227,7 +228,8 @@ impl Peer {
 
 impl Test {
     async fn start(pod_refusal: Option<&'static str>, change: impl FnOnce(&mut Start)) -> Self {
-        let ((fake, sessions), stop) = (Fake::new(pod_refusal), CancellationToken::new());
+        let (fake, sessions) = Fake::new(pod_refusal);
+        let stop = CancellationToken::new();
         let session = BuildSession {
             registry: Registry::new(fake.clone(), Options::default()),
             images: fake.clone(),
@@ -300,7 +302,8 @@ async fn frames_are_relayed_and_the_image_is_stored() {
     test.client.send(data.clone()).await;
     assert_eq!(node.0.read().await.unwrap(), Some(data));
     node.send(built(b"manifest")).await;
-    let (name, digest) = ("cluster.local/shop/web:latest", Digest::of(b"manifest"));
+    let name = "cluster.local/shop/web:latest";
+    let digest = Digest::of(b"manifest");
     assert_eq!(
         test.client.expect("Done").await,
         Event::Done { names: vec![name.into()], digest: digest.clone() }

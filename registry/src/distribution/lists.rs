@@ -36,7 +36,8 @@ pub(super) async fn catalog(
 
 impl Call<'_> {
     pub(super) async fn tags(&self) -> Result<Response, Error> {
-        let (image, path) = (self.registry.objects.image(&self.name).await?, self.name.path());
+        let image = self.registry.objects.image(&self.name).await?;
+        let path = self.name.path();
         if image.metadata.resource_version.is_empty() {
             return Err(Error::not_found("NAME_UNKNOWN", format!("there is no repository {}", self.name)));
         }

@@ -94,7 +94,8 @@ impl Call<'_> {
     }
 
     pub(super) async fn finish_upload(&self, id: &str, body: Body) -> Result<Response, Error> {
-        let (upload, digest) = (self.upload(id)?, self.query.get("digest").unwrap_or_default().parse()?);
+        let upload = self.upload(id)?;
+        let digest = self.query.get("digest").unwrap_or_default().parse()?;
         self.complete(&upload, &digest, self.size(&upload).await?, body).await
     }
 

@@ -15,7 +15,9 @@ use crate::registry::Registry;
 
 /// Cleans up Builds forever. It has its own loop, so that slow nodes do not delay it.
 pub(super) async fn run(registry: &Registry) {
-    let (start, mut history, mut log) = (Instant::now(), BuildHistory::default(), FailureLog::default());
+    let start = Instant::now();
+    let mut history = BuildHistory::default();
+    let mut log = FailureLog::default();
     loop {
         sleep(ROUND_INTERVAL).await;
         log.record("clean up builds", round(&registry.objects, &mut history, start).await);

@@ -46,7 +46,8 @@ pub(super) struct Collection {
 
 impl Collection {
     pub(super) fn new(grace_period: Duration) -> Self {
-        let (start, interval) = (Instant::now(), (grace_period / 6).max(Duration::from_millis(200)));
+        let start = Instant::now();
+        let interval = (grace_period / 6).max(Duration::from_millis(200));
         let (collector, sweeper) = Default::default();
         Self { grace_period, interval, start, last_run: start, has_files: true, collector, sweeper }
     }

@@ -79,7 +79,8 @@ impl Repairs {
     }
 
     fn start(&mut self, registry: &Arc<Registry>, image: &Image, survey: &Survey) {
-        let (uid, plan) = (&image.metadata.uid, repair::plan(image, survey));
+        let uid = &image.metadata.uid;
+        let plan = repair::plan(image, survey);
         if plan.is_empty() {
             self.failures.remove(uid);
             return;
@@ -87,8 +88,10 @@ impl Repairs {
         let Some(name) = image.name().filter(|_| !self.tasks.contains_key(uid)) else { return };
         let blobs: Vec<_> =
             plan.into_iter().map(|it| Located::new(&name, &it.digest, it.size, it.sources)).collect();
-        let (registry, turns, image, nodes) =
-            (registry.clone(), self.turns.clone(), image.clone(), survey.nodes());
+        let registry = registry.clone();
+        let turns = self.turns.clone();
+        let image = image.clone();
+        let nodes = survey.nodes();
         let task = tokio::spawn(async move {
             let _turn = turns.acquire().await;
             copy(&registry, &name, &image, &blobs, &nodes).await
@@ -133,7 +136,8 @@ async fn copy(
         .iter()
         .map(|blob| registry.copies.replicate(name, blob, &Source::Existing, nodes.to_vec()))
         .collect();
-    let (mut repaired, mut result) = (Repaired::new(), Ok(()));
+    let mut repaired = Repaired::new();
+    let mut result = Ok(());
     for (replicas, errors) in stream::iter(pending).buffered(PARALLEL_BLOBS).collect::<Vec<_>>().await {
         if replicas.holders.len() < COPIES && !errors.is_empty() {
             result = Err(NodeError::join(&errors));

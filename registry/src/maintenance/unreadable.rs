@@ -22,7 +22,8 @@ pub(super) async fn list<T: DeserializeOwned>(
     objects: &Objects,
     resource: &str,
 ) -> Result<(Vec<T>, Unreadable), Error> {
-    let (mut readable, mut unreadable) = (Vec::new(), Unreadable::default());
+    let mut readable = Vec::new();
+    let mut unreadable = Unreadable::default();
     let visit = |object: Value| match T::deserialize(&object) {
         Ok(object) => readable.push(object),
         Err(error) => unreadable.0.push((object, format!("{:.200}", error.to_string()))),

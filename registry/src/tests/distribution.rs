@@ -52,7 +52,8 @@ fn one_copy_is_acknowledged_only_if_no_other_node_counts() {
 #[test]
 fn any_server_continues_an_upload_in_order() {
     simulate(async {
-        let (client, digest) = (Client::new(&["a", "b"]), Digest::of(b"abcdef"));
+        let client = Client::new(&["a", "b"]);
+        let digest = Digest::of(b"abcdef");
         let other = client.through_another_server();
         let start = async || {
             client
@@ -153,10 +154,8 @@ fn a_manifest_that_a_workload_names_cannot_be_deleted() {
     simulate(async {
         let client = Client::new(&["a"]);
         let digest = client.push("dev/shop", "v1", b"layer").await;
-        let (workload, delete) = (
-            json!({"image": format!("cluster.local/dev/shop@{digest}")}),
-            format!("DELETE /v2/dev/shop/manifests/{digest}"),
-        );
+        let workload = json!({"image": format!("cluster.local/dev/shop@{digest}")});
+        let delete = format!("DELETE /v2/dev/shop/manifests/{digest}");
         client.cluster.insert("cronjobs", "dev", "nightly", workload.clone());
         client.cluster.insert("pods", "evil", "pin", workload);
         client.call("DELETE /v2/dev/shop/manifests/v1").await.expect(202, "");

@@ -87,7 +87,8 @@ impl State {
             path.strip_prefix("namespaces/").and_then(|it| it.split_once('/')).unwrap_or(("", path));
         let (resource, name) = path.trim_end_matches("/status").split_once('/').unwrap_or((path, ""));
         let mut body: Value = serde_json::from_slice(request.body()).unwrap_or_default();
-        let (method, query) = (request.method().as_str(), request.uri().query().unwrap_or_default());
+        let method = request.method().as_str();
+        let query = request.uri().query().unwrap_or_default();
         if method == "GET" && name.is_empty() {
             return self.list(resource, namespace, query);
         }
@@ -172,9 +173,11 @@ impl Cluster for FakeCluster {
 
     fn connect<'a>(&'a self, node: &'a str, _: Session) -> BoxFuture<'a, io::Result<Box<dyn Stream>>> {
         self.state.lock().connections += 1;
-        let (state, name) = (self.state.clone(), node.to_owned());
+        let state = self.state.clone();
+        let name = node.to_owned();
         let serve = hyper::service::service_fn(move |request: Request<Incoming>| {
-            let (state, name) = (state.clone(), name.clone());
+            let state = state.clone();
+            let name = name.clone();
             async move {
                 let (head, body) = request.into_parts();
                 let body = axum::body::to_bytes(Body::new(body), usize::MAX).await?;

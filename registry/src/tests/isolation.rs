@@ -13,7 +13,8 @@ use crate::registry::{MAX_READS, MAX_WRITES};
 #[test]
 fn another_namespace_cannot_pull_mount_or_poison_an_image() {
     simulate(async {
-        let (admin, secret) = (Client::new(&["a", "b"]), Digest::of(b"secret"));
+        let admin = Client::new(&["a", "b"]);
+        let secret = Digest::of(b"secret");
         admin.push("prod/shop", "v1", b"secret").await;
         let evil = admin.as_user("get,list,update,delete/evil");
         let blob = format!("blobs/{secret}");
@@ -83,7 +84,8 @@ fn permissions_apply_to_one_repository_and_verb() {
 #[test]
 fn stalled_clients_hold_up_only_their_namespace_and_not_for_long() {
     simulate(async {
-        let (client, large) = (Client::new(&["a"]), vec![0; 1 << 20]);
+        let client = Client::new(&["a"]);
+        let large = vec![0; 1 << 20];
         client.upload("evil/shop", &large).await.expect(201, "");
         let mut unread = Vec::new();
         for _ in 0..MAX_READS {
@@ -94,8 +96,8 @@ fn stalled_clients_hold_up_only_their_namespace_and_not_for_long() {
             );
         }
         for _ in 0..MAX_WRITES {
-            let (client, line) =
-                (client.clone(), format!("POST /v2/evil/shop/blobs/uploads/?digest={}", Digest::of(b"")));
+            let client = client.clone();
+            let line = format!("POST /v2/evil/shop/blobs/uploads/?digest={}", Digest::of(b""));
             let endless = Body::from_stream(stream::pending::<std::io::Result<Bytes>>());
             tokio::spawn(async move { client.open(&line, &[], endless).await });
         }

@@ -131,7 +131,8 @@ fn an_invalid_image_is_reported_and_keeps_its_blobs_while_others_are_repaired() 
 #[test]
 fn the_wait_for_an_unknown_file_begins_when_it_is_seen_and_survives_a_restart() {
     simulate(async {
-        let (client, day) = (Client::new(&["a"]), GRACE * 24);
+        let client = Client::new(&["a"]);
+        let day = GRACE * 24;
         let mark = || client.cluster.get("leases", "kube-system", "orlop-registry-sweep");
         client.cluster.node("a").insert("dev", b"orphan");
         wait(day.as_secs() * 2).await;
@@ -152,7 +153,8 @@ fn the_wait_for_an_unknown_file_begins_when_it_is_seen_and_survives_a_restart() 
 fn a_corrupt_copy_is_never_served_and_is_replaced() {
     simulate(async {
         for (size, damaged_size) in [(10, 10), (10, 5), (300 << 10, 300 << 10)] {
-            let (client, layer) = (Client::new(&["a", "b"]), vec![1; size]);
+            let client = Client::new(&["a", "b"]);
+            let layer = vec![1; size];
             let _maintenance = client.maintain();
             client.push("dev/shop", "v1", &layer).await;
             let key = ("dev".to_owned(), Digest::of(&layer));
@@ -261,7 +263,8 @@ fn two_hundred_pushes_during_garbage_collection_lose_nothing() {
         let pushers = (1..=10_u8).map(|pusher| {
             let client = client.through_another_server();
             async move {
-                let (repository, tag) = (format!("dev/shop{}", pusher % 5), format!("v{pusher}"));
+                let repository = format!("dev/shop{}", pusher % 5);
+                let tag = format!("v{pusher}");
                 for push in 0..20 {
                     let layer = [pusher, push % (pusher + 1)];
                     client.push(&repository, &tag, &layer).await;

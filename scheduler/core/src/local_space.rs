@@ -47,7 +47,8 @@ fn needed_bytes(claim: &PersistentVolumeClaim, class: &StorageClass, space: Spac
     } else if is_fully_allocated(claim, class) {
         size
     } else {
-        let (inode_tables, bitmaps) = (size.min(space.capacity_bytes) / 64, size / 8192);
+        let inode_tables = size.min(space.capacity_bytes) / 64;
+        let bitmaps = size / 8192;
         size.min(THIN_BASE_BYTES + inode_tables + bitmaps)
     }
 }

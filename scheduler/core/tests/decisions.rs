@@ -110,7 +110,9 @@ fn check(script: &str, expected: &str) {
     let mut log = String::new();
     for line in script.lines().map(str::trim).filter(|line| !line.is_empty()) {
         let words: Vec<&str> = line.split_whitespace().collect();
-        let (verb, name, rest) = (words[0], words[1], fields(&words[2..]));
+        let verb = words[0];
+        let name = words[1];
+        let rest = fields(&words[2..]);
         match verb {
             "node" => {
                 let node = serde_json::from_value(node(name, &rest)).expect("a node");
@@ -380,9 +382,11 @@ fn replacement_goes_to_the_zone_that_its_pod_leaves() {
         check(&script, expected);
     };
     let surge = |until| format!(r#"annotations={{"orlop.dev/surge-until":"2026-01-01T{until}:00Z"}}"#);
-    let (cordoned, lost) = ("cordoned=true", "taint=node.kubernetes.io/unreachable::NoExecute");
+    let cordoned = "cordoned=true";
+    let lost = "taint=node.kubernetes.io/unreachable::NoExecute";
     let replaces = r#"annotations={"orlop.dev/replaces":"x"}"#;
-    let (same_zone, other_zone) = ("first -> b\nsecond -> b", "first -> a\nsecond -> b");
+    let same_zone = "first -> b\nsecond -> b";
+    let other_zone = "first -> a\nsecond -> b";
     run(cordoned, &surge("12:02"), "", "", same_zone);
     run(lost, "", "", replaces, same_zone);
     run(lost, &surge("12:02"), "", replaces, same_zone);
@@ -600,7 +604,8 @@ fn large_cluster_is_sampled_across_its_pools() {
         let words: Vec<&str> = line.split_whitespace().collect();
         cluster.set_node(&serde_json::from_value(node(words[1], &fields(&words[2..]))).expect("a node"));
     }
-    let (mut rng, pod) = (ChaCha8Rng::seed_from_u64(1), pod("p", &Map::new()));
+    let mut rng = ChaCha8Rng::seed_from_u64(1);
+    let pod = pod("p", &Map::new());
     for _ in 0..20 {
         let (result, _) = cluster.schedule(&pod, &mut rng);
         assert!(matches!(&result, ScheduleResult::Bind { node } if node.starts_with('n')), "{result:?}");

@@ -113,8 +113,8 @@ fn check_anti_affinity(nodes: &BTreeMap<String, NodeInfo>, placed: &PlacedPods, 
         let same = pod.labels == other_pod.labels;
         let terms = pod.affinity.anti_affinity.iter().chain(&other_pod.affinity.anti_affinity);
         for term in terms.filter(|_| same) {
-            let (domain, other_domain) =
-                (nodes[&**on].labels.get(&*term.topology), other_node.labels.get(&*term.topology));
+            let domain = nodes[&**on].labels.get(&*term.topology);
+            let other_domain = other_node.labels.get(&*term.topology);
             assert!(domain != other_domain, "{name} on {on} violates the anti-affinity with {other} on {at}");
         }
     }

@@ -174,7 +174,8 @@ fn requests_decide_what_fits() {
 #[test]
 fn explicit_preferences_outweigh_usage() {
     let place = |replicas, spec: Value| Cluster::new(3, 2).measure(&[100, 0, 0], 0).place(replicas, &spec);
-    let (host, selector) = ("kubernetes.io/hostname", json!({"matchLabels": {"app": "web"}}));
+    let host = "kubernetes.io/hostname";
+    let selector = json!({"matchLabels": {"app": "web"}});
     let preferred = |kind: &str, term: Value| json!({"affinity": {kind: {"preferredDuringSchedulingIgnoredDuringExecution": [term]}}});
     let on = |nodes: &[&str]| {
         let term = json!({"matchExpressions": [{"key": host, "operator": "In", "values": nodes}]});

@@ -303,7 +303,8 @@ fn local_volumes_go_to_the_node_with_space() {
         ("full", [2, 9], &["6Gi", "6Gi"], no_space),
         ("full", [2, 9], &["10Gi"], "b waits d/c"),
     ] {
-        let (mut cluster, claims) = (local_cluster(allocation, free), &["c", "e"][..sizes.len()]);
+        let mut cluster = local_cluster(allocation, free);
+        let claims = &["c", "e"][..sizes.len()];
         claims.iter().zip(sizes).for_each(|(name, size)| cluster.claim(name, size));
         cluster.check("p", claims, expected);
     }

@@ -36,7 +36,8 @@ pub fn definitions(module: &Path) -> anyhow::Result<Definitions> {
 /// Adds the enums, and the descriptions of their values. The API server publishes them, but the documents in the
 /// module do not have them.
 fn add_enums(definition: &mut Value, function: &str) -> anyhow::Result<()> {
-    let (mut field, mut description) = ("", "null");
+    let mut field = "";
+    let mut description = "null";
     for line in function.lines().map(|line| line.trim().trim_end_matches(',')) {
         if let Some(name) = line.strip_prefix('"').and_then(|rest| rest.strip_suffix("\": {")) {
             (field, description) = (name, "null");

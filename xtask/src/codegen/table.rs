@@ -28,7 +28,8 @@ const UNUSED_TYPES: [&str; 4] =
 
 /// Returns the table, and the descriptions in the same order, separated by NUL characters.
 pub fn write(definitions: &Definitions, structs: &GoStructs) -> anyhow::Result<(String, String)> {
-    let (mut table, mut docs) = (String::new(), String::new());
+    let mut table = String::new();
+    let mut docs = String::new();
     for (name, definition) in definitions {
         let is_list = name.ends_with("List") && definition["properties"]["items"].is_object();
         if is_list || special_kind(name).is_some() || UNUSED_TYPES.contains(&short(name)) {

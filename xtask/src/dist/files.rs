@@ -54,7 +54,8 @@ impl Entry {
         let names: BTreeSet<String> = names.collect::<Result<_>>()?;
         let mut entries = Vec::new();
         for name in names {
-            let (source, path) = (source.join(&name), format!("{path}/{name}"));
+            let source = source.join(&name);
+            let path = format!("{path}/{name}");
             if source.is_dir() {
                 entries.extend(Self::copy_folder(&source, &path)?);
             } else {

@@ -124,7 +124,8 @@ impl Platform {
         if self.is_host() {
             return Ok(());
         }
-        let (name, target) = (self.name(), self.target);
+        let name = self.name();
+        let target = self.target;
         if self.system == System::MacOs && !cfg!(target_os = "macos") {
             bail!("cannot build for {name}: this needs a host with macOS");
         }

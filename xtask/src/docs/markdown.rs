@@ -75,7 +75,8 @@ pub fn anchors(text: &str) -> BTreeSet<String> {
                 let mut base = heading.to_lowercase().replace(' ', "-");
                 base.retain(|letter| letter.is_alphanumeric() || "-_".contains(letter));
                 // Headings with the same text are numbered.
-                let (mut anchor, mut number) = (base.clone(), 0);
+                let mut anchor = base.clone();
+                let mut number = 0;
                 while !found.insert(anchor) {
                     number += 1;
                     anchor = format!("{base}-{number}");

@@ -71,7 +71,8 @@ impl Corpus {
     fn unpack(bytes: &[u8]) -> Result<Corpus> {
         let mut corpus = Corpus::default();
         for entry in tar::Archive::new(GzDecoder::new(bytes)).entries()? {
-            let (mut entry, mut input) = (entry?, Vec::new());
+            let mut entry = entry?;
+            let mut input = Vec::new();
             entry.read_to_end(&mut input)?;
             let name =
                 entry.path()?.file_name().context("entry without a name")?.to_string_lossy().into_owned();

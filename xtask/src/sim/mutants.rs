@@ -114,7 +114,8 @@ fn search(
     in_parallel(jobs, || {
         while let Some(number) = remaining.get(next.fetch_add(1, Ordering::Relaxed)) {
             let run = mutant.run.join(" ");
-            let (mutant, commit) = (mutant.name.clone(), commit.to_owned());
+            let mutant = mutant.name.clone();
+            let commit = commit.to_owned();
             let trial =
                 SearchResult { mutant, run, number: *number, commit, seeds: 0, checker: None, cpu_s: 0.0 };
             journal.add(run_search(binary, trial, limits)?)?;
@@ -160,7 +161,8 @@ impl Row {
             Some(None) => "not found".to_owned(),
             None => "not searched".to_owned(),
         };
-        let (median, max) = (format_seeds(needed.len() / 2), format_seeds(needed.len().saturating_sub(1)));
+        let median = format_seeds(needed.len() / 2);
+        let max = format_seeds(needed.len().saturating_sub(1));
         let profile = mutant.fault_profile().unwrap_or_else(|| "random".to_owned());
         let found_by: BTreeSet<&str> = done.iter().filter_map(|trial| trial.checker.as_deref()).collect();
         let checkers = found_by.iter().copied().collect::<Vec<_>>().join(", ");
@@ -260,7 +262,8 @@ fn copy(from: &Path, to: &Path) -> Result<()> {
     let mut names: HashSet<OsString> = HashSet::new();
     for entry in std::fs::read_dir(from).with_context(|| format!("reading {}", from.display()))? {
         let entry = entry?;
-        let (source, name) = (entry.path(), entry.file_name());
+        let source = entry.path();
+        let name = entry.file_name();
         let hidden = name.to_string_lossy().starts_with('.');
         if hidden || name == "target" {
             continue;
@@ -362,7 +365,8 @@ mod tests {
     #[test]
     fn copy_synchronizes_folders() {
         let folder = std::env::temp_dir().join(format!("xtask-copy-{}", std::process::id()));
-        let (from, to) = (folder.join("from"), folder.join("to"));
+        let from = folder.join("from");
+        let to = folder.join("to");
         for dir in [from.join("kept"), from.join("target"), to.join("stale")] {
             std::fs::create_dir_all(dir).unwrap();
         }

@@ -114,7 +114,8 @@ fn run(binary: &Path, commit: &str, first: u64) -> Result<Batch> {
 fn report(batches: &[Batch]) {
     for part in batches.chunk_by(|one, next| one.commit == next.commit) {
         let (Some(first), Some(last)) = (part.first(), part.last()) else { continue };
-        let (from, to) = (first.first, last.first + BATCH - 1);
+        let from = first.first;
+        let to = last.first + BATCH - 1;
         println!("{}, seeds {from} to {to}: {}", first.commit, SweepTotals::of(part));
     }
     let all = SweepTotals::of(batches);

@@ -33,7 +33,8 @@ pub fn run(program: &Program, pass: &str, arguments: &[&str]) -> ProgramResult {
 
 fn run_within(timeout: Duration, program: &Program, pass: &str, arguments: &[&str]) -> ProgramResult {
     let log = |stream| program.log_dir.join(format!("{}.{pass}.{stream}", program.name).replace('/', "-"));
-    let (stdout, stderr) = (log("stdout"), log("stderr"));
+    let stdout = log("stdout");
+    let stderr = log("stderr");
     let status = start(program, arguments, &stdout, &stderr).and_then(|child| wait(child, timeout));
     // A file is missing only if the start failed, which is reported.
     let read = |path| String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned();

@@ -65,7 +65,9 @@ impl ProgramResult {
             // What a test prints may not end with a line break.
             line.match_indices('{').find_map(|(at, _)| serde_json::from_str::<Event>(&line[at..]).ok())
         });
-        let (mut tests, mut expected, mut details) = (BTreeMap::new(), None, BTreeMap::new());
+        let mut tests = BTreeMap::new();
+        let mut expected = None;
+        let mut details = BTreeMap::new();
         for event in events {
             expected = expected.or(event.test_count);
             if event.kind != "test" {

@@ -148,7 +148,8 @@ mod tests {
 
     #[test]
     fn summary_has_remedies_times_failures_and_totals() {
-        let (ignored, failed) = (Outcome::Ignored("needs nft".to_owned()), Outcome::Failed("why".to_owned()));
+        let ignored = Outcome::Ignored("needs nft".to_owned());
+        let failed = Outcome::Failed("why".to_owned());
         let time = Duration::from_secs(65);
         let results = [
             ProgramResult { time, ..result("one", &[("a", Outcome::Passed), ("b", ignored), ("c", failed)]) },

@@ -68,7 +68,8 @@ mod tests {
     fn steps_are_reported_once_in_both_directions() {
         let mut detector = StepDetector::default();
         let mut check = |moment: u64, wall: i64, expected: Option<i64>| {
-            let (moment, wall) = (MonotonicTime::from_secs(moment), Timestamp::from_second(wall).unwrap());
+            let moment = MonotonicTime::from_secs(moment);
+            let wall = Timestamp::from_second(wall).unwrap();
             let step = detector.observe(ClockReading { moment, wall });
             assert_eq!(step.map(|step| step.size.as_secs()), expected, "{moment:?}");
         };

@@ -216,7 +216,9 @@ impl EventCorrelator {
         };
         if let Some(known) = self.known.get(key) {
             known.count = known.count.saturating_add(1);
-            let (name, count, first) = (known.name.to_string(), known.count, known.first);
+            let name = known.name.to_string();
+            let count = known.count;
+            let first = known.first;
             return CorrelateResult::Update(EventRecord { event, name, count, first, last: now.wall });
         }
         let name = event_name(&event.regarding, now.wall);

@@ -95,7 +95,8 @@ impl From<Pod> for PackedPod {
     fn from(mut pod: Pod) -> Self {
         pod.metadata.managed_fields = None;
         (POD.object)(&mut pod);
-        let (key, own) = (pod.key(), OwnFields::take_from(&mut pod));
+        let key = pod.key();
+        let own = OwnFields::take_from(&mut pod);
         pod.metadata.owner_references.iter_mut().for_each(Vec::shrink_to_fit);
         let containers = pod.spec.as_mut().map(|spec| take(&mut spec.containers)).unwrap_or_default();
         Self {
@@ -154,7 +155,8 @@ fn share<'a, T: PartialEq + 'a>(part: &mut Arc<T>, mut others: impl Iterator<Ite
 impl OwnFields {
     /// Moves the fields out of a pod.
     fn take_from(pod: &mut Pod) -> Self {
-        let (mut texts, mut lengths) = (String::with_capacity(256), Vec::with_capacity(8));
+        let mut texts = String::with_capacity(256);
+        let mut lengths = Vec::with_capacity(8);
         for_each_text(pod, |field| {
             let text = field.take();
             // The API server accepts no object that comes near this size.

@@ -227,7 +227,8 @@ impl Reflector {
                 self.list_failed(&error, now, rng)
             }
             (ReflectorEvent::Failed(error), ReflectorState::Watching { since, events }) => {
-                let (since, events) = (*since, *events);
+                let since = *since;
+                let events = *events;
                 self.watch_failed(&error, since, events, now, rng);
             }
             (ReflectorEvent::Timeout, ReflectorState::Waiting { until, .. }) if *until <= now => self.retry(),

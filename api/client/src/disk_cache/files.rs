@@ -117,8 +117,8 @@ impl CacheWriter {
         }
         // After an error the key stays unset, so that the next write prepares the directory again.
         let key = self.key.take().map_or_else(|| files.prepare(), Ok)?;
-        let (nonce, mut sealed) =
-            (rand::random::<[u8; NONCE_LEN]>(), lz4_flex::compress_prepend_size(content));
+        let nonce = rand::random::<[u8; NONCE_LEN]>();
+        let mut sealed = lz4_flex::compress_prepend_size(content);
         key.seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), files.context(name), &mut sealed)
             .map_err(|_| io::Error::other("the entry is too large"))?;
         let file = [&nonce[..], &sealed[..]].concat();

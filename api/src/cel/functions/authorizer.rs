@@ -72,7 +72,8 @@ pub(super) const FUNCTIONS: &[FunctionDef] = &[
         Ok(CelValue::Opaque(OpaqueValue::GroupCheck(Arc::new(AccessCheck { authorizer, attributes }))))
     }),
     ("Authorizer.serviceAccount(string, string) Authorizer", ONE, |a| {
-        let (namespace, name) = (text(&a[1])?, text(&a[2])?);
+        let namespace = text(&a[1])?;
+        let name = text(&a[2])?;
         if !crate::names::is_dns1123_subdomain(name) {
             return EvalError::other("Invalid service account name");
         }

@@ -29,7 +29,9 @@ pub(super) const FUNCTIONS: &[FunctionDef] = &[
 ];
 
 fn slice<'a>(a: &[CelValue<'a>]) -> EvalResult<'a> {
-    let (items, start, end) = (list(&a[0])?, int(&a[1])?, int(&a[2])?);
+    let items = list(&a[0])?;
+    let start = int(&a[1])?;
+    let end = int(&a[2])?;
     let why = match (usize::try_from(start), usize::try_from(end)) {
         (Ok(start), Ok(end)) if start > end => {
             "start index must be less than or equal to end index".to_owned()
@@ -59,7 +61,8 @@ fn flatten<'a>(items: &CelList<'a>, depth: i64) -> EvalResult<'a> {
     if depth < 0 {
         return EvalError::other("level must be non-negative");
     }
-    let (mut flat, mut open) = (Vec::new(), vec![(items.clone(), 0)]);
+    let mut flat = Vec::new();
+    let mut open = vec![(items.clone(), 0)];
     // Nested lists can share their elements, so a cheap value can have very many of them.
     for _ in 0..MAX_ELEMENTS {
         crate::work::charge(crate::work::COMPARISON);

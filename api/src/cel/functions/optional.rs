@@ -32,7 +32,8 @@ pub(super) const FUNCTIONS: &[FunctionDef] = &[
 ];
 
 fn present_values<'a>(a: &[CelValue<'a>]) -> EvalResult<'a> {
-    let (items, mut values) = (list(&a[0])?, Vec::new());
+    let items = list(&a[0])?;
+    let mut values = Vec::new();
     crate::work::charge(items.len());
     for item in items.iter() {
         values.extend(optional(&item)?.as_deref().cloned());

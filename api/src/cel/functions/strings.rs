@@ -31,7 +31,8 @@ pub(super) const FUNCTIONS: &[FunctionDef] = &[
     ("string.findAll(string) list<string>", Cost::Regex, |a| find_all(a, i64::MAX)),
     ("string.findAll(string, int) list<string>", Cost::Regex, |a| find_all(a, int(&a[2])?)),
     ("string.charAt(int) string", ONE, |a| {
-        let (content, at) = (text(&a[0])?, int(&a[1])?);
+        let content = text(&a[0])?;
+        let at = int(&a[1])?;
         let count = content.chars().count() as i64;
         match usize::try_from(at) {
             Ok(index) if at <= count => {
@@ -51,7 +52,9 @@ pub(super) const FUNCTIONS: &[FunctionDef] = &[
         Ok(CelValue::text(text(&a[0])?.replace(text(&a[1])?, text(&a[2])?)))
     }),
     ("string.replace(string, string, int) string", TRAVERSE_TWICE, |a| {
-        let (content, from, to) = (text(&a[0])?, text(&a[1])?, text(&a[2])?);
+        let content = text(&a[0])?;
+        let from = text(&a[1])?;
+        let to = text(&a[2])?;
         Ok(CelValue::text(match usize::try_from(int(&a[3])?) {
             Ok(count) => content.replacen(from, to, count),
             // A negative count means no limit.
@@ -112,7 +115,8 @@ fn byte_offset(content: &str, index: i64) -> Option<usize> {
 }
 
 fn index_of<'a>(a: &[CelValue<'a>], from: i64) -> EvalResult<'a> {
-    let (content, searched) = (text(&a[0])?, text(&a[1])?);
+    let content = text(&a[0])?;
+    let searched = text(&a[1])?;
     if searched.is_empty() {
         return Ok(CelValue::Int(from));
     }
@@ -122,7 +126,8 @@ fn index_of<'a>(a: &[CelValue<'a>], from: i64) -> EvalResult<'a> {
 }
 
 fn last_index_of<'a>(a: &[CelValue<'a>], last: Option<i64>) -> EvalResult<'a> {
-    let (content, searched) = (text(&a[0])?, text(&a[1])?);
+    let content = text(&a[0])?;
+    let searched = text(&a[1])?;
     let count = content.chars().count() as i64;
     let last = last.unwrap_or(count);
     if searched.is_empty() {
@@ -139,7 +144,8 @@ fn last_index_of<'a>(a: &[CelValue<'a>], last: Option<i64>) -> EvalResult<'a> {
 }
 
 fn split<'a>(a: &[CelValue<'a>], limit: i64) -> EvalResult<'a> {
-    let (content, separator) = (text(&a[0])?, text(&a[1])?);
+    let content = text(&a[0])?;
+    let separator = text(&a[1])?;
     let limit = usize::try_from(limit).unwrap_or(usize::MAX);
     if limit == 0 {
         return Ok(CelValue::list(Vec::new()));
@@ -197,8 +203,10 @@ fn quote(content: &str) -> String {
 
 /// Implements `'%s has %d'.format([name, count])`.
 fn format<'a>(a: &[CelValue<'a>]) -> EvalResult<'a> {
-    let (pattern, arguments) = (text(&a[0])?, list(&a[1])?);
-    let (mut out, mut next) = (String::new(), 0);
+    let pattern = text(&a[0])?;
+    let arguments = list(&a[1])?;
+    let mut out = String::new();
+    let mut next = 0;
     let mut chars = pattern.chars().peekable();
     while let Some(ch) = chars.next() {
         if ch != '%' {

@@ -80,7 +80,8 @@ pub fn check_policy_binding(object: &Value, validating: bool, errors: &mut Error
         "" => errors.required(&root.field("policyName"), ""),
         policy => errors.reasons(&root.field("policyName"), policy, names::dns1123_subdomain(policy)),
     }
-    let (parameters, field_path) = (&spec["paramRef"], root.field("paramRef"));
+    let parameters = &spec["paramRef"];
+    let field_path = root.field("paramRef");
     if !parameters.is_null() {
         match (is_set(&parameters["name"]), parameters["selector"].is_null()) {
             (false, true) => errors.required(&field_path, "one of name or selector must be specified"),
@@ -98,7 +99,8 @@ pub fn check_policy_binding(object: &Value, validating: bool, errors: &mut Error
     if !validating {
         return;
     }
-    let (actions, field_path) = (items(&spec["validationActions"]), root.field("validationActions"));
+    let actions = items(&spec["validationActions"]);
+    let field_path = root.field("validationActions");
     if actions.is_empty() {
         errors.required(&field_path, "at least one validation action is required");
     }

@@ -49,7 +49,8 @@ fn set_defaults(map: &mut JsonObject) {
 fn validate(object: &Value, errors: &mut ErrorList) {
     let root = FieldPath::root("spec");
     let spec = &object["spec"];
-    let (group, plural) = (text(&spec["group"]), text(&spec["names"]["plural"]));
+    let group = text(&spec["group"]);
+    let plural = text(&spec["names"]["plural"]);
     let name = text(&object["metadata"]["name"]);
     if name != format!("{plural}.{group}") {
         errors.invalid(&FieldPath::root("metadata.name"), name, "must be spec.names.plural+\".\"+spec.group");
@@ -66,7 +67,8 @@ fn validate(object: &Value, errors: &mut ErrorList) {
     errors.one_of(&root.field("scope"), &spec["scope"], &["Cluster", "Namespaced"]);
     check_names(&spec["names"], &root.field("names"), errors);
     check_versions(spec, &root, errors);
-    let (conversion, field_path) = (&spec["conversion"], root.field("conversion"));
+    let conversion = &spec["conversion"];
+    let field_path = root.field("conversion");
     errors.one_of(&field_path.field("strategy"), &conversion["strategy"], &["None", "Webhook"]);
     let webhook = field_path.field("webhook");
     match (text(&conversion["strategy"]), conversion["webhook"].is_object()) {
@@ -115,7 +117,8 @@ fn check_names(names: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
 }
 
 fn check_versions(spec: &Value, root: &FieldPath<'_>, errors: &mut ErrorList) {
-    let (versions, field_path) = (items(&spec["versions"]), root.field("versions"));
+    let versions = items(&spec["versions"]);
+    let field_path = root.field("versions");
     // If all versions have the same schema, report its errors once, as if it were in `spec.validation`.
     let first = versions.first().map_or(&Value::Null, |version| &version["schema"]["openAPIV3Schema"]);
     let shared = versions.iter().all(|version| version["schema"]["openAPIV3Schema"] == *first);
@@ -131,8 +134,8 @@ fn check_versions(spec: &Value, root: &FieldPath<'_>, errors: &mut ErrorList) {
             errors.invalid(&field_path.field("name"), name, "must be unique");
         }
         let schema_path = field_path.field("schema");
-        let (schema, schema_path) =
-            (&version["schema"]["openAPIV3Schema"], schema_path.field("openAPIV3Schema"));
+        let schema = &version["schema"]["openAPIV3Schema"];
+        let schema_path = schema_path.field("openAPIV3Schema");
         if schema.is_null() {
             errors.required(&schema_path, "schemas are required");
         } else if !shared {
@@ -177,7 +180,8 @@ fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
             errors.invalid(&FieldPath::root(path), now.clone(), "field is immutable");
         }
     };
-    let (now, before) = (&new["spec"], &old["spec"]);
+    let now = &new["spec"];
+    let before = &old["spec"];
     check_immutable("spec.group", &now["group"], &before["group"]);
     check_immutable("spec.names.plural", &now["names"]["plural"], &before["names"]["plural"]);
     let conditions = items(&old["status"]["conditions"]);

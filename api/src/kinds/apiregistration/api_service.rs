@@ -58,7 +58,8 @@ fn validate(object: &Value, errors: &mut ErrorList) {
     let root = FieldPath::root("spec");
     let spec = &object["spec"];
     let name = text(&object["metadata"]["name"]);
-    let (group, version) = (text(&spec["group"]), text(&spec["version"]));
+    let group = text(&spec["group"]);
+    let version = text(&spec["version"]);
     if name != format!("{version}.{group}") {
         let detail = "must be `spec.version+\".\"+spec.group`";
         errors.invalid(&FieldPath::root("metadata.name"), name, detail);

@@ -79,7 +79,8 @@ fn scale_up_for_rollout(new: &mut JsonObject, old: &JsonObject) {
 }
 
 fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
-    let (spec, status) = (&object["spec"], &object["status"]);
+    let spec = &object["spec"];
+    let status = &object["status"];
     let ready = status["readyReplicas"].as_i64().unwrap_or(0);
     let mut cells = vec![
         cell::name(object),
@@ -113,8 +114,8 @@ fn validate(object: &Value, errors: &mut ErrorList) {
         "RollingUpdate" => check_rolling(rolling, &strategy.field("rollingUpdate"), false, errors),
         _ => {}
     }
-    let (deadline, min_ready) =
-        (spec["progressDeadlineSeconds"].as_i64(), spec["minReadySeconds"].as_i64().unwrap_or(0));
+    let deadline = spec["progressDeadlineSeconds"].as_i64();
+    let min_ready = spec["minReadySeconds"].as_i64().unwrap_or(0);
     if let Some(deadline) = deadline
         && deadline <= min_ready
     {

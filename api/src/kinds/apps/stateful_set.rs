@@ -76,7 +76,8 @@ fn validate(object: &Value, errors: &mut ErrorList) {
         &spec["podManagementPolicy"],
         &["OrderedReady", "Parallel"],
     );
-    let (strategy, strategy_path) = (&spec["updateStrategy"], root.field("updateStrategy"));
+    let strategy = &spec["updateStrategy"];
+    let strategy_path = root.field("updateStrategy");
     errors.one_of(&strategy_path.field("type"), &strategy["type"], &["OnDelete", "RollingUpdate"]);
     let rolling = strategy_path.field("rollingUpdate");
     if text(&strategy["type"]) == "OnDelete" && !strategy["rollingUpdate"].is_null() {

@@ -67,7 +67,8 @@ fn set_defaults(map: &mut JsonObject) {
 }
 
 fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
-    let (spec, status) = (&object["spec"], &object["status"]);
+    let spec = &object["spec"];
+    let status = &object["status"];
     let target = &spec["scaleTargetRef"];
     let minimum = match spec["minReplicas"].as_i64() {
         Some(minimum) => minimum.to_string(),
@@ -114,7 +115,8 @@ fn target(metric: &Value, current: &Value) -> String {
         "External" => "external",
         _ => return "<unknown type>".to_owned(),
     };
-    let (desired, actual) = (&metric[source]["target"], &current[source]["current"]);
+    let desired = &metric[source]["target"];
+    let actual = &current[source]["current"];
     let value = |name: &str| (actual[name].as_str().unwrap_or(UNKNOWN), desired[name].as_str());
     let prefix = match source {
         "resource" | "containerResource" => format!("{}: ", text(&metric[source]["name"])),
@@ -179,7 +181,8 @@ fn validate(object: &Value, errors: &mut ErrorList) {
 /// Checks the `apiVersion` of new and changed references. Without its group, the controller can never find the target.
 fn check_api_versions(new: &Value, old: &Value, errors: &mut ErrorList) {
     let root = FieldPath::root("spec");
-    let (target, previous) = (&new["spec"]["scaleTargetRef"], &old["spec"]["scaleTargetRef"]);
+    let target = &new["spec"]["scaleTargetRef"];
+    let previous = &old["spec"]["scaleTargetRef"];
     if ["apiVersion", "kind"].iter().any(|field| target[*field] != previous[*field]) {
         // The only kind of the core group that can be scaled.
         let needs_group = target["kind"] != "ReplicationController";
@@ -221,7 +224,8 @@ fn check_metric(metric: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
     let accepted = SOURCES.map(|(name, _)| name);
     errors.one_of(&path.field("type"), &metric["type"], &accepted);
     let Some((_, field)) = SOURCES.iter().find(|(name, _)| *name == text(&metric["type"])) else { return };
-    let (source, field_path) = (&metric[*field], path.field(field));
+    let source = &metric[*field];
+    let field_path = path.field(field);
     if source.is_null() {
         errors.required(&field_path, "must populate information for the given metric source");
         return;
@@ -232,7 +236,8 @@ fn check_metric(metric: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
     if *field == "containerResource" && text(&source["container"]).is_empty() {
         errors.required(&field_path.field("container"), "must specify a container");
     }
-    let (target, target_path) = (&source["target"], field_path.field("target"));
+    let target = &source["target"];
+    let target_path = field_path.field("target");
     errors.one_of(&target_path.field("type"), &target["type"], &["AverageValue", "Utilization", "Value"]);
     let values = ["averageUtilization", "averageValue", "value"];
     if values.iter().all(|name| target[*name].is_null()) {
@@ -291,7 +296,8 @@ mod tests {
     fn new_target_needs_its_api_group() {
         let error =
             r#"spec.scaleTargetRef.apiVersion: Invalid value: "v1": apiVersion must specify API group"#;
-        let (valid, invalid) = (autoscaler("apps/v1", "Deployment"), autoscaler("v1", "Deployment"));
+        let valid = autoscaler("apps/v1", "Deployment");
+        let invalid = autoscaler("v1", "Deployment");
         check_errors(&KIND, invalid.clone(), &[error]);
         check_errors(&KIND, autoscaler("v1", "ReplicationController"), &[]);
         check_update_errors(&KIND, valid, invalid.clone(), &[error]);

@@ -67,7 +67,8 @@ fn set_timestamps(cron_job: &mut JsonObject, old: &Value, time: &str) {
 }
 
 fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
-    let (spec, status) = (&object["spec"], &object["status"]);
+    let spec = &object["spec"];
+    let status = &object["status"];
     let last = match &status["lastScheduleTime"] {
         Value::String(_) => cell::since(&status["lastScheduleTime"], now).into(),
         _ => cell::or_none(""),
@@ -124,7 +125,8 @@ fn validate(object: &Value, errors: &mut ErrorList) {
         &spec["concurrencyPolicy"],
         &["Allow", "Forbid", "Replace"],
     );
-    let (template, job_template) = (&spec["jobTemplate"]["spec"], root.field("jobTemplate"));
+    let template = &spec["jobTemplate"]["spec"];
+    let job_template = root.field("jobTemplate");
     let job_spec = job_template.field("spec");
     if template["manualSelector"] == true {
         let accepted = ["nil", "false"];

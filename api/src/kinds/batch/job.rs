@@ -85,7 +85,8 @@ fn has_condition(object: &Value, name: &str) -> bool {
 }
 
 fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
-    let (spec, status) = (&object["spec"], &object["status"]);
+    let spec = &object["spec"];
+    let status = &object["status"];
     let deleting = object["metadata"]["deletionTimestamp"].is_string();
     let state = ["Complete", "Failed", "Terminating", "Suspended", "FailureTarget", "SuccessCriteriaMet"]
         .into_iter()
@@ -190,7 +191,8 @@ fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
         "manualSelector",
     ];
     let root = FieldPath::root("spec");
-    let (now, before) = (&new["spec"], &old["spec"]);
+    let now = &new["spec"];
+    let before = &old["spec"];
     let check_immutable = |field: &str, errors: &mut ErrorList| {
         if now[field] != before[field] {
             errors.invalid(&root.field(field), now[field].clone(), "field is immutable");

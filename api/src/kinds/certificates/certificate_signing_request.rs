@@ -81,7 +81,8 @@ const MIN_EXPIRATION_SECONDS: i64 = 600;
 const APPROVALS: [&str; 2] = ["Approved", "Denied"];
 
 fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
-    let (spec, status) = (&object["spec"], &object["status"]);
+    let spec = &object["spec"];
+    let status = &object["status"];
     let has = |name: &str| items(&status["conditions"]).iter().any(|condition| condition["type"] == name);
     let mut state = if has("Denied") {
         "Denied"

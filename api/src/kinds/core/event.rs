@@ -112,8 +112,10 @@ fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
     let age_of_first = |times: &[&Value]| {
         cell::since(times.iter().find(|time| time.is_string()).unwrap_or(&&Value::Null), now)
     };
-    let (first, last) = (age_of_first(&times[2..]), age_of_first(&times));
-    let (involved_object, source) = (&object["involvedObject"], &object["source"]);
+    let first = age_of_first(&times[2..]);
+    let last = age_of_first(&times);
+    let involved_object = &object["involvedObject"];
+    let source = &object["source"];
     let component = match text(&source["component"]) {
         "" => text(&object["reportingComponent"]),
         component => component,

@@ -46,7 +46,8 @@ fn set_defaults(map: &mut JsonObject) {
 }
 
 fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
-    let (spec, status) = (&object["spec"], &object["status"]);
+    let spec = &object["spec"];
+    let status = &object["status"];
     let ready = items(&status["conditions"]).iter().find(|condition| text(&condition["type"]) == "Ready");
     let mut state = match ready.map(|condition| text(&condition["status"])) {
         Some("True") => "Ready",

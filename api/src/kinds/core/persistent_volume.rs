@@ -150,7 +150,8 @@ fn validate(object: &Value, errors: &mut ErrorList) {
     let root = FieldPath::root("spec");
     let spec = &object["spec"];
     check_modes(spec, &root, "", errors);
-    let (capacity, field_path) = (&spec["capacity"], root.field("capacity"));
+    let capacity = &spec["capacity"];
+    let field_path = root.field("capacity");
     if !is_set(capacity) {
         errors.required(&field_path, "");
     } else if capacity["storage"].is_null() || capacity.as_object().is_some_and(|map| map.len() > 1) {
@@ -206,7 +207,8 @@ fn check_csi(source: Field<'_, '_>, errors: &mut ErrorList) {
 
 /// Checks the immutable fields of a PersistentVolume.
 fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
-    let (mut now, before) = (new["spec"].clone(), &old["spec"]);
+    let mut now = new["spec"].clone();
+    let before = &old["spec"];
     // A volume can get a Secret for expansion later.
     if let Some(Value::Object(csi)) = now.get_mut("csi")
         && before["csi"]["controllerExpandSecretRef"].is_null()

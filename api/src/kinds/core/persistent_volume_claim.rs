@@ -74,7 +74,8 @@ fn normalize_data_sources(spec: &mut JsonObject) {
 }
 
 fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
-    let (spec, status) = (&object["spec"], &object["status"]);
+    let spec = &object["spec"];
+    let status = &object["status"];
     let bound = !text(&spec["volumeName"]).is_empty();
     vec![
         cell::name(object),
@@ -101,7 +102,8 @@ fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
         normalize_data_sources(&mut spec);
         spec
     };
-    let (mut now, before) = (spec_of(new), spec_of(old));
+    let mut now = spec_of(new);
+    let before = spec_of(old);
     if old["status"]["phase"] == "Bound" {
         restore_field(&mut now, &before, "volumeAttributesClassName");
         if let Some(size) = now.get_mut("resources").and_then(|it| it.pointer_mut("/requests/storage")) {
@@ -111,7 +113,8 @@ fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
     if text(&old["spec"]["volumeName"]).is_empty() {
         restore_field(&mut now, &before, "volumeName");
     }
-    let (class, old_class) = (storage_class_name(new), storage_class_name(old));
+    let class = storage_class_name(new);
+    let old_class = storage_class_name(old);
     if old["spec"]["storageClassName"].is_null() && new["spec"]["storageClassName"].as_str() == class {
         restore_field(&mut now, &before, "storageClassName");
     }

@@ -122,7 +122,8 @@ fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
     check_annotation_update(new, old, errors);
     let spec = FieldPath::root("spec");
     for field in ["containers", "initContainers"] {
-        let (now, before) = (items(&new["spec"][field]), items(&old["spec"][field]));
+        let now = items(&new["spec"][field]);
+        let before = items(&old["spec"][field]);
         if now.len() != before.len() {
             errors.forbidden(&spec.field(field), "pod updates may not add or remove containers");
             return;
@@ -179,7 +180,8 @@ fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
 }
 
 fn check_annotation_update(new: &Value, old: &Value, errors: &mut ErrorList) {
-    let (annotations, before) = (&new["metadata"]["annotations"], &old["metadata"]["annotations"]);
+    let annotations = &new["metadata"]["annotations"];
+    let before = &old["metadata"]["annotations"];
     pod_annotations::check_update(annotations, before, errors);
     // With a changed spec, `validate` has checked them.
     if annotations != before && new["spec"] == old["spec"] {

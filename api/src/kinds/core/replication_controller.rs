@@ -52,7 +52,8 @@ fn set_defaults(map: &mut JsonObject) {
 }
 
 fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
-    let (spec, status) = (&object["spec"], &object["status"]);
+    let spec = &object["spec"];
+    let status = &object["status"];
     let [names, images] = cell::containers(&spec["template"]["spec"]);
     vec![
         cell::name(object),

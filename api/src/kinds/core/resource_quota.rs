@@ -38,7 +38,8 @@ const SCOPES: &[&str] = &[
 ];
 
 fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
-    let (mut requests, mut limits) = (Vec::new(), Vec::new());
+    let mut requests = Vec::new();
+    let mut limits = Vec::new();
     for (name, hard) in object["status"]["hard"].as_object().into_iter().flatten() {
         let used = object["status"]["used"][name].as_str().unwrap_or("0");
         let shown = format!("{name}: {used}/{}", text(hard));

@@ -204,7 +204,9 @@ fn check_affinity(spec: &Value, root: &FieldPath<'_>, errors: &mut ErrorList) {
 fn check_ports(spec: &Value, root: &FieldPath<'_>, errors: &mut ErrorList) {
     let ports = items(&spec["ports"]);
     let field_path = root.field("ports");
-    let (mut names, mut numbers, mut node_ports) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    let mut names = BTreeSet::new();
+    let mut numbers = BTreeSet::new();
+    let mut node_ports = BTreeSet::new();
     for (index, port) in ports.iter().enumerate() {
         let field_path = field_path.index(index);
         let name = text(&port["name"]);

@@ -91,7 +91,8 @@ fn validate(object: &Value, errors: &mut ErrorList) {
             errors.required(&root.field("limited"), "must not be empty when type is Limited");
         }
         ("Limited", true) => {
-            let (limited, field_path) = (&spec["limited"], root.field("limited"));
+            let limited = &spec["limited"];
+            let field_path = root.field("limited");
             let shares = field_path.field("nominalConcurrencyShares");
             if limited["nominalConcurrencyShares"].as_i64().is_some_and(|shares| shares < 0) {
                 let detail = "must be a non-negative integer";
@@ -109,7 +110,8 @@ fn validate(object: &Value, errors: &mut ErrorList) {
                 let detail = "if specified, must be a non-negative integer";
                 errors.invalid(&field_path.field("borrowingLimitPercent"), percent, detail);
             }
-            let (response, field_path) = (&limited["limitResponse"], field_path.field("limitResponse"));
+            let response = &limited["limitResponse"];
+            let field_path = field_path.field("limitResponse");
             errors.one_of(&field_path.field("type"), &response["type"], &["Queue", "Reject"]);
             let queuing = field_path.field("queuing");
             match (text(&response["type"]), response["queuing"].is_object()) {
@@ -136,7 +138,8 @@ fn validate_queuing(queuing: &Value, field_path: &FieldPath<'_>, errors: &mut Er
             errors.invalid(&field_path.field(field), number(field), "must be positive");
         }
     }
-    let (queues, hand_size) = (number("queues"), number("handSize"));
+    let queues = number("queues");
+    let hand_size = number("handSize");
     if hand_size > queues {
         let detail = format!("should not be greater than queues ({queues})");
         errors.invalid(&field_path.field("handSize"), hand_size, detail);

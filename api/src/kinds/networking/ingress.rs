@@ -85,7 +85,8 @@ fn validate(object: &Value, errors: &mut ErrorList) {
         if rule["http"].is_null() {
             continue;
         }
-        let (http, paths) = (field_path.field("http"), items(&rule["http"]["paths"]));
+        let http = field_path.field("http");
+        let paths = items(&rule["http"]["paths"]);
         let field_path = http.field("paths");
         if paths.is_empty() {
             errors.required(&field_path, "");
@@ -96,7 +97,8 @@ fn validate(object: &Value, errors: &mut ErrorList) {
     }
     let field_path = root.field("tls");
     for (at, tls) in items(&spec["tls"]).iter().enumerate() {
-        let (field_path, hosts) = (field_path.index(at), items(&tls["hosts"]));
+        let field_path = field_path.index(at);
+        let hosts = items(&tls["hosts"]);
         let field_path = field_path.field("hosts");
         for (at, host) in hosts.iter().enumerate() {
             let host = text(host);
@@ -128,7 +130,8 @@ fn check_path(path: &Value, field_path: &FieldPath<'_>, errors: &mut ErrorList) 
     match text(&path["pathType"]) {
         "" => errors.required(&path_type, "pathType must be specified"),
         "Exact" | "Prefix" => {
-            let (value_path, value) = (field_path.field("path"), text(&path["path"]));
+            let value_path = field_path.field("path");
+            let value = text(&path["path"]);
             if !value.starts_with('/') {
                 errors.invalid(&value_path, value, "must be an absolute path");
             }
@@ -165,12 +168,14 @@ fn check_backend(backend: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) 
             }
         }
         (false, true) => {
-            let (service, field_path) = (&backend["service"], path.field("service"));
+            let service = &backend["service"];
+            let field_path = path.field("service");
             match text(&service["name"]) {
                 "" => errors.required(&field_path.field("name"), ""),
                 value => errors.reasons(&field_path.field("name"), value, names::dns1123_label(value)),
             }
-            let (port, field_path) = (&service["port"], field_path.field("port"));
+            let port = &service["port"];
+            let field_path = field_path.field("port");
             match (text(&port["name"]), port["number"].as_i64().unwrap_or(0)) {
                 ("", 0) => errors.required(&field_path, "port name or number is required"),
                 ("", _) => errors.port(&field_path.field("number"), &port["number"]),

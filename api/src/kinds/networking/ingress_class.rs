@@ -59,7 +59,8 @@ fn validate(object: &Value, errors: &mut ErrorList) {
             errors.invalid(&field_path, controller, detail);
         }
     }
-    let (parameters, field_path) = (&object["spec"]["parameters"], root.field("parameters"));
+    let parameters = &object["spec"]["parameters"];
+    let field_path = root.field("parameters");
     if parameters.is_null() {
         return;
     }

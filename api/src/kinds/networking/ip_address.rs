@@ -30,9 +30,11 @@ fn cells(object: &Value, _: Timestamp) -> Vec<Value> {
     let parent = match &object["spec"]["parentRef"] {
         Value::Null => cell::NONE.to_owned(),
         parent => {
-            let (group, resource) = (text(&parent["group"]), text(&parent["resource"]));
+            let group = text(&parent["group"]);
+            let resource = text(&parent["resource"]);
             let dot = if group.is_empty() { "" } else { "." };
-            let (namespace, name) = (text(&parent["namespace"]), text(&parent["name"]));
+            let namespace = text(&parent["namespace"]);
+            let name = text(&parent["name"]);
             let slash = if namespace.is_empty() { "" } else { "/" };
             format!("{}/{namespace}{slash}{name}", format!("{resource}{dot}{group}").to_lowercase())
         }
@@ -55,7 +57,8 @@ fn validate(object: &Value, errors: &mut ErrorList) {
         Ok(_) => {}
     }
     let root = FieldPath::root("spec");
-    let (parent, field_path) = (&object["spec"]["parentRef"], root.field("parentRef"));
+    let parent = &object["spec"]["parentRef"];
+    let field_path = root.field("parentRef");
     if parent.is_null() {
         errors.required(&field_path, "");
         return;

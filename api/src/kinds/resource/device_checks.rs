@@ -86,7 +86,8 @@ pub fn check_selectors(selectors: Field<'_, '_>, errors: &mut ErrorList) {
     }
     for selector in selectors.items() {
         let cel = selector.get("cel");
-        let (path, expression) = (cel.get("expression"), text(&cel.value["expression"]));
+        let path = cel.get("expression");
+        let expression = text(&cel.value["expression"]);
         if expression.trim().is_empty() {
             errors.required(&cel, "");
         } else if expression.len() > MAX_BYTES {

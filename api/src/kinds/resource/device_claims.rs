@@ -34,7 +34,8 @@ fn device_request(request: &mut JsonObject) {
 pub fn check_device_claim(spec: &Value, root: &FieldPath<'_>, errors: &mut ErrorList) {
     let spec = Field::new(spec, root);
     let devices = spec.get("devices");
-    let (requests, constraints) = (devices.get("requests"), devices.get("constraints"));
+    let requests = devices.get("requests");
+    let constraints = devices.get("constraints");
     if !check_count(requests, MAX_ITEMS, errors) {
         return;
     }
@@ -69,7 +70,8 @@ pub fn check_reference(name: Field<'_, '_>, requests: &Value, errors: &mut Error
 
 fn check_request(request: Field<'_, '_>, errors: &mut ErrorList) {
     let detail = "exactly one of `exactly` or `firstAvailable` is required";
-    let (exactly, subrequests) = (request.get("exactly"), request.get("firstAvailable"));
+    let exactly = request.get("exactly");
+    let subrequests = request.get("firstAvailable");
     match (exactly.value.is_object(), is_set(subrequests.value)) {
         (false, false) => errors.required(&request, detail),
         (true, true) => errors.invalid(&request, Value::Null, detail),

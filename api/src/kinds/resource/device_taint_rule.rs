@@ -48,7 +48,8 @@ fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
 
 /// Sets `timeAdded` if it is missing, or if the effect has changed and the client has left the time as it was.
 fn set_timestamps(rule: &mut JsonObject, old: &Value, time: &str) {
-    let (taint, old) = (object_in(object_in(rule, "spec"), "taint"), &old["spec"]["taint"]);
+    let taint = object_in(object_in(rule, "spec"), "taint");
+    let old = &old["spec"]["taint"];
     if taint.get("effect") != old.get("effect") && taint.get("timeAdded") == old.get("timeAdded") {
         taint.remove("timeAdded");
     }

@@ -98,8 +98,10 @@ fn drop_deallocated(new: &mut Value, old: &Value, _: &str) {
 }
 
 fn validate_status(new: &Value, old: &Value, errors: &mut ErrorList) {
-    let (status, before) = (Field::new(&new["status"], &FieldPath::root("status")), &old["status"]);
-    let (allocation, consumers) = (status.get("allocation"), status.get("reservedFor"));
+    let status = Field::new(&new["status"], &FieldPath::root("status"));
+    let before = &old["status"];
+    let allocation = status.get("allocation");
+    let consumers = status.get("reservedFor");
     if allocation.value.is_object() && before["allocation"].is_object() {
         check_same(new, old, &["status", "allocation"], errors);
     } else if allocation.value.is_object() {

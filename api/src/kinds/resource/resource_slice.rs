@@ -85,7 +85,8 @@ fn validate(object: &Value, errors: &mut ErrorList) {
         _ => errors.invalid(&spec, Value::Null, detail),
     }
     forbid_alpha(spec, &["partitionTypeAttribute", "skipNodeOperations"], errors);
-    let (devices, sets) = (spec.get("devices"), spec.get("sharedCounters"));
+    let devices = spec.get("devices");
+    let sets = spec.get("sharedCounters");
     if is_set(devices.value) && is_set(sets.value) {
         errors.invalid(&spec, Value::Null, "only one of `sharedCounters` or `devices` is allowed");
     }
@@ -105,7 +106,8 @@ fn validate(object: &Value, errors: &mut ErrorList) {
 
 /// Checks the fields that select the nodes of a slice or device, and returns how many are set.
 fn check_node_selection(parent: Field<'_, '_>, errors: &mut ErrorList) -> usize {
-    let (name, selector) = (parent.get("nodeName"), parent.get("nodeSelector"));
+    let name = parent.get("nodeName");
+    let selector = parent.get("nodeSelector");
     if !name.value.is_null() {
         name.check_required(names::dns1123_subdomain, errors);
     }
@@ -121,7 +123,8 @@ fn check_node_selection(parent: Field<'_, '_>, errors: &mut ErrorList) -> usize 
 }
 
 fn check_device(device: Field<'_, '_>, errors: &mut ErrorList) {
-    let (attributes, capacities) = (device.get("attributes"), device.get("capacity"));
+    let attributes = device.get("attributes");
+    let capacities = device.get("capacity");
     let count = entries(attributes.value).count() + entries(capacities.value).count();
     if count > MAX_ITEMS {
         let detail = format!("the total number of attributes and capacities must not exceed {MAX_ITEMS}");
@@ -141,7 +144,8 @@ fn check_device(device: Field<'_, '_>, errors: &mut ErrorList) {
         }
         check_policy(policy, errors);
     }
-    let (taints, consumptions) = (device.get("taints"), device.get("consumesCounters"));
+    let taints = device.get("taints");
+    let consumptions = device.get("consumesCounters");
     check_count(taints, MAX_TAINTS, errors);
     taints.items().for_each(|taint| check_taint(taint, errors));
     check_count(consumptions, MAX_CONSUMPTIONS, errors);
@@ -176,7 +180,8 @@ fn check_attribute(attribute: Field<'_, '_>, errors: &mut ErrorList) {
 }
 
 fn check_policy(policy: Field<'_, '_>, errors: &mut ErrorList) {
-    let (values, range) = (policy.get("validValues"), policy.get("validRange"));
+    let values = policy.get("validValues");
+    let range = policy.get("validRange");
     if is_set(values.value) && range.value.is_object() {
         errors.forbidden(&policy, "at most one of `validValues` or `validRange` may be specified");
     }

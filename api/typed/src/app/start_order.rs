@@ -187,14 +187,17 @@ fn parse_dependency(item: &str) -> Option<(&str, StartCondition)> {
 }
 
 fn workload(entry: &Value) -> Option<Workload<'_>> {
-    let (id, metadata) = (ObjectId::of(entry), &entry["metadata"]);
+    let id = ObjectId::of(entry);
+    let metadata = &entry["metadata"];
     let service = metadata["labels"][SERVICE_LABEL].as_str().unwrap_or(text(&metadata["name"]));
     Some(Workload { entry, kind: id.workload_kind()?, id, service, dependencies: Vec::new() })
 }
 
 /// Sorts by a depth-first search, without recursion. The positions of the input refer to the input.
 fn sort<'a>(workloads: &[Workload<'a>]) -> Result<Vec<Workload<'a>>, SpecError> {
-    let (mut sorted, mut positions, mut entered) = (Vec::new(), BTreeMap::new(), BTreeSet::new());
+    let mut sorted = Vec::new();
+    let mut positions = BTreeMap::new();
+    let mut entered = BTreeSet::new();
     for (root, workload) in workloads.iter().enumerate() {
         if !entered.insert(root) {
             continue;

@@ -40,7 +40,8 @@ fn mistakes_are_named() {
         assert!(error.contains(expected), "{error}");
     };
     let web = |depends_on| workload("Deployment", "web", depends_on);
-    let (a, b) = (workload("Job", "a", "b"), workload("Job", "b", "a"));
+    let a = workload("Job", "a", "b");
+    let b = workload("Job", "b", "a");
     check(&[web("a"), a, b], "cycle: a -> b -> a");
     check(&[web("web")], "cycle: web -> web");
     check(&[web("db")], "depends on \"db\"");

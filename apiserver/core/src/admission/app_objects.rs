@@ -31,7 +31,8 @@ fn handles(admission: &Admission<'_>) -> bool {
 }
 
 fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
-    let (call, old) = (admission.call, admission.attributes.old);
+    let call = admission.call;
+    let old = admission.attributes.old;
     if admission.attributes.operation == AdmissionOperation::Delete {
         // An invalid status must not prevent the deletion.
         let without_status = |_| decode(&json!({"metadata": old["metadata"], "spec": old["spec"]}));

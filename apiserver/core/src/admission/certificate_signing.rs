@@ -10,7 +10,8 @@ pub const PLUGIN: Plugin = Plugin {
 };
 
 fn validate(admission: &mut Admission<'_>, request: &Value) -> PlanResult<()> {
-    let (now, before) = (&request["status"], &admission.attributes.old["status"]);
+    let now = &request["status"];
+    let before = &admission.attributes.old["status"];
     if now["certificate"] == before["certificate"]
         && items(&now["conditions"]) == items(&before["conditions"])
     {

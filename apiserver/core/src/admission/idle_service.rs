@@ -10,7 +10,8 @@ pub const PLUGIN: Plugin =
     Plugin { handles: |admission| admission.writes(kinds::SERVICE), validate, ..Plugin::NO_OP };
 
 fn validate(admission: &mut Admission<'_>, service: &Value) -> PlanResult<()> {
-    let (call, old) = (admission.call, admission.attributes.old);
+    let call = admission.call;
+    let old = admission.attributes.old;
     let Some(after) = service["metadata"]["annotations"][IDLE_AFTER].as_str() else { return Ok(()) };
     if let Err(error) = parse_idle_after(after) {
         admission.warnings.push(format!("annotation {IDLE_AFTER} is ignored: {error}"));

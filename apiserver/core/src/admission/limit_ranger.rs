@@ -50,7 +50,8 @@ fn apply_defaults(call: &RequestContext<'_>, pod: &mut Value) -> Result<(), ApiE
             let limits = items(&range["spec"]["limits"]).iter().filter(|limit| limit["type"] == "Container");
             limits.filter_map(|limit| limit[field].as_object()).flatten().map(entry).collect()
         };
-        let (requests, limits) = (defaults("defaultRequest"), defaults("default"));
+        let requests = defaults("defaultRequest");
+        let limits = defaults("default");
         let mut notes = Vec::new();
         for (list, list_kind) in [("containers", "container"), ("initContainers", "init container")] {
             let containers =
@@ -108,7 +109,8 @@ fn check_pod(call: &RequestContext<'_>, pod: &Value) -> Result<(), ApiError> {
                 }
                 Some("Pod") => {
                     let total = |kind| pod_resources(pod, kind).desired();
-                    let (requests, limits) = (total(ResourceKind::Requests), total(ResourceKind::Limits));
+                    let requests = total(ResourceKind::Requests);
+                    let limits = total(ResourceKind::Limits);
                     check_limits("Pod", limit, &requests, &limits, &mut errors);
                 }
                 _ => {}

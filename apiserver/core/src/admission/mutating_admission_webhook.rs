@@ -52,7 +52,8 @@ fn call_webhook(
     objects: VersionedObjects<'_>,
     position: &str,
 ) -> PlanResult<Option<Value>> {
-    let (matched, object) = (objects.resource, objects.object.clone());
+    let matched = objects.resource;
+    let object = objects.object.clone();
     let response = match matcher.call_webhook(hook, objects) {
         CallState::Completed(response) => response,
         CallState::Pending(call) => return Err(PlanError::NeedsWebhooks(WebhookCalls { calls: vec![call] })),

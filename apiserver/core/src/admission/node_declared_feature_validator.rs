@@ -13,7 +13,8 @@ pub const PLUGIN: Plugin = Plugin {
 
 fn validate(admission: &mut Admission<'_>, pod: &Value) -> PlanResult<()> {
     let Some(node) = node_of_resized(admission, pod)? else { return Ok(()) };
-    let (new, old) = (&pod["spec"], &admission.attributes.old["spec"]);
+    let new = &pod["spec"];
+    let old = &admission.attributes.old["spec"];
     let mut init_containers = items(&new["initContainers"]).iter().zip(items(&old["initContainers"]));
     let resizes_init_container =
         init_containers.any(|(new, old)| !is_sidecar(old) && new["resources"] != old["resources"]);
@@ -30,7 +31,8 @@ fn validate(admission: &mut Admission<'_>, pod: &Value) -> PlanResult<()> {
     if missing.is_empty() {
         return Ok(());
     }
-    let (missing, node) = (missing.join(", "), meta(&node, "name"));
+    let missing = missing.join(", ");
+    let node = meta(&node, "name");
     let why = format!("pod update requires features {missing} which are not available on node {node:?}");
     Err(admission.forbidden(pod, why))
 }

@@ -19,8 +19,10 @@ const NODE_SIGNERS: &[&str] = &[NODE_SERVING_SIGNER, NODE_CLIENT_SIGNER];
 /// Checks the request as the node has sent it, before other plugins and webhooks change it.
 fn mutate(admission: &mut Admission<'_>, new: &mut Value) -> PlanResult<()> {
     use AdmissionOperation::{Create, Delete, Update};
-    let (call, old) = (admission.call, admission.attributes.old);
-    let (is_pod, is_node) = (call.is(kinds::POD), call.is(kinds::NODE));
+    let call = admission.call;
+    let old = admission.attributes.old;
+    let is_pod = call.is(kinds::POD);
+    let is_node = call.is(kinds::NODE);
     match (admission.attributes.operation, admission.attributes.subresource) {
         (Create, "") if is_pod => create_pod(call, new)?,
         (Create, "eviction") if is_pod => check_pod_access(call, &call.stored()?.1, "evict")?,
@@ -88,20 +90,22 @@ enum CertificateDenial {
 /// A node may request certificates only for its own pods, with their true identity, and from the signers that they name.
 fn check_pod_certificate_request(call: &RequestContext<'_>, spec: &Value) -> Result<(), CertificateDenial> {
     let field = |name: &str| spec[name].as_str().unwrap_or_default();
-    let (own, node) = (call.user.node().unwrap_or_default(), field("nodeName"));
+    let own = call.user.node().unwrap_or_default();
+    let node = field("nodeName");
     if node != own {
         return Err(CertificateDenial::OtherNode { node: node.into(), own: own.into() });
     }
     let named = |plural: &str, namespace: &str, prefix: &'static str| {
-        let (name, uid) = (field(&format!("{prefix}Name")), field(&format!("{prefix}UID")));
+        let name = field(&format!("{prefix}Name"));
+        let uid = field(&format!("{prefix}UID"));
         let object = parsed(call, "", plural, namespace, name);
         let found = (object["metadata"]["uid"] == uid).then_some(object);
         found.ok_or_else(|| CertificateDenial::NotFound { prefix, name: name.into(), uid: uid.into() })
     };
     named("nodes", "", "node")?;
     let pod = named("pods", call.namespace(), "pod")?;
-    let (pod_name, account) =
-        (format!("{}/{}", call.namespace(), field("podName")), field("serviceAccountName"));
+    let pod_name = format!("{}/{}", call.namespace(), field("podName"));
+    let account = field("serviceAccountName");
     if pod["spec"]["nodeName"] != own {
         return Err(CertificateDenial::PodElsewhere { pod_name, own: own.into() });
     }
@@ -149,7 +153,8 @@ fn create_node(call: &RequestContext<'_>, new: &Value, txn: &mut Txn) -> Result<
 fn check_subnet(call: &RequestContext<'_>, own: &str, new: &Value, old: &Value) -> Result<(), ApiError> {
     let is_empty = |value: &Value| value.as_str().map_or(items(value).is_empty(), str::is_empty);
     for field in ["podCIDR", "podCIDRs"] {
-        let (now, before) = (&new["spec"][field], &old["spec"][field]);
+        let now = &new["spec"][field];
+        let before = &old["spec"][field];
         if now != before && !(is_empty(now) && is_empty(before)) {
             return Err(call.forbidden(
                 meta(new, "name"),
@@ -183,7 +188,8 @@ fn update_node(call: &RequestContext<'_>, new: &Value, old: &Value) -> Result<()
 
 fn check_labels(call: &RequestContext<'_>, own: &str, new: &Value, old: &Value) -> Result<(), ApiError> {
     let labels = |node: &Value| node["metadata"]["labels"].as_object().cloned().unwrap_or_default();
-    let (after, before) = (labels(new), labels(old));
+    let after = labels(new);
+    let before = labels(old);
     let changed = after.keys().chain(before.keys()).filter(|key| after.get(*key) != before.get(*key));
     let mut rejected: Vec<&str> =
         changed.map(String::as_str).filter(|key| !node_may_set_label(key)).collect();

@@ -17,7 +17,8 @@ pub const PLUGIN: Plugin = Plugin {
 const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(5);
 
 fn validate(admission: &mut Admission<'_>, request: &Value) -> PlanResult<()> {
-    let (call, old) = (admission.call, admission.attributes.old);
+    let call = admission.call;
+    let old = admission.attributes.old;
     if request["status"] == old["status"] {
         return Ok(());
     }
@@ -31,7 +32,8 @@ fn validate(admission: &mut Admission<'_>, request: &Value) -> PlanResult<()> {
             "must be set to within 5 minutes of kube-apiserver's current time",
         )
     } else if check_signer_permission(admission, old, "sign", "sign for").is_err() {
-        let (user, signer) = (&call.user.name, &old["spec"]["signerName"]);
+        let user = &call.user.name;
+        let signer = &old["spec"]["signerName"];
         FieldError::forbidden(
             "spec.signerName",
             format!("User {user:?} is not permitted to \"sign\" for signer {signer}"),

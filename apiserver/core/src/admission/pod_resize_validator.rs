@@ -28,7 +28,8 @@ fn validate(admission: &mut Admission<'_>, pod: &Value) -> PlanResult<()> {
     let requests = pod_resources(pod, ResourceKind::Requests).desired();
     let allocatable = amounts(&node["status"]["allocatable"]);
     let excess = |name: &str, unit: fn(&Quantity) -> i64| {
-        let (requested, allocatable) = (unit(requests.get(name)?), allocatable.get(name).map_or(0, unit));
+        let requested = unit(requests.get(name)?);
+        let allocatable = allocatable.get(name).map_or(0, unit);
         (requested > allocatable)
             .then(|| format!("{name}, requested: {requested}, allocatable: {allocatable}"))
     };

@@ -29,7 +29,9 @@ fn handles(admission: &Admission<'_>) -> bool {
 }
 
 fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
-    let (call, old, warnings) = (admission.call, admission.attributes.old, &mut admission.warnings);
+    let call = admission.call;
+    let old = admission.attributes.old;
+    let warnings = &mut admission.warnings;
     if call.is(kinds::NAMESPACE) {
         match old.is_null() {
             true => create_namespace(call, new)?,
@@ -123,7 +125,8 @@ fn is_significant(new: &Value, old: &Value) -> bool {
     let lists = ["containers", "initContainers", "ephemeralContainers"];
     annotation(new, POD) != annotation(old, POD)
         || lists.into_iter().any(|list| {
-            let (new, old) = (items(&new["spec"][list]), items(&old["spec"][list]));
+            let new = items(&new["spec"][list]);
+            let old = items(&old["spec"][list]);
             new.len() != old.len() || new.iter().zip(old).any(|(new, old)| differs(new, old))
         })
 }
@@ -161,11 +164,13 @@ fn update_namespace(
     if new["metadata"]["labels"] == old["metadata"]["labels"] {
         return Ok(());
     }
-    let ((after, errors), (before, old_errors)) = (NamespacePolicy::of(new), NamespacePolicy::of(old));
+    let (after, errors) = NamespacePolicy::of(new);
+    let (before, old_errors) = NamespacePolicy::of(old);
     if errors != old_errors {
         reject_invalid(call, new, &errors)?;
     }
-    let (after, before) = (after.enforce, before.enforce);
+    let after = after.enforce;
+    let before = before.enforce;
     let is_relaxed = after.version == before.version && after.level <= before.level;
     if after != before && after.level != SecurityLevel::Privileged && !is_relaxed {
         warn_existing_pods(call, meta(new, "name"), after, warnings)?;
@@ -195,7 +200,8 @@ fn warn_existing_pods(
     warnings: &mut Vec<String>,
 ) -> Result<(), ApiError> {
     let prefix = storage_keys::namespace_prefix("", "pods", namespace);
-    let (mut total, mut found) = (0, std::collections::BTreeMap::<String, (String, usize)>::new());
+    let mut total = 0;
+    let mut found = std::collections::BTreeMap::<String, (String, usize)>::new();
     for (_, entry) in call.state.snapshot.prefix(prefix.as_bytes()) {
         total += 1;
         if total > MAX_CHECKED {

@@ -24,7 +24,8 @@ fn handles(admission: &Admission<'_>) -> bool {
 
 fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
     let call = admission.call;
-    let (status, before) = (&new["status"], &admission.attributes.old["status"]);
+    let status = &new["status"];
+    let before = &admission.attributes.old["status"];
     let mut errors = Vec::new();
     if let Some(path) = admin_access_path(admission, new)
         && !allows_admin_access(admission)
@@ -86,7 +87,8 @@ fn check_binding(call: &RequestContext<'_>, status: &Value, before: &Value) -> O
 
 /// Returns the drivers whose entries in `status.devices` change, except for those of deallocated devices.
 fn changed_drivers<'a>(status: &'a Value, before: &'a Value) -> BTreeSet<&'a str> {
-    let (new, old) = (items(&status["devices"]), items(&before["devices"]));
+    let new = items(&status["devices"]);
+    let old = items(&before["devices"]);
     let written = new.iter().filter(|it| !old.contains(it));
     let removed =
         old.iter().filter(|it| !new.contains(it) && devices::is_allocated(&status["allocation"], it));

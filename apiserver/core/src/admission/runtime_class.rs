@@ -18,7 +18,8 @@ fn mutate(admission: &mut Admission<'_>, pod: &mut Value) -> PlanResult<()> {
 
 fn validate(admission: &mut Admission<'_>, pod: &Value) -> PlanResult<()> {
     let class = class_of(admission, pod)?;
-    let (defined, own) = (&class["overhead"]["podFixed"], &pod["spec"]["overhead"]);
+    let defined = &class["overhead"]["podFixed"];
+    let own = &pod["spec"]["overhead"];
     match defined.is_object() {
         true if api::quota::amounts(defined) != api::quota::amounts(own) => {
             Err(admission.forbidden(pod, OVERHEAD_DIFFERS))

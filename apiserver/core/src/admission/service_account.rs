@@ -102,7 +102,8 @@ fn validate(admission: &mut Admission<'_>, pod: &Value) -> PlanResult<()> {
         return check_mirror_pod(pod, name).map_err(|why| admission.forbidden(pod, why));
     }
     if name.is_empty() {
-        let (namespace, name) = (admission.call.namespace(), meta(pod, "name"));
+        let namespace = admission.call.namespace();
+        let name = meta(pod, "name");
         return Err(
             admission.forbidden(pod, format!("no service account specified for pod {namespace}/{name}"))
         );
@@ -113,7 +114,8 @@ fn validate(admission: &mut Admission<'_>, pod: &Value) -> PlanResult<()> {
     if !matches!(enforce.as_deref(), Some("1" | "t" | "T" | "true" | "True" | "TRUE")) {
         return Ok(());
     }
-    let (account, spec) = (admission.call.parsed(entry)?, &pod["spec"]);
+    let account = admission.call.parsed(entry)?;
+    let spec = &pod["spec"];
     let result = match is_new {
         true => check_secrets(&account, spec),
         false => check_environment(&account, &spec["ephemeralContainers"], "ephemeral container"),

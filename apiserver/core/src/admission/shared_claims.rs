@@ -42,7 +42,8 @@ fn is_unshared(claim: &Value) -> bool {
 
 /// Returns the warnings about the workloads that use a new claim.
 fn workload_warnings(call: &RequestContext<'_>, claim: &str) -> Vec<String> {
-    let (mut warnings, reference) = (Vec::new(), format!("\"claimName\":\"{claim}\""));
+    let mut warnings = Vec::new();
+    let reference = format!("\"claimName\":\"{claim}\"");
     for kind in WORKLOADS {
         let prefix = storage_keys::namespace_prefix(kind.names.group, kind.names.plural, call.namespace());
         for (_, entry) in call.state.snapshot.prefix(prefix.as_bytes()) {

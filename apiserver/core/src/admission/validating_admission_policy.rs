@@ -42,8 +42,11 @@ struct Denial {
 }
 
 fn validate(admission: &mut Admission<'_>, object: &Value) -> PlanResult<()> {
-    let (call, matcher) = (admission.call, Matcher::new(admission));
-    let (mut rejected, mut audited, mut annotations) = (None, Vec::new(), Annotations::new());
+    let call = admission.call;
+    let matcher = Matcher::new(admission);
+    let mut rejected = None;
+    let mut audited = Vec::new();
+    let mut annotations = Annotations::new();
     for (policy, mut bindings) in call.state.derived.policies().validating.with_bindings() {
         let Some(matched) = matcher.matching_version(&policy.constraints, object) else { continue };
         bindings.retain(|binding| matcher.matches_binding(&binding.constraints, object));
@@ -168,7 +171,8 @@ fn annotate(
     variables: &CelVariables<'_>,
     annotations: &mut Annotations,
 ) -> Vec<String> {
-    let (mut budget, mut errors) = (CelBudget::new(), Vec::new());
+    let mut budget = CelBudget::new();
+    let mut errors = Vec::new();
     for (annotation, spec) in compiled.annotations.iter().zip(items(&policy.spec["auditAnnotations"])) {
         match variables.value(&annotation.program, &annotation.text, &mut budget) {
             Ok(Cel::String(text)) if !text.trim().is_empty() => {

@@ -17,7 +17,8 @@ const FAILED_OPEN_PREFIX: &str = "failed-open.validating.webhook.admission.k8s.i
 
 fn validate(admission: &mut Admission<'_>, object: &Value) -> PlanResult<()> {
     let matcher = Matcher::new(admission);
-    let (mut pending, mut result) = (Vec::new(), Ok(()));
+    let mut pending = Vec::new();
+    let mut result = Ok(());
     let mut matched = 0;
     for hook in admission.call.state.derived.webhooks().validating() {
         let Some(objects) = matcher.match_webhook(hook, object)? else { continue };

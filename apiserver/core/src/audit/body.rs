@@ -25,8 +25,8 @@ impl AuditedBody {
         if request.info.group == orlop_registry::GROUP && request.info.resource == orlop_registry::PLANS {
             return AuditedBody::default();
         }
-        let (is_patch, is_logged) =
-            (request.info.verb == RequestVerb::Patch, settings.level >= AuditLevel::Request);
+        let is_patch = request.info.verb == RequestVerb::Patch;
+        let is_logged = settings.level >= AuditLevel::Request;
         let document = match is_patch {
             true if !is_logged => None,
             true => {

@@ -209,7 +209,8 @@ impl Rule {
 
 impl GroupResources {
     fn matches(&self, request: &AuthzAttributes<'_>) -> bool {
-        let (resource, subresource) = (request.resource, request.subresource);
+        let resource = request.resource;
+        let subresource = request.subresource;
         (self.group == "*" || self.group == request.group)
             && empty_or_any(&self.resource_names, |name| name == request.name)
             && empty_or_any(&self.resources, |pattern| match pattern.split_once('/') {

@@ -12,7 +12,8 @@ fn policy(rules: &str) -> Result<AuditPolicy, AuditPolicyError> {
 
 #[test]
 fn rules_match_users_verbs_resources_and_paths() {
-    let (pod, log) = ("/api/v1/namespaces/a/pods/p", "/api/v1/namespaces/a/pods/p/log");
+    let pod = "/api/v1/namespaces/a/pods/p";
+    let log = "/api/v1/namespaces/a/pods/p/log";
     let user = User::authenticated("ann", &[]);
     for (rule, path, expected) in [
         ("users: [ann], verbs: [get], namespaces: null", pod, true),

@@ -159,7 +159,9 @@ impl OidcIssuer {
         for (name, wanted) in &self.required {
             let found = claims[name.as_str()].as_str().ok_or_else(|| claim(name))?;
             if found != wanted {
-                let (claim, found, wanted) = (name.clone(), found.to_owned(), wanted.clone());
+                let claim = name.clone();
+                let found = found.to_owned();
+                let wanted = wanted.clone();
                 return Err(IdTokenError::Required { claim, found, wanted });
             }
         }

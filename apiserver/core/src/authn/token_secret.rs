@@ -50,8 +50,10 @@ pub(super) fn user(
     now: Timestamp,
 ) -> Result<User, TokenError> {
     let claim = |name: &'static str| claims[name].as_str().ok_or(TokenError::Claim(name));
-    let (namespace, secret, account, uid) =
-        (claim(NAMESPACE)?, claim(SECRET)?, claim(ACCOUNT)?, claim(ACCOUNT_UID)?);
+    let namespace = claim(NAMESPACE)?;
+    let secret = claim(SECRET)?;
+    let account = claim(ACCOUNT)?;
+    let uid = claim(ACCOUNT_UID)?;
     let stored =
         snapshot.get(&storage_keys::object("", "secrets", namespace, secret)).map(|entry| entry.value());
     let stored = stored

@@ -55,8 +55,10 @@ impl AggregatedApi {
     pub(crate) fn read(api_service: &Value) -> Option<AggregatedApi> {
         let text = |value: &Value| value.as_str().map(str::to_owned);
         let number = |value: &Value| u32::try_from(value.as_u64()?).ok();
-        let (spec, service) = (&api_service["spec"], &api_service["spec"]["service"]);
-        let (group, version) = (text(&spec["group"])?, text(&spec["version"])?);
+        let spec = &api_service["spec"];
+        let service = &api_service["spec"]["service"];
+        let group = text(&spec["group"])?;
+        let version = text(&spec["version"])?;
         if ResourceRegistry::builtin().of_version(&group, &version).next().is_some() {
             return None;
         }

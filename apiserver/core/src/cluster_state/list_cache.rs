@@ -64,7 +64,8 @@ impl ListCache {
         if bodies.len() >= CACHE_SIZE {
             bodies.remove(0);
         }
-        let (prefix, version) = (prefix.to_owned(), version.to_owned());
+        let prefix = prefix.to_owned();
+        let version = version.to_owned();
         bodies.push(CachedList { prefix, version, limit, revision, body: body.clone() });
     }
 }
@@ -76,7 +77,8 @@ mod tests {
     #[test]
     fn hits_share_one_buffer() {
         let page = FirstPage { prefix: "/core/pods/", version: "v1", limit: 500, revision: 7 };
-        let (cache, chunk) = (ListCache::default(), bytes::Bytes::from(vec![0; MIN_BODY_BYTES]));
+        let cache = ListCache::default();
+        let chunk = bytes::Bytes::from(vec![0; MIN_BODY_BYTES]);
         cache.put(page, &BodyChunks::Many([chunk.clone().into(), chunk.into()].into()));
         let [first, second] = [(); 2].map(|()| cache.get(page).expect("cached").to_bytes());
         assert_eq!((first.as_ptr(), first.len()), (second.as_ptr(), 2 * MIN_BODY_BYTES));

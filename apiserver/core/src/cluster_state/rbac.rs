@@ -387,7 +387,8 @@ mod tests {
             None => {
                 let parts: Vec<&str> = target.split(' ').collect();
                 let (resource, subresource) = parts[1].split_once('/').unwrap_or((parts[1], ""));
-                let (namespace, name) = (parts[0], parts[2]);
+                let namespace = parts[0];
+                let name = parts[2];
                 AuthzAttributes {
                     verb,
                     is_resource: true,

@@ -119,7 +119,8 @@ impl Dispatcher {
             return Admission::Reject(Rejection::ConcurrencyLimit);
         };
         self.sequence += 1;
-        let (id, flow) = (self.sequence, request.flow);
+        let id = self.sequence;
+        let flow = request.flow;
         let ticket = Ticket { id, level: level.name.clone(), flow, queue: None };
         if level.has_seat_for(flow, balance) {
             level.occupy(flow);

@@ -26,7 +26,8 @@ fn info(path: &str) -> RequestInfo {
 
 /// Returns levels with one seat for each share. The path `/NAME` belongs to the level `NAME`.
 fn with_levels(levels: &[(&str, Value)]) -> (FlowConfig, Dispatcher) {
-    let (mut config, mut rest) = (FlowConfig::default(), 600);
+    let mut config = FlowConfig::default();
+    let mut rest = 600;
     for (name, limited) in levels {
         rest -= limited["nominalConcurrencyShares"].as_u64().expect("shares");
         put(&mut config, PRIORITY_LEVELS, name, json!({"type": "Limited", "limited": limited}));
@@ -52,7 +53,8 @@ fn flood(
     path: &str,
 ) -> (Vec<Ticket>, Vec<Ticket>, Rejection) {
     let request = config.classify(&User::authenticated(user, &[]), &info(path));
-    let (mut executing, mut waiting) = (Vec::new(), Vec::new());
+    let mut executing = Vec::new();
+    let mut waiting = Vec::new();
     loop {
         match dispatcher.arrive(&request) {
             Admission::Execute(ticket) => executing.push(ticket),
@@ -71,7 +73,8 @@ fn first_matching_schema_with_a_level_classifies() {
     put_schema(&mut config, "second", 5, "a", rule.clone());
     put_schema(&mut config, "first", 5, "a", rule.clone());
     put_schema(&mut config, "dangling", 2, "missing", rule);
-    let (robot, other) = (User::service_account("ci", "robot"), User::service_account("ci2", "robot"));
+    let robot = User::service_account("ci", "robot");
+    let other = User::service_account("ci2", "robot");
     for (user, path, expected) in [
         (&robot, "/api/v1/namespaces/x/pods/p", "first"),
         (&other, "/api/v1/namespaces/x/pods/p", "catch-all"),
@@ -88,7 +91,8 @@ fn first_matching_schema_with_a_level_classifies() {
 
 #[test]
 fn administrators_and_streams_need_no_seat_without_any_objects() {
-    let (config, user) = (FlowConfig::default(), User::anonymous());
+    let config = FlowConfig::default();
+    let user = User::anonymous();
     assert!(config.classify(&user, &info("/api")).needs_seat);
     assert!(!config.classify(&user, &info("/api/v1/namespaces/x/pods/p/exec")).needs_seat);
     assert!(!config.classify(&User::authenticated("ada", &[MASTERS.to_owned()]), &info("/api")).needs_seat);

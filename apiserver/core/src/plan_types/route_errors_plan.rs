@@ -34,7 +34,8 @@ impl RouteErrorsPlan {
         nodes: BTreeSet<String>,
         visible_nodes: Option<BTreeSet<String>>,
     ) -> Self {
-        let (probes, query) = (query.probe, Query { probe: false, ..query });
+        let probes = query.probe;
+        let query = Query { probe: false, ..query };
         Self { nodes, query, list_kind, probes, visible_nodes, ..Self::default() }
     }
 

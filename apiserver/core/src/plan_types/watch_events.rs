@@ -112,7 +112,8 @@ impl WatchPlan {
                 let matches = |stored: &Bytes| {
                     self.selector.matches(&event.key, converted_or_stored(converted, stored))
                 };
-                let (matches_now, matched_before) = (matches(value), previous.as_ref().is_some_and(matches));
+                let matches_now = matches(value);
+                let matched_before = previous.as_ref().is_some_and(matches);
                 match (matched_before, matches_now) {
                     (false, true) => Some(WatchEventType::Added),
                     (true, true) => Some(WatchEventType::Modified),

@@ -189,7 +189,8 @@ pub(crate) fn check_type_meta(object: &mut Value, expected: ExpectedKind<'_>) ->
         return Err(errors::bad_request("the object provided is unrecognized (must be a JSON object)"));
     };
     let text = |field: &str| map.get(field).and_then(Value::as_str).unwrap_or_default();
-    let (version, kind) = (text("apiVersion"), text("kind"));
+    let version = text("apiVersion");
+    let kind = text("kind");
     if version == api_version && kind == expected.kind {
         return Ok(());
     }

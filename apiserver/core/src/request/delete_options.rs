@@ -42,7 +42,8 @@ pub(crate) fn merge(options: &mut DeleteOptions, document: &Value) -> Result<(),
     if let Some(grace) = document["gracePeriodSeconds"].as_i64() {
         options.grace = Some(grace);
     }
-    let (policy, orphan) = (document["propagationPolicy"].as_str(), document["orphanDependents"].as_bool());
+    let policy = document["propagationPolicy"].as_str();
+    let orphan = document["orphanDependents"].as_bool();
     let dry_run = items(&document["dryRun"]);
     option_validation::check_deletion(
         policy,

@@ -117,8 +117,8 @@ fn write_errors(request: &ParsedRequest) -> Vec<FieldError> {
 
 fn list_errors(info: &RequestInfo) -> Vec<FieldError> {
     let options = &info.options;
-    let (is_watch, has_initial_events) =
-        (info.verb == RequestVerb::Watch, options.send_initial_events.is_some());
+    let is_watch = info.verb == RequestVerb::Watch;
+    let has_initial_events = options.send_initial_events.is_some();
     let mut errors = Vec::new();
     if has_initial_events && !is_watch {
         errors.push(FieldError::forbidden("sendInitialEvents", "sendInitialEvents is forbidden for list"));

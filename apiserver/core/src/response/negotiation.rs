@@ -94,7 +94,8 @@ fn choose(headers: &HeaderMap, protobuf: bool, table: bool) -> Result<Negotiated
     if clauses.peek().is_none() {
         return Ok(NegotiatedOutput::default());
     }
-    let (mut best, mut best_quality) = (None, 0);
+    let mut best = None;
+    let mut best_quality = 0;
     for clause in clauses.map(Clause::parse) {
         // Of media types with the same quality, the first one wins.
         if clause.quality() > best_quality

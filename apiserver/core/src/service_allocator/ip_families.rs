@@ -30,7 +30,8 @@ pub(super) struct FamilyFields {
 /// Returns the fields of a Service with all its families. `old` is the stored specification, or null. `cluster` has the
 /// families of the cluster.
 pub(super) fn resolve(spec: &Value, old: &Value, cluster: &[IpFamily]) -> Result<FamilyFields, FieldError> {
-    let (mut new, old) = (FamilyFields::of(spec), FamilyFields::of(old));
+    let mut new = FamilyFields::of(spec);
+    let old = FamilyFields::of(old);
     // Its endpoints are not pods of this cluster, so it can have any family.
     let is_unrestricted = new.is_headless() && spec["selector"].as_object().is_none_or(Map::is_empty);
     if new.policy.is_empty() {

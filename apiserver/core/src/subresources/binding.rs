@@ -83,7 +83,8 @@ fn target(binding: &Value, name: &str) -> Result<String, ApiError> {
 fn check(binding: &Value, pod: &[u8], name: &str) -> Result<(), ApiError> {
     let conflict = |why: String| Err(Status::conflict(RESOURCE, name, why).into());
     let field = |path: &[&str]| json_scan::text(pod, path).unwrap_or_default();
-    let (uid, own) = (meta(binding, "uid"), field(&["metadata", "uid"]));
+    let uid = meta(binding, "uid");
+    let own = field(&["metadata", "uid"]);
     if !uid.is_empty() && uid != own {
         return conflict(format!(
             "Precondition failed: UID in precondition: {uid}, UID in object meta: {own}"

@@ -186,7 +186,8 @@ impl Budget<'_> {
             return Ok(());
         }
         let failure = condition(&self.document, DISRUPTION_ALLOWED).filter(|it| it["reason"] == SYNC_FAILED);
-        let (desired, current) = (self.status("desiredHealthy"), self.status("currentHealthy"));
+        let desired = self.status("desiredHealthy");
+        let current = self.status("currentHealthy");
         let why = match failure.and_then(|failure| failure["message"].as_str()) {
             Some(error) => format!("does not allow evicting pods currently because it failed sync: {error}"),
             None if current <= desired => format!("needs {desired} healthy pods and has {current} currently"),

@@ -109,7 +109,8 @@ fn container_names(pod: &Value, field: &str) -> Vec<String> {
 
 /// Returns the requested container, or the only one of the pod.
 fn container(call: &RequestContext<'_>, pod: &Value) -> Result<String, ApiError> {
-    let (main, init) = (container_names(pod, "containers"), container_names(pod, "initContainers"));
+    let main = container_names(pod, "containers");
+    let init = container_names(pod, "initContainers");
     let ephemeral = container_names(pod, "ephemeralContainers");
     let requested = call.request.info.param("container").unwrap_or_default();
     if requested.is_empty() {
@@ -190,7 +191,8 @@ fn logs(call: &RequestContext<'_>, pod: &Value) -> Result<PodLogOptions, ApiErro
             }
         }
     };
-    let (tail_lines, limit_bytes) = (number("tailLines", 0), number("limitBytes", 1));
+    let tail_lines = number("tailLines", 0);
+    let limit_bytes = number("limitBytes", 1);
     let since_seconds = number("sinceSeconds", 1);
     let since_time = info.param("sinceTime").filter(|time| !time.is_empty()).map(str::to_owned);
     if since_time.as_deref().is_some_and(|time| api::time::parse(time).is_err()) {

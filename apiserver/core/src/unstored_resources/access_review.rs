@@ -67,7 +67,8 @@ fn subject(spec: &Value) -> User {
 }
 
 fn access(call: &RequestContext<'_>, user: &User, spec: &Value) -> Result<Value, ApiError> {
-    let (resource, path) = (&spec["resourceAttributes"], &spec["nonResourceAttributes"]);
+    let resource = &spec["resourceAttributes"];
+    let path = &spec["nonResourceAttributes"];
     if resource.is_object() == path.is_object() {
         return Err(errors::bad_request(
             "exactly one of nonResourceAttributes or resourceAttributes must be specified",

@@ -55,7 +55,8 @@ fn parse_query(call: &RequestContext<'_>, scope: Scope) -> Result<Query, ApiErro
     let containers = parameter("containers").map_or(Ok(false), str::parse::<bool>);
     let containers = containers.map_err(|_| errors::bad_request("containers must be true or false"))?;
     // This is the name for which the request was authorized, if it has one.
-    let (name, options) = (call.name(), call.options());
+    let name = call.name();
+    let options = call.options();
     let is_by_name = !name.is_empty() && !options.field_selector.contains(',');
     if !options.label_selector.is_empty() || !(options.field_selector.is_empty() || is_by_name) {
         return Err(errors::bad_request(

@@ -55,7 +55,8 @@ pub(crate) fn delete_object(call: &RequestContext<'_>) -> PlanResult {
 
 /// Plans the deletion of an object that has its name, but was never created. Admission sees only that name.
 fn plan_release(call: &RequestContext<'_>, options: &DeleteOptions, txn: Txn) -> PlanResult {
-    let (version, kind) = (call.resource.api_version(), &call.resource.kind);
+    let version = call.resource.api_version();
+    let kind = &call.resource.kind;
     let warnings =
         admit_delete(call, &json!({"apiVersion": version, "kind": kind, "metadata": {"name": call.name()}}))?;
     let response = errors::response(&Status::deleted(call.resource, call.name(), ""));

@@ -98,7 +98,8 @@ pub(crate) fn track(
     if resource.served_version().is_none() && !is_part {
         return update_entries(call, old, new);
     }
-    let (mut old, mut written) = (old.cloned(), new.clone());
+    let mut old = old.cloned();
+    let mut written = new.clone();
     if let Some(old) = &mut old {
         if is_part {
             // The body is a whole object, of which the subresource ignores most fields.

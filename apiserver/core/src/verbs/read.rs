@@ -137,11 +137,13 @@ pub(crate) fn candidates<'a>(
     prefix: &str,
     start: &str,
 ) -> Entries<'a> {
-    let (snapshot, derived) = (call.state.snapshot, call.state.derived);
+    let snapshot = call.state.snapshot;
+    let derived = call.state.derived;
     if let Some(node) = selector.node().filter(|_| derived.revision() == snapshot.revision())
         && call.is(kinds::POD)
     {
-        let (prefix, start) = (prefix.as_bytes().to_vec(), start.as_bytes().to_vec());
+        let prefix = prefix.as_bytes().to_vec();
+        let start = start.as_bytes().to_vec();
         return Box::new(
             derived
                 .pods_of(node)

@@ -246,7 +246,8 @@ fn check_name_unchanged(call: &RequestContext<'_>, new: &Value) -> Result<(), Ap
 
 /// Checks the `uid` and `resourceVersion` in the request against the stored object.
 fn check_preconditions(call: &RequestContext<'_>, new: &Value, old: &Value) -> Result<(), ApiError> {
-    let (version, uid) = (meta(new, "resourceVersion"), meta(new, "uid"));
+    let version = meta(new, "resourceVersion");
+    let uid = meta(new, "uid");
     if !uid.is_empty() && uid != meta(old, "uid") {
         let why = format!(
             "Precondition failed: UID in precondition: {uid}, UID in object meta: {}",

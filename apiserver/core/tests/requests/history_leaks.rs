@@ -83,20 +83,24 @@ fn objects(silent: &str) -> Snapshot {
 /// Returns the response to `ann`, from a node that answers and from the copy of one that does not.
 fn list(has_hidden: bool, scope: Scope, query: &str) -> String {
     let silent = if has_hidden { "hidden" } else { "silent" };
-    let (snapshot, config) = (objects(silent), ApiServerConfig::new(Vec::new()));
+    let snapshot = objects(silent);
+    let config = ApiServerConfig::new(Vec::new());
     let state =
         ClusterState { snapshot: &snapshot, derived: &StateIndexes::build(&snapshot), config: &config };
     let path = format!("/apis/history.orlop.dev/v1alpha1/namespaces/shop/{}", scope.names().1);
     let info = RequestInfo::parse(&http::Method::GET, &path, query).unwrap();
     let request = ParsedRequest { info, headers: Default::default(), body: Default::default() };
-    let (user, now) = (User::authenticated("ann", &[]), Timestamp::from_second(NOW.cast_signed()).unwrap());
+    let user = User::authenticated("ann", &[]);
+    let now = Timestamp::from_second(NOW.cast_signed()).unwrap();
     let mut rng = rand::rngs::StdRng::seed_from_u64(0);
     let RequestPlan::QueryHistory(plan) =
         plan_request(&state, &request, &user, now, &mut IdGenerator::new(&mut rng))
     else {
         panic!("{path}?{query} is refused");
     };
-    let (history, mut copies, mut totals) = (record(has_hidden), HistoryCopies::default(), Totals::default());
+    let history = record(has_hidden);
+    let mut copies = HistoryCopies::default();
+    let mut totals = Totals::default();
     let copy = history.query(NOW, &copies.next_query(NOW, silent));
     assert_eq!(copy.evicted, has_hidden);
     copies.insert(NOW, silent, copy);

@@ -448,7 +448,9 @@ impl Cluster {
             };
         }
         let mut parts = line.splitn(3, ' ');
-        let (path, operator, expected) = (parts.next(), parts.next(), parts.next().unwrap_or_default());
+        let path = parts.next();
+        let operator = parts.next();
+        let expected = parts.next().unwrap_or_default();
         let field = self.field(path.unwrap_or_default());
         let matches = match (operator, &field) {
             (Some("="), Some(field)) => field == expected,

@@ -157,8 +157,8 @@ impl ForwardStreams {
         };
         let (sender, input) = mpsc::channel(QUEUE_LIMIT);
         self.inputs.insert(data, sender);
-        let (connector, pair) =
-            (self.connector.clone(), StreamPair { data, error, frames: self.frames.clone() });
+        let connector = self.connector.clone();
+        let pair = StreamPair { data, error, frames: self.frames.clone() };
         self.connections.spawn(async move { connector.forward(port, input, &pair).await });
         Ok(())
     }

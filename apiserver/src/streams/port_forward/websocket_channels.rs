@@ -32,7 +32,8 @@ pub(super) async fn run(socket: Socket, encoding: ChannelEncoding, connector: Po
     for (data, port) in (0_u8..=254).step_by(2).zip(ports) {
         let (sender, input) = mpsc::channel(QUEUE_LIMIT);
         senders.push(sender);
-        let (connector, output) = (&connector, PortChannels { data, encoding, messages: messages.clone() });
+        let connector = &connector;
+        let output = PortChannels { data, encoding, messages: messages.clone() };
         connections.push(async move {
             output.send_port(port).await;
             connector.forward(port, input, &output).await;

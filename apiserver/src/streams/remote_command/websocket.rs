@@ -175,7 +175,8 @@ fn input_frame(channel: u8, data: Bytes, half_close: bool) -> Option<Frame> {
 
 impl ChannelVersion {
     fn from_protocol(protocol: &str) -> ChannelVersion {
-        let (v5, status) = (protocol.starts_with("v5."), protocol.starts_with('v'));
+        let v5 = protocol.starts_with("v5.");
+        let status = protocol.starts_with('v');
         ChannelVersion { encoding: ChannelEncoding::from_protocol(protocol), v5, status }
     }
 
@@ -206,7 +207,8 @@ mod tests {
 
     #[test]
     fn protocols_before_v4_end_with_an_error_message_or_nothing() {
-        let (success, failure) = (super::super::exit_status(0), super::super::exit_status(3));
+        let success = super::super::exit_status(0);
+        let failure = super::super::exit_status(3);
         assert_eq!(
             ChannelVersion::from_protocol("v4.base64.channel.k8s.io").final_status(success.clone()),
             Some(success.clone())

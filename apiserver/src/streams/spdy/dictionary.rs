@@ -96,7 +96,8 @@ mod tests {
     /// zlib identifies a dictionary by its Adler-32 checksum. This is the checksum that peers send.
     #[test]
     fn checksum_is_the_one_that_peers_send() {
-        let (mut low, mut high) = (1u32, 0u32);
+        let mut low = 1u32;
+        let mut high = 0u32;
         for byte in super::bytes() {
             low = (low + u32::from(byte)) % 65521;
             high = (high + low) % 65521;

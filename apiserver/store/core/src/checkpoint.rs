@@ -200,7 +200,8 @@ pub fn write(
     checkpoint: CheckpointData,
 ) -> Result<LogPosition, CheckpointError> {
     let index = checkpoint.applied.index;
-    let (partial, name) = (partial_name(index), name(index));
+    let partial = partial_name(index);
+    let name = name(index);
     if disk.list()?.contains(&partial) {
         disk.remove(&partial)?;
     }

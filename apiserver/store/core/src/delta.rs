@@ -58,7 +58,8 @@ mod tests {
 
     #[test]
     fn delta_of_similar_values_is_small() {
-        let (old, new) = (text(7), format!("{}{{\"more\":true}}", text(7)));
+        let old = text(7);
+        let new = format!("{}{{\"more\":true}}", text(7));
         let delta = Delta::diff(old.as_bytes(), new.as_bytes()).expect("much smaller");
         assert!(delta.size() < 64, "{}", delta.size());
         assert_eq!(delta.apply(new.as_bytes()).expect("the same base"), old.as_bytes());

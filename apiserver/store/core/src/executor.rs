@@ -27,7 +27,8 @@ pub fn map<T, R: Send>(
     items: impl Iterator<Item = T> + Send,
     function: impl Fn(T) -> R + Sync,
 ) -> Vec<R> {
-    let (items, results) = (Mutex::new(items.fuse().enumerate()), Mutex::new(Vec::new()));
+    let items = Mutex::new(items.fuse().enumerate());
+    let results = Mutex::new(Vec::new());
     let next = || items.lock().next();
     executor.run(max_threads, &|| {
         while let Some((position, item)) = next() {

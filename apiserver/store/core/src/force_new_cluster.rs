@@ -78,7 +78,8 @@ mod tests {
     #[test]
     fn new_cluster_has_all_objects_and_one_member() {
         let snapshot = Snapshot::for_tests([("a", "1"), ("b", "2")]);
-        let (hash, revision) = (snapshot.hash(), snapshot.revision());
+        let hash = snapshot.hash();
+        let revision = snapshot.revision();
         let members = Membership::of(&[1, 2, 3]);
         let before = CheckpointData {
             applied: LogPosition { index: 77, term: 5 },

@@ -185,7 +185,8 @@ impl EventHistory {
 
     /// Returns the events that lead from revision `to` to the later revision `from`.
     pub fn between(&self, to: u64, from: u64) -> Result<EventSlice, CompactedError> {
-        let (first, end) = (self.offset(to)?, self.offset(from)?);
+        let first = self.offset(to)?;
+        let end = self.offset(from)?;
         Ok(self.slice(first.min(end), end, |_| true))
     }
 

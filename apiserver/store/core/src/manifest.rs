@@ -96,7 +96,8 @@ fn decode(data: &Bytes) -> Result<Vec<SegmentEntry>, DecodeError> {
     let count = input.count(3)?;
     let mut segments = Vec::with_capacity(count);
     for _ in 0..count {
-        let (number, len) = (input.varint()?, input.varint()?);
+        let number = input.varint()?;
+        let len = input.varint()?;
         segments.push(SegmentEntry { number, len, last_index: input.optional()? });
     }
     input.end()?;

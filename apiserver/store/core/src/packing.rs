@@ -88,7 +88,8 @@ impl Packer {
     }
 
     fn packed(&self, entry: &KeyValue) -> Option<StoredValue> {
-        let (value, previous) = (entry.stored(), self.previous.as_ref()?);
+        let value = entry.stored();
+        let previous = self.previous.as_ref()?;
         // A value may become the last user of its base, which therefore must not be much larger.
         if value.is_packed() || value.len() < MIN_VALUE_BYTES || previous.base().len() > 2 * value.len() {
             return None;
@@ -141,7 +142,9 @@ impl Sweeper {
 impl Sweep {
     /// Packs the next values that were written after `swept_revision`. Returns whether the sweep is complete.
     fn advance(&mut self, live: &mut Snapshot, swept_revision: u64) -> bool {
-        let (mut work, mut next_key, mut packed) = (0, None, Vec::new());
+        let mut work = 0;
+        let mut next_key = None;
+        let mut packed = Vec::new();
         // Looking at the value of each key would cost a cache miss. Only the last of a run is needed.
         let mut passed = None;
         let rest = (Bound::Included(&self.next_key[..]), Bound::Unbounded);

@@ -399,7 +399,8 @@ impl Replica {
     }
 
     fn job(&mut self, work: JobKind) {
-        let (disk, keys) = (self.disk.clone(), self.keys.clone());
+        let disk = self.disk.clone();
+        let keys = self.keys.clone();
         let rng = ChaCha20Rng::from_rng(&mut self.rng);
         self.outputs.push(ReplicaOutput::Job(Box::new(BackgroundJob { disk, keys, rng, work })));
     }

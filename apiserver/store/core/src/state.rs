@@ -104,7 +104,8 @@ impl StateMachine {
         let expiring =
             live.objects.iter().filter_map(|(key, entry)| Some((entry.expires_at_ms()?, key.clone())));
         let expiries = expiring.collect();
-        let (corruption_checker, sweeper) = (CorruptionChecker::default(), Sweeper::after_loading(&live));
+        let corruption_checker = CorruptionChecker::default();
+        let sweeper = Sweeper::after_loading(&live);
         Self { live, applied, sessions, members, corruption_checker, expiries, sweeper }
     }
 

@@ -106,7 +106,8 @@ impl Wal {
         next_number: u64,
         hard_state: HardState,
     ) -> Self {
-        let (active, buffer) = (None, Vec::new());
+        let active = None;
+        let buffer = Vec::new();
         Self { disk, keys, rng, segment_bytes, closed, active, next_number, hard_state, buffer }
     }
 

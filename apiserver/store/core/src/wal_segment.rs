@@ -241,7 +241,9 @@ fn decode(text: &Bytes) -> Result<WalRecord, DecodeError> {
     let hard_state = match input.u8()? {
         0 => None,
         1 => {
-            let (term, vote, commit) = (input.varint()?, input.varint()?, input.varint()?);
+            let term = input.varint()?;
+            let vote = input.varint()?;
+            let commit = input.varint()?;
             let state = HardState { term, vote, commit, ..HardState::default() };
             Some(state)
         }
@@ -256,8 +258,10 @@ fn decode(text: &Bytes) -> Result<WalRecord, DecodeError> {
             2 => EntryType::EntryConfChangeV2,
             other => return Err(DecodeError::Tag { found: other }),
         };
-        let (term, index) = (input.varint()?, input.varint()?);
-        let (context, data) = (input.bytes()?, input.bytes()?);
+        let term = input.varint()?;
+        let index = input.varint()?;
+        let context = input.bytes()?;
+        let data = input.bytes()?;
         let entry = Entry { entry_type, term, index, context, data, ..Entry::default() };
         entries.push(entry);
     }

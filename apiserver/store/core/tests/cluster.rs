@@ -345,7 +345,8 @@ fn no_confirmation_without_quorum() {
     let mut group = Group::of(3, 12);
     let leader = group.wait_for_leader();
     group.isolate(leader);
-    let (write, read) = (group.commit(leader, Txn::put("k", "v")), group.read(leader));
+    let write = group.commit(leader, Txn::put("k", "v"));
+    let read = group.read(leader);
     group.advance_time(3000);
     let late = group.commit(leader, Txn::put("k", "v"));
     assert_eq!(group.wait_for(write), RequestResult::Rejected(RequestError::Unknown));

@@ -203,7 +203,8 @@ fn flipped_bit_in_log_is_detected() {
     };
     let (disk, states) = build();
     let log = disk.list().unwrap().into_iter().find(|name| name.starts_with("log-")).unwrap();
-    let (mut rejected, mut truncated) = (0, 0);
+    let mut rejected = 0;
+    let mut truncated = 0;
     let used = disk.content(&log).unwrap().iter().rposition(|byte| *byte != 0).unwrap() + 1;
     for bit in (0..used as u64 * 8).step_by(5) {
         let (disk, _) = build();

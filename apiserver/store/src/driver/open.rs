@@ -65,7 +65,8 @@ pub(crate) fn start(options: Options) -> Result<StoreHandles, OpenError> {
     let history = EventHistory::new(start_revision, options.history);
     let shared_state = Arc::new(SharedState::new(replica.snapshot().clone(), history));
     let (requests, waiting) = unbounded_channel();
-    let (member, address) = (options.member, options.start.member().address);
+    let member = options.member;
+    let address = options.start.member().address;
     let addresses = Arc::new(PeerAddresses::default());
     let members = Arc::new(ArcSwap::from_pointee(Membership::default()));
     let runtime = Builder::new_current_thread().enable_all().build();

@@ -143,7 +143,8 @@ async fn serve(listener: TcpListener, acceptor: TlsAcceptor, store: Store) {
     loop {
         let (stream, _) = listener.accept().await.unwrap();
         stream.set_nodelay(true).unwrap();
-        let (acceptor, store) = (acceptor.clone(), store.clone());
+        let acceptor = acceptor.clone();
+        let store = store.clone();
         connections.spawn(async move {
             let Ok(stream) = acceptor.accept(stream).await else { return };
             let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());

@@ -68,8 +68,9 @@ fn in_envelope(kind: &str, mut raw: Vec<u8>, levels: usize) -> Vec<u8> {
 async fn deeply_nested_documents_are_rejected() {
     let cluster = Cluster::start().await;
     let mut admin = cluster.admin_client().await;
-    let (json, yaml, protobuf) =
-        ("application/json", "application/yaml", "application/vnd.kubernetes.protobuf");
+    let json = "application/json";
+    let yaml = "application/yaml";
+    let protobuf = "application/vnd.kubernetes.protobuf";
     let post = async |client: &mut Client, content_type, body: Vec<u8>| {
         send_body(client, Method::POST, MAPS, content_type, body).await.0
     };

@@ -108,7 +108,8 @@ async fn endless_headers_are_rejected() {
     let cluster = Cluster::start().await;
     let mut stream = cluster.connect(None, "http/1.1").await;
     stream.write_all(b"GET /version HTTP/1.1\r\nhost: k\r\n").await.expect("sent");
-    let (start, mut sent) = (Instant::now(), 0);
+    let start = Instant::now();
+    let mut sent = 0;
     let line = format!("x-filler: {}\r\n", "y".repeat(4000));
     // The server reads no more than the maximum header size. The rest stays in socket buffers.
     while sent < 64 << 20 && start.elapsed() < response_timeout() {

@@ -84,7 +84,8 @@ async fn lists_of_slow_clients_share_the_stored_values() {
         let object = json!({"metadata": {"name": name}, "data": {"x": name.repeat(200_000)}});
         assert_eq!(admin.post(MAPS, &object).await.0, 201);
         let mut response = list(&cluster).await;
-        let (mut text, mut found) = (Vec::new(), Vec::new());
+        let mut text = Vec::new();
+        let mut found = Vec::new();
         while let Some(frame) = response.body_mut().frame().await {
             let chunk = frame.expect("a frame").into_data().expect("data");
             text.extend_from_slice(&chunk);

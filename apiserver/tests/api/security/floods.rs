@@ -61,7 +61,8 @@ async fn received_frame_types(mut stream: TlsStream<TcpStream>) -> Vec<u8> {
     let mut bytes = Vec::new();
     let ended = tokio::time::timeout(response_timeout(), stream.read_to_end(&mut bytes)).await;
     assert!(ended.is_ok(), "the server did not close the connection");
-    let (mut kinds, mut rest) = (Vec::new(), &bytes[..]);
+    let mut kinds = Vec::new();
+    let mut rest = &bytes[..];
     while let Some((head, after)) = rest.split_first_chunk::<9>() {
         kinds.push(head[3]);
         let length = usize::from(head[0]) << 16 | usize::from(head[1]) << 8 | usize::from(head[2]);

@@ -36,8 +36,8 @@ pub(super) fn list(arguments: RepositoryArgs) -> Result<()> {
     let mut text = format!("ID\tCREATED\tAGE\tVOLUMES\t{}FAILED\tCLUSTER\n", image_cell("IMAGES"));
     for backup in &catalog.backups {
         let Backup { id, time, manifest, .. } = backup;
-        let (volumes, failed) =
-            (manifest.volumes.len(), manifest.failed.len() + manifest.failed_images.len());
+        let volumes = manifest.volumes.len();
+        let failed = manifest.failed.len() + manifest.failed_images.len();
         let images = image_cell(&manifest.images.len().to_string());
         text.push_str(&format!(
             "{id}\t{time:.0}\t{}\t{volumes}\t{images}{failed}\t{}\n",
@@ -56,7 +56,8 @@ pub(super) fn list(arguments: RepositoryArgs) -> Result<()> {
 /// Runs `orlop backup verify`.
 pub(super) fn verify(arguments: RepositoryArgs) -> Result<()> {
     let repository = arguments.open(Mode::Read)?;
-    let (damages, catalog) = (repository.verify()?, repository.catalog());
+    let damages = repository.verify()?;
+    let catalog = repository.catalog();
     let total = catalog.backups.len() + catalog.unreadable.len();
     ensure!(total > 0, "the repository contains no backup");
     for damage in &damages {

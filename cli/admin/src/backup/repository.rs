@@ -119,7 +119,8 @@ pub(super) async fn restore_volumes(arguments: &RestoreVolumesArgs) -> Result<()
 
 /// Runs `orlop backup restore-namespace`.
 pub(super) async fn restore_namespace(arguments: &RestoreNamespaceArgs) -> Result<()> {
-    let (name, source) = (arguments.name.clone(), arguments.common.source.clone());
+    let name = arguments.name.clone();
+    let source = arguments.common.source.clone();
     let work = move |restore: &Restore| {
         let contents = source.read_state(restore.repository, restore.backup)?;
         backup::restore_namespace(restore, &objects_for(&contents, &name)?, &name)

@@ -73,7 +73,8 @@ async fn read_objects(
 ) -> Result<(String, Vec<u8>, Vec<Selected>)> {
     let file = tempfile::NamedTempFile::new()?;
     let contents = download(session, arguments, file.path(), &mut file.as_file()).await?;
-    let (summary, images) = (summary(&contents), contents.images().map_err(local_error)?);
+    let summary = summary(&contents);
+    let images = contents.images().map_err(local_error)?;
     drop(contents);
     let state = std::fs::read(file.path())?;
     Ok((summary, state, images))

@@ -151,7 +151,8 @@ impl Addition<'_> {
             return message(format!("{:?} is not a DNS name or an IP address; set --address", self.address));
         }
         if is_first {
-            let (connection, ca) = (self.arguments.cluster.global(), self.facts.file("server-ca"));
+            let connection = self.arguments.cluster.global();
+            let ca = self.facts.file("server-ca");
             let configs = kubeconfig::read_all(&connection)?;
             kubeconfig::entry_name(&configs, connection.context.as_deref(), &self.plan.node, &ca)?;
         }
@@ -244,7 +245,8 @@ impl Addition<'_> {
         new: Option<(&str, String)>,
         cluster: Option<&Cluster>,
     ) -> Result<String> {
-        let (role, node) = (self.plan.role, self.plan.node.clone());
+        let role = self.plan.role;
+        let node = self.plan.node.clone();
         let needs_token =
             new.is_some() || (role == Role::Agent && cluster.is_some_and(|it| it.node(&node).is_none()));
         if let Some(client) = self.client.as_ref().filter(|_| needs_token) {
@@ -297,7 +299,8 @@ impl Addition<'_> {
             None => self.fetch_credentials(deadline).await?,
         };
         self.client = Some(client.clone());
-        let (role, node) = (self.plan.role, self.plan.node.clone());
+        let role = self.plan.role;
+        let node = self.plan.node.clone();
         report!("waiting until node {node} is ready");
         let cluster = loop {
             let reason = match Cluster::read(&client).await {
@@ -374,7 +377,8 @@ impl Addition<'_> {
             && let Err(error) = revoke_token(client, token.id()).await
             && !error.is_not_found()
         {
-            let (id, error) = (token.id(), describe(&error));
+            let id = token.id();
+            let error = describe(&error);
             errors.push(Error::Message(format!(
                 "cannot revoke the join token; run `orlop token delete {id}`: {error}"
             )));

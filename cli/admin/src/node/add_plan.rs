@@ -99,7 +99,8 @@ fn resume(
 }
 
 fn install(request: Request<'_>, role: Role, facts: &HostFacts, cluster: Option<&Cluster>) -> Result<Plan> {
-    let (config, path) = (UserConfig::parse(&facts.file("config"))?, host_config::PATH);
+    let config = UserConfig::parse(&facts.file("config"))?;
+    let path = host_config::PATH;
     let conflicts = ["join", "token", "data-dir", "disable-agent"];
     if let Some(key) = conflicts.into_iter().find(|key| config.get(key).is_some_and(|value| value != "false"))
     {

@@ -52,7 +52,8 @@ pub fn entry_name(configs: &[Value], requested: Option<&str>, node: &str, ca: &s
         }
         return Ok(name.to_owned());
     }
-    let (mut name, mut number) = (format!("orlop-{node}"), 1);
+    let mut name = format!("orlop-{node}");
+    let mut number = 1;
     while !is_usable(&name) {
         number += 1;
         name = format!("orlop-{node}-{number}");
@@ -68,8 +69,8 @@ impl Credentials {
         let documents = kubectl::yaml::parse(text.as_bytes()).unwrap_or_default();
         let field = |pointer| documents.first().map_or("", |config| text_at(config, pointer));
         let ca = field("/clusters/0/cluster/certificate-authority-data");
-        let (certificate, key) =
-            (field("/users/0/user/client-certificate-data"), field("/users/0/user/client-key-data"));
+        let certificate = field("/users/0/user/client-certificate-data");
+        let key = field("/users/0/user/client-key-data");
         if [ca, certificate, key].iter().any(|data| decode(data).is_empty()) {
             return message(
                 "the kubeconfig of the server is incomplete; restart the server, which writes it again",
@@ -128,7 +129,8 @@ mod tests {
 
     #[test]
     fn entries_of_other_clusters_are_never_replaced() {
-        let (first, second) = (credentials("AAAA"), credentials("BBBB"));
+        let first = credentials("AAAA");
+        let second = credentials("BBBB");
         let mut config = json!({"users": [{"name": "mine", "user": {"token": "t"}}]});
         first.merge(&mut config, "orlop-a").unwrap();
         let once = config.clone();

@@ -101,8 +101,8 @@ pub async fn run(arguments: &NodeRemoveArgs) -> Result<()> {
     }
     if let (Some(host), Some(Installation { role, .. })) = (&mut host, installation) {
         report!("uninstalling orlop from the host");
-        let (script, arguments) =
-            (include_str!("scripts/uninstall.sh"), [role.name(), role.data_dir(), &host.config]);
+        let script = include_str!("scripts/uninstall.sh");
+        let arguments = [role.name(), role.data_dir(), &host.config];
         for line in
             host.shell.check("uninstall orlop", script, &arguments).await?.lines().filter(|it| !it.is_empty())
         {
@@ -171,7 +171,8 @@ async fn check(
     client: &Client,
     host: Option<&Host>,
 ) -> Result<(Option<MemberInfo>, Vec<String>)> {
-    let (name, cluster) = (&arguments.name, Cluster::read(client).await?);
+    let name = &arguments.name;
+    let cluster = Cluster::read(client).await?;
     let server = match host.and_then(|host| host.installation.as_ref()) {
         Some(installation) => installation.server.as_ref().and_then(|server| cluster.member(server.member)),
         None => {

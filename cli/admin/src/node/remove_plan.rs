@@ -16,7 +16,8 @@ use super::host::{HostFacts, Installation};
 /// Returns the installation of a host, after checking that the host is the node `name` of this cluster. `None` if an
 /// earlier command has cleaned the host.
 pub fn identify(cluster: &Cluster, name: &str, facts: &HostFacts) -> Result<Option<Installation>> {
-    let (node, installation) = (cluster.node(name), facts.installation()?);
+    let node = cluster.node(name);
+    let installation = facts.installation()?;
     let problem = match &installation {
         Some(it) if !is_same_cluster(&it.ca, &cluster.ca) => "it belongs to another cluster".to_owned(),
         Some(it) if it.node != name => format!("it is node {}", it.node),

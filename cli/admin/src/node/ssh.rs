@@ -190,7 +190,8 @@ impl Shell {
     }
 
     async fn become_root(&mut self, password: impl FnOnce() -> Result<String>) -> Result<()> {
-        let (label, marker) = (self.label.clone(), self.marker.clone());
+        let label = self.label.clone();
+        let marker = self.marker.clone();
         if !self.run("command -v sudo", &[]).await?.is_success {
             return message(format!("{label} is not root, and the host has no sudo; log in as root"));
         }
@@ -241,10 +242,12 @@ impl Shell {
         let source = format!("{{ head -c {} || kill -9 $$; }}", data.len());
         let sink =
             format!("{{ {}; status=$?; cat >/dev/null; exit $status; }}", Self::subshell(script, arguments));
-        let (command, marker) = (Self::captured(&format!("{source} | {sink}")), self.marker.clone());
+        let command = Self::captured(&format!("{source} | {sink}"));
+        let marker = self.marker.clone();
         self.send(format!("{{ echo {marker} 0; {command}; echo {marker} $?; }}\n").as_bytes()).await?;
         self.receive().await?;
-        let (mut sent, mut reported) = (0, Instant::now());
+        let mut sent = 0;
+        let mut reported = Instant::now();
         for chunk in data.chunks(1 << 16) {
             self.send(chunk).await?;
             sent += chunk.len();

@@ -163,7 +163,9 @@ fn running_host_is_not_dead() {
 #[test]
 fn server_of_the_kubeconfig_is_not_removed() {
     let cluster = cluster("++");
-    let (private, public, other) = ([10, 0, 0, 1].into(), [203, 0, 113, 1].into(), [10, 0, 0, 2].into());
+    let private = [10, 0, 0, 1].into();
+    let public = [203, 0, 113, 1].into();
+    let other = [10, 0, 0, 2].into();
     let access = |api: &[_]| remove_plan::check_access(&cluster, &cluster.members[0], api, &[public]);
     check(access(&[private]), "b at 10.0.0.2:6443");
     check(access(&[public]), "through a");

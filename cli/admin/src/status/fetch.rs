@@ -184,7 +184,8 @@ impl Reader {
 
     /// Lists pods without decoding their managed fields, which no section reads.
     async fn list_pods(&self, collection: &str) -> Reading<(Objects, String)> {
-        let (mut objects, mut path) = (Objects::new(), format!("{collection}?limit={PAGE_SIZE}"));
+        let mut objects = Objects::new();
+        let mut path = format!("{collection}?limit={PAGE_SIZE}");
         loop {
             let page: PodList = self.read(PODS.name, self.client.get_path(&path)).await?;
             for Pod { metadata, spec, status } in page.items {

@@ -163,7 +163,8 @@ fn large_cluster_lists_only_the_worst_nodes() {
         let mut lines =
             "nodes: {metadata: {name: z}, status: {conditions: [{type: Ready, status: 'False'}]}}".to_owned();
         for number in 0..healthy + cordoned {
-            let (name, spec) = (format!("n{number}"), format!("{{unschedulable: {}}}", number >= healthy));
+            let name = format!("n{number}");
+            let spec = format!("{{unschedulable: {}}}", number >= healthy);
             lines += &format!(
                 "\nnodes: {{metadata: {{name: {name}}}, spec: {spec}, status: {{conditions: [READY]}}}}\n\
                  node-leases: {{metadata: {{name: {name}, namespace: kube-node-lease}}, spec: {{renewTime: @-9}}}}"

@@ -143,8 +143,11 @@ mod tests {
 
     #[test]
     fn claim_with_the_same_name_is_not_taken_for_the_one_in_the_backup() {
-        let (stored, replaced, pending) = (claim("original"), claim("empty"), claim(""));
-        let (empty, filled) = ([volume("empty", "data", "")], [volume("empty", "data", "original")]);
+        let stored = claim("original");
+        let replaced = claim("empty");
+        let pending = claim("");
+        let empty = [volume("empty", "data", "")];
+        let filled = [volume("empty", "data", "original")];
         let state = ClaimState {
             stored: &stored,
             present: Some(&replaced),

@@ -53,7 +53,8 @@ pub fn after_backup(
     outcome: Outcome,
     now: Timestamp,
 ) -> Option<PersistentVolumeClaimCondition> {
-    let (volume, stored) = (bound_volume_name(claim)?, claim.condition(BACKED_UP));
+    let volume = bound_volume_name(claim)?;
+    let stored = claim.condition(BACKED_UP);
     let (reason, why, last_good) = match outcome {
         _ if is_excluded(claim) => (EXCLUDED, format!("it is annotated with {EXCLUDE}"), None),
         _ if !is_local(volume) => {
@@ -99,7 +100,8 @@ mod tests {
             let state = state_of(&claim).unwrap();
             Some(format!("{} {} {}", condition.reason.unwrap(), state.is_current, state.last_good.is_some()))
         };
-        let (good, mut partial) = (manifests("a db=1").remove(0), manifests("a").remove(0));
+        let good = manifests("a db=1").remove(0);
+        let mut partial = manifests("a").remove(0);
         assert_eq!(apply(true, Outcome::Created("1", &partial)), None);
         assert_eq!(apply(true, Outcome::Failed("full")).unwrap(), "BackupFailed false false");
         assert_eq!(apply(true, Outcome::Created("2", &good)).unwrap(), "BackedUp true true");

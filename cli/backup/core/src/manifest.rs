@@ -130,7 +130,9 @@ pub(crate) mod tests {
     pub fn manifests(text: &str) -> Vec<Manifest> {
         let volume = |word: &str| {
             let (name, tree) = word.split_once('=').unwrap();
-            let (tree, time, claim) = (tree.to_owned(), Timestamp::UNIX_EPOCH, format!("shop/{name}"));
+            let tree = tree.to_owned();
+            let time = Timestamp::UNIX_EPOCH;
+            let claim = format!("shop/{name}");
             (
                 name.to_owned(),
                 VolumeBackup { tree, time, bytes: 1, journal_blocks: 0, inodes_per_group: 0, claim },

@@ -49,9 +49,11 @@ impl Random {
     }
 
     fn step(&mut self) -> Step {
-        let (claim, node) = (CLAIMS[self.below(CLAIMS.len())], NODES[self.below(NODES.len())]);
+        let claim = CLAIMS[self.below(CLAIMS.len())];
+        let node = NODES[self.below(NODES.len())];
         let choice = Choice { adopt: self.one_in(4), overwrite: self.one_in(4) };
-        let (keep, pick) = (1 + self.below(3), self.one_in(3).then(|| self.below(100)));
+        let keep = 1 + self.below(3);
+        let pick = self.one_in(3).then(|| self.below(100));
         match self.below(28) {
             0..2 => Step::Apply,
             2..7 => Step::Write { claim },
@@ -104,9 +106,12 @@ fn execute_and_check(world: &mut World, step: Step) -> Outcome {
 
 #[test]
 fn no_sequence_loses_data_or_reports_a_false_success() {
-    let (mut succeeded, mut crashed) = (0, 0);
+    let mut succeeded = 0;
+    let mut crashed = 0;
     for seed in 0..SEQUENCES {
-        let (mut random, mut world, mut history) = (Random(seed), World::new(), Vec::new());
+        let mut random = Random(seed);
+        let mut world = World::new();
+        let mut history = Vec::new();
         for step in [Step::Apply].into_iter().chain(Vec::from_iter((0..STEPS).map(|_| random.step()))) {
             world.effects_until_crash = random.one_in(4).then(|| random.below(5));
             let outcome = execute_and_check(&mut world, step);

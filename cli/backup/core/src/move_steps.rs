@@ -134,7 +134,8 @@ mod tests {
             let summary = Summary { modified: Timestamp::from_second(second).unwrap(), ..Summary::default() };
             FoundFile { node: format!("node-{second}"), summary: Some(summary) }
         });
-        let (none, adopt) = (Choice::default(), Choice { adopt: true, overwrite: false });
+        let none = Choice::default();
+        let adopt = Choice { adopt: true, overwrite: false };
         let refusal = start(Some(&older), Some(&newer), none).unwrap_err().to_string();
         assert!(refusal.starts_with("node node-2 has a file of the volume that is newer"), "{refusal}");
         assert_eq!(start(Some(&older), Some(&newer), Choice { overwrite: true, ..none }), Ok(Start::Replace));

@@ -232,7 +232,8 @@ impl StoredObject {
             |account: &Value| SETTINGS.iter().any(|pointer| account.pointer(pointer).is_some());
         let is_default = self.is_core(ServiceAccount::KIND) && self.name() == "default";
         (is_default && has_settings(&self.object) && !has_settings(present)).then(|| {
-            let (mut patch, metadata) = (self.object.clone(), &self.object["metadata"]);
+            let mut patch = self.object.clone();
+            let metadata = &self.object["metadata"];
             patch["metadata"] = json!({
                 "resourceVersion": present["metadata"]["resourceVersion"],
                 "labels": metadata["labels"],
@@ -358,8 +359,8 @@ mod tests {
 
     #[test]
     fn builds_are_left_out_and_images_get_no_status() {
-        let (mut image, mut pod) =
-            (stored("orlop.dev/v1", "Image", "web", None), stored("v1", "Pod", "b", None));
+        let mut image = stored("orlop.dev/v1", "Image", "web", None);
+        let mut pod = stored("v1", "Pod", "b", None);
         image.object["status"] = json!({"tagList": "v1"});
         pod.object["metadata"]["labels"] = json!({BUILD_LABEL: "b"});
         assert!(image.for_creation()["status"].is_null());
@@ -380,7 +381,8 @@ mod tests {
     #[test]
     fn default_account_gets_its_settings_unless_it_has_others() {
         let mut account = stored("v1", "ServiceAccount", "default", None);
-        let (created, mut changed) = (account.object.clone(), account.object.clone());
+        let created = account.object.clone();
+        let mut changed = account.object.clone();
         account.object["imagePullSecrets"] = json!([{"name": "registry"}]);
         changed["automountServiceAccountToken"] = json!(false);
         assert_eq!(account.completion_of(&created).unwrap()["imagePullSecrets"][0]["name"], "registry");
@@ -393,7 +395,8 @@ mod tests {
     fn cluster_dns_gets_its_settings_unless_it_has_others() {
         let mut service = stored("v1", "Service", "kube-dns", None);
         service.object["metadata"]["namespace"] = json!("kube-system");
-        let (created, mut changed) = (service.object.clone(), service.object.clone());
+        let created = service.object.clone();
+        let mut changed = service.object.clone();
         let annotations = json!({"orlop.dev/hosts": "192.0.2.10 nas"});
         service.object["metadata"]["annotations"] = annotations.clone();
         changed["metadata"]["annotations"] = json!({"orlop.dev/hosts": "192.0.2.11 nas"});

@@ -145,7 +145,8 @@ mod tests {
 
     /// Checks the verdicts for the cluster `a`. Data with the tree `bad` is damaged.
     fn check(backups: &str, keep: usize, expected: &str) {
-        let (backups, keep) = (manifests(backups), keep.try_into().unwrap());
+        let backups = manifests(backups);
+        let keep = keep.try_into().unwrap();
         let backups = Vec::from_iter(&backups);
         let mut verdicts = decide(&backups, &cluster("a"), keep, |_, data| data.tree != "bad");
         keep_images(&backups, &cluster("a"), &mut verdicts, |_, data| data.tree != "bad");
@@ -181,7 +182,8 @@ mod tests {
     #[test]
     fn deletions_name_what_they_lose() {
         let check = |backups: &str, selected: &[usize], expected: &str| {
-            let (backups, selected) = (manifests(backups), selected.iter().copied().collect());
+            let backups = manifests(backups);
+            let selected = selected.iter().copied().collect();
             let backups = Vec::from_iter(&backups);
             let mut losses = losses(&backups, &selected, |_, data| data.tree != "bad");
             losses.extend(image_losses(&backups, &selected, |_, data| data.tree != "bad"));

@@ -36,7 +36,8 @@ pub(crate) fn back_up(
     manifest: &mut Manifest,
     earlier: &[&Manifest],
 ) -> Result<String> {
-    let (name, mut attempts) = (image.name.path(), Vec::new());
+    let name = image.name.path();
+    let mut attempts = Vec::new();
     let read = read(registry, repository, (image, time), &mut attempts)?;
     let added = attempts.iter().map(Archived::added_bytes).sum();
     let line = match read {
@@ -69,7 +70,8 @@ fn read(
     let error = Arc::new(Mutex::new(None));
     for _ in 0..MAX_ATTEMPTS {
         *error.lock() = None;
-        let (registry, error) = (registry.clone(), error.clone());
+        let registry = registry.clone();
+        let error = error.clone();
         let archived = repository.write_image(image, time, move |blob| {
             Box::new(BlobReader { registry: registry.clone(), blob, download: None, error: error.clone() })
         })?;

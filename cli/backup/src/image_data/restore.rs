@@ -25,7 +25,8 @@ pub(super) struct ImageRestore<'a> {
 
 /// Restores the blobs that the Images of the cluster link, and reports each image of the cluster and of the backup.
 pub(crate) fn add_linked_images(restore: &Restore, report: &mut Report) -> Result<()> {
-    let (cluster, manifest) = (restore.cluster, &restore.backup.manifest);
+    let cluster = restore.cluster;
+    let manifest = &restore.backup.manifest;
     let stored: BTreeSet<_> = manifest.images.keys().chain(manifest.failed_images.keys()).collect();
     for name in &stored {
         let reason = "it no longer exists; use `orlop backup restore-namespace`";
@@ -69,7 +70,8 @@ impl<'a> ImageRestore<'a> {
 
     pub fn run(&self, object: Option<&ImageStatus>, dry_run: bool) -> Result<(Outcome, String)> {
         let scope = if object.is_some() { Scope::All } else { Scope::Linked };
-        let (mut plan, mut uploads) = (self.plan(scope)?, 0);
+        let mut plan = self.plan(scope)?;
+        let mut uploads = 0;
         for digest in &plan.blobs {
             if !self.registry.has_blob(digest)? {
                 uploads += 1;
@@ -138,7 +140,8 @@ impl<'a> ImageRestore<'a> {
 
     fn put_manifest(&self, reference: &Reference, digest: &Digest) -> Result<()> {
         let found = self.stored.as_ref().and_then(|it| Some((it, it.content.manifests.get(digest)?)));
-        let ((stored, entry), mut bytes) = (found.with_context(|| self.lacks(digest.as_str()))?, Vec::new());
+        let (stored, entry) = found.with_context(|| self.lacks(digest.as_str()))?;
+        let mut bytes = Vec::new();
         stored.read_blob(digest, &mut bytes)?;
         let pushed = self.registry.put_manifest(reference, &entry.media_type, bytes.into());
         pushed.with_context(|| format!("cannot push manifest {reference}"))
@@ -154,7 +157,8 @@ impl<'a> ImageRestore<'a> {
     }
 
     fn describe(&self, plan: &Plan, uploads: usize, scope: Scope) -> (Outcome, String) {
-        let (manifests, tags) = (plan.manifests.len(), plan.tags.len());
+        let manifests = plan.manifests.len();
+        let tags = plan.tags.len();
         let (outcome, mut reason) = match (uploads, manifests + tags) {
             (0, 0) => (Outcome::Kept, "the nodes have its content".to_owned()),
             (_, 0) => (Outcome::Restored, format!("{uploads} blobs were missing")),

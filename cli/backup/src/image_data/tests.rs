@@ -66,7 +66,8 @@ impl Registry for MemoryRegistry {
     }
 
     fn put_manifest(&self, reference: &Reference, media_type: &str, bytes: Bytes) -> Result<()> {
-        let (manifest, digest) = (oci::Manifest::parse(&bytes, Some(media_type))?, self.add(&bytes).digest);
+        let manifest = oci::Manifest::parse(&bytes, Some(media_type))?;
+        let digest = self.add(&bytes).digest;
         let tags = if let Reference::Tag(tag) = reference { vec![tag.clone()] } else { vec![] };
         Ok(link_manifest(&mut self.status.lock(), &digest, &manifest, None, &tags, Timestamp::UNIX_EPOCH)?)
     }
@@ -87,9 +88,10 @@ fn create() -> (tempfile::TempDir, Repository, Arc<MemoryRegistry>) {
 }
 
 fn back_up(repository: &mut Repository, registry: &Arc<MemoryRegistry>) -> Backup {
-    let (image, time) = (Selected { name: name(), content: registry.status().unwrap() }, Timestamp::now());
-    let (mut manifest, catalog) =
-        (Manifest { cluster: cluster(), ..Manifest::default() }, repository.catalog());
+    let image = Selected { name: name(), content: registry.status().unwrap() };
+    let time = Timestamp::now();
+    let mut manifest = Manifest { cluster: cluster(), ..Manifest::default() };
+    let catalog = repository.catalog();
     let registry: Arc<dyn Registry> = registry.clone();
     super::back_up(&registry, repository, (&image, time), &mut manifest, &catalog.manifests()).unwrap();
     let backup = repository.write_backup("state".into(), manifest, time).unwrap();
@@ -120,8 +122,9 @@ fn images_are_incremental_and_come_back_after_a_prune() {
     repository.apply_retention(&cluster(), NonZeroUsize::MIN).unwrap();
     assert_eq!(repository.catalog().backups.len(), 1);
     assert!(repository.verify().unwrap().is_empty());
-    let (source, object, files) =
-        ((&repository, &backup), registry.status().unwrap(), registry.files.lock().clone());
+    let source = (&repository, &backup);
+    let object = registry.status().unwrap();
+    let files = registry.files.lock().clone();
 
     // After a restore of the cluster, the Image links blobs that no node has.
     *registry.files.lock() = [(Digest::of(b"one"), None)].into();
@@ -153,8 +156,9 @@ fn unreadable_image_keeps_its_previous_data_and_fails_its_restore() {
     repository.apply_retention(&cluster(), NonZeroUsize::MIN).unwrap();
     assert!(repository.verify().unwrap().is_empty());
 
-    let (source, object, empty) =
-        ((&repository, &second), registry.status().unwrap(), MemoryRegistry::default());
+    let source = (&repository, &second);
+    let object = registry.status().unwrap();
+    let empty = MemoryRegistry::default();
     for (registry, object, dry_run) in
         [(&*registry, None, true), (&*registry, None, false), (&empty, Some(&object), false)]
     {

@@ -120,7 +120,8 @@ impl ReadSource for Source {
     }
 
     fn entries(&self) -> Self::Iter {
-        let (root, files) = (self.root.clone(), self.files.clone());
+        let root = self.root.clone();
+        let files = self.files.clone();
         Box::new((0..files.entries.len()).map(move |index| {
             let entry = &files.entries[index];
             let path: PathBuf = root.components().chain(entry.path().components()).collect();

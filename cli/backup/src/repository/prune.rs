@@ -30,7 +30,8 @@ impl Repository {
         let snapshots = ids.iter().map(|id| self.snapshot_with(id)).collect::<Result<Vec<_>>>()?;
         let selected: BTreeSet<_> = snapshots.iter().map(|it| it.id).collect();
         if !force {
-            let (catalog, mut verifier) = (self.catalog(), Verifier::new(self)?);
+            let catalog = self.catalog();
+            let mut verifier = Verifier::new(self)?;
             let readable =
                 catalog.backups.iter().enumerate().filter(|(_, it)| selected.contains(&it.snapshot.id));
             let indexes: BTreeSet<_> = readable.map(|(index, _)| index).collect();
@@ -77,12 +78,14 @@ impl Repository {
 
     fn delete_expired(&mut self, cluster: &ClusterId, keep: NonZeroUsize) -> Result<()> {
         self.reload()?;
-        let (catalog, mut verifier) = (self.catalog(), Verifier::new(self)?);
+        let catalog = self.catalog();
+        let mut verifier = Verifier::new(self)?;
         let is_intact = |name: &str, data: &_| verifier.volume(name, data).is_ok();
         let mut verdicts = retention::decide(&catalog.manifests(), cluster, keep, is_intact);
         let is_intact = |name: &str, data: &_| verifier.image(name, data).is_ok();
         retention::keep_images(&catalog.manifests(), cluster, &mut verdicts, is_intact);
-        let (mut expired, mut others) = (Vec::new(), 0);
+        let mut expired = Vec::new();
+        let mut others = 0;
         for (backup, verdict) in catalog.backups.iter().zip(verdicts) {
             match verdict {
                 Verdict::Expired => expired.push(&backup.snapshot),
@@ -107,7 +110,8 @@ impl Repository {
 
     /// Deletes all data that no backup needs, unless another process is reading the repository.
     fn free_space(&mut self) -> Result<()> {
-        let (backend, report) = (self.backend.clone(), self.report);
+        let backend = self.backend.clone();
+        let report = self.report;
         let mut free = || {
             self.reload()?;
             let catalog = self.catalog();
@@ -146,7 +150,8 @@ impl Repository {
             self.inner.prune(&options, plan).map_err(failed)
         };
         // Packs that are partly used must be copied. If there is no space for that, the unused ones are deleted first.
-        let (nothing, some) = (LimitOption::Percentage(0), PruneOptions::default().max_repack);
+        let nothing = LimitOption::Percentage(0);
+        let some = PruneOptions::default().max_repack;
         if run(some).is_ok() {
             return Ok(());
         }

@@ -91,7 +91,8 @@ impl<'a> Verifier<'a> {
     }
 
     fn tree(&mut self, root: TreeId) -> Result<()> {
-        let (mut pending, mut visited) = (vec![root], BTreeSet::new());
+        let mut pending = vec![root];
+        let mut visited = BTreeSet::new();
         while let Some(id) = pending.pop() {
             if self.intact_trees.contains(&id) || !visited.insert(id) {
                 continue;

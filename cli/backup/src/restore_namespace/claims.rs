@@ -53,12 +53,11 @@ pub(super) fn plan<'a>(
     stored: &'a StoredObject,
     (objects, volumes): (&'a [StoredObject], &[PersistentVolume]),
 ) -> Result<ClaimPlan<'a>> {
-    let (typed, source) = (
-        serde_json::from_value::<PersistentVolumeClaim>(stored.object.clone())?,
-        stored.text("/spec/volumeName"),
-    );
+    let typed = serde_json::from_value::<PersistentVolumeClaim>(stored.object.clone())?;
+    let source = stored.text("/spec/volumeName");
     let present = get_claim(restore.cluster, stored)?;
-    let (skips_data, overwrite) = (restore.skips(&typed.key().to_string()), restore.choice.overwrite);
+    let skips_data = restore.skips(&typed.key().to_string());
+    let overwrite = restore.choice.overwrite;
     let action = claim::decide(&ClaimState {
         stored: &typed,
         present: present.as_ref(),
@@ -129,7 +128,8 @@ pub(super) fn execute_all<'a>(
     plans: &[ClaimPlan<'a>],
     report: &mut Report,
 ) -> bool {
-    let (mut done, mut failures) = (Vec::new(), Vec::new());
+    let mut done = Vec::new();
+    let mut failures = Vec::new();
     for plan in plans {
         match execute(restore, created, plan) {
             Ok(()) => done.push(plan),
@@ -145,7 +145,9 @@ pub(super) fn execute_all<'a>(
 }
 
 fn execute<'a>(restore: &Restore, created: &mut Objects<'a>, plan: &ClaimPlan<'a>) -> Result<()> {
-    let (cluster, stored, mut object) = (restore.cluster, plan.stored, plan.stored.for_creation());
+    let cluster = restore.cluster;
+    let stored = plan.stored;
+    let mut object = plan.stored.for_creation();
     object["spec"]["volumeName"] = json!(plan.volume);
     let Some(name) = plan.volume.as_deref() else { return created.create(stored, object).map(drop) };
     let present = get_claim(cluster, stored)?;

@@ -35,7 +35,9 @@ impl<'a> Objects<'a> {
 
     /// Creates an object. Returns the present one if it exists.
     pub fn create(&mut self, stored: &'a StoredObject, mut object: Value) -> Result<Option<Value>> {
-        let (cluster, target, params) = (self.cluster, stored.reference(), WriteParams::default());
+        let cluster = self.cluster;
+        let target = stored.reference();
+        let params = WriteParams::default();
         object["metadata"]["annotations"][RESTORE] = json!("true");
         let (present, is_new) = match self.get(stored)? {
             Some(present) => (present, false),
@@ -112,7 +114,8 @@ impl<'a> Objects<'a> {
     }
 
     fn set_owners(&self, stored: &StoredObject, is_final: bool) -> Result<()> {
-        let (cluster, owners) = (self.cluster, stored.owner_references(&self.uids));
+        let cluster = self.cluster;
+        let owners = stored.owner_references(&self.uids);
         let mut metadata = json!({"annotations": {OWNERS_PENDING: (!is_final).then_some("true")}});
         if !owners.is_empty() {
             metadata["ownerReferences"] = json!(owners);

@@ -43,7 +43,8 @@ impl Lock {
         let name = access.file_name(rand::random());
         let path = format!("{OWN_DIR}/{name}");
         storage.write(&path, Bytes::new()).context("cannot create a lock")?;
-        let ((sender, dropped), shared) = (mpsc::channel(), storage.clone());
+        let (sender, dropped) = mpsc::channel();
+        let shared = storage.clone();
         let thread =
             std::thread::Builder::new().spawn(move || renew_until_dropped(&*shared, &path, &dropped))?;
         Ok(Self { storage: storage.clone(), access, name, renewer: Some((sender, thread)) })
@@ -52,8 +53,11 @@ impl Lock {
     /// Waits until no other process holds a conflicting lock. A prune does not wait for a reader that is running: it
     /// returns `None`.
     pub fn acquire(mut self, report: fn(&str)) -> Result<Option<Self>> {
-        let (storage, access) = (self.storage.clone(), self.access);
-        let (start, mut observer, mut has_reported) = (Instant::now(), Observer::default(), false);
+        let storage = self.storage.clone();
+        let access = self.access;
+        let start = Instant::now();
+        let mut observer = Observer::default();
+        let mut has_reported = false;
         loop {
             let files: Vec<_> = storage.list(OWN_DIR)?.into_iter().map(|(name, _)| name).collect();
             match observer.observe(access, &self.name, &files, start.elapsed()) {

@@ -119,7 +119,8 @@ impl S3 {
 
 impl Storage for S3 {
     fn list(&self, directory: &str) -> Result<Vec<(String, u64)>> {
-        let (mut files, mut action) = (Vec::new(), self.bucket.list_objects_v2(Some(&self.credentials)));
+        let mut files = Vec::new();
+        let mut action = self.bucket.list_objects_v2(Some(&self.credentials));
         action.with_prefix(format!("{}/", self.key(directory)));
         loop {
             let body = body_of(self.send(self.client.get(action.sign(SIGNATURE_LIFETIME)))?)?;

@@ -63,7 +63,8 @@ impl FromStr for Address {
 
 impl Sftp {
     pub fn connect(address: &Address) -> Result<Self> {
-        let (runtime, Address { destination, path }) = (Handle::current(), address);
+        let runtime = Handle::current();
+        let Address { destination, path } = address;
         let mut command = Command::new("ssh");
         command.args(["-s", "--", destination, "sftp"]).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut ssh =
@@ -106,8 +107,8 @@ impl Storage for Sftp {
     fn read(&self, path: &str, range: Option<Range<u64>>) -> Result<Bytes> {
         self.runtime.block_on(async {
             let Some(range) = range else { return Ok(self.session.read(self.path(path)).await?.into()) };
-            let (mut file, mut data) =
-                (self.session.open(self.path(path)).await?, vec![0; (range.end - range.start) as usize]);
+            let mut file = self.session.open(self.path(path)).await?;
+            let mut data = vec![0; (range.end - range.start) as usize];
             file.seek(SeekFrom::Start(range.start)).await?;
             file.read_exact(&mut data).await?;
             file.close().await?;

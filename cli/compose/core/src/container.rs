@@ -34,7 +34,8 @@ pub(crate) fn add(
     mounts: &ContainerMounts,
     template: &mut Template,
 ) {
-    let (service, key) = (member.service, Key::of(member.service));
+    let service = member.service;
+    let key = Key::of(member.service);
     let name = object_name(&service.name);
     let is_alone = workload.members.len() == 1 && service.pre_start.is_empty();
     for (index, hook) in service.pre_start.iter().enumerate() {
@@ -44,7 +45,8 @@ pub(crate) fn add(
                 "runs in each replica; for a single run, use a service and depends_on",
             );
         }
-        let (mut mounts, mut image) = (mounts.clone(), member.image.clone());
+        let mut mounts = mounts.clone();
+        let mut image = member.image.clone();
         if let Some(reference) = &hook.image {
             image = images::named(cx, reference, PullPolicy::Missing);
             mounts.seeds.retain(|_, seed| seed.volume.is_some());
@@ -153,7 +155,8 @@ fn environment(cx: &mut Context<'_>, service: &Service, container: &str) -> (Vec
         .filter_map(|(name, value)| Some((name.clone(), value.clone()?.into_bytes())));
     let (plain, unusual): (BTreeMap<_, _>, BTreeMap<_, _>) =
         values.partition(|(name, _)| config_map_key(name).is_empty());
-    let (mut env_from, mut env) = (Vec::new(), Vec::new());
+    let mut env_from = Vec::new();
+    let mut env = Vec::new();
     if !plain.is_empty() {
         env_from
             .push(json!({"secretRef": {"name": cx.add_secret(&key, &format!("{container}-env"), plain)}}));

@@ -47,7 +47,8 @@ pub(crate) struct VolumeExtension {
 
 pub(crate) fn of_project<'a>(cx: &mut Context<'a>) -> ProjectExtension<'a> {
     let key = Key::new(&cx.project.source, "").at(EXTENSION);
-    let (rollout, mounts) = (key.at("rollout"), key.at("mounts"));
+    let rollout = key.at("rollout");
+    let mounts = key.at("mounts");
     check_keys(cx, &key, &["issuer", "mounts", "rollout"]);
     check_keys(cx, &rollout, &["autoRollback", "observation", "progressDeadline"]);
     if mounts.is_set() && mounts.entries().is_empty() {

@@ -17,7 +17,8 @@ pub(crate) enum Support {
 
 /// Support of all keys by their patterns, such as `services.*.ports.mode`.
 pub(crate) static TABLE: LazyLock<BTreeMap<String, Support>> = LazyLock::new(|| {
-    let (mut table, mut section) = (BTreeMap::new(), "");
+    let mut table = BTreeMap::new();
+    let mut section = "";
     for line in include_str!("keys.txt").lines().filter(|line| !line.starts_with('#')) {
         let Some((key, rest)) = line.split_once(' ') else {
             section = line.trim_matches(['[', ']']);

@@ -40,7 +40,8 @@ pub(crate) fn members<'a>(
     apply_options(cx, &mut members);
     let mut owners = BTreeMap::new();
     for member in members.values_mut() {
-        let (key, name) = (Key::of(member.service).at(EXTENSION), &member.service.name);
+        let key = Key::of(member.service).at(EXTENSION);
+        let name = &member.service.name;
         member.hosts.sort();
         member.hosts.dedup();
         for host in &member.hosts {
@@ -71,7 +72,8 @@ fn apply_options(cx: &mut Context<'_>, members: &mut BTreeMap<&str, Member<'_>>)
     let names = members.keys().copied().collect::<Vec<_>>().join(", ");
     let mut replaced = BTreeSet::new();
     for option in &cx.options.hosts {
-        let (name, host) = (option.service.as_deref().or(default.as_deref()), &option.host);
+        let name = option.service.as_deref().or(default.as_deref());
+        let host = &option.host;
         let Some(member) = name.and_then(|name| members.get_mut(name)) else {
             let problem = name.map_or_else(
                 || "several services could get the requests".to_owned(),

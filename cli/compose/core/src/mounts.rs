@@ -52,7 +52,8 @@ pub(crate) fn add(
     member: &Member<'_>,
     template: &mut Template,
 ) -> ContainerMounts {
-    let (service, key) = (member.service, Key::of(member.service));
+    let service = member.service;
+    let key = Key::of(member.service);
     let mut mounts = inherited(cx, storage, members, service, &mut BTreeSet::new());
     add_own(cx, storage, service, &mut mounts);
     if let Some(size) = service.shm_size.filter(|size| *size > 0) {
@@ -164,7 +165,8 @@ fn inherited(
 /// Adds the mounts of `volumes`.
 fn add_own(cx: &mut Context<'_>, storage: &Storage<'_>, service: &Service, mounts: &mut Mounts) {
     for (index, mount) in service.volumes.iter().enumerate() {
-        let (key, path) = (Key::of(service).at("volumes").at(index), normalized(&mount.target));
+        let key = Key::of(service).at("volumes").at(index);
+        let path = normalized(&mount.target);
         if is_engine_socket(mount) {
             cx.refuse(
                 &key,
@@ -293,7 +295,9 @@ fn host_path(cx: &mut Context<'_>, mount: &Mount, source: &str, key: &Key<'_>) -
 
 fn add_tmpfs(cx: &mut Context<'_>, service: &Service, text: &str, key: &Key<'_>, mounts: &mut Mounts) {
     let (path, options) = text.split_once(':').unwrap_or((text, ""));
-    let (mut size, mut read_only, mut ignored) = (None, false, Vec::new());
+    let mut size = None;
+    let mut read_only = false;
+    let mut ignored = Vec::new();
     for option in options.split(',') {
         match (option, option.strip_prefix("size=").and_then(parse_bytes)) {
             (_, Some(bytes)) => size = Some(bytes),

@@ -49,7 +49,8 @@ pub(crate) fn template(
     template.labels.insert(SERVICE_LABEL.to_owned(), service_label(&workload.main.service.name));
     let on_host = workload.network_mode() == "host";
     for member in &workload.members {
-        let (service, key) = (member.service, Key::of(member.service));
+        let service = member.service;
+        let key = Key::of(member.service);
         let mounts = mounts::add(cx, storage, members, member, &mut template);
         container::add(cx, workload, member, &mounts, &mut template);
         template.annotations.extend(annotations(cx, &key.at("labels"), &service.labels));
@@ -128,7 +129,8 @@ fn add_hostname(cx: &mut Context<'_>, service: &Service, on_host: bool, template
             ("domainname", format!("{}.{domain}", name.as_ref().unwrap_or(&service.name)))
         }
     };
-    let (key, name) = (Key::of(service).at(key), name.to_ascii_lowercase());
+    let key = Key::of(service).at(key);
+    let name = name.to_ascii_lowercase();
     if on_host {
         cx.warn(&key, "is ignored: with network_mode: host, the pod has the name of its node");
     } else if is_dns1123_label(&name) {

@@ -136,7 +136,8 @@ fn protocol(text: &str) -> Option<&'static str> {
 fn parse_range(text: &str) -> Option<Vec<Port>> {
     let (range, name) = text.split_once('/').unwrap_or((text, ""));
     let (first, last) = range.split_once('-').unwrap_or((range, range));
-    let (range, protocol) = (names::port(first)?..=names::port(last)?, protocol(name)?);
+    let range = names::port(first)?..=names::port(last)?;
+    let protocol = protocol(name)?;
     Some(range.take(MAX_DECLARED).map(|number| (number, protocol)).collect())
 }
 

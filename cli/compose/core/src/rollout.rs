@@ -108,7 +108,8 @@ fn add_workload<'a>(cx: &mut Context<'a>, workload: &Workload<'_, 'a>, template:
     let labels = workload.deploy().map(|deploy| deploy.labels.clone()).unwrap_or_default();
     let mut annotations = annotations(cx, &key.at("deploy").at("labels"), &labels);
     annotations.extend(depends_on(workload).map(|value| (DEPENDS_ON.to_owned(), value)));
-    let (selector, replicas) = (workload.selector(cx), workload.main.service.replicas());
+    let selector = workload.selector(cx);
+    let replicas = workload.main.service.replicas();
     let (kind, mut spec) = match workload.kind {
         Kind::Job { awaited, retries } => {
             if !awaited {
@@ -125,8 +126,8 @@ fn add_workload<'a>(cx: &mut Context<'a>, workload: &Workload<'_, 'a>, template:
             (("batch/v1", "Job"), spec)
         }
         Kind::Deployment | Kind::DaemonSet => {
-            let (strategy, min_ready) =
-                (strategy(cx, workload, template), min_ready_seconds(workload, template));
+            let strategy = strategy(cx, workload, template);
+            let min_ready = min_ready_seconds(workload, template);
             let mut spec = json!({"selector": {"matchLabels": selector}, "minReadySeconds": min_ready});
             if workload.kind == Kind::DaemonSet {
                 spec["updateStrategy"] = strategy;

@@ -27,7 +27,8 @@ pub(crate) fn add<'a>(
     issuer: Option<&str>,
 ) -> (Vec<PublishedPort>, Vec<Route>) {
     let has_hosts = workloads.values().flat_map(|it| &it.members).any(|member| !member.hosts.is_empty());
-    let (mut published, mut routes) = (Vec::new(), Vec::new());
+    let mut published = Vec::new();
+    let mut routes = Vec::new();
     // The names of services come before all aliases.
     let mut owners: BTreeMap<String, &str> =
         workloads.iter().map(|(main, it)| (it.name.clone(), *main)).collect();
@@ -117,7 +118,8 @@ fn aliases<'a>(
         let linked = links().filter(|(name, _)| *name == service.name).map(|(_, alias)| alias);
         names.extend(own.chain(linked).map(str::to_ascii_lowercase));
     }
-    let (key, main) = (workload.key(), workload.main.service.name.as_str());
+    let key = workload.key();
+    let main = workload.main.service.name.as_str();
     names.remove(&workload.name);
     names.retain(|name| {
         let is_label = |label: &str| {
@@ -200,8 +202,8 @@ fn add_ingresses<'a>(cx: &mut Context<'a>, workload: &Workload<'_, 'a>, issuer: 
     let mut routes = Vec::new();
     for member in &workload.members {
         let Some(port) = member.http_port else { continue };
-        let (name, key) =
-            (object_name(&member.service.name), Key::of(member.service).at(EXTENSION).at("host"));
+        let name = object_name(&member.service.name);
+        let key = Key::of(member.service).at(EXTENSION).at("host");
         if workload.network_mode() == "none" {
             cx.refuse(&key, "a service without a network cannot have a host; remove network_mode");
         }

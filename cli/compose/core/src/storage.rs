@@ -251,7 +251,9 @@ fn is_missing(cx: &Context<'_>, path: &Path) -> bool {
 }
 
 fn relative_path<'a>(cx: &mut Context<'a>, uses: &Uses<'a>) -> Source {
-    let (name, key, inputs) = (&uses.name, uses.key(), cx.inputs);
+    let name = &uses.name;
+    let key = uses.key();
+    let inputs = cx.inputs;
     let repository = path_name("files", name);
     let claim = path_name("data", name);
     let kept_in = (uses.policy == Some(DirectoryPolicy::Keep)).then(|| claim.clone());
@@ -346,7 +348,8 @@ fn data<'a>(
             volumes.any(|volume| volume["image"]["reference"] == first).then(|| first.to_owned())
         }
         Some(first) if current.is_some_and(|current| digest(current) != digest(first)) => {
-            let (name, choice) = (&uses.name, uses.choice());
+            let name = &uses.name;
+            let choice = uses.choice();
             cx.refuse(
                 &uses.key(),
                 format!("{name} has changed since it was copied into the claim {claim}; {choice}"),

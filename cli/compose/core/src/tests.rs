@@ -43,7 +43,8 @@ fn options() -> Options {
 fn add_input(line: &str, options: &mut Options, inputs: &mut Inputs) -> bool {
     let (word, rest) = line.split_once(' ').unwrap_or((line, ""));
     let (name, value) = rest.split_once(' ').unwrap_or((rest, ""));
-    let (path, cluster) = (Path::new(DIRECTORY).join(name), &mut inputs.cluster);
+    let path = Path::new(DIRECTORY).join(name);
+    let cluster = &mut inputs.cluster;
     match word {
         "image" => {
             let image =
@@ -113,7 +114,8 @@ fn matches(found: &Value, expected: &Value) -> bool {
 
 /// Returns what is not as expected.
 fn check_case(text: &str, lines: &str) -> Vec<String> {
-    let (mut options, mut inputs) = (options(), Inputs::default());
+    let mut options = options();
+    let mut inputs = Inputs::default();
     let lines = lines.lines().filter(|line| !line.is_empty() && !add_input(line, &mut options, &mut inputs));
     let lines: Vec<&str> = lines.collect();
     let outcome = match try_load(DIRECTORY, text) {

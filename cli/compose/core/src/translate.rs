@@ -104,8 +104,8 @@ pub(crate) fn run(project: &Project, options: &Options, inputs: &Inputs) -> Outc
         rollout,
         ..AppSpec::default()
     };
-    let (secrets, warnings) =
-        (context.secrets.into_values().collect(), context.warnings.into_iter().collect());
+    let secrets = context.secrets.into_values().collect();
+    let warnings = context.warnings.into_iter().collect();
     Outcome {
         requirements: context.requirements,
         translation: Translation { spec, secrets, ports, routes, warnings },

@@ -134,7 +134,8 @@ fn is_awaited(cx: &Context<'_>, service: &Service) -> bool {
 }
 
 fn kind(cx: &mut Context<'_>, member: &Member<'_>, is_shared: bool) -> Kind {
-    let (service, key) = (member.service, Key::of(member.service));
+    let service = member.service;
+    let key = Key::of(member.service);
     let mode = service.deploy.as_ref().and_then(|deploy| deploy.mode.as_deref()).unwrap_or("replicated");
     let mode_key = key.at("deploy").at("mode");
     match mode {
@@ -256,7 +257,8 @@ fn add_dependencies<'a>(
 
 /// Returns whether a workload depends on another one, also indirectly.
 fn waits_for(workloads: &Workloads<'_, '_>, from: &str, to: &str) -> bool {
-    let (mut seen, mut pending) = (BTreeSet::new(), vec![from]);
+    let mut seen = BTreeSet::new();
+    let mut pending = vec![from];
     while let Some(name) = pending.pop() {
         let dependencies = workloads.get(name).into_iter().flat_map(|it| it.dependencies.keys().copied());
         pending.extend(dependencies.filter(|name| seen.insert(*name)));

@@ -69,7 +69,8 @@ fn include(
     let paths = |key| -> Vec<PathBuf> {
         item.get(key).into_iter().flat_map(Node::items).filter_map(Node::as_str).map(PathBuf::from).collect()
     };
-    let (files, included_by) = (paths("path"), [source.included_by, &[file.to_owned()]].concat());
+    let files = paths("path");
+    let included_by = [source.included_by, &[file.to_owned()]].concat();
     let first =
         files.first().ok_or_else(|| Diagnostic::at(item, "include: the key \"path\" is missing; add it"))?;
     if included_by.contains(first) || included_by.len() > MAX_DEPTH {
@@ -86,7 +87,8 @@ fn include(
         env_files = dotenv::default_files(cx, &directory);
     }
     env_files.retain(|path| path != Path::new("/dev/null"));
-    let (mut variables, named_at) = (source.variables.clone(), item.location.clone());
+    let mut variables = source.variables.clone();
+    let named_at = item.location.clone();
     cx.allocate(variables.iter().map(|(name, value)| 64 + name.len() + value.len()).sum(), &named_at)?;
     dotenv::add_files(cx, &env_files, &named_at, &mut variables)?;
     let source = Source {

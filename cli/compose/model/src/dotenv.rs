@@ -40,7 +40,8 @@ pub(crate) fn parse(
     found: &mut Variables,
 ) -> Result<()> {
     let mut location = Location { line: 1, ..cx.location(path) };
-    let (mut rest, mut counted) = (text.trim_start(), 0);
+    let mut rest = text.trim_start();
+    let mut counted = 0;
     while !rest.is_empty() {
         let start = text.len() - rest.len();
         location.line += text[counted..start].matches('\n').count() as u32;

@@ -121,7 +121,9 @@ fn split_name(text: &str) -> (&str, &str) {
 
 /// Returns the index of the brace that closes the one at the start, or else of the last one in the line.
 fn closing_brace(text: &str) -> Option<usize> {
-    let (mut open, mut last, mut follows_opening) = (0_usize, None, false);
+    let mut open = 0_usize;
+    let mut last = None;
+    let mut follows_opening = false;
     for (index, byte) in text.bytes().enumerate().take_while(|(_, byte)| *byte != b'\n') {
         if byte == b'}' {
             last = Some(index);

@@ -151,7 +151,8 @@ fn add_env_files(cx: &mut Context<'_>, service: &mut Node, variables: &Variables
     let Some(files) = service.remove("env_file") else { return Ok(()) };
     let own =
         entries(service, "environment").filter_map(|(name, it)| Some((name.to_owned(), it.scalar_text()?)));
-    let (scopes, mut found) = ([variables, &own.collect()], Variables::new());
+    let scopes = [variables, &own.collect()];
+    let mut found = Variables::new();
     for file in files.items() {
         let path = Path::new(file.text("path"));
         let text = if file.get("required").is_none() || file.is_true("required") {

@@ -21,7 +21,8 @@ impl Project {
 
     /// Returns the project as one Compose file, with its extensions.
     pub fn to_yaml(&self) -> String {
-        let (mut root, mut output) = (self.source.clone(), String::new());
+        let mut root = self.source.clone();
+        let mut output = String::new();
         prepare(&mut root, &PROJECT, &["#"]);
         write_collection(&mut output, &root, 0, false);
         output

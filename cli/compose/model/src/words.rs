@@ -8,9 +8,12 @@ pub fn split_words(text: &str) -> Option<Vec<String>> {
 
 /// Like [`split_words`], and also returns the operator at which the command ends.
 pub(crate) fn split_until_operator(text: &str) -> Option<(Vec<String>, Option<char>)> {
-    let (mut words, mut word) = (Vec::new(), None::<String>);
+    let mut words = Vec::new();
+    let mut word = None::<String>;
     // `quote` is removed from the word. `substitution` is the end of `$(…)` or of backticks, which stay in it.
-    let (mut quote, mut substitution, mut operator) = (None, None, None);
+    let mut quote = None;
+    let mut substitution = None;
+    let mut operator = None;
     let mut characters = text.chars();
     while let Some(mut character) = characters.next() {
         match (character, quote, substitution) {

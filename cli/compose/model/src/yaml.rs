@@ -109,7 +109,8 @@ impl<'a> Reader<'a, '_> {
     }
 
     fn list(&mut self, depth: usize) -> Result<Parsed> {
-        let (mut list, mut items) = (Parsed::default(), Vec::new());
+        let mut list = Parsed::default();
+        let mut items = Vec::new();
         loop {
             let (event, location) = self.next()?;
             if matches!(event, Event::SequenceEnd) {
@@ -125,7 +126,9 @@ impl<'a> Reader<'a, '_> {
     }
 
     fn mapping(&mut self, depth: usize) -> Result<Parsed> {
-        let (mut mapping, mut entries, mut keys) = (Parsed::default(), Map::new(), BTreeSet::new());
+        let mut mapping = Parsed::default();
+        let mut entries = Map::new();
+        let mut keys = BTreeSet::new();
         loop {
             let (event, location) = self.next()?;
             if matches!(event, Event::MappingEnd) {

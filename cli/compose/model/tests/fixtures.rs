@@ -75,7 +75,8 @@ fn cases() -> Vec<Case> {
         let mut sections = input.split("\n--- ");
         let head = sections.next().unwrap();
         let (title, arguments) = head.split_once("\n$ ").unwrap_or((head, ""));
-        let (mut options, mut words) = (shop(), arguments.split_whitespace());
+        let mut options = shop();
+        let mut words = arguments.split_whitespace();
         while let Some(word) = words.next() {
             match (word, word.split_once('=')) {
                 ("--env-file", _) => options.env_files.extend(words.next().map(PathBuf::from)),

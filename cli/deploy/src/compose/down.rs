@@ -42,7 +42,8 @@ pub struct DownArgs {
 /// Runs `compose down`.
 pub async fn run(arguments: &DownArgs, project: &ProjectArgs, connection: &GlobalArgs) -> Result<()> {
     let (session, name) = project.open(connection).await?;
-    let (app, namespace) = (find_app(&session, &name).await?, session.namespace.as_str());
+    let app = find_app(&session, &name).await?;
+    let namespace = session.namespace.as_str();
     let own = ListParams::all().labels(format!("{APP_LABEL}={name}"));
     let claims = session.client.list::<PersistentVolumeClaim>(Some(namespace), &own).await?.items;
     let declared = if claims.is_empty() { None } else { declared_claims(app.as_ref(), || project.load()) };
@@ -118,7 +119,9 @@ async fn delete<K: TypedObject>(session: &CliSession, object: &K, propagation: P
 
 /// Waits until the App and its pods are gone, and shortens their grace periods to `--timeout`.
 async fn wait_for_app(session: &CliSession, arguments: &DownArgs, app: &App) -> Result<()> {
-    let (start, name, namespace) = (Instant::now(), app.name(), app.namespace());
+    let start = Instant::now();
+    let name = app.name();
+    let namespace = app.namespace();
     let mut grace_period = 0;
     loop {
         let pods = pods(session, name).await?;

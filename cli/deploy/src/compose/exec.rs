@@ -41,7 +41,8 @@ pub struct ExecArgs {
 
 /// Runs `compose exec`. The exit status is that of the command.
 pub async fn run(arguments: &ExecArgs, project: &ProjectArgs, connection: &GlobalArgs) -> Result<()> {
-    let (service, command) = (service_and_command(&arguments.words).0, arguments.command()?);
+    let service = service_and_command(&arguments.words).0;
+    let command = arguments.command()?;
     let deployed = Deployed::open(project, connection).await?;
     template_of(&deployed.spec, service)?;
     let pods = deployed.pods().await?;
@@ -55,7 +56,8 @@ pub async fn run(arguments: &ExecArgs, project: &ProjectArgs, connection: &Globa
             count => format!("the service {service} has only {count} running containers; lower --index"),
         })
     })?;
-    let (stdin, tty) = (arguments.terminal.interactive, arguments.terminal.has_tty());
+    let stdin = arguments.terminal.interactive;
+    let tty = arguments.terminal.has_tty();
     let streams = StreamArgs { container: Some(container.to_owned()), stdin, tty, quiet: true };
     exec::execute(&deployed.session, pod, &streams, &command).await
 }

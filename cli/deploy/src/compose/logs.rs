@@ -76,7 +76,8 @@ pub async fn run(arguments: &LogsArgs, project: &ProjectArgs, connection: &Globa
     if arguments.follow {
         return follow(&deployed, arguments, labels, allows_color).await;
     }
-    let (mut errors, mut has_containers) = (Vec::new(), false);
+    let mut errors = Vec::new();
+    let mut has_containers = false;
     for pod in deployed.pods().await?.iter().filter(|pod| !is_one_off(pod)) {
         let name = text_at(pod, "/metadata/name");
         let mut containers = pod_lookup::containers(pod);
@@ -93,7 +94,8 @@ pub async fn run(arguments: &LogsArgs, project: &ProjectArgs, connection: &Globa
                 );
                 continue;
             }
-            let (query, prefix) = (arguments.query(), arguments.prefix(name, container, allows_color));
+            let query = arguments.query();
+            let prefix = arguments.prefix(name, container, allows_color);
             match kubectl::logs::print_selected(&deployed.session, pod, container, &query, prefix).await {
                 Err(error) if error.is_broken_pipe() => return Err(error),
                 result => errors.extend(result.err()),

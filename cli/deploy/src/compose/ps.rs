@@ -83,7 +83,8 @@ pub async fn run(arguments: &PsArgs, project: &ProjectArgs, connection: &GlobalA
     for service in &arguments.names {
         template_of(&deployed.spec, service)?;
     }
-    let (session, pods) = (&deployed.session, deployed.pods().await?);
+    let session = &deployed.session;
+    let pods = deployed.pods().await?;
     let params = ListParams::all().labels(format!("{APP_LABEL}={}", deployed.app.name()));
     let list =
         session.client.list_page(&RestMapping::of::<Deployment>(), Some(&session.namespace), &params).await?;
@@ -126,7 +127,8 @@ fn rows<'a>(spec: &'a AppSpec, pods: &'a [Value], deployments: &[Value], now: Ti
 fn row<'a>(spec: &AppSpec, pod: &'a Value, container: &'a Value, now: Timestamp) -> Row<'a> {
     let name = text_at(container, "/name");
     let status = container_status(pod, name);
-    let (current, last) = (&status["state"], &status["lastState"]["terminated"]);
+    let current = &status["state"];
+    let last = &status["lastState"]["terminated"];
     let ended = if current["terminated"].is_object() { &current["terminated"] } else { last };
     let exit_code = ended["exitCode"].as_i64().unwrap_or(0);
     let exit = format!("({exit_code}) {} ago", since(&ended["finishedAt"], now));

@@ -63,7 +63,8 @@ pub async fn run(arguments: &RunArgs, project: &ProjectArgs, connection: &Global
     let deployed = Deployed::open(project, connection).await?;
     let tty = !arguments.detach && arguments.terminal.has_tty();
     let pod = pod::one_off(&deployed.app, &deployed.spec, arguments, tty)?;
-    let (client, namespace) = (&deployed.session.client, deployed.app.namespace());
+    let client = &deployed.session.client;
+    let namespace = deployed.app.namespace();
     // Signals are caught from here on, but do not cancel the creation: its result says what must be deleted.
     let mut signals = Signals::new()?;
     let pod =
@@ -82,8 +83,8 @@ pub async fn run(arguments: &RunArgs, project: &ProjectArgs, connection: &Global
     }
     let precondition =
         Precondition { uid: Some(text_at(&pod, "/metadata/uid").to_owned()), resource_version: None };
-    let (target, options) =
-        (pod_lookup::target(&pod), DeleteOptions { precondition, ..DeleteOptions::default() });
+    let target = pod_lookup::target(&pod);
+    let options = DeleteOptions { precondition, ..DeleteOptions::default() };
     let deleted = tokio::select! {
         deleted = client.delete_object(&target, &options) => match deleted {
             Err(error) if !error.is_not_found() && !error.is_conflict() => Err(error.into()),
@@ -95,7 +96,8 @@ pub async fn run(arguments: &RunArgs, project: &ProjectArgs, connection: &Global
 }
 
 async fn follow(deployed: &Deployed, arguments: &RunArgs, pod: &Value, tty: bool) -> Result<()> {
-    let (session, container) = (&deployed.session, text_at(pod, "/spec/containers/0/name"));
+    let session = &deployed.session;
+    let container = text_at(pod, "/spec/containers/0/name");
     let timeout = Duration::from_secs(deployed.spec.rollout.progress_deadline_seconds.into());
     let is_running = foreground::wait_for_start(session, pod, container, Some(timeout)).await?;
     if arguments.detach {

@@ -168,7 +168,8 @@ impl<'a> Diagnosis<'a> {
     async fn print_new_pods(&self, pods: &[Pod], revision: &Revision) {
         let is_new = |pod: &&Pod| {
             let created = Some(pod.creation_timestamp());
-            let (start, end) = (revision.started_at.as_ref(), revision.ready_at.as_ref());
+            let start = revision.started_at.as_ref();
+            let end = revision.ready_at.as_ref();
             pod::phase(pod) == "Running" && created >= start.map(|it| it.0) && created <= end.map(|it| it.0)
         };
         let by_workload: BTreeMap<_, _> =
@@ -207,8 +208,9 @@ impl<'a> Diagnosis<'a> {
     }
 
     async fn why(&self, resource: &str, name: &str) -> Option<(Verdict, String)> {
-        let (resource, name, namespace) =
-            (resource.to_owned(), name.to_owned(), self.target.namespace.clone());
+        let resource = resource.to_owned();
+        let name = name.to_owned();
+        let namespace = self.target.namespace.clone();
         let question = Question { resource, name, namespace, ..Question::default() };
         let answer = optional(admin::why::ask(&self.target.client, &question)).await?;
         Some((answer.verdict, render(&answer)))
@@ -259,8 +261,8 @@ mod tests {
             let found = suspects(pods).remove("Deployment/my-web");
             found.map(|it| (it.pod, it.container.is_some(), it.is_previous, it.crash))
         };
-        let (old, mut new) =
-            (pod("old", 1, crash(), json!({})), pod("new", 2, json!({"running": {}}), crash()));
+        let old = pod("old", 1, crash(), json!({}));
+        let mut new = pod("new", 2, json!({"running": {}}), crash());
         assert_eq!(check(&[new.clone(), old.clone()]), Some(("new".into(), true, true, Some(2))));
         new.metadata.deletion_timestamp = new.metadata.creation_timestamp.clone();
         assert_eq!(check(&[new, old]), Some(("old".into(), true, false, Some(2))));

@@ -38,9 +38,11 @@ enum Endpoint {
 /// Returns the endpoints of a revision, with one URL for each host: that of its shortest path.
 fn endpoints(spec: &AppSpec) -> Vec<Endpoint> {
     let items = |value: &Value| value.as_array().cloned().unwrap_or_default();
-    let (mut hosts, mut services) = (BTreeMap::<String, (String, Url)>::new(), Vec::new());
+    let mut hosts = BTreeMap::<String, (String, Url)>::new();
+    let mut services = Vec::new();
     for object in &spec.objects {
-        let (id, spec) = (ObjectId::of(object), &object["spec"]);
+        let id = ObjectId::of(object);
+        let spec = &object["spec"];
         if id.is("", "Service") && spec["type"] == "LoadBalancer" {
             services.push(Endpoint::LoadBalancer(id.name));
         } else if id.is("networking.k8s.io", "Ingress") {
@@ -95,7 +97,8 @@ fn published_ports(service: &Service) -> Result<Vec<String>> {
 /// Returns why the certificates of an Ingress are not all issued, if Orlop orders them.
 fn certificate_problem(ingress: &Ingress) -> Option<String> {
     let condition: Value = serde_json::from_str(ingress.annotation(CONDITION)?).ok()?;
-    let (reason, message) = (text_at(&condition, "/reason"), text_at(&condition, "/message"));
+    let reason = text_at(&condition, "/reason");
+    let message = text_at(&condition, "/message");
     (condition["status"] != "True").then(|| format!("no certificate ({reason}): {message}"))
 }
 
@@ -111,7 +114,9 @@ impl Endpoint {
             print_result(&format!("{name} (not checked)"));
             return true;
         }
-        let (start, mut interval, mut shown) = (Instant::now(), INTERVALS.0, String::new());
+        let start = Instant::now();
+        let mut interval = INTERVALS.0;
+        let mut shown = String::new();
         loop {
             let cause = match self.check(target).await {
                 Ok(lines) => {
@@ -138,7 +143,8 @@ impl Endpoint {
 
     /// Returns the lines to print if the endpoint is reachable.
     async fn check(&self, target: &Target) -> Result<Vec<String>> {
-        let (client, namespace) = (&target.client, Some(target.namespace.as_str()));
+        let client = &target.client;
+        let namespace = Some(target.namespace.as_str());
         let (name, url) = match self {
             Self::LoadBalancer(name) => return published_ports(&client.get(namespace, name).await?),
             Self::Host(name, url) => (name, url),

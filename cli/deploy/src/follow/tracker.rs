@@ -49,7 +49,8 @@ pub struct Tracker {
 }
 
 fn stage_of(status: &AppStatus, revision: &Revision) -> Stage {
-    let (number, is_last) = (revision.number, status.revisions.last() == Some(revision));
+    let number = revision.number;
+    let is_last = status.revisions.last() == Some(revision);
     let ready = status.conditions.iter().find(|condition| condition.type_ == READY);
     match revision.phase {
         Phase::Progressing => Stage::Progressing,

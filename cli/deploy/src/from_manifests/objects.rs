@@ -105,7 +105,8 @@ fn http_port(service: &Value, wanted: Option<u16>) -> Option<u16> {
 impl Objects {
     /// Adds a namespaced object, without what the server sets.
     pub fn add(&mut self, mut object: Value, namespace: &str) -> Result<()> {
-        let (id, own) = (ObjectId::of(&object), text_at(&object, "/metadata/namespace"));
+        let id = ObjectId::of(&object);
+        let own = text_at(&object, "/metadata/namespace");
         ensure!(!id.name.is_empty(), "it has no name; add metadata.name");
         ensure!(
             own.is_empty() || own == namespace,
@@ -173,7 +174,8 @@ impl Objects {
 
     /// Returns the references to images, and those of them whose pods have pull secrets.
     pub fn images(&self) -> (BTreeMap<String, PullPolicy>, BTreeSet<String>) {
-        let (mut images, mut private) = (BTreeMap::new(), BTreeSet::new());
+        let mut images = BTreeMap::new();
+        let mut private = BTreeSet::new();
         for object in self.entries.values() {
             let template = template_path(object).and_then(|path| object.pointer(path));
             for (image, policy) in image_paths(object) {
@@ -301,7 +303,8 @@ spec:
     #[test]
     fn changed_configuration_replaces_only_the_pods_that_use_it() {
         let changed = |word| {
-            let (old, new) = (spec(MANIFESTS).0.objects, spec(&MANIFESTS.replace(word, "other")).0.objects);
+            let old = spec(MANIFESTS).0.objects;
+            let new = spec(&MANIFESTS.replace(word, "other")).0.objects;
             Vec::from_iter(
                 old.iter().zip(&new).filter(|(old, new)| old != new).map(|(it, _)| ObjectId::of(it).kind),
             )

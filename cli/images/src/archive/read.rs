@@ -80,7 +80,8 @@ pub fn has_images(input: &Slice) -> Result<bool> {
 
 /// Returns the content of each file and link.
 fn index_files(input: &Slice) -> Result<BTreeMap<String, Slice>> {
-    let (mut files, mut links) = (BTreeMap::new(), BTreeMap::new());
+    let mut files = BTreeMap::new();
+    let mut links = BTreeMap::new();
     let mut archive = tar::Archive::new(BufReader::with_capacity(1 << 16, input.clone()));
     for (number, entry) in archive.entries()?.enumerate() {
         ensure!(number < MAX_ENTRIES, "it has more than {MAX_ENTRIES} entries");
@@ -150,12 +151,14 @@ fn read_docker(files: &BTreeMap<String, Slice>, manifest: &Slice, bar: &Progress
         serde_json::from_slice(&manifest.bytes()?).context("invalid manifest.json")?;
     let file = |path: &str| files.get(&normalized(path)).with_context(|| format!("the archive lacks {path}"));
     let mut archive = Archive { images: Vec::new(), blobs: LocalBlobs::default() };
-    let (mut spool, mut prepared) = (Slice::temporary()?, BTreeMap::<String, Layer>::new());
+    let mut spool = Slice::temporary()?;
+    let mut prepared = BTreeMap::<String, Layer>::new();
     for image in listed {
         let bytes = file(&image.config)?.bytes()?;
         let config: Value =
             serde_json::from_slice(&bytes).with_context(|| format!("invalid {}", image.config))?;
-        let (paths, mut layers) = (image.layers, Vec::new());
+        let paths = image.layers;
+        let mut layers = Vec::new();
         let diff_ids = config["rootfs"]["diff_ids"].as_array().map(Vec::as_slice).unwrap_or_default();
         ensure!(diff_ids.len() == paths.len(), "manifest.json and {} list different layers", image.config);
         for (path, diff_id) in paths.into_iter().zip(diff_ids) {

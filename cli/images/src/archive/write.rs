@@ -132,8 +132,8 @@ impl ArchiveWriter {
         let Some(config) = image.config.filter(|config| media_type::is_config(&config.media_type)) else {
             return Ok(());
         };
-        let (config, layers) =
-            (blob_path(&config.digest), image.layers.iter().map(|it| blob_path(&it.digest)));
+        let config = blob_path(&config.digest);
+        let layers = image.layers.iter().map(|it| blob_path(&it.digest));
         match self.docker_images.iter_mut().find(|known| known.config == config) {
             Some(known) => known.repo_tags.extend(tagged),
             None => self.docker_images.push(DockerImage {

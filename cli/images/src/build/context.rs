@@ -154,7 +154,8 @@ impl Context {
         let names: BTreeSet<_> = listed.with_context(|| format!("cannot read {}", dir.display()))?;
         let mut entries = Vec::new();
         for name in names {
-            let (path, relative) = (dir.join(&name), format!("{prefix}{}", name.to_string_lossy()));
+            let path = dir.join(&name);
+            let relative = format!("{prefix}{}", name.to_string_lossy());
             let is_excluded = rules.is_excluded(&relative);
             if is_excluded && rules.can_skip(&relative) {
                 continue;
@@ -217,7 +218,8 @@ impl Context {
             path.display(),
             MAX_CONTEXT_BYTES >> 30
         );
-        let (file, mut hash) = (open(&path, identity)?, Sha256::new());
+        let file = open(&path, identity)?;
+        let mut hash = Sha256::new();
         let mut reader = io::BufReader::with_capacity(1 << 16, (&file).take(identity.size + 1));
         let size =
             io::copy(&mut reader, &mut hash).with_context(|| format!("cannot read {}", path.display()))?;
@@ -284,7 +286,8 @@ mod tests {
             }))
         };
         let found = numbers("a", "b");
-        let (a, c) = (found[0], found[2]);
+        let a = found[0];
+        let c = found[2];
         assert!(a.is_some() && c.is_some() && a != c);
         assert_eq!(found, [a, a, c, None, c]);
         assert_eq!(numbers("b", "a"), found);

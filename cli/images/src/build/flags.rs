@@ -59,7 +59,10 @@ pub fn named_context(flag: &str) -> Result<(String, String)> {
 
 /// Parses `--secret id=ID[,type=file|env][,src=FILE|,env=VARIABLE]`, and reads the secret.
 pub fn secret(flag: &str, environment: Environment<'_>) -> Result<(String, Secret)> {
-    let (mut id, mut kind, mut source, mut variable) = (None, None, None, None);
+    let mut id = None;
+    let mut kind = None;
+    let mut source = None;
+    let mut variable = None;
     for field in flag.split(',') {
         // The field is not shown, because it may be the secret itself.
         match field.split_once('=') {

@@ -104,8 +104,8 @@ impl BuildRequest {
     /// # Errors
     /// If a file cannot be read, or the context is too large.
     pub async fn scan(&self, excluded: &[&str]) -> Result<ScannedContext> {
-        let (root, rules) =
-            (self.context.clone(), self.dockerfile.ignore_rules_with(&self.context, excluded)?);
+        let root = self.context.clone();
+        let rules = self.dockerfile.ignore_rules_with(&self.context, excluded)?;
         Ok(ScannedContext(tokio::task::spawn_blocking(move || Context::scan(&root, &rules)).await??))
     }
 

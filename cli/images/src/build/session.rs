@@ -60,7 +60,9 @@ pub async fn run(
     let (needs, needed) = mpsc::channel(4 * MAX_CONTEXT_ENTRIES);
     let sent_bytes = Cell::new(0);
     let mut sender = pin!(send(output, start, context, needed, &sent_bytes));
-    let (mut is_sending, mut last_event, mut ticks) = (true, Instant::now(), tokio::time::interval(TICK));
+    let mut is_sending = true;
+    let mut last_event = Instant::now();
+    let mut ticks = tokio::time::interval(TICK);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         let event = tokio::select! {
@@ -123,7 +125,8 @@ async fn send(
                 continue;
             }
         };
-        let (mut content, mut is_complete) = (context.open(&digest)?, false);
+        let mut content = context.open(&digest)?;
+        let mut is_complete = false;
         while !is_complete {
             let (bytes, last) = content.next_chunk()?;
             let frame = Request::data(digest.clone(), bytes, last);

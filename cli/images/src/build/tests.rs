@@ -49,7 +49,8 @@ impl FakeNode {
 
     /// Returns all entries of the context by their path.
     async fn tree(&mut self) -> BTreeMap<String, EntryKind> {
-        let (mut tree, mut pending) = (BTreeMap::new(), vec![(String::new(), self.start.context.clone())]);
+        let mut tree = BTreeMap::new();
+        let mut pending = vec![(String::new(), self.start.context.clone())];
         while let Some((prefix, digest)) = pending.pop() {
             match Listing::decode(&self.fetch(&digest).await.unwrap()).unwrap() {
                 Listing::Parts(parts) => pending.extend(parts.into_iter().map(|part| (prefix.clone(), part))),

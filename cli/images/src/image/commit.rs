@@ -89,8 +89,8 @@ async fn commit(
     if let Some(author) = &arguments.author {
         config["author"] = author.as_str().into();
     }
-    let (mut chunks, mut tar) =
-        (container.read(if base.is_some() { "changes" } else { "export" }).await?, Slice::temporary()?);
+    let mut chunks = container.read(if base.is_some() { "changes" } else { "export" }).await?;
+    let mut tar = Slice::temporary()?;
     let bar = progress.bar("Reading", None);
     while let Some(chunk) = chunks.next().await.transpose()? {
         tar.write_all(&chunk)?;

@@ -46,7 +46,8 @@ pub async fn run(arguments: &HistoryArgs, session: &CliSession, report: &mut Rep
     steps.extend(layers.map(|layer| (&Value::Null, Some(layer))));
     let mut rows = vec![["LAYER", "AGE", "CREATED BY", "SIZE", "COMMENT"].map(str::to_owned).to_vec()];
     for (step, layer) in steps.into_iter().rev() {
-        let (digest, size) = (layer.map(|layer| &layer.digest), layer.map_or(0, |layer| layer.size));
+        let digest = layer.map(|layer| &layer.digest);
+        let size = layer.map_or(0, |layer| layer.size);
         let [instruction, comment] =
             ["created_by", "comment"].map(|field| step[field].as_str().unwrap_or_default());
         report.items.push(

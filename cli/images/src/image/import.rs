@@ -40,7 +40,8 @@ pub struct ImportArgs {
 
 /// Runs `orlop image import`.
 pub async fn run(arguments: &ImportArgs, session: &CliSession, report: &mut Report) -> Result<()> {
-    let (name, path) = (names::target(&arguments.name, &session.namespace)?, arguments.file.clone());
+    let name = names::target(&arguments.name, &session.namespace)?;
+    let path = arguments.file.clone();
     ensure!(
         !path.to_string_lossy().contains("://"),
         "a URL is not supported; download it to stdin, and import -"

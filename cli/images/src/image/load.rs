@@ -40,7 +40,8 @@ pub struct LoadArgs {
 /// Runs `orlop image load`.
 pub async fn run(arguments: &LoadArgs, session: &CliSession, report: &mut Report) -> Result<()> {
     let tag = arguments.tag.as_deref().map(|tag| names::target(tag, &session.namespace)).transpose()?;
-    let (files, progress) = (arguments.files(), Progress::new(arguments.quiet));
+    let files = arguments.files();
+    let progress = Progress::new(arguments.quiet);
     ensure!(tag.is_none() || files.len() == 1, "--tag names one image, but there are several archives");
     for path in files {
         let label = if path.as_os_str() == "-" { "stdin".to_owned() } else { path.display().to_string() };

@@ -109,8 +109,8 @@ fn add(
     report: &mut Report,
 ) -> Vec<String> {
     let Health { copies, status, message } = Health::of(image, digest);
-    let (size, pushed) =
-        (image.status.content_size(digest), image.status.manifests.get(digest).map(|it| it.push_time));
+    let size = image.status.content_size(digest);
+    let pushed = image.status.manifests.get(digest).map(|it| it.push_time);
     report.items.push(json!({
         "name": name.to_string(), "namespace": name.namespace, "repository": name.repository, "tag": name.tag,
         "digest": digest, "pushTime": pushed, "size": size, "copies": copies, "status": status, "message": message,
@@ -142,7 +142,8 @@ mod tests {
 
     #[test]
     fn an_empty_list_names_its_filter() {
-        let (name, output) = (Some("shpo".to_owned()), OutputArgs::default());
+        let name = Some("shpo".to_owned());
+        let output = OutputArgs::default();
         let arguments =
             LsArgs { name, all_namespaces: false, all: false, quiet: false, digests: false, output };
         assert!(nothing_found(&arguments, "dev").starts_with("No image named shpo found in dev namespace."));

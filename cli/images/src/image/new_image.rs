@@ -92,8 +92,8 @@ impl NewImage {
             .await??;
         let now = Timestamp::now();
         let list = |list: &Value| list.as_array().cloned().unwrap_or_default();
-        let (mut diff_ids, mut history) =
-            (list(&self.config["rootfs"]["diff_ids"]), list(&self.config["history"]));
+        let mut diff_ids = list(&self.config["rootfs"]["diff_ids"]);
+        let mut history = list(&self.config["history"]);
         // Tools match layers to the history by their position.
         let described = history.iter().filter(|step| step["empty_layer"] != true).count();
         history.extend(std::iter::repeat_n(json!({}), diff_ids.len().saturating_sub(described)));

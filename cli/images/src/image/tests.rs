@@ -52,7 +52,8 @@ impl Setup {
                 .replace("DIR", self.dir.path().to_str().unwrap())
         };
         let cli = Cli::try_parse_from(["image".to_owned()].into_iter().chain(line.split(' ').map(word)))?;
-        let (session, mut report) = (session(&self.cluster.host), Report::default());
+        let session = session(&self.cluster.host);
+        let mut report = Report::default();
         match cli.command {
             AnyCommand::Other(command) => command.execute(&session, &mut report).await?,
             AnyCommand::Load(arguments) => load::run(&arguments, &session, &mut report).await?,
@@ -76,7 +77,8 @@ impl Setup {
     fn archive(&self, name: &str) -> BTreeMap<String, Vec<u8>> {
         let mut archive = tar::Archive::new(std::fs::File::open(self.dir.path().join(name)).unwrap());
         let read = |entry: std::io::Result<tar::Entry<'_, _>>| {
-            let (mut entry, mut bytes) = (entry.unwrap(), Vec::new());
+            let mut entry = entry.unwrap();
+            let mut bytes = Vec::new();
             entry.read_to_end(&mut bytes).unwrap();
             (entry.path().unwrap().to_str().unwrap().to_owned(), bytes)
         };
@@ -115,7 +117,8 @@ impl Setup {
     fn add_object(&self, digest: &Digest, conditions: [&str; 2]) {
         let [lost, layer, untagged] =
             ["lost", "layer", "untagged"].map(|text| Digest::of(text.as_bytes()).to_string());
-        let (digest, blob) = (digest.to_string(), json!({"size": 1500, "holders": ["a", "b"]}));
+        let digest = digest.to_string();
+        let blob = json!({"size": 1500, "holders": ["a", "b"]});
         let status = json!({
             "tags": {"v1": digest, "v2": digest, "lost": lost},
             "manifests": {&digest: {}, &lost: {"blobs": [layer]}, &untagged: {}},
@@ -223,7 +226,8 @@ async fn tag_mounts_the_blobs() {
 
 #[tokio::test]
 async fn saved_archive_has_both_formats_and_loads_with_the_same_digest() {
-    let (setup, other) = (Setup::new().await, Setup::new().await);
+    let setup = Setup::new().await;
+    let other = Setup::new().await;
     let index = setup.cluster.add_index("shop/app", &["amd64", "arm64"]);
     setup.lines("save app:v1 --output DIR/app.tar").await;
     let mut files = setup.archive("app.tar");
@@ -250,7 +254,8 @@ async fn saved_archive_has_both_formats_and_loads_with_the_same_digest() {
 
 #[tokio::test]
 async fn layers_of_a_docker_archive_are_verified_and_compressed() {
-    let (setup, layer) = (Setup::new().await, tar(&[("file", b"content")]));
+    let setup = Setup::new().await;
+    let layer = tar(&[("file", b"content")]);
     let config =
         json!({"os": "linux", "rootfs": {"diff_ids": [Digest::of(&layer), Digest::of(&layer)]}}).to_string();
     let write = |tags: Value, layer: &[u8]| {
@@ -282,7 +287,8 @@ async fn layers_of_a_docker_archive_are_verified_and_compressed() {
 
 #[tokio::test]
 async fn import_applies_changes() {
-    let (setup, layer) = (Setup::new().await, tar(&[("app", b"program")]));
+    let setup = Setup::new().await;
+    let layer = tar(&[("app", b"program")]);
     setup.write("root.tzst", zstd::encode_all(&layer[..], 1).unwrap());
     setup.lines(r#"import DIR/root.tzst app -q --change CMD_["/app"] -c workdir_/a --message first --platform arm64"#).await;
     let config = setup.cluster.config("shop/app", "latest");
@@ -308,8 +314,10 @@ async fn commit_adds_a_layer_to_an_image_of_the_cluster_and_flattens_others() {
     let setup = Setup::new().await;
     let index = setup.cluster.add_index("shop/app", &["amd64", "arm64"]);
     let base = setup.cluster.manifest("shop/app", "v1").unwrap().1.manifests.remove(1).digest;
-    let (config, path) = (setup.cluster.config("shop/app", base.as_str()), "/v2/_containers/shop/web/app");
-    let (changes, export) = (tar(&[("changed", b"1")]), tar(&[("all", b"2")]));
+    let config = setup.cluster.config("shop/app", base.as_str());
+    let path = "/v2/_containers/shop/web/app";
+    let changes = tar(&[("changed", b"1")]);
+    let export = tar(&[("all", b"2")]);
     setup.add_pod("app");
     setup.cluster.state().paths.insert(format!("{path}/changes"), changes.clone().into());
     setup.cluster.state().paths.insert(format!("{path}/export"), export.clone().into());
@@ -336,7 +344,8 @@ async fn commit_adds_a_layer_to_an_image_of_the_cluster_and_flattens_others() {
 
 #[tokio::test]
 async fn ls_shows_no_image_as_ready_unless_that_is_known() {
-    let (setup, digest) = (Setup::new().await, Digest::of(b""));
+    let setup = Setup::new().await;
+    let digest = Digest::of(b"");
     let states = async |line: &str| {
         let items = setup.run(line).await.unwrap().items;
         items

@@ -50,7 +50,8 @@ impl Repository {
         digest: &Digest,
         mut chunks: Chunks,
     ) -> Result<Response> {
-        let (mut pending, mut offset) = (BytesMut::new(), 0_u64);
+        let mut pending = BytesMut::new();
+        let mut offset = 0_u64;
         while let Some(chunk) = chunks.next().await {
             pending.extend_from_slice(&chunk?);
             while pending.len() > CHUNK_BYTES {

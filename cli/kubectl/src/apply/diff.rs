@@ -97,7 +97,8 @@ async fn compare(arguments: &DiffArgs) -> Result<()> {
     #[cfg(unix)]
     builder.permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700));
     let directory = builder.tempdir()?;
-    let (live, merged) = (directory.path().join("LIVE"), directory.path().join("MERGED"));
+    let live = directory.path().join("LIVE");
+    let merged = directory.path().join("MERGED");
     std::fs::create_dir(&live)?;
     std::fs::create_dir(&merged)?;
     for mut change in changes {
@@ -117,7 +118,8 @@ async fn compare(arguments: &DiffArgs) -> Result<()> {
 }
 
 async fn dry_run(session: &CliSession, arguments: &DiffArgs, object: &ManifestObject) -> Result<Change> {
-    let (client, target) = (&session.client, &object.target);
+    let client = &session.client;
+    let target = &object.target;
     if target.key.name.is_empty() {
         return message(format!("error validating \"{}\": resource name may not be empty", object.source));
     }

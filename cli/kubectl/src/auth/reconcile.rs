@@ -63,7 +63,9 @@ async fn reconcile(
     arguments: &ReconcileArgs,
     object: &ManifestObject,
 ) -> Result<(Value, Option<&'static str>)> {
-    let (client, target, dry_run) = (&session.client, &object.target, arguments.dry_run);
+    let client = &session.client;
+    let target = &object.target;
+    let dry_run = arguments.dry_run;
     let live = match client.get_object(target).await {
         Err(error) if error.is_not_found() => {
             return Ok((create(session, object, dry_run).await?, Some("required create")));
@@ -111,7 +113,9 @@ async fn create(session: &CliSession, object: &ManifestObject, dry_run: DryRun) 
     if dry_run == DryRun::Client {
         return Ok(object.value.clone());
     }
-    let (client, namespace, params) = (&session.client, object.target.key.namespace_opt(), dry_run.params());
+    let client = &session.client;
+    let namespace = object.target.key.namespace_opt();
+    let params = dry_run.params();
     let namespaces = RestMapping::new("", "v1", "Namespace", "namespaces", false);
     if let Some(name) = namespace
         && client
@@ -139,7 +143,8 @@ impl ReconcileArgs {
             }
         }
         let selectors = |role: &Value| role["aggregationRule"]["clusterRoleSelectors"].clone();
-        let (permissions, subjects) = (self.remove_extra_permissions, self.remove_extra_subjects);
+        let permissions = self.remove_extra_permissions;
+        let subjects = self.remove_extra_subjects;
         if let Some(list) =
             merge_list(&selectors(live), &selectors(expected), permissions, |all, one| all.contains(one))
         {
@@ -165,7 +170,8 @@ fn merge_list(
     removes_extra: bool,
     contains: fn(&[Value], &Value) -> bool,
 ) -> Option<Vec<Value>> {
-    let (live, expected) = (items(live), items(expected));
+    let live = items(live);
+    let expected = items(expected);
     if removes_extra && !live.iter().all(|entry| contains(expected, entry)) {
         return Some(expected.to_vec());
     }
@@ -183,7 +189,8 @@ fn has_subject(subjects: &[Value], subject: &Value) -> bool {
 /// Whether one of the rules allows all that `rule` allows. If only several do so together, a redundant rule is added once.
 fn allows(rules: &[Value], rule: &Value) -> bool {
     rules.iter().any(|known| {
-        let (own_names, names) = (items(&known["resourceNames"]), items(&rule["resourceNames"]));
+        let own_names = items(&known["resourceNames"]);
+        let names = items(&rule["resourceNames"]);
         let has_names =
             own_names.is_empty() || (!names.is_empty() && names.iter().all(|name| own_names.contains(name)));
         has_names
@@ -207,11 +214,14 @@ mod tests {
     #[test]
     fn extra_entries_are_removed_only_on_request() {
         let rule = |verb: &str| json!({"apiGroups": [""], "resources": ["pods"], "verbs": [verb]});
-        let (get, list, all) = (rule("get"), rule("list"), rule("*"));
+        let get = rule("get");
+        let list = rule("list");
+        let all = rule("*");
         assert_eq!(merge("", "rules", json!([get]), json!([list])), json!([get, list]));
         assert_eq!(merge("", "rules", json!([all]), json!([list])), json!([all]));
         assert_eq!(merge("--remove-extra-permissions", "rules", json!([all]), json!([list])), json!([list]));
-        let (a, b) = (json!({"kind": "User", "name": "a"}), json!({"kind": "User", "name": "b"}));
+        let a = json!({"kind": "User", "name": "a"});
+        let b = json!({"kind": "User", "name": "b"});
         assert_eq!(merge("", "subjects", json!([a]), json!([a, b])), json!([a, b]));
         assert_eq!(merge("--remove-extra-subjects", "subjects", json!([a]), json!([b])), json!([b]));
     }

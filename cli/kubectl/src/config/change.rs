@@ -96,7 +96,8 @@ pub fn run(command: &ChangeCommand, flags: &GlobalArgs) -> Result<()> {
             print_line(&format!("User \"{}\" set.", arguments.name))
         }
         ChangeCommand::Set { property, value, set_raw_bytes } => {
-            let (parsed, is_raw) = (Property::parse(property)?, *set_raw_bytes == Some(true));
+            let parsed = Property::parse(property)?;
+            let is_raw = *set_raw_bytes == Some(true);
             modify(choose(files, |config| parsed.is_in(config))?, |config| {
                 parsed.set(config, value, is_raw)
             })?;
@@ -162,7 +163,8 @@ fn set_context(flags: &GlobalArgs, name: Option<&str>, is_current: bool) -> Resu
 
 fn rename_context(files: &[PathBuf], name: &str, new_name: &str) -> Result<()> {
     let path = choose(files, |config| has_entry(config, "contexts", name))?;
-    let (failure, shown) = (format!("cannot rename the context \"{name}\""), path.display());
+    let failure = format!("cannot rename the context \"{name}\"");
+    let shown = path.display();
     if !exists(files, "contexts", name)? {
         return message(format!("{failure}, it's not in {shown}"));
     }
@@ -188,7 +190,8 @@ fn rename_context(files: &[PathBuf], name: &str, new_name: &str) -> Result<()> {
 }
 
 fn delete(files: &[PathBuf], list: &str, name: &str) -> Result<()> {
-    let (path, noun) = (choose(files, |config| has_entry(config, list, name))?, list.trim_end_matches('s'));
+    let path = choose(files, |config| has_entry(config, list, name))?;
+    let noun = list.trim_end_matches('s');
     modify(path, |config| {
         if file::remove_entry(config, list, name) {
             Ok(())

@@ -171,7 +171,8 @@ mod tests {
     #[test]
     fn mode_link_and_unknown_fields_are_kept() {
         let directory = tempfile::tempdir().unwrap();
-        let (path, link) = (directory.path().join("config"), directory.path().join("link"));
+        let path = directory.path().join("config");
+        let link = directory.path().join("link");
         std::fs::write(&path, "other: 1\nusers:\n- {name: a, user: {unknown: 2}}\n").unwrap();
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o640)).unwrap();
         std::os::unix::fs::symlink(&path, &link).unwrap();

@@ -49,7 +49,8 @@ impl<'a> Property<'a> {
             return message(format!("unknown property \"{text}\"; an example is contexts.NAME.namespace"));
         };
         for (position, _) in rest.match_indices('.') {
-            let (name, field) = (&rest[..position], &rest[position + 1..]);
+            let name = &rest[..position];
+            let field = &rest[position + 1..];
             if fields
                 .split(' ')
                 .any(|known| known == field || (known.ends_with('.') && field.starts_with(known)))

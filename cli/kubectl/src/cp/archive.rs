@@ -161,12 +161,15 @@ mod tests {
     #[test]
     fn directory_is_copied_with_empty_directories_and_large_files() {
         let root = tempfile::tempdir().unwrap();
-        let (source, copy) = (root.path().join("source"), root.path().join("copy"));
-        let (long_name, contents) = ("n".repeat(200), vec![7; 2 * MAX_HEADER_BYTES as usize]);
+        let source = root.path().join("source");
+        let copy = root.path().join("copy");
+        let long_name = "n".repeat(200);
+        let contents = vec![7; 2 * MAX_HEADER_BYTES as usize];
         fs::create_dir_all(source.join("empty")).unwrap();
         fs::write(source.join(&long_name), &contents).unwrap();
         symlink("/etc/passwd", source.join("link")).unwrap();
-        let (mut bytes, mut warnings) = (Vec::new(), Vec::new());
+        let mut bytes = Vec::new();
+        let mut warnings = Vec::new();
         pack(&source, Path::new("data/x"), &mut bytes).unwrap();
         unpack(&*bytes, "/tmp/../data/./x/", &copy, |warning| warnings.push(warning)).unwrap();
         assert!(copy.join("empty").is_dir() && fs::read(copy.join(long_name)).unwrap() == contents);
@@ -176,7 +179,8 @@ mod tests {
     #[test]
     fn hostile_archive_writes_only_plain_files_below_the_destination() {
         let root = tempfile::tempdir().unwrap();
-        let (outside, copy) = (root.path().join("outside"), root.path().join("copy"));
+        let outside = root.path().join("outside");
+        let copy = root.path().join("copy");
         fs::create_dir(&outside).unwrap();
         fs::create_dir(&copy).unwrap();
         fs::write(outside.join("key"), "secret").unwrap();

@@ -81,7 +81,8 @@ fn cron_job_name(from: &str) -> Result<&str> {
 
 /// Fills a Job from the template of a CronJob, which becomes its owner.
 fn instantiate(cron_job: &Value, job: &mut Value) {
-    let (owner, template) = (&cron_job["metadata"], &cron_job["spec"]["jobTemplate"]);
+    let owner = &cron_job["metadata"];
+    let template = &cron_job["spec"]["jobTemplate"];
     let mut annotations = template["metadata"]["annotations"].as_object().cloned().unwrap_or_default();
     annotations.entry("cronjob.kubernetes.io/instantiate").or_insert("manual".into());
     job["metadata"]["annotations"] = annotations.into();

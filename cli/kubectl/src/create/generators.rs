@@ -331,7 +331,8 @@ impl CreateConfigMapArgs {
     /// Returns the ConfigMap.
     pub fn object(&self) -> Result<Value> {
         let mut object = named_object("v1", "ConfigMap", &self.name);
-        let (mut text, mut binary) = (Map::new(), Map::new());
+        let mut text = Map::new();
+        let mut binary = Map::new();
         for (key, bytes) in self.data.read()? {
             match String::from_utf8(bytes) {
                 Ok(value) => text.insert(key, Value::String(value)),

@@ -18,7 +18,8 @@ pub fn write(text: &mut PrefixWriter, object: &Value) {
     text.field(0, "Metrics", "( current / target )");
     for (at, metric) in items(&spec["metrics"]).iter().enumerate() {
         let Some(field) = SOURCES.into_iter().find(|field| metric.get(*field).is_some()) else { continue };
-        let (source, current) = (&metric[field], &object["status"]["currentMetrics"][at][field]["current"]);
+        let source = &metric[field];
+        let current = &object["status"]["currentMetrics"][at][field]["current"];
         let amount = ["averageUtilization", "averageValue"]
             .into_iter()
             .find(|name| source["target"].get(*name).is_some());
@@ -41,12 +42,13 @@ pub fn write(text: &mut PrefixWriter, object: &Value) {
         );
         text.optional(1, "Select Policy", rules.get("selectPolicy").map(plain));
         for policy in items(&rules["policies"]) {
-            let (value, kind) = (&policy["value"], text_at(policy, "/type"));
+            let value = &policy["value"];
+            let kind = text_at(policy, "/type");
             text.field(1, "Policy", format!("{value} {kind} in {} seconds", policy["periodSeconds"]));
         }
     }
-    let (current, desired) =
-        (number_at(object, "/status/currentReplicas"), number_at(object, "/status/desiredReplicas"));
+    let current = number_at(object, "/status/currentReplicas");
+    let desired = number_at(object, "/status/desiredReplicas");
     text.field(0, &format!("{kind} pods"), format!("{current} current / {desired} desired"));
     text.conditions(
         object,
@@ -55,7 +57,8 @@ pub fn write(text: &mut PrefixWriter, object: &Value) {
 }
 
 fn title(field: &str, source: &Value) -> String {
-    let (resource, metric) = (text_at(source, "/name"), text_at(source, "/metric/name"));
+    let resource = text_at(source, "/name");
+    let metric = text_at(source, "/metric/name");
     match field {
         "resource" => format!("resource {resource} on pods"),
         "containerResource" => format!("resource {resource} of container {} on pods", source["container"]),

@@ -14,7 +14,8 @@ const MAX_INDEXES_LENGTH: usize = 50;
 
 /// Writes a Job.
 pub fn job(text: &mut PrefixWriter, object: &Value) {
-    let (spec, status) = (&object["spec"], &object["status"]);
+    let spec = &object["spec"];
+    let status = &object["status"];
     text.metadata(object);
     text.field(0, "Selector", selector_of(object).unwrap_or_default());
     text.pairs(0, "Labels", object.pointer("/metadata/labels"));
@@ -26,7 +27,8 @@ pub fn job(text: &mut PrefixWriter, object: &Value) {
     text.optional(0, "Suspend", spec.get("suspend").map(plain));
     text.optional(0, "Backoff Limit", spec.get("backoffLimit").map(plain));
     text.optional(0, "TTL Seconds After Finished", spec.get("ttlSecondsAfterFinished").map(plain));
-    let (start, end) = (status["startTime"].as_str(), status["completionTime"].as_str());
+    let start = status["startTime"].as_str();
+    let end = status["completionTime"].as_str();
     text.optional(0, "Start Time", start.map(long_time));
     text.optional(0, "Completed At", end.map(long_time));
     text.optional(0, "Duration", start.and_then(|start| Some(age_of(start, end?.parse().ok()?))));
@@ -50,7 +52,8 @@ pub fn job(text: &mut PrefixWriter, object: &Value) {
 
 /// Writes a CronJob.
 pub fn cron_job(text: &mut PrefixWriter, object: &Value) {
-    let (spec, status) = (&object["spec"], &object["status"]);
+    let spec = &object["spec"];
+    let status = &object["status"];
     text.metadata(object);
     text.pairs(0, "Labels", object.pointer("/metadata/labels"));
     text.annotations(0, object.pointer("/metadata/annotations"));

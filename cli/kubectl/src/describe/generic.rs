@@ -146,7 +146,8 @@ pub fn binding(text: &mut PrefixWriter, object: &Value) {
     text.line(1, "Kind\tName\tNamespace");
     text.line(1, "----\t----\t---------");
     for subject in object.get("subjects").and_then(Value::as_array).into_iter().flatten() {
-        let (kind, name) = (text_at(subject, "/kind"), text_at(subject, "/name"));
+        let kind = text_at(subject, "/kind");
+        let name = text_at(subject, "/name");
         text.line(1, format!("{kind}\t{name}\t{}", text_at(subject, "/namespace")));
     }
 }

@@ -47,7 +47,8 @@ fn backend(backend: &Value, related: &[Value]) -> String {
     if let Some(resource) = backend.get("resource") {
         return format!("{}/{}", text_at(resource, "/kind"), text_at(resource, "/name"));
     }
-    let (name, port) = (text_at(backend, "/service/name"), &backend["service"]["port"]);
+    let name = text_at(backend, "/service/name");
+    let port = &backend["service"]["port"];
     let (field, wanted) = port.get("number").map_or(("name", &port["name"]), |number| ("port", number));
     let service = related
         .iter()

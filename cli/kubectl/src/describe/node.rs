@@ -140,7 +140,8 @@ fn pods(text: &mut PrefixWriter, node: &Value, pods: &[Value], now: Timestamp) {
         format!("{amount} ({percent}%)")
     };
     for pod in pods {
-        let (cpu, memory) = (pod_totals(pod, "cpu"), pod_totals(pod, "memory"));
+        let cpu = pod_totals(pod, "cpu");
+        let memory = pod_totals(pod, "memory");
         text.line(
             1,
             format!(

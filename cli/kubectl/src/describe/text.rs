@@ -117,8 +117,8 @@ impl PrefixWriter {
         }
         for condition in conditions {
             let cells: Vec<&str> = columns.iter().map(|(_, pointer)| text_at(condition, pointer)).collect();
-            let (first, rest) =
-                (cells.first().copied().unwrap_or_default(), cells.get(1..).unwrap_or_default());
+            let first = cells.first().copied().unwrap_or_default();
+            let rest = cells.get(1..).unwrap_or_default();
             let end = if columns.len() > 2 { "" } else { " " };
             self.line(1, format!("{first} \t{}{end}", rest.join("\t")));
         }

@@ -295,7 +295,9 @@ fn terminates(c: char) -> bool {
 
 /// Returns the position of the bracket that closes the one at the start of `text`.
 fn bracket_end(text: &str) -> Option<usize> {
-    let (mut depth, mut quote, mut escaped) = (0_usize, None, false);
+    let mut depth = 0_usize;
+    let mut quote = None;
+    let mut escaped = false;
     for (at, c) in text.char_indices() {
         match (quote, c) {
             _ if escaped => escaped = false,
@@ -317,7 +319,9 @@ fn bracket_end(text: &str) -> Option<usize> {
 }
 
 fn split_commas(text: &str) -> Vec<&str> {
-    let (mut parts, mut start, mut quote) = (Vec::new(), 0, None);
+    let mut parts = Vec::new();
+    let mut start = 0;
+    let mut quote = None;
     for (at, c) in text.char_indices() {
         match (quote, c) {
             (Some(open), c) if c == open => quote = None,

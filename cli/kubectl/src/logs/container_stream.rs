@@ -79,7 +79,8 @@ impl ContainerStream<'_> {
     /// Prints the log until `status` is closed and nothing is left to read. Returns whether no line is missing.
     pub async fn run(mut self, mut status: watch::Receiver<Option<Instance>>) -> Result<bool> {
         let name = format!("pod/{}/{}", self.pod.key.name, self.container);
-        let (mut is_complete, mut was_failing) = (true, false);
+        let mut is_complete = true;
+        let mut was_failing = false;
         loop {
             let is_closed = status.has_changed().is_err();
             self.follower.handle_status(status.borrow_and_update().clone(), is_closed);

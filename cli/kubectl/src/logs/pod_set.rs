@@ -86,11 +86,13 @@ pub fn follow<'a>(
 async fn follow_pods(session: &CliSession, selection: &Selection, options: &StreamOptions) -> Result<()> {
     let has_colors =
         std::io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
-    let (pods, streams) = (BTreeMap::new(), FuturesUnordered::new());
+    let pods = BTreeMap::new();
+    let streams = FuturesUnordered::new();
     let mut set = PodSet { session, selection, options, has_colors, has_listed: false, pods, streams };
     let (sender, mut events) = mpsc::channel(16);
     let mut watching = watch_pods(session, selection, sender).boxed().fuse();
-    let (mut is_watching, mut is_complete) = (true, true);
+    let mut is_watching = true;
+    let mut is_complete = true;
     while is_watching || !set.streams.is_empty() {
         tokio::select! {
             biased;
@@ -268,7 +270,8 @@ impl PodSet<'_> {
 
     /// Passes the status of a pod to its streams, and starts those that are missing.
     fn update(&mut self, pod: &Value) {
-        let (session, selection) = (self.session, self.selection);
+        let session = self.session;
+        let selection = self.selection;
         if !selection.includes(pod) {
             return;
         }

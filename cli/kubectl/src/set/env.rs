@@ -123,13 +123,16 @@ fn find<'a>(variables: &'a [Value], name: &Value) -> Option<&'a Value> {
 ///
 /// Added variables come last, because `$(NAME)` can only refer to earlier ones.
 fn env_patch(existing: &[Value], changes: &[Value]) -> Option<Value> {
-    let (mut seen, mut order, mut items) = (Vec::new(), Vec::new(), Vec::new());
+    let mut seen = Vec::new();
+    let mut order = Vec::new();
+    let mut items = Vec::new();
     for name in existing.iter().chain(changes).map(|variable| &variable["name"]) {
         if seen.contains(&name) {
             continue;
         }
         seen.push(name);
-        let (current, change) = (find(existing, name), find(changes, name));
+        let current = find(existing, name);
+        let change = find(changes, name);
         if change.is_some_and(is_removal) {
             items.extend(change.filter(|_| current.is_some()).cloned());
             continue;
@@ -185,12 +188,14 @@ async fn import(session: &CliSession, source: &str, arguments: &EnvArgs) -> Resu
 
 /// Prints the variables. A reference that cannot be resolved is printed as such, and is an error.
 async fn list(session: &CliSession, found: &ResourceInfo, pattern: &str, resolves: bool) -> Result<()> {
-    let (kind, name) = (text_at(&found.value, "/kind"), text_at(&found.value, "/metadata/name"));
+    let kind = text_at(&found.value, "/kind");
+    let name = text_at(&found.value, "/metadata/name");
     let mut errors = Vec::new();
     for container in containers(&found.value, pattern) {
         print_line(&format!("# {kind} {name}, container {}", text_at(container, "/name")))?;
         for variable in variables(container) {
-            let (name, from) = (text_at(variable, "/name"), &variable["valueFrom"]);
+            let name = text_at(variable, "/name");
+            let from = &variable["valueFrom"];
             let (kind, source) = match (from.get("configMapKeyRef"), from.get("secretKeyRef")) {
                 (Some(source), _) => ("configmap", source),
                 (_, Some(source)) => ("secret", source),
@@ -219,7 +224,8 @@ async fn list(session: &CliSession, found: &ResourceInfo, pattern: &str, resolve
 
 /// Returns the value of a key of a ConfigMap or Secret in the namespace of `workload`.
 async fn resolve(session: &CliSession, workload: &ObjectRef, kind: &str, source: &Value) -> Result<String> {
-    let (name, key) = (text_at(source, "/name"), text_at(source, "/key"));
+    let name = text_at(source, "/name");
+    let key = text_at(source, "/key");
     let target = ObjectRef {
         resource: session.find(kind).await?.resource.clone(),
         key: ObjectKey::new(&*workload.key.namespace, name),

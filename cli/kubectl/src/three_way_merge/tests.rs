@@ -97,11 +97,9 @@ fn unchanged_object_needs_no_patch() {
 
 #[test]
 fn json_merge_patch_replaces_lists() {
-    let (original, modified, current) = (
-        json!({"spec": {"l": [{"name": "a"}], "x": 1}}),
-        json!({"spec": {"l": [{"name": "b"}]}}),
-        json!({"spec": {"l": [{"name": "a"}], "x": 1, "y": 2}}),
-    );
+    let original = json!({"spec": {"l": [{"name": "a"}], "x": 1}});
+    let modified = json!({"spec": {"l": [{"name": "b"}]}});
+    let current = json!({"spec": {"l": [{"name": "a"}], "x": 1, "y": 2}});
     let documents = MergeInput { original: &original, modified: &modified, current: &current };
     let patch = json_merge(documents).expect("changes");
     assert_eq!(patch, json!({"spec": {"l": [{"name": "b"}], "x": null}}));

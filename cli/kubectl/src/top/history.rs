@@ -69,7 +69,9 @@ pub(super) async fn run(
         return message("specify what to show, such as `top node`, `top pod` or `top --history`");
     }
     let seconds = range.unwrap_or(DEFAULT_RANGE).as_secs();
-    let (mut warnings, mut is_complete, mut is_empty) = (Vec::new(), true, true);
+    let mut warnings = Vec::new();
+    let mut is_complete = true;
+    let mut is_empty = true;
     let tables = tables(command)?;
     let name = tables.first().and_then(|table| table.name);
     // Each request waits for a silent node, so they must not wait for each other.
@@ -158,7 +160,8 @@ fn missing_parts(list: &Value) -> Vec<String> {
 
 impl<'a> Table<'a> {
     fn of(scope: Scope, arguments: &'a HistoryArgs) -> Self {
-        let (all_namespaces, no_headers) = (arguments.all_namespaces, arguments.no_headers);
+        let all_namespaces = arguments.all_namespaces;
+        let no_headers = arguments.no_headers;
         Table { scope, name: arguments.name.as_deref(), all_namespaces, no_headers, ..Table::default() }
     }
 
@@ -187,7 +190,8 @@ impl<'a> Table<'a> {
             let peak = |item: &Value| highest(&numbers(&item["series"][series]["peaks"])).unwrap_or(0.0);
             entries.sort_by_cached_key(|item| std::cmp::Reverse((peak(item) * 1e6) as u64));
         }
-        let (mut text, mut points) = (String::new(), 0);
+        let mut text = String::new();
+        let mut points = 0;
         for item in entries {
             let mut name = self.name_of(item);
             for row in ROWS {
@@ -225,7 +229,8 @@ impl<'a> Table<'a> {
 /// Returns the title, chart and summary of a series, if the item has it.
 fn cells(all: &Value, (name, title, show): Row) -> Option<String> {
     let series = all.get(name)?;
-    let (values, peaks) = (numbers(&series["values"]), numbers(&series["peaks"]));
+    let values = numbers(&series["values"]);
+    let peaks = numbers(&series["peaks"]);
     let (columns, summary) = if name == "requestSeconds" {
         let requests = numbers(&all["requests"]["values"]);
         let ratio =

@@ -33,7 +33,8 @@ async fn prepare(stream: &Stream) -> Result<Prepared> {
     let node = stream.object().await?;
     let writes = vec![cordon::request(&node, true)?];
     let [force, deletes_data] = ["force", "deleteEmptyDirData"].map(|flag| stream.params[flag] == true);
-    let (node_name, flags) = (id_of(&node).name, DrainArgs::ignoring_daemon_sets(force, deletes_data));
+    let node_name = id_of(&node).name;
+    let flags = DrainArgs::ignoring_daemon_sets(force, deletes_data);
     // This fails if a pod needs one of the flags.
     let pods = flags.pods_to_evict(&stream.session.cli(""), &node_name).await?;
     let pods = pods.iter().map(|pod| format!("{}/{}", namespace(pod), name(pod))).collect();

@@ -19,7 +19,8 @@ pub const ACTION: Action = Action {
 
 async fn prepare(stream: &Stream) -> Result<Prepared> {
     let found = stream.object().await?;
-    let (original, edited) = (parse(stream.text("original"))?, parse(stream.text("yaml"))?);
+    let original = parse(stream.text("original"))?;
+    let edited = parse(stream.text("yaml"))?;
     for field in ["/apiVersion", "/kind", "/metadata/name", "/metadata/namespace", "/status"] {
         if edited.pointer(field).is_some_and(|value| Some(value) != original.pointer(field)) {
             return message(format!("{} cannot be edited", field[1..].replace('/', ".")));

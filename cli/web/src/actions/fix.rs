@@ -16,7 +16,8 @@ pub const ACTION: Action =
 /// Returns the question about an object.
 pub async fn question(session: &Session, id: &ObjectId) -> Result<Question> {
     let resource = session.resource(&id.group, &id.kind).await?.qualified_plural();
-    let (name, namespace) = (id.name.clone(), id.namespace.clone());
+    let name = id.name.clone();
+    let namespace = id.namespace.clone();
     Ok(Question { resource, name, namespace, ..Question::default() })
 }
 

@@ -25,7 +25,9 @@ pub fn client(ca_file: Option<&Path>) -> Result<reqwest::Client> {
 /// Sends a request, and decodes the body of a successful response.
 pub async fn json<T: DeserializeOwned>(request: reqwest::RequestBuilder) -> Result<T> {
     let mut response = request.send().await.map_err(local_error)?;
-    let (url, status, mut body) = (response.url().clone(), response.status(), Vec::new());
+    let url = response.url().clone();
+    let status = response.status();
+    let mut body = Vec::new();
     while body.len() < MAX_RESPONSE_BYTES
         && let Some(chunk) = response.chunk().await.map_err(local_error)?
     {

@@ -101,7 +101,8 @@ impl Provider {
 
     /// Returns the `url` to which the browser goes, and the `state` and `verifier` that it keeps meanwhile.
     pub fn start(&self) -> Value {
-        let (state, verifier) = (random_secret(), random_secret());
+        let state = random_secret();
+        let verifier = random_secret();
         let mut url = self.authorization_endpoint.clone();
         url.query_pairs_mut().extend_pairs([
             ("response_type", "code"),

@@ -138,10 +138,12 @@ fn attach_services(
         pods.iter().map(|pod| ((&*pod.item.id.namespace, &*pod.item.id.name), pod.workload())).collect();
     let without_pods = workloads.iter().filter(|(_, workload)| workload.pods.is_empty());
     let templates: Vec<_> = without_pods.filter_map(|(id, it)| Some((id.clone(), it.template()?))).collect();
-    let (mut routes, mut unattached) = (routes::by_service(observation, marks), Vec::new());
+    let mut routes = routes::by_service(observation, marks);
+    let mut unattached = Vec::new();
     for object in readable(observation, SERVICES) {
-        let (id, namespace, selector) =
-            (id_of(SERVICES, "Service", object), fields::namespace(object), &object["spec"]["selector"]);
+        let id = id_of(SERVICES, "Service", object);
+        let namespace = fields::namespace(object);
+        let selector = &object["spec"]["selector"];
         let ports: Vec<String> =
             items(&object["spec"]["ports"]).iter().map(|it| format!(":{}", it["port"])).collect();
         let detail = format!("{} {}", text_at(object, "/spec/type"), ports.join(" "));

@@ -20,8 +20,8 @@ async fn read(stream: &Stream) -> Result<(Value, Refresh)> {
     let review = session.review("authorization.k8s.io/v1/selfsubjectrulesreviews", spec).await?;
     let discovery = session.discovery().await?;
     let allowed = |verb| {
-        let (review, stored) =
-            (&review, discovery.resources.iter().filter(|api| api.preferred && api.supports("watch")));
+        let review = &review;
+        let stored = discovery.resources.iter().filter(|api| api.preferred && api.supports("watch"));
         stored.filter(move |api| allows(review, verb, api))
     };
     let kind = |api: &ApiResource| {

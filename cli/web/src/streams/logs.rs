@@ -40,12 +40,14 @@ pub fn accesses(found: &ResourceInfo) -> Option<Vec<Access>> {
 pub async fn run(stream: &Stream) -> Result<()> {
     let found = stream.object().await?;
     let Some(accesses) = accesses(&found) else { return message("this object has no pods") };
-    let (tail, max_streams) = (Some(TAIL_LINES), Some(MAX_CONTAINERS));
+    let tail = Some(TAIL_LINES);
+    let max_streams = Some(MAX_CONTAINERS);
     let selection = Selection { all_containers: true, tail, max_streams, ..selection(&found)? };
     let cli = stream.session.cli(&found.target.key.namespace);
     let (sink, mut events) = mpsc::channel(BATCH.0);
     let follow = async move {
-        let (start, sink) = (Instant::now(), Some(sink));
+        let start = Instant::now();
+        let sink = Some(sink);
         let options = StreamOptions {
             since: None,
             since_time: None,

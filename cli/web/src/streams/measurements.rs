@@ -54,8 +54,8 @@ pub fn accesses(id: &ObjectId) -> Option<Vec<Access>> {
 
 /// Sends the history of `object` for the last `seconds`, as docs/guides/history.md describes it.
 pub async fn history(stream: &Stream) -> Result<()> {
-    let (id, seconds): (ObjectId, u32) =
-        (decode(&stream.params["object"])?, decode(&stream.params["seconds"])?);
+    let id: ObjectId = decode(&stream.params["object"])?;
+    let seconds: u32 = decode(&stream.params["seconds"])?;
     let Some((resource, query)) = history_of(&id) else { return message("this kind has no history") };
     let path = format!(
         "{}?sinceSeconds={seconds}&{query}",

@@ -70,7 +70,8 @@ pub async fn offers(stream: &Stream) -> Result<()> {
 /// Sends the value of one `key` of a Secret: as `text`, or as `base64` if it is not UTF-8.
 pub async fn secret_value(stream: &Stream) -> Result<()> {
     let read = || async {
-        let (found, key) = (stream.object().await?, stream.text("key"));
+        let found = stream.object().await?;
+        let key = stream.text("key");
         let Some(encoded) = found.value["data"][key].as_str().filter(|_| is_secret(&found.value)) else {
             return message(format!("the Secret has no key {key}"));
         };

@@ -24,7 +24,8 @@ pub async fn run(stream: &Stream) -> Result<()> {
 /// Sends the names of all namespaces.
 pub async fn namespaces(stream: &Stream) -> Result<()> {
     let read = || async {
-        let (resource, params) = (RestMapping::of::<Namespace>(), ListParams::all());
+        let resource = RestMapping::of::<Namespace>();
+        let params = ListParams::all();
         let list = stream.session.client.list_page(&resource, None, &params).await?;
         Ok((
             items(&list["items"]).iter().map(name).collect(),

@@ -49,7 +49,8 @@ pub async fn run(stream: &mut Stream) -> Result<()> {
     };
     let params =
         AttachParams::interactive_tty().container(stream.text("container")).max_stdout_buf_size(CHUNK.0);
-    let (command, key): (Vec<String>, _) = (decode(&stream.params["command"])?, &found.target.key);
+    let command: Vec<String> = decode(&stream.params["command"])?;
+    let key = &found.target.key;
     let pods: Api<Pod> = Api::namespaced(client, &key.namespace);
     let mut process = pods.exec(&key.name, command, &params).await.map_err(Error::Stream)?;
     let (Some(mut stdin), Some(mut stdout), Some(mut sizes), Some(status)) =

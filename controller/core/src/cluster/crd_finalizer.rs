@@ -64,7 +64,8 @@ impl Controller for CrdFinalizer {
 impl CrdFinalizer {
     /// Reconciles a terminating CRD when it has changed, and when one of its objects was deleted.
     fn object_changed(&self, change: &MetadataChange) -> Vec<Key> {
-        let (resource, object) = (change.resource, change.object);
+        let resource = change.resource;
+        let object = change.object;
         let mut waiting = self.waiting.lock();
         if resource.group == GROUP && resource.plural == PLURAL {
             let key = Key::cluster(object.name);
@@ -136,7 +137,8 @@ fn target(definition: &TerminatingDefinition) -> ObjectRef {
 
 /// Returns the resource for a served version, or `None` if the CRD is not established.
 fn served_resource(definition: &Value) -> Option<RestMapping> {
-    let (spec, status) = (&definition["spec"], &definition["status"]);
+    let spec = &definition["spec"];
+    let status = &definition["status"];
     let established =
         |condition: &&Value| condition["type"] == "Established" && condition["status"] == "True";
     status["conditions"].as_array()?.iter().find(established)?;
@@ -197,7 +199,8 @@ mod tests {
 
     /// `left` has the names of the remaining objects; the suffix `!` marks a terminating one.
     fn check(established: &str, left: &[&str], expected: &[&str]) {
-        let (definition, now) = (definition(), Timestamp::UNIX_EPOCH);
+        let definition = definition();
+        let now = Timestamp::UNIX_EPOCH;
         let document = json!({
             "spec": {"group": "example.com", "scope": "Namespaced",
                 "versions": [{"name": "v1beta1", "served": false}, {"name": "v1", "served": true}]},

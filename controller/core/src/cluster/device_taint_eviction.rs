@@ -67,7 +67,8 @@ impl Controller for DeviceTaintEvictionController {
             return plan;
         };
         let status = to_json(&claim.status);
-        let (mut first_seen, mut remaining) = (BTreeMap::new(), Vec::new());
+        let mut first_seen = BTreeMap::new();
+        let mut remaining = Vec::new();
         for result in results(&status["allocation"]) {
             for taint in no_execute_taints(cache, DeviceId::of(result)) {
                 let name = text(&taint["key"]);
@@ -137,7 +138,8 @@ fn toleration_time(result: &Value, taint: &Value) -> Option<Duration> {
 
 /// Adds the deletion of the bound pods that use a claim.
 fn evict(cache: &Cache, claim: &ResourceClaim, cx: &Context, plan: &mut Plan) {
-    let (mut conditions, mut deletions) = (Vec::new(), Vec::new());
+    let mut conditions = Vec::new();
+    let mut deletions = Vec::new();
     for consumer in consumers(claim).iter().filter(|consumer| is_pod(consumer)) {
         let Some(pod) = cache.named::<Pod>(claim.namespace(), &consumer.name).map(|pod| &**pod) else {
             continue;

@@ -167,7 +167,8 @@ fn collect(
             node.owners.iter().zip(&owner_states).filter(move |(_, owner_state)| **owner_state == state);
         owners.map(|(owner, _)| &*owner.uid).collect::<Vec<_>>()
     };
-    let (absent, waiting) = (owners_in(OwnerState::Dangling), owners_in(OwnerState::Waiting));
+    let absent = owners_in(OwnerState::Dangling);
+    let waiting = owners_in(OwnerState::Waiting);
     let mut plan = Plan::default();
     if owner_states.contains(&OwnerState::LookupFailed) {
         plan.requeue_at(after(now, RETRY_SECONDS));

@@ -64,7 +64,8 @@ impl Controller for PodResourceClaimsController {
         let Some(pod) = pod.filter(|pod| !pod.is_terminating() && !is_terminal(pod)) else { return plan };
         let known =
             pod.status.as_ref().and_then(|status| status.resource_claim_statuses.clone()).unwrap_or_default();
-        let (mut statuses, mut writes) = (known.clone(), Vec::new());
+        let mut statuses = known.clone();
+        let mut writes = Vec::new();
         for used in pod_device_claims(pod) {
             let claim = used.claim.and_then(|name| cache.named::<ResourceClaim>(&key.namespace, name));
             if let Some(claim) = claim.filter(|it| used.template.is_none() || it.is_controlled_by(pod.uid()))

@@ -180,10 +180,8 @@ fn reconcile(input: &ResourceQuotaInput<'_>, live_read_results: &LiveReadResults
     if let Some(next) = caches.next_expiry(&wanted, now) {
         plan.requeue_at(next);
     }
-    let (old_status, new_status) = (
-        json!({"hard": document["status"]["hard"], "used": document["status"]["used"]}),
-        json!({"hard": quota::document(&hard), "used": quota::document(&used)}),
-    );
+    let old_status = json!({"hard": document["status"]["hard"], "used": document["status"]["used"]});
+    let new_status = json!({"hard": quota::document(&hard), "used": quota::document(&used)});
     if (&stored.hard, &stored.used) != (&hard, &used)
         && let Some(change) = diff(&old_status, &new_status)
     {

@@ -112,7 +112,8 @@ fn reconcile(
     if taints_to_check.is_empty() {
         return plan;
     }
-    let (mut conditions, mut deletions) = (Vec::new(), Vec::new());
+    let mut conditions = Vec::new();
+    let mut deletions = Vec::new();
     for pod in pods.iter().filter(|pod| !pod.is_terminating() && !is_terminal(pod)) {
         match remaining_toleration(pod, &taints_to_check, |taint| elapsed(pod, taint)) {
             None => {}

@@ -28,7 +28,8 @@ impl ClockSteps {
     /// Converts a past time from an object to the current clock. The time may be from any setting of the clock that has
     /// reached it. The result is the latest possibility, so that no deadline comes early.
     pub fn adjust(&self, time: Timestamp, now: Timestamp) -> Timestamp {
-        let (mut shifted, mut latest) = (time, (time <= now).then_some(time));
+        let mut shifted = time;
+        let mut latest = (time <= now).then_some(time);
         for step in self.0.lock().iter().rev() {
             step.shift(&mut shifted);
             if time <= step.from {

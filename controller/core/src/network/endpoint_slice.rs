@@ -218,7 +218,9 @@ fn plan_writes(
     plan: &mut Plan,
     rng: &mut dyn RngCore,
 ) {
-    let (mut creations, mut changes, mut deletions) = (Vec::new(), Vec::<PlannedWrite>::new(), Vec::new());
+    let mut creations = Vec::new();
+    let mut changes = Vec::<PlannedWrite>::new();
+    let mut deletions = Vec::new();
     let mut groups: BTreeMap<(String, Vec<TargetPort>), Vec<PlannedSlice>> = BTreeMap::new();
     for slice in input.slices.iter().filter(|slice| !slice.is_terminating()) {
         match slice.label(MANAGED_BY) {
@@ -298,7 +300,8 @@ fn desired(input: &EndpointSliceInput, pods: &[Arc<Pod>]) -> DesiredEndpoints {
 }
 
 fn endpoint(input: &EndpointSliceInput, pod: &Pod, address: &str, publish_not_ready: bool) -> Endpoint {
-    let (serving, terminating) = (is_ready(pod), pod.is_terminating());
+    let serving = is_ready(pod);
+    let terminating = pod.is_terminating();
     let ready = publish_not_ready || (serving && !terminating);
     let zone = node_name(pod).and_then(|node| (input.zone_of)(node));
     Endpoint {

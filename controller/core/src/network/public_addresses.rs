@@ -12,10 +12,8 @@ use k8s_openapi::api::core::v1::Node;
 pub fn offered(node: &Node) -> Vec<(&str, IpAddr)> {
     let status = node.status.as_ref().filter(|_| is_node_ready(node) && !is_excluded(node));
     let addresses = status.into_iter().flat_map(|status| status.addresses.iter().flatten());
-    let (all, overlay) = (
-        addresses.filter_map(|it| Some((it.type_.as_str(), it.address.parse().ok()?))),
-        IpFamily::ALL.map(|family| overlay_address(node, family)),
-    );
+    let all = addresses.filter_map(|it| Some((it.type_.as_str(), it.address.parse().ok()?)));
+    let overlay = IpFamily::ALL.map(|family| overlay_address(node, family));
     all.filter(|(_, ip)| !overlay.contains(&Some(*ip))).collect()
 }
 

@@ -39,11 +39,9 @@ impl Controller for AutoExpandController {
         let bytes = storage::requested_bytes(claim).max(capacity).saturating_mul(2);
         let size = Quantity::from_value(bytes, QuantityFormat::BinarySi).to_string();
         let regarding = InvolvedObject::of(claim);
-        let (done, failed) = (
-            format!("Requested {size}, because the volume is at least {THRESHOLD_PERCENT}% full"),
-            format!(
-                "The volume is at least {THRESHOLD_PERCENT}% full, but its request cannot grow to {size}: "
-            ),
+        let done = format!("Requested {size}, because the volume is at least {THRESHOLD_PERCENT}% full");
+        let failed = format!(
+            "The volume is at least {THRESHOLD_PERCENT}% full, but its request cannot grow to {size}: "
         );
         let body = json!({"spec": {"resources": {"requests": {"storage": size}}}});
         plan.push_sequential(

@@ -49,7 +49,8 @@ impl Controller for SharedClaimController {
                     && claims(&change.object.spec.template).next().is_some()
             })
             .maps::<PersistentVolumeClaim>(|this, change| {
-                let (cache, namespace) = (&change.cache, change.object.namespace());
+                let cache = &change.cache;
+                let namespace = change.object.namespace();
                 let with_claims = this.with_claims.lock();
                 let deployments = keys_in_namespace(&with_claims, namespace)
                     .filter_map(|key| cache.get::<Deployment>(key))

@@ -70,7 +70,8 @@ impl Controller for AutoRollbackController {
             .when(|change| is_enabled(change.object) || change.object.condition(CONDITION).is_some())
             .maps::<ReplicaSet>(|_, change| enabled_owner(&change.cache, change.object).into_iter().collect())
             .maps::<Pod>(|_, change| {
-                let (cache, pod) = (&change.cache, change.object);
+                let cache = &change.cache;
+                let pod = change.object;
                 let set =
                     pod.controller().and_then(|it| cache.named::<ReplicaSet>(pod.namespace(), &it.name));
                 set.and_then(|set| enabled_owner(cache, set)).into_iter().collect()
@@ -124,7 +125,8 @@ fn enabled_owner(cache: &Cache, set: &ReplicaSet) -> Option<Key> {
 }
 
 fn plan_rollout(rollout: &Rollout, cx: &Context) -> Plan {
-    let (deployment, stored) = (rollout.deployment, Record::of(rollout.set));
+    let deployment = rollout.deployment;
+    let stored = Record::of(rollout.set);
     let mut plan = Plan::default();
     let mut record = rollout.current_record(cx.now);
     rollout.advance(&mut record, cx, &mut plan);

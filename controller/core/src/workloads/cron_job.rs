@@ -180,7 +180,8 @@ fn due_run(
     if spec.suspend == Some(true) || cron_job.is_terminating() {
         return Ok(None);
     }
-    let (text, zone) = (&spec.schedule, spec.time_zone.as_deref().unwrap_or("UTC"));
+    let text = &spec.schedule;
+    let zone = spec.time_zone.as_deref().unwrap_or("UTC");
     let zone = time_zone(zone)
         .ok_or_else(|| Blocker::warning("UnknownTimeZone", format!("invalid timeZone: {zone:?}")))?;
     let schedule = Schedule::parse(text).map_err(|error| {

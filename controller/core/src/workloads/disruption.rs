@@ -170,7 +170,8 @@ fn pending_evictions(
 
 /// Returns the sum of the desired replicas of the workloads that control the pods.
 fn total_scale(cache: &Cache, pods: &[&Pod], results: &LiveReadResults) -> Result<i32, UnknownScale> {
-    let (mut scales, mut reads) = (BTreeMap::new(), Vec::new());
+    let mut scales = BTreeMap::new();
+    let mut reads = Vec::new();
     for &pod in pods {
         let Some(owner) = pod.controller() else { continue };
         if let Some((workload, replicas)) = cached_scale(cache, pod.namespace(), owner) {

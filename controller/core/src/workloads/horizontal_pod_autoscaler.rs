@@ -135,7 +135,8 @@ fn read_all<'c>(
     cx: &Context<'c>,
     paths: impl IntoIterator<Item = Result<String, MetricError>>,
 ) -> Result<Vec<Result<&'c Value, MetricError>>, Stop> {
-    let (mut documents, mut missing) = (Vec::new(), Vec::new());
+    let mut documents = Vec::new();
+    let mut missing = Vec::new();
     for path in paths {
         match path.map(LiveRead::Path) {
             Err(error) => documents.push(Err(error)),
@@ -157,7 +158,8 @@ impl<'a> Evaluation<'a> {
         let target = self.read_scale(cx)?;
         let message = "the HPA controller was able to get the target's current scale";
         self.status.set(ABLE_TO_SCALE, true, "SucceededGetScale", message);
-        let (spec, current) = (&self.autoscaler.spec, target.replicas);
+        let spec = &self.autoscaler.spec;
+        let current = target.replicas;
         self.status.next.current_replicas = Some(current);
         self.status.next.current_metrics = None;
         self.with_history(|history, _| history.observe(current, cx.now));
@@ -271,7 +273,9 @@ impl<'a> Evaluation<'a> {
             tolerated: behavior::tolerated_ratios(&self.autoscaler.spec),
             now: cx.now,
         };
-        let (mut proposals, mut failures, mut statuses) = (Vec::new(), Vec::new(), Vec::new());
+        let mut proposals = Vec::new();
+        let mut failures = Vec::new();
+        let mut statuses = Vec::new();
         for (metric, document) in metrics.iter().zip(documents) {
             match document.and_then(|document| metric.propose(document, &calculator)) {
                 Ok(proposal) => {

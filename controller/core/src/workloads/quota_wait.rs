@@ -47,7 +47,8 @@ fn has_more_room(change: &Change<ResourceQuota>) -> bool {
 
 fn allows_more(old: &ResourceQuota, new: &ResourceQuota) -> bool {
     let (Some(old), Some(new)) = (&old.status, &new.status) else { return false };
-    let (before, after) = (amounts(old.used.as_ref()), amounts(new.used.as_ref()));
+    let before = amounts(old.used.as_ref());
+    let after = amounts(new.used.as_ref());
     // A quota also refuses objects while its usage is unknown.
     old.hard != new.hard || after.iter().any(|(name, used)| before.get(name).is_none_or(|was| used < was))
 }

@@ -120,7 +120,8 @@ fn related_pods(cache: &Cache, set: &ReplicaSet) -> Vec<Arc<Pod>> {
 
 /// Reconciles a ReplicaSet, or an object that behaves like one.
 pub fn reconcile<O: TypedObject>(input: &ReplicaSetInput<O>, now: Timestamp, rng: &mut dyn RngCore) -> Plan {
-    let (owner, set) = (input.owner, input.replica_set);
+    let owner = input.owner;
+    let set = input.replica_set;
     let mut plan = Plan::default();
     let spec = &set.spec;
     let candidates = input.pods.iter().filter(|pod| is_active(pod)).cloned();

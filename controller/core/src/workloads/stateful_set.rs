@@ -103,7 +103,8 @@ impl Controller for StatefulSetController {
         let pods = claim_with(set, &set.spec.selector, cache.claimable::<Pod>(set), &options);
         let revisions = claim(set, &set.spec.selector, cache.claimable::<ControllerRevision>(set));
         plan.push_parallel(pods.patches.into_iter().chain(revisions.patches).collect());
-        let (pods, revisions) = (pods.owned, revisions.owned);
+        let pods = pods.owned;
+        let revisions = revisions.owned;
 
         let stored = set.status.clone().unwrap_or_default();
         let update_revision = if set.is_terminating() {

@@ -79,7 +79,8 @@ pub async fn compare(
     let mut rounds = Vec::new();
     for round in 0..length.rounds.max(1) {
         // Each round begins with another route, so that none always follows the same one.
-        let (first, mut results) = (round % routes.len(), Vec::new());
+        let first = round % routes.len();
+        let mut results = Vec::new();
         for route in routes.iter().cycle().skip(first).take(routes.len()) {
             results.push(run(route, load, length.seconds, folder).await?);
         }

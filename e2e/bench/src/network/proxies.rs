@@ -66,7 +66,8 @@ pub fn missing() -> impl Iterator<Item = (&'static str, &'static str)> {
 /// Starts the gateway, which comes first, and the installed peers. Also returns their certificate.
 pub async fn start(testbed: &Testbed<'_>) -> Result<(Vec<Proxy>, CertificateDer<'static>)> {
     let issued = rcgen::generate_simple_self_signed([HOST.to_owned()])?;
-    let (certificate, key) = (issued.cert.pem(), issued.signing_key.serialize_pem());
+    let certificate = issued.cert.pem();
+    let key = issued.signing_key.serialize_pem();
     std::fs::write(testbed.folder.join("tls.pem"), format!("{certificate}{key}"))?;
     let mut proxies = vec![start_gateway(testbed, &certificate, &key).await?];
     for peer in PEERS.iter().filter(|peer| peer.is_installed()) {

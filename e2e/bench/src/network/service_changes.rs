@@ -50,7 +50,8 @@ pub async fn run(orlop: &Orlop, count: u64) -> Result<Vec<Row>> {
     testbed::with(orlop, async |testbed| {
         let client = testbed::start_pod(testbed.api, "client").await?;
         let probe = Probe { netns: format!("/proc/{}/ns/net", client.pid).into() };
-        let (mut api, started) = (testbed.api.connect().await?, Instant::now());
+        let mut api = testbed.api.connect().await?;
+        let started = Instant::now();
         create_others(testbed, count).await?;
         // Rules are applied in order, so all others are in force before this Service.
         let backend = testbed.backend.ip.parse()?;
@@ -87,7 +88,8 @@ async fn replace_endpoints(
     backend: Ipv4Addr,
     address: SocketAddr,
 ) -> Result<Samples> {
-    let (path, mut samples) = (format!("{SLICES}/changed"), Samples::default());
+    let path = format!("{SLICES}/changed");
+    let mut samples = Samples::default();
     for is_open in [false, true].into_iter().cycle().take(CHANGES) {
         let slice = slice("changed", &[backend], if is_open { SERVICE_PORT } else { CLOSED_PORT });
         tokio::time::sleep(PAUSE).await;

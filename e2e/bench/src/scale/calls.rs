@@ -35,10 +35,12 @@ pub async fn run(server: &Server, pods: &mut Tracker, seconds: u64, report: &mut
     eprintln!("creating and deleting {POD_RATE} pods per second for {seconds} s");
     // The order of a hash set is random. No pod is both deleted and read, so the calls are independent of each other.
     let mut deleted: Vec<String> = pods.state().matching.iter().cloned().collect();
-    let (total, churned) = (deleted.len(), (POD_RATE * seconds) as usize);
+    let total = deleted.len();
+    let churned = (POD_RATE * seconds) as usize;
     let kept = Arc::new(deleted.split_off(churned));
     let deleted = Arc::new(deleted);
-    let (duration, cpu_before) = (Duration::from_secs(seconds), server.cpu_seconds());
+    let duration = Duration::from_secs(seconds);
+    let cpu_before = server.cpu_seconds();
     let calls = calls(&kept, &deleted).map(|(name, rate, request)| async move {
         (name, rate, open_loop::run(&server.target, rate * seconds, duration, request).await)
     });

@@ -19,8 +19,10 @@ const OBSERVATION_TIME: Duration = Duration::from_secs(50);
 
 /// Kills and starts the server. Returns it when the controllers have run for a while.
 pub async fn run(server: Server, orlop: &Orlop, data_dir: &Path, report: &mut Report) -> Result<Server> {
-    let (target, namespace) = (server.target.clone(), workload::namespace_name(0));
-    let (config_maps, pods) = (objects::core(&namespace, "configmaps"), objects::core(&namespace, "pods"));
+    let target = server.target.clone();
+    let namespace = workload::namespace_name(0);
+    let config_maps = objects::core(&namespace, "configmaps");
+    let pods = objects::core(&namespace, "pods");
     target.connect().await?.create(&config_maps, &objects::config_map("last-write")).await?;
     eprintln!("killing the server");
     let (server, started) = server.restart(orlop, data_dir).await?;

@@ -55,7 +55,9 @@ pub fn describe(namespaces: &[Namespace]) -> String {
 /// Creates all objects, and waits until their pods are ready. The pods of at most two namespaces start at a time, so that
 /// the server is always busy, and its backlog is the same in clusters of any size.
 pub async fn create(server: &Server, namespaces: &[Namespace], pods: &mut Tracker) -> Result<()> {
-    let (target, started, cpu_before) = (&server.target, Instant::now(), server.cpu_seconds());
+    let target = &server.target;
+    let started = Instant::now();
+    let cpu_before = server.cpu_seconds();
     let mut requested = 0;
     for Namespace { name, replicas } in namespaces {
         let mut connection = target.connect().await?;
@@ -77,8 +79,10 @@ pub async fn create(server: &Server, namespaces: &[Namespace], pods: &mut Tracke
         load::run(target, 8, count, request).await?;
         pods.wait_for(requested).await?;
         requested += replicas.iter().sum::<usize>();
-        let (cpu, memory) = (server.cpu_seconds() - cpu_before, server.memory()?.pss);
-        let (seconds, ready) = (started.elapsed().as_secs(), pods.count());
+        let cpu = server.cpu_seconds() - cpu_before;
+        let memory = server.memory()?.pss;
+        let seconds = started.elapsed().as_secs();
+        let ready = pods.count();
         eprintln!(
             "{seconds} s: {ready} of {requested} pods are ready; server: {cpu:.1} s of CPU, {memory:.0} MB"
         );

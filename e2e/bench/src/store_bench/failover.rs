@@ -20,7 +20,8 @@ pub async fn run(kills: usize) -> Result<Vec<Row>> {
         let mut known_leader = servers.members[kill % 3].leader.clone();
         let leader =
             tokio::time::timeout(TIMEOUT, known_leader.wait_for(|leader| *leader > 0)).await??.to_owned();
-        let (leader, survivor) = (leader as usize - 1, leader as usize % 3);
+        let survivor = leader as usize % 3;
+        let leader = leader as usize - 1;
         let mut client = servers.client(survivor)?;
         let put = |number: usize| PutRequest { key: "k".into(), value: number.to_string().into() };
         // Open the connection before the measurement starts.

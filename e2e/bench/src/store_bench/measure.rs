@@ -157,7 +157,10 @@ async fn run_load(servers: &Servers, load: Load, busy: bool, time: Duration) -> 
     let mut tasks = Vec::new();
     for connection in 0..load.connections {
         let mut client = servers.client(connection % servers.members.len())?;
-        let (value, stop, counting, newest) = (value.clone(), stop.clone(), counting.clone(), newest.clone());
+        let value = value.clone();
+        let stop = stop.clone();
+        let counting = counting.clone();
+        let newest = newest.clone();
         tasks.push(tokio::spawn(async move {
             let mut times = Vec::new();
             let mut number = connection as u64 * 7919;
@@ -181,7 +184,8 @@ async fn run_load(servers: &Servers, load: Load, busy: bool, time: Duration) -> 
         }));
     }
     tokio::time::sleep(WARM_UP).await;
-    let (cpu, start) = (servers.cpu_seconds(), Instant::now());
+    let cpu = servers.cpu_seconds();
+    let start = Instant::now();
     counting.store(true, Ordering::Relaxed);
     while start.elapsed() < time {
         tokio::time::sleep(Duration::from_millis(500).min(time)).await;
@@ -192,7 +196,8 @@ async fn run_load(servers: &Servers, load: Load, busy: bool, time: Duration) -> 
         }
     }
     counting.store(false, Ordering::Relaxed);
-    let (cpu, elapsed) = (servers.cpu_seconds() - cpu, start.elapsed().as_secs_f64());
+    let cpu = servers.cpu_seconds() - cpu;
+    let elapsed = start.elapsed().as_secs_f64();
     stop.store(true, Ordering::Relaxed);
     let mut times = Vec::new();
     for task in tasks {

@@ -52,7 +52,8 @@ pub async fn run(arguments: Arguments) -> Result<()> {
     };
     options.peers = Some(std::sync::Arc::new(MtlsConnector::new(&pki, &name)?));
     options.checkpoint_log_bytes = checkpoint_log_bytes.unwrap_or(options.checkpoint_log_bytes);
-    let (peers, clients) = (TcpListener::bind(&peer).await?, TcpListener::bind(&client).await?);
+    let peers = TcpListener::bind(&peer).await?;
+    let clients = TcpListener::bind(&client).await?;
     let store = Store::open(options)?;
     let tls = acceptor(&pki, &name)?;
     tokio::spawn(serve_peers(peers, tls.clone(), store.clone()));
@@ -79,7 +80,8 @@ pub async fn run(arguments: Arguments) -> Result<()> {
 async fn serve_clients(listener: TcpListener, tls: TlsAcceptor, store: Store) {
     let service = KvServer::new(Service(store));
     while let Ok((stream, _)) = listener.accept().await {
-        let (tls, service) = (tls.clone(), service.clone());
+        let tls = tls.clone();
+        let service = service.clone();
         tokio::spawn(async move {
             let _ = stream.set_nodelay(true);
             let Ok(stream) = tls.accept(stream).await else { return };
@@ -95,7 +97,8 @@ async fn serve_clients(listener: TcpListener, tls: TlsAcceptor, store: Store) {
 
 async fn serve_peers(listener: TcpListener, tls: TlsAcceptor, store: Store) {
     while let Ok((stream, _)) = listener.accept().await {
-        let (tls, store) = (tls.clone(), store.clone());
+        let tls = tls.clone();
+        let store = store.clone();
         tokio::spawn(async move {
             let _ = stream.set_nodelay(true);
             let Ok(stream) = tls.accept(stream).await else { return };

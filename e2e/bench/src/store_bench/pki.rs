@@ -87,9 +87,11 @@ impl MtlsConnector {
     }
 
     fn connect(&self, endpoint: Endpoint, address: &str) -> Channel {
-        let (connector, address) = (self.0.clone(), address.to_owned());
+        let connector = self.0.clone();
+        let address = address.to_owned();
         endpoint.connect_with_connector_lazy(tower::service_fn(move |_: http::Uri| {
-            let (connector, address) = (connector.clone(), address.clone());
+            let connector = connector.clone();
+            let address = address.clone();
             async move {
                 let stream = TcpStream::connect(address).await?;
                 stream.set_nodelay(true)?;

@@ -110,12 +110,14 @@ impl Servers {
 
     fn etcd(&self, id: u64) -> Result<Member> {
         let url = |address: String| format!("https://{address}");
-        let (peer, client) = (url(self.peer_address(id)), url(self.client_address(id)));
+        let peer = url(self.peer_address(id));
+        let client = url(self.client_address(id));
         let cluster: Vec<_> =
             (1..=3).map(|id| format!("member-{id}={}", url(self.peer_address(id)))).collect();
         let file = |name: String| self.path(&name).to_string_lossy().into_owned();
-        let (ca, certificate, key) =
-            (file("ca.crt".into()), file(format!("member-{id}.crt")), file(format!("member-{id}.key")));
+        let ca = file("ca.crt".into());
+        let certificate = file(format!("member-{id}.crt"));
+        let key = file(format!("member-{id}.key"));
         let mut command = Command::new(ETCD);
         command
             .args(["--name", &format!("member-{id}"), "--data-dir", &file(format!("data-{id}"))])

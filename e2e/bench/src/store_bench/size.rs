@@ -107,7 +107,9 @@ async fn write(servers: &Servers, numbers: std::ops::Range<u64>) -> Result<()> {
     let next = Arc::new(AtomicU64::new(numbers.start));
     let mut tasks = Vec::new();
     for index in [0, 1, 0, 1] {
-        let (mut client, next, end) = (servers.client(index)?, next.clone(), numbers.end);
+        let mut client = servers.client(index)?;
+        let next = next.clone();
+        let end = numbers.end;
         tasks.push(tokio::spawn(async move {
             loop {
                 let from = next.fetch_add(OBJECTS_PER_TXN, Ordering::Relaxed);
@@ -132,7 +134,8 @@ async fn write_while(servers: &Servers, done: impl Future<Output = impl Sized>) 
     let stop = Arc::new(AtomicBool::new(false));
     let mut tasks = Vec::new();
     for writer in 0..WRITERS {
-        let (mut client, stop) = (servers.client(writer % 2)?, stop.clone());
+        let mut client = servers.client(writer % 2)?;
+        let stop = stop.clone();
         tasks.push(tokio::spawn(async move {
             let mut times = Vec::new();
             let mut number = writer as u64;

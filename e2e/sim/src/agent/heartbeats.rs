@@ -64,7 +64,8 @@ async fn send_heartbeat(
     member: u64,
     heartbeat: Heartbeat,
 ) {
-    let (node, timeout) = (agent.name.clone(), ACK_TIMEOUT.as_micros() as Time);
+    let node = agent.name.clone();
+    let timeout = ACK_TIMEOUT.as_micros() as Time;
     let response = agent.cluster.send_request(
         agent.host_id(),
         member,
@@ -85,7 +86,8 @@ async fn send_heartbeat(
 
 /// Returns the nodes that would not answer probes, because the network between the two is cut.
 fn unreachable_nodes(agent: &SimKubelet) -> Vec<String> {
-    let (network, own) = (&agent.cluster.network, agent.host_id());
+    let network = &agent.cluster.network;
+    let own = agent.host_id();
     let is_cut = |other: HostId| network.is_cut(own, other) || network.is_cut(other, own);
     (1..=MAX_NODE_NUMBER)
         .filter(|number| is_cut(HostId::Host(*number)))
@@ -110,7 +112,8 @@ pub(super) async fn maintain_lease(agent: Rc<SimKubelet>, acks: Rc<Acknowledgeme
 }
 
 async fn renew(agent: &SimKubelet, uid: Option<&str>, reach: HeartbeatReach) -> bool {
-    let (name, now) = (&agent.name, agent.clock.wall());
+    let name = &agent.name;
+    let now = agent.clock.wall();
     let leases = format!("/apis/coordination.k8s.io/v1/namespaces/{LEASE_NAMESPACE}/leases");
     let patch = lease_patch(name, reach, now);
     match agent.client.patch(&format!("{leases}/{name}"), PatchType::Merge.content_type(), &patch).await {

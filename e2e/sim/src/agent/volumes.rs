@@ -28,7 +28,8 @@ pub(super) struct PodVolume {
 
 /// Mounts the volume of a pod with a claim.
 pub(super) async fn mount(agent: Rc<SimKubelet>, target: Arc<Pod>) {
-    let (uid, deadline) = (target.uid(), agent.sim().now() + 10 * SECOND);
+    let uid = target.uid();
+    let deadline = agent.sim().now() + 10 * SECOND;
     for claim in pod_claim_keys(&target) {
         if let Some(name) = volume_of(&agent, &claim).await {
             agent.volumes.borrow_mut().entry(uid.to_owned()).or_insert(PodVolume { name, is_mounted: false });

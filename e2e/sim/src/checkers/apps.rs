@@ -34,8 +34,8 @@ impl OneShots {
 
     /// Checks a store event of a Job.
     pub fn applied(&self, event: &KvEvent) {
-        let (key, mut running) =
-            (String::from_utf8_lossy(&event.key).into_owned(), self.running.borrow_mut());
+        let key = String::from_utf8_lossy(&event.key).into_owned();
+        let mut running = self.running.borrow_mut();
         let KvChange::Put { value, previous } = &event.change else { return drop(running.remove(&key)) };
         let job: Value = serde_json::from_slice(value).unwrap_or_default();
         if job["metadata"]["labels"][APP_LABEL].is_null() {
@@ -63,7 +63,8 @@ impl OneShots {
 pub fn differences(state: &State) -> Vec<String> {
     let mut found = Vec::new();
     for (key, app) in objects(state, "/orlop.dev/apps/") {
-        let (name, status) = (&app["metadata"]["name"], &app["status"]);
+        let name = &app["metadata"]["name"];
+        let status = &app["status"];
         let is_settled = status["phase"] == "Succeeded" || status["phase"] == "RolledBack";
         if !is_settled || status["observedGeneration"] != app["metadata"]["generation"] {
             found.push(format!("{key} has not settled: {}", status["conditions"]));

@@ -59,7 +59,8 @@ fn is_deleted(object: &Value) -> bool {
 
 fn replicas(state: &State, found: &mut Vec<String>) {
     for (key, object) in objects(state, "/apps/deployments/").chain(objects(state, "/apps/statefulsets/")) {
-        let (spec, status) = (&object["spec"], &object["status"]);
+        let spec = &object["spec"];
+        let status = &object["status"];
         let wanted = number(&spec["replicas"]);
         let counts = ["replicas", "updatedReplicas", "availableReplicas"].map(|field| number(&status[field]));
         let seen = number(&status["observedGeneration"]) == number(&object["metadata"]["generation"]);
@@ -164,7 +165,8 @@ fn services(state: &State, found: &mut Vec<String>) {
     let pods: Vec<(String, Value)> = objects(state, "/core/pods/").filter(|(_, it)| is_ready(it)).collect();
     for (key, service) in objects(state, "/core/services/") {
         let Some(selector) = service["spec"]["selector"].as_object() else { continue };
-        let (name, namespace) = (&service["metadata"]["name"], &service["metadata"]["namespace"]);
+        let name = &service["metadata"]["name"];
+        let namespace = &service["metadata"]["namespace"];
         let selects = |pod: &Value| {
             pod["metadata"]["namespace"] == *namespace
                 && selector.iter().all(|(label, value)| pod["metadata"]["labels"][label] == *value)

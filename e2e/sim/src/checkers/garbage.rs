@@ -16,7 +16,8 @@ pub fn check_deleted_namespace(sim: &Sim, state: &State, namespace: &[u8]) {
     let is_in_namespace = |key: &[u8]| key.split(|byte| *byte == b'/').nth(3) == Some(namespace);
     let mut left = state.keys().filter(|key| key.iter().filter(|byte| **byte == b'/').count() == 4);
     if let Some(key) = left.find(|key| is_in_namespace(key)) {
-        let (key, namespace) = (String::from_utf8_lossy(key), String::from_utf8_lossy(namespace));
+        let key = String::from_utf8_lossy(key);
+        let namespace = String::from_utf8_lossy(namespace);
         sim.report_violation(
             "nothing-orphaned",
             format!("the namespace {namespace} is deleted, but {key} still exists"),

@@ -37,7 +37,8 @@ pub struct Replacements {
 impl Replacements {
     /// Creates the checker. Each workload has `replicas` pods.
     pub fn new(sim: &Sim, replicas: usize, forbids_deletions: bool) -> Self {
-        let (existing, started) = (BTreeMap::new(), BTreeSet::new());
+        let existing = BTreeMap::new();
+        let started = BTreeSet::new();
         Self { sim: sim.clone(), replicas, revision: 0, existing, started, forbids_deletions }
     }
 

@@ -123,7 +123,8 @@ impl Replicas {
             Some(known) if known == event => {}
             Some(known) => {
                 let id = if revision <= acknowledged { "acknowledged-survives" } else { "replicas-agree" };
-                let (one, other) = (describe(known), describe(event));
+                let one = describe(known);
+                let other = describe(event);
                 let message =
                     format!("at revision {revision}, member {member} has {other}, others have {one}");
                 self.sim.report_violation(id, message);

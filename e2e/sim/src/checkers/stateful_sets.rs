@@ -28,7 +28,8 @@ impl StatefulSets {
     /// Checks a container start.
     pub fn started(&self, target: &Pod, runtime: &Rc<Runtime>) {
         let runs = |runtime: &Runtime, uid: &str| runtime.running().iter().any(|(running, _)| running == uid);
-        let (key, uid) = (ObjectKey::of_meta(&target.metadata), target.uid());
+        let key = ObjectKey::of_meta(&target.metadata);
+        let uid = target.uid();
         let is_stateful = target
             .metadata
             .labels

@@ -107,7 +107,8 @@ impl Volumes {
             return;
         };
         self.claims.borrow_mut().insert(event.key.to_vec(), volume.to_owned());
-        let (mut bound, uid) = (self.bound.borrow_mut(), text(&claim["metadata"]["uid"]));
+        let mut bound = self.bound.borrow_mut();
+        let uid = text(&claim["metadata"]["uid"]);
         let first = bound.entry(volume.to_owned()).or_insert_with(|| uid.to_owned());
         if first != uid {
             let message = format!("the volume {volume} was bound to the claim {first}, and now to {uid}");

@@ -42,9 +42,11 @@ pub fn run(sim: &Sim, options: Options) -> u64 {
     let (targets, _) = full_cluster::start(sim, 2);
     let user = User::from_certificate("admin", &["system:masters".into()]);
     let client = ApiClient::new(&targets.cluster, HostId::Host(500), user);
-    let (never, done) = (|| false, Rc::new(Cell::new(0)));
+    let never = || false;
+    let done = Rc::new(Cell::new(0));
     // The first revision has no faults, so that there is one to return to.
-    let (first, spec) = (client.clone(), spec(sim, Release::default()));
+    let first = client.clone();
+    let spec = spec(sim, Release::default());
     sim.spawn(sim.new_process(), async move {
         if let Err(error) = deploy(&first, spec).await {
             first.cluster.sim.report_violation("converges", format!("cannot create the App: {error}"));
@@ -72,11 +74,13 @@ pub fn run(sim: &Sim, options: Options) -> u64 {
 
 /// Deploys new releases and returns to earlier ones, often before the last one has settled.
 async fn deploy_releases(client: ApiClient, done: Rc<Cell<u64>>) {
-    let (sim, mut releases) = (client.cluster.sim.clone(), vec![Release::default()]);
+    let sim = client.cluster.sim.clone();
+    let mut releases = vec![Release::default()];
     let interval = sim.between(2 * SECOND, 25 * SECOND);
     loop {
         sim.sleep(sim.between(10 * MS, interval)).await;
-        let (last, number) = (releases.last().copied().unwrap_or_default(), releases.len() as u64);
+        let last = releases.last().copied().unwrap_or_default();
+        let number = releases.len() as u64;
         let spec = if sim.chance(0.15) {
             let mut earlier = spec(&sim, releases[sim.index(releases.len())]);
             earlier["rollbackTo"] = json!(1);

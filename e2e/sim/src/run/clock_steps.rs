@@ -41,7 +41,8 @@ pub fn run(sim: &Sim, options: Options) -> u64 {
     }
     let injector = sim.new_process();
     sim.spawn(injector, set_clocks(targets.clone()));
-    let (end, mut crashes) = (sim.now() + options.duration * SECOND, 0);
+    let end = sim.now() + options.duration * SECOND;
+    let mut crashes = 0;
     while sim.now() < end && sim.violation().is_none() {
         // As in the kubelet: the first restart is immediate, then the delay doubles from 10 s to 300 s.
         let backoff = if crashes == 0 { 0 } else { (5 << crashes.min(6)).min(300) * SECOND };
@@ -134,8 +135,8 @@ fn check_containers(targets: &FaultTargets, expected: &BTreeSet<String>) {
 
 fn create(targets: &FaultTargets, objects: Vec<(&'static str, Value)>) {
     let user = User::from_certificate("admin", &["system:masters".into()]);
-    let (client, sim) =
-        (ApiClient::new(&targets.cluster, HostId::Host(500), user), targets.cluster.sim.clone());
+    let client = ApiClient::new(&targets.cluster, HostId::Host(500), user);
+    let sim = targets.cluster.sim.clone();
     targets.cluster.sim.spawn(sim.new_process(), async move {
         for (path, object) in objects {
             while let Err(error) = client.send_object(Method::POST, path, &object).await

@@ -35,7 +35,8 @@ struct Scenario {
 /// Cuts the power of one node after the other, with false alarms in between. Returns the number of power cuts.
 pub fn node_loss(sim: &Sim, options: Options) -> u64 {
     let mut scenario = Scenario::start(sim, false);
-    let (end, mut power_cuts) = (sim.now() + options.duration * SECOND, 0);
+    let end = sim.now() + options.duration * SECOND;
+    let mut power_cuts = 0;
     while sim.now() < end && sim.violation().is_none() {
         scenario.cut_power();
         scenario.recover();
@@ -49,7 +50,8 @@ pub fn node_loss(sim: &Sim, options: Options) -> u64 {
 /// Stalls the disks of the servers in every minute, and pauses all processes. Returns the number of minutes.
 pub fn stalls(sim: &Sim, options: Options) -> u64 {
     let mut scenario = Scenario::start(sim, true);
-    let (targets, injector) = (&scenario.targets, sim.new_process());
+    let targets = &scenario.targets;
+    let injector = sim.new_process();
     // Virtual machines on one host share a disk.
     let shares_disk = sim.chance(0.5);
     for server in targets.cluster.servers() {
@@ -71,11 +73,13 @@ pub fn stalls(sim: &Sim, options: Options) -> u64 {
         });
     }
     for agent in &targets.agents {
-        let (paused, resumed) = (agent.clone(), agent.clone());
+        let paused = agent.clone();
+        let resumed = agent.clone();
         sim.spawn(injector, slow_down(sim.clone(), move || paused.pause(), move || resumed.resume()));
     }
     for manager in &targets.managers {
-        let (paused, resumed) = (manager.clone(), manager.clone());
+        let paused = manager.clone();
+        let resumed = manager.clone();
         sim.spawn(injector, slow_down(sim.clone(), move || paused.pause(), move || resumed.resume()));
     }
     scenario.wait(options.duration * SECOND);
@@ -102,7 +106,8 @@ impl Scenario {
     fn start(sim: &Sim, forbids_deletions: bool) -> Scenario {
         let (targets, _) = full_cluster::start(sim, 3);
         let user = User::from_certificate("admin", &["system:masters".into()]);
-        let (client, retries) = (ApiClient::new(&targets.cluster, HostId::Host(500), user), sim.clone());
+        let client = ApiClient::new(&targets.cluster, HostId::Host(500), user);
+        let retries = sim.clone();
         sim.spawn(sim.new_process(), async move {
             for (path, object) in workloads() {
                 while let Err(error) = client.send_object(Method::POST, path, &object).await
@@ -204,7 +209,8 @@ fn workloads() -> [(&'static str, Value); 5] {
             },
         })
     };
-    let (mut files, mut recreated) = (workload("Deployment", "files"), workload("Deployment", "recreated"));
+    let mut files = workload("Deployment", "files");
+    let mut recreated = workload("Deployment", "recreated");
     files["spec"]["template"]["spec"]["volumes"] = json!([{"name": "data", "hostPath": {"path": "/srv"}}]);
     recreated["spec"]["strategy"] = json!({"type": "Recreate"});
     let service = json!({

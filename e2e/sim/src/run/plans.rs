@@ -128,7 +128,8 @@ fn send(targets: &FaultTargets, writes: Vec<WriteRequest>) {
     sim.spawn(sim.new_process(), async move {
         for write in writes {
             let method = if write.method == "PATCH" { Method::PATCH } else { Method::POST };
-            let (content_type, body) = (content_type(&write.method), write.body.to_string());
+            let content_type = content_type(&write.method);
+            let body = write.body.to_string();
             while let Err(error) =
                 client.send(method.clone(), &write.path, content_type, body.clone().into()).await
                 && !error.is_already_exists()

@@ -32,7 +32,9 @@ impl SimServer {
             }
             let kind = message.get_msg_type();
             for delay in delays {
-                let (from, to, message) = (self.clone(), to.clone(), message.clone());
+                let from = self.clone();
+                let to = to.clone();
+                let message = message.clone();
                 self.sim.after(delay, move || from.deliver(&to, message));
             }
             if let Some((_, trigger)) = self.crash_trigger.get().filter(|(expected, _)| *expected == kind) {
@@ -44,7 +46,8 @@ impl SimServer {
 
     /// Triggers a fault shortly after sending a message. The message itself still arrives.
     fn crash(self: &Rc<Self>, trigger: CrashTrigger, kind: MessageType) {
-        let (server, process_id) = (self.clone(), self.process_id());
+        let server = self.clone();
+        let process_id = self.process_id();
         self.sim.after(self.sim.between(1, MS), move || {
             if server.process_id() != process_id {
                 return;
@@ -113,7 +116,8 @@ impl SimServer {
             "{} -> {} snapshot at index {}",
             self.member, to.member, checkpoint.applied.index
         ));
-        let (from, process_id) = (self.clone(), self.process_id());
+        let from = self.clone();
+        let process_id = self.process_id();
         self.sim.after(delay + duration, move || {
             // The transfer fails if the sender has exited.
             let ok =
@@ -164,7 +168,8 @@ impl SimServer {
 
     /// Passes an event to this server after a delay, unless its process has changed.
     fn handle_event_later(self: &Rc<Self>, delay: Time, event: RaftEvent) {
-        let (server, process_id) = (self.clone(), self.process_id());
+        let server = self.clone();
+        let process_id = self.process_id();
         self.sim.after(delay, move || {
             if server.process_id() == process_id {
                 server.handle_event(event);

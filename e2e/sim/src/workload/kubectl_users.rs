@@ -118,7 +118,8 @@ pub fn start(
         done: Cell::new(0),
     });
     for number in 0..count {
-        let (users, client) = (users.clone(), users.client.clone());
+        let client = users.client.clone();
+        let users = users.clone();
         let interval = cluster.sim.between(300 * MS, 3 * SECOND);
         cluster.sim.spawn(process_id, async move {
             users.sim.trace(format_args!("user {number} starts"));
@@ -158,7 +159,8 @@ impl KubectlUsers {
     }
 
     async fn run_action(&self, client: &ApiClient) -> Result<(), ClientError> {
-        let (namespace, name) = (self.pick(&NAMESPACES), self.pick(&NAMES));
+        let namespace = self.pick(&NAMESPACES);
+        let name = self.pick(&NAMES);
         let deployments = format!("/apis/apps/v1/namespaces/{namespace}/deployments");
         let deployment = format!("{deployments}/{name}");
         match self.actions[self.sim.index(self.actions.len())] {
@@ -189,7 +191,8 @@ impl KubectlUsers {
     }
 
     async fn create_deployment(&self, client: &ApiClient, path: &str, name: &str) -> Result<(), ClientError> {
-        let (replicas, cpu) = (self.sim.between(0, 5), self.sim.between(1, 7).cast_signed() * 100);
+        let replicas = self.sim.between(0, 5);
+        let cpu = self.sim.between(1, 7).cast_signed() * 100;
         let key = format!("{path}/{name}");
         if !self.reserve(&key, cpu * 5) {
             return Ok(());
@@ -301,7 +304,8 @@ impl KubectlUsers {
         }
         // Two users request the same address at the same time.
         let address = format!("10.96.0.{}", self.sim.between(40, 44));
-        let (mut first_service, mut second_service) = (document(name), document(self.pick(&NAMES)));
+        let mut first_service = document(name);
+        let mut second_service = document(self.pick(&NAMES));
         first_service["spec"]["clusterIP"] = json!(address);
         second_service["spec"]["clusterIP"] = json!(address);
         let other_path = format!("/api/v1/namespaces/{}/services", self.pick(&NAMESPACES));

@@ -166,7 +166,8 @@ impl Client {
     }
 
     fn txn(&mut self) -> Txn {
-        let (key, value) = (self.key(), self.value());
+        let key = self.key();
+        let value = self.value();
         let sim = self.cluster.sim.clone();
         let mut txn = match sim.between(0, 10) {
             0 => Txn::delete(key.clone()),

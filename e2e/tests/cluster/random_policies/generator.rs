@@ -71,7 +71,8 @@ impl Generator {
     }
 
     fn port(&mut self) -> Value {
-        let (protocol, port) = (*self.pick(&["TCP", "TCP", "UDP"]), *self.pick(&PORTS));
+        let protocol = *self.pick(&["TCP", "TCP", "UDP"]);
+        let port = *self.pick(&PORTS);
         match self.rng.random_range(0..5) {
             0 => json!({"protocol": protocol}),
             1 => json!({"protocol": protocol, "port": port}),

@@ -84,7 +84,8 @@ fn status(alert: &Alert) -> &'static str {
 }
 
 fn title(config: &Config, alert: &Alert) -> String {
-    let (cluster, status) = (&config.cluster_name, status(alert).to_uppercase());
+    let cluster = &config.cluster_name;
+    let status = status(alert).to_uppercase();
     explain_types::render::printable(&format!("[{cluster}] {status}: {} {}", alert.reason, alert.source), 200)
 }
 

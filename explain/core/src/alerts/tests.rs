@@ -39,7 +39,8 @@ fn deployment(name: &str) -> ObjectId {
 fn crash(verdict: Verdict, reason: &str, pod: usize) -> Problem {
     let pod = ObjectId::new("", "Pod", "shop", &format!("web-{pod}"));
     let cause = Finding::new(verdict, reason, pod, "crashes <!channel>").evidence("log: password=1");
-    let (source, affected) = (deployment("web"), vec![deployment("web")]);
+    let source = deployment("web");
+    let affected = vec![deployment("web")];
     Problem { verdict, cause, source, affected, ..Problem::default() }
 }
 
@@ -54,7 +55,8 @@ fn dead_node(workloads: usize) -> Problem {
 impl Cluster {
     fn new(keys: &[(&str, &str)]) -> Self {
         let alerter = Alerter::new(config(keys), State::default());
-        let (now, elapsed) = (Timestamp::UNIX_EPOCH, Duration::ZERO);
+        let now = Timestamp::UNIX_EPOCH;
+        let elapsed = Duration::ZERO;
         Self { alerter, now, elapsed, failing: None, failures: 0, sent: Vec::new() }
     }
 

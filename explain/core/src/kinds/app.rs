@@ -13,7 +13,8 @@ use super::service::effect;
 use crate::context::{Context, ExplainResult};
 
 pub fn explain(cx: &Context<'_>, app: &App) -> ExplainResult {
-    let (id, mut main) = (ObjectId::of(app), apps::state(app, cx.now()));
+    let id = ObjectId::of(app);
+    let mut main = apps::state(app, cx.now());
     let Some(status) = app.status.as_ref().filter(|_| !app.is_terminating()) else { return Ok(vec![main]) };
     let phase = status.revisions.last().map(|last| last.phase).unwrap_or_default();
     let (notices, causes): (Vec<_>, Vec<_>) =
@@ -103,8 +104,10 @@ fn with_remedy(finding: Finding, status: &AppStatus) -> Finding {
 
 /// Returns why a Service of an App selects no pod, if its workload is not applied yet or is a Job.
 pub(super) fn service_without_pods(cx: &Context<'_>, service: &Service) -> Option<Finding> {
-    let (app, id) = (owner(cx, service)?, ObjectId::of(service));
-    let (status, label) = (app.status.as_ref()?, service.label(SERVICE_LABEL));
+    let app = owner(cx, service)?;
+    let id = ObjectId::of(service);
+    let status = app.status.as_ref()?;
+    let label = service.label(SERVICE_LABEL);
     match status.state_without_pods(label) {
         Some(WorkloadState::Completed) => {
             return Some(Finding::healthy(

@@ -19,7 +19,9 @@ const FIRST_METRICS: SignedDuration = SignedDuration::from_mins(2);
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
 pub fn explain(cx: &Context<'_>, autoscaler: &HorizontalPodAutoscaler) -> ExplainResult {
-    let (id, spec, target_id) = (ObjectId::of(autoscaler), &autoscaler.spec, target_of(autoscaler));
+    let id = ObjectId::of(autoscaler);
+    let spec = &autoscaler.spec;
+    let target_id = target_of(autoscaler);
     let Some(target) = cx.get_json(&target_id)? else { return Ok(vec![no_target(cx, id, &target_id)]) };
     let is_failing = |kind: &str| autoscaler.condition(kind).filter(|condition| !condition.is_true());
     let failure = is_failing("AbleToScale").or(is_failing("ScalingActive"));
@@ -83,10 +85,12 @@ pub fn add_to_target(cx: &Context<'_>, id: &ObjectId, workload: &dyn Object, fin
     let is_target =
         |it: &HorizontalPodAutoscaler| it.spec.scale_target_ref.name == id.name && target_of(it) == *id;
     let Some(autoscaler) = autoscalers.iter().find(|it| is_target(it)) else { return };
-    let (own, spec) = (ObjectId::of::<HorizontalPodAutoscaler>(autoscaler), &autoscaler.spec);
+    let own = ObjectId::of::<HorizontalPodAutoscaler>(autoscaler);
+    let spec = &autoscaler.spec;
     let applied = workload.annotation(LAST_APPLIED).and_then(|json| serde_json::from_str::<Value>(json).ok());
     let applied = applied.and_then(|manifest| manifest["spec"]["replicas"].as_i64());
-    let (min, max) = (i64::from(spec.min_replicas.unwrap_or(1)), i64::from(spec.max_replicas));
+    let min = i64::from(spec.min_replicas.unwrap_or(1));
+    let max = i64::from(spec.max_replicas);
     if let Some(replicas) = applied.filter(|replicas| *replicas > 0 && !(min..=max).contains(replicas)) {
         let cause = Finding::notice("OverridesReplicas", own, format!("keeps it {}", range(autoscaler)))
             .field(if replicas < min { "spec.minReplicas" } else { "spec.maxReplicas" })
@@ -117,7 +121,8 @@ fn no_target(cx: &Context<'_>, id: ObjectId, target: &ObjectId) -> Finding {
         let Some(meant) = cx.resources().find(|it| it.kind.eq_ignore_ascii_case(&target.kind)) else {
             return finding;
         };
-        let (version, kind) = (meant.api_version().into_owned(), meant.kind.to_string());
+        let version = meant.api_version().into_owned();
+        let kind = meant.kind.to_string();
         let fix = Fix::guess(format!("refer to the kind {kind} of {version}"))
             .write(Write::set(id.clone(), "spec.scaleTargetRef.apiVersion", version))
             .write(Write::set(id, "spec.scaleTargetRef.kind", kind));
@@ -147,7 +152,8 @@ fn no_request(cx: &Context<'_>, metric: &MetricSpec, pod: &Pod) -> Option<Findin
         (None, None) => return None,
     };
     let why = missing_request(pod, resource, only).filter(|_| target.average_utilization.is_some())?;
-    let (template, spec) = (cx.pod_template(pod), pod.spec.as_ref()?);
+    let template = cx.pod_template(pod);
+    let spec = pod.spec.as_ref()?;
     let mut finding =
         Finding::broken("NoRequest", template.object.clone(), format!("lacks a request: {why}"));
     let stored = cx.get_json(&template.object).ok().flatten().unwrap_or_default();

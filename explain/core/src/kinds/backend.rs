@@ -31,7 +31,8 @@ pub fn problem(cx: &Context<'_>, backend: &Backend<'_>) -> Option<Finding> {
 }
 
 fn check(cx: &Context<'_>, backend: &Backend<'_>) -> Result<Option<Finding>, Unreadable> {
-    let (owner, id) = (backend.owner, &backend.service);
+    let owner = backend.owner;
+    let id = &backend.service;
     let Some(service) = cx.get::<Service>(&id.namespace, &id.name)? else {
         let field = format!("{}.name", backend.path);
         let message = format!("sends requests to {id}, which does not exist in namespace {}", id.namespace);
@@ -58,7 +59,8 @@ fn check(cx: &Context<'_>, backend: &Backend<'_>) -> Result<Option<Finding>, Unr
         return Ok(None);
     };
     let traffic = service::follow(cx, &service, index)?;
-    let (mut causes, client_port) = (traffic.problems, u16::try_from(port.port).unwrap_or_default());
+    let mut causes = traffic.problems;
+    let client_port = u16::try_from(port.port).unwrap_or_default();
     // The gateway holds a request for an idle Service until it has a pod.
     causes.retain(|cause| cause.reason != service::IDLE);
     for (pod, port) in &traffic.targets {
@@ -90,7 +92,8 @@ fn no_port(
     service: &Service,
     port: &str,
 ) -> Result<Finding, Unreadable> {
-    let (owner, field) = (backend.owner, format!("{}.port", backend.path));
+    let owner = backend.owner;
+    let field = format!("{}.port", backend.path);
     let message = format!("has an invalid backend: {} has no TCP port {port}", backend.service);
     let mut finding = Finding::broken("BackendPortNotFound", owner.clone(), message)
         .field(field.as_str())

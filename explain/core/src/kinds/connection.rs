@@ -37,7 +37,8 @@ fn some_address(family: IpFamily) -> IpAddr {
 }
 
 pub fn explain(cx: &Context<'_>, from: &ObjectId, to: &Destination) -> ExplainResult {
-    let (namespace, name) = (from.namespace.as_str(), from.name.as_str());
+    let namespace = from.namespace.as_str();
+    let name = from.name.as_str();
     let missing = || Ok(vec![cx.not_found(from)]);
     // Only the request matters here: the trial of a fix that adds endpoints or a route cannot collect the reports.
     let _ = cx.network();
@@ -72,7 +73,8 @@ pub fn explain(cx: &Context<'_>, from: &ObjectId, to: &Destination) -> ExplainRe
         Err(_) if trace.dropped.is_some() => Default::default(),
         result => result?,
     };
-    let (mut causes, family) = (traffic.problems, traffic.family.unwrap_or(cx.config().primary_family()));
+    let mut causes = traffic.problems;
+    let family = traffic.family.unwrap_or(cx.config().primary_family());
     causes.extend(dropped_by_policies(cx, &client, &traffic.targets, family, to));
     let paths = overlay_network::paths(cx, &client, &traffic.endpoints);
     causes.extend(paths.problems);
@@ -143,7 +145,9 @@ fn dropped_by_policies(
 ) -> Vec<Finding> {
     let mut causes = Vec::new();
     for (pod, port) in targets {
-        let (protocol, port, client_port) = (to.protocol(), *port, to.port);
+        let protocol = to.protocol();
+        let port = *port;
+        let client_port = to.port;
         let egress = Connection {
             pod: client,
             direction: Direction::Egress,
@@ -227,7 +231,8 @@ fn to_service(
     if let Some(port) = ports(found).get(index).filter(|_| managed_selector(found).is_none())
         && let Some((address, port)) = service::without_selector::endpoint(cx, found, port, family)?
     {
-        let (direction, peer) = (Direction::Egress, Peer::Address(address));
+        let direction = Direction::Egress;
+        let peer = Peer::Address(address);
         let connection = Connection {
             pod: client,
             direction,
@@ -247,7 +252,8 @@ fn to_service(
     if let Some(node) = node_name(client).filter(|_| is_local && !traffic.targets.is_empty())
         && !service::ready_pods(cx, found)?.0.iter().any(|pod| node_name(pod) == Some(node))
     {
-        let (id, field) = (ObjectId::of(found), "spec.internalTrafficPolicy");
+        let id = ObjectId::of(found);
+        let field = "spec.internalTrafficPolicy";
         let fix =
             Fix::simulated("use the endpoints of all nodes").write(Write::set(id.clone(), field, "Cluster"));
         let message =
@@ -296,7 +302,9 @@ fn to_all_ports(
 }
 
 fn no_port(cx: &Context<'_>, found: &Service, to: &Destination) -> Result<Finding, Unreadable> {
-    let (id, number, protocol) = (ObjectId::of(found), to.port, to.protocol());
+    let id = ObjectId::of(found);
+    let number = to.port;
+    let protocol = to.protocol();
     let message = format!("has no port {number}/{protocol}; its ports are {}", port_list(found));
     let finding = Finding::broken("PortNotFound", id.clone(), message).field("spec.ports");
     if let Some(port) = ports(found).iter().find(|port| port.node_port == Some(i32::from(number))) {
@@ -367,7 +375,8 @@ fn to_address(
             }
         });
     }
-    let (text, id) = (address.to_string(), ObjectId::of(client));
+    let text = address.to_string();
+    let id = ObjectId::of(client);
     let family = IpFamily::of(address);
     if !cx.config().families().contains(&family) {
         if uses_host_network(client) {
@@ -418,7 +427,8 @@ fn to_outside(
     to: &Destination,
 ) -> Result<Traffic, Unreadable> {
     let family = cx.config().primary_family();
-    let (direction, peer) = (Direction::Egress, Peer::Address(address.unwrap_or(some_address(family))));
+    let direction = Direction::Egress;
+    let peer = Peer::Address(address.unwrap_or(some_address(family)));
     let connection = Connection {
         pod: client,
         direction,

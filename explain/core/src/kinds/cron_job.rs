@@ -21,7 +21,8 @@ const MAX_JOBS: usize = 3;
 const DEADLINE: &str = "spec.jobTemplate.spec.activeDeadlineSeconds";
 
 pub fn explain(cx: &Context<'_>, cron_job: &CronJob) -> ExplainResult {
-    let (id, spec) = (ObjectId::of(cron_job), &cron_job.spec);
+    let id = ObjectId::of(cron_job);
+    let spec = &cron_job.spec;
     if spec.suspend == Some(true) {
         let fix = Fix::guess("resume it").write(Write::set(id.clone(), "spec.suspend", false));
         let finding = Finding::notice("Suspended", id, "is suspended, and starts no Jobs");
@@ -104,7 +105,8 @@ fn blocked(
                 .as_secs(),
         )
     });
-    let (usual, age) = (durations.max(), cx.age(job.creation_timestamp()).as_secs());
+    let usual = durations.max();
+    let age = cx.age(job.creation_timestamp()).as_secs();
     let allowed = usual.map(|seconds| seconds.saturating_mul(2));
     let has_deadline = job.spec.as_ref().is_some_and(|spec| spec.active_deadline_seconds.is_some());
     let is_expected = has_deadline || allowed.is_some_and(|allowed| age <= allowed);

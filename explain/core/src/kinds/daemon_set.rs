@@ -22,7 +22,8 @@ use crate::near_match;
 const MAX_NODES: usize = 3;
 
 pub fn explain(cx: &Context<'_>, set: &DaemonSet) -> ExplainResult {
-    let (id, spec) = (ObjectId::of(set), &set.spec);
+    let id = ObjectId::of(set);
+    let spec = &set.spec;
     let Some(pod_spec) = &spec.template.spec else { return Ok(Vec::new()) };
     let pods = cx.controlled_by::<Pod>(set)?;
     let nodes = cx.list::<Node>("").ok();

@@ -86,8 +86,8 @@ pub fn explain_namespace(cx: &Context<'_>, namespace: &Namespace) -> ExplainResu
     };
     let mut causes = remaining(cx, namespace.name(), None);
     let failure = |kind: &str| namespace.true_condition(kind).and_then(|condition| condition.message.clone());
-    let (discovery, content) =
-        (failure("NamespaceDeletionDiscoveryFailure"), failure("NamespaceDeletionContentFailure"));
+    let discovery = failure("NamespaceDeletionDiscoveryFailure");
+    let content = failure("NamespaceDeletionContentFailure");
     if discovery.is_some() || content.is_some() {
         causes.extend(unavailable_apis(cx));
     }

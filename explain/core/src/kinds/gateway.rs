@@ -29,8 +29,9 @@ pub fn explain(cx: &Context<'_>, gateway: &Gateway) -> ExplainResult {
 
 /// Returns the problems of a Gateway, and of its listeners with these indexes.
 pub fn problems(cx: &Context<'_>, gateway: &Gateway, listeners: &[usize]) -> Vec<Finding> {
-    let (id, status, class) =
-        (ObjectId::of(gateway), GatewayKind::status(gateway), &gateway.spec.gateway_class_name);
+    let id = ObjectId::of(gateway);
+    let status = GatewayKind::status(gateway);
+    let class = &gateway.spec.gateway_class_name;
     // The status says enough if the class cannot be read.
     let found = cx.get::<GatewayClass>("", class);
     if matches!(found, Ok(None)) {
@@ -87,8 +88,9 @@ pub fn problems(cx: &Context<'_>, gateway: &Gateway, listeners: &[usize]) -> Vec
 }
 
 fn listener_problem(cx: &Context<'_>, gateway: &Gateway, index: usize) -> Option<Finding> {
-    let (id, listener, field) =
-        (ObjectId::of(gateway), gateway.spec.listeners.get(index)?, format!("spec.listeners[{index}]"));
+    let id = ObjectId::of(gateway);
+    let listener = gateway.spec.listeners.get(index)?;
+    let field = format!("spec.listeners[{index}]");
     // With several certificates, each can be for other hostnames.
     let hosts =
         if listener.tls.certificate_refs.len() == 1 { vec![listener.hostname.as_str()] } else { Vec::new() };

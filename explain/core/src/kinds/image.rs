@@ -112,7 +112,8 @@ pub fn create(name: &ImageName) -> Fix {
     if name.digest.is_some() {
         return Fix::guess("push the image with this digest again");
     }
-    let (namespace, text) = (&name.namespace, name.to_string());
+    let namespace = &name.namespace;
+    let text = name.to_string();
     Fix::guess(format!("build it with `orlop build -n {namespace} -t {} .`, or push it", quote(&text)))
 }
 

@@ -31,7 +31,8 @@ struct Path<'a> {
 
 pub fn explain(cx: &Context<'_>, ingress: &Ingress) -> ExplainResult {
     let id = ObjectId::of(ingress);
-    let (mut findings, mut notices) = (Vec::new(), Vec::new());
+    let mut findings = Vec::new();
+    let mut notices = Vec::new();
     match classes(cx).map(|classes| (dialect(&classes, ingress), classes)) {
         Ok((Ok(dialect), _)) => {
             findings.extend(annotation_problems(ingress, dialect));
@@ -96,7 +97,8 @@ fn reading(ingress: &Ingress, dialect: Dialect) -> Reading {
 }
 
 fn not_served(ingress: &Ingress, reason: &NotServed, classes: &[Class]) -> Finding {
-    let (id, field) = (ObjectId::of(ingress), "spec.ingressClassName");
+    let id = ObjectId::of(ingress);
+    let field = "spec.ingressClassName";
     let annotation = ingress.annotation(CLASS_ANNOTATION);
     let has_class =
         ingress.spec.as_ref().is_some_and(|spec| spec.ingress_class_name.is_some()) || annotation.is_some();

@@ -21,7 +21,8 @@ pub fn explain(cx: &Context<'_>, job: &Job) -> ExplainResult {
     let id = ObjectId::of(job);
     let Some(spec) = &job.spec else { return Ok(Vec::new()) };
     let status = job.status.clone().unwrap_or_default();
-    let (succeeded, failed) = (status.succeeded.unwrap_or(0), status.failed.unwrap_or(0));
+    let succeeded = status.succeeded.unwrap_or(0);
+    let failed = status.failed.unwrap_or(0);
     let counts = format!("{succeeded} of its pods succeeded, {failed} failed");
     if job.true_condition("Complete").or(job.true_condition("SuccessCriteriaMet")).is_some() {
         return Ok(vec![Finding::healthy("Complete", id, format!("is complete: {counts}"))]);
@@ -126,7 +127,8 @@ fn lingering_container(cx: &Context<'_>, pod: &Pod) -> Option<Finding> {
     let running =
         statuses.iter().find(|status| status.state.as_ref().is_some_and(|state| state.running.is_some()))?;
     let index = pod.spec.as_ref()?.containers.iter().position(|container| container.name == running.name)?;
-    let (template, name) = (cx.pod_template(pod), &running.name);
+    let template = cx.pod_template(pod);
+    let name = &running.name;
     let message =
         format!("is not complete while container {name} runs, although {} has succeeded", done.name);
     let summary = format!("if {name} is a sidecar, move it to initContainers, with restartPolicy: Always");

@@ -19,7 +19,8 @@ use crate::near_match::label_mismatch;
 const MAX_NOTICES: usize = 3;
 
 pub fn explain(cx: &Context<'_>, policy: &NetworkPolicy) -> ExplainResult {
-    let (id, spec) = (ObjectId::of(policy), policy.spec.clone().unwrap_or_default());
+    let id = ObjectId::of(policy);
+    let spec = policy.spec.clone().unwrap_or_default();
     let selector = spec.pod_selector.unwrap_or_default();
     let pods = cx.select::<Pod>(policy.namespace(), &label_selector(Some(&selector)))?;
     if pods.is_empty() {
@@ -33,7 +34,8 @@ pub fn explain(cx: &Context<'_>, policy: &NetworkPolicy) -> ExplainResult {
             return Ok(vec![finding.evidence(format!("a pod has the label {key}={value}"))]);
         }
     }
-    let (types, sampled) = (spec.policy_types.unwrap_or_default(), samples(&pods));
+    let types = spec.policy_types.unwrap_or_default();
+    let sampled = samples(&pods);
     let has_ingress = spec.ingress.is_some_and(|rules| !rules.is_empty());
     let has_egress = spec.egress.is_some_and(|rules| !rules.is_empty());
     for (kind, has_rules) in [("Ingress", has_ingress), ("Egress", has_egress)] {
@@ -60,7 +62,8 @@ pub fn explain(cx: &Context<'_>, policy: &NetworkPolicy) -> ExplainResult {
         let found = sampled.iter().flat_map(|pod| drops::notices(cx, pod, &|it| it.egress == is_egress));
         found.filter(|finding| finding.object == id).take(MAX_NOTICES).collect()
     };
-    let (mut findings, refused) = (own_drops(true), own_drops(false));
+    let mut findings = own_drops(true);
+    let refused = own_drops(false);
     findings.extend(warnings::recent(cx, &id, policy, &["PolicyTooLarge"]));
     // The event says which port an Ingress or route uses. Whether it is still blocked follows from the policies.
     let blocked = warnings::recent(cx, &id, policy, &["GatewayBlocked"]);

@@ -89,7 +89,8 @@ fn blocked_drain(cx: &Context<'_>, node: &Node) -> Option<Finding> {
             by_namespace.entry(pod.namespace()).or_default().push(pod);
         }
     }
-    let (mut blocked, mut causes) = (Vec::new(), Vec::new());
+    let mut blocked = Vec::new();
+    let mut causes = Vec::new();
     for (namespace, pods) in by_namespace {
         for budget in cx.list::<PodDisruptionBudget>(namespace).unwrap_or_default() {
             let selector = label_selector(budget.spec.as_ref().and_then(|spec| spec.selector.as_ref()));
@@ -113,7 +114,8 @@ fn blocked_drain(cx: &Context<'_>, node: &Node) -> Option<Finding> {
 
 /// Returns why a node is not ready; `None` if it is.
 fn readiness(cx: &Context<'_>, node: &Node) -> Option<Finding> {
-    let (id, name) = (ObjectId::of(node), node.name());
+    let id = ObjectId::of(node);
+    let name = node.name();
     let ready = node.condition("Ready");
     let is_new = cx.age(node.creation_timestamp()) < STARTUP;
     let check_agent =

@@ -111,9 +111,8 @@ pub(super) fn forwarded(
     };
     let nodes = visible_nodes(cx).unwrap_or_default();
     // A node that is down is a cause of its own.
-    let (entries, is_ready) = (Vec::from_iter(nodes.iter().filter(has_address)), |node: &Node| {
-        node.true_condition("Ready").is_some()
-    });
+    let entries = Vec::from_iter(nodes.iter().filter(has_address));
+    let is_ready = |node: &Node| node.true_condition("Ready").is_some();
     let from = Vec::from_iter(entries.iter().filter(|node| is_ready(node)).map(|node| node.name()));
     if from.is_empty() && !entries.is_empty() {
         return Vec::new();
@@ -162,7 +161,8 @@ fn check(cx: &Context<'_>, subject: &ObjectId, from: &[&str], targets: &BTreeMap
             return paths;
         }
     };
-    let (sees_nodes, is_certain) = (sees_nodes(cx), !from.is_empty());
+    let sees_nodes = sees_nodes(cx);
+    let is_certain = !from.is_empty();
     let is_running = |host: &&&HostStatus| {
         if sees_nodes {
             matches!(cx.get::<Node>("", &host.name), Ok(Some(node)) if node.true_condition("Ready").is_some())
@@ -185,8 +185,8 @@ fn check(cx: &Context<'_>, subject: &ObjectId, from: &[&str], targets: &BTreeMap
                 continue;
             }
         };
-        let (node, message) =
-            (ObjectId::named::<Node>("", from), format!("{statement} to {to}, which {why}"));
+        let node = ObjectId::named::<Node>("", from);
+        let message = format!("{statement} to {to}, which {why}");
         let mut finding = if is_certain {
             Finding::new(verdict, reason, node, message)
         } else if sees_nodes {

@@ -49,8 +49,8 @@ pub fn explain(cx: &Context<'_>, claim: &PersistentVolumeClaim) -> ExplainResult
 
 /// Returns the finding that a bound claim is smaller than its request.
 fn not_grown(claim: &PersistentVolumeClaim) -> Option<Finding> {
-    let (capacity, requested) =
-        (storage_bytes(claim.status.as_ref()?.capacity.as_ref()), requested_bytes(claim));
+    let capacity = storage_bytes(claim.status.as_ref()?.capacity.as_ref());
+    let requested = requested_bytes(claim);
     if capacity <= 0 || requested <= capacity {
         return None;
     }

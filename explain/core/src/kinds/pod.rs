@@ -207,7 +207,8 @@ fn setting_up(subject: &Subject<'_>) -> Finding {
 
 /// Explains a pod that is not ready, although none of its containers has a problem.
 fn not_ready(subject: &Subject<'_>) -> Finding {
-    let (pod, containers) = (subject.pod, subject.containers());
+    let pod = subject.pod;
+    let containers = subject.containers();
     let regular = || containers.iter().filter(|container| !container.is_init);
     if let Some(done) = regular().find(|container| container.current_exit().is_some()) {
         let message = format!("is running, and its {done} has completed");

@@ -163,7 +163,8 @@ fn accounts(binding: &Value) -> impl Iterator<Item = (usize, ObjectId)> {
 
 /// Returns what a binding allows.
 fn grants(cx: &Context<'_>, binding: &Value) -> String {
-    let (id, role) = (id_of(binding), role_of(binding));
+    let id = id_of(binding);
+    let role = role_of(binding);
     let stored = cx.get_json(&role).ok().flatten().unwrap_or_default();
     let join = |list: &Value| list.as_array().into_iter().flatten().map(text).collect::<Vec<_>>().join(",");
     let rules = stored["rules"].as_array().into_iter().flatten().take(MAX_SHOWN);
@@ -184,7 +185,8 @@ fn grants(cx: &Context<'_>, binding: &Value) -> String {
 
 /// Returns the one field that keeps a rule of a binding from allowing a request for one of its resources.
 fn near_rule(cx: &Context<'_>, binding: &Value, request: &DeniedRequest) -> Option<String> {
-    let (id, role) = (id_of(binding), role_of(binding));
+    let id = id_of(binding);
+    let role = role_of(binding);
     let stored = cx.get_json(&role).ok()??;
     stored["rules"].as_array()?.iter().enumerate().find_map(|(index, rule)| {
         let has = |field: &str, value: &str| {

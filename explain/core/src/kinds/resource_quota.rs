@@ -8,7 +8,8 @@ use crate::context::{Context, ExplainResult};
 
 pub fn explain(_: &Context<'_>, id: &ObjectId, object: &Value) -> ExplainResult {
     let quota = Quota::of(object);
-    let (mut full, mut others) = (Vec::new(), Vec::new());
+    let mut full = Vec::new();
+    let mut others = Vec::new();
     for (name, hard) in &quota.hard {
         let Some(used) = quota.used.get(name) else {
             return Ok(vec![Finding::starting("UsageUnknown", id.clone(), "has not been counted yet")]);

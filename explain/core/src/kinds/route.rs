@@ -212,8 +212,8 @@ impl<'a> Route<'a> {
     }
 
     fn namespace_refused(&self, gateway: &ObjectId, (index, listener): (usize, &ListenerSpec)) -> Finding {
-        let (field, namespace) =
-            (format!("spec.listeners[{index}].allowedRoutes"), self.id.namespace.as_str());
+        let field = format!("spec.listeners[{index}].allowedRoutes");
+        let namespace = self.id.namespace.as_str();
         let message =
             format!("does not allow routes of namespace {namespace} on the listener {}", listener.name);
         let finding =
@@ -252,8 +252,8 @@ impl<'a> Route<'a> {
         let used = references
             .filter(|(_, backend)| backend.weight != Some(0) && backend.reference.is("", "Service"));
         let problems = used.filter_map(|(number, backend)| {
-            let (reference, path) =
-                (&backend.reference, format!("spec.rules[{index}].backendRefs[{number}]"));
+            let reference = &backend.reference;
+            let path = format!("spec.rules[{index}].backendRefs[{number}]");
             let service =
                 ObjectId::named::<Service>(reference.namespace_or(&self.id.namespace), &reference.name);
             let refusal = self.unresolved().filter(|condition| {

@@ -50,11 +50,13 @@ struct Unschedulable<'a> {
 
 /// Explains a pod without `spec.nodeName`. The result is never empty.
 pub fn explain_unscheduled(cx: &Context<'_>, pod: &Pod) -> ExplainResult {
-    let (info, template) = (PodInfo::read(pod), cx.pod_template(pod));
+    let info = PodInfo::read(pod);
+    let template = cx.pod_template(pod);
     // Replicas have the same result, unless they have claims.
     let finding = match pod.controller().filter(|_| !template.prefix.is_empty() && info.claims.is_empty()) {
         Some(owner) => {
-            let (class, is_nominated) = (&info.equivalence_class.id, info.nominated_node.is_some());
+            let class = &info.equivalence_class.id;
+            let is_nominated = info.nominated_node.is_some();
             let key = format!("{} {} {is_nominated} {class} {:?}", owner.uid, info.gated, info.labels);
             let shared = cx.cached(&key, || ReplicaFinding(explain(cx, pod, &info, &template)));
             Finding { object: ObjectId::of(pod), ..shared.0.clone() }
@@ -208,7 +210,8 @@ pub(super) fn change(template: &PodTemplate, summary: &str, field: &str, value: 
     if !has_mutable_template(template) {
         return Fix::guess(format!("{summary}, and create {} again", template.object));
     }
-    let (object, field) = (template.object.clone(), template.field(field));
+    let object = template.object.clone();
+    let field = template.field(field);
     Fix::simulated(summary).write(match value {
         Some(value) => Write::set(object, field, value),
         None => Write::remove(object, field),

@@ -244,7 +244,8 @@ pub(super) fn unready_pods(cx: &Context<'_>, service: &Service) -> Result<Vec<Ar
 
 /// Returns the pods in the Endpoints object. Unlike the selector, it needs no pass over all pods of the namespace.
 fn published_pods(cx: &Context<'_>, service: &Service) -> Result<Vec<Arc<Pod>>, Unreadable> {
-    let (namespace, name) = (service.namespace(), service.name());
+    let namespace = service.namespace();
+    let name = service.name();
     if !cx.may(&Permission::new("get", "", "endpoints", namespace), name) {
         return Ok(Vec::new());
     }

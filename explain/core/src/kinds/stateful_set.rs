@@ -20,7 +20,8 @@ use crate::context::{Context, ExplainResult};
 const PARTITION: &str = "spec.updateStrategy.rollingUpdate.partition";
 
 pub fn explain(cx: &Context<'_>, set: &StatefulSet) -> ExplainResult {
-    let (id, spec) = (ObjectId::of(set), &set.spec);
+    let id = ObjectId::of(set);
+    let spec = &set.spec;
     let pods = cx.controlled_by::<Pod>(set)?;
     let wanted = workload::count(spec.replicas.unwrap_or(1));
     let strategy = spec.update_strategy.as_ref();

@@ -55,7 +55,8 @@ impl Replicas<'_> {
         }
         let (notices, causes): (Vec<Finding>, Vec<Finding>) =
             causes.into_iter().partition(|cause| cause.verdict == Verdict::Notice);
-        let (id, wanted) = (self.id.clone(), self.wanted);
+        let id = self.id.clone();
+        let wanted = self.wanted;
         let state = match self.outdated {
             0 => format!("has {ready} of {wanted} pods ready"),
             old => format!("has not finished its rollout: {ready} of {wanted} pods ready, {old} outdated"),

@@ -19,7 +19,8 @@ const ASSUMPTION: &str = "a new revision of an App causes no crashes, and no err
 pub(super) fn add_effects(view: &View<'_>, states: [&Snapshot; 2], report: &mut Report) {
     let mut seen = BTreeSet::new();
     for change in std::mem::take(&mut report.changes) {
-        let (id, action) = (change.object.clone(), change.action);
+        let id = change.object.clone();
+        let action = change.action;
         report.changes.push(change);
         if !id.is::<App>()
             || matches!(action, Action::Refused | Action::Unchanged)

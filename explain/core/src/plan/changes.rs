@@ -43,7 +43,8 @@ pub(super) fn write(
         (Ok(_), Some(Err(_))) => (Action::Configured, vec!["you may not read its fields".to_owned()]),
         (Ok(after), Some(Ok(before))) => {
             let parse = |json: &[u8]| serde_json::from_slice::<Value>(json).unwrap_or_default();
-            let (mut before, mut after) = (parse(&before), parse(&after));
+            let mut before = parse(&before);
+            let mut after = parse(&after);
             let has_revision =
                 write.object.is::<App>() && take_revision(&mut before) != take_revision(&mut after);
             let mut fields = changed_fields(&before, &after);
@@ -62,7 +63,8 @@ fn take_revision(app: &mut Value) -> [Option<Value>; 3] {
 
 pub(super) fn changed_fields(before: &Value, after: &Value) -> Vec<String> {
     let is_secret = before["kind"] == "Secret";
-    let (mut lines, mut omitted) = (Vec::new(), 0_usize);
+    let mut lines = Vec::new();
+    let mut omitted = 0_usize;
     compare("", before, after, &mut |path, old, new| {
         let show = |value: &Value| match value {
             Value::Null => "(none)".to_owned(),

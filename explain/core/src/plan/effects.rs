@@ -48,7 +48,8 @@ impl Baseline {
             }
             let is_expected = !is_outage || ["DaemonSet", "Job", "Node"].contains(&workload.kind.as_str());
             if *pending > 0 {
-                let (pods, reason) = (count_pods(*pending), &effect.pending_reason);
+                let pods = count_pods(*pending);
+                let reason = &effect.pending_reason;
                 report.problems.push(format!("{name} is left with {pods} Pending: {reason}"));
             } else if ready_after < ready_before && !is_expected {
                 let pods = count_pods(ready_before - ready_after);

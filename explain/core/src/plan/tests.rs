@@ -43,7 +43,8 @@ struct Fixture {
 
 #[test]
 fn fixtures() {
-    let (mut fixture, mut common) = (Fixture::new(), None);
+    let mut fixture = Fixture::new();
+    let mut common = None;
     for (index, line) in include_str!("testdata/plans.txt").lines().enumerate() {
         let (verb, rest) = line.split_once(' ').unwrap_or((line, ""));
         // The test runner shows it if the step panics.
@@ -76,7 +77,8 @@ fn cycle_of_controllers_does_not_settle() {
 
 /// Returns a node and a Deployment, whose pods one controller creates on that node and another one evicts.
 fn eviction_cycle() -> [Value; 2] {
-    let (mut node, [mut deployment, _]) = (node("tainted", "1"), app("cycle", 1, "1"));
+    let mut node = node("tainted", "1");
+    let [mut deployment, _] = app("cycle", 1, "1");
     node["spec"] = json!({"taints": [{"key": "reserved", "effect": "NoExecute"}]});
     deployment["spec"]["template"]["spec"]["nodeName"] = "tainted".into();
     [node, deployment]
@@ -85,7 +87,8 @@ fn eviction_cycle() -> [Value; 2] {
 /// Uses a lower limit than a plan, which an unoptimised build would take minutes to reach.
 fn assert_does_not_settle(fixture: &Fixture, object: Value) {
     let writes = [apply(object)];
-    let (derived, user) = (StateIndexes::build(&fixture.snapshot), admin());
+    let derived = StateIndexes::build(&fixture.snapshot);
+    let user = admin();
     let view = View::new(
         ClusterState { snapshot: &fixture.snapshot, derived: &derived, config: &fixture.config },
         &user,
@@ -102,12 +105,15 @@ impl Fixture {
     fn new() -> Self {
         let mut config = ApiServerConfig::new(vec![SigningKey::from_seed(&[7; 32]).unwrap()]);
         config.component_roles = controller_core::registry::roles();
-        let (mut store, mut rng) = (StateMachine::new(), rand::rngs::StdRng::seed_from_u64(1));
+        let mut store = StateMachine::new();
+        let mut rng = rand::rngs::StdRng::seed_from_u64(1);
         let now = "2026-01-01T00:00:00Z".parse().unwrap();
         let txns = bootstrap::bootstrap_txns(store.snapshot(), &config, now, &mut IdGenerator::new(&mut rng));
         txns.iter().for_each(|txn| drop(store.commit(txn)));
         let voters = vec![Voter { name: "server".into(), is_reachable: true }];
-        let (snapshot, report, previous) = (store.snapshot().clone(), Report::default(), Report::default());
+        let snapshot = store.snapshot().clone();
+        let report = Report::default();
+        let previous = Report::default();
         Self { snapshot, config, now, user: admin(), voters, report, previous }
     }
 
@@ -134,10 +140,8 @@ impl Fixture {
             }
             "delete" => {
                 let write = apply(yaml(text));
-                let (path, body) = (
-                    format!("{}/{}", write.path, write.object.name),
-                    json!({"propagationPolicy": "Foreground"}),
-                );
+                let path = format!("{}/{}", write.path, write.object.name);
+                let body = json!({"propagationPolicy": "Foreground"});
                 let writes = vec![WriteRequest { method: "DELETE".into(), path, body, ..write }];
                 self.plan(&PlanSpec { writes, ..PlanSpec::default() });
             }
@@ -153,7 +157,8 @@ impl Fixture {
     }
 
     fn apply(&mut self, objects: Vec<Value>) {
-        let (derived, user) = (StateIndexes::build(&self.snapshot), admin());
+        let derived = StateIndexes::build(&self.snapshot);
+        let user = admin();
         let state = ClusterState { snapshot: &self.snapshot, derived: &derived, config: &self.config };
         let writes: Vec<WriteRequest> = objects.into_iter().map(apply).collect();
         let after = simulate(&View::new(state, &user), &writes, self.now).unwrap();
@@ -202,7 +207,9 @@ fn apply(mut body: Value) -> WriteRequest {
     let is_own = builtin.is_none();
     let own = || apiserver_core::cluster_state::orlop_registry::stored().find(|it| it.kind == text("/kind"));
     let resource = builtin.or_else(own).unwrap();
-    let (group, version, plural): (&str, &str, &str) = (&resource.group, &resource.version, &resource.plural);
+    let group: &str = &resource.group;
+    let version: &str = &resource.version;
+    let plural: &str = &resource.plural;
     let mapping = RestMapping::new(group, version, text("/kind"), plural, resource.namespaced());
     let namespace = if resource.namespaced() { "default" } else { "" };
     let object = ObjectId::new(group, text("/kind"), namespace, text("/metadata/name"));

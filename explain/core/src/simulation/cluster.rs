@@ -247,7 +247,8 @@ impl<'a> Cluster<'a> {
         for pod in self.nodes.pods.values() {
             let waits = api_typed::pod::node_name(pod).is_none() && api_typed::pod::is_active(pod);
             if waits && filter(pod) && self.caller.may_need_devices(&PodInfo::read(pod)) {
-                let (name, namespace) = (pod.name(), pod.namespace());
+                let name = pod.name();
+                let namespace = pod.namespace();
                 return Err(SimulationError::Unsupported(format!(
                     "pod/{name} in namespace {namespace} needs devices, whose allocation is not simulated"
                 )));
@@ -302,7 +303,8 @@ impl<'a> Cluster<'a> {
         self.discover();
         let snapshot = self.api.state().snapshot.clone();
         let now = self.api.now;
-        let (caller, mut objects) = (self.caller, Vec::new());
+        let caller = self.caller;
+        let mut objects = Vec::new();
         let mut decoded = caller.simulation_cache.borrow_mut();
         self.manager.update(now.wall, |cache| {
             for prefix in self.informers.prefixes() {
@@ -380,7 +382,8 @@ impl<'a> Cluster<'a> {
         loop {
             self.deliver()?;
             self.poll_heartbeats();
-            let (work, mut timers) = (self.api.work, Vec::new());
+            let work = self.api.work;
+            let mut timers = Vec::new();
             while self.nodes.step(&mut self.api, self.caller) {
                 self.deliver()?;
             }

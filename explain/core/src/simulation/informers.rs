@@ -93,11 +93,14 @@ impl Informers {
 
     /// Returns the resources that `current` serves, and follows the metadata of those that `caller` may list.
     pub fn discover(&mut self, current: &View<'_>, caller: &View<'_>) -> ApiResources {
-        let (mut served, mut seen) = (ApiResources::default(), BTreeSet::new());
+        let mut served = ApiResources::default();
+        let mut seen = BTreeSet::new();
         let verbs = ["delete", "list", "watch"].map(str::to_owned);
         for resource in current.resources() {
-            let (group, plural): (&str, &str) = (&resource.group, &resource.plural);
-            let (version, kind): (&str, &str) = (&resource.version, &resource.kind);
+            let group: &str = &resource.group;
+            let plural: &str = &resource.plural;
+            let version: &str = &resource.version;
+            let kind: &str = &resource.kind;
             let mapping = RestMapping::new(group, version, kind, plural, resource.namespaced());
             let is_deletable = resource.verbs.contains(&ResourceVerb::Delete);
             served.preferred_versions.entry(group.to_owned()).or_insert_with(|| version.to_owned());

@@ -172,7 +172,8 @@ impl Nodes {
 
     /// A write that admission refuses is not repeated: the pod stays as it is, as it would in the cluster.
     fn sync_pod(&mut self, api: &mut ApiServer<'_>, caller: &View<'_>, pod: &Pod) {
-        let (target, now) = (ObjectRef::to(pod), api.now.wall);
+        let target = ObjectRef::to(pod);
+        let now = api.now.wall;
         let is_of_job = pod.controller().is_some_and(|owner| owner.kind == "Job");
         if is_stopping(pod) {
             if !is_terminal(pod) {

@@ -111,7 +111,9 @@ mod tests {
 
     #[test]
     fn entries_stay_while_they_are_used() {
-        let (cache, used, unused) = (ObjectCache::default(), value("a"), value("b"));
+        let cache = ObjectCache::default();
+        let used = value("a");
+        let unused = value("b");
         assert_eq!([decode(&cache, &used, 1), decode(&cache, &unused, 2)], [1, 2]);
         for _ in 0..2 {
             assert!(cache.evict_unused());
@@ -124,7 +126,8 @@ mod tests {
 
     #[test]
     fn size_is_bounded() {
-        let (cache, small) = (ObjectCache::default(), value("a"));
+        let cache = ObjectCache::default();
+        let small = value("a");
         decode(&cache, &value(vec![0; MAX_BYTES]), 1);
         assert_eq!([decode(&cache, &small, 2), decode(&cache, &small, 3)], [2, 3]);
     }

@@ -60,7 +60,8 @@ impl View<'_> {
         api::work::charge(stored.iter().map(|(_, json)| json.len()).sum());
         let mut known = listed.0.iter().map(|(key, json)| (key, json)).peekable();
         // A value that was packed meanwhile is no change, but its plain copy must not be kept.
-        let (mut changed, mut is_outdated) = (Vec::new(), false);
+        let mut changed = Vec::new();
+        let mut is_outdated = false;
         for &(key, json) in &stored {
             if known.next_if(|(_, other)| other.address() == json.address()).is_some() {
                 continue;

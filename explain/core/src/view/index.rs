@@ -96,7 +96,8 @@ impl View<'_> {
         uid: &str,
         reference: &dyn Fn(&StoredValue) -> Option<String>,
     ) -> Result<Vec<Arc<K>>, Unreadable> {
-        let (group, plural) = (K::group(&()), K::plural(&()));
+        let group = K::group(&());
+        let plural = K::plural(&());
         let mut indexes = self.indexes.references.borrow_mut();
         let index = indexes.entry(format!("{group}/{plural}/{namespace}")).or_default();
         if index.searches < MAX_SEARCHES {

@@ -25,10 +25,12 @@ fn reaching_the_limit_of_decoded_objects_changes_no_finding() {
         });
     let size: usize = objects.iter().map(|(_, json)| json.len()).sum();
     let snapshot = Snapshot::for_tests(objects);
-    let (derived, config) = (StateIndexes::build(&snapshot), ApiServerConfig::new(Vec::new()));
+    let derived = StateIndexes::build(&snapshot);
+    let config = ApiServerConfig::new(Vec::new());
     let state = ClusterState { snapshot: &snapshot, derived: &derived, config: &config };
     let user = User::authenticated("caller", &[user::MASTERS.to_owned()]);
-    let (registry, observations) = (crate::kinds::registry(), Observations::new());
+    let registry = crate::kinds::registry();
+    let observations = Observations::new();
     let now: Timestamp = "2026-01-01T00:00:00Z".parse().unwrap();
     let explain = |decoded_bytes: usize| {
         let view = View::new(state, &user);

@@ -151,7 +151,8 @@ impl<'a> Reports<'a> {
 
     /// Returns the path between two nodes; `None` if one of them is no host.
     pub fn pair(&self, a: &str, b: &str) -> Option<Pair> {
-        let (a, b) = (*self.hosts.get(a)?, *self.hosts.get(b)?);
+        let a = *self.hosts.get(a)?;
+        let b = *self.hosts.get(b)?;
         let mut pair = Pair {
             nodes: [a.name.clone(), b.name.clone()],
             state: PathState::Down,

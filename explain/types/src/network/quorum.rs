@@ -39,7 +39,9 @@ pub(super) fn evaluate<'a>(reports: &Reports<'a>, names: &'a [String]) -> (Quoru
     if has_quorum(reports, &voters, None) == Link::No {
         return (Quorum::Unknown, Vec::new());
     }
-    let (mut needed, mut findings, mut known) = (Vec::new(), Vec::new(), Quorum::Tolerant);
+    let mut needed = Vec::new();
+    let mut findings = Vec::new();
+    let mut known = Quorum::Tolerant;
     for lost in &voters {
         match has_quorum(reports, &voters, Some(lost.name)) {
             Link::Yes => {}

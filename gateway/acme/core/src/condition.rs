@@ -48,7 +48,8 @@ pub(crate) fn write(source: &Source, condition: Option<&Condition>, now: Timesta
             (None, json!({"metadata": {"annotations": {CONDITION: wanted.as_ref().map(Value::to_string)}}}))
         }
     };
-    let (target, precondition) = (source.target.clone(), source.version.clone());
+    let target = source.target.clone();
+    let precondition = source.version.clone();
     Some(ApiWrite::Patch { target, subresource, precondition, kind: PatchType::Merge, body })
 }
 
@@ -69,7 +70,8 @@ impl Condition {
 
     /// Returns the event that reports this condition.
     pub fn event(&self, source: &Source) -> EventInfo {
-        let (resource, key) = (&source.target.resource, &source.target.key);
+        let resource = &source.target.resource;
+        let key = &source.target.key;
         let is_normal = matches!(self.reason, Reason::Issued | Reason::Pending);
         EventInfo {
             regarding: ObjectReference {

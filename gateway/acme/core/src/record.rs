@@ -130,7 +130,8 @@ impl Record {
         if self.request == digest {
             return self;
         }
-        let (namespace, name) = (request.secret.namespace.to_string(), request.secret.name.to_string());
+        let namespace = request.secret.namespace.to_string();
+        let name = request.secret.name.to_string();
         Self {
             namespace,
             name,
@@ -241,7 +242,8 @@ mod tests {
 
     #[test]
     fn failures_and_orders_from_the_future_delay_nothing() {
-        let (now, mut record) = (Timestamp::UNIX_EPOCH, Record::default());
+        let now = Timestamp::UNIX_EPOCH;
+        let mut record = Record::default();
         let ahead = after(now, Duration::from_secs(2 * HOUR));
         record.count_order(ahead);
         record.fail(Failure::not_owned(), None, ahead, 0.0);

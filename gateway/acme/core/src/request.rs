@@ -132,7 +132,8 @@ impl Request {
         let wanted = || sources.iter().filter_map(|source| source.secrets.get(&*secret.name));
         let mut names = wanted().flat_map(|wanted| &wanted.issuers).map(String::as_str);
         let mut challenges = sources.iter().map(|source| source.challenge.as_deref());
-        let (name, challenge) = (names.next(), challenges.next().flatten());
+        let name = names.next();
+        let challenge = challenges.next().flatten();
         if names.any(|other| Some(other) != name) || challenges.any(|other| other != challenge) {
             return Err(RequestError::ConflictingSettings);
         }

@@ -101,7 +101,8 @@ pub fn write(
         let namespace = request.secret.namespace.to_string();
         return Some(ApiWrite::Create { resource: RestMapping::of::<Secret>(), namespace, object: body });
     };
-    let (target, precondition) = (ObjectRef::to(secret), Precondition::same_version(secret));
+    let target = ObjectRef::to(secret);
+    let precondition = Precondition::same_version(secret);
     is_owned(secret).then_some(ApiWrite::Patch {
         target,
         subresource: None,
@@ -142,8 +143,8 @@ impl Certificate {
         if !request.hostnames.iter().all(|hostname| names.contains(&GeneralName::DNSName(hostname))) {
             return None;
         }
-        let (start, end) =
-            (certificate.validity().not_before.timestamp(), certificate.validity().not_after.timestamp());
+        let start = certificate.validity().not_before.timestamp();
+        let end = certificate.validity().not_after.timestamp();
         let jitter = (end - start) / 15 * i64::from(*certificate.raw_serial().last()?) / 255;
         Some(Self {
             not_after: Timestamp::from_second(end).unwrap_or(Timestamp::MAX),

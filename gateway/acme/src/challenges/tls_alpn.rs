@@ -87,7 +87,8 @@ mod tests {
     fn challenge() -> (Certificate, TlsAcceptor) {
         let mut params = CertificateParams::new(["a.example".to_owned()]).unwrap();
         params.custom_extensions.push(CustomExtension::new_acme_identifier(&[0; 32]));
-        let (key, provider) = (KeyPair::generate().unwrap(), Arc::new(default_provider()));
+        let key = KeyPair::generate().unwrap();
+        let provider = Arc::new(default_provider());
         let issued = params.self_signed(&key).unwrap();
         let signer = provider.key_provider.load_private_key(PrivateKeyDer::Pkcs8(key.serialize_der().into()));
         let served = SingleCertAndKey::from(CertifiedKey::new(vec![issued.der().clone()], signer.unwrap()));

@@ -77,7 +77,8 @@ pub(super) fn sign(mut message: Message, key: &TsigKey, now: Timestamp) -> io::R
         TsigAlgorithm::Sha384 => (tsig::TsigAlgorithm::HmacSha384, hmac::HMAC_SHA384),
         TsigAlgorithm::Sha512 => (tsig::TsigAlgorithm::HmacSha512, hmac::HMAC_SHA512),
     };
-    let (name, time) = (absolute(&key.name)?, now.as_second().unsigned_abs());
+    let name = absolute(&key.name)?;
+    let time = now.as_second().unsigned_abs();
     let mut data = TSIG::new(algorithm, time, FUDGE, Vec::new(), message.metadata.id, None, Vec::new());
     let mut signed = message.to_vec().map_err(io::Error::other)?;
     let mut variables = Vec::new();

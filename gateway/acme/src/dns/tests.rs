@@ -21,15 +21,16 @@ async fn serve(responses: Vec<(u16, Value)>) -> (String, JoinHandle<Vec<String>>
     let task = tokio::spawn(async move {
         let mut requests = Vec::new();
         for (status, response) in responses {
-            let (mut stream, mut head) = (BufReader::new(listener.accept().await.unwrap().0), String::new());
+            let mut stream = BufReader::new(listener.accept().await.unwrap().0);
+            let mut head = String::new();
             while !head.ends_with("\r\n\r\n") {
                 assert_ne!(stream.read_line(&mut head).await.unwrap(), 0);
             }
             let header = |start: &str| head.lines().find_map(|line| line.strip_prefix(start));
             let mut body = vec![0; header("content-length: ").map_or(0, |it| it.parse().unwrap())];
             stream.read_exact(&mut body).await.unwrap();
-            let (line, token) =
-                (head.split(" HTTP/").next().unwrap(), header("authorization: Bearer ").unwrap());
+            let line = head.split(" HTTP/").next().unwrap();
+            let token = header("authorization: Bearer ").unwrap();
             requests.push(format!("{line} {token} {}", String::from_utf8(body).unwrap()));
             let response = format!("HTTP/1.1 {status} X\r\nconnection: close\r\n\r\n{response}");
             stream.write_all(response.as_bytes()).await.unwrap();
@@ -42,7 +43,8 @@ async fn serve(responses: Vec<(u16, Value)>) -> (String, JoinHandle<Vec<String>>
 #[tokio::test]
 async fn cloudflare_changes_only_the_record_with_the_value() {
     let ok = |result: Value| (200, json!({"success": true, "result": result}));
-    let (other, own) = (json!({"id": "1", "content": "w"}), json!({"id": "2", "content": "\"v\""}));
+    let other = json!({"id": "1", "content": "w"});
+    let own = json!({"id": "2", "content": "\"v\""});
     for (change, existing, expected) in [
         (Change::Add, json!([other]), Some("POST /zones/z/dns_records t {")),
         (Change::Add, json!([other, own]), None),

@@ -37,7 +37,8 @@ fn is_known(line: &str) -> bool {
         return false;
     };
     // As in nginx, a quote only counts at the start of an argument.
-    let (mut quote, mut previous) = (None, ' ');
+    let mut quote = None;
+    let mut previous = ' ';
     for character in arguments.chars() {
         match (quote, character) {
             (_, '\\') | (None, ';' | '{' | '}' | '#') => return false,

@@ -126,7 +126,8 @@ mod tests {
 
     #[test]
     fn bounds_hold_for_each_client_after_merges() {
-        let (mut sum, mut exact) = (ByClient::default(), BTreeMap::new());
+        let mut sum = ByClient::default();
+        let mut exact = BTreeMap::new();
         for part in 0..20_u64 {
             let mut counts = ByClient::default();
             for request in 0..500 {

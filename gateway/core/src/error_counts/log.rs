@@ -81,7 +81,8 @@ impl ErrorLog {
     pub fn query(&self, now: u64, query: &Query) -> RouteCounts {
         let mut counts = RouteCounts::default();
         for bucket in self.coarse.iter().chain(&self.fine) {
-            let (oldest, newest) = (now.saturating_sub(bucket.start), now.checked_sub(bucket.end));
+            let oldest = now.saturating_sub(bucket.start);
+            let newest = now.checked_sub(bucket.end);
             if oldest <= query.observed {
                 counts.during.add(&bucket.counts);
             } else if oldest <= query.baseline_start && newest.is_some_and(|age| age >= query.baseline_end) {

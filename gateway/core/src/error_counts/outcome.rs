@@ -59,7 +59,8 @@ mod tests {
 
     #[test]
     fn only_failures_of_the_server_are_errors() {
-        let (success, error) = (Some(Outcome::Success), Some(Outcome::Error));
+        let success = Some(Outcome::Success);
+        let error = Some(Outcome::Error);
         for (status, grpc, expected) in [
             (200, "0", success),
             (404, "0", success),

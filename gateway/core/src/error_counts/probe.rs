@@ -144,8 +144,9 @@ mod tests {
         let hosts = vec![VirtualHost::new("", Protocol::Https(ServerTls::default(), routes))];
         let listeners = vec![Listener { address: "0.0.0.0:443".parse().unwrap(), hosts }];
         let config = Config { listeners, ..Config::default() };
-        let (router, targets, trusted_proxies) =
-            (&Router::new(&config), targets(&config), &Default::default());
+        let router = &Router::new(&config);
+        let targets = targets(&config);
+        let trusted_proxies = &Default::default();
         let context = Context {
             router,
             acme: &config.acme,

@@ -88,7 +88,8 @@ impl ForwardAuth {
     /// The server has rules for hosts and paths, so it learns their normal form. It gets no `X-Forwarded-*` that selects
     /// such a rule from a trusted proxy either: many pass on what their client has sent.
     pub(crate) fn request(&self, matched: &Matched<'_>, original: &Parts) -> Option<(Uri, Parts)> {
-        let (sent_uri, matched) = (matched.request_uri().as_bytes(), &matched.normalized()?);
+        let sent_uri = matched.request_uri().as_bytes();
+        let matched = &matched.normalized()?;
         let url = Uri::try_from(self.url.expand(matched, original, None)).ok()?;
         let mut request = original.clone();
         let query = url.query().map(|query| format!("?{query}")).unwrap_or_default();
@@ -101,7 +102,8 @@ impl ForwardAuth {
         if original.extensions.get::<StrippedPrefix>().is_none() {
             request.headers.remove("x-forwarded-prefix");
         }
-        let (method, original_url) = (original.method.as_str().as_bytes(), matched.url());
+        let method = original.method.as_str().as_bytes();
+        let original_url = matched.url();
         // As in Traefik, earlier filters have changed it.
         let current_uri = with_path(&original.uri, normalize(original.uri.path())?.into_owned())?.to_string();
         let described: Vec<(&'static str, &[u8])> = match self.dialect {

@@ -87,7 +87,9 @@ impl SessionPolicy {
     /// Parses `SERVICE.ENDPOINT.TIME`, unless it has expired.
     fn parse(&self, value: &[u8], now: u64) -> Option<(u64, u64)> {
         let mut numbers = str::from_utf8(value).ok()?.split('.').map(|it| u64::from_str_radix(it, 16).ok());
-        let (service, endpoint, issued) = (numbers.next()??, numbers.next()??, numbers.next()??);
+        let service = numbers.next()??;
+        let endpoint = numbers.next()??;
+        let issued = numbers.next()??;
         let is_current = self.lifetime_seconds.is_none_or(|lifetime| now.saturating_sub(issued) < lifetime);
         is_current.then_some((service, endpoint))
     }

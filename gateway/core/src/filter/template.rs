@@ -40,7 +40,8 @@ enum Part {
 
 impl Template {
     pub(super) fn new(template: &model::Template) -> Result<Template, RouteError> {
-        let (mut parts, mut rest) = (Vec::new(), template.0.as_str());
+        let mut parts = Vec::new();
+        let mut rest = template.0.as_str();
         while let Some((text, variable)) = rest.split_once('$') {
             parts.push(Part::Text(text.to_owned()));
             let name;
@@ -68,7 +69,8 @@ impl Template {
         request: &Parts,
         groups: Option<&Captures<'_>>,
     ) -> Vec<u8> {
-        let (mut text, query) = (Vec::new(), matched.uri.query().unwrap_or_default());
+        let mut text = Vec::new();
+        let query = matched.uri.query().unwrap_or_default();
         for part in &self.0 {
             let computed: String;
             text.extend_from_slice(match part {

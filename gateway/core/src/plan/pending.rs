@@ -89,7 +89,8 @@ impl<'a> Pending<'a> {
         head: &mut Parts,
         random: &mut impl FnMut() -> u64,
     ) -> Option<&'a str> {
-        let (context, listener) = (self.cursor.context, self.cursor.listener);
+        let context = self.cursor.context;
+        let listener = self.cursor.listener;
         let host = head.headers.get(header::HOST)?.clone();
         let host_name = message::host_name(&host)?;
         let (scheme, default_port) = if url.scheme_str()? == "https" { ("https", 443) } else { ("http", 80) };

@@ -111,8 +111,8 @@ impl Fixture {
                 Check::ForwardAuth(server) => match pending.auth_request(*server, request, &mut || 0) {
                     Ok((service, head)) => {
                         auth_request = Some((service.to_owned(), head));
-                        let (status, headers) =
-                            (self.auth_response.0.try_into().unwrap(), headers(self.auth_response.1));
+                        let status = self.auth_response.0.try_into().unwrap();
+                        let headers = headers(self.auth_response.1);
                         pending.auth_verdict(*server, (status, &headers), request, &mut plan.effects)
                     }
                     Err(failure) => Verdict::Respond(failure.response(false)),
@@ -531,8 +531,8 @@ fn source_ranges_hold_for_each_host_of_a_shared_port() {
         ..model::VirtualHost::new(hostname, Protocol::Http(vec![route(hostname, Match::default())]))
     };
     let fixture = Fixture::http(Vec::new());
-    let (address, hosts) =
-        (fixture.connection.listener, vec![host("a.com", "203.0.113.0/24"), host("b.com", "10.0.0.0/8")]);
+    let address = fixture.connection.listener;
+    let hosts = vec![host("a.com", "203.0.113.0/24"), host("b.com", "10.0.0.0/8")];
     let router = Router::new(&Config { listeners: vec![Listener { address, hosts }], ..Config::default() });
     let admits = |client: [u8; 4]| router.listener(address).unwrap().admits(client.into());
     assert!(admits([203, 0, 113, 9]) && !admits([192, 0, 2, 1]));

@@ -127,7 +127,8 @@ impl Group {
         file.write_all_at(&bitmap.0, offset_of(inode_bitmap))?;
         descriptors.set(self.position(), &descriptor.0);
 
-        let (used, size) = (self.share_of(self.first_data_block() + data_blocks), self.share_of(blocks));
+        let used = self.share_of(self.first_data_block() + data_blocks);
+        let size = self.share_of(blocks);
         let mut bitmap = Record::zeroed(BLOCK_SIZE);
         bitmap.set_bits(0..used, true);
         bitmap.set_bits(size..BLOCKS_PER_GROUP, true);
@@ -144,7 +145,8 @@ impl Group {
         blocks: u32,
         descriptors: &mut Record,
     ) -> io::Result<u32> {
-        let (old_size, size) = (self.share_of(old_blocks), self.share_of(blocks));
+        let old_size = self.share_of(old_blocks);
+        let size = self.share_of(blocks);
         if old_size < size {
             let offset = offset_of(descriptors.u32(self.position() + BG_BLOCK_BITMAP));
             let mut bitmap = Record::read(file, offset, BLOCK_SIZE)?;

@@ -25,7 +25,8 @@ pub(super) fn journal_records(file: &File, first: Group) -> io::Result<Option<Ra
     let inode = read_journal_inode(file, first)?;
     // eh_magic and eh_entries; eh_depth.
     let is_one_extent = inode.u32(0x28) == 0x1_F30A && inode.u32(0x2C) >> 16 == 0;
-    let (start, blocks) = (inode.u32(0x3C), inode.u32(0x38) & 0x7FFF); // ee_start, ee_len
+    let start = inode.u32(0x3C);
+    let blocks = inode.u32(0x38) & 0x7FFF; // ee_start, ee_len
     Ok(is_one_extent.then(|| start.saturating_add(1)..start.saturating_add(blocks)))
 }
 

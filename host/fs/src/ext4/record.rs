@@ -13,7 +13,8 @@ static CRC32C_TABLE: [u32; 256] = {
     let mut table = [0; 256];
     let mut byte = 0;
     while byte < 256 {
-        let (mut crc, mut bit) = (byte as u32, 0);
+        let mut crc = byte as u32;
+        let mut bit = 0;
         while bit < 8 {
             crc = (crc >> 1) ^ ((crc & 1) * 0x82F6_3B78);
             bit += 1;
@@ -74,7 +75,8 @@ impl Record {
 
     pub fn set_bits(&mut self, bits: Range<u32>, value: bool) {
         for bit in bits {
-            let (byte, shift) = (&mut self.0[bit as usize / 8], bit % 8);
+            let byte = &mut self.0[bit as usize / 8];
+            let shift = bit % 8;
             *byte = (*byte & !(1 << shift)) | (u8::from(value) << shift);
         }
     }

@@ -145,7 +145,8 @@ impl Balloon {
     /// Grows the mounted file system to the size of its file. Pods can use new blocks at once, so the blocks are
     /// allocated first, one group at a time.
     pub(super) fn grow_file_system(&self) -> io::Result<()> {
-        let (mut size, wanted) = (ext4::size(self.device.file())?, ext4::max_size(&self.image)?);
+        let mut size = ext4::size(self.device.file())?;
+        let wanted = ext4::max_size(&self.image)?;
         while size < wanted {
             // Fails before anything is allocated if the process may not grow a file system.
             ext4::grow_mounted(&self.root, size)?;

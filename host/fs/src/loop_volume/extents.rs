@@ -68,7 +68,8 @@ pub(super) fn subtract(ranges: &[Range<u64>], removed: &[Range<u64>]) -> Vec<Ran
 
 /// Returns where the blocks of a file, from an offset on, are on its device.
 pub(super) fn physical(file: &File, mut offset: u64) -> io::Result<Vec<Range<u64>>> {
-    let (mut ranges, end) = (Vec::new(), file.metadata()?.len());
+    let mut ranges = Vec::new();
+    let end = file.metadata()?.len();
     while offset < end {
         let count = EXTENTS_PER_REQUEST as u32;
         let mut map = ExtentMap { start: offset, length: end - offset, count, ..ExtentMap::default() };
@@ -112,7 +113,8 @@ pub(super) fn used(file: &File, content: Content) -> io::Result<Vec<Range<u64>>>
 pub(super) fn written(file: &File) -> io::Result<Vec<Range<u64>>> {
     // Allocated blocks that were never written count as data while they are in the page cache.
     fadvise(file, 0, None, Advice::DontNeed)?;
-    let (mut ranges, mut end) = (Vec::new(), 0);
+    let mut ranges = Vec::new();
+    let mut end = 0;
     loop {
         let start = match seek(file, SeekFrom::Data(end)) {
             Err(Errno::NXIO) => return Ok(ranges),
@@ -134,7 +136,8 @@ pub(super) fn copy(
     if source.metadata()?.len() > target.metadata()?.len() {
         return Err(io::Error::other("the source is larger than the new volume"));
     }
-    let (mut buffer, zeros) = (vec![0; CHUNK], vec![0; CHUNK]);
+    let mut buffer = vec![0; CHUNK];
+    let zeros = vec![0; CHUNK];
     for range in used(source, content)? {
         for offset in range.clone().step_by(CHUNK) {
             if is_cancelled.load(Ordering::Relaxed) {

@@ -110,7 +110,8 @@ impl Freezer {
         drop(self.running()?);
         // FIFREEZE blocks writers while it flushes dirty pages. Flushing them first shortens the freeze.
         roots.iter().try_for_each(rustix::fs::syncfs)?;
-        let (began, (sender, receiver)) = (Instant::now(), mpsc::channel());
+        let began = Instant::now();
+        let (sender, receiver) = mpsc::channel();
         let timed_out = || {
             let message = format!("the data could not be copied within the freeze timeout of {timeout:?}");
             io::Error::new(ErrorKind::TimedOut, message)

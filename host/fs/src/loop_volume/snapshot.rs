@@ -105,12 +105,14 @@ fn write_files(
     let mut files = Vec::new();
     for Snapshot { source, target } in snapshots {
         source.require(target.content)?;
-        let (source, target) = (source.open()?, target.create_partial()?);
+        let source = source.open()?;
+        let target = target.create_partial()?;
         target.set_len(source.metadata()?.len())?;
         files.push((source, target));
     }
     let sources: BTreeMap<_, _> = snapshots.iter().map(|it| (&it.source.path, &it.source)).collect();
-    let (mut roots, mut locks) = (Vec::new(), Vec::new());
+    let mut roots = Vec::new();
+    let mut locks = Vec::new();
     for source in sources.into_values() {
         match LoopDevice::find(&source.path)? {
             None => locks.push(lock(source.open()?)?),

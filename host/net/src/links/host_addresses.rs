@@ -76,7 +76,9 @@ fn is_relevant(message: &NetlinkMessage<RouteNetlinkMessage>) -> bool {
 }
 
 fn lasting_address(message: &AddressMessage) -> Option<IpAddr> {
-    let (mut address, mut local, mut is_floating) = (None, None, false);
+    let mut address = None;
+    let mut local = None;
+    let mut is_floating = false;
     for attribute in &message.attributes {
         match attribute {
             AddressAttribute::Address(ip) => address = Some(*ip),
@@ -112,7 +114,8 @@ mod tests {
 
     #[test]
     fn only_lasting_global_addresses_are_served() {
-        let (none, secondary) = (AddressHeaderFlags::empty(), AddressHeaderFlags::Secondary);
+        let none = AddressHeaderFlags::empty();
+        let secondary = AddressHeaderFlags::Secondary;
         for (ip, scope, flags, seconds, expected) in [
             ("203.0.113.1", AddressScope::Universe, secondary, 3600, true),
             ("203.0.113.1", AddressScope::Universe, none, 3, false),
@@ -120,7 +123,8 @@ mod tests {
             ("2001:db8::1", AddressScope::Universe, secondary, 3600, false),
             ("fe80::1", AddressScope::Link, none, u32::MAX, false),
         ] {
-            let (mut message, mut lifetime) = (AddressMessage::default(), CacheInfo::default());
+            let mut message = AddressMessage::default();
+            let mut lifetime = CacheInfo::default();
             (message.header.prefix_len, message.header.scope, message.header.flags) = (32, scope, flags);
             lifetime.ifa_valid = seconds;
             let address = AddressAttribute::Address(ip.parse().unwrap());

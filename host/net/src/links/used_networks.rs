@@ -23,7 +23,8 @@ impl Netlink {
     /// refuse packets.
     pub fn used_networks(&self) -> BoxFuture<'_, Result<Vec<UsedNetwork>, NetError>> {
         Box::pin(async move {
-            let (links, routes) = (self.links().await?, self.all_routes().await?);
+            let links = self.links().await?;
+            let routes = self.all_routes().await?;
             let used =
                 routes.iter().filter(|it| matches!(it.header.kind, RouteType::Unicast | RouteType::Local));
             let used = used.filter_map(|message| {

@@ -22,7 +22,8 @@ impl Fingerprint {
         chain: &str,
     ) -> Result<Option<Fingerprint>, NetlinkError> {
         let mut request = NlBatch::default();
-        let (attributes, description) = (NlAttributes::default(), "listing of tables".to_owned());
+        let attributes = NlAttributes::default();
+        let description = "listing of tables".to_owned();
         request.message(SUBSYSTEM << 8 | GET_TABLE, NLM_F_DUMP, family, 0, &attributes, description);
         let mut handle = None;
         socket.dump(&request, |found| {

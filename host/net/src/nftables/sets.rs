@@ -101,7 +101,8 @@ pub fn recorded_keys(
     table: &str,
     set: &str,
 ) -> Result<Vec<(Vec<u8>, Duration)>, NetlinkError> {
-    let (mut request, names) = (NlBatch::default(), NlAttributes::default().text(1, table).text(2, set));
+    let mut request = NlBatch::default();
+    let names = NlAttributes::default().text(1, table).text(2, set);
     let description = format!("listing of set {set}");
     request.message(SUBSYSTEM << 8 | GET_ELEMENTS, NLM_F_DUMP, table_family(family), 0, &names, description);
     let parse = |element: &[u8]| {

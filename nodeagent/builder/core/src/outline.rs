@@ -96,7 +96,8 @@ impl Outline {
         }
         if !stage.platform.is_empty() {
             let text = shared.expander.word(&stage.platform, &shared.global_args)?;
-            let (wanted, own) = (text.parse::<Platform>().map_err(PlanError::new)?, &shared.options.platform);
+            let wanted = text.parse::<Platform>().map_err(PlanError::new)?;
+            let own = &shared.options.platform;
             if wanted != *own {
                 refuse!(
                     "FROM --platform={wanted} is not supported in a build for {own}; build with --platform {wanted}, or remove the flag"
@@ -132,8 +133,8 @@ impl Outline {
         if self.stages.len() == MAX_STAGES {
             refuse!("the Dockerfile has more than {MAX_STAGES} stages");
         }
-        let (line, platform) =
-            (instruction.line as usize, Flags::parse(instruction, &["platform"])?.value("platform")?);
+        let line = instruction.line as usize;
+        let platform = Flags::parse(instruction, &["platform"])?.value("platform")?;
         let (base, name) = match &instruction.fields()[..] {
             [base] => (base.clone(), None),
             [base, keyword, name] if keyword.eq_ignore_ascii_case("as") => {

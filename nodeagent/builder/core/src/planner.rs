@@ -191,7 +191,8 @@ impl<'a> Planner<'a> {
         let source_date_epoch = parse_epoch(epoch.map(String::as_str))?;
 
         let indices: Vec<usize> = needed.iter().map(|stage| stage.index).collect();
-        let (mut stages, mut states) = (Vec::new(), Vec::new());
+        let mut stages = Vec::new();
+        let mut states = Vec::new();
         for mut stage in needed {
             for source in stage.sources.values_mut().chain([&mut stage.base]) {
                 if let Source::Stage(index) = source {

@@ -5,7 +5,8 @@ const MAX_LENGTH: usize = 1000;
 
 /// Returns the prefix of step `number` of `total`: `[build  2/12] `.
 pub(crate) fn prefix(stage: Option<&str>, number: usize, total: usize) -> String {
-    let (stage, width) = (stage.map(|name| format!("{name} ")).unwrap_or_default(), total.to_string().len());
+    let stage = stage.map(|name| format!("{name} ")).unwrap_or_default();
+    let width = total.to_string().len();
     format!("[{stage}{number:width$}/{total}] ")
 }
 
@@ -15,7 +16,9 @@ pub(crate) fn describe<'a>(instruction: &str, variable: impl Fn(&str) -> Option<
     let instruction = instruction.trim();
     let (keyword, mut rest) =
         instruction.split_at(instruction.find(char::is_whitespace).unwrap_or(instruction.len()));
-    let (mut text, mut quote, mut is_escaped) = (keyword.to_ascii_uppercase(), None, false);
+    let mut text = keyword.to_ascii_uppercase();
+    let mut quote = None;
+    let mut is_escaped = false;
     while let Some(c) = rest.chars().next().filter(|_| text.len() <= MAX_LENGTH) {
         rest = &rest[c.len_utf8()..];
         let is_literal = is_escaped || quote == Some('\'');

@@ -118,7 +118,8 @@ struct Output {
 
 impl Output {
     fn into_words(self) -> Vec<String> {
-        let (mut words, mut start) = (Vec::new(), 0);
+        let mut words = Vec::new();
+        let mut start = 0;
         for end in self.separators.into_iter().chain([self.text.len()]) {
             if start < end {
                 words.push(self.text[start..end].to_owned());
@@ -148,7 +149,8 @@ impl<'a> Lexer<'a> {
             let Some(c) = self.chars.next() else {
                 return stop.map_or(Ok(output), |stop| Err(ExpandError::Unterminated(stop)));
             };
-            let (start, text) = (output.text.len(), &mut output.text);
+            let start = output.text.len();
+            let text = &mut output.text;
             let mut splits = false;
             match c {
                 _ if Some(c) == stop => return Ok(output),
@@ -394,7 +396,8 @@ mod tests {
 
     #[test]
     fn the_budget_is_shared() {
-        let (expander, variables) = (Expander::new('\\'), variables());
+        let expander = Expander::new('\\');
+        let variables = variables();
         let results = Vec::from_iter((0..100).map(|_| expander.word("${big:+x}", &variables)));
         assert_eq!((&results[0], &results[99]), (&Ok("x".into()), &Err(ExpandError::TooExpensive)));
         let expander = Expander { escape: '\\', budget: AtomicUsize::new(MAX_LENGTH) };

@@ -25,7 +25,8 @@ impl Heredoc {
         let rest = operator.strip_prefix("<<").filter(|rest| !rest.contains('<'))?;
         let (strip_tabs, delimiter) = rest.strip_prefix('-').map_or((false, rest), |rest| (true, rest));
         let only_word = |quoting| <[String; 1]>::try_from(split_unexpanded(delimiter, quoting).ok()?).ok();
-        let ([name], [quoted]) = (only_word(Quoting::Remove)?, only_word(Quoting::KeepQuotes)?);
+        let [name] = only_word(Quoting::Remove)?;
+        let [quoted] = only_word(Quoting::KeepQuotes)?;
         let expand = name == quoted;
         Some(Self { name, file_descriptor, expand, strip_tabs, content: String::new() })
     }

@@ -47,7 +47,8 @@ impl IgnoreRules {
     /// # Errors
     /// If the patterns are too long, or one is invalid.
     pub fn new(patterns: impl IntoIterator<Item = impl AsRef<str>>) -> Result<Self, PatternError> {
-        let (mut rules, mut size) = (Vec::new(), 0);
+        let mut rules = Vec::new();
+        let mut size = 0;
         for pattern in patterns {
             size += pattern.as_ref().len();
             if size > MAX_IGNORE_SIZE {
@@ -107,7 +108,8 @@ impl Rule {
 
 /// Removes empty and `.` components and resolves `..`, without looking at files.
 fn clean(path: &str) -> String {
-    let (is_absolute, mut components) = (path.starts_with('/'), Vec::new());
+    let is_absolute = path.starts_with('/');
+    let mut components = Vec::new();
     for component in path.split('/') {
         match component {
             "" | "." => {}

@@ -41,7 +41,8 @@ impl Instruction {
     pub(crate) fn new(original: String, line: u32, end_line: u32, escape: char) -> Self {
         let (keyword, arguments) = split_field(original.trim());
         let (flags, rest) = split_flags(arguments, escape);
-        let (keyword, rest) = (keyword.to_ascii_uppercase(), rest.to_owned());
+        let keyword = keyword.to_ascii_uppercase();
+        let rest = rest.to_owned();
         Self { keyword, flags, rest, heredocs: Vec::new(), original, line, end_line, escape }
     }
 

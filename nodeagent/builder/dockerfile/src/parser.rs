@@ -70,14 +70,17 @@ fn read_directives(mut lines: Lines) -> Result<Dockerfile, ParseError> {
     if has_shebang {
         lines.next_bytes();
     }
-    let (mut syntax, mut check, mut escape) = (None, None, None);
+    let mut syntax = None;
+    let mut check = None;
+    let mut escape = None;
     while let Some(line) = lines.next_bytes() {
         let line = String::from_utf8_lossy(line);
         let Some((name, value)) = line.trim_start().strip_prefix('#').and_then(|it| it.split_once('='))
         else {
             break;
         };
-        let (name, value) = (name.trim().to_ascii_lowercase(), value.trim());
+        let name = name.trim().to_ascii_lowercase();
+        let value = value.trim();
         let directive = match name.as_str() {
             _ if value.is_empty() => break,
             "syntax" => &mut syntax,
@@ -107,8 +110,10 @@ fn read_instruction(
     lines: &mut Lines,
     dockerfile: &mut Dockerfile,
 ) -> Result<Option<Instruction>, ParseError> {
-    let (start, escape) = (lines.number, dockerfile.escape);
-    let (mut text, mut empty_line) = (String::new(), None);
+    let start = lines.number;
+    let escape = dockerfile.escape;
+    let mut text = String::new();
+    let mut empty_line = None;
     let mut continues = append(&mut text, first, escape);
     while continues && let Some(line) = lines.next_code()? {
         if line.trim().is_empty() {

@@ -36,7 +36,8 @@ pub(crate) fn split<'a>(
     budget: &mut usize,
 ) -> Result<Vec<&'a str>, ExpandError> {
     let pattern = compile(pattern, false)?;
-    let (mut parts, mut end) = (Vec::new(), 0);
+    let mut parts = Vec::new();
+    let mut end = 0;
     for at in value.char_indices().map(|(at, _)| at).chain([value.len()]) {
         if parts.len() == limit {
             break;
@@ -60,7 +61,8 @@ fn prefixes(pattern: &Pattern, text: &str, budget: &mut usize) -> Result<Vec<usi
 
 fn compile(text: &str, reversed: bool) -> Result<Pattern, ExpandError> {
     // Each character, and whether it is escaped.
-    let (mut elements, mut chars) = (Vec::new(), text.chars());
+    let mut elements = Vec::new();
+    let mut chars = text.chars();
     while let Some(c) = chars.next() {
         if c == '\\' {
             let escaped = chars.next().filter(|next| matches!(next, '*' | '?' | '\\' | '/' | '}'));

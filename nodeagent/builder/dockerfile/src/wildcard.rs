@@ -51,7 +51,8 @@ pub(crate) fn compile(text: &str, recursive: bool) -> Result<Pattern, PatternErr
         return Err(PatternError::TooLarge(MAX_LENGTH));
     }
     let invalid = |reason| PatternError::Invalid { pattern: text.to_owned(), reason };
-    let (mut pattern, mut chars) = (Pattern::default(), text.chars().peekable());
+    let mut pattern = Pattern::default();
+    let mut chars = text.chars().peekable();
     // Docker compares the end of the path if only plain text follows a leading `**`: `**.log` matches `a/b.log`.
     let is_suffix = |rest: &str| !rest.starts_with('/') && !rest.contains(['*', '?', '[', ']', '\\']);
     let is_suffix = text.strip_prefix("**").is_some_and(is_suffix);
@@ -83,7 +84,8 @@ fn read_class(chars: &mut Peekable<Chars>, is_strict: bool) -> Option<Token> {
         '\\' => chars.next(),
         c => Some(c),
     };
-    let (negated, mut ranges) = (chars.next_if_eq(&'^').is_some(), Vec::new());
+    let negated = chars.next_if_eq(&'^').is_some();
+    let mut ranges = Vec::new();
     loop {
         let first = member(chars)?;
         let last = if chars.next_if_eq(&'-').is_some() { member(chars)? } else { first };

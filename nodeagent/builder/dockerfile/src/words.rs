@@ -14,9 +14,12 @@ pub(crate) fn split_field(text: &str) -> (&str, &str) {
 
 /// Returns the flags at the start of a text, without quotes and escape tokens, and the rest. `--` ends the flags.
 pub(crate) fn split_flags(text: &str, escape: char) -> (Vec<String>, &str) {
-    let (mut flags, mut rest) = (Vec::new(), text.trim());
+    let mut flags = Vec::new();
+    let mut rest = text.trim();
     while rest.starts_with("--") {
-        let (mut flag, mut quote, mut chars) = (String::new(), None, rest.chars());
+        let mut flag = String::new();
+        let mut quote = None;
+        let mut chars = rest.chars();
         while let Some(c) = chars.next() {
             match quote {
                 None if c.is_whitespace() => break,
@@ -37,7 +40,10 @@ pub(crate) fn split_flags(text: &str, escape: char) -> (Vec<String>, &str) {
 
 /// Splits a text at whitespace that is neither quoted nor escaped. Quotes and escape tokens stay for the expansion.
 pub(crate) fn split_words(text: &str, escape: char) -> Vec<String> {
-    let (mut words, mut word, mut quote, mut chars) = (Vec::new(), String::new(), None, text.chars());
+    let mut words = Vec::new();
+    let mut word = String::new();
+    let mut quote = None;
+    let mut chars = text.chars();
     while let Some(c) = chars.next() {
         if c == escape && quote != Some('\'') {
             word.extend(chars.next().into_iter().flat_map(|escaped| [c, escaped]));

@@ -167,7 +167,8 @@ impl Unpacker<'_, '_> {
         }
         let path = self.place(&name)?;
         let device = |field: io::Result<Option<u32>>| field.ok().flatten().unwrap_or(0);
-        let (major, minor) = (device(header.device_major()), device(header.device_minor()));
+        let major = device(header.device_major());
+        let minor = device(header.device_minor());
         let kind = match header.entry_type() {
             _ if records.iter().any(|record| record.0.starts_with(b"GNU.sparse.")) => {
                 let detail =

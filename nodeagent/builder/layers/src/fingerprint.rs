@@ -16,7 +16,8 @@ use crate::walk::walk;
 /// Returns a digest of the paths, types, modes, owners, sizes and modification times below a directory. Reading or
 /// linking a file, or renaming the directory, does not change it.
 pub fn fingerprint(directory: &Path, budget: &Budget) -> Result<Digest, LayerError> {
-    let (layer, root) = (Layer::open(directory, None)?, Path::new(""));
+    let layer = Layer::open(directory, None)?;
+    let root = Path::new("");
     let mut hash = Sha256::new();
     // With the directory open, a file takes one system call.
     let mut current = (PathBuf::new(), layer.get(root).context("read", root)?);
@@ -50,7 +51,8 @@ mod tests {
     #[test]
     fn damage_changes_it_and_use_does_not() {
         let dir = tempfile::tempdir().unwrap();
-        let (layer, file) = (dir.path().join("layer"), dir.path().join("layer/a/file"));
+        let layer = dir.path().join("layer");
+        let file = dir.path().join("layer/a/file");
         fs::create_dir_all(layer.join("a")).and_then(|()| fs::write(&file, "text")).unwrap();
         let current = || fingerprint(&layer, &Budget::default()).unwrap();
         let intact = current();

@@ -93,7 +93,8 @@ impl Layer {
 
     /// Returns the names in a directory, with those of whiteouts. None if it has disappeared.
     pub fn names(&self, path: &Path) -> io::Result<Vec<OsString>> {
-        let (mut names, mut bytes) = (Vec::new(), 0);
+        let mut names = Vec::new();
+        let mut bytes = 0;
         let Some(node) = self.find(path)?.filter(Node::is_dir) else { return Ok(names) };
         for entry in std::fs::read_dir(node.path())? {
             let name = entry?.file_name();
@@ -150,7 +151,8 @@ impl Node {
     /// Returns the metadata as an image has it: with the ids of the pod, and only portable attributes.
     pub fn metadata(&self) -> io::Result<Metadata> {
         let stat = &self.stat;
-        let (major, minor) = (rustix::fs::major(stat.st_rdev), rustix::fs::minor(stat.st_rdev));
+        let major = rustix::fs::major(stat.st_rdev);
+        let minor = rustix::fs::minor(stat.st_rdev);
         let kind = match self.file_type() {
             FileType::RegularFile => Kind::File,
             FileType::Directory => Kind::Directory,
@@ -181,7 +183,8 @@ impl Node {
     }
 
     fn portable_xattrs(&self) -> io::Result<Xattrs> {
-        let (mut xattrs, mut bytes) = (Xattrs::new(), 0);
+        let mut xattrs = Xattrs::new();
+        let mut bytes = 0;
         for name in self.xattr_names()? {
             if REFERENCES.iter().any(|reference| name == *reference) {
                 return Err(io::Error::other(
@@ -239,7 +242,8 @@ impl Node {
     /// Sets owner, mode, portable attributes and time.
     pub fn set_metadata(&self, metadata: &Metadata) -> io::Result<()> {
         // A change of the owner clears setuid bits and capabilities, so it comes first.
-        let (user, group) = (Uid::from_raw_unchecked(metadata.uid), Gid::from_raw_unchecked(metadata.gid));
+        let user = Uid::from_raw_unchecked(metadata.uid);
+        let group = Gid::from_raw_unchecked(metadata.gid);
         rustix::fs::chownat(&self.fd, "", Some(user), Some(group), AtFlags::EMPTY_PATH)?;
         if self.file_type() != FileType::Symlink {
             self.set_mode(metadata.mode)?;

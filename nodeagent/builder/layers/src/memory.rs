@@ -70,7 +70,8 @@ impl MemoryAccount {
         bytes: u64,
         cancelled: &AtomicBool,
     ) -> Result<(Held, MutexGuard<'_, ()>), LayerError> {
-        let (turn, held) = (self.decoder.lock(), Held::new(self));
+        let turn = self.decoder.lock();
+        let held = Held::new(self);
         held.grow(bytes, cancelled).map(|()| (held, turn))
     }
 

@@ -28,7 +28,8 @@ pub fn normalize(
     mount_targets: &[PathBuf],
     budget: &Budget,
 ) -> Result<(), LayerError> {
-    let (upper, lower) = (Layer::open(upper, mapping)?, LayerStack::open(lower)?);
+    let upper = Layer::open(upper, mapping)?;
+    let lower = LayerStack::open(lower)?;
     for path in mount_points::find(&upper, &lower, mount_targets)?.iter().rev() {
         remove(&upper, path).context("remove the mount point", path)?;
     }
@@ -91,7 +92,8 @@ fn remove(upper: &Layer, path: &Path) -> io::Result<()> {
 }
 
 fn create_whiteout(upper: &Layer, path: &Path) -> io::Result<()> {
-    let (directory, name) = (upper.get(parent(path))?, path.file_name().unwrap_or_default());
+    let directory = upper.get(parent(path))?;
+    let name = path.file_name().unwrap_or_default();
     let device = rustix::fs::FileType::CharacterDevice;
     rustix::fs::mknodat(&directory.fd, name, device, rustix::fs::Mode::empty(), 0)?;
     directory.set_mtime(directory.mtime())

@@ -70,7 +70,8 @@ pub fn pack(
     budget: &Budget,
 ) -> Result<PackedLayer, LayerError> {
     let meter = Meter::writing(budget, layer)?;
-    let (mut digest, mut diff_id) = (Sha256::new(), Sha256::new());
+    let mut digest = Sha256::new();
+    let mut diff_id = Sha256::new();
     let mut compressed = Hashing { inner: output, hash: &mut digest, size: 0 };
     let encoder = GzEncoder::new(&mut compressed, flate2::Compression::new(COMPRESSION_LEVEL));
     let plain =
@@ -99,7 +100,8 @@ pub fn pack_changes(
     output: impl Write,
     budget: &Budget,
 ) -> Result<(), LayerError> {
-    let (upper, meter) = (Layer::open(upper, mapping)?, Meter::new(budget));
+    let upper = Layer::open(upper, mapping)?;
+    let meter = Meter::new(budget);
     let skipped = mount_points::find(&upper, &LayerStack::open(lower)?, mount_targets)?;
     write_plain(output, &meter, |archive| append_layer(&upper, &skipped, archive, &meter))
 }

@@ -132,7 +132,8 @@ fn expand(tree: &dyn Tree, pattern: &Path, meter: &Meter) -> Result<Vec<PathBuf>
     let wildcards =
         wildcards.map_err(|error| LayerError::option("source", &pattern.to_string_lossy(), error))?;
     let (root, metadata) = existing(tree, &pattern.iter().take(first).collect::<PathBuf>())?;
-    let (mut paths, depth) = (Vec::new(), root.iter().count());
+    let mut paths = Vec::new();
+    let depth = root.iter().count();
     let visit = |path: &Path| {
         let index = path.iter().count() - depth - 1;
         if !wildcards[index].matches(path.file_name().unwrap_or_default().as_bytes()) {
@@ -166,7 +167,8 @@ fn collect(tree: &dyn Tree, root: &Path, filter: &Filter, meter: &Meter) -> Resu
             return Ok(false);
         };
         pending.retain(|parent| path.starts_with(&parent.path));
-        let (is_dir, is_selected) = (metadata.is_dir(), filter.selects(relative));
+        let is_dir = metadata.is_dir();
+        let is_selected = filter.selects(relative);
         if is_selected || is_dir {
             account(meter, path, &metadata)?;
             pending.push(Entry { path: path.to_owned(), metadata, is_implied: !is_selected });

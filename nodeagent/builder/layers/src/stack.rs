@@ -89,7 +89,8 @@ impl Tree for LayerStack {
     }
 
     fn read_dir(&self, path: &Path) -> io::Result<Vec<OsString>> {
-        let (mut names, mut bytes) = (BTreeSet::new(), 0);
+        let mut names = BTreeSet::new();
+        let mut bytes = 0;
         for index in self.merged(path)? {
             for name in self.layers[index].names(path)? {
                 if !names.contains(&name) {

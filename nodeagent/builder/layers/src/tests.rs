@@ -54,7 +54,8 @@ impl Fixture {
         options: &CopyOptions,
         lower: &[PathBuf],
     ) -> Result<PathBuf, LayerError> {
-        let (tree, target) = (stack(from), self.target());
+        let tree = stack(from);
+        let target = self.target();
         let selection = select(&tree, source, &budget())?;
         copy(
             &[CopySource { tree: &tree, selection: &selection, unpack }],
@@ -121,7 +122,8 @@ fn to(destination: &str) -> CopyOptions {
 
 /// Returns the files that are visible in layers, as text.
 fn show(layers: &[PathBuf]) -> String {
-    let (tree, mut files) = (LayerStack::open(layers).unwrap(), Vec::new());
+    let tree = LayerStack::open(layers).unwrap();
+    let mut files = Vec::new();
     let visit = |path: &Path| {
         let Some(metadata) = tree.metadata(path).unwrap() else { return Ok(false) };
         let (mut text, usual_mode) = match &metadata.kind {

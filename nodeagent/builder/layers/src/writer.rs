@@ -115,7 +115,8 @@ impl<'a> LayerWriter<'a> {
         metadata: &Metadata,
         content: &mut dyn Read,
     ) -> Result<Node, LayerError> {
-        let (directory, name) = (self.copy_up(parent(path))?, file_name(path)?);
+        let directory = self.copy_up(parent(path))?;
+        let name = file_name(path)?;
         let was_written = self.remove(&directory, path)?;
         let private = Mode::from_raw_mode(0o600);
         let special = |kind, major, minor| {

@@ -224,8 +224,10 @@ mod tests {
         let source: String =
             (0..4000).map(|n| format!("fn handler_{n}(request: Request) -> u32 {{ {} }}\n", n * n)).collect();
         for (text, limit) in [(source.as_str(), source.len() / 4), ("a", 70), ("", 69)] {
-            let (digest, bytes) = (Digest::of(b"a"), Bytes::from(text.to_owned()));
-            let (frame, mut sent) = (Request::data(digest.clone(), bytes.clone(), true), Vec::new());
+            let digest = Digest::of(b"a");
+            let bytes = Bytes::from(text.to_owned());
+            let frame = Request::data(digest.clone(), bytes.clone(), true);
+            let mut sent = Vec::new();
             write_frame(&mut sent, &frame).await.unwrap();
             assert!(sent.len() == frame.transferred_bytes() && sent.len() <= limit, "{}", sent.len());
             let received: Request = FrameReader::new(&sent[..]).read().await.unwrap().unwrap();

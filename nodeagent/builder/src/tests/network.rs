@@ -17,7 +17,8 @@ use super::node::{Client, Node};
 /// Serves files by the last component of the path. Returns the port, and the paths that were requested.
 async fn serve(files: BTreeMap<String, Vec<u8>>) -> (u16, Arc<Mutex<Vec<String>>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (port, requests) = (listener.local_addr().unwrap().port(), Arc::new(Mutex::new(Vec::new())));
+    let port = listener.local_addr().unwrap().port();
+    let requests = Arc::new(Mutex::new(Vec::new()));
     let log = Arc::clone(&requests);
     tokio::spawn(async move {
         loop {
@@ -50,7 +51,8 @@ async fn serve_dns() -> SocketAddr {
             let mut message = Message::from_vec(&buffer[..length]).unwrap();
             message.metadata.message_type = MessageType::Response;
             if message.queries[0].query_type() == RecordType::A {
-                let (name, data) = (message.queries[0].name().clone(), RData::A(Ipv4Addr::LOCALHOST.into()));
+                let name = message.queries[0].name().clone();
+                let data = RData::A(Ipv4Addr::LOCALHOST.into());
                 message.answers.push(Record::from_rdata(name, 1, data));
             }
             socket.send_to(&message.to_vec().unwrap(), peer).await.unwrap();
@@ -84,7 +86,8 @@ fn base_image() -> BTreeMap<String, Vec<u8>> {
 #[tokio::test]
 #[ignore = "needs root"]
 async fn base_images_are_fetched_once_and_unpacked_when_needed() {
-    let (node, (port, requests)) = (Node::new().await, serve(base_image()).await);
+    let node = Node::new().await;
+    let (port, requests) = serve(base_image()).await;
     let linked = Client::new(&format!("FROM 127.0.0.1:{port}/base\nCOPY --link a /"), &[("a", "1")]);
     assert_eq!(node.image(&node.build(&linked).await), ["os=base", "a=1"]);
     assert!(!node.files_in("cache").iter().any(|path| path.ends_with("os")));
@@ -118,8 +121,8 @@ async fn base_images_are_fetched_once_and_unpacked_when_needed() {
 #[tokio::test]
 #[ignore = "needs root"]
 async fn urls_are_resolved_by_the_name_servers_of_the_pod_and_verified() {
-    let (node, (port, requests)) =
-        (Node::new().await, serve([("file".to_owned(), "web".into())].into()).await);
+    let node = Node::new().await;
+    let (port, requests) = serve([("file".to_owned(), "web".into())].into()).await;
     let add = async |flags: &str, name: &str| {
         node.build(&Client::new(&format!("FROM scratch\nADD {flags} http://web.test:{port}/{name} /"), &[]))
             .await

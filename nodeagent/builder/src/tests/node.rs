@@ -193,7 +193,8 @@ impl Node {
             parallel_layers: 2,
             node_address: None,
         });
-        let (images, blobs) = (images.unwrap(), BlobStore::open(&dir.path().join("blobs")).unwrap());
+        let images = images.unwrap();
+        let blobs = BlobStore::open(&dir.path().join("blobs")).unwrap();
         let builder =
             Builder::open(BuilderConfig { dir: dir.path().join("cache"), images, blobs }).await.unwrap();
         Self { dir, builder, pod: Pod::new("team") }
@@ -238,7 +239,8 @@ impl Node {
 
     /// Returns all files below a directory of the node.
     pub fn files_in(&self, dir: &str) -> Vec<PathBuf> {
-        let (mut files, mut pending) = (Vec::new(), vec![self.dir.path().join(dir)]);
+        let mut files = Vec::new();
+        let mut pending = vec![self.dir.path().join(dir)];
         while let Some(path) = pending.pop() {
             match fs::read_dir(&path) {
                 Ok(entries) => pending.extend(entries.map(|entry| entry.unwrap().path())),

@@ -44,7 +44,8 @@ fn pod_needs_claims_that_are_allocated_and_reserved_for_it() {
 
 #[test]
 fn container_gets_the_devices_of_its_requests() {
-    let (pod, mut table) = (test_pod(), ClaimTable::default());
+    let pod = test_pod();
+    let mut table = ClaimTable::default();
     table.add_pod(&record("1"), "p").unwrap();
     let device = |requests: &[&str], name: &str| PreparedDevice {
         requests: requests.iter().map(|it| (*it).to_owned()).collect(),

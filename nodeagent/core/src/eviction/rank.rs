@@ -39,13 +39,15 @@ pub fn select_victim(
 /// Returns the kubelet's message, which names the containers that use more than they request.
 fn message(pod: &Pod, usage: &PodUsage, met: MetThreshold) -> String {
     let MetThreshold { signal, threshold, available } = met;
-    let (resource, threshold, available) =
-        (signal.resource(), signal.quantity(threshold), signal.quantity(available));
+    let resource = signal.resource();
+    let threshold = signal.quantity(threshold);
+    let available = signal.quantity(available);
     let mut message = format!(
         "The node was low on resource: {resource}. Threshold quantity: {threshold}, available: {available}. "
     );
     message.extend(pod::all_containers(pod).filter_map(|container| {
-        let (name, used) = (&container.name, usage.containers.get(&container.name)?);
+        let name = &container.name;
+        let used = usage.containers.get(&container.name)?;
         let used = signal.quantity(match signal {
             Signal::MemoryAvailable => used.memory,
             Signal::NodeFsAvailable => used.disk.bytes,

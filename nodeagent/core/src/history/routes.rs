@@ -51,7 +51,9 @@ impl RouteCounters {
 fn subject(route: &str) -> Option<Subject> {
     let (kind, rest) = route.split_once('/')?;
     let (namespace, name) = rest.split_once('/')?;
-    let (namespace, name, owner) = (namespace.to_owned(), name.to_owned(), format!("{kind}/{name}"));
+    let namespace = namespace.to_owned();
+    let owner = format!("{kind}/{name}");
+    let name = name.to_owned();
     Some(Subject { scope: Scope::Route, namespace, name, owner, container: String::new() })
 }
 

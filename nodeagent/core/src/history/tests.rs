@@ -41,7 +41,8 @@ fn values(recorder: &Recorder, now: u64, scope: Scope, metric: Metric) -> Vec<Op
 
 #[test]
 fn restart_is_counted_and_causes_no_spike() {
-    let (mut recorder, web) = (Recorder::default(), pod("web-abc-1", "ReplicaSet", "web-abc"));
+    let mut recorder = Recorder::default();
+    let web = pod("web-abc-1", "ReplicaSet", "web-abc");
     for (now, attempt, cpu) in [(0, 0, 900), (10, 0, 905), (15, 0, 906), (20, 0, 0), (30, 1, 10)] {
         recorder.record(Duration::from_secs(now), &sample(&[(web.clone(), attempt, cpu)]));
     }
@@ -66,7 +67,8 @@ fn workloads_are_derived_from_names() {
 
 #[test]
 fn ten_thousand_short_pods_stay_within_8_mib() {
-    let (mut recorder, database) = (Recorder::default(), pod("db-0", "StatefulSet", "db"));
+    let mut recorder = Recorder::default();
+    let database = pod("db-0", "StatefulSet", "db");
     for round in 0..100 {
         let name = |index: u64| format!("{:x>60}", round * 100 + index);
         let mut containers: Vec<_> = (0..100).map(|it| (pod(&name(it), "Job", &name(it)), 1, 1)).collect();
@@ -86,7 +88,8 @@ fn requests_survive_a_restart_of_the_gateway() {
     let mut recorder = Recorder::default();
     for (now, requests) in [(0, Some(500)), (10, Some(510)), (20, None), (30, Some(4))] {
         let gateway = requests.map(|requests: u32| {
-            let (prefix, route) = ("orlop_gateway_request", r#"route="Ingress/shop/web""#);
+            let prefix = "orlop_gateway_request";
+            let route = r#"route="Ingress/shop/web""#;
             format!(
                 "{prefix}s_total{{{route},code=\"5xx\"}} {}\n{prefix}_duration_seconds_count{{{route}}} {requests}\n\
                  {prefix}_duration_seconds_bucket{{le=\"1.0\",{route}}} {}\n",

@@ -195,7 +195,8 @@ impl PodStateMachine {
     ) {
         let Some(index) = self.find_instance(id) else { return };
         let managed = &mut self.containers[index];
-        let (path, step) = (managed.field_path(), managed.resize.step);
+        let path = managed.field_path();
+        let step = managed.resize.step;
         let error = match outcome {
             Ok(()) if step == Step::Admitting => {
                 (managed.resize.step, managed.resize.error) = (Step::Admitted, None);
@@ -217,7 +218,8 @@ impl PodStateMachine {
             ResizeError::Deferred(_) | ResizeError::Failed(_) => managed.resize.retry.complete(false, now),
         }
         let (reason, message) = error.reason_and_message();
-        let (reason, message) = (format!("Resize{reason}"), message.to_owned());
+        let reason = format!("Resize{reason}");
+        let message = message.to_owned();
         managed.resize.error = Some(error);
         if !reported {
             self.record_event(true, reason, message, path);

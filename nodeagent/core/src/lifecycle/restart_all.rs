@@ -36,7 +36,8 @@ impl PodStateMachine {
             managed.superseded = managed.current.is_some();
             managed.probe_workers.clear();
             managed.update_readiness();
-            let (is_starting, has_process) = (managed.start_phase.is_in_flight(), managed.may_have_process());
+            let is_starting = managed.start_phase.is_in_flight();
+            let has_process = managed.may_have_process();
             self.restarting_all |= is_starting || has_process;
             if has_process && !is_starting {
                 self.stop_container(index, now, None, now);

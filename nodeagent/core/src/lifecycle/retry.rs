@@ -110,7 +110,8 @@ mod tests {
 
     #[test]
     fn clock_set_back_ends_the_retry_delay() {
-        let (mut retry, mut wake) = (RetryState::default(), None);
+        let mut retry = RetryState::default();
+        let mut wake = None;
         assert!(retry.try_begin(&mut wake, at(5000)));
         for _ in 0..10 {
             retry.complete(false, at(5000));

@@ -63,7 +63,8 @@ fn diff_atomic_list<T: Serialize + PartialEq>(
     old: &Option<Vec<T>>,
     new: &Option<Vec<T>>,
 ) {
-    let (old, new) = (old.as_deref().unwrap_or_default(), new.as_deref().unwrap_or_default());
+    let old = old.as_deref().unwrap_or_default();
+    let new = new.as_deref().unwrap_or_default();
     if old != new {
         fields.insert(name.into(), serde_json::to_value(new).unwrap_or(Value::Null));
     }
@@ -75,7 +76,8 @@ fn diff_merged_list<T: Serialize + PartialEq>(
     old: &Option<Vec<T>>,
     new: &Option<Vec<T>>,
 ) {
-    let (old, new) = (old.as_deref().unwrap_or_default(), new.as_deref().unwrap_or_default());
+    let old = old.as_deref().unwrap_or_default();
+    let new = new.as_deref().unwrap_or_default();
     if old != new {
         let items = new.iter().filter_map(|it| serde_json::to_value(it).ok()).collect();
         fields.insert(name.into(), strategic_list(items, !old.is_empty()));
@@ -83,7 +85,8 @@ fn diff_merged_list<T: Serialize + PartialEq>(
 }
 
 fn changed_conditions(old: Option<&[PodCondition]>, new: Option<&[PodCondition]>) -> Vec<Value> {
-    let (old, new) = (old.unwrap_or_default(), new.unwrap_or_default());
+    let old = old.unwrap_or_default();
+    let new = new.unwrap_or_default();
     let removed = old.iter().filter(|it| condition::find(new, &it.type_).is_none());
     let removed = removed.map(|it| json!({ "type": it.type_, "$patch": "delete" }));
     new.iter()

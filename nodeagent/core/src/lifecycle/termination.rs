@@ -236,8 +236,9 @@ impl PodStateMachine {
                 .is_some_and(|lifecycle| lifecycle.pre_stop.is_some());
             let runs_hook = has_hook && managed.is_running() && deadline > now;
             managed.stop_phase = if runs_hook { StopPhase::Hook } else { StopPhase::Ready };
-            let (container, path, restarting) =
-                (managed.name.to_string(), managed.field_path(), managed.restarting);
+            let container = managed.name.to_string();
+            let path = managed.field_path();
+            let restarting = managed.restarting;
             if !restarting {
                 self.record_event(false, "Killing", format!("Stopping container {container}"), path);
             }

@@ -44,7 +44,8 @@ mod tests {
 
     #[test]
     fn throttling_at_the_start_is_forgotten() {
-        let (mut throttling, id) = (Throttling::default(), ContainerId("a".into()));
+        let mut throttling = Throttling::default();
+        let id = ContainerId("a".into());
         let periods = |total, throttled| CpuPeriods { total, throttled };
         assert_eq!(throttling.percent(&id, periods(3, 3)), None);
         let stats = [ContainerStats {

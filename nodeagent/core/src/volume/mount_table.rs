@@ -141,7 +141,8 @@ mod tests {
 
     #[test]
     fn last_pod_that_has_staged_a_volume_unstages_it() {
-        let (mut table, first) = (MountTable::default(), record("a", Phase::Ready));
+        let mut table = MountTable::default();
+        let first = record("a", Phase::Ready);
         table.add(first.clone());
         table.add(record("b", Phase::InUse));
         assert_eq!(table.unshared_staging(&first), Some(Path::new("staging")));
@@ -178,9 +179,11 @@ mod tests {
             let metadata = serde_json::json!({"uid": "a", "deletionTimestamp": deleted});
             serde_json::from_value(serde_json::json!({"metadata": metadata})).unwrap()
         };
-        let (running, terminating) = (pod(None), pod(Some("2026-01-01T00:00:00Z")));
-        let (mut table, old, new) =
-            (MountTable::default(), record("a", Phase::Ready), record("b", Phase::InUse));
+        let running = pod(None);
+        let terminating = pod(Some("2026-01-01T00:00:00Z"));
+        let mut table = MountTable::default();
+        let old = record("a", Phase::Ready);
+        let new = record("b", Phase::InUse);
         table.add(old.clone());
         table.add(new.clone());
         assert_eq!(table.stopping_writer(&new, &[&running]), None);

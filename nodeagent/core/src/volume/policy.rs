@@ -165,7 +165,8 @@ mod tests {
             ("File", "ReadWriteOnce", "ext4", true, false),
             ("None", "ReadWriteOnce", "ext4", false, false),
         ] {
-            let (access_modes, fs_type) = (vec![mode.to_owned()], fs_type.to_owned());
+            let access_modes = vec![mode.to_owned()];
+            let fs_type = fs_type.to_owned();
             let volume = VolumeSpec { access_modes, fs_type, read_only, ..VolumeSpec::default() };
             let found = policy(json!({"fsGroupPolicy": name})).changes_ownership(&volume);
             assert_eq!(found, expected, "{name} {volume:?}");

@@ -62,10 +62,12 @@ impl Drop for UploadLock {
 impl BlobStore {
     /// Starts a blob of at least `size` bytes. It is discarded unless it is committed.
     pub(crate) fn write_blob(self: &Arc<Self>, namespace: &str, size: u64) -> Result<BlobWriter, BlobError> {
-        let (dir, temp_path) = (self.blobs_dir(namespace)?, self.temp_path()?);
+        let dir = self.blobs_dir(namespace)?;
+        let temp_path = self.temp_path()?;
         let file = File::create_new(temp_path.path())?;
         disk_space::check(&file, size)?;
-        let (store, target) = (Arc::clone(self), Target::Temporary(temp_path));
+        let store = Arc::clone(self);
+        let target = Target::Temporary(temp_path);
         Ok(BlobWriter { store, dir, target, file, size: 0, hash: Some(Sha256::new()) })
     }
 
@@ -100,8 +102,9 @@ impl BlobStore {
         if offset.is_some_and(|offset| offset != size) {
             return Err(BlobError::WrongOffset { size });
         }
-        let (store, dir, hash) =
-            (Arc::clone(self), self.blobs_dir(namespace)?, (size == 0).then(Sha256::new));
+        let store = Arc::clone(self);
+        let dir = self.blobs_dir(namespace)?;
+        let hash = (size == 0).then(Sha256::new);
         Ok(BlobWriter { store, dir, target: Target::Upload(lock), file, size, hash })
     }
 

@@ -122,7 +122,8 @@ pub fn uploads_survive_a_restart_and_are_limited() {
 
 pub fn corrupt_copies_are_not_served() {
     let dir = tempfile::tempdir().unwrap();
-    let (blobs, large) = (BlobStore::open(dir.path()).unwrap(), vec![b'a'; 600_000]);
+    let blobs = BlobStore::open(dir.path()).unwrap();
+    let large = vec![b'a'; 600_000];
     in_runtime(async {
         let line = format!("GET /namespaces/a/blobs/{}", blobs.put("a", &large).await.unwrap());
         assert!(call(&blobs, &line, "").await.1.as_bytes() == large);
@@ -165,7 +166,8 @@ pub fn maintenance_removes_only_what_is_corrupt_or_expired() {
 
 pub fn full_disk_refuses_writes_and_loses_nothing() {
     let dir = tempfile::tempdir().unwrap();
-    let (blobs, file) = (BlobStore::open(&dir.path().join("blobs")).unwrap(), dir.path().join("layer"));
+    let blobs = BlobStore::open(&dir.path().join("blobs")).unwrap();
+    let file = dir.path().join("layer");
     std::fs::write(&file, "hello").unwrap();
     in_runtime(async {
         let wrong = blobs.import("a", &oci::Digest::of(b""), &file).await;

@@ -40,7 +40,8 @@ struct Node {
 
 fn node(server: impl Fn(&str) -> Option<(u16, Vec<u8>)> + Send + Sync + 'static) -> Node {
     let dir = tempfile::tempdir().unwrap();
-    let (images, blobs) = (store(dir.path(), "n"), BlobStore::open(&dir.path().join("copies")).unwrap());
+    let images = store(dir.path(), "n");
+    let blobs = BlobStore::open(&dir.path().join("copies")).unwrap();
     images.connect(Arc::new(FakeServer(server)), Arc::clone(&blobs));
     Node { dir, images, blobs }
 }
@@ -65,8 +66,8 @@ impl Served {
 
     fn with_diff_id(diff_id: &str, layer: Vec<u8>) -> Served {
         let mut blobs = Blobs::default();
-        let (config, layer) =
-            (blobs.add(json!({"rootfs": {"diff_ids": [diff_id]}}).to_string()), blobs.add(layer));
+        let config = blobs.add(json!({"rootfs": {"diff_ids": [diff_id]}}).to_string());
+        let layer = blobs.add(layer);
         let manifest =
             blobs.add(json!({"schemaVersion": 2, "config": config, "layers": [layer]}).to_string());
         let digest = |descriptor: &Value| descriptor["digest"].as_str().unwrap().to_owned();
@@ -104,7 +105,8 @@ impl Served {
 }
 
 pub fn cluster_images_come_only_from_the_cluster() {
-    let (image, mirror) = (Served::new(), Served::new());
+    let image = Served::new();
+    let mirror = Served::new();
     let served = image.clone();
     let node = node(move |path| if path.starts_with("/v2/down/") { None } else { served.answer(path) });
     let endpoint = mirror.publish().replace("/a:v1", "");
@@ -131,9 +133,11 @@ pub fn cluster_images_come_only_from_the_cluster() {
 }
 
 pub fn cluster_images_share_nothing_with_other_images() {
-    let (image, diff_id) = (Served::new(), digest_of(&layer()));
+    let image = Served::new();
+    let diff_id = digest_of(&layer());
     let forged = Served::with_diff_id(&diff_id, Layer::new().file("other", "").bytes());
-    let (own, hostile) = (image.clone(), forged.clone());
+    let own = image.clone();
+    let hostile = forged.clone();
     let node = node(move |path| if path.starts_with("/v2/evil/") { &hostile } else { &own }.answer(path));
     in_runtime(async {
         let record = node.images.pull("cluster.local/a/shop:v1", None).await.unwrap();
@@ -153,8 +157,10 @@ pub fn cluster_images_share_nothing_with_other_images() {
 }
 
 pub fn recreated_namespace_inherits_no_cached_image() {
-    let (image, uid) = (Served::new(), Arc::new(Mutex::new(Some((200, b"1".to_vec())))));
-    let (served, current) = (image.clone(), Arc::clone(&uid));
+    let image = Served::new();
+    let uid = Arc::new(Mutex::new(Some((200, b"1".to_vec()))));
+    let served = image.clone();
+    let current = Arc::clone(&uid);
     let node = node(
         move |path| if path == "/v2/_namespaces/a" { current.lock().clone() } else { served.answer(path) },
     );
@@ -182,7 +188,8 @@ pub fn recreated_namespace_inherits_no_cached_image() {
 }
 
 pub fn corrupt_cluster_layer_is_fetched_again() {
-    let (image, is_first) = (Served::new(), AtomicBool::new(true));
+    let image = Served::new();
+    let is_first = AtomicBool::new(true);
     let node = node(move |path| {
         let is_corrupt = path.ends_with(&image.layer) && is_first.swap(false, Ordering::Relaxed);
         if is_corrupt { Some((200, vec![1; layer().len()])) } else { image.answer(path) }
@@ -196,7 +203,9 @@ pub fn corrupt_cluster_layer_is_fetched_again() {
 
 pub fn only_public_layers_are_kept_for_other_nodes() {
     let image = Served::new();
-    let (name, line, node) = (image.publish(), format!("GET /cache/{}", image.layer), node(|_| None));
+    let name = image.publish();
+    let line = format!("GET /cache/{}", image.layer);
+    let node = node(|_| None);
     in_runtime(async {
         let auth = AuthConfig { username: "a".into(), password: "b".into() };
         let private = node.images.pull(&name, Some(auth)).await.unwrap();
@@ -217,9 +226,11 @@ pub fn only_public_layers_are_kept_for_other_nodes() {
 pub fn public_layers_come_from_other_nodes_if_possible() {
     let intact = (200, layer());
     for (answer, downloads) in [(intact, 0), ((200, b"corrupt".to_vec()), 1), ((404, Vec::new()), 1)] {
-        let (image, peer, is_asked) =
-            (Served::new(), Arc::new(Mutex::new((503, Vec::new()))), Arc::new(AtomicBool::new(false)));
-        let (current, asked) = (Arc::clone(&peer), Arc::clone(&is_asked));
+        let image = Served::new();
+        let peer = Arc::new(Mutex::new((503, Vec::new())));
+        let is_asked = Arc::new(AtomicBool::new(false));
+        let current = Arc::clone(&peer);
+        let asked = Arc::clone(&is_asked);
         let node = node(move |_| {
             asked.store(true, Ordering::Relaxed);
             Some(current.lock().clone())
@@ -249,7 +260,8 @@ pub fn base_images_are_resolved_for_a_namespace() {
         for (downloads, name) in
             ["cluster.local/a/shop:v1".to_owned(), image.publish()].into_iter().enumerate()
         {
-            let (images, path) = (Arc::clone(&node.images), node.dir.path().join(downloads.to_string()));
+            let images = Arc::clone(&node.images);
+            let path = node.dir.path().join(downloads.to_string());
             // Builds run in tasks of their own.
             let build = tokio::spawn(async move {
                 let base = images.resolve("a", &name, Vec::new()).await.unwrap();
@@ -264,7 +276,9 @@ pub fn base_images_are_resolved_for_a_namespace() {
 }
 
 pub fn pull_onto_a_full_disk_leaves_nothing() {
-    let (node, name, _full) = (node(|_| None), Served::new().publish(), FullDisk::start());
+    let node = node(|_| None);
+    let name = Served::new().publish();
+    let _full = FullDisk::start();
     assert!(in_runtime(node.images.pull(&name, None)).unwrap_err().to_string().contains("too full"));
     let mut files = std::fs::read_dir(node.dir.path().join("tmp")).unwrap();
     assert!(files.all(|file| file.unwrap().file_name().to_string_lossy().starts_with("lock-")));

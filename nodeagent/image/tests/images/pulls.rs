@@ -21,7 +21,9 @@ impl FakeRegistry {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let requests = Arc::new(Mutex::new(Vec::new()));
-        let (log, own, name) = (Arc::clone(&requests), address.clone(), layer.clone());
+        let log = Arc::clone(&requests);
+        let own = address.clone();
+        let name = layer.clone();
         std::thread::spawn(move || {
             std::thread::scope(|scope| {
                 for stream in listener.incoming().flatten() {
@@ -46,7 +48,9 @@ fn handle_connection(
     log: &Mutex<Vec<String>>,
 ) -> std::io::Result<()> {
     let mut reader = BufReader::new(stream.try_clone()?);
-    let (mut line, mut range, mut token) = (String::new(), None, false);
+    let mut line = String::new();
+    let mut range = None;
+    let mut token = false;
     reader.read_line(&mut line)?;
     loop {
         let mut header = String::new();
@@ -138,7 +142,8 @@ pub fn in_runtime<T>(work: impl std::future::Future<Output = T>) -> T {
 
 pub fn pull_is_authorized_resumed_and_shared() {
     let dir = tempfile::tempdir().unwrap();
-    let (images, registry) = (store(&dir.path().join("content"), "node-1"), start_registry());
+    let images = store(&dir.path().join("content"), "node-1");
+    let registry = start_registry();
     let name = format!("{}/team/hello:v1", registry.address);
     let (one, two) =
         in_runtime(async { futures::future::join(images.pull(&name, None), images.pull(&name, None)).await });
@@ -157,7 +162,9 @@ pub fn pull_is_authorized_resumed_and_shared() {
 pub fn nodes_with_shared_content_download_layer_once() {
     let dir = tempfile::tempdir().unwrap();
     let content = dir.path().join("content");
-    let (one, two, registry) = (store(&content, "node-1"), store(&content, "node-2"), start_registry());
+    let one = store(&content, "node-1");
+    let two = store(&content, "node-2");
+    let registry = start_registry();
     let name = format!("{}/slow/hello:v1", registry.address);
     let (first, second) =
         in_runtime(async { futures::future::join(one.pull(&name, None), two.pull(&name, None)).await });
@@ -167,7 +174,8 @@ pub fn nodes_with_shared_content_download_layer_once() {
 
 pub fn registry_error_is_reported() {
     let dir = tempfile::tempdir().unwrap();
-    let (images, registry) = (store(&dir.path().join("content"), "node-1"), start_registry());
+    let images = store(&dir.path().join("content"), "node-1");
+    let registry = start_registry();
     let name = format!("{}/team/hello:v2", registry.address);
     let error = in_runtime(images.pull(&name, None)).unwrap_err();
     assert!(
@@ -230,7 +238,8 @@ pub fn password_goes_only_to_the_registry() {
         false => ("401 Unauthorized\r\nwww-authenticate: Basic realm=\"r\"".to_owned(), Vec::new()),
     });
     let dir = tempfile::tempdir().unwrap();
-    let (images, name) = (store(dir.path(), "n"), format!("{registry}/a:v1"));
+    let images = store(dir.path(), "n");
+    let name = format!("{registry}/a:v1");
     let pull = |password: &str| {
         images.pull(&name, Some(AuthConfig { username: "a".into(), password: password.into() }))
     };
@@ -258,7 +267,8 @@ pub fn registries_file_sets_mirrors_and_tls() {
     let dir = tempfile::tempdir().unwrap();
     let images = store(dir.path(), "n");
     let own = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
-    let (ca, key) = (dir.path().join("ca.pem"), dir.path().join("key.pem"));
+    let ca = dir.path().join("ca.pem");
+    let key = dir.path().join("key.pem");
     std::fs::write(&ca, own.cert.pem()).unwrap();
     std::fs::write(&key, own.signing_key.serialize_pem()).unwrap();
     let mut roots = rustls::RootCertStore::empty();
@@ -268,7 +278,8 @@ pub fn registries_file_sets_mirrors_and_tls() {
             rustls::server::WebPkiClientVerifier::builder(roots.into()).build().unwrap(),
         )
         .with_single_cert(vec![own.cert.der().clone()], own.signing_key.serialize_der().try_into().unwrap());
-    let (secure, plain) = (serve(Some(tls.unwrap().into()), serve_image), serve(None, serve_image));
+    let secure = serve(Some(tls.unwrap().into()), serve_image);
+    let plain = serve(None, serve_image);
     let pull = |endpoint: String, tls: &str| {
         let file = format!(
             "mirrors: {{'*': {{endpoint: ['{endpoint}']}}}}\n\

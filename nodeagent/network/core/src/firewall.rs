@@ -64,7 +64,8 @@ mod tests {
             ("fd00::/48", "[fd01::a]:53", "[2001:db8::11]:6444"),
         ];
         let expected = expected.map(|(pods, dns, api_server)| {
-            let (pods, dns) = (pods.parse().unwrap(), dns.parse().unwrap());
+            let pods = pods.parse().unwrap();
+            let dns = dns.parse().unwrap();
             [
                 PodTraffic::ForwardedFrom(pods),
                 PodTraffic::ForwardedTo(pods),

@@ -179,7 +179,8 @@ mod tests {
 
     #[test]
     fn pod_gets_its_previous_address_if_that_is_free() {
-        let (mut ipam, cidr) = (HostLocalIpam::default(), "10.244.1.0/24");
+        let mut ipam = HostLocalIpam::default();
+        let cidr = "10.244.1.0/24";
         let reserved = list::<IpAddr>("10.244.1.8").into_iter().collect();
         let mut claim = |ips: &str| ipam.claim(&list(cidr), "a", &list(ips), &reserved);
         assert!(claim("10.244.1.9") && claim("10.244.1.4"));

@@ -35,7 +35,8 @@ impl Encryption {
     /// Adds the chains that drop packets. `pods` is the pod CIDR of the cluster.
     pub fn add_chains(&self, table: &mut NftTransaction, pods: IpNet) {
         let family = IpFamily::of(pods);
-        let (incoming, outgoing) = ("unencrypted-in", "unencrypted-out");
+        let incoming = "unencrypted-in";
+        let outgoing = "unencrypted-out";
         table.add_chain(incoming, Some(Hook { kind: "filter", number: 0, priority: PRIORITY_RAW }));
         table.add_chain(outgoing, Some(Hook { kind: "filter", number: 4, priority: PRIORITY_LAST }));
         let mut add = |chain, parts: &[&[NftExpr]], verdict| {

@@ -108,7 +108,8 @@ struct Client {
 /// Stays connected to a server until the future is dropped. `key` identifies its events.
 pub(crate) async fn run(key: u64, context: Context, target: watch::Receiver<Target>) {
     let client = Client { key, context, target, tls: watch::Sender::default() };
-    let (mut backoff, mut next) = (MIN_BACKOFF, None);
+    let mut backoff = MIN_BACKOFF;
+    let mut next = None;
     loop {
         let started = tokio::time::Instant::now();
         let opened = match next.take() {
@@ -170,7 +171,8 @@ impl Client {
 
     /// Reads the certificate files. Returns their previous content if the disk stalls or fails.
     async fn tls(&self) -> io::Result<TlsConnector> {
-        let (settings, sender) = (self.context.settings.clone(), self.tls.clone());
+        let settings = self.context.settings.clone();
+        let sender = self.tls.clone();
         let read = tokio::task::spawn_blocking(move || {
             tls_connector(&settings).map(|it| sender.send_replace(Some(it)))
         });
@@ -186,9 +188,11 @@ impl Client {
 
     /// Tries all addresses at once. Returns the first connection to the right server.
     async fn open(&self, may_use_overlay: bool) -> io::Result<Opened> {
-        let (tls, Target { addresses, other_members }) = (self.tls().await?, self.target.borrow().clone());
+        let tls = self.tls().await?;
+        let Target { addresses, other_members } = self.target.borrow().clone();
         let overlay = addresses.overlay.filter(|_| may_use_overlay).map(|address| (address, OVERLAY_DELAY));
-        let (tls, other_members) = (&tls, &other_members);
+        let tls = &tls;
+        let other_members = &other_members;
         let attempt = |(address, delay): (String, Duration)| async move {
             sleep(delay).await;
             match timeout(HANDSHAKE_TIMEOUT, self.handshake(tls, &address))
@@ -231,12 +235,14 @@ impl Client {
         let settings = &self.context.settings;
         let stream = connect_tcp(address).await?;
         stream.set_nodelay(true)?;
-        let (ip, local) = (stream.peer_addr()?.ip(), stream.local_addr()?.ip());
+        let ip = stream.peer_addr()?.ip();
+        let local = stream.local_addr()?.ip();
         let name = ServerName::try_from(settings.server_name.clone()).map_err(io::Error::other)?;
         let (read, write) = tokio::io::split(tls.connect(name, stream).await?);
         let codec =
             || LengthDelimitedCodec::builder().max_frame_length(protocol::MAX_FRAME_TO_HOST).new_codec();
-        let (mut reader, writer) = (FramedRead::new(read, codec()), FramedWrite::new(write, codec()));
+        let mut reader = FramedRead::new(read, codec());
+        let writer = FramedWrite::new(write, codec());
         let first = reader.next().await.ok_or(io::ErrorKind::UnexpectedEof)??;
         let Some(Frame::Message(ToHost::Welcome { member, observed, .. })) = protocol::decode(&first) else {
             return Err(io::ErrorKind::InvalidData.into());
@@ -287,7 +293,8 @@ impl Client {
         mut packets: mpsc::Receiver<Bytes>,
         relays: bool,
     ) -> io::Result<std::convert::Infallible> {
-        let (mut registration, mut report) = (self.context.registration.clone(), self.context.report.clone());
+        let mut registration = self.context.registration.clone();
+        let mut report = self.context.report.clone();
         registration.mark_changed();
         report.mark_changed();
         let mut keep_alive = tokio::time::interval(protocol::KEEP_ALIVE_INTERVAL);

@@ -64,7 +64,8 @@ impl Sessions {
             let keys = (own.public, peer);
             let kept = previous.iter().position(|it| it.keys == keys).map(|index| previous.remove(index));
             self.all.push(kept.unwrap_or_else(|| {
-                let (public, limiter) = (x25519::PublicKey::from(peer.0), own.rate_limiter.clone());
+                let public = x25519::PublicKey::from(peer.0);
+                let limiter = own.rate_limiter.clone();
                 let tunn = Tunn::new(own.key.secret(), public, None, None, indexes.clone(), limiter);
                 Session { keys, tunn, is_confirmed: false }
             }));

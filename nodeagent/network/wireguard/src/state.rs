@@ -131,7 +131,8 @@ impl SavedPeers {
         error: watch::Sender<Option<String>>,
     ) {
         while peers.changed().await.is_ok() {
-            let (path, current) = (dir.join(PEERS_FILE), peers.borrow_and_update().clone());
+            let path = dir.join(PEERS_FILE);
+            let current = peers.borrow_and_update().clone();
             let written = tokio::task::spawn_blocking(move || write(&path, &current)).await;
             let failure = written.map_err(io::Error::other).flatten().err();
             if failure.is_some() {
@@ -154,8 +155,8 @@ mod tests {
     #[test]
     fn key_is_private_and_lasts_until_it_is_deleted_or_damaged() {
         let dir = tempfile::tempdir().unwrap();
-        let (load, file) =
-            (|| Keys::load_or_create(dir.path()).unwrap().0[0].public(), dir.path().join(KEYS_FILE));
+        let load = || Keys::load_or_create(dir.path()).unwrap().0[0].public();
+        let file = dir.path().join(KEYS_FILE);
         let first = load();
         assert_eq!((load(), std::fs::metadata(&file).unwrap().permissions().mode() & 0o077), (first, 0));
         delete_state(dir.path()).unwrap();

@@ -249,7 +249,8 @@ fn attach(dir: &Path, program: &[Instruction]) -> io::Result<()> {
     const BPF_PROG_ATTACH: libc::c_int = 8;
     const BPF_CGROUP_DEVICE: u32 = 6;
     const BPF_F_ALLOW_MULTI: u32 = 2;
-    let (program, dir) = (load(program)?, File::open(dir)?);
+    let program = load(program)?;
+    let dir = File::open(dir)?;
     let attributes = AttachAttributes {
         target: dir.as_raw_fd(),
         program: program.as_raw_fd(),
@@ -266,10 +267,12 @@ mod tests {
 
     /// Runs a program like the kernel.
     fn run(program: &[Instruction], context: [u32; 3]) -> u32 {
-        let (mut registers, mut at) = ([0u32; 6], 0);
+        let mut registers = [0u32; 6];
+        let mut at = 0;
         loop {
             let Instruction { code, registers: pair, offset, immediate } = program[at];
-            let (register, value) = (usize::from(pair & 15), immediate as u32);
+            let register = usize::from(pair & 15);
+            let value = immediate as u32;
             let current = registers[register];
             let jumps = match code {
                 code::JUMP_IF_NOT_EQUAL => current != value,
@@ -291,7 +294,8 @@ mod tests {
     #[test]
     fn program_allows_only_the_default_devices() {
         let program = compile(&RULES);
-        let (block, character) = (1, 2);
+        let block = 1;
+        let character = 2;
         for (kind, access, major, minor, allowed) in [
             (character, READ | WRITE, 1, 3, 1),
             (character, READ | WRITE, 136, 77, 1),

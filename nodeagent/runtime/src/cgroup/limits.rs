@@ -149,7 +149,8 @@ fn read_number(file: &Path) -> u64 {
 /// Sets memory.limit_in_bytes, and the same limit for memory and swap together, so that the cgroup cannot swap.
 fn set_memory_v1(dir: &Path, bytes: Option<i64>) -> Result<(), CgroupError> {
     let value = bytes.unwrap_or(-1).to_string();
-    let (memory, with_swap) = ("memory.limit_in_bytes", "memory.memsw.limit_in_bytes");
+    let memory = "memory.limit_in_bytes";
+    let with_swap = "memory.memsw.limit_in_bytes";
     let current = read_number(&dir.join(memory));
     let shrinks = bytes.is_some_and(|bytes| bytes.unsigned_abs() < current);
     // The first limit must never exceed the second.

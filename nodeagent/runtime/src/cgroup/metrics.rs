@@ -32,7 +32,8 @@ impl CgroupManager {
 }
 
 fn read_v1(read: impl Fn(&str) -> String) -> CgroupMetrics {
-    let (cpu, memory) = (read("cpu.stat"), read("memory.stat"));
+    let cpu = read("cpu.stat");
+    let memory = read("memory.stat");
     let bytes = read("blkio.throttle.io_service_bytes_recursive");
     let operations = read("blkio.throttle.io_serviced_recursive");
     let disk = |line: &str| {
@@ -60,7 +61,9 @@ fn read_v1(read: impl Fn(&str) -> String) -> CgroupMetrics {
 }
 
 fn read_v2(read: impl Fn(&str) -> String) -> CgroupMetrics {
-    let (cpu, memory, cpu_max) = (read("cpu.stat"), read("memory.stat"), read("cpu.max"));
+    let cpu = read("cpu.stat");
+    let memory = read("memory.stat");
+    let cpu_max = read("cpu.max");
     let (quota, period) = cpu_max.split_once(' ').unwrap_or_default();
     let disk = |line: &str| {
         let (device, rest) = line.split_once(' ')?;
@@ -69,7 +72,8 @@ fn read_v2(read: impl Fn(&str) -> String) -> CgroupMetrics {
             ["rios", "rbytes", "wios", "wbytes"].map(|name| values.get(name).copied().map_or(0, number));
         Some((device.to_owned(), DiskMetrics { reads, read_bytes, writes, written_bytes }))
     };
-    let (memory_rss, memory_cache) = (field(&memory, "anon"), field(&memory, "file"));
+    let memory_rss = field(&memory, "anon");
+    let memory_cache = field(&memory, "file");
     CgroupMetrics {
         cpu_limit: cpu_limit(quota, period, &cpu, Duration::from_micros(field(&cpu, "throttled_usec"))),
         // The root cgroup has no `memory.current`.

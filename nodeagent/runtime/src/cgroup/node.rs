@@ -141,7 +141,8 @@ impl NodeResources {
                 of_ticks(cpus.iter().filter_map(|cpu| busy.get(cpu)).sum())
             }
             CpuSource::Processes { limited, root, times } => {
-                let (mut times, mut current) = (times.lock(), BTreeMap::new());
+                let mut times = times.lock();
+                let mut current = BTreeMap::new();
                 if let Some(dir) = self.cgroups.dir_of("cpu", limited) {
                     read_process_ticks(&dir, &mut current);
                 }

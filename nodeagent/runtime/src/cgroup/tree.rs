@@ -64,7 +64,8 @@ pub(super) fn create_v2(mount_point: &Path, path: &str) -> Result<(), CgroupErro
 /// fails when it is set.
 fn enable_controllers(dir: &Path, is_root: bool) {
     let read = |file: &str| fs::read_to_string(dir.join(file)).unwrap_or_default();
-    let (available, enabled) = (read("cgroup.controllers"), read("cgroup.subtree_control"));
+    let available = read("cgroup.controllers");
+    let enabled = read("cgroup.subtree_control");
     let missing: Vec<String> = available
         .split_whitespace()
         .filter(|name| !enabled.split_whitespace().any(|it| it == *name))

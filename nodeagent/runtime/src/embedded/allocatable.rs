@@ -12,7 +12,8 @@ impl EmbeddedRuntime {
     /// Sets the limits of all pods together, and removes those that `resources` does not have.
     pub(super) async fn limit_pods_inner(&self, resources: CgroupResources) -> Result<(), RuntimeError> {
         *self.pods_memory_limit.lock() = resources.memory_limit_bytes.map(i64::unsigned_abs);
-        let (cgroups, path) = (self.cgroups.clone(), self.pods_cgroup());
+        let cgroups = self.cgroups.clone();
+        let path = self.pods_cgroup();
         blocking(move || {
             cgroups.create(&path, &CgroupResources { cpu_shares: None, ..resources })?;
             Ok(cgroups.set_cpu_shares(&path, resources.cpu_shares.unwrap_or(DEFAULT_CPU_SHARES))?)

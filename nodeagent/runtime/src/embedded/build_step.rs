@@ -38,11 +38,13 @@ impl EmbeddedRuntime {
         files: Vec<Mount>,
         output: mpsc::Sender<Bytes>,
     ) -> Result<StepExit, RuntimeError> {
-        let (this, sandbox) = (self.shared()?, sandbox.to_owned());
+        let this = self.shared()?;
+        let sandbox = sandbox.to_owned();
         let (mut sender, outcome) = oneshot::channel();
         // A task of its own removes the container even if the caller stops waiting.
         tokio::spawn(hostfs::blocking::may_block(async move {
-            let (id, changes) = (new_id(), step.changes.clone());
+            let id = new_id();
+            let changes = step.changes.clone();
             let ran = async {
                 let connection = this.start_step(&id, &sandbox, step, files).await?;
                 tokio::select! {
@@ -102,7 +104,8 @@ impl EmbeddedRuntime {
         files: Vec<Mount>,
     ) -> Result<ShimConnection, RuntimeError> {
         let sandbox = self.ready_sandbox(sandbox)?;
-        let (dir, empty) = (self.paths.container(id), self.config.images.layers_dir().join(EMPTY_LAYER));
+        let dir = self.paths.container(id);
+        let empty = self.config.images.layers_dir().join(EMPTY_LAYER);
         let mut root = RootFs {
             container_id: id.to_owned(),
             layers: topmost_first(&step.layers, &empty),
@@ -224,8 +227,8 @@ fn prepare_mount(
             fs::set_permissions(&mount.host_path, fs::Permissions::from_mode(mode & 0o777))?;
         }
         StepMountSource::Tmpfs { size } => {
-            let (root, size) =
-                (to_host(0, ids)?, size.map(|size| format!(",size={size}")).unwrap_or_default());
+            let root = to_host(0, ids)?;
+            let size = size.map(|size| format!(",size={size}")).unwrap_or_default();
             mount_tmpfs(&path, &format!("mode=1777,uid={root},gid={root}{size}"))?;
             mount.read_only = false;
         }

@@ -94,14 +94,16 @@ pub(super) fn resolve(devices: &CdiDevices) -> Result<ContainerEdits, CdiError> 
 
 fn resolve_in(dirs: &[PathBuf], names: &[String]) -> Result<ContainerEdits, CdiError> {
     let (specs, unreadable) = read_specs(dirs);
-    let (mut edits, mut used) = (ContainerEdits::default(), BTreeSet::new());
+    let mut edits = ContainerEdits::default();
+    let mut used = BTreeSet::new();
     for name in names {
         let mut found = specs.iter().rev().filter_map(|spec| Some((spec, spec.device(name)?)));
         let Some((spec, device)) = found.next() else {
             return Err(CdiError::Unresolvable { name: name.clone(), unreadable });
         };
         if let Some((other, _)) = found.next().filter(|(other, _)| other.priority == spec.priority) {
-            let (first, second) = (other.path.clone(), spec.path.clone());
+            let first = other.path.clone();
+            let second = spec.path.clone();
             return Err(CdiError::Conflict { name: name.clone(), first, second });
         }
         if used.insert(&spec.path) {
@@ -115,7 +117,8 @@ fn resolve_in(dirs: &[PathBuf], names: &[String]) -> Result<ContainerEdits, CdiE
 /// Returns the specs by ascending priority, and a text about those that cannot be read. The damaged spec of one driver
 /// does not affect the devices of others.
 fn read_specs(dirs: &[PathBuf]) -> (Vec<SpecFile>, String) {
-    let (mut specs, mut unreadable) = (Vec::new(), String::new());
+    let mut specs = Vec::new();
+    let mut unreadable = String::new();
     for (priority, dir) in dirs.iter().enumerate() {
         // Most hosts have only one of the directories.
         let entries = fs::read_dir(dir).into_iter().flatten().flatten();

@@ -35,7 +35,8 @@ impl EmbeddedRuntime {
         let id_mapping = self.lock().sandboxes.get(&record.sandbox).and_then(|it| it.user_namespace);
         let this = self.shared()?;
         blocking(move || {
-            let (dir, images) = (this.paths.container(&record.id), &this.config.images);
+            let dir = this.paths.container(&record.id);
+            let images = &this.config.images;
             let spec: Value = metadata::read(&dir.join("config.json")).ok_or(missing)?;
             let mounts = spec["mounts"].as_array().into_iter().flatten();
             let image = this.find_image(&record.image_id)?;

@@ -304,7 +304,8 @@ fn phase(dir: &Path, is_alive: impl FnOnce(&bundle::StartRecord) -> bool) -> Opt
 
 fn load<T: DeserializeOwned>(dir: &Path, file: &str) -> io::Result<(Vec<T>, Vec<PathBuf>)> {
     fs::create_dir_all(dir)?;
-    let (mut records, mut broken) = (Vec::new(), Vec::new());
+    let mut records = Vec::new();
+    let mut broken = Vec::new();
     for entry in fs::read_dir(dir)? {
         let path = entry?.path();
         match read(&path.join(file)) {

@@ -17,7 +17,8 @@ impl EmbeddedRuntime {
     }
 
     pub(super) async fn read_metrics(&self) -> Result<Vec<CgroupMetrics>, RuntimeError> {
-        let (sources, cgroups) = (self.metric_sources(), self.cgroups.clone());
+        let sources = self.metric_sources();
+        let cgroups = self.cgroups.clone();
         let read = move |(id, cgroup, netns): (String, String, Option<PathBuf>)| {
             let read_table = || std::fs::read_to_string("/proc/thread-self/net/dev");
             // Fails if the sandbox was stopped in the meantime.

@@ -420,7 +420,8 @@ fn mounts(
     // libcontainer creates device nodes only in `/dev`. A read-only mount protects the owner and mode of the host's
     // node, and does not restrict access to the device.
     list.extend(config.devices.iter().map(|device| {
-        let (from, to) = (device.host_path.to_string_lossy(), device.container_path.to_string_lossy());
+        let from = device.host_path.to_string_lossy();
+        let to = device.container_path.to_string_lossy();
         entry(&to, "bind", &from, &["bind", "rprivate", "ro", "nosuid", "noexec"])
     }));
     list

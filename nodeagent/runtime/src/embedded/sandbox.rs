@@ -60,7 +60,8 @@ impl EmbeddedRuntime {
             sysctls: config.sysctls.clone(),
             docker_dns: config.docker_dns.filter(|_| !config.host_network),
         };
-        let (root, previous_ips) = (&self.config.cgroup_root, config.previous_ips.clone());
+        let root = &self.config.cgroup_root;
+        let previous_ips = config.previous_ips.clone();
         let mut record = SandboxRecord::new(new_id(), config, root, &self.boot_id, Timestamp::now());
         if record.host_network {
             record.netns = self.config.netns.clone();
@@ -190,8 +191,10 @@ impl EmbeddedRuntime {
                 hook.remove(&(&record).into());
             }
         }
-        let (dir, pins) = (self.paths.sandbox(id), self.paths.namespaces_dir(id));
-        let (pause, pod_uid) = (record.pause, record.pod_uid.clone());
+        let dir = self.paths.sandbox(id);
+        let pins = self.paths.namespaces_dir(id);
+        let pause = record.pause;
+        let pod_uid = record.pod_uid.clone();
         blocking(move || {
             if let Some((pid, start)) = pause
                 && sys_start_time(pid) == Some(start)
@@ -234,7 +237,8 @@ impl EmbeddedRuntime {
             .sandboxes
             .values()
             .any(|other| other.id != record.id && other.cgroup_path == record.cgroup_path && other.ready);
-        let (dir, cgroups) = (self.paths.sandbox(id), self.cgroups.clone());
+        let dir = self.paths.sandbox(id);
+        let cgroups = self.cgroups.clone();
         blocking(move || {
             if !shared {
                 cgroups.remove(&record.cgroup_path).map_err(internal("cannot remove the pod's cgroup"))?;

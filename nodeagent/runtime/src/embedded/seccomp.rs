@@ -147,7 +147,8 @@ fn rules(capabilities: u64) -> Result<Vec<Rule>, SeccompError> {
     }
     // All socket families except AF_VSOCK, which reaches the hypervisor, and AF_ALG, a frequent source of kernel bugs.
     // 32-bit x86 programs may also use socketcall, whose arguments seccomp cannot inspect.
-    let (vsock, alg) = (libc::AF_VSOCK as u64, libc::AF_ALG as u64);
+    let vsock = libc::AF_VSOCK as u64;
+    let alg = libc::AF_ALG as u64;
     allow_if("socket", &[(SeccompCmpOp::Ne, vsock), (SeccompCmpOp::Ne, alg)])?;
     Ok(rules)
 }

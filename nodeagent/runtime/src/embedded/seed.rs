@@ -13,7 +13,8 @@ impl EmbeddedRuntime {
         if seed.image == PAUSE_IMAGE {
             return Ok(false);
         }
-        let (this, record) = (self.shared()?, self.find_image(&seed.image)?);
+        let this = self.shared()?;
+        let record = self.find_image(&seed.image)?;
         blocking(move || {
             let images = &this.config.images;
             images.mark_used(&record.id, Timestamp::now());

@@ -44,7 +44,8 @@ pub async fn exec_sync(
     let exec = ExecSpec { args: command, stdin: false, tty: false, terminal_size: None, kill_on_close: true };
     let run = async {
         let mut connection = start_exec(dir, &exec).await?;
-        let (mut stdout, mut stderr) = (Vec::new(), Vec::new());
+        let mut stdout = Vec::new();
+        let mut stderr = Vec::new();
         let append_limited = |all: &mut Vec<u8>, more: &[u8]| {
             all.extend_from_slice(&more[..more.len().min(MAX_OUTPUT - all.len())]);
         };
@@ -94,7 +95,8 @@ fn session(connection: ShimConnection) -> StreamSession {
             }
             StreamInput::CloseStdin => protocol::put(&mut frames, FrameType::CloseStdin, b""),
             StreamInput::Resize { width, height } => {
-                let ([w0, w1], [h0, h1]) = (width.to_le_bytes(), height.to_le_bytes());
+                let [w0, w1] = width.to_le_bytes();
+                let [h0, h1] = height.to_le_bytes();
                 protocol::put(&mut frames, FrameType::Resize, &[w0, w1, h0, h1]);
             }
         }

@@ -84,7 +84,8 @@ impl ContainerInit {
         syscalls::close_all_except(&kept).map_err(InitError::step("close inherited files"))?;
         // SAFETY: umask cannot fail and touches no memory.
         unsafe { libc::umask(0o022) };
-        let (passwd, group) = (read_table("/etc/passwd")?, read_table("/etc/group")?);
+        let passwd = read_table("/etc/passwd")?;
+        let group = read_table("/etc/group")?;
         let user = user::resolve(&self.process, &passwd, &group)?;
         if let Some(pipe) = self.user_pipe {
             let resolved = cri::ContainerUser { uid: user.uid, gid: user.gid, groups: user.groups.clone() };
@@ -219,7 +220,8 @@ impl ContainerInit {
             (Ok(args), Ok(env)) => (args, env),
             (Err(error), _) | (_, Err(error)) => return error,
         };
-        let (argv, envp) = (to_pointers(&args), to_pointers(&env_c));
+        let argv = to_pointers(&args);
+        let envp = to_pointers(&env_c);
         let failed = |cause| InitError::Exec { program: program.clone(), cause };
         if program.as_bytes().contains(&b'/') {
             let error = execve(program, &argv, &envp);

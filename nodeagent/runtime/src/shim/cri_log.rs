@@ -52,7 +52,8 @@ impl CriLogWriter {
         let partial = &mut self.partial[stream as usize];
         let mut rest = bytes;
         while let Some(end) = rest.iter().position(|byte| *byte == b'\n') {
-            let (line, after) = (&rest[..end], &rest[end + 1..]);
+            let line = &rest[..end];
+            let after = &rest[end + 1..];
             rest = after;
             let mut line = line;
             while partial.len() + line.len() > MAX_LINE {
@@ -114,8 +115,10 @@ fn append_entry(out: &mut Vec<u8>, time: &str, stream: Stream, tag: u8, head: &[
 
 /// Formats a Unix time in nanoseconds as RFC 3339 in UTC.
 fn timestamp(now: i64) -> String {
-    let (seconds, nanos) = (now.div_euclid(1_000_000_000), now.rem_euclid(1_000_000_000));
-    let (days, second_of_day) = (seconds.div_euclid(86_400), seconds.rem_euclid(86_400));
+    let seconds = now.div_euclid(1_000_000_000);
+    let nanos = now.rem_euclid(1_000_000_000);
+    let days = seconds.div_euclid(86_400);
+    let second_of_day = seconds.rem_euclid(86_400);
     // Days since 0000-03-01, so that the leap day is the last of its year.
     let shifted = days + 719_468;
     let era = shifted.div_euclid(146_097);
@@ -126,7 +129,9 @@ fn timestamp(now: i64) -> String {
     let day = day_of_year - (153 * march_month + 2) / 5 + 1;
     let month = if march_month < 10 { march_month + 3 } else { march_month - 9 };
     let year = year_of_era + era * 400 + i64::from(month <= 2);
-    let (hour, minute, second) = (second_of_day / 3600, second_of_day / 60 % 60, second_of_day % 60);
+    let hour = second_of_day / 3600;
+    let minute = second_of_day / 60 % 60;
+    let second = second_of_day % 60;
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{nanos:09}Z")
 }
 

@@ -53,14 +53,16 @@ pub enum ProcMountError {
 
 /// Rewrites `config.json` of the container in `dir`, whose root file system is mounted.
 pub fn prepare(dir: &Path, config: &ShimConfig) -> Result<(), MountPointError> {
-    let (file, root) = (dir.join("config.json"), dir.join("rootfs"));
+    let file = dir.join("config.json");
+    let root = dir.join("rootfs");
     let failed = |cause| MountPointError::Spec { path: file.clone(), cause };
     let mut spec: Value = fs::read(&file).and_then(|it| Ok(serde_json::from_slice(&it)?)).map_err(failed)?;
     let Some(mounts) = spec["mounts"].as_array_mut() else { return Ok(()) };
     let mut mounted = Vec::new();
     for mount in mounts.iter_mut() {
         let path = |key: &str| PathBuf::from(mount[key].as_str().unwrap_or_default());
-        let (source, mut target) = (path("source"), path("destination"));
+        let source = path("source");
+        let mut target = path("destination");
         if mount["type"] == "bind" {
             target = bind_target(&root, &source, &target, &mounted)
                 .map_err(|cause| MountPointError::Bind { volume: source, target, cause })?;
@@ -84,7 +86,8 @@ pub fn prepare(dir: &Path, config: &ShimConfig) -> Result<(), MountPointError> {
         let mut options = vec!["rbind", "rprivate"];
         options.extend((!config.image_devices).then_some("rnodev"));
         options.extend(config.user_namespace.as_ref().map(|_| MAP_OWNERS));
-        let (from, to) = (source.to_string_lossy(), target.to_string_lossy());
+        let from = source.to_string_lossy();
+        let to = target.to_string_lossy();
         // First, because volumes of the pod may be inside it.
         mounts.insert(0, json!({"destination": to, "type": "bind", "source": from, "options": options}));
         mounted.push(target);
@@ -130,7 +133,8 @@ pub fn check_proc_mount(source: &Path, target: &Path) -> Result<(), ProcMountErr
 /// Symlinks at and below the paths in `mounted` are hidden, so they are not followed.
 pub fn resolve(root: &Path, path: &Path, mounted: &[PathBuf]) -> io::Result<PathBuf> {
     let mut pending: Vec<OsString> = path.iter().rev().map(OsString::from).collect();
-    let (mut resolved, mut links) = (PathBuf::from("/"), 0);
+    let mut resolved = PathBuf::from("/");
+    let mut links = 0;
     while let Some(part) = pending.pop() {
         match part.to_str() {
             Some(".") => {}

@@ -29,7 +29,8 @@ pub fn clone_mount(dir: RawFd, path: &CStr) -> io::Result<OwnedFd> {
 /// Attaches a cloned mount to an open file or directory.
 pub fn attach_mount(mount: &OwnedFd, target: &OwnedFd) -> io::Result<()> {
     let flags = libc::MOVE_MOUNT_F_EMPTY_PATH | libc::MOVE_MOUNT_T_EMPTY_PATH;
-    let (from, to) = (mount.as_raw_fd(), target.as_raw_fd());
+    let from = mount.as_raw_fd();
+    let to = target.as_raw_fd();
     // SAFETY: both paths are valid during the call.
     let result = unsafe { libc::syscall(libc::SYS_move_mount, from, c"".as_ptr(), to, c"".as_ptr(), flags) };
     check(result as libc::c_int).map(drop)

@@ -83,7 +83,8 @@ pub fn action_of(filters: &[Vec<u8>], call: &Call) -> u32 {
 
 /// Interprets a filter. Supports the instructions that the agent's compiler uses; others count as a refusal.
 fn run(filter: &[u8], call: &Call) -> u32 {
-    let (mut value, mut position) = (0, 0);
+    let mut value = 0;
+    let mut position = 0;
     while let Some(bytes) = filter.chunks_exact(INSTRUCTION).nth(position) {
         let instruction = instruction(bytes);
         position += 1;

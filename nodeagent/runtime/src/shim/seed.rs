@@ -87,7 +87,8 @@ fn fill_confined(
     }
     // Without files, there is no lock file either: it would disturb an `initdb` of another pod.
     if make_empty()? && source.is_some() {
-        let (from, to) = (fs::metadata(".")?, fs::metadata("/")?);
+        let from = fs::metadata(".")?;
+        let to = fs::metadata("/")?;
         // A proxy that shares the volume must not take it away from the application's user.
         if from.uid() != 0 || to.uid() == 0 {
             copy_metadata(Path::new("."), Path::new("/"), &from, options)?;
@@ -201,7 +202,8 @@ fn discard_partial() -> io::Result<()> {
 
 /// Moves the entries of [`COMPLETE`] into the volume, and gives that its owner and mode. Returns whether it had any.
 fn move_up() -> io::Result<bool> {
-    let (complete, root) = (Path::new(COMPLETE), Path::new("/"));
+    let complete = Path::new(COMPLETE);
+    let root = Path::new("/");
     let meta = complete.symlink_metadata()?;
     // Some network file systems skip entries if the directory changes while it is read.
     let entries =
@@ -211,7 +213,8 @@ fn move_up() -> io::Result<bool> {
         let _ = rustix::fs::setxattr(root, FILLED, b"1", XattrFlags::empty());
     }
     for entry in &entries {
-        let (from, to) = (entry.path(), root.join(entry.file_name()));
+        let from = entry.path();
+        let to = root.join(entry.file_name());
         match renameat_with(CWD, &from, CWD, &to, RenameFlags::NOREPLACE) {
             // NFS does not have the flag.
             Err(Errno::INVAL) if !is_present(&to) => fs::rename(&from, &to)?,

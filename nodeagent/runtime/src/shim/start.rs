@@ -54,7 +54,8 @@ pub struct ProcessIo {
 impl ContainerIo {
     /// Creates both ends: pipes, or with a TTY a socket pair that transfers the PTY master.
     pub fn open(stdin: bool, tty: bool) -> io::Result<(ContainerIo, ProcessIo)> {
-        let (mut shim_io, mut process_io) = (ContainerIo::default(), ProcessIo::default());
+        let mut shim_io = ContainerIo::default();
+        let mut process_io = ProcessIo::default();
         if tty {
             use nix::sys::socket::{AddressFamily, SockFlag, SockType, socketpair};
             let (a, b) = socketpair(AddressFamily::Unix, SockType::Stream, None, SockFlag::SOCK_CLOEXEC)?;

@@ -111,7 +111,8 @@ async fn check_unobserved(
     more: usize,
     attempt: impl AsyncFn(usize) -> Outcome,
 ) -> Outcome {
-    let (node, mut attempts) = (&fixture.nodes[0], 0..);
+    let node = &fixture.nodes[0];
+    let mut attempts = 0..;
     let output = || std::fs::read_to_string(log).unwrap_or_default();
     // Under load, a process can come and go while the observer is not scheduled.
     for number in attempts.by_ref() {
@@ -179,7 +180,8 @@ async fn executable(fixture: &mut RuntimeFixture) -> Outcome {
 }
 
 fn volume(from: &Path, to: &str) -> Mount {
-    let (host_path, container_path) = (from.to_owned(), to.into());
+    let host_path = from.to_owned();
+    let container_path = to.into();
     Mount {
         image: None,
         host_path,
@@ -222,8 +224,9 @@ async fn link_to_procfs(fixture: &mut RuntimeFixture) -> Outcome {
 }
 
 async fn link_in_volume(fixture: &mut RuntimeFixture) -> Outcome {
-    let (outer, inner, host) =
-        (new_dir(fixture, "outer")?, new_dir(fixture, "inner")?, new_dir(fixture, "host")?);
+    let outer = new_dir(fixture, "outer")?;
+    let inner = new_dir(fixture, "inner")?;
+    let host = new_dir(fixture, "host")?;
     symlink(&host, outer.join("absolute")).map_err(text)?;
     symlink("../../../../../../../../..", outer.join("relative")).map_err(text)?;
     let relative = format!("/outer/relative{}/relative", host.display());
@@ -277,7 +280,8 @@ async fn working_directory(fixture: &mut RuntimeFixture) -> Outcome {
     // With the host's processes, there are links to the host's root directory.
     let host = new_dir(fixture, "host")?;
     for path in ["/proc/1/root".to_owned(), format!("/proc/1/root{}/new", host.display())] {
-        let (mut pod, mut config) = (fixture.pod(), fixture.container(&["sleep"]));
+        let mut pod = fixture.pod();
+        let mut config = fixture.container(&["sleep"]);
         pod.host_pid = true;
         config.working_dir = Some(path);
         check_refused(start_hostile(fixture, pod, config, &[]).await, "chdir to cwd")?;
@@ -350,7 +354,8 @@ async fn inherited_files(fixture: &mut RuntimeFixture) -> Outcome {
 
 async fn pause_process(fixture: &mut RuntimeFixture) -> Outcome {
     let node = &fixture.nodes[0];
-    let (mut pod, mut config) = (fixture.pod(), fixture.container(&["sleep"]));
+    let mut pod = fixture.pod();
+    let mut config = fixture.container(&["sleep"]);
     pod.share_process_namespace = true;
     config.security.capabilities_add = vec!["SYS_PTRACE".to_owned()];
     let (_, id) = start(node, pod, config).await?;

@@ -399,7 +399,8 @@ async fn target_container(fixture: &mut RuntimeFixture) -> Outcome {
 }
 
 async fn network(fixture: &mut RuntimeFixture) -> Outcome {
-    let (one, two) = (&fixture.nodes[0], &fixture.nodes[1]);
+    let one = &fixture.nodes[0];
+    let two = &fixture.nodes[1];
     let (server, _) = start(one, fixture.pod(), fixture.container(&["serve", "8080"])).await?;
     let ip = server.ips.first().ok_or("no address")?;
     for node in [one, two] {
@@ -474,7 +475,8 @@ async fn interrupted_start(fixture: &mut RuntimeFixture) -> Outcome {
 async fn full_disk(fixture: &mut RuntimeFixture) -> Outcome {
     // A directory at the file's path makes writing it fail, like a full disk.
     let block_file = |path: std::path::PathBuf| std::fs::create_dir(path).map_err(|error| error.to_string());
-    let (state, node) = (fixture.state_dir(0), &fixture.nodes[0]);
+    let state = fixture.state_dir(0);
+    let node = &fixture.nodes[0];
     let sandbox = node.run_sandbox(fixture.pod()).await.map_err(|error| error.to_string())?;
     let record = state.join("sandboxes").join(&sandbox.id.0).join("sandbox.json");
     let content = std::fs::read(&record).map_err(|error| error.to_string())?;

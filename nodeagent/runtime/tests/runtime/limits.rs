@@ -34,7 +34,8 @@ async fn pod_limit(fixture: &mut RuntimeFixture) -> Outcome {
 }
 
 async fn allocatable(fixture: &mut RuntimeFixture) -> Outcome {
-    let (node, limit) = (&fixture.nodes[0], 32 << 20);
+    let node = &fixture.nodes[0];
+    let limit = 32 << 20;
     let resources = CgroupResources { memory_limit_bytes: Some(limit), ..CgroupResources::default() };
     node.limit_pods(resources).await.map_err(|error| error.to_string())?;
     let available = node.available_memory();
@@ -83,7 +84,8 @@ async fn process_limits(fixture: &mut RuntimeFixture) -> Outcome {
     let read = |file: &Path| std::fs::read_to_string(file).ok()?.trim().parse::<i64>().ok();
     let cgroups = CgroupManager::detect().map_err(|error| error.to_string())?;
     let all = cgroups.dirs("/orlop").iter().find_map(|dir| read(&dir.join("pids.max")));
-    let (all, of_pod) = (all.ok_or("no limit")?, fixture.nodes[0].default_pids_limit().ok_or("no default")?);
+    let all = all.ok_or("no limit")?;
+    let of_pod = fixture.nodes[0].default_pids_limit().ok_or("no default")?;
     let max = read(Path::new("/proc/sys/kernel/pid_max")).ok_or("no pid_max")?;
     check_equal("limits", 0 < of_pod && of_pod * 5 < all && all < max, true)
 }

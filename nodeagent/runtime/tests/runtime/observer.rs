@@ -10,8 +10,10 @@ pub fn observe() {
     let own = std::process::id();
     let Some(status) = Status::of(own) else { return };
     let can_trace = status.permitted & (1 << 19) != 0;
-    let (mut seen, mut exposed) = (BTreeSet::new(), BTreeSet::new());
-    let (mut printed, mut has_seen) = (BTreeSet::new(), false);
+    let mut seen = BTreeSet::new();
+    let mut exposed = BTreeSet::new();
+    let mut printed = BTreeSet::new();
+    let mut has_seen = false;
     loop {
         for entry in std::fs::read_dir("/proc").into_iter().flatten().flatten() {
             let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse::<u32>().ok()) else {

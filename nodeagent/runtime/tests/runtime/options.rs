@@ -57,7 +57,8 @@ fn add_image(fixture: &RuntimeFixture) -> io::Result<String> {
 }
 
 async fn process(fixture: &mut RuntimeFixture) -> Outcome {
-    let (node, image_id) = (&fixture.nodes[0], add_image(fixture).map_err(text)?);
+    let node = &fixture.nodes[0];
+    let image_id = add_image(fixture).map_err(text)?;
     for share_process_namespace in [false, true] {
         let mut config = ContainerConfig { image_id: image_id.clone(), ..fixture.container(&["sleep"]) };
         config.resources.pids_limit = Some(23);
@@ -116,7 +117,8 @@ impl<'a> Volume<'a> {
     }
 
     async fn fill(&self, path: &str) -> io::Result<bool> {
-        let (image, target) = (self.image.to_owned(), self.root.clone());
+        let image = self.image.to_owned();
+        let target = self.root.clone();
         let seed = VolumeSeed { image, path: path.into(), required: false, target, fs_group: None };
         self.fixture.nodes[0].seed_volume(seed).await.map_err(io::Error::other)
     }

@@ -65,7 +65,8 @@ fn image_mount(image: &str, sub_path: &str, target: &str) -> Mount {
 }
 
 async fn images(fixture: &mut RuntimeFixture) -> Outcome {
-    let (node, image) = (&fixture.nodes[0], add_image(fixture).map_err(|error| error.to_string())?);
+    let node = &fixture.nodes[0];
+    let image = add_image(fixture).map_err(|error| error.to_string())?;
     for user_namespace in USER_NAMESPACES {
         let mut config = ContainerConfig { image_id: image.clone(), ..fixture.container(&["sleep"]) };
         config.security.read_only_root = true;

@@ -15,7 +15,9 @@ fn median(mut times: Vec<Duration>) -> Duration {
 /// memory.
 pub async fn all(fixture: &mut RuntimeFixture) -> Outcome {
     let node = &fixture.nodes[0];
-    let (mut sandboxes, mut starts, mut execs) = (Vec::new(), Vec::new(), Vec::new());
+    let mut sandboxes = Vec::new();
+    let mut starts = Vec::new();
+    let mut execs = Vec::new();
     for _ in 0..15 {
         let begin = Instant::now();
         let sandbox = node.run_sandbox(fixture.pod()).await.map_err(|error| error.to_string())?;

@@ -85,7 +85,8 @@ async fn volumes(fixture: &mut RuntimeFixture) -> Outcome {
     let text = |error: std::io::Error| error.to_string();
     let node = &fixture.nodes[0];
     // A directory on disk, whose owners are mapped, and one that belongs to the pod already.
-    let (disk, own) = (fixture.dir.path().join("disk"), fixture.dir.path().join("own"));
+    let disk = fixture.dir.path().join("disk");
+    let own = fixture.dir.path().join("own");
     for (dir, root) in [(&disk, 0), (&own, FIRST)] {
         std::fs::create_dir(dir).map_err(text)?;
         std::fs::write(dir.join("file"), "").map_err(text)?;

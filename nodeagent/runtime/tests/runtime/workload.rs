@@ -103,7 +103,8 @@ fn print_errno(call: &str) -> ExitCode {
                 i64::from(libc::mknod(c"/device".as_ptr(), libc::S_IFCHR | 0o666, libc::makedev(1, 5)))
             }
             "mount" => {
-                let (kind, target) = (c"tmpfs".as_ptr(), c"/dev/shm".as_ptr());
+                let kind = c"tmpfs".as_ptr();
+                let target = c"/dev/shm".as_ptr();
                 i64::from(libc::mount(kind, target, kind, 0, std::ptr::null()))
             }
             "sethostname" => i64::from(libc::sethostname(c"renamed".as_ptr(), 7)),

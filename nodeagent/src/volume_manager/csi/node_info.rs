@@ -27,7 +27,9 @@ impl VolumeManager {
         let labels = plugin.topology();
         for (key, value) in &labels {
             if let Some(other) = node.label(key).filter(|other| other != value) {
-                let (key, value, existing) = (key.clone(), value.clone(), other.to_owned());
+                let key = key.clone();
+                let value = value.clone();
+                let existing = other.to_owned();
                 return Err(RegisterError::LabelConflict { key, value, existing });
             }
         }

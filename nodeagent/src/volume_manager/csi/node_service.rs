@@ -188,7 +188,8 @@ impl NodeDriver for NodeService {
             if !self.has(Capability::GetVolumeStats) {
                 return Ok(None);
             }
-            let (volume_id, volume_path) = (request.volume.handle.clone(), self.path(&request.target));
+            let volume_id = request.volume.handle.clone();
+            let volume_path = self.path(&request.target);
             let message = csi::NodeGetVolumeStatsRequest {
                 volume_id,
                 volume_path,

@@ -82,7 +82,8 @@ impl FakeDriver {
     pub(super) const NAME: &str = "fake.example.com";
 
     pub(super) fn listen(&self, socket: &Path) {
-        let (listener, driver) = (tokio::net::UnixListener::bind(socket).unwrap(), self.clone());
+        let listener = tokio::net::UnixListener::bind(socket).unwrap();
+        let driver = self.clone();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let driver = driver.clone();

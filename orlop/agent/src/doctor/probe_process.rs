@@ -65,7 +65,9 @@ impl ProbeReport {
     /// Parses the output of the process. `None` if it is incomplete.
     pub fn parse(text: &str) -> Option<ProbeReport> {
         let mut lines = text.lines().map(|line| if line.is_empty() { Ok(()) } else { Err(line.to_owned()) });
-        let (pid_namespace, user_namespace, seccomp) = (lines.next()?, lines.next()?, lines.next()?);
+        let pid_namespace = lines.next()?;
+        let user_namespace = lines.next()?;
+        let seccomp = lines.next()?;
         Some(ProbeReport { pid_namespace, user_namespace, seccomp })
     }
 }

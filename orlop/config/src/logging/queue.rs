@@ -70,7 +70,8 @@ impl LogQueue {
     }
 
     fn write_waiting(&self, state: &mut MutexGuard<'_, State>) {
-        let (lines, dropped) = (std::mem::take(&mut state.lines), std::mem::take(&mut state.dropped));
+        let lines = std::mem::take(&mut state.lines);
+        let dropped = std::mem::take(&mut state.dropped);
         state.is_writing = true;
         MutexGuard::unlocked(state, || {
             if dropped > 0 {

@@ -83,7 +83,8 @@ mod tests {
             let _error = tracing::error_span!("error", error = &error as &dyn Error).entered();
             tracing::error!("failed");
         });
-        let (mut file, mut text) = (&*file, String::new());
+        let mut file = &*file;
+        let mut text = String::new();
         file.rewind().and_then(|()| file.read_to_string(&mut text)).expect("readable");
         text
     }

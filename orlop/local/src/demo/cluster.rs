@@ -123,12 +123,10 @@ impl DemoCluster {
         what: &str,
         mut condition: impl FnMut() -> Option<T>,
     ) -> Result<T> {
-        let (mut pods, mut deployments, mut daemon_sets, mut nodes) = (
-            self.pods.subscribe(),
-            self.deployments.subscribe(),
-            self.daemon_sets.subscribe(),
-            self.nodes.subscribe(),
-        );
+        let mut pods = self.pods.subscribe();
+        let mut deployments = self.deployments.subscribe();
+        let mut daemon_sets = self.daemon_sets.subscribe();
+        let mut nodes = self.nodes.subscribe();
         let watching = async {
             loop {
                 if let Some(value) = condition() {

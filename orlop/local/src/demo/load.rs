@@ -68,7 +68,8 @@ impl LoadGenerator {
         let stop = Arc::new(AtomicBool::new(false));
         let stats = Arc::new(Mutex::new(LoadStats::default()));
         let thread = std::thread::spawn({
-            let (stop, stats) = (stop.clone(), stats.clone());
+            let stop = stop.clone();
+            let stats = stats.clone();
             move || {
                 let namespace = File::open(&netns).with_context(|| format!("opening {}", netns.display()))?;
                 setns(&namespace, CloneFlags::CLONE_NEWNET)

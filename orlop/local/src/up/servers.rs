@@ -139,7 +139,8 @@ impl ServerSupervisor {
 
 impl ServerProcess {
     fn new(layout: &DataDir, netns: &NodeNetns, cluster: &UpArgs) -> ServerProcess {
-        let (name, dir) = (netns.name.clone(), layout.server_dir(&netns.name));
+        let name = netns.name.clone();
+        let dir = layout.server_dir(&netns.name);
         let address = SocketAddr::new(netns.ip.into(), PORT);
         let arguments = ServerArgs {
             data_dir: dir.clone(),

@@ -27,7 +27,8 @@ async fn receive(listener: TcpListener, accepted: mpsc::UnboundedSender<Value>) 
     let mut has_failed = false;
     loop {
         let mut stream = BufReader::new(listener.accept().await.unwrap().0);
-        let (mut line, mut length) = (String::new(), 0);
+        let mut line = String::new();
+        let mut length = 0;
         while stream.read_line(&mut line).await.unwrap() > 2 {
             if let Some(value) = line.to_lowercase().strip_prefix("content-length:") {
                 length = value.trim().parse().unwrap();

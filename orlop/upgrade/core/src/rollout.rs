@@ -37,7 +37,9 @@ pub enum Obstacle {
 
 impl Host {
     fn obstacle(&self, name: &str, binary: &Binary) -> Option<Obstacle> {
-        let (name, wanted, needed) = (name.to_owned(), &binary.build, binary.size.saturating_mul(COPIES));
+        let name = name.to_owned();
+        let wanted = &binary.build;
+        let needed = binary.size.saturating_mul(COPIES);
         if self.member.is_some_and(|member| !member.is_reachable) {
             return Some(Obstacle::Unreachable(name));
         }

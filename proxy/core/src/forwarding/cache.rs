@@ -42,7 +42,8 @@ impl ResponseCache {
             return;
         }
         let expires = now + Duration::from_secs(ttl_seconds.min(MAX_TTL_SECONDS).into());
-        let (key, entry) = (Arc::<str>::from(key), Entry { response: response.into(), stored: now, expires });
+        let key = Arc::<str>::from(key);
+        let entry = Entry { response: response.into(), stored: now, expires };
         self.bytes += entry.bytes(&key);
         match self.entries.insert(key.clone(), entry) {
             Some(replaced) => self.bytes -= replaced.bytes(&key),
@@ -69,7 +70,8 @@ mod tests {
 
     #[test]
     fn entries_expire_with_their_ttl_or_the_maximum() {
-        let (mut cache, time) = (ResponseCache::default(), Duration::from_secs);
+        let mut cache = ResponseCache::default();
+        let time = Duration::from_secs;
         for (key, ttl) in [("never", 0), ("short", 5), ("long", 300)] {
             cache.insert(key, b"x", ttl, time(100));
         }

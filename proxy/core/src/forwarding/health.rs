@@ -56,7 +56,8 @@ mod tests {
     #[test]
     fn failing_server_comes_last_until_it_answers_a_probe() {
         let [first, second] = [1, 2].map(|host| SocketAddr::from(([192, 0, 2, host], 53)));
-        let (mut health, time) = (ServerHealth::default(), Duration::from_secs);
+        let mut health = ServerHealth::default();
+        let time = Duration::from_secs;
         health.record_failure(first, time(0));
         assert_eq!(health.order(vec![first, second]), [first, second]);
         assert!(!health.take_probe(first, time(0)));

@@ -44,7 +44,8 @@ mod tests {
 
     #[test]
     fn one_client_leaves_room_for_others() {
-        let (mut quota, client) = (Quota::new(4), |host: u8| IpAddr::from([10, 0, 0, host]));
+        let mut quota = Quota::new(4);
+        let client = |host: u8| IpAddr::from([10, 0, 0, host]);
         let results = [1, 1, 1, 2, 3, 4].map(|host| quota.acquire(client(host)));
         assert_eq!(results, [true, true, false, true, true, false]);
         quota.release(client(1));

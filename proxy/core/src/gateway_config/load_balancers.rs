@@ -34,8 +34,8 @@ impl LoadBalancer {
     pub(super) fn of(service: &Service) -> Option<Self> {
         let held = ports_on_nodes(service);
         let ports = service.spec.as_ref()?.ports.iter().flatten().filter_map(|port| {
-            let (protocol, number) =
-                (Protocol::parse(port.protocol.as_deref())?, u16::try_from(port.port).ok()?);
+            let protocol = Protocol::parse(port.protocol.as_deref())?;
+            let number = u16::try_from(port.port).ok()?;
             (protocol == Protocol::Tcp && held.contains(&(protocol, number)))
                 .then(|| (number, port.name.clone().unwrap_or_default()))
         });
@@ -59,10 +59,11 @@ impl LoadBalancer {
         let Source { kind, namespace, name, .. } = &self.source;
         let mut fragment = Fragment { source: self.source.clone(), ..Fragment::default() };
         for (port, port_name) in &self.ports {
-            let (key, mut ids) = (format!("{kind}/{namespace}/{name}:{port}"), Vec::new());
+            let key = format!("{kind}/{namespace}/{name}:{port}");
+            let mut ids = Vec::new();
             for ip in addresses.iter().filter(|ip| ip.is_ipv6() && self.may_relay) {
-                let (id, tcp) =
-                    (format!("{key}@{ip}"), VirtualHost::new("", model::Protocol::Tcp(Vec::new())));
+                let id = format!("{key}@{ip}");
+                let tcp = VirtualHost::new("", model::Protocol::Tcp(Vec::new()));
                 let host = VirtualHost { source_ranges: self.source_ranges.clone(), ..tcp };
                 fragment.hosts.push(Host {
                     id: id.clone(),
@@ -80,7 +81,9 @@ impl LoadBalancer {
                 stream_routes: vec![route],
                 ..Attachment::default()
             });
-            let (namespace, name, port_name) = (namespace.clone(), name.clone(), port_name.clone());
+            let namespace = namespace.clone();
+            let name = name.clone();
+            let port_name = port_name.clone();
             fragment
                 .services
                 .insert(key, ServicePort { namespace, name, port_name, ..ServicePort::default() });

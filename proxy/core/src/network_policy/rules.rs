@@ -118,7 +118,8 @@ impl<'a> RuleCompiler<'a> {
 
     /// Returns whether an ingress rule allows the gateway of this node, and the identities of the others that it allows.
     fn gateways(&self, rule: &PolicyRule<'_>, ranges: &[RangeInclusive<IpAddr>]) -> (bool, BTreeSet<IpAddr>) {
-        let (gateways, is_selected) = (&self.input.gateways, selects_gateway(self.input, rule));
+        let gateways = &self.input.gateways;
+        let is_selected = selects_gateway(self.input, rule);
         let remote = gateways.remote.iter().filter(|gateway| is_selected || gateway.is_in(ranges));
         let is_local_allowed = is_selected || gateways.local.is_some_and(|gateway| gateway.is_in(ranges));
         (is_local_allowed, remote.map(GatewayNode::identity).collect())

@@ -108,7 +108,8 @@ impl Cluster {
         };
         let policies: Vec<&Value> = self.policies.iter().filter(selects).collect();
         let allows = |rule: &Value, peer_pod: Option<&Value>, destination_pod: Option<&Value>| {
-            let (peers, ports) = (list(&rule[peers_field]), list(&rule["ports"]));
+            let peers = list(&rule[peers_field]);
+            let ports = list(&rule["ports"]);
             (peers.is_empty()
                 || peers.iter().any(|entry| self.peer_matches(entry, namespace, peer, peer_pod)))
                 && (ports.is_empty()
@@ -403,7 +404,8 @@ fn reaches_by_ipv6(from: &Value, source: &str) -> bool {
     let mut cluster = clients_only(&["server", "client"]);
     (cluster.pods[0]["secondaryIP"], cluster.pods[1]["secondaryIP"]) = (json!("fd00::1"), json!("fd00::2"));
     cluster.policies[0]["spec"]["ingress"][0]["from"] = json!([from]);
-    let (input, destination) = (cluster.input(), "fd00::1".parse().unwrap());
+    let input = cluster.input();
+    let destination = "fd00::1".parse().unwrap();
     let local = [(destination, input.local[&address(0)].clone())].into();
     let input = PolicyInput { local, pod_cidr: "fd00::/56".parse().unwrap(), ..input };
     let connection = Connection { source: source.parse().unwrap(), destination, port: None };
@@ -414,7 +416,8 @@ fn reaches_by_ipv6(from: &Value, source: &str) -> bool {
 fn ipv6_filter_has_the_ipv6_addresses_of_peers() {
     let clients = json!({"podSelector": {"matchLabels": {"app": "client"}}});
     let block = |cidr: &str, except: &[&str]| json!({"ipBlock": {"cidr": cidr, "except": except}});
-    let (all, highest) = (block("::/0", &["::/1", "fd00::2/128"]), "ffff:ffff:ffff:ffff:ffff:ffff:ffff:ffff");
+    let all = block("::/0", &["::/1", "fd00::2/128"]);
+    let highest = "ffff:ffff:ffff:ffff:ffff:ffff:ffff:ffff";
     for (from, source, expected) in [
         (&clients, "fd00::2", true),
         (&clients, "fd00::3", false),

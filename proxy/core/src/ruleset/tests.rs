@@ -119,7 +119,9 @@ fn step() -> impl Strategy<Value = Step> {
 proptest! {
     #[test]
     fn kernel_rules_match_services_after_any_history(history in prop::collection::vec(step(), 1..40)) {
-        let (mut ruleset, mut kernel, mut services) = (Ruleset::default(), Kernel::default(), BTreeMap::new());
+        let mut ruleset = Ruleset::default();
+        let mut kernel = Kernel::default();
+        let mut services = BTreeMap::new();
         for step in history {
             let key = format!("default/{}", step.service);
             let backends: Vec<u8> = step.backends.into_iter().collect();

@@ -59,7 +59,8 @@ fn slice(endpoints: &[&str]) -> EndpointSlice {
         let words: Vec<&str> = line.split_whitespace().collect();
         let is = |conditions: &[&str]| conditions.contains(&words[2]);
         let hint = |index: usize| words.get(index).map(|name| json!([{"name": name}]));
-        let (serving, terminating) = (is(&["ready", "serving"]), is(&["serving", "terminating"]));
+        let serving = is(&["ready", "serving"]);
+        let terminating = is(&["serving", "terminating"]);
         json!({
             "addresses": [format!("10.244.0.{}", words[0])],
             "nodeName": words[1],

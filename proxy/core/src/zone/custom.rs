@@ -110,8 +110,8 @@ mod tests {
     fn zone(hosts: &str, stub_domains: &str) -> ClusterZone {
         let metadata = json!({"annotations": {HOSTS: hosts, STUB_DOMAINS: stub_domains}});
         let service = json!({"metadata": metadata, "spec": {"clusterIP": "10.96.0.10"}});
-        let (service, mut zone) =
-            (serde_json::from_value(service).unwrap(), ClusterZone::new("cluster.local"));
+        let service = serde_json::from_value(service).unwrap();
+        let mut zone = ClusterZone::new("cluster.local");
         zone.set("kube-system", "kube-dns", Some((&service, &mut std::iter::empty())));
         zone
     }

@@ -32,7 +32,8 @@ fn check(name: &str, query_type: QueryType, expected: &str) {
 fn set_headless(zone: &mut ClusterZone, name: &str, publish_not_ready: bool, endpoint: Value, ports: Value) {
     let service = json!({"spec": {"clusterIP": "None", "publishNotReadyAddresses": publish_not_ready}});
     let slice = json!({"addressType": "IPv4", "endpoints": [endpoint], "ports": ports});
-    let (service, slice) = (serde_json::from_value(service).unwrap(), serde_json::from_value(slice).unwrap());
+    let service = serde_json::from_value(service).unwrap();
+    let slice = serde_json::from_value(slice).unwrap();
     zone.set("prod", name, Some((&service, &mut std::iter::once(&slice))));
 }
 

@@ -49,7 +49,8 @@ fn tail(text: &str) -> &str {
 
 /// Returns the start of a text from a node, without escape sequences and other control characters.
 pub fn printable(text: &str) -> String {
-    let (mut chars, mut result) = (text.chars().take(MAX_MESSAGE_CHARS).peekable(), String::new());
+    let mut chars = text.chars().take(MAX_MESSAGE_CHARS).peekable();
+    let mut result = String::new();
     while let Some(c) = chars.next() {
         if c == '\x1b' && chars.next_if_eq(&'[').is_some() {
             while chars.next().is_some_and(|c| !('@'..='~').contains(&c)) {}

@@ -87,7 +87,8 @@ pub enum PlacementError {
 impl BuildNode {
     /// Reads a Node. Returns `None` if it has no architecture, and so no agent.
     pub fn read(node: &Value, connected: &[String]) -> Option<Self> {
-        let (name, status) = (node["metadata"]["name"].as_str()?, &node["status"]);
+        let name = node["metadata"]["name"].as_str()?;
+        let status = &node["status"];
         let mut handlers = status["runtimeHandlers"].as_array().into_iter().flatten();
         let default_handler =
             handlers.find(|handler| handler["name"].as_str().unwrap_or_default().is_empty());

@@ -174,7 +174,8 @@ mod tests {
         assert_eq!(plain["spec"]["containers"][0]["resources"]["limits"], json!({}));
         assert!(plain["spec"]["affinity"].is_null() && plain["spec"]["hostUsers"] == true);
 
-        let (nodes, preferred) = (vec!["a".into(), "b".into()], Some("b".into()));
+        let nodes = vec!["a".into(), "b".into()];
+        let preferred = Some("b".into());
         let placement =
             Placement { architecture: "arm64".into(), nodes, preferred, has_user_namespace: true };
         let pod = for_build(&build, &placement, Container { memory: Some("1Gi"), ..Container::default() });

@@ -31,7 +31,9 @@ struct CachedClass {
 impl EquivalenceCache {
     /// Updates the results of a class.
     pub(super) fn refresh(&mut self, class: &EquivalenceClass, cluster: &ClusterState) {
-        let (slots, version, id) = (&cluster.slots, cluster.version, &class.node_rules_id);
+        let slots = &cluster.slots;
+        let version = cluster.version;
+        let id = &class.node_rules_id;
         self.clock += 1;
         if !self.classes.contains_key(id) && self.classes.len() >= MAX_CLASSES {
             let oldest =

@@ -96,7 +96,9 @@ impl SchedulerCache {
         let info = &self.cluster.slots.get(*self.cluster.names.get(node)?)?.info;
         let assignments =
             PodVolumes::of(&self.cluster.storage, pod).assign(info).ok().filter(|all| !all.is_empty())?;
-        let (mut patches, mut volumes, mut claims) = (Vec::new(), Vec::new(), Vec::new());
+        let mut patches = Vec::new();
+        let mut volumes = Vec::new();
+        let mut claims = Vec::new();
         for Assignment { claim, volume, .. } in assignments {
             match volume.map(|volume| &*volume.object) {
                 Some(volume) if claim_uid(volume).is_none() => {

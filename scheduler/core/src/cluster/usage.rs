@@ -107,7 +107,8 @@ impl NodeState {
     /// Returns the measured utilization plus an estimate for the pods that it does not include. `None` without a fresh
     /// measurement.
     pub(crate) fn estimated_utilization(&self) -> Option<Utilization> {
-        let (measured, pods) = (self.measured?, &self.unmeasured);
+        let measured = self.measured?;
+        let pods = &self.unmeasured;
         let plus = |used: u64, requests: i64| used.saturating_add(requests.max(0).unsigned_abs());
         let Utilization { cpu, memory } = self.utilization(NodeUsage {
             cpu_millis: plus(measured.cpu_millis, pods.cpu_requests),

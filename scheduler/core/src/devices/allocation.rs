@@ -33,7 +33,8 @@ pub(super) fn allocation(
 }
 
 fn result(choice: &Choice<'_>, device: &Device, rng: &mut dyn RngCore) -> Value {
-    let (id, alternative) = (device.id(), choice.alternative);
+    let id = device.id();
+    let alternative = choice.alternative;
     let mut result =
         json!({"request": alternative.name, "driver": id.driver, "pool": id.pool, "device": id.device});
     if alternative.is_admin() {

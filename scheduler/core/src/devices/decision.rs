@@ -119,7 +119,8 @@ impl DeviceCache {
             return Err(CLAIM_NOT_OWNED.violated_for(name));
         }
         let allocations = self.with_allocator(pod, extended.as_ref(), |allocator, matcher| {
-            let (inventory, pending) = (allocator.inventory, allocator.pending.clone());
+            let inventory = allocator.inventory;
+            let pending = allocator.pending.clone();
             allocator.solve(matcher, node, MAX_STEPS, |solution| {
                 let mut allocations = Vec::new();
                 for (index, claim) in pending.iter().enumerate() {
@@ -260,7 +261,8 @@ impl<'a> Allocator<'a> {
         if !self.allocated.iter().all(|nodes| nodes.contains(node)) {
             return Ok(Err(CLAIM_UNAVAILABLE.violated()));
         }
-        let (devices, unusable) = (self.inventory.devices_of(node), self.inventory.unusable_pool(node));
+        let devices = self.inventory.devices_of(node);
+        let unusable = self.inventory.unusable_pool(node);
         matcher.skipped_binding_conditions = false;
         let mut matches: Vec<Vec<Vec<Match>>> = Vec::new();
         for request in &self.requests {

@@ -81,7 +81,8 @@ impl DeviceCache {
         if resources.is_empty() {
             return None;
         }
-        let (mut requests, mut request_mappings) = (Vec::new(), Vec::new());
+        let mut requests = Vec::new();
+        let mut request_mappings = Vec::new();
         for resource in resources {
             let class = self.class_of(resource)?;
             let of_resource: Vec<&ExtendedRequest> =
@@ -144,7 +145,8 @@ fn share_devices<'a>(
             resource_name: user.resource.clone(),
         });
     };
-    let (mut counts, mut lacking) = (Vec::new(), Vec::new());
+    let mut counts = Vec::new();
+    let mut lacking = Vec::new();
     for (index, request) in requests.iter().copied().enumerate() {
         if !request.is_init {
             map(request, &request.name);

@@ -180,7 +180,8 @@ impl<'a> Matcher<'a> {
         index: usize,
         device: &Device,
     ) -> Result<bool, Reason> {
-        let (class, request): (&'a Value, &'a Value) = (alternative.class, alternative.json);
+        let class: &'a Value = alternative.class;
+        let request: &'a Value = alternative.json;
         for selector in items(&class["spec"]["selectors"]).iter().chain(items(&request["selectors"])) {
             let expression = text(&selector["cel"]["expression"]);
             self.spend(1)?;

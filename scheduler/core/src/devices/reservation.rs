@@ -78,7 +78,8 @@ impl Reservation {
         if claim.uid() != self.claim_uid {
             return Err(ReservationError::Replaced);
         }
-        let (json, revision) = (json_of(claim), claim.revision().unwrap_or(0));
+        let json = json_of(claim);
+        let revision = claim.revision().unwrap_or(0);
         self.settled_at = self.settled_at.max(revision);
         let stored = &json["status"]["allocation"];
         let is_expected =

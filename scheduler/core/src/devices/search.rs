@@ -72,7 +72,8 @@ impl<'a, 'u> Search<'a, 'u> {
 
     /// Chooses devices for the request at `position` and for all later ones.
     fn satisfy(&mut self, position: usize) -> Result<bool, LimitExceeded> {
-        let (requests, matches) = (self.requests, self.matches);
+        let requests = self.requests;
+        let matches = self.matches;
         let Some(request) = requests.get(position) else { return Ok(true) };
         let of_claim = self.solution.choices.iter().filter(|it| it.request.claim == request.claim).count();
         let room = (MAX_ALLOCATED_DEVICES - of_claim).min(MAX_DEVICES_PER_POD - self.solution.choices.len());

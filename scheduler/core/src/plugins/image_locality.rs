@@ -15,7 +15,8 @@ impl Plugin for ImageLocality {
     type State<'a> = ();
 
     fn add_scores((): &(), cycle: &SchedulingCycle<'_>, nodes: &[Candidate<'_>], totals: &mut [i64]) {
-        let (images, known) = (&cycle.pod.equivalence_class.images, &cycle.cluster.images.sizes);
+        let images = &cycle.pod.equivalence_class.images;
+        let known = &cycle.cluster.images.sizes;
         let sizes = images.iter().filter_map(|image| {
             let is_tagged = image.rsplit('/').next().is_some_and(|last| last.contains([':', '@']));
             if is_tagged { known.get(image) } else { known.get(&format!("{image}:latest")) }

@@ -86,7 +86,8 @@ impl Plugin for InterPodAffinity {
     }
 
     fn pre_filter<'a>(cycle: &SchedulingCycle<'a>) -> AffinityState<'a> {
-        let (cluster, pod) = (cycle.cluster, cycle.pod);
+        let cluster = cycle.cluster;
+        let pod = cycle.pod;
         let PodAffinity { affinity, affinity_all, anti_affinity, preferred } = &pod.affinity;
         let sums = |term: &'a AffinityTerm, pods: &PodSelector, rule: &'static Rule| {
             let topology = cluster.topologies.get(&term.topology)?;
@@ -108,7 +109,8 @@ impl Plugin for InterPodAffinity {
             }
         }
         for (effect, placed) in cluster.counts.terms_selecting(pod, &cluster.namespaces) {
-            let (term, counts) = (&placed.term, placed.per_node.as_slice());
+            let term = &placed.term;
+            let counts = placed.per_node.as_slice();
             let Some(topology) = cluster.topologies.get(&term.topology) else { continue };
             match effect {
                 TermEffect::Weighs(weight) => add(&mut state.weights, term, topology, counts, weight),

@@ -12,7 +12,8 @@ impl Plugin for NodeResourcesBalancedAllocation {
 
     /// Returns 0 for pods that request neither CPU nor memory.
     fn score(pod: &PodInfo, candidate: &Candidate<'_>) -> i64 {
-        let (node, requested) = (candidate.node, &pod.requests.exact);
+        let node = candidate.node;
+        let requested = &pod.requests.exact;
         if requested.cpu == 0 && requested.memory == 0 {
             return 0;
         }

@@ -69,7 +69,9 @@ impl Plugin for NodeResourcesFit {
             let rule = if requested > allocatable { &NODE_TOO_SMALL } else { &INSUFFICIENT };
             (requested > 0 && requested > allocatable - used).then_some(rule)
         };
-        let (requested, used, allocatable) = (&pod.requests.exact, &node.used, &node.info.allocatable);
+        let requested = &pod.requests.exact;
+        let used = &node.used;
+        let allocatable = &node.info.allocatable;
         for (name, requested, used, allocatable) in [
             ("cpu", requested.cpu, used.cpu, allocatable.cpu),
             ("memory", requested.memory, used.memory, allocatable.memory),

@@ -132,7 +132,8 @@ impl Plugin for PodTopologySpread {
 /// Returns the first required constraint of the cycle's pod that the placed pods exceed.
 pub(crate) fn exceeded_spread(cycle: &SchedulingCycle<'_>) -> Option<ExceededSpread> {
     count(cycle, true).into_iter().find_map(|domains| {
-        let (most, fewest) = (domains.eligible().max_by_key(|(_, count)| *count)?, domains.fewest());
+        let most = domains.eligible().max_by_key(|(_, count)| *count)?;
+        let fewest = domains.fewest();
         if most.1 - fewest.map_or(0, |(_, count)| count) <= domains.spread.max_skew {
             return None;
         }
@@ -195,7 +196,8 @@ fn subtract_leaving_pods(
     eligible_domain: impl Fn(usize) -> u32,
     counts: &mut [i64],
 ) {
-    let (cluster, pods) = (cycle.cluster, &spread.term.pods);
+    let cluster = cycle.cluster;
+    let pods = &spread.term.pods;
     let is_lost = |index: usize| cycle.pod.replaces_lost_pod && cycle.nodes[index].info.is_lost();
     let lost = cluster.counts.matching(pods).iter().copied().filter(|(index, _)| is_lost(*index));
     // The request of a cancelled drain is never removed, so only those count that had not ended when the pod was created.

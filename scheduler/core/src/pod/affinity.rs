@@ -35,7 +35,8 @@ impl PodAffinity {
         let weigh = |sign: i64| {
             move |one: &WeightedPodAffinityTerm| (sign * i64::from(one.weight), read(&one.pod_affinity_term))
         };
-        let (near, far) = (affinity.pod_affinity.as_ref(), affinity.pod_anti_affinity.as_ref());
+        let near = affinity.pod_affinity.as_ref();
+        let far = affinity.pod_anti_affinity.as_ref();
         let required =
             near.and_then(|near| near.required_during_scheduling_ignored_during_execution.as_deref());
         let forbidden =

@@ -111,7 +111,8 @@ fn only_relevant_pod_update_requeues() {
 fn pod_waits_until_its_resource_claims_are_generated() {
     let with_claim = |claim: Option<&str>| {
         let mut pod = (*pod("a", 0)).clone();
-        let (entry, claim) = ("gpu".to_owned(), claim.map(str::to_owned));
+        let entry = "gpu".to_owned();
+        let claim = claim.map(str::to_owned);
         pod.device_claims.push(crate::pod::DeviceClaimUse { entry, claim, is_generated: true });
         Arc::new(pod)
     };

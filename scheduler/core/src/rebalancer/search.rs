@@ -61,7 +61,8 @@ impl Search<'_> {
     ) -> SearchResult<'w> {
         let now = self.input.now.moment;
         for candidate in self.candidates(cache, workloads, rng) {
-            let (key, source) = (candidate.pod.key(), candidate.source);
+            let key = candidate.pod.key();
+            let source = candidate.source;
             let Some(target) = cache.schedule_replacement(&key, self.scheduler_name, rng) else { continue };
             let evens_out = self.nodes.has_joined(&target, now) && self.evens_out(cache, &candidate, &target);
             let overload = self.projected_utilization(cache, source, NodeUsage::default());

@@ -56,7 +56,8 @@ pub(super) fn select<'a>(
         groups.shuffle(rng);
         groups.sort_by_cached_key(|(_, pods)| !pods.iter().any(|pod| overloaded.contains(pod.key())));
     }
-    let (mut workloads, mut unpacked) = (Workloads::new(), 0);
+    let mut workloads = Workloads::new();
+    let mut unpacked = 0;
     for (set, pods) in groups {
         // Most ReplicaSets are earlier revisions without pods.
         if unpacked < MAX_SEARCHED_PODS && !pods.is_empty() || moving.contains(set.uid()) {
@@ -117,7 +118,8 @@ mod tests {
 
     #[test]
     fn large_cluster_is_sampled() {
-        let (mut replica_sets, mut pods) = (Vec::new(), Vec::new());
+        let mut replica_sets = Vec::new();
+        let mut pods = Vec::new();
         for uid in (0..40).map(|number| number.to_string()) {
             let set = json!({"metadata": {"uid": uid}, "spec": {"selector": {}}});
             replica_sets.push(Arc::new(PackedObject::from_json(&set.to_string()).expect("a ReplicaSet")));
@@ -129,7 +131,8 @@ mod tests {
         let now = ClockReading { moment: std::time::Duration::ZERO, wall: Default::default() };
         let input =
             RebalancerInput { pods: &|| pods.clone(), replica_sets: &replica_sets, budgets: &[], now };
-        let (mut rng, moving) = (rand_chacha::ChaCha8Rng::seed_from_u64(1), BTreeSet::from(["3"]));
+        let mut rng = rand_chacha::ChaCha8Rng::seed_from_u64(1);
+        let moving = BTreeSet::from(["3"]);
         assert_eq!(Vec::from_iter(select(&input, &moving, None, &mut rng).into_keys()), ["3"]);
         let no_pods = RebalancerInput { pods: &Vec::new, ..input };
         let found = select(&no_pods, &moving, Some(&BTreeSet::new()), &mut rng);

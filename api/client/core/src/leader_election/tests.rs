@@ -68,7 +68,9 @@ fn leads(candidate: &LeaderElector) -> bool {
 
 #[test]
 fn first_candidate_stays_leader_while_it_renews() {
-    let (mut simulation, mut a, mut b) = (Simulation::new(), candidate("a"), candidate("b"));
+    let mut simulation = Simulation::new();
+    let mut a = candidate("a");
+    let mut b = candidate("b");
     for _ in 0..100 {
         simulation.step(&mut a, true);
         simulation.step(&mut b, true);
@@ -81,7 +83,9 @@ fn first_candidate_stays_leader_while_it_renews() {
 
 #[test]
 fn disconnected_leader_steps_down_before_another_takes_over() {
-    let (mut simulation, mut a, mut b) = (Simulation::new(), candidate("a"), candidate("b"));
+    let mut simulation = Simulation::new();
+    let mut a = candidate("a");
+    let mut b = candidate("b");
     let mut taken_over = None;
     for second in 0..60 {
         simulation.step(&mut a, second < 5);
@@ -105,7 +109,9 @@ fn disconnected_leader_steps_down_before_another_takes_over() {
 
 #[test]
 fn released_lease_can_be_acquired_immediately() {
-    let (mut simulation, mut a, mut b) = (Simulation::new(), candidate("a"), candidate("b"));
+    let mut simulation = Simulation::new();
+    let mut a = candidate("a");
+    let mut b = candidate("b");
     simulation.step(&mut a, true);
     simulation.step(&mut b, true);
     let now = simulation.now();
@@ -164,7 +170,9 @@ fn release_gives_up_after_one_retry_period() {
 
 #[test]
 fn only_one_of_two_concurrent_candidates_becomes_leader() {
-    let (mut simulation, mut a, mut b) = (Simulation::new(), candidate("a"), candidate("b"));
+    let mut simulation = Simulation::new();
+    let mut a = candidate("a");
+    let mut b = candidate("b");
     let now = simulation.now();
     for candidate in [&mut a, &mut b] {
         assert_eq!(candidate.poll_action(now), Some(ElectionAction::Read));

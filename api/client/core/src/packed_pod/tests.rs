@@ -6,7 +6,8 @@ use super::*;
 
 fn replica(number: u32) -> Value {
     let time = |minute: u32| format!("2026-01-01T00:{minute:02}:{number:02}Z");
-    let (host, address) = (format!("10.0.0.{number}"), format!("10.1.0.{number}"));
+    let host = format!("10.0.0.{number}");
+    let address = format!("10.1.0.{number}");
     json!({
         "metadata": {"namespace": "d", "name": format!("web-{number}"), "uid": format!("u{number}"),
             "resourceVersion": number.to_string(), "labels": {"app": "web"},

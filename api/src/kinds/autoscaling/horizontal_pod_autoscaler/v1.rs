@@ -43,8 +43,10 @@ fn annotate(map: &mut JsonObject, name: &str, value: &Value) {
 
 /// Converts from `v1` to `v2`.
 pub fn to_v2(map: &mut JsonObject) {
-    let (metrics, behavior) = (take_annotation(map, METRICS), take_annotation(map, BEHAVIOR));
-    let (current, conditions) = (take_annotation(map, CURRENT), take_annotation(map, CONDITIONS));
+    let metrics = take_annotation(map, METRICS);
+    let behavior = take_annotation(map, BEHAVIOR);
+    let current = take_annotation(map, CURRENT);
+    let conditions = take_annotation(map, CONDITIONS);
     if let Some(spec) = object(map, "spec") {
         let cpu = spec.remove(TARGET_CPU).map(|percent| {
             json!({"type": "Resource", "resource":

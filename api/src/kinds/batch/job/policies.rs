@@ -63,7 +63,8 @@ fn check_limits(spec: &Value, completions: i64, root: &FieldPath<'_>, errors: &m
         &root.field("parallelism"),
         errors,
     );
-    let (max_failed, path) = (&spec["maxFailedIndexes"], root.field("maxFailedIndexes"));
+    let max_failed = &spec["maxFailedIndexes"];
+    let path = root.field("maxFailedIndexes");
     if max_failed.as_i64() > Some(completions) {
         errors.invalid(&path, max_failed.clone(), "must be less than or equal to completions");
     }
@@ -88,7 +89,8 @@ fn check_failure_rule(spec: &Value, rule: &Value, path: &FieldPath<'_>, errors: 
     let conditions = path.field("onPodConditions");
     let patterns = bounded(&rule["onPodConditions"], MAX_RULES, &conditions, errors);
     for (at, pattern) in patterns.iter().enumerate() {
-        let (path, kind) = (conditions.index(at), text(&pattern["type"]));
+        let path = conditions.index(at);
+        let kind = text(&pattern["type"]);
         errors.reasons(&path.field("type"), kind, names::qualified_name(kind));
         errors.optional_one_of(&path.field("status"), &pattern["status"], &["False", "True", "Unknown"]);
     }
@@ -143,8 +145,9 @@ fn check_success_rules(rules: &Value, completions: i64, path: &FieldPath<'_>, er
     }
     for (at, rule) in bounded(rules, MAX_RULES, path, errors).iter().enumerate() {
         let path = path.index(at);
-        let (count, count_path, indexes_path) =
-            (&rule["succeededCount"], path.field("succeededCount"), path.field("succeededIndexes"));
+        let count = &rule["succeededCount"];
+        let count_path = path.field("succeededCount");
+        let indexes_path = path.field("succeededIndexes");
         errors.not_negative(&count_path, count);
         check_max(count, completions, " (the number of specified completions)", &count_path, errors);
         match rule["succeededIndexes"].as_str() {
@@ -181,7 +184,8 @@ enum IndexesError {
 
 /// Returns the number of indexes in a list such as `1,3-5`, or why it is invalid.
 fn count_indexes(indexes: &str, completions: i64) -> Result<i64, IndexesError> {
-    let (mut total, mut previous) = (0, -1);
+    let mut total = 0;
+    let mut previous = -1;
     for interval in indexes.split(',').filter(|_| !indexes.is_empty()) {
         for (position, digits) in interval.splitn(2, '-').enumerate() {
             let index: i64 = digits.parse().map_err(|_| IndexesError::NotANumber(digits.to_owned()))?;

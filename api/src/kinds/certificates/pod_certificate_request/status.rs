@@ -111,7 +111,9 @@ fn check_times(leaf: &X509Certificate<'_>, status: &Value, spec: &Value) -> Resu
         let time = time::parse(text(&status[field]));
         time.map(Timestamp::as_second).map_err(|_| FieldError::required(format!("status.{field}"), detail))
     };
-    let (start, end, refresh) = (seconds("notBefore")?, seconds("notAfter")?, seconds("beginRefreshAt")?);
+    let start = seconds("notBefore")?;
+    let end = seconds("notAfter")?;
+    let refresh = seconds("beginRefreshAt")?;
     let detail = "must be set to the NotBefore time encoded in the leaf certificate";
     require(start == leaf.validity().not_before.timestamp(), "status.notBefore", detail)?;
     let detail = "must be set to the NotAfter time encoded in the leaf certificate";

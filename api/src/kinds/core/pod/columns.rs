@@ -42,7 +42,8 @@ struct ContainerSummary {
 
 fn cells(pod: &Value, now: Timestamp) -> Vec<Value> {
     let summary = summarize(pod);
-    let (spec, status) = (&pod["spec"], &pod["status"]);
+    let spec = &pod["spec"];
+    let status = &pod["status"];
     let total = items(&spec["containers"]).len() + sidecars(pod).count();
     let restarts = match summary.restarted_at {
         Some(at) if summary.restarts > 0 => {
@@ -123,7 +124,8 @@ fn summarize_init(pod: &Value, summary: &mut ContainerSummary) -> bool {
         if sidecar && container["ready"] == true {
             summary.ready += 1;
         }
-        let (terminated, waiting) = (&container["state"]["terminated"], &container["state"]["waiting"]);
+        let terminated = &container["state"]["terminated"];
+        let waiting = &container["state"]["waiting"];
         if terminated["exitCode"] == 0 || (sidecar && container["started"] == true) {
             continue;
         }
@@ -153,7 +155,8 @@ fn summarize_main(pod: &Value, summary: &mut ContainerSummary) {
     let mut running = false;
     for container in statuses.iter().rev() {
         count_restarts(container, summary);
-        let (terminated, waiting) = (&container["state"]["terminated"], &container["state"]["waiting"]);
+        let terminated = &container["state"]["terminated"];
+        let waiting = &container["state"]["waiting"];
         let waiting_reason = text(&waiting["reason"]);
         if !waiting_reason.is_empty() {
             summary.reason = waiting_reason.to_owned();

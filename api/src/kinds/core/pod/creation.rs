@@ -82,7 +82,8 @@ fn default_pod_level_resources(spec: &mut JsonObject) {
     let pod = json!({"spec": spec});
     let [mut requests, mut limits] =
         [ResourceKind::Requests, ResourceKind::Limits].map(|kind| pod_resources(&pod, kind));
-    let (total_requests, total_limits) = (requests.desired_by_containers(), limits.desired_by_containers());
+    let total_requests = requests.desired_by_containers();
+    let total_limits = limits.desired_by_containers();
     for (name, total) in &total_limits {
         if name.starts_with(HUGE_PAGES) && !requests.pod_level.contains_key(name) {
             limits.pod_level.entry(*name).or_insert(*total);

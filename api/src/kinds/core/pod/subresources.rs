@@ -58,7 +58,8 @@ fn check_status(new: &Value, old: &Value, errors: &mut ErrorList) {
         }
     }
     for field in ["podIPs", "hostIPs"] {
-        let (addresses, path) = (items(&new["status"][field]), root.field(field));
+        let addresses = items(&new["status"][field]);
+        let path = root.field(field);
         for (index, address) in addresses.iter().enumerate() {
             if !items(&old["status"][field]).contains(address) {
                 pod_spec::check_ip(&address["ip"], &path.index(index), errors);
@@ -138,7 +139,9 @@ fn check_same_containers(new: &Value, old: &Value, errors: &mut ErrorList) -> bo
     let root = FieldPath::root("spec");
     let mut are_same = true;
     for field in ["containers", "initContainers"] {
-        let (now, before, path) = (items(&new["spec"][field]), items(&old["spec"][field]), root.field(field));
+        let now = items(&new["spec"][field]);
+        let before = items(&old["spec"][field]);
+        let path = root.field(field);
         are_same &= has_same_names(now, before);
         if now.len() != before.len() {
             errors.forbidden(&path, format!("{field} may not be added or removed on resize").as_str());

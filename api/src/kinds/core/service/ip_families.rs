@@ -16,7 +16,8 @@ pub fn ip_family_errors(spec: &Value) -> Vec<FieldError> {
 }
 
 pub fn validate(spec: &Value, root: &FieldPath<'_>, errors: &mut ErrorList) {
-    let (families, path) = (items(&spec["ipFamilies"]), root.field("ipFamilies"));
+    let families = items(&spec["ipFamilies"]);
+    let path = root.field("ipFamilies");
     let mut seen = std::collections::BTreeSet::new();
     for (index, family) in families.iter().enumerate() {
         errors.one_of(&path.index(index), family, &IpFamily::ALL.map(IpFamily::name));
@@ -26,7 +27,8 @@ pub fn validate(spec: &Value, root: &FieldPath<'_>, errors: &mut ErrorList) {
     }
     errors.optional_one_of(&root.field("ipFamilyPolicy"), &spec["ipFamilyPolicy"], &POLICIES);
 
-    let (primary, path) = (text(&spec["clusterIP"]), root.field("clusterIPs"));
+    let primary = text(&spec["clusterIP"]);
+    let path = root.field("clusterIPs");
     let ips = match items(&spec["clusterIPs"]) {
         [] if !primary.is_empty() => std::slice::from_ref(&spec["clusterIP"]),
         ips => ips,

@@ -18,7 +18,8 @@ fn health_check_port(spec: &Value) -> Option<i64> {
 /// Validates the specification at `root`.
 pub fn validate(spec: &Value, root: &FieldPath<'_>, errors: &mut ErrorList) {
     // Kubernetes reports this field with a capital letter.
-    let (ranges, path) = (items(&spec["loadBalancerSourceRanges"]), root.field("LoadBalancerSourceRanges"));
+    let ranges = items(&spec["loadBalancerSourceRanges"]);
+    let path = root.field("LoadBalancerSourceRanges");
     if !ranges.is_empty() && !is_load_balancer(spec) {
         errors.forbidden(&path, ONLY_LOAD_BALANCER);
     }

@@ -39,7 +39,8 @@ pub(super) struct DryRun<'a> {
 
 impl<'a> DryRun<'a> {
     pub fn new(call: &'a RequestContext<'a>, app: &'a App) -> Self {
-        let (store, indexes) = (StateMachine::fork(call.state.snapshot), call.state.derived.fork());
+        let store = StateMachine::fork(call.state.snapshot);
+        let indexes = call.state.derived.fork();
         Self { call, app, store, indexes, pending: Vec::new(), warnings: Vec::new() }
     }
 
@@ -186,7 +187,8 @@ impl<'a> DryRun<'a> {
     ) -> Result<ParsedRequest, ApiError> {
         let resource = &entry.resource;
         let root = if resource.group.is_empty() { "api" } else { "apis" };
-        let (version, namespace) = (resource.api_version(), self.call.namespace());
+        let version = resource.api_version();
+        let namespace = self.call.namespace();
         let path =
             format!("/{root}/{version}/namespaces/{namespace}/{}/{}", resource.plural, encode_segment(name));
         let (media_type, force) =

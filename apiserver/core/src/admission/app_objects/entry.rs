@@ -41,7 +41,8 @@ impl<'a> Entry<'a> {
         index: usize,
         object: &'a Value,
     ) -> Result<Self, ApiError> {
-        let (id, api_version) = (ObjectId::of(object), object["apiVersion"].as_str().unwrap_or_default());
+        let id = ObjectId::of(object);
+        let api_version = object["apiVersion"].as_str().unwrap_or_default();
         let (group, version) = split_api_version(api_version);
         let subject = format!("spec.objects[{index}] ({})", describe(&id));
         let why =
@@ -199,7 +200,8 @@ pub(super) fn invalid(app: &App, errors: &[FieldError]) -> ApiError {
 
 /// Returns the errors about fields that the controller would ignore, or write with permissions that the author lacks.
 pub(super) fn check_fields(path: &str, object: &Value, namespace: &str) -> Vec<FieldError> {
-    let (name, annotations) = (meta(object, "name"), &object["metadata"]["annotations"]);
+    let name = meta(object, "name");
+    let annotations = &object["metadata"]["annotations"];
     let problems = api::names::path_segment(name).into_iter();
     let mut errors: Vec<_> =
         problems.map(|why| FieldError::invalid(format!("{path}.metadata.name"), name, why)).collect();

@@ -17,7 +17,8 @@ pub(super) fn check(
     previous: &AppSpec,
     entry: &Entry<'_>,
 ) -> Result<(), ApiError> {
-    let (names, reference) = (&kinds::ROLE.names, &entry.object["roleRef"]);
+    let names = &kinds::ROLE.names;
+    let reference = &entry.object["roleRef"];
     let for_entry = RequestContext { resource: &entry.resource, served: &entry.resource, ..*call };
     let refusal = |response: ApiError| entry.refusal(call, app, &response);
     if !entry.is(kinds::ROLE_BINDING) || reference["kind"] != names.kind {

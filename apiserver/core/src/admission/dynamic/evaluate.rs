@@ -70,7 +70,8 @@ impl<'a> CelInput<'a> {
 
     /// Creates the input of the `matchConditions` of a webhook. `namespaceObject` is null.
     pub fn of_webhook(matcher: &Matcher<'a>, objects: VersionedObjects<'_>) -> CelInput<'a> {
-        let (call, attributes) = (matcher.call, &matcher.attributes);
+        let call = matcher.call;
+        let attributes = &matcher.attributes;
         let info = &call.request.info;
         CelInput {
             object: objects.object,

@@ -29,12 +29,14 @@ pub(crate) fn collect(
     policy: &AdmissionPolicy,
     binding: &PolicyBinding,
 ) -> Result<Vec<Value>, ParamsError> {
-    let (kind, reference) = (&policy.spec["paramKind"], &binding.spec["paramRef"]);
+    let kind = &policy.spec["paramKind"];
+    let reference = &binding.spec["paramRef"];
     if kind.is_null() || reference.is_null() {
         return Ok(vec![Value::Null]);
     }
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let (version, kind) = (text(&kind["apiVersion"]), text(&kind["kind"]));
+    let version = text(&kind["apiVersion"]);
+    let kind = text(&kind["kind"]);
     let (group, version) = version.rsplit_once('/').unwrap_or(("", &version));
     let mut resources = call.state.of_version(group, version);
     let unknown = || {

@@ -214,11 +214,14 @@ pub(super) fn se_linux_1_31(pod: &PodView<'_>) -> Option<Violation> {
 }
 
 fn se_linux_of(pod: &PodView<'_>, allowed: &[&str]) -> Option<Violation> {
-    let (mut types, mut user, mut role) = (BTreeSet::new(), false, false);
+    let mut types = BTreeSet::new();
+    let mut user = false;
+    let mut role = false;
     let mut is_bad = |context: &Value| {
         let option = |field: &str| context["seLinuxOptions"][field].as_str().unwrap_or_default().to_owned();
-        let (kind, has_user, has_role) =
-            (option("type"), !option("user").is_empty(), !option("role").is_empty());
+        let kind = option("type");
+        let has_user = !option("user").is_empty();
+        let has_role = !option("role").is_empty();
         let bad_type = !allowed.contains(&kind.as_str());
         (user, role) = (user | has_user, role | has_role);
         if bad_type {

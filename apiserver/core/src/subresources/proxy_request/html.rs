@@ -43,7 +43,8 @@ pub fn rewrite_links(page: &[u8], proxied: &ProxyRequest, host: &str) -> Option<
     let prefix = proxied.prefix.replace('"', "%22").replace('\'', "%27");
     let proxied = ProxyRequest { prefix, ..proxied.clone() };
     let mut scanner = Scanner { page, at: 0 };
-    let (mut out, mut copied) = (Vec::with_capacity(page.len()), 0);
+    let mut out = Vec::with_capacity(page.len());
+    let mut copied = 0;
     while let Some(element) = scanner.next_start_tag() {
         while let Some((attribute, value)) = scanner.next_attribute() {
             let is_url = URL_ATTRIBUTES

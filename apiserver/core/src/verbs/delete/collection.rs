@@ -86,7 +86,10 @@ pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
         .cloned()
         .unwrap_or_else(|| DeletionCursor { after: Bytes::from(prefix.clone()), until: snapshot.revision() });
     let start = format!("{}\0", String::from_utf8_lossy(&from.after));
-    let (mut txn, mut objects, mut bytes, mut next) = (Txn::default(), Vec::new(), 0, None);
+    let mut txn = Txn::default();
+    let mut objects = Vec::new();
+    let mut bytes = 0;
+    let mut next = None;
     let mut last: Option<&Bytes> = None;
     let mut pending = Vec::new();
     let converted = read::convert_candidates(call, &selector, &prefix, &start)?;

@@ -160,7 +160,8 @@ fn truncated(block: u64) -> CheckpointError {
 impl BlockReader<'_> {
     /// Returns the offset and the blocks of the next run, or `None` at the end.
     fn next_run(&mut self) -> Option<(u64, Vec<Result<EncryptedBlock, CheckpointError>>)> {
-        let (start, mut run) = (self.offset, Vec::new());
+        let start = self.offset;
+        let mut run = Vec::new();
         while !self.has_failed && self.offset - start < RUN_BYTES {
             let Some(block) = self.read_block().transpose() else { break };
             self.has_failed = block.is_err();
@@ -209,7 +210,9 @@ impl EncryptedBlock {
         load: &mut impl FnMut(Bytes, KeyValue) -> T,
     ) -> Result<DecodedBlock<T>, CheckpointError> {
         let block = self.number;
-        let (mut objects, mut hash, mut data_bytes) = (Vec::new(), 0_u64, 0);
+        let mut objects = Vec::new();
+        let mut hash = 0_u64;
+        let mut data_bytes = 0;
         let mut add = |key: Bytes, entry: KeyValue| {
             hash = hash.wrapping_add(crate::hash::entry(&key, entry.mod_revision, &entry.value()));
             data_bytes += (key.len() + entry.value_len()) as u64;

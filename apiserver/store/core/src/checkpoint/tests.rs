@@ -136,7 +136,8 @@ fn transfer(
 #[test]
 fn transferred_snapshot_is_equal() {
     for (objects, size) in [(0, 0), (1000, 1000)] {
-        let (disk, checkpoint) = (SimDisk::new(), checkpoint(objects, size));
+        let disk = SimDisk::new();
+        let checkpoint = checkpoint(objects, size);
         let received =
             transfer(checkpoint.clone(), &Snapshot::default(), &disk, |_, chunk| Some(chunk)).unwrap();
         assert!(

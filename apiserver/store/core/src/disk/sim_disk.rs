@@ -247,7 +247,8 @@ impl Inode {
     fn sync(&mut self) {
         self.durable.resize(self.data.len(), 0);
         for sector in std::mem::take(&mut self.dirty) {
-            let (from, to) = (sector * SECTOR, ((sector + 1) * SECTOR).min(self.data.len()));
+            let from = sector * SECTOR;
+            let to = ((sector + 1) * SECTOR).min(self.data.len());
             self.durable[from..to].copy_from_slice(&self.data[from..to]);
         }
     }

@@ -42,7 +42,8 @@ fn large_store_has_a_longer_history() {
 
 #[test]
 fn slots_of_a_burst_are_freed() {
-    let (mut state, mut history) = (StateMachine::new(), EventHistory::new(1, HistoryLimits::default()));
+    let mut state = StateMachine::new();
+    let mut history = EventHistory::new(1, HistoryLimits::default());
     for now_ms in [0; 1000].into_iter().chain([3_600_000]) {
         history.push(&state.commit(&Txn::put("k", "v")).1, now_ms);
     }
@@ -105,7 +106,8 @@ fn document(key: u8, version: u32) -> String {
 
 #[test]
 fn repeated_updates_store_one_full_value() {
-    let (mut state, mut history) = (StateMachine::new(), EventHistory::new(1, HistoryLimits::default()));
+    let mut state = StateMachine::new();
+    let mut history = EventHistory::new(1, HistoryLimits::default());
     for version in 0..1000 {
         let (_, events) = state.commit(&Txn::put("k", document(1, version)));
         history.push(&events, 0);
@@ -116,7 +118,8 @@ fn repeated_updates_store_one_full_value() {
 
 #[test]
 fn since_matching_rebuilds_only_matching_keys() {
-    let (mut state, mut history) = (StateMachine::new(), EventHistory::new(1, HistoryLimits::default()));
+    let mut state = StateMachine::new();
+    let mut history = EventHistory::new(1, HistoryLimits::default());
     for version in 0..10 {
         for key in 0..2 {
             let (_, events) = state.commit(&Txn::put(format!("k{key}"), document(key, version)));
@@ -142,7 +145,8 @@ proptest! {
         steps in proptest::collection::vec((0..3_u8, 0..6_u8), 1..60),
         trims in proptest::collection::vec(any::<bool>(), 60),
     ) {
-        let (mut state, mut history) = (StateMachine::new(), EventHistory::new(1, HistoryLimits { bytes: 12_000, age_ms: 50 }));
+        let mut state = StateMachine::new();
+        let mut history = EventHistory::new(1, HistoryLimits { bytes: 12_000, age_ms: 50 });
         let mut all_events: Vec<Arc<KvEvent>> = Vec::new();
         let mut snapshots = BTreeMap::from([(1, state.snapshot().clone())]);
         let mut now = 0;

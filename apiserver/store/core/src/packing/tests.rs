@@ -16,7 +16,8 @@ use crate::txn::{Op, Txn, Value};
 
 /// Returns a document of about 5 KB, like a pod: 100 fields of its template, and 10 random ones of its own.
 fn replica(template: u64, number: u64) -> String {
-    let (mut shared, mut own) = (ChaCha20Rng::seed_from_u64(template), ChaCha20Rng::seed_from_u64(!number));
+    let mut shared = ChaCha20Rng::seed_from_u64(template);
+    let mut own = ChaCha20Rng::seed_from_u64(!number);
     let field = |at: u32| {
         let rng = if at.is_multiple_of(11) { &mut own } else { &mut shared };
         format!("\"spec-field-{at}\":{{\"value\":\"{:016x}\"}},", rng.next_u64())
@@ -58,7 +59,8 @@ fn replicas_need_a_sixth_of_their_size() {
     (0..6).for_each(|template| put_replicas(&mut state, template, 100));
     let plain = state.snapshot().clone();
     pack_all(&mut state);
-    let (before, after) = (memory(&plain), memory(state.snapshot()));
+    let before = memory(&plain);
+    let after = memory(state.snapshot());
     assert!(after * 6 < before, "{after} of {before} bytes");
     assert!(state.snapshot().objects == plain.objects);
     assert_eq!((state.snapshot().hash(), state.snapshot().data_bytes()), (plain.hash(), plain.data_bytes()));
@@ -89,7 +91,8 @@ fn steps_are_bounded_and_leave_recent_values() {
 
 #[test]
 fn random_values_get_one_attempt() {
-    let (mut state, mut rng) = (large_state(), ChaCha20Rng::seed_from_u64(1));
+    let mut state = large_state();
+    let mut rng = ChaCha20Rng::seed_from_u64(1);
     let mut steps_after_writing = |prefix: &str| {
         for number in 0..MIN_SWEEP_WRITES {
             let mut value = vec![0; 300];
@@ -104,7 +107,8 @@ fn random_values_get_one_attempt() {
 
 #[test]
 fn memory_levels_off_under_churn() {
-    let (mut state, mut rng) = (large_state(), ChaCha20Rng::seed_from_u64(1));
+    let mut state = large_state();
+    let mut rng = ChaCha20Rng::seed_from_u64(1);
     let templates: Vec<String> = (0..64).map(|number| replica(0, number)).collect();
     for round in 0..8 {
         for _ in 0..MIN_SWEEP_WRITES {
@@ -124,7 +128,8 @@ fn memory_levels_off_under_churn() {
 
 #[test]
 fn history_does_not_keep_plain_copies() {
-    let (mut state, mut history) = (large_state(), EventHistory::new(1, HistoryLimits::default()));
+    let mut state = large_state();
+    let mut history = EventHistory::new(1, HistoryLimits::default());
     for number in 0..MIN_SWEEP_WRITES {
         history.push(&state.commit(&Txn::put(format!("/{:03}", number / 2), replica(0, number))).1, 0);
     }
@@ -136,7 +141,8 @@ fn history_does_not_keep_plain_copies() {
 
 #[test]
 fn large_checkpoint_is_packed_while_it_is_read() {
-    let (mut state, disk) = (StateMachine::new(), SimDisk::new());
+    let mut state = StateMachine::new();
+    let disk = SimDisk::new();
     let value = Bytes::from(replica(0, 0));
     for number in 0..2000 {
         state.commit(&Txn::put(format!("/{number:04}"), value.clone()));
@@ -157,9 +163,11 @@ proptest! {
 
     #[test]
     fn packed_state_equals_plain_state(steps in prop::collection::vec((0..8_u8, 0..6_u8, 0..2_u64), 1..60)) {
-        let (mut packed, mut plain) = (StateMachine::new(), StateMachine::new());
+        let mut packed = StateMachine::new();
+        let mut plain = StateMachine::new();
         let mut history = EventHistory::new(1, HistoryLimits::default());
-        let (mut all_events, mut snapshots) = (Vec::new(), Vec::new());
+        let mut all_events = Vec::new();
+        let mut snapshots = Vec::new();
         for (number, (action, key, template)) in (0..).zip(steps) {
             let key = Bytes::from(vec![key]);
             let op = match action {

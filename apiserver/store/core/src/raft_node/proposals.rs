@@ -53,7 +53,8 @@ struct InflightProposal {
 impl ProposalTracker {
     pub(super) fn new(member: u64, incarnation: u64, limit: usize) -> Self {
         let limit = limit.clamp(1, ClientSession::WINDOW as usize / 2);
-        let (waiting, inflight) = (VecDeque::new(), BTreeMap::new());
+        let waiting = VecDeque::new();
+        let inflight = BTreeMap::new();
         Self { member, incarnation, next: 1, limit, waiting, waiting_bytes: 0, inflight }
     }
 
@@ -74,7 +75,9 @@ impl ProposalTracker {
             return None;
         }
         let since = self.waiting.front()?.since;
-        let (mut requests, mut request_ids, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut requests = Vec::new();
+        let mut request_ids = Vec::new();
+        let mut bytes = 0;
         while bytes < BATCH_BYTES
             && let Some(waiting) = self.waiting.pop_front()
         {
@@ -137,7 +140,8 @@ impl ProposalTracker {
         &mut self,
         is_resolved: impl Fn(ProposalId) -> bool,
     ) -> Vec<(u64, RequestError)> {
-        let (member, incarnation) = (self.member, self.incarnation);
+        let member = self.member;
+        let incarnation = self.incarnation;
         let removed = self.inflight.extract_if(.., |sequence, _| {
             is_resolved(ProposalId { member, incarnation, sequence: *sequence })
         });

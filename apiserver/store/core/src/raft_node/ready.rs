@@ -204,7 +204,9 @@ fn is_too_large(message: &Message) -> bool {
 /// Splits an append into several consecutive ones.
 fn split_message(mut message: Message) -> Vec<Message> {
     let entries = message.take_entries();
-    let (mut parts, mut part, mut bytes) = (Vec::new(), message.clone(), 0);
+    let mut parts = Vec::new();
+    let mut part = message.clone();
+    let mut bytes = 0;
     for entry in entries {
         bytes += entry.data.len();
         if bytes > MESSAGE_BYTES

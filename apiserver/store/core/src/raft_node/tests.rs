@@ -238,7 +238,8 @@ fn proposals_during_inflight_rounds_share_next_round() {
     let mut group = Group::new(3);
     group.advance_time(2000);
     let leader = group.leader().expect("a leader");
-    let (node, now_ms) = (group.nodes.get_mut(&leader).unwrap(), group.now_ms);
+    let node = group.nodes.get_mut(&leader).unwrap();
+    let now_ms = group.now_ms;
     let mut appended = Vec::new();
     for request_id in 0..6 {
         node.handle(RaftEvent::Propose { request_id, txn: Txn::put(format!("k{request_id}"), "v") }, now_ms);
@@ -267,7 +268,8 @@ fn waiting_member_gets_commit_index_immediately() {
     group.advance_time(2000);
     let leader = group.leader().expect("a leader");
     let mut others = (1..=3).filter(|member| *member != leader);
-    let (waiting, other) = (others.next().unwrap(), others.next().unwrap());
+    let waiting = others.next().unwrap();
+    let other = others.next().unwrap();
     let revisions = |group: &Group| {
         [leader, waiting, other].map(|member| group.nodes[&member].state().snapshot().revision())
     };
@@ -514,7 +516,8 @@ fn delayed_rejection_keeps_next_index_after_match_index() {
             RaftEvent::Propose { request_id, txn: Txn::put(format!("k{request_id}"), "v") },
         );
     }
-    let (follower, now_ms) = ((1..=3).find(|member| *member != leader).unwrap(), group.now_ms);
+    let follower = (1..=3).find(|member| *member != leader).unwrap();
+    let now_ms = group.now_ms;
     let node = group.nodes.get_mut(&leader).unwrap();
     let term = node.term();
     let progress = node.raft.raft.mut_prs().get_mut(follower).unwrap();
@@ -540,7 +543,8 @@ fn resent_entries_are_not_merged_into_later_message() {
     group.advance_time(100);
     let now_ms = group.now_ms;
     let node = group.nodes.get_mut(&leader).unwrap();
-    let (last, term) = (node.raft.raft.raft_log.last_index(), node.term());
+    let last = node.raft.raft.raft_log.last_index();
+    let term = node.term();
     // The state after the leader was paused and finds old responses of the follower.
     node.raft.raft.mut_prs().get_mut(follower).unwrap().matched = last - 3;
     node.raft.raft.bcast_append();

@@ -380,7 +380,8 @@ impl Group {
 
     fn run_job(&mut self, id: u64, job: BackgroundJob) {
         let Some(event) = job.run().event else { return };
-        let (now, machine) = (self.now_ms, self.machines.get_mut(&id).expect("a machine"));
+        let now = self.now_ms;
+        let machine = self.machines.get_mut(&id).expect("a machine");
         if let Some(replica) = &mut machine.replica
             && let Err(stopped) = replica.handle(event, now)
         {

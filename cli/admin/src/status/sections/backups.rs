@@ -59,7 +59,8 @@ pub fn check(observation: &Observation) -> Reading<Section> {
 /// the user has seen its error.
 fn check_claim(claim: &Value, is_scheduled: bool) -> Option<Finding> {
     let condition = condition_with(claim, BACKED_UP, "False")?;
-    let (reason, why) = (text_at(condition, "/reason"), text_at(condition, "/message"));
+    let reason = text_at(condition, "/reason");
+    let why = text_at(condition, "/message");
     let health = match reason {
         condition::EXCLUDED => return None,
         NOT_LOCAL => Health::Warning,

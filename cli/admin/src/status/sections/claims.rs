@@ -31,7 +31,8 @@ pub fn check(observation: &Observation) -> Reading<Section> {
 }
 
 fn check_restore(namespace: &Value) -> Option<Finding> {
-    let (lock, name) = (RestoreLock::of(namespace)?, fields::name(namespace));
+    let lock = RestoreLock::of(namespace)?;
+    let name = fields::name(namespace);
     let message = format!("its restore has not finished; {}", lock.advice(name));
     Some(Health::Problem.finding("RestoreUnfinished", message).named("Namespace", name))
 }

@@ -23,7 +23,8 @@ enum Holder {
 /// Checks that the Lease of each component has a holder that is alive.
 pub fn check(observation: &Observation) -> Reading<Section> {
     let standalone: Vec<String> = observation.record(STANDALONE_COMPONENTS)?.unwrap_or_default();
-    let (mut states, mut findings) = (Vec::new(), Vec::new());
+    let mut states = Vec::new();
+    let mut findings = Vec::new();
     for (component, lease) in [("scheduler", SCHEDULER_LEASE), ("controllers", CONTROLLER_LEASE)] {
         let is_standalone = observation.is_other_distribution() || standalone.iter().any(|it| it == lease);
         match holder(observation, if is_standalone { lease } else { SERVER_LEASE })? {

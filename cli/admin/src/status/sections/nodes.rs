@@ -50,7 +50,8 @@ pub fn check(observation: &Observation) -> Reading<Section> {
     let mut header = vec!["NAME", "STATUS"];
     header.extend(pods.iter().flat_map(|_| ["PODS", "CPU REQUESTS", "MEMORY REQUESTS"]));
     let mut table = vec![header.into_iter().map(str::to_owned).collect()];
-    let (mut liveness, mut others) = (Vec::new(), Vec::new());
+    let mut liveness = Vec::new();
+    let mut others = Vec::new();
     for node in nodes.values() {
         let down = node_liveness::check(observation, node);
         let conditions = check_conditions(observation, node, down.is_none());

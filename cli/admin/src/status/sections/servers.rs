@@ -22,7 +22,8 @@ pub fn check(observation: &Observation) -> Reading<Section> {
     let mut findings: Vec<Finding> = members.list.iter().filter_map(finding).collect();
     findings.extend(members.list.iter().filter_map(check_disk));
     let answering = || members.list.iter().filter(|member| member.applied_index.is_some());
-    let (reachable, total) = (answering().count(), members.list.len());
+    let reachable = answering().count();
+    let total = members.list.len();
     let (_, voters) = members.voters();
     let in_sync = answering().filter(|member| member.role == "voter" && !members.is_lagging(member)).count();
     let tolerance = in_sync.saturating_sub(voters / 2 + 1);

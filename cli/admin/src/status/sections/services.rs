@@ -22,7 +22,8 @@ use crate::status::report::{Finding, Health, Section};
 /// Checks that each Service can be used.
 pub fn check(observation: &Observation) -> Reading<Section> {
     let mut results = Vec::new();
-    let (ready, index) = (with_ready_endpoint(observation), observation.objects(PODS).map(PodIndex::new));
+    let ready = with_ready_endpoint(observation);
+    let index = observation.objects(PODS).map(PodIndex::new);
     for service in observation.objects(SERVICES)?.values().filter(|it| needs_endpoints(observation, it)) {
         let key = (fields::namespace(service), fields::name(service));
         let is_served =

@@ -22,7 +22,9 @@ pub fn check(observation: &Observation) -> Reading<Section> {
     }
     let mut summary =
         format!("{}, cluster version {}", Vec::from_iter(releases).join(" and "), cluster.version);
-    let (pending, has_failed, mut findings) = (cluster.pending(), cluster.has_failed(), Vec::new());
+    let pending = cluster.pending();
+    let has_failed = cluster.has_failed();
+    let mut findings = Vec::new();
     if let Some(rollout) = cluster.rollout.as_ref().filter(|_| !pending.is_empty()) {
         let state = if has_failed { "has stopped" } else { "is in progress" };
         summary.push_str(&format!("; the upgrade to {} {state}", rollout.binary.build.release));

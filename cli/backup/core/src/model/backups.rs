@@ -36,7 +36,8 @@ impl World {
                 continue;
             };
             self.effect()?;
-            let (tree, claim) = (data.version.to_string(), format!("{NAMESPACE}/{claim}"));
+            let tree = data.version.to_string();
+            let claim = format!("{NAMESPACE}/{claim}");
             self.snapshots.insert(tree.clone(), data);
             let time = self.clock;
             let data = VolumeBackup { tree, time, bytes: 1, journal_blocks: 0, inodes_per_group: 0, claim };

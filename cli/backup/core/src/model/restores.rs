@@ -35,7 +35,8 @@ fn volume_object(claim: &str, volume: &Volume) -> PersistentVolume {
     annotations.insert("pv.kubernetes.io/provisioned-by".to_owned(), DRIVER.to_owned());
     annotations.extend(volume.restored_from.map(|id| (RESTORED_FROM.to_owned(), id.to_string())));
     let spec = object.spec.get_or_insert_default();
-    let (namespace, name) = (Some(NAMESPACE.to_owned()), Some(claim.to_owned()));
+    let namespace = Some(NAMESPACE.to_owned());
+    let name = Some(claim.to_owned());
     spec.claim_ref = Some(ObjectReference { namespace, name, ..ObjectReference::default() });
     spec.csi = Some(CSIPersistentVolumeSource {
         driver: DRIVER.to_owned(),
@@ -48,7 +49,8 @@ fn volume_object(claim: &str, volume: &Volume) -> PersistentVolume {
 
 impl World {
     pub fn restore_cluster(&mut self, pick: Option<usize>) -> Outcome {
-        let (index, id) = (self.select(pick, Wanted::default())?, self.next_number().to_string());
+        let index = self.select(pick, Wanted::default())?;
+        let id = self.next_number().to_string();
         let backup = &self.backups[index];
         self.cluster = ClusterId { id, ..backup.manifest.cluster.clone() };
         self.objects = backup.objects.clone();
@@ -74,8 +76,8 @@ impl World {
         let mut plans = Vec::new();
         for (&claim, &stored) in &self.backups[index].objects {
             let present = self.objects.get(claim).copied();
-            let (object, present_object) =
-                (claim_object(claim, &stored), present.map(|it| claim_object(claim, &it)));
+            let object = claim_object(claim, &stored);
+            let present_object = present.map(|it| claim_object(claim, &it));
             let state = ClaimState {
                 stored: &object,
                 present: present_object.as_ref(),
@@ -109,7 +111,8 @@ impl World {
 
     pub fn move_volume(&mut self, claim: &'static str, to: &'static str, choice: Choice) -> Outcome {
         let mut volume = *self.objects.get(claim).ok_or(Stop::Refused)?;
-        let (id, before) = (volume.id, self.live_data(claim));
+        let id = volume.id;
+        let before = self.live_data(claim);
         require(!self.lost_nodes.contains(to), Stop::Refused)?;
         if volume.moving_from.is_none() && volume.node != to {
             let source = before.map(|data| found(volume.node, data));

@@ -69,10 +69,8 @@ mod tests {
     #[test]
     fn runs_and_revisions_come_back_and_the_observation_starts_again() {
         let mut app = stored("orlop.dev/v1", "App", "shop", None);
-        let (jobs, first) = (
-            json!([{"name": "migrate", "state": "Completed"}]),
-            json!({"phase": "Succeeded", "readyAt": "t"}),
-        );
+        let jobs = json!([{"name": "migrate", "state": "Completed"}]);
+        let first = json!({"phase": "Succeeded", "readyAt": "t"});
         app.object["metadata"]["generation"] = json!(2);
         app.object["status"] = json!({
             "observedGeneration": 2, "phase": "Observing", "jobs": jobs,
@@ -101,7 +99,8 @@ mod tests {
         objects[1].object["metadata"]["labels"] = json!({APP_LABEL: "shop"});
         let names =
             |objects: &[&StoredObject]| objects.iter().map(|it| it.name()).collect::<Vec<_>>().join(" ");
-        let (app, order) = (&objects[0], creation_order(&objects, "shop"));
+        let app = &objects[0];
+        let order = creation_order(&objects, "shop");
         assert_eq!(names(&order), "web-1 web migrate-1 shop");
         assert_eq!(names(&owned_by(app, &objects)), "web web-1");
         assert!(!has_moved_on(app, &app.object) && has_moved_on(app, &json!({"spec": {"retry": 1}})));

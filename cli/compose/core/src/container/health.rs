@@ -58,7 +58,8 @@ pub(super) fn probes(member: &Member<'_>, kind: Kind) -> Option<(Value, Value)> 
 impl Healthcheck {
     /// Returns `None` if there is none, or if it is that of an unknown image.
     pub fn of(member: &Member<'_>, kind: Kind) -> Option<Self> {
-        let (service, config) = (member.service, member.image.config.as_ref());
+        let service = member.service;
+        let config = member.image.config.as_ref();
         // A Job often has the image of a server, whose check cannot succeed.
         if is_disabled(member) || (service.healthcheck.is_none() && matches!(kind, Kind::Job { .. })) {
             return None;

@@ -21,7 +21,8 @@ pub(super) fn add(cx: &mut Context<'_>, service: &Service, mounts: &mut Mounts) 
     ];
     for (section, references, objects, directory, is_secret) in sections {
         for (index, reference) in references.iter().enumerate() {
-            let (name, key) = (&reference.source, Key::of(service).at(section).at(index));
+            let name = &reference.source;
+            let key = Key::of(service).at(section).at(index);
             let Some(object) = objects.get(name) else { continue };
             let mode = reference.mode.unwrap_or(DEFAULT_MODE) & 0o777;
             for (field, id) in [("uid", &reference.uid), ("gid", &reference.gid)] {
@@ -86,7 +87,8 @@ fn external(
 ) -> (Value, String) {
     let name =
         if is_dns1123_subdomain(&object.name) { object.name.clone() } else { object_name(&object.name) };
-    let (cluster, requirements) = (&cx.inputs.cluster, &mut cx.requirements);
+    let cluster = &cx.inputs.cluster;
+    let requirements = &mut cx.requirements;
     let (kind, command, existing, source) = if is_secret {
         requirements.external_secrets.insert(name.clone());
         (
@@ -104,7 +106,8 @@ fn external(
             json!({"configMap": {"name": name, "defaultMode": mode}}),
         )
     };
-    let (wanted, namespace) = (&object.name, &cx.options.namespace);
+    let wanted = &object.name;
+    let namespace = &cx.options.namespace;
     let Some(existing) = existing else { return (source, wanted.clone()) };
     let keys = existing.get(&name);
     let entry = keys.and_then(|keys| keys.get(wanted).or(keys.first().filter(|_| keys.len() == 1)));

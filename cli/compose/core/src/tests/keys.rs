@@ -49,7 +49,8 @@ fn each_key_makes_a_difference() {
             if covered.contains(&row) || TABLE.get(&row).is_none_or(|it| *it == Support::Harmless) {
                 continue;
             }
-            let (mut without, (parent, name)) = (document.clone(), pointer.rsplit_once('/').unwrap());
+            let mut without = document.clone();
+            let (parent, name) = pointer.rsplit_once('/').unwrap();
             without.pointer_mut(parent).and_then(Value::as_object_mut).unwrap().remove(name);
             if observe(&without).as_ref() != Some(&complete) {
                 covered.insert(row);

@@ -96,7 +96,8 @@ fn parse(text: &str, item: &Node) -> Result<Node, &'static str> {
 
 /// Splits at colons, except after a single letter, which is a Windows drive.
 fn split(text: &str) -> Vec<&str> {
-    let (mut sections, mut start) = (Vec::new(), 0);
+    let mut sections = Vec::new();
+    let mut start = 0;
     for (index, _) in text.match_indices(':') {
         let section = &text[start..index];
         if !section.parse().is_ok_and(char::is_alphabetic) {
@@ -110,7 +111,8 @@ fn split(text: &str) -> Vec<&str> {
 
 /// Returns a path in a container without `.`, `..` and needless slashes.
 fn clean(path: &str) -> String {
-    let (is_rooted, mut parts) = (path.starts_with('/'), Vec::new());
+    let is_rooted = path.starts_with('/');
+    let mut parts = Vec::new();
     for part in path.split('/') {
         match part {
             "" | "." => {}

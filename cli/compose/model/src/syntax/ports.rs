@@ -51,7 +51,8 @@ fn parse(text: &str, item: &Node) -> Result<Vec<Node>, &'static str> {
         "" => None,
         _ => Some(range(published).ok_or("the published port is not a number up to 65535, or a range")?),
     };
-    let (first, count) = (*targets.start(), targets.len());
+    let first = *targets.start();
+    let count = targets.len();
     if count > 1 && published.as_ref().is_some_and(|published| published.len() != count) {
         return Err("the ranges have different lengths");
     }

@@ -6,7 +6,8 @@ use super::*;
 fn history(revisions: &[(&str, &str)]) -> (Value, Stored) {
     let metadata = json!({"name": "shop", "uid": "u", "generation": 9});
     let mut app = json!({"apiVersion": "orlop.dev/v1", "kind": "App", "metadata": metadata});
-    let (mut records, mut stored) = (Vec::new(), Stored::new());
+    let mut records = Vec::new();
+    let mut stored = Stored::new();
     for (number, (content, phase)) in (1..).zip(revisions) {
         let spec = AppSpec { secrets: vec![(*content).to_owned()], ..AppSpec::default() };
         records.push(json!({"number": number, "name": format!("shop-{number}"), "digest": spec.digest(), "phase": phase}));

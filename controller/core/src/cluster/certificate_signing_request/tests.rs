@@ -145,7 +145,8 @@ fn requests_are_deleted_an_hour_after_their_end_or_after_a_day() {
         (json!({"conditions": with("Approved"), "certificate": "AAAA"}), HOUR),
         (json!({"conditions": with("Approved"), "certificate": expiring}), 600),
     ] {
-        let (mut cluster, mut request) = (cluster(), request("example.com/signer", NODE, &[], CLIENT));
+        let mut cluster = cluster();
+        let mut request = request("example.com/signer", NODE, &[], CLIENT);
         request["status"] = status;
         cluster.put(PLURAL, request);
         for (step, left) in [(seconds - 1, 1), (1, 0)] {

@@ -114,7 +114,8 @@ impl DependencyGraph {
     }
 
     fn applied(&mut self, resource: &RestMapping, seen: &ObjectSummary<'_>) -> Vec<Arc<str>> {
-        let (uid_text, uid) = (&*seen.uid, Uid::from(&*seen.uid));
+        let uid_text = &*seen.uid;
+        let uid = Uid::from(&*seen.uid);
         if let Some(old) = self.nodes.get_mut(uid_text) {
             if old.revision > seen.revision {
                 return Vec::new();
@@ -346,7 +347,8 @@ mod tests {
             finalizers: &[],
             owners: &[],
         };
-        let (mut graph, pods) = (DependencyGraph::default(), RestMapping::new("", "v1", "Pod", "pods", true));
+        let mut graph = DependencyGraph::default();
+        let pods = RestMapping::new("", "v1", "Pod", "pods", true);
         graph.applied(&pods, &object("a"));
         graph.applied(&pods, &object("b"));
         graph.deleted(&object("a"));

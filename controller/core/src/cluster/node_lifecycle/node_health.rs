@@ -104,7 +104,8 @@ impl NodeHealthTracker {
 
     /// Processes the Lease of a node.
     pub fn observe_lease(&mut self, lease: &Lease) {
-        let (now, is_initial) = (self.now, self.polled_at.is_none());
+        let now = self.now;
+        let is_initial = self.polled_at.is_none();
         let record = self.record(lease.name());
         if record.liveness.observe_lease(lease, now, is_initial) {
             record.responsiveness = Responsiveness::Responsive;
@@ -113,7 +114,8 @@ impl NodeHealthTracker {
 
     /// Processes a Node.
     pub fn observe_node(&mut self, node: &Node) {
-        let (now, is_initial) = (self.now, self.polled_at.is_none());
+        let now = self.now;
+        let is_initial = self.polled_at.is_none();
         let record = self.record(node.name());
         if record.liveness.observe_status(node, now, is_initial) {
             record.responsiveness = Responsiveness::Responsive;

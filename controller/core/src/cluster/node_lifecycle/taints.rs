@@ -62,7 +62,8 @@ pub fn eviction_taint(node: &Node) -> Option<&'static str> {
 
 /// Updates the node's taints.
 pub fn sync(node: &Node, desired: &DesiredTaints, now: Timestamp, plan: &mut Plan) {
-    let (current, no_execute) = (taints(node), desired.no_execute);
+    let current = taints(node);
+    let no_execute = desired.no_execute;
     let has =
         |key: &str, effect: &str| current.iter().any(|taint| taint.key == key && taint.effect == effect);
     let should_keep = |taint: &&Taint| match taint.effect.as_str() {

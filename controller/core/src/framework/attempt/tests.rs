@@ -35,7 +35,8 @@ fn attempt<C: Controller>(
     let index = manager.controllers().iter().position(|each| each.name == C::NAME).unwrap();
     let key = manager.next_key(index, MonotonicTime::ZERO).0.expect("a key");
     let mut attempt = Attempt::new(manager, index, key);
-    let (mut sizes, mut messages) = (Vec::new(), Vec::new());
+    let mut sizes = Vec::new();
+    let mut messages = Vec::new();
     let mut rng = StdRng::seed_from_u64(1);
     let now = ClockReading { moment: MonotonicTime::ZERO, wall: NOW };
     loop {

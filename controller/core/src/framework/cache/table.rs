@@ -269,11 +269,13 @@ impl Table {
     }
 
     fn update_indexes(&mut self, key: &Key, old: Option<&dyn SharedObject>, new: Option<&dyn SharedObject>) {
-        let (old_owner, new_owner) = (old.map(owner), new.map(owner));
+        let old_owner = old.map(owner);
+        let new_owner = new.map(owner);
         if old_owner != new_owner {
             replace(&mut self.by_owner, old_owner.map(uid_of), new_owner.map(uid_of), key);
         }
-        let (old_node, new_node) = (old.and_then(node), new.and_then(node));
+        let old_node = old.and_then(node);
+        let new_node = new.and_then(node);
         if old_node != new_node {
             replace(&mut self.by_node, old_node.map(Arc::from), new_node.map(Arc::from), key);
         }
@@ -284,7 +286,8 @@ impl Table {
             self.by_reference.insert((target, key.clone()));
         }
         self.update_selector_index(key, old, new);
-        let (old_labels, new_labels) = (old.and_then(labels), new.and_then(labels));
+        let old_labels = old.and_then(labels);
+        let new_labels = new.and_then(labels);
         if old_labels == new_labels {
             return;
         }

@@ -88,7 +88,8 @@ pub fn set_hints(
         }
         return events;
     }
-    let (shares, subject) = (zone_shares(nodes), InvolvedObject::of(service));
+    let shares = zone_shares(nodes);
+    let subject = InvolvedObject::of(service);
     for family in families(service) {
         let mut endpoints = ready_endpoints(desired, &family);
         match shares.clone().and_then(|shares| set_zone_hints(&shares, &mut endpoints)) {
@@ -312,7 +313,8 @@ mod tests {
         let metadata = json!({"name": "web", "annotations": {TOPOLOGY_MODE: "Auto"}});
         cluster.put("services", json!({"metadata": metadata, "spec": spec}));
         for (number, ready) in ["True", "True", "True", "True", "False"].into_iter().enumerate() {
-            let (name, ip) = (format!("p{number}"), format!("10.1.0.{}", number + 1));
+            let name = format!("p{number}");
+            let ip = format!("10.1.0.{}", number + 1);
             let conditions = json!([{"type": "Ready", "status": ready}]);
             let pod = json!({
                 "metadata": {"name": name, "uid": name, "labels": {"app": "web"}},

@@ -61,8 +61,10 @@ pub fn of_ingress<'a>(
     secrets: &Secrets<'_>,
     tls: &TlsReader,
 ) -> IngressCertificates<'a> {
-    let (mut found, namespace) = (IngressCertificates::default(), ingress.namespace());
-    let (mut wildcards, mut without_secret) = (BTreeMap::new(), BTreeSet::new());
+    let mut found = IngressCertificates::default();
+    let namespace = ingress.namespace();
+    let mut wildcards = BTreeMap::new();
+    let mut without_secret = BTreeSet::new();
     for entry in entries(ingress) {
         let mut listed = listed(entry, hostnames);
         for wildcard in listed.clone().into_iter().filter(|name| name.starts_with('*')) {

@@ -89,7 +89,9 @@ impl Claims {
     /// Reads the records in the Secrets with fragments.
     pub fn new<'a>(secrets: impl Iterator<Item = &'a ObjectMeta>, now: i64) -> Self {
         let mut ports_since = BTreeMap::<u16, i64>::new();
-        let (mut owners, mut unrecorded, mut stored) = (Owners::default(), Vec::new(), BTreeMap::new());
+        let mut owners = Owners::default();
+        let mut unrecorded = Vec::new();
+        let mut stored = BTreeMap::new();
         let mut notices = BTreeMap::<String, BTreeSet<String>>::new();
         for secret in secrets {
             let record =
@@ -192,7 +194,8 @@ impl Claims {
     /// Claims the names in the fragment of an Ingress, and removes the virtual hosts and routes of those that are refused.
     /// Returns `false` if that leaves none of its virtual hosts.
     pub fn restrict_ingress(&mut self, ingress: &Ingress, fragment: &mut Fragment) -> bool {
-        let (object, had_hosts) = (InvolvedObject::of(ingress), !fragment.hosts.is_empty());
+        let object = InvolvedObject::of(ingress);
+        let had_hosts = !fragment.hosts.is_empty();
         let Fragment { source, hosts, attachments, .. } = fragment;
         let mut served = BTreeSet::new();
         hosts.retain_mut(|host| {

@@ -128,7 +128,8 @@ fn crds() -> RestMapping {
 /// Returns the write that creates the CRD of Middleware, if the kind is missing. It has no schema, because the Ingress
 /// controller must see unknown options. Traefik's own CRD can replace it.
 fn middleware_crd(cache: &Cache) -> Option<PlannedWrite> {
-    let (resource, kind) = (crds(), RestMapping::of::<Middleware>());
+    let resource = crds();
+    let kind = RestMapping::of::<Middleware>();
     if !cache.resources().serves(&resource) || cache.resources().serves(&kind) {
         return None;
     }

@@ -48,7 +48,9 @@ impl Budget {
 
     fn add(&mut self, fragment: &Fragment) -> Result<(), CostError> {
         let (known, used) = self.0.entry(fragment.source.namespace.clone()).or_default();
-        let (expressions, mut own, mut added) = (expressions(fragment), 0, 0);
+        let expressions = expressions(fragment);
+        let mut own = 0;
+        let mut added = 0;
         let mut costs = BTreeMap::new();
         for text in &expressions {
             let amount = cost(text);

@@ -165,7 +165,9 @@ fn served_ingresses<'a>(
     tls: &TlsReader,
     skip: &mut dyn FnMut(&Ingress, Option<NotServed>),
 ) -> Vec<Served<'a>> {
-    let (classes, mut sizes, mut served) = (classes::all(cache), BTreeMap::<&str, Size>::new(), Vec::new());
+    let classes = classes::all(cache);
+    let mut sizes = BTreeMap::<&str, Size>::new();
+    let mut served = Vec::new();
     for ingress in by_age::<Ingress>(cache) {
         match (dialect(&classes, ingress), &ingress.spec) {
             // Also while it is terminating: a shorter path of another Ingress would get its requests without its restrictions.
@@ -279,14 +281,18 @@ impl Size {
 impl<'a> Translation<'a> {
     /// Begins a translation with the virtual hosts.
     fn new(served: &'a Served<'a>, hosts: &'a Hosts<'a>, references: References<'a>) -> Self {
-        let (ingress, spec, hostnames) = (served.ingress, served.spec, served.hostnames());
+        let ingress = served.ingress;
+        let spec = served.spec;
+        let hostnames = served.hostnames();
         let aliases: Vec<String> =
             hostnames.iter().filter_map(|name| hosts.www_alias(served, name)).collect();
-        let (names, fallback) = ((&hostnames, &aliases[..]), served.certificate_fallback());
+        let names = (&hostnames, &aliases[..]);
+        let fallback = served.certificate_fallback();
         let found = certificates::of_ingress(ingress, names, fallback, &hosts.secrets, references.tls);
         let fragment =
             Fragment { source: source(ingress), certificates: found.certificates, ..Fragment::default() };
-        let (findings, problems) = (Vec::new(), found.problems);
+        let findings = Vec::new();
+        let problems = found.problems;
         let mut translation =
             Self { ingress, spec, served, hosts, references, fragment, findings, route_bytes: 0, problems };
         for hostname in &hostnames {

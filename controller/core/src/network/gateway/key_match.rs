@@ -19,8 +19,10 @@ pub enum KeyError {
 pub fn check(certificate: &Pem, key: &Pem) -> Result<(), KeyError> {
     let (_, certificate) =
         x509_parser::parse_x509_certificate(certificate.contents()).map_err(|_| KeyError::Unsupported)?;
-    let (info, key) = (certificate.public_key(), key.contents());
-    let (algorithm, public): (_, &[u8]) = (&info.algorithm.algorithm, &info.subject_public_key.data);
+    let info = certificate.public_key();
+    let key = key.contents();
+    let algorithm = &info.algorithm.algorithm;
+    let public: &[u8] = &info.subject_public_key.data;
     let contains = |part: &[u8]| !part.is_empty() && key.windows(part.len()).any(|window| window == part);
     let is_match = if *algorithm == OID_PKCS1_RSAENCRYPTION {
         match RsaKeyPair::from_pkcs8(key).or_else(|_| RsaKeyPair::from_der(key)) {

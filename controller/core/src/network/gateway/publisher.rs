@@ -230,7 +230,8 @@ impl Publication<'_> {
         let record = self.claims.finish(&object.uid, &mut fragment, &mut problems);
         let admitted = self.expressions.admit(&mut fragment);
         problems.extend(admitted.as_ref().err().map(ToString::to_string));
-        let (fragment, record) = (&fragment, record.as_str());
+        let fragment = &fragment;
+        let record = record.as_str();
         match self.encode(fragment) {
             Ok(Encoded { json, used_bytes }) => {
                 self.used_bytes.insert(namespace_and_kind(fragment), used_bytes);

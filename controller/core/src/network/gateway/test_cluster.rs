@@ -29,7 +29,8 @@ pub fn put_service(cluster: &mut FakeCluster, namespace: &str, name: &str) {
 /// Stores a TLS Secret with a new key, and returns its certificate.
 pub fn put_certificate(cluster: &mut FakeCluster, namespace: &str, name: &str) -> String {
     let issued = rcgen::generate_simple_self_signed(["a.example".to_owned()]).unwrap();
-    let (certificate, key) = (issued.cert.pem(), issued.signing_key.serialize_pem());
+    let certificate = issued.cert.pem();
+    let key = issued.signing_key.serialize_pem();
     let data = json!({"tls.crt": ByteString(certificate.clone().into()), "tls.key": ByteString(key.into())});
     let metadata = json!({"namespace": namespace, "name": name});
     cluster.put("secrets", json!({"metadata": metadata, "type": "kubernetes.io/tls", "data": data}));

@@ -221,7 +221,8 @@ impl Request<'_> {
             }
         }
         let mut addresses = public_addresses::select(nodes.into_iter());
-        let (families, has_ready_node) = (ip_families(self.service), !addresses.is_empty());
+        let families = ip_families(self.service);
+        let has_ready_node = !addresses.is_empty();
         // From IPv6 to IPv4 pods, nodes relay only TCP, and cannot keep the address of the client.
         let is_relayed =
             !has_local_policy(self.service) && self.ports().all(|(protocol, _)| protocol == "TCP");

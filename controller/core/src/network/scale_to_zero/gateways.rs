@@ -33,7 +33,8 @@ pub struct Gateways {
 impl Gateways {
     /// Reads the reports about a round of the Service with this key.
     pub fn read(cache: &Cache, service: &Key, round: u64, steps: &ClockSteps, now: Timestamp) -> Gateways {
-        let (name, mut gateways) = (service.to_string(), Gateways::default());
+        let name = service.to_string();
+        let mut gateways = Gateways::default();
         for node in cache.all::<Node>() {
             let entry =
                 cache.named::<Lease>(NODE_LEASES, node.name()).and_then(|it| entries(it).remove(&name));

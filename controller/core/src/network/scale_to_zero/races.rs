@@ -113,7 +113,8 @@ impl Race {
         }
         race.handle(Event::Scale(2));
         for _ in 0..race.rng.random_range(1..=3) {
-            let (at, gateway) = (race.rng.random_range(1100..1900), race.rng.random_range(0..NODES.len()));
+            let at = race.rng.random_range(1100..1900);
+            let gateway = race.rng.random_range(0..NODES.len());
             race.schedule(Duration::from_millis(at), Event::Request(gateway));
         }
         while let Some(((at, _), event)) = race.events.pop_first() {
@@ -255,7 +256,8 @@ impl Race {
             }
         }
         let gateway = &mut self.gateways[index];
-        let (report, timeout) = (gateway.gate.report(self.now), gateway.gate.poll_timeout(self.now));
+        let report = gateway.gate.report(self.now);
+        let timeout = gateway.gate.poll_timeout(self.now);
         let is_waiting = gateway.held > 0;
         if std::mem::replace(&mut gateway.reported, report) != report {
             self.send(Stream::Lease(index), Event::Report(index, report));

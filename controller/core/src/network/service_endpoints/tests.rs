@@ -75,7 +75,8 @@ fn traffic_distribution_sets_hints_of_ready_endpoints() {
     let mut cluster = cluster(json!({}));
     pod(&mut cluster, 0, true, 8080);
     pod(&mut cluster, 1, false, 8080);
-    let (zones, nodes) = (json!([{"name": "z"}]), json!([{"name": "n1"}]));
+    let zones = json!([{"name": "z"}]);
+    let nodes = json!([{"name": "n1"}]);
     for (distribution, expected) in [
         (json!("PreferSameZone"), json!({"forZones": zones})),
         (json!("PreferSameNode"), json!({"forZones": zones, "forNodes": nodes})),

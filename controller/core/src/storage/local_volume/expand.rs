@@ -45,7 +45,8 @@ pub(super) fn expand(volume: &PersistentVolume, claim: &PersistentVolumeClaim, w
     let Some(status) = claim.status.as_ref().filter(|_| storage::claim_phase(claim) == "Bound") else {
         return;
     };
-    let (bytes, capacity) = (size_for(claim), storage::capacity_bytes(volume).unsigned_abs());
+    let bytes = size_for(claim);
+    let capacity = storage::capacity_bytes(volume).unsigned_abs();
     if bytes <= capacity {
         let is_passed_to_node = resize_status(status).is_some_and(|status| status.starts_with("Node"));
         if storage::storage_bytes(status.capacity.as_ref()).unsigned_abs() < capacity && !is_passed_to_node {

@@ -111,7 +111,8 @@ impl<'a> NodeWork<'a> {
         let volumes: BTreeSet<&String> =
             stored.requests.keys().chain(stored.responses.keys()).chain(wanted.keys()).collect();
         let is_new = |volume: &&String| !stored.requests.contains_key(*volume);
-        let (mut count, mut postponed) = (stored.requests.len(), BTreeSet::new());
+        let mut count = stored.requests.len();
+        let mut postponed = BTreeSet::new();
         for volume in wanted.keys().filter(is_new) {
             // An expansion that does not fit keeps its request. These must leave room for creation and deletion.
             let is_expansion = matches!(wanted.get(volume), Some(Request::Expand { .. }));

@@ -93,7 +93,8 @@ pub(super) fn provision(cache: &Cache, claim: &PersistentVolumeClaim, work: &mut
         }
         DataSource::File { name, .. } => Some(name.to_owned()),
     };
-    let (block, full) = (storage::requests_block(claim), has_full_allocation(class.parameters.as_ref()));
+    let block = storage::requests_block(claim);
+    let full = has_full_allocation(class.parameters.as_ref());
     match work.request(&name, Request::Create { bytes: size_for(claim), block, source, full }) {
         None => {}
         Some(Err(why)) => {

@@ -78,7 +78,8 @@ impl Fixture {
         for (volume, request) in
             stored.requests.iter().filter(|(volume, it)| stored.result(volume, it).is_none())
         {
-            let (file, mut error) = (format!("{node}/{volume}"), None);
+            let file = format!("{node}/{volume}");
+            let mut error = None;
             match *request {
                 Request::Delete => _ = self.files.remove(&file),
                 Request::Snapshot(ref snapshot) => {

@@ -57,7 +57,8 @@ pub(super) fn reconcile(cache: &Cache, claim: &PersistentVolumeClaim, now: Times
 impl ClaimSync<'_> {
     /// Handles a claim that names no volume.
     fn find_volume(&mut self) {
-        let (cache, claim) = (self.cache, self.claim);
+        let cache = self.cache;
+        let claim = self.claim;
         let classes = || cache.all::<StorageClass>().map(AsRef::as_ref);
         let class = claim_class(claim).and_then(|name| find_class(name, classes()));
         // Volumes that an administrator has given the name of an alias are bound at once, as in Kubernetes.

@@ -30,7 +30,8 @@ pub(super) struct Failure {
 /// Adds a revision if the `spec` is not that of the last one, and makes it the target.
 pub(super) fn begin_revision(app: &App, status: &mut AppStatus, now: Timestamp) {
     status.observed_generation = app.metadata.generation.unwrap_or(0);
-    let (digest, mut number) = (app.spec.digest(), 1);
+    let digest = app.spec.digest();
+    let mut number = 1;
     if let Some(last) = status.revisions.last_mut() {
         if last.digest == digest {
             return;

@@ -165,7 +165,8 @@ fn follow<'a>(
     run: &JobRuns,
     plan: &mut Plan,
 ) -> (Readiness<'a>, Change) {
-    let (id, starting) = (id_of(run), Readiness::new(WorkloadState::Progressing, "is being created"));
+    let id = id_of(run);
+    let starting = Readiness::new(WorkloadState::Progressing, "is being created");
     let job = match find(view, run) {
         Found::Own(job) => job,
         Found::Foreign => return (starting, Err(Postponed(format!("another {id} exists; delete it")))),

@@ -59,8 +59,8 @@ impl LiveObjects {
         plan: &mut Plan,
     ) -> BTreeMap<ObjectId, Live> {
         let mut apps = self.0.lock();
-        let (known, version) =
-            (apps.entry(app.key()).or_default(), (app.uid().to_owned(), app.metadata.generation));
+        let known = apps.entry(app.key()).or_default();
+        let version = (app.uid().to_owned(), app.metadata.generation);
         if known.version != version {
             *known = Known { version, objects: BTreeMap::new() };
         }

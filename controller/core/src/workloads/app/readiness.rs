@@ -45,7 +45,8 @@ impl<'a> Readiness<'a> {
 
     /// Returns the state of an applied Deployment, StatefulSet or DaemonSet.
     pub fn of(view: &View<'a>, workload: &Workload, plan: &mut Plan) -> Self {
-        let (cache, key) = (view.cache, Key::new(view.app.namespace(), workload.id.name.as_str()));
+        let cache = view.cache;
+        let key = Key::new(view.app.namespace(), workload.id.name.as_str());
         let observed = match workload.kind {
             WorkloadKind::Deployment => match cache.get::<Deployment>(&key) {
                 Some(it) if is_scaled_to_zero(it) => {
@@ -109,7 +110,8 @@ impl<'a> Readiness<'a> {
 fn deployment<'a>(cache: &Cache<'a>, deployment: &Deployment) -> Option<(Counts, Vec<&'a Pod>)> {
     let status =
         deployment.status.as_ref().filter(|it| it.observed_generation >= deployment.metadata.generation)?;
-    let (desired, updated) = (deployment.spec.replicas.unwrap_or(1), status.updated_replicas.unwrap_or(0));
+    let desired = deployment.spec.replicas.unwrap_or(1);
+    let updated = status.updated_replicas.unwrap_or(0);
     let counts = Counts {
         desired,
         not_updated: desired - updated,
@@ -124,7 +126,8 @@ fn deployment<'a>(cache: &Cache<'a>, deployment: &Deployment) -> Option<(Counts,
 
 fn stateful_set<'a>(cache: &Cache<'a>, set: &StatefulSet) -> Option<(Counts, Vec<&'a Pod>)> {
     let status = set.status.as_ref().filter(|it| it.observed_generation >= set.metadata.generation)?;
-    let (desired, strategy) = (set.spec.replicas.unwrap_or(1), set.spec.update_strategy.as_ref());
+    let desired = set.spec.replicas.unwrap_or(1);
+    let strategy = set.spec.update_strategy.as_ref();
     let excluded = match strategy {
         Some(strategy) if strategy.type_.as_deref() == Some("OnDelete") => desired,
         _ => strategy.and_then(|it| it.rolling_update.as_ref()?.partition).unwrap_or(0),

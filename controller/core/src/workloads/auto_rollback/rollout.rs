@@ -38,7 +38,8 @@ pub(super) struct Rollout<'a> {
 impl Rollout<'_> {
     /// Returns the stored record, or the first one of a new rollout.
     pub(super) fn current_record(&self, now: Timestamp) -> Record {
-        let (stored, revision) = (Record::of(self.set), revision(self.set));
+        let stored = Record::of(self.set);
+        let revision = revision(self.set);
         let (is_good, rollbacks) = match stored {
             Some(record) if record.revision == revision => return record,
             Some(ref record) => (record.is_good, record.rollbacks),
@@ -119,7 +120,8 @@ impl Rollout<'_> {
                 let target = self.last_good().filter(|_| record.rollbacks < MAX_ROLLBACKS);
                 let (return_to, replica_set) =
                     target.map(|set| (revision(set), set.name().to_owned())).unzip();
-                let (revision, reason) = (record.revision, reason.to_owned());
+                let revision = record.revision;
+                let reason = reason.to_owned();
                 record.state = State::Failed(Failure { revision, reason, message, return_to, replica_set });
                 (record.is_good, record.rollbacks) = (false, record.rollbacks.saturating_add(1));
             }
@@ -141,7 +143,8 @@ impl Rollout<'_> {
         let began = adjust(record.began.0);
         let deadline = i64::from(self.deployment.spec.progress_deadline_seconds.unwrap_or(600));
         let timed_out = || {
-            let (available, desired) = (available(self.set), self.deployment.spec.replicas.unwrap_or(1));
+            let available = available(self.set);
+            let desired = self.deployment.spec.replicas.unwrap_or(1);
             (
                 TIMED_OUT,
                 format!("only {available} of {desired} updated pods were available after {deadline} seconds"),

@@ -142,7 +142,8 @@ fn no_run_is_lost_or_doubled_in_a_year_with_restarts() {
         let mut cluster = start(
             json!({"schedule": format!("30 {hour} * * *"), "timeZone": zone, "successfulJobsHistoryLimit": 0}),
         );
-        let (zone, end) = (time_zone(zone).unwrap(), after(cluster.now, 365 * 24 * HOUR));
+        let zone = time_zone(zone).unwrap();
+        let end = after(cluster.now, 365 * 24 * HOUR);
         let expected: Vec<String> = (1..365 * 24 * 4)
             .map(|quarter| after(cluster.now, quarter * 900))
             .filter(|time| zone.to_datetime(*time).time() == jiff::civil::time(hour, 30, 0, 0))

@@ -15,8 +15,12 @@ use crate::framework::plan::{Plan, merge_patch_at_revision};
 pub fn write(input: &DaemonSetInput, by_node: &ByNode, hash: &str, now: Timestamp, plan: &mut Plan) {
     let set = input.daemon_set;
     let min_ready = set.spec.min_ready_seconds.unwrap_or(0);
-    let (mut desired, mut current, mut misscheduled, mut ready, mut available, mut updated) =
-        (0, 0, 0, 0, 0, 0);
+    let mut desired = 0;
+    let mut current = 0;
+    let mut misscheduled = 0;
+    let mut ready = 0;
+    let mut available = 0;
+    let mut updated = 0;
     for (node, eligible) in node_eligibilities(input) {
         let pods = by_node.get(node.name()).map(Vec::as_slice).unwrap_or_default();
         if !eligible.should_run {

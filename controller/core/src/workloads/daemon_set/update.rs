@@ -69,7 +69,8 @@ pub fn rolling_update(
         .map(|(node, _)| node.name())
         .collect();
     let total = i32::try_from(desired.len()).unwrap_or(i32::MAX);
-    let (surge, unavailable) = (limit(input, true, total), limit(input, false, total));
+    let surge = limit(input, true, total);
+    let unavailable = limit(input, false, total);
     if surge > 0 {
         update_with_surge(input, &desired, by_node, hash, surge, now, changes);
     } else {

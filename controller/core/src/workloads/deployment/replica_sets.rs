@@ -302,7 +302,8 @@ impl<'a> PlannedReplicaSets<'a> {
     /// Records a changed `maxSurge` outside of a rollout. The ReplicaSet controller reads it during a drain.
     pub fn sync_max_surge(&mut self) {
         let Some(index) = self.new else { return };
-        let (set, max) = (&self.all[index], self.max_total_replicas());
+        let set = &self.all[index];
+        let max = self.max_total_replicas();
         let replicas = set.replicas;
         let is_outdated = set.recorded_size(annotations::MAX_REPLICAS).is_some_and(|size| size != max);
         if is_outdated && replicas > 0 && replicas == self.total() {
@@ -312,7 +313,8 @@ impl<'a> PlannedReplicaSets<'a> {
 
     /// Scales the ReplicaSet at `index`. Returns whether its size changes.
     pub fn scale(&mut self, index: usize, to: i32) -> bool {
-        let (desired, max) = (self.desired_replicas(), self.max_total_replicas());
+        let desired = self.desired_replicas();
+        let max = self.max_total_replicas();
         let set = &mut self.all[index];
         let from = set.replicas;
         let old = set.annotations.clone();

@@ -82,7 +82,8 @@ impl<'a> StatusBuilder<'a> {
             return;
         }
         let reason = self.condition(PROGRESSING).and_then(|condition| condition.reason.as_deref());
-        let (was_paused, timed_out) = (reason == Some(PAUSED), reason == Some(TIMED_OUT));
+        let was_paused = reason == Some(PAUSED);
+        let timed_out = reason == Some(TIMED_OUT);
         let paused = self.deployment.spec.paused.unwrap_or(false);
         if timed_out || paused == was_paused {
             return;
@@ -195,7 +196,8 @@ impl<'a> StatusBuilder<'a> {
 
     fn has_progressed(&self) -> bool {
         let none = DeploymentStatus::default();
-        let (old, new) = (self.deployment.status.as_ref().unwrap_or(&none), &self.status);
+        let old = self.deployment.status.as_ref().unwrap_or(&none);
+        let new = &self.status;
         let number = |value: Option<i32>| value.unwrap_or(0);
         let outdated = |status: &DeploymentStatus| number(status.replicas) - number(status.updated_replicas);
         number(new.updated_replicas) > number(old.updated_replicas)

@@ -24,7 +24,8 @@ pub fn rolling_update(
 
 fn scale_up_new(sets: &mut PlannedReplicaSets) -> bool {
     let Some(index) = sets.new_index() else { return false };
-    let (current, desired) = (sets.at(index).replicas, sets.desired_replicas());
+    let current = sets.at(index).replicas;
+    let desired = sets.desired_replicas();
     let size = if current > desired { desired } else { sets.new_replica_set_size() };
     current != size && sets.scale(index, size)
 }

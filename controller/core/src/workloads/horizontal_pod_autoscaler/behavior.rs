@@ -108,7 +108,8 @@ impl History {
             current.saturating_add(self.allowed_change(up, 1, current, now))
         });
         let lowest = down.map_or(0, |down| current - self.allowed_change(down, -1, current, now));
-        let (min, max) = (spec.min_replicas.unwrap_or(1), spec.max_replicas);
+        let min = spec.min_replicas.unwrap_or(1);
+        let max = spec.max_replicas;
         let (desired, reason, problem) = match stabilized {
             count if count > highest && highest < max => {
                 (highest, "ScaleUpLimit", "increasing faster than the maximum scale rate")
@@ -137,7 +138,8 @@ impl History {
         now: Timestamp,
     ) -> i32 {
         let [up, down] = rules(spec).map(|rules| rules?.stabilization_window_seconds);
-        let (up, down) = (up.unwrap_or(0), down.unwrap_or(DEFAULT_DOWN_WINDOW_SECONDS));
+        let up = up.unwrap_or(0);
+        let down = down.unwrap_or(DEFAULT_DOWN_WINDOW_SECONDS);
         let lowest = recent(&self.recommendations, up, now).fold(proposed, i32::min);
         let highest = recent(&self.recommendations, down, now).fold(proposed, i32::max);
         self.recommendations.retain(|(at, _)| now < after(*at, up.max(down).into()));

@@ -58,7 +58,8 @@ pub fn resource_of<'r>(
     reference: &CrossVersionObjectReference,
     resources: &'r ApiResources,
 ) -> Result<&'r RestMapping, MetricError> {
-    let (api_version, kind) = (reference.api_version.as_deref().unwrap_or_default(), &reference.kind);
+    let api_version = reference.api_version.as_deref().unwrap_or_default();
+    let kind = &reference.kind;
     resources
         .of_group_kind(api_version, kind)
         .ok_or_else(|| MetricError::UnknownKind { kind: kind.clone(), api_version: api_version.into() })
@@ -201,7 +202,8 @@ impl<'a> Metric<'a> {
                 status.resource = Some(v2::ResourceMetricStatus { name: name.into(), current })
             }
             Source::Resource(name, Some(container)) => {
-                let (name, container) = (name.into(), container.into());
+                let name = name.into();
+                let container = container.into();
                 status.container_resource =
                     Some(v2::ContainerResourceMetricStatus { name, container, current });
             }
@@ -209,7 +211,8 @@ impl<'a> Metric<'a> {
                 status.pods = Some(v2::PodsMetricStatus { metric: metric.clone(), current })
             }
             Source::Object(metric, object) => {
-                let (metric, described_object) = (metric.clone(), object.clone());
+                let metric = metric.clone();
+                let described_object = object.clone();
                 status.object = Some(v2::ObjectMetricStatus { metric, described_object, current });
             }
             Source::External(metric) => {

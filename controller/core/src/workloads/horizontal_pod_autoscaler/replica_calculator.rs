@@ -119,7 +119,8 @@ impl PodTarget<'_> {
 
 /// Returns the request of a pod, or of one of its containers, to which a utilization refers.
 pub fn request_of(pod: &Pod, resource: &str, container: Option<&str>) -> Result<i64, MetricError> {
-    let (requests, pod_name) = (pod_resources(pod, ResourceKind::Requests), pod.name());
+    let requests = pod_resources(pod, ResourceKind::Requests);
+    let pod_name = pod.name();
     if container.is_none() && !requests.pod_level.is_empty() {
         let request = requests.desired().get(resource).map(|amount| amount.milli_value());
         return request
@@ -211,7 +212,8 @@ impl ReplicaCalculator<'_> {
 
     /// Returns the replicas at which each one's share of `value` reaches `target`, and the current share.
     pub fn for_average_value(&self, value: i64, target: i64) -> (i32, i64) {
-        let (needed, existing) = (value as f64 / target as f64, f64::from(self.status_replicas));
+        let needed = value as f64 / target as f64;
+        let existing = f64::from(self.status_replicas);
         let replicas = if self.tolerated.contains(&(needed / existing)) {
             self.status_replicas
         } else {

@@ -34,7 +34,8 @@ pub struct StatusUpdate<'a> {
 impl<'a> StatusUpdate<'a> {
     /// Starts with the stored status.
     pub fn new(autoscaler: &'a HorizontalPodAutoscaler, now: Timestamp) -> Self {
-        let (metadata, written) = (&autoscaler.metadata, autoscaler.status.clone().unwrap_or_default());
+        let metadata = &autoscaler.metadata;
+        let written = autoscaler.status.clone().unwrap_or_default();
         let next =
             HorizontalPodAutoscalerStatus { observed_generation: metadata.generation, ..written.clone() };
         StatusUpdate { next, written, metadata, now }

@@ -55,7 +55,8 @@ impl Workload {
     }
 
     fn set_pods(&mut self, pods: &[PodState]) {
-        let (mut items, now) = (Vec::new(), self.cluster.now);
+        let mut items = Vec::new();
+        let now = self.cluster.now;
         for (index, state) in pods.iter().enumerate() {
             let metadata = json!({"name": format!("p{index}"), "labels": {"app": "web"}});
             let since = after(now, if matches!(state, Starting(_)) { -2 } else { -60 }).to_string();
@@ -209,7 +210,8 @@ fn scales_from_zero_unless_a_user_has_set_it() {
 fn two_autoscalers_of_the_same_pods_do_not_scale() {
     let mut workload = Workload::new(json!({"metrics": [queue()]}), &[Unmeasured]);
     workload.sync_with_queue(1);
-    let (spec, other) = (workload.cluster.list(AUTOSCALERS)[0]["spec"].clone(), Key::new("default", "web2"));
+    let spec = workload.cluster.list(AUTOSCALERS)[0]["spec"].clone();
+    let other = Key::new("default", "web2");
     workload.cluster.put(AUTOSCALERS, json!({"metadata": {"name": "web2"}, "spec": spec}));
     workload.cluster.plan::<HorizontalController>(&other);
     assert_eq!((workload.sync_with_queue(3), &*workload.reason(SCALING_ACTIVE)), (1, "AmbiguousSelector"));

@@ -64,8 +64,8 @@ impl<'a> Progress<'a> {
     pub fn new(job: &'a Job, spec: &'a JobSpec, pods: &'a [Arc<Pod>]) -> Self {
         let status = job.status.clone().unwrap_or_default();
         let uncounted = status.uncounted_terminated_pods.clone().unwrap_or_default();
-        let (succeeded, failed) =
-            (uncounted.succeeded.unwrap_or_default(), uncounted.failed.unwrap_or_default());
+        let succeeded = uncounted.succeeded.unwrap_or_default();
+        let failed = uncounted.failed.unwrap_or_default();
         let completions = spec.completions.unwrap_or(0);
         let mut progress = Self {
             job,
@@ -177,7 +177,8 @@ impl<'a> Progress<'a> {
 
 /// Returns a description of what matches the rule.
 fn match_rule(rule: &PodFailurePolicyRule, pod: &Pod) -> Option<String> {
-    let (namespace, name) = (pod.namespace(), pod.name());
+    let namespace = pod.namespace();
+    let name = pod.name();
     if let Some(codes) = &rule.on_exit_codes {
         return container_statuses(pod).find_map(|container| {
             let code = container.state.as_ref()?.terminated.as_ref()?.exit_code;

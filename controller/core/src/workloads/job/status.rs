@@ -41,7 +41,8 @@ pub struct StatusUpdate<'a> {
 impl<'a> StatusUpdate<'a> {
     /// Starts with the stored status, and the current numbers of running pods.
     pub fn new(progress: &'a Progress<'a>, now: Timestamp) -> Self {
-        let (mut next, now) = (progress.status.clone(), to_api_time(now));
+        let mut next = progress.status.clone();
+        let now = to_api_time(now);
         next.active = non_zero(count(progress.active.iter()));
         next.ready = Some(count(progress.active.iter().filter(|pod| is_ready(pod))));
         next.terminating = Some(count(progress.terminating.iter()));
@@ -58,7 +59,8 @@ impl<'a> StatusUpdate<'a> {
 
     /// Records finished pods. Returns those whose finalizer can be removed once this status is stored.
     pub fn count_pods(&mut self, outcome: Option<&Outcome>) -> Vec<Arc<Pod>> {
-        let (progress, next) = (self.progress, &mut self.next);
+        let progress = self.progress;
+        let next = &mut self.next;
         let mut tracked: Vec<&Arc<Pod>> = progress.pods.iter().filter(|pod| is_tracked(pod)).collect();
         let tracked_uids: BTreeSet<&str> = tracked.iter().map(|pod| pod.uid()).collect();
         let uncounted = next.uncounted_terminated_pods.get_or_insert_default();

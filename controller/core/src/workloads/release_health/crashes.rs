@@ -99,7 +99,8 @@ fn exits(container: &ContainerStatus) -> Vec<(i32, &ContainerStateTerminated)> {
     fn exit(state: Option<&ContainerState>) -> Option<&ContainerStateTerminated> {
         state?.terminated.as_ref()
     }
-    let (last, current) = (exit(container.last_state.as_ref()), exit(container.state.as_ref()));
+    let last = exit(container.last_state.as_ref());
+    let current = exit(container.state.as_ref());
     // During the backoff, the last state is that of the current instance.
     let is_waiting = container.state.as_ref().is_some_and(|state| state.waiting.is_some());
     let is_current = is_waiting && last.is_some_and(|it| it.container_id == container.container_id);

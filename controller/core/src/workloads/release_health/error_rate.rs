@@ -77,12 +77,14 @@ pub(super) fn share(tally: Tally) -> f64 {
 
 /// Returns whether `during` has enough errors, a share that is high enough, and passes a G-test against `before`.
 pub(super) fn is_higher(before: Tally, during: Tally) -> bool {
-    let (known, known_errors) = (before.requests() as f64, before.errors as f64);
+    let known = before.requests() as f64;
+    let known_errors = before.errors as f64;
     // The few errors of a small baseline may be too few by chance, so two standard deviations are added.
     let assumed = ((known_errors + 2.0 * known_errors.sqrt()) / known.max(1.0)).clamp(ASSUMED_SHARE, 1.0);
     let baseline = known.max(MIN_BASELINE);
     let baseline_errors = known_errors + (baseline - known) * assumed;
-    let (requests, errors) = (during.requests() as f64, during.errors as f64);
+    let requests = during.requests() as f64;
+    let errors = during.errors as f64;
     if during.errors < MIN_ERRORS || share(during) < baseline_errors / baseline + MIN_RISE {
         return false;
     }

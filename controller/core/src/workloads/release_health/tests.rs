@@ -41,7 +41,9 @@ fn one_client(per_second: (f64, f64), error_share: (f64, f64)) -> Load {
 /// Observes a release through the gateway's log. Probes fail with the probability `probes`; `None`: they are impossible.
 /// Returns the verdict, its time after the release was ready, and the number of probes.
 fn observe(seed: u64, loads: &[Load], probes: Option<f64>) -> (RouteVerdict, u64, u64) {
-    let (mut rng, mut log, mut sent) = (StdRng::seed_from_u64(seed), ErrorLog::default(), 0);
+    let mut rng = StdRng::seed_from_u64(seed);
+    let mut log = ErrorLog::default();
+    let mut sent = 0;
     let routes = &[ROUTE.to_owned()];
     let release = Release {
         namespace: "a",
@@ -89,7 +91,8 @@ fn observe(seed: u64, loads: &[Load], probes: Option<f64>) -> (RouteVerdict, u64
 
 fn query(path: &str) -> Query {
     let seconds = |name: &str| path.split('&').find_map(|it| it.strip_prefix(name)).unwrap().parse().unwrap();
-    let (baseline_end, observed): (u64, u64) = (seconds("releaseSeconds="), seconds("sinceSeconds="));
+    let baseline_end: u64 = seconds("releaseSeconds=");
+    let observed: u64 = seconds("sinceSeconds=");
     Query { baseline_start: baseline_end + BASELINE_SECONDS, baseline_end, observed, ..Query::default() }
 }
 

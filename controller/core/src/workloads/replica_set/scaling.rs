@@ -58,7 +58,8 @@ impl Scaling {
     pub fn of(input: &ScalingInput) -> Scaling {
         let ScalingInput { set, now, .. } = *input;
         let mut scaling = Scaling::default();
-        let (mut counted, mut lost) = (Vec::new(), Vec::new());
+        let mut counted = Vec::new();
+        let mut lost = Vec::new();
         for pod in input.active {
             match input.lost_node(pod).map(|node| input.exemption(pod, node)) {
                 None => counted.push(pod.clone()),

@@ -57,10 +57,8 @@ pub(super) fn blocker(state: &SetState, ordinal: i64) -> Option<Blocker> {
 pub(super) fn create_missing(state: &SetState, ordinal: i64) -> Vec<PlannedWrite> {
     let set = state.set;
     let write = |claim: Claim| {
-        let (subject, pod) = (
-            InvolvedObject::of(set),
-            format!("Pod {} in StatefulSet {}", state.pod_name(ordinal), set.name()),
-        );
+        let subject = InvolvedObject::of(set);
+        let pod = format!("Pod {} in StatefulSet {}", state.pod_name(ordinal), set.name());
         let success = format!("Create Claim {} {pod} success", claim.name);
         let failure = format!("Create Claim {} for {pod} failed error: ", claim.name);
         let mut metadata = ObjectMeta {
@@ -101,7 +99,8 @@ fn set_owner(
     plan: &mut Plan,
 ) -> Option<PlannedWrite> {
     let set = state.set;
-    let (of_set, of_pod) = (controller_reference(set), controller_reference(pod));
+    let of_set = controller_reference(set);
+    let of_pod = controller_reference(pod);
     let (managed, mut owners): (Vec<&OwnerReference>, Vec<_>) =
         claim.metadata.owner_references.iter().flatten().partition(|owner| {
             [&of_set, &of_pod].iter().any(|each| {

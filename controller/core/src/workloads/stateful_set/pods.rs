@@ -19,7 +19,8 @@ const POD_INDEX_LABEL: &str = "apps.kubernetes.io/pod-index";
 
 /// Returns the write that creates the pod of an ordinal, with the current revision or else the update revision.
 pub(super) fn create_pod(state: &SetState, ordinal: i64, is_current: bool) -> Result<PlannedWrite, Blocker> {
-    let (set, pod_name) = (state.set, state.pod_name(ordinal));
+    let set = state.set;
+    let pod_name = state.pod_name(ordinal);
     let (revision, mut template) = if is_current {
         let revision = state.current_revision;
         let stored = state.cache.named::<ControllerRevision>(set.namespace(), revision);
@@ -48,8 +49,8 @@ pub(super) fn create_pod(state: &SetState, ordinal: i64, is_current: bool) -> Re
         let source = PersistentVolumeClaimVolumeSource { claim_name: claim.name, read_only: None };
         volumes.insert(0, Volume { name, persistent_volume_claim: Some(source), ..Volume::default() });
     }
-    let (subject, action) =
-        (InvolvedObject::of(set), format!("Create Pod {pod_name} in StatefulSet {}", set.name()));
+    let subject = InvolvedObject::of(set);
+    let action = format!("Create Pod {pod_name} in StatefulSet {}", set.name());
     Ok(create::<Pod>(Some(set.namespace()), pod_from_template(set, Some(&template), &pod_name))
         .on_success(EventInfo::normal(&subject, "SuccessfulCreate", format!("{action} successful")))
         .on_failure(EventInfo::warning(&subject, "FailedCreate", format!("{action} failed error: "))))

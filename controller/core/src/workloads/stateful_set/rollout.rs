@@ -152,7 +152,8 @@ impl<'a> Rollout<'a> {
 
     /// Handles an unavailable pod: deletes it if it has ended, and creates the claims that it may be waiting for.
     fn repair(&mut self, ordinal: i64, pod: &'a Pod) {
-        let (created, now) = (pod.creation_timestamp(), self.state.now);
+        let created = pod.creation_timestamp();
+        let now = self.state.now;
         // The minimum age limits the rate of writes if a node rejects every new pod. It is unknown if clocks differ.
         if is_terminal(pod)
             && !pod.is_terminating()

@@ -19,7 +19,8 @@ impl KubectlUsers {
     pub(super) async fn volume(&self, client: &ApiClient, namespace: &str) -> Result<(), ClientError> {
         let claims = format!("/api/v1/namespaces/{namespace}/persistentvolumeclaims");
         let pods = format!("/api/v1/namespaces/{namespace}/pods");
-        let (claim, pod) = (self.pick(&CLAIMS), format!("store-{}", self.sim.between(0, 3)));
+        let claim = self.pick(&CLAIMS);
+        let pod = format!("store-{}", self.sim.between(0, 3));
         if client.list(&claims).await?.len() < CLAIMS.len() {
             self.create_claims(client, &claims).await?;
         } else if self.sim.chance(0.15) {

@@ -72,7 +72,8 @@ pub(super) fn problem(
 }
 
 fn of_error(backend: &Backend<'_>, stage: Stage, setting: Option<&Setting>, age: u64) -> Finding {
-    let (owner, id) = (backend.owner.clone(), &backend.service);
+    let owner = backend.owner.clone();
+    let id = &backend.service;
     let (reason, what, advice) = match (stage, setting) {
         (Stage::Handshake, Some(_)) => (
             "BackendHandshakeFails",
@@ -188,8 +189,8 @@ fn annotations(cx: &Context<'_>, backend: &Backend<'_>, ends: &[&str]) -> Vec<Se
         for (key, value) in object["metadata"]["annotations"].as_object().into_iter().flatten() {
             let is_for_service = key.contains("/service.");
             if is_for_service == (id == &backend.service) && ends.iter().any(|end| key.ends_with(*end)) {
-                let (field, value) =
-                    (format!("metadata.annotations[{key}]"), value.as_str().unwrap_or_default());
+                let field = format!("metadata.annotations[{key}]");
+                let value = value.as_str().unwrap_or_default();
                 found.push(Setting { object: id.clone(), field, value: value.trim().to_owned() });
             }
         }
@@ -216,7 +217,8 @@ fn rule_timeouts(cx: &Context<'_>, backend: &Backend<'_>) -> Option<Setting> {
 }
 
 fn tls_policy(cx: &Context<'_>, backend: &Backend<'_>) -> Option<Setting> {
-    let (kind, service) = ("BackendTLSPolicy", &backend.service);
+    let kind = "BackendTLSPolicy";
+    let service = &backend.service;
     cx.resource(GROUP, kind).filter(|_| backend.owner.kind != "Ingress")?;
     let is_target = |target: &Value| target["name"] == service.name.as_str();
     let policies = cx.list_json(GROUP, kind, &service.namespace).ok()?;

@@ -49,7 +49,8 @@ pub(super) fn resolve(
     if let Some(address) = without_dns(pod, host) {
         return Ok(Resolved::Address(address));
     }
-    let (domain, server) = (&cx.config().cluster_domain, dns_address(cx));
+    let domain = &cx.config().cluster_domain;
+    let server = dns_address(cx);
     let config = DnsConfig {
         cluster_dns: vec![server],
         cluster_domain: domain.clone(),
@@ -116,7 +117,9 @@ fn lookup(cx: &Context<'_>, host: &str, search: &[&str]) -> Result<Option<Resolv
             Some((service.as_ref(), &mut std::iter::empty::<&EndpointSlice>())),
         );
     }
-    let (suffix, mut unreadable, mut failure) = (format!(".svc.{domain}"), None, None);
+    let suffix = format!(".svc.{domain}");
+    let mut unreadable = None;
+    let mut failure = None;
     let alias_suffix = format!(".{ALIAS_SUBDOMAIN}.{domain}");
     let searched = search
         .iter()

@@ -53,7 +53,8 @@ pub(super) fn find(cx: &Context<'_>, services: &[Arc<Service>], to: &Destination
             service::protocol(port) == to.protocol()
                 && (is_node_port(port) || (has_address && port.port == number))
         })?;
-        let (service, is_node_port) = (Arc::clone(found), is_node_port(port));
+        let service = Arc::clone(found);
+        let is_node_port = is_node_port(port);
         Some(Entry { service, index, address, node: node.clone(), is_node_port })
     })
 }
@@ -107,7 +108,8 @@ fn check_paths(
     to: &Destination,
     traffic: &mut Traffic,
 ) -> Result<(), Unreadable> {
-    let (found, ready) = (entry.service.as_ref(), service::ready_pods(cx, &entry.service)?.0);
+    let found = entry.service.as_ref();
+    let ready = service::ready_pods(cx, &entry.service)?.0;
     // The node of a pod sends connections to its own node ports, and to the other addresses of a Service, to all endpoints.
     if client.is_some_and(|client| !entry.is_node_port || entry.is_on_node_of(client)) {
         traffic.endpoints = ready;
@@ -168,7 +170,9 @@ fn dropped(
     (pod, port): (&Pod, u16),
     to: &Destination,
 ) -> Result<Vec<Finding>, Unreadable> {
-    let (protocol, client_port, family) = (to.protocol(), to.port, IpFamily::of(entry.address));
+    let protocol = to.protocol();
+    let client_port = to.port;
+    let family = IpFamily::of(entry.address);
     let ingress =
         |peer| Connection { pod, direction: Direction::Ingress, peer, family, protocol, port, client_port };
     let mut sides = vec![sources(client, entry, pod).into_iter().map(ingress).collect::<Vec<_>>()];

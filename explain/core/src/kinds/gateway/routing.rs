@@ -47,7 +47,8 @@ pub fn select(mut fragments: Vec<Fragment>, to: &Destination) -> Option<Selectio
         route.name = numbered;
     }
     let config = combine(&fragments, ADDRESS, |_| Vec::new());
-    let (router, socket) = (Router::new(&config), SocketAddr::new(ADDRESS, to.port));
+    let router = Router::new(&config);
+    let socket = SocketAddr::new(ADDRESS, to.port);
     let listener = router.listener(socket)?;
     let host = listener.host(to.host.trim_end_matches('.'))?;
     let selected = |outcome| Some(Selection { hostname: host.hostname.clone(), outcome });

@@ -22,7 +22,8 @@ pub(super) fn problems(
     only: Option<&str>,
     is_explained: bool,
 ) -> Vec<Finding> {
-    let (id, name) = (ObjectId::of(ingress), format!("{INGRESS_SECRET_PREFIX}{}", ingress.uid()));
+    let id = ObjectId::of(ingress);
+    let name = format!("{INGRESS_SECRET_PREFIX}{}", ingress.uid());
     // Tenants have the status and the events instead.
     let may_read = cx.may(&Permission::new("get", "", "secrets", NAMESPACE), &name);
     let secret = if may_read { cx.secret_with_values(NAMESPACE, &name).ok().flatten() } else { None };

@@ -65,7 +65,8 @@ fn notice(cx: &Context<'_>, pod: &Pod, packet: &PolicyDrop) -> Option<Finding> {
 /// Returns the policy's notice that it drops the gateway's connections to a port of one of the pods.
 pub(super) fn of_gateway(cx: &Context<'_>, id: &ObjectId, pods: &[Arc<Pod>], port: u16) -> Option<Finding> {
     pods.iter().find_map(|pod| {
-        let (direction, peer) = (Direction::Ingress, Peer::Gateway);
+        let direction = Direction::Ingress;
+        let peer = Peer::Gateway;
         let family = cx.config().primary_family();
         let connection =
             Connection { pod, direction, peer, family, protocol: "TCP", port, client_port: port };

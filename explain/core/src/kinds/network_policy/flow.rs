@@ -93,7 +93,8 @@ pub fn has_ip_blocks(cx: &Context<'_>, namespace: &str, direction: Direction) ->
 
 /// Returns the finding that the DNS queries of a pod are dropped.
 pub fn to_dns(cx: &Context<'_>, pod: &Pod) -> Result<Option<Finding>, Unreadable> {
-    let (peer, family) = (Peer::Address(dns_address(cx)), cx.config().primary_family());
+    let peer = Peer::Address(dns_address(cx));
+    let family = cx.config().primary_family();
     let connection = Connection {
         pod,
         direction: Direction::Egress,
@@ -232,7 +233,8 @@ fn evaluate(cx: &Context<'_>, connection: &Connection<'_>) -> Result<Option<Drop
     }
     let mut input = policy_input(cx, &policies, &pods, family)?;
     if matches!(peer, Peer::Gateway) && has_ip_blocks(cx, pod.namespace(), direction)? {
-        let (nodes, name) = (cx.list::<Node>("")?, node_name(pod).unwrap_or_default());
+        let nodes = cx.list::<Node>("")?;
+        let name = node_name(pod).unwrap_or_default();
         input.gateways = Gateways::new(nodes.iter().map(Arc::as_ref), name, input.pod_cidr, BTreeSet::new());
         peers.extend(input.gateways.remote.iter().map(|gateway| Some(gateway.identity())));
     }

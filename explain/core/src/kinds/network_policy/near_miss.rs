@@ -139,7 +139,9 @@ fn allows(
     peers: &[NetworkPolicyPeer],
     ports: &[NetworkPolicyPort],
 ) -> bool {
-    let (mut policy, peers, ports) = (policy.clone(), Some(peers.to_vec()), Some(ports.to_vec()));
+    let mut policy = policy.clone();
+    let peers = Some(peers.to_vec());
+    let ports = Some(ports.to_vec());
     let spec = policy.spec.get_or_insert_default();
     match dropped.flow.direction {
         Direction::Ingress => spec.ingress = Some(vec![NetworkPolicyIngressRule { from: peers, ports }]),
@@ -211,7 +213,8 @@ fn wrong_peer(
     if has_namespace {
         let wanted = peer.pod_selector.as_ref()?.match_labels.as_ref()?;
         let mismatch = label_mismatch(wanted, pod.metadata.labels.as_ref()?)?;
-        let ((key, value), (found_key, found)) = (mismatch.wanted, mismatch.found);
+        let (key, value) = mismatch.wanted;
+        let (found_key, found) = mismatch.found;
         let detail = format!("it selects the label {key}={value}, and the pod has {found_key}={found}");
         return Some(finding("PodLabelDiffers", &format!("{path}.podSelector"), detail));
     }

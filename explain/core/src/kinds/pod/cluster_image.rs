@@ -17,7 +17,8 @@ use crate::near_match;
 
 /// Adds causes and fixes to the finding that a container cannot pull `text`, which starts with the cluster's host.
 pub fn explain(subject: &Subject<'_>, container: &PodContainer<'_>, text: &str, finding: Finding) -> Finding {
-    let (cx, namespace) = (subject.cx, subject.pod.namespace());
+    let cx = subject.cx;
+    let namespace = subject.pod.namespace();
     let name = match text.parse::<ImageName>() {
         Ok(name) => name,
         Err(error) => {

@@ -44,7 +44,8 @@ enum Source {
 }
 
 pub fn variable_references<'a>(container: &PodContainer<'a>) -> Vec<Reference<'a>> {
-    let (spec, mut references) = (container.spec, Vec::new());
+    let spec = container.spec;
+    let mut references = Vec::new();
     for (index, from) in spec.env_from.iter().flatten().enumerate() {
         let map = from.config_map_ref.as_ref().map(|it| (false, "configMapRef", &it.name, it.optional));
         let secret = from.secret_ref.as_ref().map(|it| (true, "secretRef", &it.name, it.optional));
@@ -72,7 +73,8 @@ pub fn variable_references<'a>(container: &PodContainer<'a>) -> Vec<Reference<'a
 
 /// Returns the references of the volumes that a container mounts.
 pub fn volume_references<'a>(subject: &Subject<'a>) -> Vec<Reference<'a>> {
-    let (spec, containers) = (subject.spec, subject.containers());
+    let spec = subject.spec;
+    let containers = subject.containers();
     let is_mounted = |volume: &Volume| {
         containers
             .iter()
@@ -122,7 +124,8 @@ fn of_volume<'a>(volume: &'a Volume, path: &str) -> Vec<Reference<'a>> {
 
 /// Returns the required objects and keys that do not exist. It fails only if it has found none and cannot read all.
 pub fn missing(subject: &Subject<'_>, references: &[Reference<'_>]) -> Result<Vec<Finding>, Unreadable> {
-    let (mut findings, mut unreadable) = (Vec::new(), None);
+    let mut findings = Vec::new();
+    let mut unreadable = None;
     for reference in references.iter().filter(|reference| !reference.is_optional) {
         match reference.read(subject) {
             Ok(source) => findings.extend(reference.missing(subject, source.as_ref())),
@@ -137,7 +140,8 @@ pub fn missing(subject: &Subject<'_>, references: &[Reference<'_>]) -> Result<Ve
 
 /// Returns what has happened to the configuration of running containers since their start.
 pub fn notices(subject: &Subject<'_>, containers: &[PodContainer<'_>]) -> Vec<Finding> {
-    let (volumes, mut findings) = (volume_references(subject), Vec::<Finding>::new());
+    let volumes = volume_references(subject);
+    let mut findings = Vec::<Finding>::new();
     for container in containers.iter().filter(|container| !container.must_complete()) {
         let Some(since) = container.running_since() else { continue };
         let variables = variable_references(container);
@@ -301,7 +305,8 @@ impl<'a> Reference<'a> {
     }
 
     fn read(&self, subject: &Subject<'_>) -> Result<Option<Source>, Unreadable> {
-        let (cx, namespace) = (subject.cx, subject.pod.namespace());
+        let cx = subject.cx;
+        let namespace = subject.pod.namespace();
         Ok(if self.is_secret {
             cx.get::<Secret>(namespace, self.name)?.map(Source::Secret)
         } else {

@@ -58,7 +58,8 @@ pub fn problems(subject: &Subject<'_>, container: &PodContainer<'_>, lines: &[St
     if dependencies.is_empty() {
         dependencies = services_in(subject, &container.settings());
     }
-    let (cx, id) = (subject.cx, subject.id());
+    let cx = subject.cx;
+    let id = subject.id();
     let broken_on_way = |to: Destination| {
         cx.connect(&id, &to).into_iter().filter(|finding| finding.verdict == Verdict::Broken)
     };
@@ -98,7 +99,8 @@ pub fn problems(subject: &Subject<'_>, container: &PodContainer<'_>, lines: &[St
 
 /// Returns the finding that a pod fails to look up names that its own headless Service has only for ready pods.
 pub fn unpublished_peers(subject: &Subject<'_>, lines: &[String]) -> Option<Finding> {
-    let (cx, namespace) = (subject.cx, subject.pod.namespace());
+    let cx = subject.cx;
+    let namespace = subject.pod.namespace();
     if is_ready(subject.pod) || !cx.may(&Permission::new("list", "", "services", namespace), "") {
         return None;
     }
@@ -119,7 +121,8 @@ pub fn unpublished_peers(subject: &Subject<'_>, lines: &[String]) -> Option<Find
     names.extend(lookups.filter(|it| it.age_seconds <= LOOKUP_SECONDS).map(|it| it.name.as_str()));
     services.iter().find_map(|service| {
         let name = names.iter().find(|name| needs_readiness(subject, service, name))?;
-        let (id, field) = (ObjectId::of::<Service>(service), "spec.publishNotReadyAddresses");
+        let id = ObjectId::of::<Service>(service);
+        let field = "spec.publishNotReadyAddresses";
         let fix = Fix::guess(
             "set publishNotReadyAddresses, so that the pods find each other before they are ready",
         )
@@ -137,7 +140,8 @@ pub fn unpublished_peers(subject: &Subject<'_>, lines: &[String]) -> Option<Find
 
 /// Whether a host is the name of a headless Service, or that of one of its pods that is not ready.
 fn needs_readiness(subject: &Subject<'_>, service: &Service, host: &str) -> bool {
-    let (name, namespace) = (service.name(), service.namespace());
+    let name = service.name();
+    let namespace = service.namespace();
     let is_service = |host: &str| {
         let mut labels = host.split('.');
         labels.next() == Some(name)
@@ -193,7 +197,8 @@ fn service_of(subject: &Subject<'_>, host: &str) -> Option<Arc<Service>> {
         return services.find(|it| cluster_ips(it).any(|ip| ip == address));
     }
     let mut labels = host.split('.');
-    let (name, namespace) = (labels.next()?, labels.next().unwrap_or(own));
+    let name = labels.next()?;
+    let namespace = labels.next().unwrap_or(own);
     if labels.next().is_some_and(|label| label != "svc") || !subject.may_get("services", namespace, name) {
         return None;
     }

@@ -20,10 +20,12 @@ struct ConditionTypes(BTreeSet<String>);
 
 /// Explains the first closed gate of a pod whose containers have been ready for `age` seconds.
 pub fn explain(subject: &Subject<'_>, age: i64) -> Option<Finding> {
-    let (pod, gates) = (subject.pod, subject.spec.readiness_gates.as_deref()?);
+    let pod = subject.pod;
+    let gates = subject.spec.readiness_gates.as_deref()?;
     let mut types = gates.iter().map(|gate| gate.condition_type.as_str()).enumerate();
     let (index, gate) = types.find(|(_, gate)| pod.true_condition(gate).is_none())?;
-    let (field, condition) = (format!("spec.readinessGates[{index}]"), pod.condition(gate));
+    let field = format!("spec.readinessGates[{index}]");
+    let condition = pod.condition(gate);
     let check = Fix::guess(format!("check that the controller which sets the condition {gate} runs"));
     if condition.is_some() || age <= REACTION_SECONDS || is_set_on_others(subject, gate) {
         let verdict = if age > GATE_SECONDS { Verdict::Broken } else { Verdict::Starting };
@@ -48,7 +50,8 @@ pub fn explain(subject: &Subject<'_>, age: i64) -> Option<Finding> {
 
 /// Whether a pod of the namespace has the condition, which shows that its controller exists.
 fn is_set_on_others(subject: &Subject<'_>, gate: &str) -> bool {
-    let (cx, namespace) = (subject.cx, subject.pod.namespace());
+    let cx = subject.cx;
+    let namespace = subject.pod.namespace();
     let types = cx.cached(namespace, || {
         // The answer names a permission that is missing.
         let pods = cx.list::<Pod>(namespace).unwrap_or_default();

@@ -105,7 +105,9 @@ fn of_command(container: &PodContainer<'_>) -> Option<String> {
 
 /// Returns the settings of the kind that the errors are about.
 fn of_errors(subject: &Subject<'_>, container: &PodContainer<'_>, errors: &[&str]) -> Vec<String> {
-    let (pod, spec, mut hints) = (subject.spec, container.spec, Vec::new());
+    let pod = subject.spec;
+    let spec = container.spec;
+    let mut hints = Vec::new();
     let is_about = |parts: &[&str]| errors.iter().any(|line| mentions(line, parts));
     for (index, variable) in spec.env.iter().flatten().enumerate() {
         let value = variable.value.as_deref().unwrap_or_default();

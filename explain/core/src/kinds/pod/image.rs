@@ -34,7 +34,8 @@ const PULL_ERRORS: [(&[&str], &str); 5] = [
 ];
 
 pub fn explain(subject: &Subject<'_>, container: &PodContainer<'_>, reason: &str, message: &str) -> Finding {
-    let (image, field) = (container.spec.image.as_deref().unwrap_or_default(), container.field("image"));
+    let image = container.spec.image.as_deref().unwrap_or_default();
+    let field = container.field("image");
     let problem = match reason {
         "InvalidImageName" => format!("has the invalid image name {image}"),
         "ErrImageNeverPull" => format!("has imagePullPolicy: Never, but its node lacks the image {image}"),
@@ -53,7 +54,8 @@ pub fn explain(subject: &Subject<'_>, container: &PodContainer<'_>, reason: &str
         let line = "a short name means Docker Hub, but the namespace has an image with this name";
         return finding.evidence(line).fix(fix);
     }
-    let (present, wanted) = (images_of_node(subject), familiar(image));
+    let present = images_of_node(subject);
+    let wanted = familiar(image);
     let always = container.spec.image_pull_policy.as_deref() == Some("Always");
     let policy = container.field("imagePullPolicy");
     if present.contains(&wanted) && always {

@@ -86,7 +86,8 @@ pub fn causes(subject: &Subject<'_>, container: &PodContainer<'_>, lines: &[Stri
 }
 
 fn port_conflict(subject: &Subject<'_>, container: &PodContainer<'_>, line: &str) -> Option<Finding> {
-    let (own, logged) = (ports(container), numbers(line));
+    let own = ports(container);
+    let logged = numbers(line);
     let containers = subject.containers();
     let others = containers.iter().filter(|it| it.spec.name != container.spec.name && !it.must_complete());
     let others: Vec<_> = others.map(|other| (other, ports(other))).collect();
@@ -160,7 +161,8 @@ fn read_only(subject: &Subject<'_>, container: &PodContainer<'_>, line: &str) ->
 }
 
 fn not_permitted(subject: &Subject<'_>, container: &PodContainer<'_>, line: &str) -> Option<Finding> {
-    let (of_pod, own) = (subject.spec.security_context.as_ref(), container.spec.security_context.as_ref());
+    let of_pod = subject.spec.security_context.as_ref();
+    let own = container.spec.security_context.as_ref();
     let user = own.and_then(|it| it.run_as_user).or(of_pod.and_then(|it| it.run_as_user));
     let path = path_in(line);
     let Some(user) = user.filter(|user| *user != 0) else {

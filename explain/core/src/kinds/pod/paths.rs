@@ -51,7 +51,8 @@ pub fn cause(subject: &Subject<'_>, container: &PodContainer<'_>, line: &str) ->
     if !is_wrong_type && !mentions(line, &MISSING) {
         return None;
     }
-    let (mounts, paths) = (mounts(subject, container), paths_in(container, line));
+    let mounts = mounts(subject, container);
+    let paths = paths_in(container, line);
     // Errors of read(2) name no path.
     let mut named = mounts.iter().filter(|mount| {
         (is_wrong_type && paths.is_empty()) || paths.iter().any(|path| mount.relative(path).is_some())
@@ -88,7 +89,8 @@ pub fn notices(subject: &Subject<'_>, container: &PodContainer<'_>) -> Vec<Findi
 }
 
 fn mounts<'a>(subject: &'a Subject<'_>, container: &'a PodContainer<'_>) -> Vec<Mount<'a>> {
-    let (pod, own) = (subject.spec, container.spec);
+    let pod = subject.spec;
+    let own = container.spec;
     let all = own.volume_mounts.iter().flatten().enumerate().filter_map(|(index, spec)| {
         let volume = pod.volumes.iter().flatten().find(|volume| volume.name == spec.name)?;
         let field = container.field(&format!("volumeMounts[{index}]"));
@@ -124,7 +126,8 @@ fn base_name(path: &str) -> &str {
 }
 
 fn no_token(subject: &Subject<'_>, container: &PodContainer<'_>) -> Option<Finding> {
-    let (cx, namespace) = (subject.cx, subject.pod.namespace());
+    let cx = subject.cx;
+    let namespace = subject.pod.namespace();
     let name = subject.spec.service_account_name.as_deref().unwrap_or("default");
     let finding = if subject.spec.automount_service_account_token == Some(false) {
         let message = format!("needs the token of serviceaccount/{name}, which is not mounted");
@@ -146,7 +149,8 @@ fn no_token(subject: &Subject<'_>, container: &PodContainer<'_>) -> Option<Findi
 }
 
 fn wrong_sub_path(subject: &Subject<'_>, container: &PodContainer<'_>, mount: &Mount<'_>) -> Option<Finding> {
-    let (files, sub_path) = (mount.files.as_ref()?, mount.sub_path()?);
+    let files = mount.files.as_ref()?;
+    let sub_path = mount.sub_path()?;
     if files.has(sub_path) {
         return None;
     }
@@ -176,7 +180,8 @@ fn directory_for_file(
     mount: &Mount<'_>,
     paths: &[String],
 ) -> Option<Finding> {
-    let (files, at) = (mount.files.as_ref()?, mount.spec.mount_path.as_str());
+    let files = mount.files.as_ref()?;
+    let at = mount.spec.mount_path.as_str();
     let name = base_name(at);
     let looks_like_file = files.has(name) || (name.contains('.') && !name.ends_with(".d"));
     let is_meant = paths.iter().any(|path| path == at) || (paths.is_empty() && looks_like_file);
@@ -209,7 +214,8 @@ fn covered(
     path: &str,
 ) -> Option<Finding> {
     let relative = mount.relative(path).filter(|relative| !relative.is_empty())?;
-    let (at, volume) = (&mount.spec.mount_path, mount.describe());
+    let at = &mount.spec.mount_path;
+    let volume = mount.describe();
     let message = format!("does not find {path} in {volume}, which is mounted at {at}");
     let finding =
         subject.broken("FileNotInVolume", container, &message).field(format!("{}.mountPath", mount.field));

@@ -117,7 +117,8 @@ pub fn not_ready(subject: &Subject<'_>, container: &PodContainer<'_>, since: Tim
         finding = finding.because(dependencies::problems(subject, container, &lines));
     }
     if uptime <= allowed && !is_too_slow && !is_refusing && Verdict::of(&finding.causes) != Verdict::Broken {
-        let (kind, uptime) = (check.kind.to_lowercase(), duration(uptime));
+        let kind = check.kind.to_lowercase();
+        let uptime = duration(uptime);
         let message =
             format!("is starting: its {container} has run for {uptime}, and awaits its {kind} probe");
         let finding = Finding::starting("ContainerStarting", subject.id(), message)
@@ -181,7 +182,8 @@ impl<'a> Check<'a> {
 
     /// Returns evidence and a fix if the probe cannot succeed, however far the program has started.
     fn wrong_action(&self, failure: &str) -> Option<(String, Fix)> {
-        let (http, tcp) = (self.probe.http_get.as_ref(), self.probe.tcp_socket.as_ref());
+        let http = self.probe.http_get.as_ref();
+        let tcp = self.probe.tcp_socket.as_ref();
         let is_https = http.is_some_and(|get| get.scheme.as_deref() == Some("HTTPS"));
         if is_https && mentions(failure, &["http response to https client"]) {
             let field = format!("{}.httpGet.scheme", self.path());
@@ -296,7 +298,8 @@ impl<'a> Check<'a> {
     /// Adds the field and the fix of a probe that times out.
     fn timed_out(&self, finding: Finding) -> Finding {
         let timeout = self.probe.timeout_seconds.unwrap_or(1);
-        let (field, seconds) = (format!("{}.timeoutSeconds", self.path()), timeout.saturating_mul(2).max(10));
+        let field = format!("{}.timeoutSeconds", self.path());
+        let seconds = timeout.saturating_mul(2).max(10);
         let fix = Fix::guess(format!("raise timeoutSeconds of the probe to {seconds}"));
         let fix = self.subject.set(fix, &field, seconds);
         finding.field(field).evidence(format!("the probe must succeed within {timeout}s")).fix(fix)

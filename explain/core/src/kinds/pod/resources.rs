@@ -136,8 +136,8 @@ pub fn at_limit(
 /// Returns a finding about the size limit of an emptyDir. `effect` says what happens to the pod.
 pub fn empty_dir_exceeded(subject: &Subject<'_>, name: &str, effect: &str) -> Option<Finding> {
     let (index, limit) = size_limit(subject, name)?;
-    let (field, raised) =
-        (format!("spec.volumes[{index}].emptyDir.sizeLimit"), raised("ephemeral-storage", limit));
+    let field = format!("spec.volumes[{index}].emptyDir.sizeLimit");
+    let raised = raised("ephemeral-storage", limit);
     let fix = subject.set(Fix::guess(format!("raise the sizeLimit to {raised}")), &field, raised.to_string());
     let message = format!("{effect} because its emptyDir {name} exceeds the sizeLimit of {limit}");
     Some(Finding::broken("EmptyDirExceeded", subject.id(), message).field(field).fix(fix))

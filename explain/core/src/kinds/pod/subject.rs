@@ -71,7 +71,8 @@ impl<'a> Subject<'a> {
 
     /// Returns the init containers, then the regular ones.
     pub fn containers(&self) -> Vec<PodContainer<'a>> {
-        let (pod, spec) = (self.pod, self.spec);
+        let pod = self.pod;
+        let spec = self.spec;
         let init = spec.init_containers.iter().flatten().enumerate().map(|item| (true, item));
         let all = init.chain(spec.containers.iter().enumerate().map(|item| (false, item)));
         all.map(|(is_init, (index, spec))| {
@@ -137,7 +138,8 @@ impl<'a> Subject<'a> {
         // Admission and the StatefulSet controller insert containers and volumes, so only their names are reliable.
         let (list, rest) = path.split_once('[')?;
         let (index, rest) = rest.split_once(']')?;
-        let (name, list) = (at(&pod, &format!("{list}[{index}].name"))?, template.field(list));
+        let name = at(&pod, &format!("{list}[{index}].name"))?;
+        let list = template.field(list);
         let index = at(&workload, &list)?.as_array()?.iter().position(|item| item["name"] == *name)?;
         let field = format!("{list}[{index}]{rest}");
         let is_current = match (at(&workload, &field), at(&pod, path)) {

@@ -36,7 +36,8 @@ pub fn rejected(subject: &Subject<'_>, container: &PodContainer<'_>, lines: &[St
 }
 
 fn service_link(subject: &Subject<'_>, container: &PodContainer<'_>, line: &str) -> Option<Finding> {
-    let (cx, namespace) = (subject.cx, subject.pod.namespace());
+    let cx = subject.cx;
+    let namespace = subject.pod.namespace();
     if !mentions(line, &["tcp://", "udp://"])
         || !cx.may(&Permission::new("list", "", "services", namespace), "")
     {
@@ -67,7 +68,8 @@ fn service_link(subject: &Subject<'_>, container: &PodContainer<'_>, line: &str)
 
 /// Returns the setting with the longest value that the line contains.
 fn setting(subject: &Subject<'_>, container: &PodContainer<'_>, line: &str) -> Option<Finding> {
-    let (spec, mut found) = (container.spec, Vec::<(usize, Finding)>::new());
+    let spec = container.spec;
+    let mut found = Vec::<(usize, Finding)>::new();
     let mut add = |value: &str, origin: String, field: String| {
         if quotes(line, value) {
             let message = format!("gets the value {value}, which its log rejects, from {origin}");
@@ -108,7 +110,8 @@ fn quotes(line: &str, value: &str) -> bool {
     value.len() >= MIN_LENGTH
         && !COMMON_VALUES.iter().any(|common| common.eq_ignore_ascii_case(value))
         && line.match_indices(value).any(|(start, _)| {
-            let (before, after) = (line.get(..start), line.get(start + value.len()..));
+            let before = line.get(..start);
+            let after = line.get(start + value.len()..);
             before.is_some_and(|before| !before.is_empty() && !before.ends_with(is_part))
                 && after.is_some_and(|after| !after.starts_with(is_part))
         })

@@ -42,13 +42,15 @@ pub fn cause(subject: &Subject<'_>, container: &PodContainer<'_>, line: &str) ->
 
 /// Returns what is suspicious about the variables of a container, one line each.
 pub fn hints(subject: &Subject<'_>, container: &PodContainer<'_>, errors: &[&str]) -> Vec<String> {
-    let (own, mut hints) = (container.spec.env.as_deref().unwrap_or_default(), Vec::new());
+    let own = container.spec.env.as_deref().unwrap_or_default();
+    let mut hints = Vec::new();
     let imported = contents::imported(subject, container);
     let is_imported = |name: &str| imported.iter().flatten().any(|it| it.name == name);
     let named: Vec<&str> = errors.iter().copied().flat_map(names_in).collect();
     for (index, variable) in own.iter().enumerate() {
         api::work::charge(own.len());
-        let (name, value) = (variable.name.as_str(), variable.value.as_deref().unwrap_or_default());
+        let name = variable.name.as_str();
+        let value = variable.value.as_deref().unwrap_or_default();
         let position = |name: &str| own.iter().position(|it| it.name == name);
         let later = references(value).into_iter().find(|it| position(it.as_str()) > Some(index));
         let is_quoted = ['"', '\''].iter().any(|it| value.starts_with(*it) && value.ends_with(*it));
@@ -110,7 +112,8 @@ fn shell_reference<'t>(text: &'t str, line: &str) -> Option<&'t str> {
 
 /// Explains a reference that has reached the program as it is written.
 fn unexpanded(subject: &Subject<'_>, container: &PodContainer<'_>, line: &str) -> Option<Finding> {
-    let (spec, own) = (container.spec, container.spec.env.as_deref().unwrap_or_default());
+    let spec = container.spec;
+    let own = container.spec.env.as_deref().unwrap_or_default();
     // Each text with its field, and the number of variables that are defined before it.
     let mut texts: Vec<(&str, String, usize)> = Vec::new();
     for (index, variable) in own.iter().enumerate() {

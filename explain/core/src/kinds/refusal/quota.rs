@@ -100,7 +100,8 @@ pub fn unspecified(cx: &Context<'_>, refusal: &Refusal<'_>, name: &str) -> Findi
     let init_containers = spec.init_containers.as_deref().unwrap_or_default();
     // A rollout needs room for one more pod.
     let shares = (refusal.count + 1) * (spec.containers.len() + init_containers.len());
-    let (mut writes, mut values) = (Vec::new(), Vec::new());
+    let mut writes = Vec::new();
+    let mut values = Vec::new();
     for (counted, names) in missing.split("; ").filter_map(|part| part.split_once(" for: ")) {
         let (list, resource) = counted.split_once('.').unwrap_or(("requests", counted));
         for (field, containers) in

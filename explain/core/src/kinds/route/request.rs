@@ -71,7 +71,8 @@ pub fn through_route(cx: &Context<'_>, route: &HttpRoute, to: &Destination) -> E
 }
 
 fn follow(cx: &Context<'_>, route: &Route<'_>, to: &Destination) -> ExplainResult {
-    let (id, path) = (route.id.clone(), request_path(to));
+    let id = route.id.clone();
+    let path = request_path(to);
     let mut findings = route.parent_problems(cx, Some(to.port));
     findings.extend(missing_listener(cx, route, to));
     match select_rule(&[route], to) {
@@ -79,8 +80,8 @@ fn follow(cx: &Context<'_>, route: &Route<'_>, to: &Destination) -> ExplainResul
             findings.extend(route.backend_problems(cx, index));
             let backends = route.spec.rules.get(index).into_iter().flat_map(|rule| &rule.backend_refs);
             for backend in backends.filter(|it| it.weight != Some(0) && it.reference.is("", "Service")) {
-                let (namespace, name) =
-                    (backend.reference.namespace_or(&id.namespace), &backend.reference.name);
+                let namespace = backend.reference.namespace_or(&id.namespace);
+                let name = &backend.reference.name;
                 let service = ObjectId::named::<Service>(namespace, name);
                 findings.extend(overlay_network::to_backend(cx, &id, &[&to.host], &service));
             }
@@ -138,7 +139,8 @@ fn select_rule<'r, 'a>(
     routes: &[&'r Route<'a>],
     to: &Destination,
 ) -> Result<Option<(&'r Route<'a>, usize)>, &'static str> {
-    let (mut translated, mut origins) = (Vec::new(), Vec::new());
+    let mut translated = Vec::new();
+    let mut origins = Vec::new();
     // Without a backend, a route would count as one that blocks its path.
     let backend = model::Backend { service: Some(String::new()), weight: 1, filters: Vec::new() };
     for route in routes.iter().copied().filter(|route| has_host(route, &to.host)) {
@@ -181,8 +183,8 @@ fn no_rule(route: &Route<'_>, path: &str) -> Finding {
     let id = route.id.clone();
     for (outer, rule) in route.spec.rules.iter().enumerate() {
         for (inner, spec) in rule.matches.iter().enumerate() {
-            let (field, condition) =
-                (format!("spec.rules[{outer}].matches[{inner}]"), request_match(spec).path);
+            let field = format!("spec.rules[{outer}].matches[{inner}]");
+            let condition = request_match(spec).path;
             if condition.matches(path) {
                 let message = format!("gets {path} only with certain methods, headers or query parameters");
                 return Finding::unknown("ConditionalMatch", id, message).field(field);

@@ -31,7 +31,8 @@ const AGENT_LABELS: [&str; 5] = [
 
 impl Unschedulable<'_> {
     pub(super) fn taints(&self, node: &NodeInfo) -> Vec<Finding> {
-        let (id, class) = (ObjectId::named::<Node>("", &node.name), &self.info.equivalence_class);
+        let id = ObjectId::named::<Node>("", &node.name);
+        let class = &self.info.equivalence_class;
         let taints =
             node.taints.iter().filter(|taint| taint.effect != PREFER_NO_SCHEDULE && !class.tolerates(taint));
         let (of_conditions, deliberate): (Vec<_>, Vec<_>) =
@@ -42,8 +43,8 @@ impl Unschedulable<'_> {
             findings.push(Finding::unknown("TaintWithoutCondition", id, message).field("spec.taints"));
         }
         let Some(first) = deliberate.first() else { return findings };
-        let (mut texts, mut tolerate) =
-            (Vec::new(), Fix::simulated(format!("let the pods run on {} despite the taint", node.name)));
+        let mut texts = Vec::new();
+        let mut tolerate = Fix::simulated(format!("let the pods run on {} despite the taint", node.name));
         // Tolerations can be added to a pod, but not to the template of a Job.
         let (object, field) = if super::has_mutable_template(self.template) {
             (self.template.object.clone(), self.template.field("spec.tolerations[-]"))
@@ -61,8 +62,8 @@ impl Unschedulable<'_> {
         let message = format!("does not tolerate the taint {} of {}", texts.join(", "), node.name);
         let mut finding = self.about_template("TaintNotTolerated", "spec.tolerations", message);
         if let Some(near) = class.tolerations.iter().find(|near| near.key.as_ref() == Some(&first.key)) {
-            let (value, effect) =
-                (near.value.as_deref().unwrap_or_default(), near.effect.as_deref().unwrap_or_default());
+            let value = near.value.as_deref().unwrap_or_default();
+            let effect = near.effect.as_deref().unwrap_or_default();
             finding = finding.evidence(format!(
                 "its toleration of {} has the value {value:?} and the effect {effect:?}",
                 first.key
@@ -242,7 +243,8 @@ impl Unschedulable<'_> {
         self.info.claims.iter().find_map(|used| {
             let claim = self.cx.get::<PersistentVolumeClaim>(&used.key.namespace, &used.key.name).ok()??;
             let volume = self.cx.get::<PersistentVolume>("", bound_volume_name(&claim)?).ok()??;
-            let (name, node) = (claim.name(), api_typed::local_volume::node_of(&volume)?);
+            let name = claim.name();
+            let node = api_typed::local_volume::node_of(&volume)?;
             claim_access_modes(&claim).iter().any(|mode| mode == "ReadWriteMany").then(|| {
                 format!("claim {name} is ReadWriteMany, but local: its pods must all run on {node}, unless it uses a network file system")
             })
@@ -256,7 +258,8 @@ impl Unschedulable<'_> {
         if self.nodes_of_volume(name).is_some() {
             return None;
         }
-        let (mut terms, mut evidence) = (Vec::new(), Vec::new());
+        let mut terms = Vec::new();
+        let mut evidence = Vec::new();
         for term in &required.node_selector_terms {
             let all = term.match_expressions.iter().chain(&term.match_fields).flatten();
             terms.push(all.map(describe_requirement).collect::<Vec<_>>().join(" and "));

@@ -41,7 +41,8 @@ pub(super) enum Obstacle {
 
 impl Obstacle {
     pub(super) fn of(reason: &Reason) -> Self {
-        let (rule, subject) = (reason.rule, reason.subject.as_deref().unwrap_or_default());
+        let rule = reason.rule;
+        let subject = reason.subject.as_deref().unwrap_or_default();
         match rule.plugin {
             "NodeUnschedulable" => Self::Cordon,
             "TaintToleration" if subject.trim_start_matches('{').starts_with(CONDITION_TAINTS) => {

@@ -35,7 +35,8 @@ impl Unschedulable<'_> {
     }
 
     pub(super) fn repelled(&self, node: &NodeInfo, topology: &str) -> Finding {
-        let (namespace, namespaces) = (&self.info.key.namespace, &self.cluster.namespaces);
+        let namespace = &self.info.key.namespace;
+        let namespaces = &self.cluster.namespaces;
         let blockers = self.placed(|pod| {
             let mut terms = pod.info.affinity.anti_affinity.iter();
             terms.any(|term| {

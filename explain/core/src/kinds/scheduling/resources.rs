@@ -28,7 +28,8 @@ struct Request {
 
 impl Unschedulable<'_> {
     pub(super) fn too_large(&self, node: &NodeInfo, resource: &str) -> Finding {
-        let (wanted, request) = (amount(&self.info.requests.exact, resource), self.request(resource));
+        let wanted = amount(&self.info.requests.exact, resource);
+        let request = self.request(resource);
         let sizes = self.cluster.nodes.values().map(|node| amount(&node.allocatable, resource));
         let largest = sizes.max().unwrap_or(0);
         let requests = format!("requests {} of {resource} for each pod", show(wanted, resource));
@@ -50,7 +51,8 @@ impl Unschedulable<'_> {
             format!("{requests}, but {} has at most {own}, and the larger nodes are excluded", node.name)
         };
         let mut finding = self.about_template("RequestTooLarge", &request.field, message);
-        let (meant, text) = (smaller_unit(resource, &request.text), &request.text);
+        let meant = smaller_unit(resource, &request.text);
+        let text = &request.text;
         if let Some(meant) = meant.filter(|_| wanted / 8 > largest) {
             finding = finding.evidence(format!("check the unit of {text}: {meant} may be meant"));
             finding = finding.fix(Fix::guess(format!("request {meant} of {resource}, if that is meant")));
@@ -83,7 +85,8 @@ impl Unschedulable<'_> {
             .iter()
             .take(LARGEST_PODS)
             .map(|pod| format!("{} ({})", pod.info.key, show(requested(pod), resource)));
-        let (wanted, left) = (show(wanted, resource), show(free(node), resource));
+        let wanted = show(wanted, resource);
+        let left = show(free(node), resource);
         let message = format!(
             "requests {wanted} of {resource} for each pod, but at most {left} is left, on {}",
             node.name

@@ -105,7 +105,8 @@ fn workloads_without_pods(
     selector: &Labels,
 ) -> Result<Vec<(ObjectId, Option<i32>)>, Unreadable> {
     let Some((key, value)) = selector.first_key_value() else { return Ok(Vec::new()) };
-    let (selector, mut found) = (selector_of(selector), Vec::new());
+    let selector = selector_of(selector);
+    let mut found = Vec::new();
     let matches = |template: &PodTemplateSpec| {
         template.metadata.as_ref().is_some_and(|meta| selector.matches(&meta.labels))
     };

@@ -95,7 +95,9 @@ pub(in crate::kinds) fn of_port(
         traffic.problems.extend(pods.first().map(|pod| unknown_name(cx, service, index, pod)));
         return traffic;
     }
-    let (mut serving, mut refusing, mut problems) = (Vec::<&Pod>::new(), Vec::new(), Vec::new());
+    let mut serving = Vec::<&Pod>::new();
+    let mut refusing = Vec::new();
+    let mut problems = Vec::new();
     let mut is_complete = true;
     for (pod, number) in &traffic.targets {
         match listening(cx, pod, protocol(port), *number) {
@@ -191,7 +193,8 @@ fn wrong_target(
     let protocol = ports(service).get(index).map_or("TCP", protocol);
     let other = if protocol == "TCP" { "UDP" } else { "TCP" };
     if matches!(listening(cx, pod, other, number), Listening::Yes) {
-        let (id, field) = (ObjectId::of(service), format!("spec.ports[{index}].protocol"));
+        let id = ObjectId::of(service);
+        let field = format!("spec.ports[{index}].protocol");
         let fix = Fix::observed(format!("use {other}")).write(Write::set(id.clone(), field.as_str(), other));
         let message =
             format!("sends {protocol} to port {number}, but the program listens there with {other}");
@@ -200,8 +203,9 @@ fn wrong_target(
     if open.is_empty() {
         return refused(service, number, not_listening(cx, pod, protocol, number, open));
     }
-    let (template, meant, name) =
-        (cx.pod_template(pod), meant_port(service, pod, open), target_name(service, index));
+    let template = cx.pod_template(pod);
+    let meant = meant_port(service, pod, open);
+    let name = target_name(service, index);
     let named =
         declared_ports(pod).into_iter().find(|(_, port)| name.is_some() && port.name.as_deref() == name);
     // The ports of a pod without a template cannot be changed.

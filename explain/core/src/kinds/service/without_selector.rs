@@ -64,7 +64,8 @@ pub(super) fn problem(
     if (service.namespace(), service.name()) == DNS_SERVICE || load_balancer::is_gateway(service) {
         return Ok(None);
     }
-    let (id, name) = (ObjectId::of(service), service.name());
+    let id = ObjectId::of(service);
+    let name = service.name();
     let mut slices = slices(cx, service)?;
     let is_ready = |endpoint: &Endpoint| {
         endpoint.conditions.as_ref().and_then(|conditions| conditions.ready) != Some(false)

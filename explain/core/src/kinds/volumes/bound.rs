@@ -79,7 +79,8 @@ pub(super) fn attached_elsewhere(
     }
     let users = users(cx, claim).ok()?;
     let other = users.iter().find(|other| has_run(other) && node_name(other).is_some_and(|it| it != node))?;
-    let (id, other_node) = (ObjectId::of(claim), node_name(other)?);
+    let id = ObjectId::of(claim);
+    let other_node = node_name(other)?;
     let message =
         format!("can be attached to one node only, and pod {} uses it on {other_node}", other.name());
     if other.is_terminating() {

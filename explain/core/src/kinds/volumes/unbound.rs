@@ -220,7 +220,8 @@ impl Unbound<'_> {
 
     /// Explains a claim that has been passed to its provisioner.
     fn provisioning(&self, class: &StorageClass) -> Finding {
-        let (id, provisioner) = (ObjectId::of(self.claim), &class.provisioner);
+        let id = ObjectId::of(self.claim);
+        let provisioner = &class.provisioner;
         let node = selected_node(self.claim)
             .map(|node| self.cx.causes(&ObjectId::named::<Node>("", node)))
             .unwrap_or_default();
@@ -288,7 +289,8 @@ impl Unbound<'_> {
     /// Returns the finding that no scheduler will select a node, because all pods of the claim name their own.
     fn scheduler_bypassed(&self) -> Option<Finding> {
         let pod = self.pods.first().filter(|_| self.pods.iter().all(|pod| node_name(pod).is_some()))?;
-        let (node, template) = (node_name(pod)?, self.cx.pod_template(pod));
+        let node = node_name(pod)?;
+        let template = self.cx.pod_template(pod);
         let mut fix =
             change(&template, &format!("select {node} with a nodeSelector instead"), "spec.nodeName", None);
         if !fix.writes.is_empty() {
@@ -313,7 +315,8 @@ impl Unbound<'_> {
     }
 
     fn released(&self, volume: &PersistentVolume) -> Finding {
-        let (id, previous) = (ObjectId::of(volume), claim_key(volume));
+        let id = ObjectId::of(volume);
+        let previous = claim_key(volume);
         let name = previous.as_ref().map(ToString::to_string).unwrap_or_default();
         let message = format!("is Released: it still refers to the deleted claim {name}, and keeps its data");
         let finding = Finding::broken("Released", id.clone(), message).field("spec.claimRef");

@@ -97,7 +97,8 @@ fn normalized(mut template: Value) -> Value {
 }
 
 fn differences(before: &Value, after: &Value) -> Vec<String> {
-    let (mut old, mut new) = (BTreeMap::new(), BTreeMap::new());
+    let mut old = BTreeMap::new();
+    let mut new = BTreeMap::new();
     flatten(String::new(), before, &mut old);
     flatten(String::new(), after, &mut new);
     let show = |value: Option<&&Value>| match value {

@@ -151,7 +151,8 @@ fn budget(name: &str) -> Value {
 }
 
 fn run(fixture: &Fixture, scenario: impl FnOnce(&mut Cluster<'_>)) {
-    let (derived, user) = (StateIndexes::build(&fixture.snapshot), admin());
+    let derived = StateIndexes::build(&fixture.snapshot);
+    let user = admin();
     let state = ClusterState { snapshot: &fixture.snapshot, derived: &derived, config: &fixture.config };
     let view = View::new(state, &user);
     let mut cluster = Cluster::start(&view, &[], fixture.now).unwrap();
@@ -162,7 +163,8 @@ fn run(fixture: &Fixture, scenario: impl FnOnce(&mut Cluster<'_>)) {
 
 /// Lists the problems with the permissions of the sender.
 fn round(cluster: &Cluster<'_>) -> Round {
-    let (user, now) = (&User::authenticated(apiserver_core::user::ALERTS, &[]), cluster.api.now.wall);
+    let user = &User::authenticated(apiserver_core::user::ALERTS, &[]);
+    let now = cluster.api.now.wall;
     let input = Input {
         state: cluster.api.state(),
         user,
@@ -181,7 +183,8 @@ fn messages(rounds: &[Round], delay_seconds: &str, change: usize) -> Vec<Value> 
     let keys = [("webhook", "https://example.com"), ("delay-seconds", delay_seconds)];
     let data = Some(keys.map(|(key, value)| (key.to_owned(), ByteString(value.into()))).into());
     let config = Config::of(&Secret { data, ..Secret::default() });
-    let (mut alerter, mut sent) = (Alerter::new(config.clone(), State::default()), Vec::new());
+    let mut alerter = Alerter::new(config.clone(), State::default());
+    let mut sent = Vec::new();
     for (index, (now, answer)) in rounds.iter().enumerate() {
         if index == change {
             alerter = Alerter::new(config.clone(), serde_json::from_value(json!(alerter.state())).unwrap());

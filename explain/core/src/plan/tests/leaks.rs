@@ -50,8 +50,10 @@ fn hidden_objects_change_no_plan() {
             json!([{"apiVersion": "apps/v1", "kind": "Deployment", "name": "web", "uid": uid, "blockOwnerDeletion": true}]);
         object
     });
-    let (mut with_hidden, mut plain) = (store(&plain, hidden.collect()), store(&plain, Vec::new()));
-    let (expected, found) = (answers(&mut plain), answers(&mut with_hidden));
+    let mut with_hidden = store(&plain, hidden.collect());
+    let mut plain = store(&plain, Vec::new());
+    let expected = answers(&mut plain);
+    let found = answers(&mut with_hidden);
     assert!(
         expected[0].contains("Insufficient cpu") && expected.concat().contains("Simulated"),
         "{expected:#?}"
@@ -70,7 +72,8 @@ fn hidden_objects_change_no_plan() {
 
 #[test]
 fn plan_without_a_required_permission_depends_on_no_object() {
-    let (empty, full) = (Fixture::new(), cluster());
+    let empty = Fixture::new();
+    let full = cluster();
     for missing in ["nodes", "pods"] {
         let mut permissions = required_permissions(&full);
         permissions.retain(|permission| permission.resource != missing);
@@ -142,7 +145,8 @@ fn plans(fixture: &mut Fixture) -> Vec<String> {
     }
     // The creation succeeds only if nothing has blocked the deletion.
     let create = apply(app("web", 1, "1")[0].clone());
-    let (path, body) = (format!("{}/web", create.path), json!({"propagationPolicy": "Foreground"}));
+    let path = format!("{}/web", create.path);
+    let body = json!({"propagationPolicy": "Foreground"});
     let delete = WriteRequest { method: "DELETE".into(), path, body, ..create.clone() };
     fixture.plan(&PlanSpec { writes: vec![delete, create], ..PlanSpec::default() });
     reports.push(json!(fixture.report).to_string());
@@ -152,10 +156,13 @@ fn plans(fixture: &mut Fixture) -> Vec<String> {
 /// Like [`plans`], followed by an answer whose fix is simulated.
 fn answers(fixture: &mut Fixture) -> Vec<String> {
     let mut answers = plans(fixture);
-    let (resource, namespace, name) = ("deployment".into(), "default".into(), "paused".into());
+    let resource = "deployment".into();
+    let namespace = "default".into();
+    let name = "paused".into();
     let question = Question { resource, namespace, name, ..Question::default() };
     answers.push(read(fixture, |view| {
-        let (state, observations) = (view.unrestricted(&[]).unwrap(), &Observations::new());
+        let state = view.unrestricted(&[]).unwrap();
+        let observations = &Observations::new();
         let input = answer::Input {
             state,
             user: view.user(),

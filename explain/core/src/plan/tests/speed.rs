@@ -51,7 +51,8 @@ fn large_cluster() {
         assert!(problems.iter().flat_map(|problem| &problem.affected).any(|id| id.name == name), "{name}");
     }
 
-    let (fixture, start) = (&mut measurements.states[0].0, Instant::now());
+    let fixture = &mut measurements.states[0].0;
+    let start = Instant::now();
     fixture.plan(&PlanSpec { writes: eviction_cycle().map(apply).into(), ..PlanSpec::default() });
     println!("plan of a cycle: {:.1?}", start.elapsed());
     assert_eq!(fixture.report.incomplete, "the cluster does not settle");
@@ -69,7 +70,8 @@ fn cluster() -> Fixture {
     assert_eq!(fixture.snapshot.count_prefix(storage_keys::PODS), 5000);
 
     // The pods of one Deployment wait for a ConfigMap, a Service selects no pod, and two pods fit on no node.
-    let ([mut broken, mut service], [mut misplaced, _]) = (app("broken", 10, "1"), app("misplaced", 1, "0"));
+    let [mut broken, mut service] = app("broken", 10, "1");
+    let [mut misplaced, _] = app("misplaced", 1, "0");
     broken["spec"]["template"]["spec"]["containers"][0]["envFrom"] =
         json!([{"configMapRef": {"name": "missing"}}]);
     service["spec"]["selector"]["app"] = "nothing".into();
@@ -99,13 +101,16 @@ impl Measurements {
 
     fn why(&mut self, group: &str, kind: &str, name: &str) -> Answer {
         let id = ObjectId::new(group, kind, "default", name);
-        let (registry, observations) = (crate::kinds::registry(), Observations::new());
+        let registry = crate::kinds::registry();
+        let observations = Observations::new();
         self.time_with_caches(&format!("findings about {id}"), FINDINGS, &mut |fixture, state, cache| {
             let view = View::with_cache(state, &fixture.user, Arc::clone(cache));
             let findings = Context::new(view, fixture.now, &registry, &observations).explain(&id);
             assert_eq!(Verdict::of(&findings), Verdict::Broken);
         });
-        let (resource, name, namespace) = (kind.into(), name.into(), "default".into());
+        let resource = kind.into();
+        let name = name.into();
+        let namespace = "default".into();
         self.answer(
             &format!("answer about {id}"),
             &Question { resource, name, namespace, ..Question::default() },
@@ -113,7 +118,8 @@ impl Measurements {
     }
 
     fn answer(&mut self, title: &str, question: &Question) -> Answer {
-        let (observations, mut last) = (&Observations::new(), Answer::default());
+        let observations = &Observations::new();
+        let mut last = Answer::default();
         self.time_with_caches(title, ANSWER, &mut |Fixture { user, now, .. }, state, cache| {
             let input = answer::Input { state, user, now: *now, observations, can_observe: false, cache };
             let Ok(Step::Done(answer)) = answer::answer(input, question) else { panic!("no answer") };

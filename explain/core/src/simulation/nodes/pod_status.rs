@@ -16,7 +16,8 @@ const FIRST_IPV6_ADDRESS: Ipv6Addr = Ipv6Addr::new(0x2001, 2, 0, 0, 0, 0, 0, 0);
 /// Returns the status of a ready pod. `number` makes its addresses unique.
 pub(super) fn running(pod: &Pod, number: u32, now: Timestamp) -> Value {
     let time = api::time::format(now);
-    let (running, completed) = (json!({"running": {"startedAt": time}}), terminated(true, &time));
+    let running = json!({"running": {"startedAt": time}});
+    let completed = terminated(true, &time);
     let kinds = ["PodReadyToStartContainers", "Initialized", "ContainersReady", "Ready"];
     let mut status = with_containers(pod, |is_init| if is_init { &completed } else { &running });
     status["phase"] = "Running".into();
@@ -35,7 +36,8 @@ pub(super) fn running(pod: &Pod, number: u32, now: Timestamp) -> Value {
 /// Returns the status of a pod whose containers have exited.
 pub(super) fn ended(pod: &Pod, has_succeeded: bool, now: Timestamp) -> Value {
     let time = api::time::format(now);
-    let (ended, completed) = (terminated(has_succeeded, &time), terminated(true, &time));
+    let ended = terminated(has_succeeded, &time);
+    let completed = terminated(true, &time);
     let mut status = with_containers(pod, |is_init| if is_init { &completed } else { &ended });
     status["phase"] = (if has_succeeded { "Succeeded" } else { "Failed" }).into();
     status["conditions"] = conditions(&["ContainersReady", "Ready"], "False", &time);

@@ -38,7 +38,8 @@ pub(super) fn missing(api: &ApiServer<'_>, caller: &View<'_>, pod: &ObjectKey) -
         holders.extend(items(&container["env"]).iter().map(|variable| &variable["valueFrom"]));
     }
     let check = |holder: &Value, (field, member, kind): (&str, &str, &str)| {
-        let (reference, plural) = (&holder[field], format!("{kind}s"));
+        let reference = &holder[field];
+        let plural = format!("{kind}s");
         let name = reference[member].as_str().filter(|name| *name != ROOT_CA && !name.contains('/'))?;
         let may =
             |verb: &str, name: &str| caller.may(&Permission::new(verb, "", &plural, &pod.namespace), name);

@@ -41,7 +41,8 @@ fn volume_for(api: &ApiServer<'_>, key: &ObjectKey) -> Option<Value> {
     let claim: PersistentVolumeClaim = api_typed::json::decode(&stored).ok()?;
     let driver = external_provisioner(&claim)?;
     api.stored("storage.k8s.io", "csidrivers", "", driver)?;
-    let (name, spec) = (format!("pvc-{}", claim.uid()), claim.spec.as_ref()?);
+    let name = format!("pvc-{}", claim.uid());
+    let spec = claim.spec.as_ref()?;
     Some(json!({
         "apiVersion": "v1",
         "kind": "PersistentVolume",

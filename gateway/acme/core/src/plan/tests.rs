@@ -111,7 +111,8 @@ impl Cluster {
 
     /// Adds an object with the record that it has when Orlop serves it, and has granted it its first hostname.
     fn serve(&mut self, mut object: Value, shared_with: &str) {
-        let (uid, rank) = (format!("uid-{}", self.objects.len()), self.objects.len());
+        let uid = format!("uid-{}", self.objects.len());
+        let rank = self.objects.len();
         object["metadata"]["uid"] = json!(uid);
         let claim = json!({"name": {"Hostname": object["spec"]["tls"][0]["hosts"][0]}, "address": "All"});
         let claimant =
@@ -222,7 +223,8 @@ fn problem_decides_when_and_whether_the_order_continues() {
         ("rejectedIdentifier", 400, None, (120, false)),
     ] {
         let mut cluster = Cluster::new([shop()]);
-        let (request, mut continues) = (cluster.reconcile().remove(0), false);
+        let request = cluster.reconcile().remove(0);
+        let mut continues = false;
         cluster.order(&request, |record, now| {
             record.order = Some(PendingOrder { url: String::new(), key_pem: String::new() });
             let failure = Failure::of_problem(
@@ -277,8 +279,11 @@ fn secrets_of_others_are_never_written() {
 #[test]
 fn unusable_certificates_from_the_issuer_are_rejected() {
     let mut cluster = Cluster::new([shop(), ingress("shop", "www", "www.example")]);
-    let (requests, key, now) = (cluster.reconcile(), KeyPair::generate().unwrap(), cluster.now);
-    let (chain, public_key) = (certificate(&requests[0], &key, now), key.subject_public_key_info());
+    let requests = cluster.reconcile();
+    let key = KeyPair::generate().unwrap();
+    let now = cluster.now;
+    let chain = certificate(&requests[0], &key, now);
+    let public_key = key.subject_public_key_info();
     assert_eq!(tls_secret::check_issued(&requests[0], &chain, &public_key, now), Ok(()));
     assert!(tls_secret::check_issued(&requests[1], &chain, &public_key, now).is_err());
     assert!(tls_secret::check_issued(&requests[0], &chain, b"other", now).is_err());

@@ -185,7 +185,8 @@ fn hash_moves_only_the_keys_of_a_removed_endpoint() {
         set_endpoints(&mut gateway, "web", hosts);
         Vec::from_iter((0..30).map(|key| gateway.send(&format!("GET /{key}")).endpoint.unwrap()))
     };
-    let (before, after) = (endpoints(&[1, 2, 3]), endpoints(&[2, 1]));
+    let before = endpoints(&[1, 2, 3]);
+    let after = endpoints(&[2, 1]);
     let moved: Vec<_> =
         before.iter().zip(&after).filter(|(old, new)| old != new).map(|(old, _)| old).collect();
     assert!(!moved.is_empty() && moved.iter().all(|old| old.to_string() == "10.1.0.3:80"));
@@ -235,7 +236,8 @@ fn only_whole_text_is_compressed_for_clients_that_accept_it() {
     let compress = |accepted: &str, status: u16, response: &str| {
         let (request, ()) =
             Request::get("/").header("accept-encoding", accepted).body(()).unwrap().into_parts();
-        let (mut effects, mut response) = (Effects::default(), headers(response));
+        let mut effects = Effects::default();
+        let mut response = headers(response);
         effects.prepare(&filters, &request);
         (effects.compress(status.try_into().unwrap(), &mut response, || Some(())).is_some(), text(&response))
     };

@@ -172,7 +172,9 @@ impl Reader {
         target: &File,
         is_cancelled: &AtomicBool,
     ) -> io::Result<HashMap<(usize, u64), u64>> {
-        let (mut offsets, mut changed, mut end) = (HashMap::new(), Vec::new(), 0);
+        let mut offsets = HashMap::new();
+        let mut changed = Vec::new();
+        let mut end = 0;
         let Some(since) = self.first_listed else { return Ok(offsets) };
         // A block volume is not frozen, so a copy would not be safer than a read.
         for (index, source) in self.sources.iter().enumerate().filter(|(_, source)| source.root.is_some()) {

@@ -52,7 +52,8 @@ enum WriterError {
 /// # Errors
 /// When the stream fails or has invalid messages. Other errors are sent to the client.
 pub fn serve(node: &Node, input: impl Read, output: impl Write) -> io::Result<()> {
-    let (mut input, mut output) = (BufReader::new(input), BufWriter::new(output));
+    let mut input = BufReader::new(input);
+    let mut output = BufWriter::new(output);
     let mut session = Session { node, reader: None, writer: Err(WriterError::NotCreated) };
     loop {
         let (request, data) = match receive(&mut input) {

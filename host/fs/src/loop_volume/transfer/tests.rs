@@ -39,7 +39,8 @@ fn connect(fixture: &Fixture, test: impl FnOnce(Client, Client)) {
     };
     std::thread::scope(|scope| {
         let [first, second] = [(); 2].map(|()| {
-            let ((near, far), node) = (UnixStream::pair().unwrap(), &node);
+            let (near, far) = UnixStream::pair().unwrap();
+            let node = &node;
             scope.spawn(move || serve(node, &far, &far));
             Client::new(near.try_clone().unwrap(), near)
         });
@@ -79,7 +80,8 @@ fn copy_has_the_same_files_and_metadata() {
         fs::set_permissions(path(name), Permissions::from_mode(0o6750)).unwrap();
         rustix::fs::setxattr(path(name), "user.name", b"value", XattrFlags::empty()).unwrap();
     }
-    let (source, target) = (id("pvc-1", Content::Ext4), id("copy", Content::Ext4));
+    let source = id("pvc-1", Content::Ext4);
+    let target = id("copy", Content::Ext4);
     connect(&fixture, |mut first, mut second| {
         first.copy(&source, &mut second, &target).unwrap();
         let expected = contents(&mut first, &source);
@@ -119,7 +121,8 @@ fn hostile_files_are_refused() {
     fs::write(outside.join("file"), "secret").unwrap();
     fs::create_dir(fixture.mount_point.join("a")).unwrap();
     fs::write(fixture.mount_point.join("a/file"), "public").unwrap();
-    let (source, target) = ([id("pvc-1", Content::Ext4)], id("copy", Content::Ext4));
+    let source = [id("pvc-1", Content::Ext4)];
+    let target = id("copy", Content::Ext4);
     connect(&fixture, |mut client, _| {
         client.list(&source, default_timeout()).unwrap();
         fs::remove_dir_all(fixture.mount_point.join("a")).unwrap();
@@ -180,7 +183,8 @@ fn replaced_volume_can_be_recovered() {
 fn block_volume_is_copied_only_while_it_is_not_in_use() {
     let fixture = Fixture::new(Content::Block, 16);
     fs::write(fixture.volume.attach_block().unwrap(), "sector").unwrap();
-    let (source, target) = (id("pvc-1", Content::Block), id("copy", Content::Block));
+    let source = id("pvc-1", Content::Block);
+    let target = id("copy", Content::Block);
     connect(&fixture, |mut first, mut second| {
         fixture.assert_busy(|| first.copy(&source, &mut second, &target));
         fixture.release();
@@ -206,8 +210,8 @@ fn copy_of_an_expanded_volume_has_as_much_space() {
 fn pod_cannot_delay_a_freeze_beyond_the_timeout() {
     let fixture = Fixture::new(Content::Ext4, 16);
     fixture.mount();
-    let (file, (pipe, mut sender)) =
-        (File::create(fixture.mount_point.join("file")).unwrap(), std::io::pipe().unwrap());
+    let file = File::create(fixture.mount_point.join("file")).unwrap();
+    let (pipe, mut sender) = std::io::pipe().unwrap();
     connect(&fixture, |mut client, _| {
         // While `splice` waits for the pipe, the kernel counts it as a write in progress.
         let writer = std::thread::spawn(move || {

@@ -160,7 +160,8 @@ impl Writer {
     pub fn link(&mut self, path: &[u8], existing: &[u8]) -> io::Result<()> {
         let root = self.root.as_ref().ok_or(ErrorKind::InvalidInput)?;
         let locate = |path| locate(root, Path::new(OsStr::from_bytes(path)));
-        let ((_parent, path), (_other_parent, existing)) = (locate(path)?, locate(existing)?);
+        let (_parent, path) = locate(path)?;
+        let (_other_parent, existing) = locate(existing)?;
         fs::hard_link(existing, path)
     }
 
@@ -169,7 +170,8 @@ impl Writer {
         let current = self.current.as_mut().filter(|it| it.written + data.len() as u64 <= it.entry.size);
         let OpenFile { file, written, .. } = current.ok_or(ErrorKind::InvalidInput)?;
         // Start of the data that is not written yet, and start of the next block of the file.
-        let (mut start, mut position) = (0, 0);
+        let mut start = 0;
+        let mut position = 0;
         while position < data.len() {
             let in_block = (*written as usize + position) % ZERO_BLOCK.len();
             let end = data.len().min(position + ZERO_BLOCK.len() - in_block);

@@ -85,7 +85,8 @@ impl CopyInstruction {
                 "ADD --keep-git-dir is not supported, nor are Git repositories as sources; use RUN git clone"
             );
         }
-        let (mut sources, mut words) = (Vec::new(), Vec::new());
+        let mut sources = Vec::new();
+        let mut words = Vec::new();
         for path in &self.paths {
             stage.begin_independent_part();
             let path = stage.expand(path)?;

@@ -249,7 +249,9 @@ impl Options<'_, '_, '_> {
 
 /// Splits a line of CSV (RFC 4180): a field in double quotes can contain commas, and doubled quotes.
 fn split_csv(text: &str) -> Result<Vec<String>, PlanError> {
-    let (mut fields, mut field, mut is_quoted) = (Vec::new(), String::new(), false);
+    let mut fields = Vec::new();
+    let mut field = String::new();
+    let mut is_quoted = false;
     let mut chars = text.chars().peekable();
     while let Some(c) = chars.next() {
         match c {

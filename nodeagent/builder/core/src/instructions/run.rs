@@ -31,7 +31,8 @@ struct RunInstruction {
 }
 
 pub(super) fn parse(instruction: &Instruction, flags: &Flags<'_>) -> Result<Operation, PlanError> {
-    let (network, security) = (flags.value("network")?, flags.value("security")?);
+    let network = flags.value("network")?;
+    let security = flags.value("security")?;
     if !["", "default", "none", "host"].contains(&network.as_str()) {
         refuse!("invalid --network={network}: expected default or none");
     }

@@ -11,7 +11,8 @@ pub(super) fn parse(instruction: &Instruction, _: &Flags<'_>) -> Result<Operatio
     let written = arguments(instruction)?;
     Ok(Operation::new(move |stage| {
         let expanded = stage.expand(&written)?;
-        let (path, is_empty) = (stage.resolve(&expanded), expanded.is_empty());
+        let path = stage.resolve(&expanded);
+        let is_empty = expanded.is_empty();
         let working_dir = if expanded.starts_with('/') { expanded } else { path.clone() };
         let created_by = format!("WORKDIR {working_dir}");
         // Also before an error: if that is due to an unknown base image, the working directory is unknown from here on.

@@ -41,8 +41,10 @@ fn what_affects_the_result_changes_the_key() {
     ];
     assert_eq!(builds.map(key).into_iter().collect::<std::collections::BTreeSet<_>>().len(), builds.len());
 
-    let (plan, other) = (planned("FROM scratch\nCOPY a b", ""), [Digest::of(b"")]);
-    let (step, base) = (&plan.stages[0].steps[0], plan.base_key(&[]));
+    let plan = planned("FROM scratch\nCOPY a b", "");
+    let other = [Digest::of(b"")];
+    let step = &plan.stages[0].steps[0];
+    let base = plan.base_key(&[]);
     assert_ne!(base, plan.base_key(&other));
     assert_ne!(step.cache_key(&base, &[]), step.cache_key(&base, &other));
 }

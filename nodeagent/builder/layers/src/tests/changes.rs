@@ -48,7 +48,9 @@ fn owners_and_capabilities_are_shifted_back() {
 fn mount_points_are_removed() {
     let check = |lower: &str, upper: &str, expected: &str| {
         let fixture = Fixture::new();
-        let (lower, upper, targets) = ([fixture.layer(lower)], fixture.layer(upper), ["/a/b/c".into()]);
+        let lower = [fixture.layer(lower)];
+        let upper = fixture.layer(upper);
+        let targets = ["/a/b/c".into()];
         let mut archive = Vec::new();
         pack_changes(&upper, &lower, None, &targets, &mut archive, &budget()).unwrap();
         normalize(&upper, &lower, None, &targets, &budget()).unwrap();
@@ -111,7 +113,8 @@ fn an_epoch_makes_digests_reproducible() {
     fs::File::open(layers[0].join("a")).unwrap().set_modified(time).unwrap();
     let digests =
         |epoch| layers.each_ref().map(|layer| pack(layer, Vec::new(), epoch, &budget()).unwrap().digest);
-    let ([first, second], [earlier, later]) = (digests(Some(1000)), digests(Some(1001)));
+    let [first, second] = digests(Some(1000));
+    let [earlier, later] = digests(Some(1001));
     assert!(first == second && earlier != later);
     assert!(pack(&fixture.layer(""), Vec::new(), None, &budget()).unwrap().is_empty);
 }

@@ -8,7 +8,8 @@ const USERS: &str =
 #[track_caller]
 fn check(from: &str, source: &str, options: &CopyOptions, lower: &str, expected: &str) {
     let fixture = Fixture::new();
-    let (from, lower) = (fixture.layer(from), [fixture.layer(lower)]);
+    let from = fixture.layer(from);
+    let lower = [fixture.layer(lower)];
     let before = show(&lower);
     assert_eq!(outcome(fixture.copy(&from, &Source::literal(source), false, options, &lower)), expected);
     assert_eq!(show(&lower), before);
@@ -70,7 +71,8 @@ fn link_ignores_the_lower_layers() {
 #[ignore = "needs root"]
 fn hard_links_capabilities_and_times_are_kept() {
     let fixture = Fixture::new();
-    let (from, lower) = (fixture.layer("d/, d/f=1, l->d"), fixture.layer("a/, a/b/"));
+    let from = fixture.layer("d/, d/f=1, l->d");
+    let lower = fixture.layer("a/, a/b/");
     fs::hard_link(from.join("d/f"), from.join("g")).unwrap();
     set_xattr(&from.join("g"), "security.capability", &CAPABILITIES);
     set_xattr(&from.join("d"), "trusted.other", b"1");

@@ -94,7 +94,8 @@ mod tests {
         let removal = |published_at: u64, needed_until: u64| {
             let mut rotation = Rotation::default();
             (0..200_000).find(|&second| {
-                let (is_published, is_previous_key_needed) = (second >= published_at, second <= needed_until);
+                let is_published = second >= published_at;
+                let is_previous_key_needed = second <= needed_until;
                 let state = KeyState { keys: 2, is_published, is_previous_key_needed, ..CURRENT };
                 rotation.poll(state, Duration::from_secs(second)) == Some(Step::RemovePreviousKey)
             })

@@ -138,7 +138,9 @@ impl Cluster {
     }
 
     fn receive(&mut self, Packet { from, to, path, destination, message }: Packet) {
-        let (now, pair, bug) = (self.now, (to, from), self.bug);
+        let now = self.now;
+        let pair = (to, from);
+        let bug = self.bug;
         if path.endpoint().zip(destination).is_some_and(|(from, at)| !self.sites[to].accepts(from, at, now)) {
             return;
         }
@@ -171,7 +173,8 @@ impl Cluster {
     }
 
     fn tick(&mut self, pair @ (from, to): (usize, usize)) {
-        let (now, bug) = (self.now, self.bug);
+        let now = self.now;
+        let bug = self.bug;
         let offered = [self.endpoints[to].stable(), self.peers[&pair].told.endpoints.clone()].concat();
         let direct =
             offered.into_iter().filter(|it| self.endpoints[from].is_candidate(*it)).map(Path::Direct);
@@ -243,7 +246,8 @@ impl Cluster {
         // A host learns the port of its NAT from a public peer.
         let has_observer = self.sites.iter().any(|site| site.kind == Kind::Public && !site.is_blocked);
         let is_predictable = |kind| kind == Kind::Home || kind == Kind::Cone && has_observer;
-        let (a, b) = (&self.sites[a], &self.sites[b]);
+        let a = &self.sites[a];
+        let b = &self.sites[b];
         let is_open = |site: &Site| matches!(site.kind, Kind::Public | Kind::Ipv6Only);
         !a.is_blocked
             && !b.is_blocked
@@ -255,7 +259,8 @@ impl Cluster {
     /// Checks that each pair has the best possible path, with a reason and an MTU that fit the network.
     fn check_paths(&self) -> Result<(), String> {
         for (a, b) in pairs() {
-            let (paths, sites) = (&self.peers[&(a, b)].paths, [&self.sites[a], &self.sites[b]]);
+            let paths = &self.peers[&(a, b)].paths;
+            let sites = [&self.sites[a], &self.sites[b]];
             let is_direct = paths.selected().ok_or(format!("no path: {sites:?}"))?.endpoint().is_some();
             let limit = sites[0].mtu.min(sites[1].mtu);
             let is_reason = |reason| paths.reason(false, false, self.now) == Some(reason);

@@ -226,7 +226,8 @@ impl Peer {
 
 impl Active {
     fn send_packet(&mut self, host: &mut Host<'_>, to: HostId, mut payload: BytesMut) {
-        let (mtu, length) = (self.paths.mtu(), payload.len());
+        let mtu = self.paths.mtu();
+        let length = payload.len();
         clamp_mss(&mut payload, mtu);
         payload.resize(length.next_multiple_of(PADDING).min(mtu.into()).max(length), 0);
         let Ok(packet) = self.sessions.encrypt(self.sessions.current(), payload) else { return };

@@ -62,7 +62,8 @@ impl Engine<'_> {
         if self.is_published() {
             self.outputs.rejection = None;
         }
-        let (host, outputs) = (&self.host, &self.outputs);
+        let host = &self.host;
+        let outputs = &self.outputs;
         let registration = Registration {
             keys: host.keys.iter().map(|key| key.public).collect(),
             key_generation: host.keys.first().map_or(0, |oldest| oldest.key.generation),
@@ -87,7 +88,8 @@ impl Engine<'_> {
 
     fn save(&self) {
         let endpoints = self.peers.values().filter_map(|peer| Some((peer.name.clone(), peer.last_endpoint?)));
-        let (endpoints, servers) = (endpoints.collect(), self.host.servers.last_direct.clone());
+        let endpoints = endpoints.collect();
+        let servers = self.host.servers.last_direct.clone();
         // A list that differs only in its revision is not worth a write.
         let saved = self.outputs.saved.borrow().list.clone();
         let list = if saved.has_content_of(&self.list) { saved } else { self.list.clone() };
@@ -95,7 +97,8 @@ impl Engine<'_> {
     }
 
     fn publish_status(&self) {
-        let (servers, outputs) = (&self.host.servers, &self.outputs);
+        let servers = &self.host.servers;
+        let outputs = &self.outputs;
         let applied = outputs.applied.borrow();
         let connect_error = outputs.connect_error.as_ref().filter(|_| servers.links().next().is_none());
         let status = LocalStatus {
@@ -127,7 +130,8 @@ impl Engine<'_> {
     }
 
     fn peer_report(&self, peer: &Peer, has_symmetric_nat: bool) -> Option<PeerReport> {
-        let (active, applied) = (peer.active.as_ref()?, self.outputs.applied.borrow());
+        let active = peer.active.as_ref()?;
+        let applied = self.outputs.applied.borrow();
         let path = match active.paths.selected() {
             Some(_) if peer.host.pod_cidrs.iter().any(|cidr| applied.plain.contains(cidr)) => PathKind::Plain,
             Some(Path::Direct(endpoint)) => PathKind::Direct { endpoint },

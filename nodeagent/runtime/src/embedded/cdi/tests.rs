@@ -74,7 +74,8 @@ fn container_does_not_start_without_a_part_of_its_devices() {
 
 #[test]
 fn edits_change_the_container() {
-    let (edits, mut config) = (resolve_with(&[], &["0"]).unwrap(), config());
+    let edits = resolve_with(&[], &["0"]).unwrap();
+    let mut config = config();
     config.cdi_devices.node_dirs = vec![("/var/lib/kubelet".into(), "/node".into())];
     edits.configure(&mut config).unwrap();
     edits.add_device_nodes(&mut config, Path::new("/unused"), &ProcessSpec::default(), None).unwrap();
@@ -82,7 +83,8 @@ fn edits_change_the_container() {
     let [mount] = &config.mounts[..] else { panic!("{:?}", config.mounts) };
     assert_eq!((mount.host_path.to_str(), mount.read_only), (Some("/node/lib.so"), true));
     assert_eq!(mount.options, ["nosuid"]);
-    let (host_path, container_path) = ("/dev/null".into(), "/dev/gpu0".into());
+    let host_path = "/dev/null".into();
+    let container_path = "/dev/gpu0".into();
     assert_eq!(config.devices, [cri::Device { host_path, container_path, permissions: "r".into() }]);
 
     let mut spec = json!({"mounts": [{"destination": "/dev"}, {"destination": "/cache/volume"}]});

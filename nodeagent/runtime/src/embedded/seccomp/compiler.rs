@@ -166,7 +166,8 @@ const ALLOW: u32 = libc::SECCOMP_RET_ALLOW;
 const KILL_PROCESS: u32 = libc::SECCOMP_RET_KILL_PROCESS;
 
 fn instruction(code: u16, jt: u8, jf: u8, k: u32) -> [u8; 8] {
-    let ([c0, c1], [k0, k1, k2, k3]) = (code.to_le_bytes(), k.to_le_bytes());
+    let [c0, c1] = code.to_le_bytes();
+    let [k0, k1, k2, k3] = k.to_le_bytes();
     [c0, c1, jt, jf, k0, k1, k2, k3]
 }
 

@@ -171,7 +171,8 @@ impl ShimServer {
             return self.respond(index, FrameType::Error, b"container is not running", ConnectionState::Done);
         };
         let Some(client) = self.clients.get(index).map(|client| client.fd.as_raw_fd()) else { return };
-        let (tty, kill_on_close) = (request.tty, request.kill_on_close);
+        let tty = request.tty;
+        let kill_on_close = request.kill_on_close;
         match exec::exec(&self.config, init, request, client) {
             Ok((pid, streams)) => {
                 let number = self.next_number;

@@ -224,7 +224,8 @@ mod tests {
         ours.set_nonblocking(true).unwrap();
         let mut outbox = Vec::new();
         protocol::put(&mut outbox, FrameType::Stdout, &vec![b'x'; EXEC_BACKLOG]);
-        let (fd, state) = (ours.into(), ConnectionState::Exec(1));
+        let fd = ours.into();
+        let state = ConnectionState::Exec(1);
         server.clients.push(ShimClientConnection {
             fd,
             inbox: Vec::new(),
@@ -241,7 +242,9 @@ mod tests {
         let mut sent = Vec::new();
         client.read_to_end(&mut sent).unwrap();
         sent.extend_from_slice(&outbox);
-        let (mut rest, mut output, mut end) = (&sent[..], 0, None);
+        let mut rest = &sent[..];
+        let mut output = 0;
+        let mut end = None;
         while let ParseResult::Frame(kind, payload, used) = protocol::parse(rest) {
             match kind {
                 FrameType::Stdout => output += payload.len(),

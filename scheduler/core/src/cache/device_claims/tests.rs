@@ -144,7 +144,8 @@ fn search_is_bounded() {
 
 #[test]
 fn device_stays_in_use_while_a_write_may_still_be_applied() {
-    let (cache, devices) = (&mut cluster(1, &[json!({"devices": [{"name": "a"}]})]), request(json!({})));
+    let cache = &mut cluster(1, &[json!({"devices": [{"name": "a"}]})]);
+    let devices = request(json!({}));
     let mut reservation = schedule(cache, "first", &devices).unwrap();
     reservation.outcome_unknown(&typed::<ResourceClaim>(&claim("first", 1, &devices)));
     assert_eq!(cache.finish_reservations(&[reservation]), DeviceEvent::None);
@@ -204,7 +205,8 @@ fn init_container_shares_devices_which_are_in_use_until_the_claim_is_known_to_be
 
 #[test]
 fn pod_waits_for_the_deletion_of_the_claim_of_a_failed_binding() {
-    let (cache, pod) = (&mut extended_cluster(), extended_pod("p", "d.io/gpu", "0", "3"));
+    let cache = &mut extended_cluster();
+    let pod = extended_pod("p", "d.io/gpu", "0", "3");
     let (extended, mut reservations) = assume(cache, &pod).unwrap();
     let mut created = Arc::unwrap_or_clone(extended.claim.unwrap());
     (created.metadata.uid, created.metadata.resource_version) = (Some("u".into()), Some("5".into()));
@@ -224,7 +226,8 @@ fn pod_waits_for_the_deletion_of_the_claim_of_a_failed_binding() {
 
 #[test]
 fn device_plugin_takes_precedence_and_a_new_class_requeues_pods() {
-    let (cache, pod) = (&mut cluster(1, &[]), extended_pod("p", "d.io/gpu", "0", "40"));
+    let cache = &mut cluster(1, &[]);
+    let pod = extended_pod("p", "d.io/gpu", "0", "40");
     let (_, diagnosis) = cache.schedule(&pod, &mut ChaCha8Rng::seed_from_u64(1));
     assert!(diagnosis.resolved_by().intersects(ClusterEvents::DEVICES));
     let cache = &mut extended_cluster();

@@ -8,7 +8,8 @@ use super::*;
 
 /// Runs all actions of a node. Returns the messages that it sends and the reads that it confirms.
 fn run_actions(node: &mut RaftNode, now_ms: i64) -> (Vec<Message>, Vec<u64>) {
-    let (mut sent, mut confirmed) = (Vec::new(), Vec::new());
+    let mut sent = Vec::new();
+    let mut confirmed = Vec::new();
     while let Some(action) = node.poll_action() {
         match action {
             RaftAction::Send(messages) => sent.extend(messages),

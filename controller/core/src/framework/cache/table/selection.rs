@@ -164,8 +164,8 @@ mod tests {
         for number in 0..50 {
             table.applied(service(&format!("s{number}"), &labels(number), &labels(number)));
         }
-        let (owner, other) =
-            (service("owner", &labels(7), &labels(7)), service("s7", &labels(7), &labels(8)));
+        let owner = service("owner", &labels(7), &labels(7));
+        let other = service("s7", &labels(7), &labels(8));
         assert_eq!(
             names(table.with_rarest_label("a", &mut [("group", "all"), ("name", "s7")].into_iter())),
             ["s7"]

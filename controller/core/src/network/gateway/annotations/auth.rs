@@ -113,7 +113,8 @@ impl FilterBuilder<'_> {
         url: &str,
         may_skip_verification: bool,
     ) -> Result<Option<String>, ReferenceError> {
-        let (cache, (host, port)) = (self.references.cache, authority(url));
+        let cache = self.references.cache;
+        let (host, port) = authority(url);
         let key = match host.split('.').collect::<Vec<_>>()[..] {
             _ if host.starts_with('$') => return Ok(None),
             [name] => Key::new(self.references.namespace, name),

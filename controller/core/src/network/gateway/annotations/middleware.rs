@@ -130,7 +130,8 @@ pub fn refuse_clients(references: References<'_>, reading: &Reading) -> bool {
     if access.mechanisms() > 0 || reading.block().is_some() {
         return true;
     }
-    let (mut fragment, mut findings) = (Fragment::default(), Vec::new());
+    let mut fragment = Fragment::default();
+    let mut findings = Vec::new();
     let mut builder = FilterBuilder::new(references, "", &mut fragment, &mut findings);
     builder.only_inspects = true;
     builder.add_middlewares(&access.middlewares);
@@ -184,7 +185,8 @@ impl<'a> FilterBuilder<'a> {
         pending: &mut Vec<(String, &'a str)>,
     ) -> Result<(), ReferenceError> {
         let middleware = self.find_middleware(name, preferred_namespace)?;
-        let (namespace, types) = (middleware.namespace(), &middleware.spec.options);
+        let namespace = middleware.namespace();
+        let types = &middleware.spec.options;
         let (kind, options) =
             types.first_key_value().filter(|_| types.len() == 1).ok_or(Invalid("it must have one type"))?;
         let filters = match kind.as_str() {
@@ -233,7 +235,8 @@ impl<'a> FilterBuilder<'a> {
             let reason = "the limit applies to each client; set sourceCriterion.ipStrategy";
             self.findings.push(ignored(format!("the total limit of {subject}"), reason));
         }
-        let (zone, quota) = (format!("{}/{name}", self.name), Quota::InFlight(options.amount));
+        let zone = format!("{}/{name}", self.name);
+        let quota = Quota::InFlight(options.amount);
         Ok(vec![Filter::Limit(Limit { zone, quota, exempt: Vec::new(), status: 429 })])
     }
 

@@ -66,9 +66,11 @@ fn route(gateway_namespace: &str, hostnames: &[&str]) -> Value {
 
 /// Returns the namespace of the backend, the status of a redirect, or `none`. A trusted proxy sends `forwarded`.
 fn request(cluster: &mut FakeCluster, url: &str, forwarded: Option<&str>) -> String {
-    let (config, url) = (config(cluster), url.parse::<http::Uri>().unwrap());
-    let (router, name, is_tls) =
-        (Router::new(&config), url.host().unwrap(), url.scheme_str() == Some("https"));
+    let config = config(cluster);
+    let url = url.parse::<http::Uri>().unwrap();
+    let router = Router::new(&config);
+    let name = url.host().unwrap();
+    let is_tls = url.scheme_str() == Some("https");
     let listener = SocketAddr::new(NODE.parse().unwrap(), if is_tls { 443 } else { 80 });
     let Some(host) = router.listener(listener).and_then(|it| it.host(name)) else { return "none".into() };
     let tls = is_tls.then(|| Handshake {
@@ -308,7 +310,8 @@ fn each_reason_for_an_unusable_certificate_is_an_event() {
             let mut params = rcgen::CertificateParams::new([name.to_owned()]).unwrap();
             (params.not_before, params.not_after) =
                 (rcgen::date_time_ymd(first, 1, 1), rcgen::date_time_ymd(last, 1, 1));
-            let (chain, key) = (params.self_signed(&key).unwrap().pem(), secret_key.serialize_pem());
+            let chain = params.self_signed(&key).unwrap().pem();
+            let key = secret_key.serialize_pem();
             let data = json!({"tls.crt": ByteString(chain.into()), "tls.key": ByteString(key.into())});
             cluster.put("secrets", json!({"metadata": {"name": "tls"}, "type": "Opaque", "data": data}));
         };

@@ -81,7 +81,8 @@ impl<'a> Policies<'a> {
         }
         let names =
             validation.subject_alt_names.iter().filter_map(|each| each.hostname.clone().or(each.uri.clone()));
-        let (server_name, subject_alt_names) = (validation.hostname.clone(), names.collect());
+        let server_name = validation.hostname.clone();
+        let subject_alt_names = names.collect();
         (Ok(BackendTls { server_name, ca_pem, subject_alt_names, ..BackendTls::default() }), unresolved)
     }
 

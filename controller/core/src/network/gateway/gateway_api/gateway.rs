@@ -187,7 +187,8 @@ impl<'a> GatewayState<'a> {
     }
 
     fn add_listener_set(&mut self, resolver: Resolver<'a>, set: &'a ListenerSet) {
-        let (gateway, subject) = (self.gateway, Subject::of(set));
+        let gateway = self.gateway;
+        let subject = Subject::of(set);
         let allowed = &gateway.spec.allowed_listeners.namespaces;
         let rejection = if !resolver.allows(allowed, "None", gateway.namespace(), set.namespace()) {
             Some(Problem::new(
@@ -332,7 +333,8 @@ impl<'a> Parent<'a> {
         let mut users = vec![gateway.namespace().to_owned(), hostname_users::gateway(gateway.uid())];
         // A Gateway shares its own address with nothing.
         users.retain(|_| address == Address::Node);
-        let (mut hosts, mut certificates) = (Vec::new(), BTreeMap::new());
+        let mut hosts = Vec::new();
+        let mut certificates = BTreeMap::new();
         for listener in self.listeners.iter().filter(|listener| listener.unavailable.is_none()) {
             let ListenerSpec { port, hostname, .. } = listener.spec;
             let Some(protocol) = &listener.protocol else { continue };

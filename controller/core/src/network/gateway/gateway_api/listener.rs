@@ -121,7 +121,8 @@ impl<'a> Listener<'a> {
     }
 
     fn resolve_certificates(&mut self, resolver: Resolver<'_>, owner: &InvolvedObject) -> ServerTls {
-        let (spec, mut tls) = (self.spec, ServerTls::default());
+        let spec = self.spec;
+        let mut tls = ServerTls::default();
         if spec.tls.certificate_refs.is_empty() {
             self.unresolved =
                 Some(Problem::new("InvalidCertificateRef", "tls.certificateRefs must name a Secret"));
@@ -162,7 +163,8 @@ impl<'a> Listener<'a> {
         let allowed = &self.spec.allowed_routes.kinds;
         self.kinds = supported.iter().copied().filter(|kind| allows_kind(self.spec, kind)).collect();
         if let Some(other) = allowed.iter().find(|each| !supported.iter().any(|kind| each.is(GROUP, kind))) {
-            let (protocol, supported) = (&self.spec.protocol, supported.join(" or "));
+            let protocol = &self.spec.protocol;
+            let supported = supported.join(" or ");
             let message =
                 format!("{} cannot attach to the protocol {protocol}; allow {supported}", other.kind);
             self.unresolved = Some(Problem::new("InvalidRouteKinds", message));
@@ -209,7 +211,8 @@ impl<'a> Listener<'a> {
     /// If that is in another namespace, the owners of the hostnames have decided about wildcards already.
     pub fn interferes_with(&self, other: &Listener<'_>, is_foreign: bool) -> bool {
         let (Some(own), Some(theirs)) = (self.transport(), other.transport()) else { return false };
-        let (a, b) = (&self.spec.hostname, &other.spec.hostname);
+        let a = &self.spec.hostname;
+        let b = &other.spec.hostname;
         self.spec.port == other.spec.port
             && (own != theirs || a == b || !is_foreign && hostname::intersect(a, b))
     }

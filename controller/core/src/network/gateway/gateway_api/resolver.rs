@@ -70,7 +70,8 @@ impl Resolver<'_> {
         to: &[Reference],
         invalid_kind: &'static str,
     ) -> (String, Option<Problem>) {
-        let (mut pem, mut first_problem) = (String::new(), None);
+        let mut pem = String::new();
+        let mut first_problem = None;
         for reference in to {
             let invalid = |message| Problem::new("InvalidCACertificateRef", message);
             let key = self.permit(from, reference, "ConfigMap", invalid_kind);

@@ -76,14 +76,16 @@ impl<'a> RouteTranslator<'a> {
         public: &mut PublicRules,
         publication: &mut Publication<'_>,
     ) {
-        let (route, spec) = (&Subject::of(object), object.spec());
+        let route = &Subject::of(object);
+        let spec = object.spec();
         let mut bindings: Vec<Binding<'a>> =
             spec.parent_refs.iter().filter_map(|reference| self.bind(route, spec, reference)).collect();
         for binding in &mut bindings {
             self.claim_hostnames(route, spec, binding, &mut publication.claims);
         }
         publication.claims.keep(object, &route.source, spec.hostnames.iter().map(String::as_str));
-        let (mut rejection, mut problems) = (None, RuleProblems::default());
+        let mut rejection = None;
+        let mut problems = RuleProblems::default();
         if !bindings.is_empty() {
             // The problems of the rules are the same for all parents.
             let mut rules = RuleTranslator::new(self.resolver, route, None);
@@ -97,7 +99,8 @@ impl<'a> RouteTranslator<'a> {
             }
             rejection = unsupported.map(|message| Problem::new("UnsupportedValue", message));
         }
-        let (mut entries, mut counted) = (Vec::new(), BTreeSet::new());
+        let mut entries = Vec::new();
+        let mut counted = BTreeSet::new();
         for Binding { reference, listeners, .. } in &bindings {
             let rejection = listeners.as_ref().err().or(rejection.as_ref());
             let mut conditions = vec![
@@ -132,7 +135,8 @@ impl<'a> RouteTranslator<'a> {
         let (Ok(listeners), Some(gateway)) = (&binding.listeners, self.gateways.get(binding.gateway)) else {
             return;
         };
-        let (mut last_refusal, mut has_hostname) = (None, false);
+        let mut last_refusal = None;
+        let mut has_hostname = false;
         for name in spec
             .hostnames
             .iter()
@@ -161,7 +165,8 @@ impl<'a> RouteTranslator<'a> {
 
     /// Selects the listeners of a parent. Returns `None` if the parent is not one of Orlop's.
     fn bind(&self, route: &Subject<'_>, spec: &RouteSpec, reference: &'a Reference) -> Option<Binding<'a>> {
-        let (kind, namespace) = (&*route.object.kind, &*route.object.namespace);
+        let kind = &*route.object.kind;
+        let namespace = &*route.object.namespace;
         let parent_namespace = reference.namespace_or(namespace);
         let found = self.parents.get(&(&*reference.kind, parent_namespace, &*reference.name));
         let &(gateway, parent) = found.filter(|_| reference.group == GROUP)?;

@@ -129,7 +129,8 @@ impl<'r, 'a> RuleTranslator<'r, 'a> {
     fn annotated_route(&mut self, name: &str) -> Route {
         let Resolver { cache, tls } = self.resolver;
         let references = References { cache, tls, namespace: &self.route.object.namespace };
-        let (mut reading, mut route) = (annotations::read_route(self.route.meta), Route::default());
+        let mut reading = annotations::read_route(self.route.meta);
+        let mut route = Route::default();
         if reading.settings.redirects.to_https == Some(true) {
             route.filters.push(Filter::RedirectTo(RedirectTo::to_https()));
         }
@@ -177,8 +178,8 @@ impl<'r, 'a> RuleTranslator<'r, 'a> {
     fn service(&mut self, reference: &Reference) -> Option<String> {
         let found = self.resolver.service(&self.route.object, reference);
         let mut port = found.map_err(|problem| self.report(problem)).ok()?;
-        let (service, meta) =
-            (self.resolver.cache.named::<Service>(&port.namespace, &port.name)?, self.route.meta);
+        let service = self.resolver.cache.named::<Service>(&port.namespace, &port.name)?;
+        let meta = self.route.meta;
         // Secrets and Services that an annotation names are those of its own namespace.
         let is_local = port.namespace == self.route.object.namespace;
         let is_enforced = |key: &str, value: &str| is_local && annotations::has_pair(meta, key, value);

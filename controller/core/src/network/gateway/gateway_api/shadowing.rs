@@ -41,7 +41,8 @@ fn key(conditions: &Match) -> String {
 impl PublicRules {
     /// Adds the rules of a route, and returns its problems. Routes must be added in the order of their precedence.
     pub fn add(&mut self, fragment: &Fragment) -> Vec<String> {
-        let (mut problems, all_requests) = (Vec::new(), [Match::default()]);
+        let mut problems = Vec::new();
+        let all_requests = [Match::default()];
         for attachment in &fragment.attachments {
             for route in &attachment.routes {
                 let matches = if route.matches.is_empty() { &all_requests[..] } else { &route.matches[..] };

@@ -42,7 +42,8 @@ impl Translation<'_> {
 
     /// Returns the backend for TLS passthrough, which enforces no restriction of its Service.
     pub(super) fn passthrough_backends(&mut self, backend: &IngressBackend) -> Vec<Backend> {
-        let (cache, namespace) = (self.references.cache, self.ingress.namespace());
+        let cache = self.references.cache;
+        let namespace = self.ingress.namespace();
         let service = backend.service.as_ref().and_then(|it| cache.named::<Service>(namespace, &it.name));
         self.findings.extend(service.and_then(|it| annotations::restriction_of(it, |_, _| false)));
         self.plain_backends(backend)

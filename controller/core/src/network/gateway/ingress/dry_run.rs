@@ -52,7 +52,8 @@ impl IngressObjects<'_> {
         add_table::<NetworkPolicy>(&mut tables, &[]);
         add_table::<HttpRoute>(&mut tables, &[]);
         add_table::<GrpcRoute>(&mut tables, &[]);
-        let (tls, mut results) = (TlsCache::default(), LiveReadResults::new());
+        let tls = TlsCache::default();
+        let mut results = LiveReadResults::new();
         loop {
             let reader = tls.reader(&results, now);
             let fragments = translate(&Cache::new(&tables.0, &tables.1), &reader);

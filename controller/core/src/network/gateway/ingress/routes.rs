@@ -98,7 +98,8 @@ impl<'a> Translation<'a> {
 
     /// Returns a route with the settings that all paths have.
     fn template(&mut self) -> Route {
-        let (served, mut route) = (self.served, self.empty_route());
+        let served = self.served;
+        let mut route = self.empty_route();
         route.streams_requests = served.dialect == Dialect::Traefik;
         if served.dialect == Dialect::Nginx {
             (route.max_body_bytes, route.timeouts.read) =
@@ -125,7 +126,8 @@ impl<'a> Translation<'a> {
     }
 
     fn add_host_routes(&mut self, host: &Host<'a>, template: &Route) {
-        let (served, name) = (self.served, host.hostname);
+        let served = self.served;
+        let name = host.hostname;
         self.add_tls_settings(host);
         if self.is_too_large() {
             return;
@@ -159,7 +161,8 @@ impl<'a> Translation<'a> {
 
     /// Returns whether this Ingress, or another one of its namespace, gives a hostname a certificate.
     fn has_certificate(&self, hostname: &str) -> bool {
-        let (namespace, id) = (self.ingress.namespace(), host_id(hostname, HTTPS_PORT));
+        let namespace = self.ingress.namespace();
+        let id = host_id(hostname, HTTPS_PORT);
         let has_own = self.fragment.hosts.iter().any(|it| {
             it.id == id
                 && matches!(&it.host.protocol, Protocol::Https(tls, _) if !tls.certificates.is_empty())
@@ -171,7 +174,8 @@ impl<'a> Translation<'a> {
 
     /// Returns a route that also requires the client certificate of its hostname. Port 80 has no other check for it.
     fn with_client_certificate_of(&mut self, host: &Host<'a>, template: &Route) -> Route {
-        let (own, mut route) = (self.served.client_certificate.as_ref(), template.clone());
+        let own = self.served.client_certificate.as_ref();
+        let mut route = template.clone();
         if let Some((first, policy)) = host.client_certificate().filter(|(_, policy)| own != Some(*policy)) {
             route.filters.insert(0, Filter::ClientCertificate(policy.clone()));
             if own.is_some() {
@@ -210,7 +214,8 @@ impl<'a> Translation<'a> {
         if self.is_too_large() {
             return None;
         }
-        let (served, text) = (self.served, path_text(path));
+        let served = self.served;
+        let text = path_text(path);
         let matched = paths::path_match(path, served, host.uses_regex);
         let subject = format!("path {text}");
         let finding = |reason: String| {
@@ -292,7 +297,8 @@ impl<'a> Translation<'a> {
 
     /// Applies client certificates and TLS passthrough to the virtual host on port 443.
     fn add_tls_settings(&mut self, host: &Host<'a>) {
-        let (served, name) = (self.served, host.hostname);
+        let served = self.served;
+        let name = host.hostname;
         let id = host_id(name, HTTPS_PORT);
         let passthrough = host.passthrough();
         if passthrough.is_some() {
@@ -436,8 +442,8 @@ impl<'a> Translation<'a> {
         let routing = &served.settings().routing;
         let mut attachment = Attachment { routes, is_fallback, ..Attachment::default() };
         if routing.omits_https {
-            let (content_type, body) =
-                ("text/plain".to_owned(), "this path is not served over HTTPS\n".to_owned());
+            let content_type = "text/plain".to_owned();
+            let body = "this path is not served over HTTPS\n".to_owned();
             self.close_port(
                 HTTPS_PORT,
                 &attachment,

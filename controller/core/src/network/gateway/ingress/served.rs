@@ -168,7 +168,8 @@ impl<'a> Served<'a> {
 
     /// Returns whether there is a port on which both Ingresses have their paths.
     pub fn shares_port(&self, other: &Served<'_>) -> bool {
-        let (own, other) = (&self.settings().routing, &other.settings().routing);
+        let own = &self.settings().routing;
+        let other = &other.settings().routing;
         !(own.omits_http || other.omits_http) || !(own.omits_https || other.omits_https)
     }
 

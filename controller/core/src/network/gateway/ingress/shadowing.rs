@@ -18,7 +18,8 @@ impl<'a> Translation<'a> {
     /// Reports the restricted paths whose requests go to an expression without a restriction. ingress-nginx has the same
     /// order, so they are served.
     pub(super) fn report_shadowed_paths(&mut self, host: &Host<'a>) {
-        let (served, hosts) = (self.served, self.hosts);
+        let served = self.served;
+        let hosts = self.hosts;
         let costs = &hosts.search_costs;
         if !served.refuses_clients
             || !(host.uses_regex || host.has_traefik_regex)
@@ -35,7 +36,8 @@ impl<'a> Translation<'a> {
             }
         }
         for path in served.paths(host.hostname) {
-            let (text, own) = (path_text(path), paths::path_match(path, served, host.uses_regex));
+            let text = path_text(path);
+            let own = paths::path_match(path, served, host.uses_regex);
             let start = if own.expression().is_some() {
                 paths::literal_start(text.trim_start_matches('^'))
             } else {
@@ -73,8 +75,10 @@ impl<'a> Translation<'a> {
     /// Reports the requests that Traefik gives to a rule with a wildcard or without a host because of a priority, while
     /// the gateway prefers the more specific hostname. Returns routes that refuse them if that rule restricts access.
     pub(super) fn outranked_routes(&mut self, host: &Host<'a>) -> Vec<Route> {
-        let (served, hosts) = (self.served, self.hosts);
-        let (own_paths, mut routes) = (served.paths(host.hostname), Vec::<Route>::new());
+        let served = self.served;
+        let hosts = self.hosts;
+        let own_paths = served.paths(host.hostname);
+        let mut routes = Vec::<Route>::new();
         for wider in hosts.wider(host.hostname, self.ingress.namespace()) {
             if served.dialect == Dialect::Nginx || !(wider.has_priorities || host.has_priorities) {
                 continue;
@@ -89,7 +93,8 @@ impl<'a> Translation<'a> {
                 {
                     continue;
                 }
-                let (priority, name) = (other.priority(wider.hostname, other_text), other.ingress.name());
+                let priority = other.priority(wider.hostname, other_text);
+                let name = other.ingress.name();
                 let is_closed = other.refuses_clients && other.settings().access != served.settings().access;
                 for path in own_paths.iter().copied() {
                     // A new route is compared with those so far.
@@ -148,9 +153,10 @@ fn overlap<'a>(
 ) -> Option<PathMatch> {
     // If the hostname has the other path too, that one gets the requests.
     let is_taken = host.first_with(other_path, served).is_some();
-    let (own, wider) =
-        (paths::path_match(path, served, host.uses_regex), paths::path_match(other_path, other, false));
-    let (text, other_text) = (path_text(path), path_text(other_path));
+    let own = paths::path_match(path, served, host.uses_regex);
+    let wider = paths::path_match(other_path, other, false);
+    let text = path_text(path);
+    let other_text = path_text(other_path);
     let is_exact = |matched: &PathMatch| matches!(matched, PathMatch::Exact(_));
     let has_expression = own.expression().or(wider.expression()).is_some();
     if has_expression || text == other_text || (text.starts_with(other_text) && !is_exact(&wider)) {

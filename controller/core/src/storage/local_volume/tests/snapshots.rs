@@ -162,8 +162,8 @@ fn crashes_neither_lose_nor_leak_a_snapshot() {
         fixture.cluster.rng = rand::SeedableRng::seed_from_u64(seed);
         for step in 0..40 {
             let names = fixture.cluster.names(SNAPSHOTS);
-            let (action, writes) =
-                (fixture.cluster.rng.random_range(0..7), fixture.cluster.rng.random_range(0..3));
+            let action = fixture.cluster.rng.random_range(0..7);
+            let writes = fixture.cluster.rng.random_range(0..3);
             match (action, names.split_whitespace().next()) {
                 (0, _) => fixture.snapshot(&format!("s{step}"), "data"),
                 (1, Some(name)) => fixture.cluster.delete(SNAPSHOTS, name),

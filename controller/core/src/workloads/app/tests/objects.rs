@@ -87,8 +87,8 @@ fn pruning_waits_for_readiness_and_spares_what_the_app_has_not_written() {
 #[test]
 fn deleted_objects_and_late_writes_are_repaired() {
     let mut shop = Shop::with(&[config("c", "1"), config("removed", "1")]);
-    let (outdated, removed) =
-        (shop.0.get("configmaps", "c").clone(), shop.0.get("configmaps", "removed").clone());
+    let outdated = shop.0.get("configmaps", "c").clone();
+    let removed = shop.0.get("configmaps", "removed").clone();
     shop.deploy(&[web("v1"), config("c", "2")]);
     shop.wait(60);
     shop.0.put("configmaps", outdated);

@@ -102,7 +102,8 @@ pub fn imported(subject: &Subject<'_>, container: &PodContainer<'_>) -> Option<V
 
 /// Returns the missing objects and keys of the optional references below a field of the container.
 pub fn absent(subject: &Subject<'_>, container: &PodContainer<'_>, field: &str) -> Vec<Finding> {
-    let (field, mut findings) = (container.field(field), Vec::new());
+    let field = container.field(field);
+    let mut findings = Vec::new();
     for reference in variable_references(container) {
         if reference.is_optional && reference.field.starts_with(&field) && reference.is_readable(subject) {
             let Ok(source) = reference.read(subject) else { continue };

@@ -127,8 +127,8 @@ impl Errors {
 impl Headers {
     pub fn into_filters(self) -> Vec<Filter> {
         let when = |condition: bool, value: &'static str| if condition { value } else { "" };
-        let (subdomains, preload) =
-            (when(self.sts_include_subdomains, "; includeSubDomains"), when(self.sts_preload, "; preload"));
+        let subdomains = when(self.sts_include_subdomains, "; includeSubDomains");
+        let preload = when(self.sts_preload, "; preload");
         let sts = format!("max-age={}{subdomains}{preload}", self.sts_seconds);
         // Of two values for a header, the later one counts.
         let security = [
