@@ -175,7 +175,7 @@ mod tests {
         let verifier = verifier.build().unwrap();
         for (usage, is_accepted) in [("client auth", true), ("server auth", false)] {
             let issued = issue(&ca, &["a", "b", "c"], "host", usage).unwrap();
-            assert_eq!(validity(&issued).unwrap().1, validity(&ca.ca_pem()).unwrap().1);
+            assert_eq!(validity(&issued).unwrap().1, validity(ca.ca_pem()).unwrap().1);
             let der = CertificateDer::from(pem::parse(issued).unwrap().into_contents());
             assert_eq!(verifier.verify_client_cert(&der, &[], UnixTime::now()).is_ok(), is_accepted);
             let subject = crate::tls::certificate_subject(&der).unwrap();

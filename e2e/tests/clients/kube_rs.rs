@@ -34,6 +34,7 @@ const FINALIZER: &str = "kube-rs.example.com/done";
 /// A window with a number of panes.
 #[derive(CustomResource, Clone, Debug, PartialEq, Deserialize, Serialize, JsonSchema)]
 #[kube(group = "kube-rs.example.com", version = "v1", kind = "Window", namespaced, status = "WindowStatus")]
+#[kube(crates(kube = "kube_derive"))]
 #[kube(shortname = "win", category = "all", validation = "self.spec.panes < 10")]
 #[kube(printcolumn = r#"{"name":"Panes","type":"integer","jsonPath":".spec.panes"}"#)]
 #[kube(scale = r#"{"specReplicasPath":".spec.panes","statusReplicasPath":".status.panes"}"#)]

@@ -1,9 +1,8 @@
 //! Sets and removes the annotation by which the API server locks a namespace that is being restored.
 
 use anyhow::{Context as _, Result};
-use api_admin::restore::{RESTORE, RESTORING, RestoreLock};
+use api_admin::restore::{RESTORING, RestoreLock};
 use api_typed::object::TypedObject;
-use apiserver_core::restore::{RESTORING, RestoreLock};
 use backup_core::namespace::StoredObject;
 use k8s_openapi::api::apps::v1::{DaemonSet, ReplicaSet, StatefulSet};
 use k8s_openapi::api::batch::v1::Job;

@@ -46,7 +46,7 @@ pub async fn run(arguments: &ImportArgs, session: &CliSession, report: &mut Repo
         !path.to_string_lossy().contains("://"),
         "a URL is not supported; download it to stdin, and import -"
     );
-    let platform = arguments.platform.clone().unwrap_or_else(|| Platform::host());
+    let platform = arguments.platform.clone().unwrap_or_else(Platform::host);
     let mut config = json!({"os": platform.os, "architecture": platform.architecture, "config": {}});
     if !platform.variant.is_empty() {
         config["variant"] = platform.variant.into();
