@@ -10,7 +10,7 @@ use reqwest::header::HeaderMap;
 use reqwest::{Body, Method, Response, StatusCode, Url};
 
 use crate::error::{Error, origin};
-use crate::referral::{self, MAX_REDIRECTS};
+use crate::referral::{self, MAX_REDIRECTS, Tls};
 use crate::token::{Credentials, TokenRequest};
 use crate::transport::{self, TlsConfig, TlsError};
 
@@ -77,13 +77,14 @@ impl Client {
         body: Bytes,
     ) -> Result<Response, Error> {
         let registry = &self.config.url;
-        let mut url = referral::resolve(registry, registry, target)?;
+        let mut url = referral::resolve(registry, registry, target, Tls::Required)?;
+        let tls = Tls::for_redirects(&method, &url);
         let mut redirects = 0;
         let mut answered = Vec::new();
 
         while redirects <= MAX_REDIRECTS {
             let response = self.send_once(method.clone(), &url, headers.clone(), body.clone().into()).await?;
-            if let Some(location) = referral::redirect(registry, &response)? {
+            if let Some(location) = referral::redirect(registry, &response, tls)? {
                 url = location;
                 redirects += 1;
             } else if !answered.contains(&url.origin()) && self.answer_challenge(&response).await? {
@@ -100,7 +101,7 @@ impl Client {
     /// # Errors
     /// [`Error::Interrupted`] also if the token has expired. The next request has a fresh one.
     pub async fn put_stream(&self, target: &str, headers: HeaderMap, body: Body) -> Result<Response, Error> {
-        let url = referral::resolve(&self.config.url, &self.config.url, target)?;
+        let url = referral::resolve(&self.config.url, &self.config.url, target, Tls::Required)?;
         let response = self.send_once(Method::PUT, &url, headers, body).await?;
 
         if self.answer_challenge(&response).await? {

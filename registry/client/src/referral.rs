@@ -1,17 +1,35 @@
 //! Checks the URLs that a registry sends: redirects, token realms and locations of uploads.
 //!
-//! Whoever names an image chooses the registry. It must not remove the encryption, or direct requests to the services of
-//! this host or to a cloud's metadata service. Host names other than `localhost` are not resolved for this check.
+//! Whoever names an image chooses the registry. It must not remove the encryption, except for downloads of blobs, or
+//! direct requests to the services of this host or to a cloud's metadata service. Host names other than `localhost` are
+//! not resolved for this check.
 
 use std::net::IpAddr;
 
 use reqwest::header::LOCATION;
-use reqwest::{Response, Url};
+use reqwest::{Method, Response, Url};
 
 use crate::error::{Error, origin};
 
 /// Maximum number of redirects of a request.
 pub const MAX_REDIRECTS: usize = 10;
+
+/// Whether a URL from an HTTPS registry must use HTTPS too.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Tls {
+    /// The request carries a secret, or nothing else protects the response.
+    Required,
+    /// The response is verified by its digest.
+    Optional,
+}
+
+impl Tls {
+    /// Returns the rule for the redirects of a request. Registries often keep blobs in an object store without TLS.
+    pub fn for_redirects(method: &Method, url: &Url) -> Tls {
+        let is_blob = url.path().rsplit('/').nth(1) == Some("blobs");
+        if is_blob && matches!(*method, Method::GET | Method::HEAD) { Tls::Optional } else { Tls::Required }
+    }
+}
 
 /// Returns whether `HOST[:PORT]` is on loopback.
 pub fn is_loopback(authority: &str) -> bool {
@@ -23,7 +41,7 @@ pub fn is_loopback(authority: &str) -> bool {
 }
 
 /// Resolves a URL that `sender` has sent for a request to `registry`, and checks it.
-pub fn resolve(registry: &Url, sender: &Url, target: &str) -> Result<Url, Error> {
+pub fn resolve(registry: &Url, sender: &Url, target: &str, tls: Tls) -> Result<Url, Error> {
     let url = sender.join(target).map_err(|_| Error::protocol(sender, "has sent an invalid URL"))?;
 
     let host = url.host_str().unwrap_or_default();
@@ -36,7 +54,7 @@ pub fn resolve(registry: &Url, sender: &Url, target: &str) -> Result<Url, Error>
         ip.is_some_and(cidr_core::may_be_cloud_metadata)
     };
 
-    let reason = if url.scheme() != "https" && url.scheme() != registry.scheme() {
+    let reason = if tls == Tls::Required && url.scheme() != "https" && url.scheme() != registry.scheme() {
         "does not use HTTPS"
     } else if is_local && url.host_str() != registry.host_str() {
         "has a loopback or link-local address"
@@ -47,10 +65,10 @@ pub fn resolve(registry: &Url, sender: &Url, target: &str) -> Result<Url, Error>
 }
 
 /// Returns the checked target of a response that is a redirect.
-pub fn redirect(registry: &Url, response: &Response) -> Result<Option<Url>, Error> {
+pub fn redirect(registry: &Url, response: &Response, tls: Tls) -> Result<Option<Url>, Error> {
     let location = response.headers().get(LOCATION).and_then(|location| location.to_str().ok());
     let location = location.filter(|_| response.status().is_redirection());
-    location.map(|location| resolve(registry, response.url(), location)).transpose()
+    location.map(|location| resolve(registry, response.url(), location, tls)).transpose()
 }
 
 fn address(host: &str) -> Option<IpAddr> {
@@ -77,7 +95,22 @@ mod tests {
             ("http://169.254.0.1:5000", "http://169.254.0.1:5001", true),
         ] {
             let url = Url::parse(registry).unwrap();
-            assert_eq!(resolve(&url, &url, target).is_ok(), is_allowed, "{registry} {target}");
+            assert_eq!(resolve(&url, &url, target, Tls::Required).is_ok(), is_allowed, "{registry} {target}");
+        }
+    }
+
+    #[test]
+    fn only_downloads_of_blobs_may_be_redirected_to_plain_http() {
+        for (method, path, target, is_allowed) in [
+            (Method::GET, "/v2/a/blobs/sha256:0", "http://minio:9000/0", true),
+            (Method::HEAD, "/v2/a/blobs/sha256:0", "http://minio:9000/0", true),
+            (Method::GET, "/v2/a/blobs/sha256:0", "http://169.254.169.254", false),
+            (Method::GET, "/v2/blobs/manifests/latest", "http://minio:9000/0", false),
+            (Method::PUT, "/v2/a/blobs/upload", "http://minio:9000/0", false),
+        ] {
+            let url = Url::parse(&format!("https://a.example{path}")).unwrap();
+            let tls = Tls::for_redirects(&method, &url);
+            assert_eq!(resolve(&url, &url, target, tls).is_ok(), is_allowed, "{method} {path} {target}");
         }
     }
 

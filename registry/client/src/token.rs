@@ -9,7 +9,7 @@ use serde::Deserialize;
 use url::form_urlencoded;
 
 use crate::error::Error;
-use crate::referral::{self, MAX_REDIRECTS};
+use crate::referral::{self, MAX_REDIRECTS, Tls};
 
 /// Maximum size of the response of a token server in bytes.
 const MAX_BYTES: usize = 8 << 20;
@@ -68,7 +68,7 @@ impl TokenRequest {
         let Some(realm) = parameter("realm") else {
             return Err(Error::protocol(response.url(), "asks for a token, but names no URL for it"));
         };
-        let realm = referral::resolve(registry, response.url(), &realm)?;
+        let realm = referral::resolve(registry, response.url(), &realm, Tls::Required)?;
 
         let asked = parameter("scope").unwrap_or_default();
         let scopes = asked.split_whitespace().filter(|it| *it != scope).chain([scope]).map(str::to_owned);
@@ -92,7 +92,7 @@ impl TokenRequest {
         for _ in 0..=MAX_REDIRECTS {
             let request = self.request(http, &url, credentials).timeout(TIMEOUT);
             let response = request.send().await.map_err(|error| Error::request(&url, error))?;
-            match referral::redirect(registry, &response)? {
+            match referral::redirect(registry, &response, Tls::Required)? {
                 Some(location) => url = location,
                 None if response.status().is_success() => return read_token(response).await,
                 None => return Err(Error::TokenDenied(Box::new(response))),
