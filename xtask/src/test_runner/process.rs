@@ -22,6 +22,8 @@ const BACKGROUND_TIMEOUT: Duration = Duration::from_secs(45 * 60);
 const NICENESS: i32 = 15;
 /// Directory in which all clusters of a host keep their namespaces.
 const RUN_DIR: &CStr = c"/run/orlop";
+/// Exit code with which the harnesses and cargo report failed tests. Any other is a failure of the program itself.
+const TESTS_FAILED: i32 = 101;
 /// Number of lines of standard error to show for a program that failed.
 const STDERR_LINES: usize = 60;
 
@@ -43,7 +45,9 @@ fn run_within(timeout: Duration, program: &Program, pass: &str, arguments: &[&st
     let mut result = parse(&program.name, &read(&stdout));
     match status {
         Err(error) => result.error = Some(format!("{error:#}")),
-        Ok(status) if status.success() || (result.error.is_none() && result.has_failed()) => {}
+        Ok(status) if status.success() => {}
+        Ok(status)
+            if status.code() == Some(TESTS_FAILED) && result.error.is_none() && result.has_failed() => {}
         Ok(status) => result.error = Some(format!("the program failed with {status}")),
     }
     if result.has_failed() {
@@ -127,6 +131,13 @@ mod tests {
         write.args(["-c", r#"printf '#!/bin/sh\n%s\n' "$1" > "$0" && chmod +x "$0""#]).arg(&path).arg(script);
         assert!(write.status().unwrap().success());
         run_within(timeout, &Program::new("test-core", Some(path), directory.path()), "all", &[]).error
+    }
+
+    #[test]
+    fn failed_test_hides_no_failure_of_its_program() {
+        let fails = PASSES.replace("ok", "failed");
+        assert_eq!(error_of(&format!("{fails}; exit 101"), TIMEOUT), None);
+        assert!(error_of(&format!("{fails}; exit 1"), TIMEOUT).unwrap().contains("exit status: 1"));
     }
 
     #[test]
