@@ -59,7 +59,6 @@ pub enum Mode {
 /// Open repository. It is locked until it is dropped.
 pub struct Repository {
     backend: Arc<Backend>,
-    /// Text of the key file.
     /// Shows a line to the user.
     report: fn(&str),
     inner: rustic_core::Repository<IndexedFullStatus>,
