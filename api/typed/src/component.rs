@@ -122,6 +122,7 @@ pub fn pod_resources(pod: &core::Pod, kind: ResourceKind) -> PodResources<'_> {
         overhead: ResourceList::new(),
         is_resize_infeasible: resize.is_some_and(|it| it.reason.as_deref() == Some("Infeasible")),
     };
+
     if let Some(spec) = &pod.spec {
         let convert = |container| container_resources(container, status, kind);
         resources.containers = spec.containers.iter().map(convert).collect();
@@ -129,6 +130,7 @@ pub fn pod_resources(pod: &core::Pod, kind: ResourceKind) -> PodResources<'_> {
         resources.pod_level = amounts(resource_list(spec.resources.as_ref(), kind));
         resources.overhead = amounts(spec.overhead.as_ref());
     }
+
     resources
 }
 

@@ -84,9 +84,11 @@ impl FromStr for JoinToken {
         let (bearer, hash) = text.trim().rsplit_once('.').ok_or(InvalidToken)?;
         let valid_hash = hash.len() == 64
             && hash.bytes().all(|byte| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte));
-        match bootstrap_token::parse(bearer).is_some() && valid_hash {
-            true => Ok(JoinToken { bearer: bearer.to_owned(), hash: hash.to_owned() }),
-            false => Err(InvalidToken),
+
+        if bootstrap_token::parse(bearer).is_some() && valid_hash {
+            Ok(JoinToken { bearer: bearer.to_owned(), hash: hash.to_owned() })
+        } else {
+            Err(InvalidToken)
         }
     }
 }
