@@ -125,6 +125,7 @@ impl Relay {
     pub(crate) fn status(&self) -> NetworkStatus {
         let list = self.peers.borrow().clone();
         let reports = self.reports.lock();
+
         let hosts = list.hosts.iter().map(|(name, host)| {
             let report = reports.get(name);
             HostStatus {
@@ -137,6 +138,7 @@ impl Relay {
                 report_age_ms: report.map_or(0, |(_, at)| at.elapsed().as_millis() as u64),
             }
         });
+
         NetworkStatus { hosts: hosts.collect(), key_generation: list.key_generation }
     }
 
