@@ -73,6 +73,8 @@ impl Builds {
             let request = &build.request;
             let failed = || format!("cannot build {}", build.label);
             request.check().with_context(failed)?;
+
+            // Builds with the same context and Dockerfile share one scan.
             let key = (request.context.clone(), request.dockerfile.path.clone());
             let context = match contexts.get(&key) {
                 Some(context) => context.clone(),
@@ -81,6 +83,7 @@ impl Builds {
             contexts.insert(key, context.clone());
             scanned.push(Scanned { outline: request.outline(), build, context, digest: None });
         }
+
         Ok(Self(scanned))
     }
 
@@ -125,6 +128,8 @@ impl Builds {
                 runnable.add_missing_names(target, images, digest).await?;
             }
         }
+
+        // Run the other builds in parallel, each as soon as the images that it uses exist.
         let mut waiting: Vec<usize> =
             (0..self.0.len()).filter(|index| self.0[*index].digest.is_none()).collect();
         let has_several = waiting.len() > 1;
@@ -147,9 +152,11 @@ impl Builds {
                 });
                 false
             });
+
             let Some((index, digest)) = running.next().await else { break };
             self.0[index].digest = Some(digest?);
         }
+
         ensure!(waiting.is_empty(), "the builds of {} use each other's images", self.pending().join(" and "));
         Ok(())
     }
@@ -158,12 +165,15 @@ impl Builds {
     fn runnable(&self, index: usize, images: &[Image]) -> Option<Runnable> {
         let Scanned { build, context, outline, .. } = &self.0[index];
         let mut request = build.request.clone();
+
+        // Pin the images of other builds that this one uses. Without their digests, it must wait.
         for image in request.options.named_contexts.values_mut() {
             if let Some((_, name, _)) = self.results().find(|(reference, ..)| *reference == image) {
                 name.digest.as_ref()?;
                 *image = name.to_string();
             }
         }
+
         let namespace = &build.repositories.values().next()?.namespace;
         let bases = outline.base_images.iter().filter_map(|base| {
             let mut name = ImageName::parse_short(base, namespace).ok()?;
@@ -172,8 +182,11 @@ impl Builds {
             let is_own = request.tags.contains(&name.to_string());
             Some((base.clone(), lookup::find(images, &name).filter(|_| !is_own)?))
         });
+
+        // Derive the tag from a hash of all inputs.
         let hash = request.inputs_hash(outline, context, &bases.collect());
         let tag = Some(format!("{TAG_PREFIX}{}", &hash.hex()[..32]));
+
         let mut hashed: Vec<_> =
             build.repositories.values().map(|name| ImageName { tag: tag.clone(), ..name.clone() }).collect();
         hashed.sort();
@@ -213,6 +226,7 @@ impl Runnable {
         let build =
             images::build::build_scanned(client, &target.namespace, &self.request, context, mode, label);
         let (built, has_triggers) = build.await?;
+
         for name in &self.hashed {
             let repository = Repository::in_cluster(client, name);
             let tag = name.tag_or_default();
@@ -220,6 +234,7 @@ impl Runnable {
                 // The hash lacks the files that the ONBUILD triggers have read, so it must not prevent a build.
                 repository.delete_manifest(&Reference::Tag(tag.to_owned())).await?;
             }
+
             let image = images.iter().find(|image| image.spec.repository == name.repository);
             for tag in image.map(|image| outdated_tags(image, tag)).unwrap_or_default() {
                 if let Err(error) = repository.delete_manifest(&Reference::Tag(tag.clone())).await {
@@ -227,6 +242,7 @@ impl Runnable {
                 }
             }
         }
+
         Ok(built.digest)
     }
 

@@ -47,6 +47,7 @@ async fn watch_app(
     let start = Instant::now();
     let reference = target.reference();
     let mut outage: Option<Instant> = None;
+
     loop {
         let check = |object: Option<&serde_json::Value>| {
             let app = object.map(App::deserialize).transpose();
@@ -59,6 +60,7 @@ async fn watch_app(
             outage = None;
             Ok(None::<()>)
         };
+
         let is_unanswered = match watch_until(&target.client, &reference, Some(WATCH_TIME), check).await {
             Ok(_) => {
                 if *sender.borrow() == Stage::Unseen {
@@ -76,6 +78,7 @@ async fn watch_app(
             }
             Err(error) => return anyhow!(error).context(unknown_result(target)),
         };
+
         if is_unanswered {
             return anyhow!("the API server does not answer").context(unknown_result(target));
         }
@@ -106,6 +109,7 @@ async fn conclude(
         ended = wait(target, app, flags, &stages) => ended,
         never = diagnosis.collect() => match never {},
     };
+
     let name = &target.name;
     let argument = target.argument();
     let unanswered = "but the application is not reachable, as reported above";
@@ -148,18 +152,22 @@ async fn wait(
 ) -> (Stage, bool) {
     let is_applied = |stage: &Stage| !matches!(stage, Stage::Unseen | Stage::Progressing);
     let is_bad = |stage: &Stage| matches!(stage, Stage::Failed(_) | Stage::NotReady(_) | Stage::Replaced(_));
+
     // The check of a URL starts an idle service, which is then not ready for a moment.
     if let succeeded @ Stage::Succeeded(..) = wait_for(stages, is_applied).await {
         return (succeeded, endpoints::print(target, &app.spec, flags).await);
     }
+
     let are_reachable = tokio::select! {
         biased;
         stage = wait_for(stages, is_bad) => return (stage, false),
         are_reachable = endpoints::print(target, &app.spec, flags) => are_reachable,
     };
+
     if flags.wait == Wait::Ready {
         return (wait_for(stages, is_applied).await, are_reachable);
     }
+
     if matches!(*stages.borrow(), Stage::Observing(_)) {
         let seconds = app.spec.rollout.observation_seconds;
         progress(

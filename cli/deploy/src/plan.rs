@@ -20,6 +20,7 @@ pub fn lines(name: &str, app: Option<&App>, change: &Change, pending: &[String])
         }
         _ => format!("Plan for {name}:"),
     };
+
     if let Change::Revision(spec) = change {
         steps.extend(differences(app.map(|app| &app.spec), spec));
         let last = app.and_then(|app| app.status.as_ref()?.revisions.last());
@@ -27,12 +28,14 @@ pub fn lines(name: &str, app: Option<&App>, change: &Change, pending: &[String])
             steps.push(format!("(compared with revision {}, which has failed)", last.number));
         }
     }
+
     [heading].into_iter().chain(steps.iter().map(|step| format!("  {step}"))).collect()
 }
 
 fn differences(old: Option<&AppSpec>, new: &AppSpec) -> Vec<String> {
     let old_objects = old.iter().flat_map(|spec| &spec.objects);
     let mut before: BTreeMap<_, _> = old_objects.map(|object| (ObjectId::of(object), object)).collect();
+
     let mut lines = Vec::new();
     for object in &new.objects {
         let id = ObjectId::of(object);
@@ -50,6 +53,8 @@ fn differences(old: Option<&AppSpec>, new: &AppSpec) -> Vec<String> {
             }
         }
     }
+
+    // What remains in `before` is no longer in the spec.
     lines.extend(before.into_keys().map(|id| {
         if id.is_claim() {
             format!("keep {id} and its data, which is no longer used")
@@ -57,6 +62,7 @@ fn differences(old: Option<&AppSpec>, new: &AppSpec) -> Vec<String> {
             format!("delete {id}")
         }
     }));
+
     if old.is_some_and(|old| old.rollout != new.rollout) {
         lines.push("update the rollout policy".to_owned());
     }
@@ -79,6 +85,7 @@ fn add_changed_fields(name: &str, old: &Value, new: &Value, fields: &mut BTreeSe
     let is_whole = ["env", "envFrom", "volumes", "volumeMounts", "ports", "resources", "rules", "tls"]
         .contains(&name)
         || name.ends_with("Probe");
+
     match (old, new) {
         _ if old == new => {}
         (Value::Object(before), Value::Object(after)) if !is_whole => {

@@ -48,6 +48,7 @@ pub async fn run(
         session: Default::default(),
         is_written: Cell::new(false),
     };
+
     let mut signals = Signals::new()?;
     let work = async { if flags.watch { command.watch().await } else { command.once().await } };
     tokio::select! {
@@ -79,6 +80,8 @@ impl Command<'_> {
             if self.watcher.is_empty() {
                 return written.map(drop);
             }
+
+            // Follow the rollout until a file changes. This future never completes.
             let finish = async {
                 let result = match written {
                     Ok(Some((target, app))) => self.follow(&target, &app).await,
@@ -90,6 +93,7 @@ impl Command<'_> {
                 progress(self.flags, "Waiting for changes; Ctrl+C ends that");
                 std::future::pending().await
             };
+
             let path = tokio::select! {
                 path = self.watcher.changed() => path,
                 never = finish => never,
@@ -106,12 +110,16 @@ impl Command<'_> {
             self.session.get_or_try_init(|| CliSession::open(self.connection, FIELD_MANAGER)).await?;
         let namespace = if session.namespace_given { session.namespace.clone() } else { source.namespace };
         let target = Target { client: session.client.clone(), name: source.name, namespace };
+
+        // Read the current state, and apply the flags to its record.
         let state = target.state().await?;
         let mut record = Record::of(state.app.as_ref())?;
         let service = self.selection.service;
         for warning in record.update(flags, &service.ports, service.variable_names()) {
             report!("warning: {warning}");
         }
+
+        // Translate the source into the spec of an App.
         let mut deployment = Deployment { target, state, record, flags, watcher: &self.watcher };
         let draft = match source.content {
             Content::Compose(project) => from_compose::draft(&mut deployment, &project).await?,
@@ -123,17 +131,22 @@ impl Command<'_> {
                 from_manifests::draft(&mut deployment, session, documents, context).await?
             }
         };
+
         let Draft { spec, secrets, pending } = draft;
         spec.validate().map_err(|error| anyhow!("cannot deploy app/{}: {error}", deployment.target.name))?;
+
+        // Compare the spec with the current App.
         let current = deployment.state.app.as_ref();
         let change = Change::between(current, spec);
         let lines = plan::lines(&deployment.target.argument(), current, &change, &pending);
+
         if flags.dry_run {
             lines.iter().for_each(|line| print_result(line));
             revision::dry_run(&deployment, &change, &session.namespace).await?;
             progress(flags, "Dry run: nothing was changed");
             return Ok(None);
         }
+
         lines.iter().for_each(|line| progress(flags, line));
         self.is_written.set(true);
         let app = revision::write(&deployment, &change, &secrets).await?;

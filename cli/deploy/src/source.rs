@@ -70,19 +70,23 @@ fn read_manifests(path: &Path, watcher: &Watcher) -> Result<Vec<Document>> {
         watcher.track(Root::Tree(path.to_owned()));
         return Ok(manifest::read_file(path)?);
     }
+
     if KUSTOMIZATIONS.iter().any(|name| path.join(name).is_file()) {
         watcher.track(Root::Tree(path.to_owned()));
         return Ok(FilenameArgs { kustomize: Some(path.display().to_string()), ..Default::default() }.read()?);
     }
+
     watcher.track(Root::Manifests(path.to_owned()));
     let listed = path.read_dir().and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
     let mut files: Vec<PathBuf> = listed.with_context(|| format!("cannot read {}", path.display()))?;
     files.retain(|file| Root::is_manifest(file));
     files.sort();
+
     let (files, skipped): (Vec<_>, Vec<_>) = files.into_iter().partition(|file| has_manifests(file));
     for file in skipped.iter().filter(|_| !files.is_empty()) {
         report!("warning: {} is skipped, because it has no apiVersion and kind", file.display());
     }
+
     let mut documents = Vec::new();
     for file in files {
         documents.extend(manifest::read_file(&file)?);
@@ -105,11 +109,14 @@ impl Selection<'_> {
     pub fn load(&self, watcher: &Watcher) -> Result<Source> {
         let Some(given) = self.directory else { return self.compose(&self.project.options(None)?, watcher) };
         ensure!(given.is_dir(), "{} is not a directory; name a file with -f", given.display());
+
         // Unlike `canonicalize`, this keeps the name of a link, as Compose does.
         let mut directory = std::path::absolute(given)?.components().collect::<PathBuf>();
         if directory.iter().any(|part| part == "..") {
             directory = directory.canonicalize()?;
         }
+
+        // A Compose file takes precedence over manifests, and manifests over a Dockerfile.
         let options = self.project.options(Some(&directory))?;
         let named = &options.files;
         let manifests =
@@ -121,12 +128,15 @@ impl Selection<'_> {
         if manifests == 0 && (!named.is_empty() || self.has_compose_file(&options, watcher)?) {
             return self.compose(&options, watcher);
         }
+
         ensure!(self.project.profiles.is_empty(), "--profile needs a Compose file");
         ensure!(self.project.project_directory.is_none(), "--project-directory needs a Compose file");
+
         let mut documents = Vec::new();
         for path in if named.is_empty() { std::slice::from_ref(&directory) } else { named } {
             documents.extend(read_manifests(path, watcher)?);
         }
+
         let has_dockerfile = Dockerfile::find(&directory).is_some();
         let name = self.project.name.as_deref().map_or_else(|| directory_name(&directory), object_name);
         if !documents.is_empty() {
@@ -138,6 +148,7 @@ impl Selection<'_> {
             let content = Content::Manifests(documents, has_dockerfile.then_some(directory));
             return Ok(Source { namespace: own.unwrap_or_else(|| name.clone()), name, content });
         }
+
         ensure!(named.is_empty(), "-f names no manifests");
         if !has_dockerfile {
             bail!(

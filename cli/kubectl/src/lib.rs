@@ -145,9 +145,11 @@ pub fn block_on(command: RunningCommand<'_>) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
+
     let result = runtime.block_on(command).and_then(|()| request_log::check_warnings());
     // Do not wait for threads that still read the terminal.
     runtime.shutdown_background();
+
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) if error.is_broken_pipe() => ExitCode::SUCCESS,
@@ -162,6 +164,8 @@ pub fn block_on(command: RunningCommand<'_>) -> ExitCode {
 pub fn reorder_global_flags(arguments: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
     let mut arguments = arguments.into_iter();
     let mut out: Vec<OsString> = arguments.next().into_iter().collect();
+
+    // Collect the global flags up to the first other argument.
     let globals = <client_config::GlobalArgs as clap::Args>::augment_args(clap::Command::new("orlop"));
     let mut flags = Vec::new();
     while let Some(argument) = arguments.next() {
@@ -176,6 +180,7 @@ pub fn reorder_global_flags(arguments: impl IntoIterator<Item = OsString>) -> Ve
             flags.extend(arguments.next());
         }
     }
+
     out.extend(flags);
     out.extend(arguments);
     out

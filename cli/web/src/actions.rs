@@ -73,14 +73,18 @@ pub async fn run(stream: &mut Stream) -> Result<()> {
         return message("there is no such action; reload the page");
     };
     let session = Arc::clone(&stream.session);
+
     // The first preparation only names the objects. The requests must not be older than the states that guard them.
     let before = writes::desired_states(&session, &(action.prepare)(stream).await?.writes).await?;
     let Prepared { command, writes, risks, drain } = (action.prepare)(stream).await?;
+
+    // Try the writes as dry runs.
     let mut objects = Vec::new();
     for (index, write) in writes.iter().enumerate() {
         let is_tried = writes::dry_run(&session, &writes[..index], write).await?;
         objects.push(json!({"object": write.object, "method": write.method, "isTried": is_tried}));
     }
+
     let spec = match &drain {
         Some(drain) => PlanSpec { drain: drain.node.clone(), ..PlanSpec::default() },
         None => PlanSpec { writes: writes.clone(), ..PlanSpec::default() },
@@ -94,6 +98,8 @@ pub async fn run(stream: &mut Stream) -> Result<()> {
         Ok(report) => json!(report),
         Err(error) => json!({"verdict": "Unknown", "incomplete": error_text(&error.into())}),
     };
+
+    // Show the preview, and wait for the user to confirm it.
     let command = with_flags(&command, &session.flags);
     let evicted = drain.as_ref().map(|drain| &drain.pods);
     let preview =
@@ -102,9 +108,11 @@ pub async fn run(stream: &mut Stream) -> Result<()> {
     if stream.input.recv().await != Some(json!("confirm")) {
         return message("nothing was changed");
     }
+
     // Closing the tab must not leave half of the writes undone.
     let sending = async move { writes::send_all(&session, &writes, before).await };
     tokio::spawn(sending).await.map_err(admin::local_error)??;
+
     match drain {
         Some(drain) => drain.evict(stream).await,
         None => Ok(()),
