@@ -94,6 +94,7 @@ impl Registry for ManagerBuilder<'_> {
     fn add<C: Controller>(&mut self, new: impl FnOnce(&ControllerSettings) -> C) {
         let controller = Arc::new(new(self.settings));
         let types = self.watches.add(&controller, self.controllers.len());
+
         let stepped = Arc::clone(&controller);
         self.controllers.push(RegisteredController {
             name: C::NAME,
@@ -134,6 +135,8 @@ impl ControllerManager {
             CacheSnapshot::limit_unpacked(&mut snapshot, now);
             keys
         };
+
+        // Queue the affected keys, and collect the controllers that have work.
         let mut ready: Vec<ControllerIndex> = Vec::new();
         for (index, key) in keys {
             let Some(controller) = self.controllers.get(index) else { continue };
@@ -232,6 +235,8 @@ impl ControllerManager {
     pub(crate) fn plan(&self, index: ControllerIndex, key: &Key, cx: &mut Context) -> Plan {
         let Some(controller) = self.controllers.get(index) else { return Plan::default() };
         self.observe_clock(ClockReading { moment: cx.moment, wall: cx.now });
+
+        // Count the objects that the controller reads, starting with its live reads.
         let snapshot = Arc::clone(&self.snapshot.lock());
         let live = cx.live_reads.values().map(|result| match result {
             LiveReadResult::Listed(objects) => objects.len(),
@@ -239,17 +244,22 @@ impl ControllerManager {
         });
         let objects = Cell::new(live.sum());
         let cache = Cache::new(&snapshot, &controller.readable).counting(&objects);
+
         let before = snapshot.unpack_counts();
         let mut plan = (controller.reconcile)(&cache, key, cx);
+
         let has_unpacked = snapshot.make_room_since(&before, cx.now);
         drop(snapshot);
         if has_unpacked {
             CacheSnapshot::limit_unpacked(&mut self.snapshot.lock(), cx.now);
         }
+
+        // The more objects a reconcile has read, the longer its cooldown.
         if objects.get() >= MIN_OBJECTS_FOR_COOLDOWN {
             let objects = u32::try_from(objects.get()).unwrap_or(u32::MAX);
             plan.cooldown = COOLDOWN_PER_OBJECT.saturating_mul(objects).min(controller.max_cooldown);
         }
+
         plan
     }
 }

@@ -287,10 +287,12 @@ fn finalize(cache: &Cache, snapshot: &VolumeSnapshot, plan: &mut Plan) -> Option
             plan.events.push(EventInfo::warning(&subject, "SnapshotDeletePending", message));
             return None;
         }
+
         if content.deletes_data() {
             return (!content.is_terminating()).then(|| delete::<VolumeSnapshotContent>(&content.metadata));
         }
     }
+
     set_finalizer(snapshot, FINALIZER, false)
 }
 
