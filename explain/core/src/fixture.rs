@@ -121,6 +121,7 @@ impl Cluster {
             }
             _ => panic!("unknown step"),
         }
+
         render(&self.answer).lines().count() <= MAX_LINES
     }
 
@@ -153,16 +154,19 @@ impl Cluster {
         let (group, version) = split_api_version(api_version);
         let plural = plural(api_version, kind);
         let name = format!("{plural}.{group}");
+
         let names = json!({"kind": kind, "plural": plural, "singular": kind.to_lowercase()});
         let schema =
             json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
         let version = json!({"name": version, "served": true, "storage": true, "schema": schema, "subresources": {"status": {}}});
         let scope = if is_namespaced { "Namespaced" } else { "Cluster" };
+
         let definition = json!({
             "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition", "metadata": {"name": name},
             "spec": {"group": group, "scope": scope, "names": names, "versions": [version]},
             "status": {"acceptedNames": names, "conditions": [{"type": "Established", "status": "True"}]},
         });
+
         self.objects
             .insert(ObjectId::new("apiextensions.k8s.io", "CustomResourceDefinition", "", &name), definition);
     }
@@ -242,6 +246,7 @@ impl Cluster {
         self.with_state(|state, user| {
             let now = NOW.parse().expect("time");
             let mut observations = Observations::new();
+
             loop {
                 let input = Input { state, user, now, observations: &observations, can_observe: true, cache };
                 match answer::answer_with(registry, input, question).expect("valid question") {
@@ -278,6 +283,7 @@ impl Cluster {
     fn fix(&mut self) -> bool {
         let requests: Vec<_> =
             self.answer.recommended_fixes().iter().flat_map(|fix| fix.requests.clone()).collect();
+
         for request in &requests {
             match request.method.as_str() {
                 "POST" => self.put(request.body.clone()),
@@ -288,6 +294,7 @@ impl Cluster {
                 _ => drop(self.objects.remove(&request.object)),
             }
         }
+
         !requests.is_empty()
     }
 }
