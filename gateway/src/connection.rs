@@ -200,12 +200,14 @@ async fn read_client_hello(stream: &mut ClientSocket) -> Result<(Accepted, Vec<u
         if stream.read_buf(&mut consumed).await? == 0 {
             return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
         }
+
         let mut unread = &consumed[length..];
         while !unread.is_empty() && acceptor.read_tls(&mut unread)? > 0 {}
         if let Some(accepted) = acceptor.accept().map_err(|(error, _)| error)? {
             return Ok((accepted, consumed));
         }
     }
+
     Err("the ClientHello is too large".into())
 }
 
@@ -222,11 +224,13 @@ async fn serve_http(client: Arc<Client>, stream: Box<dyn Stream>) {
         // connection of HTTP/1.1.
         Box::pin(async move { Ok::<_, Infallible>(request::respond(client, request).await) })
     });
+
     let mut connection = pin!(HTTP.serve_connection_with_upgrades(TokioIo::new(stream.clone()), service));
     let mut check = pin!(tokio::time::sleep(CHECK_INTERVAL));
     let mut draining = pin!(rare_event::wait(client.draining.cancelled()));
     let mut watchdog = Watchdog::default();
     let mut is_draining = false;
+
     loop {
         let serve = poll_fn(|cx| match (connection.as_mut().poll(cx), stream.poll_send(cx)) {
             (Poll::Pending, Poll::Ready(Err(error))) => Poll::Ready(Err(error.into())),
@@ -244,6 +248,8 @@ async fn serve_http(client: Arc<Client>, stream: Box<dyn Stream>) {
             }
             () = check.as_mut() => check.as_mut().reset(Instant::now() + CHECK_INTERVAL),
         }
+
+        // Let the watchdog decide whether the connection stays open.
         let has_listener =
             client.guard.state.snapshot.load().router.listener(client.connection.listener).is_some();
         match watchdog.check(
@@ -273,6 +279,7 @@ impl Relay {
         if !host.admits_connection(client) || backend.is_some_and(|it| !it.admits_connection(client)) {
             return Err("the route does not allow the client".into());
         }
+
         let service = backend.and_then(|backend| backend.service.clone());
         let service = service.ok_or("the route has no valid backend")?;
         Ok(Relay {
@@ -289,6 +296,7 @@ impl Relay {
         let mut endpoint = None;
         self.metrics.connections.add(1);
         let activity = state.gates.begin(&state.snapshot.load(), &self.service);
+
         let relay = async {
             let mut backend =
                 self.connect(state, activity.as_deref(), connection.peer.address, &mut endpoint).await?;
@@ -296,6 +304,7 @@ impl Relay {
             tokio::io::copy_bidirectional(&mut stream, &mut backend).await
         };
         let result = relay.await;
+
         let Some(log) = &state.access_log else { return };
         let error = result.as_ref().err().map(ToString::to_string);
         let entry = Entry {
@@ -328,9 +337,12 @@ impl Relay {
             let endpoint = snapshot.upstream(&self.service).and_then(|it| it.pick(*last));
             let endpoint = endpoint.ok_or_else(|| io::Error::other("the service has no ready endpoints"))?;
             *last = Some(endpoint.address);
+
             if endpoint.address == self.destination || snapshot.router.may_loop(client, endpoint.address) {
                 return Err(io::Error::other("the endpoint is a listener of the gateway"));
             }
+
+            // Connect, and retry after a delay if that fails.
             let error = match endpoint.connect(self.is_decrypted, None).await {
                 Ok(stream) => {
                     endpoint.last_error.clear();
@@ -338,6 +350,7 @@ impl Relay {
                 }
                 Err(error) => error,
             };
+
             endpoint.last_error.set(&error.to_string());
             let delay = activity.and_then(|it| it.retry_delay(Outcome::NotProcessed));
             tokio::time::sleep(delay.or_else(|| retries.after(Outcome::NotProcessed)).ok_or(error)?).await;

@@ -42,9 +42,12 @@ pub(crate) async fn respond(client: Arc<Client>, request: Request<Incoming>) -> 
     let upgrade = head.extensions.remove::<OnUpgrade>();
     let is_grpc = message::is_grpc(&head);
     let is_http1 = head.version < Version::HTTP_2;
+
+    // Route the request, and run the checks of its route.
     let mut exchange = Exchange::begin(client.clone(), &head);
     let snapshot = client.guard.state.snapshot.load_full();
     let mut plan = plan(&client, &snapshot, &mut head, &mut exchange);
+
     let mut relayed = None;
     if matches!(plan.action, Ok(Action::Check(_))) {
         let checks =
@@ -52,6 +55,7 @@ pub(crate) async fn respond(client: Arc<Client>, request: Request<Incoming>) -> 
         // On the heap, so that the future of other requests does not grow.
         relayed = Box::pin(checks.run(&mut plan)).await;
     }
+
     // After the checks, so that a refused request starts no pod, and before the body is read.
     let resumed = match plan.action {
         Ok(Action::Forward(service, route)) => {
@@ -59,19 +63,24 @@ pub(crate) async fn respond(client: Arc<Client>, request: Request<Incoming>) -> 
         }
         _ => Ok(None),
     };
+
     let route = plan.route;
     let mut effects = plan.effects;
     let action = resumed.as_ref().map_err(|failure| *failure).and(plan.action);
     let current = resumed.iter().flatten().next().unwrap_or(&snapshot);
     let upstream = if let Ok(Action::Forward(name, _)) = &action { current.upstream(name) } else { None };
+
     let may_pause = !is_http1
         && incoming.size_hint().exact().is_none()
         && upstream.is_some_and(|upstream| upstream.protocol() == BackendProtocol::Http2);
     let body = RequestBody::new(incoming, route.and_then(|route| route.max_body_bytes), may_pause);
+
     // With HTTP/2, hyper would send a body even in the response to a HEAD request.
     let local =
         |body| Source::Gateway(if head.method == Method::HEAD { Full::default() } else { Full::new(body) });
     let is_relayed = relayed.is_some();
+
+    // Forward the request, or answer it locally.
     let result = match (action, upstream) {
         (Ok(Action::Forward(service, route)), Some(upstream)) => {
             for (service, head) in effects.mirrors.drain(..) {
@@ -97,16 +106,20 @@ pub(crate) async fn respond(client: Arc<Client>, request: Request<Incoming>) -> 
             response => response.map(|response| *response).ok_or(failure),
         },
     };
+
+    // Record the outcome, and turn a failure into a response.
     exchange.outcome = outcome_of(&result, &body).filter(|_| !is_relayed);
     let must_close = matches!(result, Err(Failure::BadRequest(_) | Failure::Misdirected | Failure::Connect));
     let mut response = result.unwrap_or_else(|failure| {
         exchange.error.get_or_insert_with(|| failure.to_string());
         effects.failure_response(failure, is_grpc).map(local)
     });
+
     effects.apply_to_response(response.headers_mut());
     if is_http1 && response.status() != StatusCode::SWITCHING_PROTOCOLS {
         finish_http1(&mut response, body, must_close || client.draining.is_cancelled(), is_relayed);
     }
+
     // Refusals must not use up the compressors.
     let is_forwarded = !is_relayed && matches!(response.body(), Source::Backend { .. });
     let gzip =
@@ -185,9 +198,11 @@ fn start_mirror(client: &Client, snapshot: &Snapshot, service: &str, mut head: P
     let worker = client.guard.worker;
     let endpoint = snapshot.upstream(service).and_then(|upstream| upstream.pick(None));
     let (Some(endpoint), Some(permit)) = (endpoint, budget.take(0)) else { return };
+
     head.headers.remove(header::UPGRADE);
     head.headers.remove(header::CONNECTION);
     let body = body.mirror(budget);
+
     tokio::spawn(tokio::time::timeout(MIRROR_TIMEOUT, async move {
         let _permit = permit;
         match endpoint.send(worker, head, body, true).await {
@@ -237,6 +252,7 @@ impl Forward<'_> {
             }
             self.send_with_retries(exchange).await
         };
+
         let received = tokio::select! {
             biased;
             received = send => Some(received?),
@@ -248,6 +264,8 @@ impl Forward<'_> {
             }
             return Err(Failure::Timeout);
         };
+
+        // Adapt the head of the response for the client.
         let Received { mut response, lease, deadline: attempt_deadline } = received;
         let is_switching = response.status() == StatusCode::SWITCHING_PROTOCOLS;
         let protocol = is_switching.then(|| upgrade::accepted(&self.head.headers, response.headers()));
@@ -257,12 +275,15 @@ impl Forward<'_> {
         }
         // The version of the backend must not decide whether the connection of the client stays open.
         *response.version_mut() = Version::HTTP_11;
+
+        // After an upgrade, a separate task relays the connection.
         if let Some(protocol) = protocol {
             let (requested, protocol) = upgrade.zip(protocol).ok_or(Failure::InvalidResponse)?;
             let upgrades = (requested, hyper::upgrade::on(&mut response));
             upgrade::set_headers(response.headers_mut(), protocol);
             tokio::spawn(relay_upgraded(self.client.clone(), exchange.activity.clone(), upgrades));
         }
+
         let timeout = deadline.into_iter().chain(attempt_deadline).min().map(timer);
         let read_timeout = self.timeouts.read.map(ReadTimeout::new);
         Ok(response.map(|body| Source::Backend { body, _lease: lease, timeout, read_timeout }))
@@ -282,10 +303,12 @@ impl Forward<'_> {
         let mut endpoint = preferred.or_else(|| self.upstream.pick(None)).ok_or(Failure::NoEndpoints)?;
         let mut body = self.body.next_attempt().ok_or(Failure::BackendUnavailable)?;
         let mut may_reuse = true;
+
         loop {
             exchange.endpoint = Some(endpoint.address);
             let deadline = self.timeouts.backend_request.and_then(|it| Instant::now().checked_add(it));
             let worker = self.client.guard.worker;
+
             // Any other request keeps waiting, because the node may return.
             let may_repeat = retries.allows_lost_connection() && matches!(body, BackendBody::Empty);
             let result = tokio::select! {
@@ -295,6 +318,8 @@ impl Forward<'_> {
                 () = expired(deadline) => Err(SendError::timeout()),
                 () = self.stalled() => Err(SendError::timeout()),
             };
+
+            // Record the outcome of this attempt.
             exchange.error = result.as_ref().err().map(|error| error_chain(&*error.cause));
             let outcome = match &result {
                 Ok((response, _)) => Outcome::Response(response.status()),
@@ -306,6 +331,8 @@ impl Forward<'_> {
                 Err(_) if outcome == Outcome::ReusedConnectionLost || self.body.failure().is_some() => {}
                 Err(_) => endpoint.last_error.set(exchange.error.as_deref().unwrap_or_default()),
             }
+
+            // Return the result, unless a retry is allowed and the body can be sent again.
             let delay = exchange.activity.as_ref().and_then(|it| it.retry_delay(outcome));
             let Some((delay, next)) =
                 delay.or_else(|| retries.after(outcome)).and_then(|it| Some((it, self.body.next_attempt()?)))
@@ -314,11 +341,13 @@ impl Forward<'_> {
                     result.map_err(|error| self.body.failure().unwrap_or(error.failure))?;
                 return Ok(Received { response, lease, deadline });
             };
+
             // After one connection from the pool has failed, the others are likely to fail too.
             (body, may_reuse) = (next, result.is_ok());
             drop(result);
             exchange.route_metrics().retries.add(1);
             tokio::time::sleep(delay).await;
+
             // The endpoints may have changed since the request arrived.
             let current = self
                 .client

@@ -130,6 +130,7 @@ impl Server {
         control.set_nonblocking(true)?;
         let parent = UnixStream::from_std(parent)?;
         let control = UnixListener::from_std(control)?;
+
         let server = self.clone();
         tokio::spawn(async move {
             server.clone().execute_commands(Channel(parent)).await;
@@ -139,6 +140,8 @@ impl Server {
             }
         });
         tokio::spawn(self.clone().evict_under_pressure());
+
+        // Accept control connections and sweep periodically, until the process drains.
         let mut sweeps = tokio::time::interval(SWEEP_INTERVAL);
         loop {
             tokio::select! {
@@ -153,6 +156,8 @@ impl Server {
                 () = self.state.draining.cancelled() => break,
             }
         }
+
+        // Wait for the open connections to end.
         drop(control);
         let drained = async {
             while self.state.metrics.open_connections.get() > 0 {
@@ -161,6 +166,7 @@ impl Server {
         };
         // After the timeout, the remaining connections end with the process.
         let _ = tokio::time::timeout(self.drain_timeout.get().copied().unwrap_or_default(), drained).await;
+
         // Leaves time to write the reply to the agent, and the last lines of the access log.
         tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
         Ok(())
@@ -177,8 +183,11 @@ impl Server {
             // Measuring takes a system call for each socket, and this thread also accepts connections.
             let short = (measuring * 10).clamp(SHORT_EVICTION_INTERVAL, EVICTION_INTERVAL);
             tokio::time::sleep(if is_close { short } else { EVICTION_INTERVAL }).await;
+
             let started = Instant::now();
             (used, measuring) = (self.memory.update(), started.elapsed());
+
+            // Evict the connections of clients that exceed their share.
             let evicted = self.state.clients.evict_surplus(self.memory.pressure() != Pressure::None);
             self.state.metrics.evicted_connections.add(evicted.len() as u64);
             if let Some(client) = evicted.first()
@@ -191,6 +200,7 @@ impl Server {
                     self.state.clients.limits.share()
                 );
             }
+
             // The memory of connections that were just evicted shows in the next measurement.
             let slow =
                 if evicted.is_empty() { self.state.clients.evict_backlog(self.memory.used()) } else { 0 };
@@ -224,12 +234,15 @@ impl Server {
                 let mut listeners = self.listeners.lock().await;
                 let current = self.state.snapshot.load_full();
                 let workers = self.workers.len();
+
                 // This thread accepts the connections, so it must not wait for a large configuration.
                 let compile = move || Snapshot::new(config, &current, workers);
                 let snapshot = tokio::task::spawn_blocking(compile).await?;
+
                 let previous = self.state.snapshot.swap(Arc::new(snapshot));
                 self.state.snapshot.load().abandon_endpoints_of(&previous);
                 self.state.gates.configure(&self.state.snapshot.load().config);
+
                 *listeners =
                     sockets.into_iter().map(|socket| self.listen(socket)).collect::<Result<_, _>>()?;
                 String::new()

@@ -77,9 +77,12 @@ async fn reconcile_until_shutdown(
     let run = async move {
         let mut supervisor = Supervisor::adopt(settings, stopped).await;
         let mut failures = BTreeMap::new();
+
         loop {
             let desired = config.borrow_and_update().clone();
             let previous = std::mem::replace(&mut failures, supervisor.reconcile(desired.clone()).await);
+
+            // Publish the result.
             let sockets = Some(BTreeSet::from_iter(supervisor.sockets.addresses()));
             progress.sockets.send_if_modified(|sent| std::mem::replace(sent, sockets.clone()) != sockets);
             let errors = failures
@@ -87,12 +90,15 @@ async fn reconcile_until_shutdown(
                 .map(|(address, reason)| ListenError { address: *address, reason: reason.clone() });
             progress.failures.send_replace(Some(errors.collect()));
             progress.applied.send_replace(desired);
+
+            // Report each failure only when it appears or changes.
             for (address, reason) in failures.iter().filter(|(key, reason)| previous.get(key) != Some(reason))
             {
                 let error = ListenError { address: *address, reason: reason.clone() };
                 warn!("{error}");
                 report(error);
             }
+
             tokio::select! {
                 changed = config.changed() => if changed.is_err() { return },
                 () = supervisor.process_lost() => {}
@@ -100,6 +106,7 @@ async fn reconcile_until_shutdown(
             }
         }
     };
+
     shutdown.run_until_cancelled(run).await;
 }
 
@@ -124,13 +131,17 @@ impl Supervisor {
         let mut sockets = Sockets::new(settings.netns.clone());
         let mut process = None;
         let mut obsolete = Vec::new();
+
+        // Keep one process that is current. All others are obsolete.
         for adopted in Process::adopt_all(&settings).await {
             sockets.adopt(adopted.sockets);
-            match adopted.is_current && process.is_none() {
-                true => process = Some(adopted.process),
-                false => obsolete.push(adopted.process),
+            if adopted.is_current && process.is_none() {
+                process = Some(adopted.process);
+            } else {
+                obsolete.push(adopted.process);
             }
         }
+
         Supervisor {
             settings,
             shutdown,
@@ -146,15 +157,19 @@ impl Supervisor {
     async fn reconcile(&mut self, config: Arc<Config>) -> BTreeMap<SocketAddr, String> {
         let mut failures = self.sockets.update(config.listeners.iter().map(|it| it.address).collect()).await;
         let addresses = self.sockets.addresses();
+
+        // Without a listening socket, no process is needed.
         if addresses.is_empty() {
             self.obsolete.extend(self.process.take());
             self.drain_obsolete(UNUSED_DRAIN_TIMEOUT).await;
             return failures;
         }
+
         let desired = Some((config.clone(), addresses.clone()));
         if self.process.is_some() && self.applied == desired {
             return failures;
         }
+
         match self.configure(config).await {
             Ok(()) => {
                 self.applied = desired;
@@ -165,12 +180,14 @@ impl Supervisor {
                 failures.extend(addresses.into_iter().map(|address| (address, reason.clone())));
             }
         }
+
         failures
     }
 
     /// Sends the configuration and the sockets to the process. Starts one if there is none, or if it fails.
     async fn configure(&mut self, config: Arc<Config>) -> io::Result<()> {
         let sockets = self.sockets.descriptors();
+
         if let Some(process) = self.process.take() {
             match process.configure(config.clone(), &sockets).await {
                 Ok(process) => {
@@ -180,6 +197,8 @@ impl Supervisor {
                 Err(error) => warn!(%error, "cannot configure the gateway process, restarting it"),
             }
         }
+
+        // Start a process, at most once per interval.
         tokio::time::sleep_until(self.earliest_start).await;
         self.earliest_start = Instant::now() + START_INTERVAL;
         let process = Process::start(&self.settings, self.shutdown.clone()).await?;

@@ -114,6 +114,8 @@ impl Upstream {
         let same_tls =
             |other: &Upstream| other.tls.as_ref().map(Arc::as_ptr) == tls.as_ref().map(Arc::as_ptr);
         let previous = previous.filter(|previous| previous.protocol == protocol && same_tls(previous));
+
+        // Reuse the endpoints that remain, together with their connection pools.
         let known: HashMap<_, _> =
             previous.iter().flat_map(|it| &it.endpoints).map(|it| (it.address, it)).collect();
         let endpoint = |&address: &SocketAddr| match known.get(&address) {
@@ -136,6 +138,7 @@ impl Upstream {
             }
         };
         let endpoints = service.endpoints.iter().map(endpoint).collect();
+
         let next = AtomicUsize::new(previous.map_or(0, |previous| previous.next.load(Ordering::Relaxed)));
         Upstream { protocol, tls, endpoints, next }
     }
@@ -208,6 +211,8 @@ impl Endpoint {
         let protocol = if is_upgrade { BackendProtocol::Http1 } else { self.protocol };
         let is_repeatable = head.method.is_idempotent() && matches!(body, BackendBody::Empty);
         let request = self.request(protocol, head, body).map_err(SendError::invalid_request)?;
+
+        // Take a connection from the pool, or open one.
         let may_reuse = may_reuse && protocol == self.protocol;
         let pooled = if may_reuse { self.take_from_pool(worker, is_repeatable) } else { None };
         let is_reused = pooled.is_some();
@@ -216,6 +221,7 @@ impl Endpoint {
             // On the heap, because a handshake needs much more state than a request.
             None => Box::pin(self.handshake(protocol, worker)).await.map_err(SendError::not_connected)?,
         };
+
         let result = match &mut sender {
             Sender::Http1(sender) => sender.try_send_request(request).await,
             Sender::Http2(sender, _) => sender.try_send_request(request).await,
@@ -244,6 +250,7 @@ impl Endpoint {
             Some(host) => host.clone(),
             None => HeaderValue::try_from(self.address.to_string())?,
         };
+
         let is_empty = matches!(body, BackendBody::Empty);
         match headers.get_mut(header::CONTENT_LENGTH) {
             // hyper would send any length with an empty body, and the backend would take the next request for that body.
@@ -254,6 +261,7 @@ impl Endpoint {
             }
             _ => {}
         }
+
         match protocol {
             BackendProtocol::Http1 => {
                 head.version = Version::HTTP_11;
@@ -272,6 +280,7 @@ impl Endpoint {
                 head.uri = Uri::from_parts(uri)?;
             }
         }
+
         Ok(Request::from_parts(head, body))
     }
 
@@ -300,6 +309,7 @@ impl Endpoint {
     async fn handshake(&self, protocol: BackendProtocol, worker: usize) -> Result<Sender, BoxError> {
         let alpn: &[u8] = if protocol == BackendProtocol::Http2 { b"h2" } else { b"http/1.1" };
         let stream = TokioIo::new(self.connect(true, Some(alpn)).await?);
+
         // An error of a connection also fails its requests, and is reported there.
         if protocol == BackendProtocol::Http1 {
             let (sender, connection) =
@@ -307,12 +317,15 @@ impl Endpoint {
             tokio::spawn(connection.with_upgrades());
             return Ok(Sender::Http1(sender));
         }
+
         let mut builder = http2::Builder::new(TokioExecutor::new());
         // Large enough for all streams, so that clients that do not read cannot block the others.
         builder.initial_connection_window_size(STREAM_WINDOW * (MAX_STREAMS as u32 + 1));
         builder.initial_stream_window_size(STREAM_WINDOW).max_send_buf_size(tcp::MAX_BUFFER);
         let (sender, connection) = builder.handshake(stream).await?;
         tokio::spawn(connection);
+
+        // An HTTP/2 connection is shared, so it joins the pool at once.
         let streams = Arc::new(());
         let pooled = Pooled::new(Sender::Http2(sender.clone(), streams.clone()));
         self.pools[worker].lock().push(pooled);
@@ -338,14 +351,18 @@ impl Endpoint {
                 None => Box::new(tcp::PlainStream(stream)),
             })
         };
+
         let result = tokio::time::timeout(CONNECT_TIMEOUT, connect).await.unwrap_or_else(|it| Err(it.into()));
         self.avoided.store(if result.is_ok() { 0 } else { AVOIDED_SWEEPS }, Ordering::Relaxed);
+
+        // A refused connection is expected while the endpoint is starting.
         if let Err(error) = &result
             && !(self.is_starting.load(Ordering::Relaxed) && error.kind() == io::ErrorKind::ConnectionRefused)
             && self.warnings.allows()
         {
             warn!(%error, "the gateway cannot connect to the endpoint {}", self.address);
         }
+
         result
     }
 }
@@ -389,12 +406,14 @@ impl SendError {
     fn from_hyper(error: TrySendError<Request<BackendBody>>, is_reused: bool) -> SendError {
         let is_unsent = error.message().is_some();
         let error = error.into_error();
+
         // Streams that a GOAWAY frame excludes were not processed either (RFC 9113, section 8.7).
         let is_refused = error.source().and_then(|it| it.downcast_ref::<h2::Error>()).is_some_and(|error| {
             error.is_remote()
                 && (error.reason() == Some(h2::Reason::REFUSED_STREAM)
                     || error.is_go_away() && error.reason() == Some(h2::Reason::NO_ERROR))
         });
+
         let (outcome, failure) = if is_unsent || is_refused {
             (Outcome::NotProcessed, Failure::BackendUnavailable)
         } else if error.is_parse() {
