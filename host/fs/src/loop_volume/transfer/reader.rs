@@ -58,6 +58,7 @@ struct Copies {
 fn walk(root: &OwnedFd, budget: &mut usize, is_cancelled: &AtomicBool) -> io::Result<Vec<Entry>> {
     let mut entries = Vec::new();
     let mut pending = vec![read_entry(&path_of(root).join("."), PathBuf::new())?];
+
     while let Some(entry) = pending.pop() {
         if entry.file_type() == FileType::Directory {
             let first = pending.len();
@@ -68,6 +69,7 @@ fn walk(root: &OwnedFd, budget: &mut usize, is_cancelled: &AtomicBool) -> io::Re
         }
         entries.push(entry);
     }
+
     Ok(entries)
 }
 
@@ -115,12 +117,15 @@ impl Reader {
     /// Lists all volumes at one point in time.
     pub fn list(&mut self, node: &Node, freeze_timeout: Duration) -> io::Result<&[Listing]> {
         (self.listings, self.copies) = (Vec::new(), None);
+
         // Fills the caches of the kernel, which shortens the freeze. It can fail while pods write.
         if let (Ok(listings), Some(since)) = (self.list_sources(&AtomicBool::new(false)), self.first_listed) {
             let changed = listings.iter().flat_map(|it| &it.entries).filter(|entry| entry.ctime >= since);
             // A thin volume cannot give space back while it is frozen. The check that counts is made then.
             let _ = (node.require_copy_space)(changed.map(|entry| entry.size).fold(0, u64::saturating_add));
         }
+
+        // Freeze the file systems, list them, and copy the files that have changed.
         let roots = self.sources.iter().flat_map(|source| &source.root).map(OwnedFd::try_clone);
         let roots = roots.collect::<io::Result<_>>()?;
         let (file, marker) = snapshot::create_freeze_marker(node.dir)?;
@@ -132,6 +137,7 @@ impl Reader {
             Ok((listings, offsets, clock_gettime(ClockId::RealtimeCoarse)))
         });
         fs::remove_file(marker)?;
+
         let (listings, offsets, time) = listed?;
         self.first_listed.get_or_insert((time.tv_sec, time.tv_nsec as i32));
         (self.listings, self.copies) = (listings, Some(Copies { file, offsets }));
@@ -143,12 +149,15 @@ impl Reader {
         let entry = self.listings.get(volume).and_then(|listing| listing.entries.get(entry));
         let entry = entry.filter(|entry| offset < entry.size).ok_or(ErrorKind::InvalidInput)?;
         let mut data = vec![0; (entry.size - offset).min(MAX_PART_BYTES as u64) as usize];
+
+        // Prefer the copy that was made during the freeze.
         if let Some(Copies { file, offsets }) = &self.copies
             && let Some(start) = offsets.get(&(volume, entry.inode))
         {
             file.read_exact_at(&mut data, start + offset)?;
             return Ok(Some(data));
         }
+
         let Some(file) = self.sources[volume].open(entry)? else { return Ok(None) };
         let read = file.read_exact_at(&mut data, offset);
         // A write changes the time before the data, so the check must follow the read.
@@ -176,6 +185,7 @@ impl Reader {
         let mut changed = Vec::new();
         let mut end = 0;
         let Some(since) = self.first_listed else { return Ok(offsets) };
+
         // A block volume is not frozen, so a copy would not be safer than a read.
         for (index, source) in self.sources.iter().enumerate().filter(|(_, source)| source.root.is_some()) {
             for entry in listings[index].entries.iter().filter(|entry| entry.size > 0 && entry.ctime >= since)
@@ -187,9 +197,12 @@ impl Reader {
                 });
             }
         }
+
         (node.require_copy_space)(end).map_err(|error| {
             io::Error::other(format!("cannot copy the files that are being written: {error}"))
         })?;
+
+        // Copy each file to its offset in the target.
         let mut buffer = vec![0; MAX_PART_BYTES];
         for (source, entry, start) in changed {
             let locked = || io::Error::other(format!("a pod holds a lease on {:?}", entry.path()));
@@ -201,6 +214,7 @@ impl Reader {
                 target.write_all_at(part, start + offset)?;
             }
         }
+
         Ok(offsets)
     }
 }
@@ -221,6 +235,7 @@ impl Source {
                 vec![root, Entry { links: 1, ..entry_of("device".into(), &metadata) }]
             }
         };
+
         let length = entries.iter().map(|entry| entry.size).fold(0, u64::saturating_add);
         if length / MAX_SPARSE_FACTOR > metadata.len() {
             let message = format!(
@@ -228,6 +243,7 @@ impl Source {
             );
             return Err(io::Error::other(message));
         }
+
         let layout = self.root.as_ref().map(|_| ext4::layout(&self.volume.open()?)).transpose()?;
         let (journal_blocks, inodes_per_group) =
             layout.map_or((0, 0), |it| (it.journal_blocks, it.inodes_per_group));

@@ -55,11 +55,13 @@ pub fn serve(node: &Node, input: impl Read, output: impl Write) -> io::Result<()
     let mut input = BufReader::new(input);
     let mut output = BufWriter::new(output);
     let mut session = Session { node, reader: None, writer: Err(WriterError::NotCreated) };
+
     loop {
         let (request, data) = match receive(&mut input) {
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Ok(()),
             frame => frame?,
         };
+
         match session.execute(request, &data, &mut output) {
             Ok(None) => continue,
             Ok(Some((response, data))) => send(&mut output, &response, &data)?,
@@ -129,6 +131,7 @@ impl Session<'_> {
                 (self.node.on_new_volume)();
             }
         }
+
         Ok(Some((Response::Done, Vec::new())))
     }
 
@@ -143,6 +146,7 @@ impl Session<'_> {
             Some(reader) => reader,
             None => Reader::open(volumes)?,
         };
+
         for listing in self.reader.insert(reader).list(self.node, freeze_timeout)? {
             send(output, &Response::Volume(listing.size), &[])?;
             listing
@@ -150,6 +154,7 @@ impl Session<'_> {
                 .iter()
                 .try_for_each(|entry| send(output, &Response::Entry(entry.clone()), &[]))?;
         }
+
         Ok(())
     }
 

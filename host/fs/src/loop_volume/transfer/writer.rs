@@ -86,10 +86,13 @@ impl Writer {
             Some(_) => return Err(io::Error::other(format!("{} already exists", volume.path().display()))),
             None => None,
         };
+
+        // The image has no name until it is committed.
         volume.create_dir()?;
         let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
         let image = lock(rustix::fs::open(volume.dir(), flags, Mode::from_raw_mode(0o600))?.into())?;
         disable_copy_on_write(&image);
+
         let layout = volume.layout_of_copy(size)?;
         let balloon =
             layout.is_thin.then(|| thin::format(&image, size.bytes, layout, identity)).transpose()?;
@@ -105,6 +108,7 @@ impl Writer {
             };
             (volume.content == Content::Ext4).then(mount).transpose()?
         };
+
         Ok(Self { volume, replaced, image, root, balloon, current: None, directories: Vec::new() })
     }
 
@@ -123,6 +127,8 @@ impl Writer {
     /// Adds a file whose directory was added before. A regular file must then get all its data.
     pub fn add(&mut self, entry: Entry) -> io::Result<()> {
         self.close_file()?;
+
+        // A block volume has no file system: its data goes directly into the image.
         let Some(root) = &self.root else {
             if entry.size > self.image.metadata()?.len() {
                 return Err(ErrorKind::StorageFull.into());
@@ -130,6 +136,7 @@ impl Writer {
             self.current = Some(OpenFile { entry, file: self.image.try_clone()?, written: 0 });
             return Ok(());
         };
+
         let (_parent, location) = locate(root, entry.path())?;
         match entry.file_type() {
             FileType::RegularFile => {
@@ -153,6 +160,7 @@ impl Writer {
                 set_metadata(root, &entry)?;
             }
         }
+
         Ok(())
     }
 
@@ -169,6 +177,7 @@ impl Writer {
     pub fn append(&mut self, data: &[u8]) -> io::Result<()> {
         let current = self.current.as_mut().filter(|it| it.written + data.len() as u64 <= it.entry.size);
         let OpenFile { file, written, .. } = current.ok_or(ErrorKind::InvalidInput)?;
+
         // Start of the data that is not written yet, and start of the next block of the file.
         let mut start = 0;
         let mut position = 0;
@@ -181,6 +190,7 @@ impl Writer {
             }
             position = end;
         }
+
         file.write_all_at(&data[start..], *written + start as u64)?;
         *written += data.len() as u64;
         Ok(())
