@@ -81,8 +81,10 @@ impl HeartbeatSender {
     async fn run(self, server: TunnelConfig) {
         let address = server.address.clone();
         let mut connector = ServerConnector::new(server);
+
         loop {
             self.watchdog.healthy().await;
+
             // The tunnel to the same server logs why it cannot be reached.
             if let Ok(channel) = connector.connect().await
                 && let Err(status) = self.send(channel, &address).await
@@ -90,6 +92,7 @@ impl HeartbeatSender {
             {
                 tokio::time::sleep(REFUSED_INTERVAL).await;
             }
+
             connector.back_off().await;
         }
     }

@@ -108,16 +108,19 @@ pub fn run(
         } else {
             EventRecorder::disabled()
         };
+
         let (writes, queue) = unbounded_channel();
         let mut tasks = tokio::task::JoinSet::new();
         let queue = Arc::new(tokio::sync::Mutex::new(queue));
         for _ in 0..MAX_PARALLEL_WRITES {
             tasks.spawn(run_write_worker(client.clone(), queue.clone()));
         }
+
         let hollow = Arc::new(HollowContext { config, client, recorder, next_ip: AtomicU32::new(1), writes });
         let shared = hollow.clone();
         tasks.spawn(async move { nodes::run(&shared.config, &shared.client).await });
         tasks.spawn(run_pods(hollow));
+
         shutdown.cancelled().await;
         tasks.shutdown().await;
         Ok(())
@@ -231,6 +234,7 @@ fn exited_status(container: &str, id: ContainerId) -> PodEvent {
         log_path: PathBuf::new(),
         labels: BTreeMap::new(),
     };
+
     // Sandboxes and containers that are missing in such an old listing are not affected.
     let began = Timestamp::UNIX_EPOCH;
     PodEvent::Relisted(RuntimePodStatus { began, sandboxes: Vec::new(), containers: vec![status] })
@@ -295,6 +299,7 @@ impl ActionExecutor for HollowExecutor {
                 let started = PodEvent::Started { container, outcome: Ok(()) };
                 let delay = hollow.config.start_delay;
                 let events = events.clone();
+
                 if delay.is_zero() {
                     return [started].into_iter().chain(exited).for_each(|event| events.send(event));
                 }
@@ -318,6 +323,7 @@ impl ActionExecutor for HollowExecutor {
             }
             PodAction::DeletePod { uid } => return self.write(pod, PodWrite::Delete(uid), events),
         };
+
         events.send(event);
     }
 }

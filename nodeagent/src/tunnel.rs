@@ -64,6 +64,7 @@ pub(crate) async fn maintain_tunnels(servers: watch::Receiver<Vec<TunnelConfig>>
 async fn maintain_tunnel(config: TunnelConfig, pods: Arc<PodManager>) {
     let server = config.address.clone();
     let mut connector = ServerConnector::new(config);
+
     loop {
         match connector.connect().await {
             Ok(channel) => {
@@ -77,6 +78,7 @@ async fn maintain_tunnel(config: TunnelConfig, pods: Arc<PodManager>) {
             }
             Err(error) => tracing::debug!(server, %error, "cannot open a tunnel, will retry"),
         }
+
         connector.back_off().await;
     }
 }
@@ -206,6 +208,7 @@ async fn serve_request(
             let pod = RunningBuildPod::new(pods.node.clone(), handle.pod(), sandbox)
                 .await
                 .map_err(to_http_error)?;
+
             let (client_io, server_io) = tokio::io::duplex(IMAGE_BUFFER_BYTES);
             tokio::spawn(image_services(pods)?.serve_build(Arc::new(pod), server_io));
             copy_bidirectional(Ok(client_io), incoming, frames).await

@@ -81,11 +81,14 @@ impl Builder {
         Box::pin(async move {
             let BuilderConfig { dir, images, blobs } = config;
             let cache = Arc::new(Cache::new(std::path::absolute(dir)?));
+
             let recovered = Arc::clone(&cache);
             let has_cache = tokio::task::spawn_blocking(move || eviction::recover(&recovered)).await??;
+
             let build_ended = Arc::new(Notify::new());
             let task =
                 tokio::spawn(eviction::maintain(Arc::clone(&cache), has_cache, Arc::clone(&build_ended)));
+
             Ok(Arc::new(Builder {
                 cache,
                 images,

@@ -153,12 +153,14 @@ impl Recorder {
     fn add_restarts(&mut self, sample: &Sample, values: &mut Values) {
         let started_at = *self.started_at.get_or_insert(sample.stats.at);
         let previous = std::mem::take(&mut self.attempts);
+
         for instance in &sample.instances {
             let key = (instance.pod.uid().to_owned(), instance.container.clone());
             // It is unknown when a pod from before the agent's start has had its restarts.
             let first = if instance.pod.creation_timestamp() > started_at { 0 } else { instance.attempt };
             let restarts = instance.attempt.saturating_sub(previous.get(&key).copied().unwrap_or(first));
             self.attempts.insert(key, instance.attempt);
+
             if restarts > 0 {
                 for subject in subjects(instance) {
                     values.add(&subject, Metric::Restarts, f64::from(restarts));

@@ -158,6 +158,7 @@ impl PodStateMachine {
     pub fn new(pod: Arc<Pod>, settings: Arc<NodeSettings>, now: Timestamp) -> Self {
         let started_at = pod::status(&pod).start_time.as_ref().map_or(now, |time| time.0);
         let containers = container::managed_containers(&pod);
+
         Self {
             terminal_phase: TerminalPhase::of(&pod),
             had_finished: pod::is_terminal(&pod),

@@ -144,6 +144,7 @@ impl BlobStore {
             let namespace = namespace.to_owned();
             let digest = digest.clone();
             let file = file.to_owned();
+
             self.blocking(move |store| {
                 let size = fs::metadata(&file).map_err(BlobError::Io)?.len();
                 match store.touch(&namespace, &digest) {
@@ -151,11 +152,14 @@ impl BlobStore {
                     Ok(_) | Err(BlobError::NotFound) => {}
                     Err(error) => return Err(error),
                 }
+
+                // Copy the file only if it cannot be linked.
                 let temp_path = store.temp_path()?;
                 if fs::hard_link(&file, temp_path.path()).is_err() {
                     disk_space::check(File::open(&store.dir)?, size)?;
                     fs::copy(&file, temp_path.path())?;
                 }
+
                 let actual = blob_file::digest_of(File::open(temp_path.path())?)?;
                 store.commit(temp_path.path(), &store.blobs_dir(&namespace)?, &digest, actual)
             })
@@ -212,6 +216,7 @@ impl BlobStore {
             if !name::is_namespace(&namespace) {
                 continue;
             }
+
             for (path, metadata) in files(&dir.path())? {
                 let hex = path.file_name().unwrap_or_default().to_string_lossy();
                 let Ok(digest) = Digest::from_hex(&hex) else { continue };
@@ -220,6 +225,7 @@ impl BlobStore {
                 blobs.push(StoredBlob { namespace: namespace.clone(), digest, size, age_seconds });
             }
         }
+
         Ok(Inventory { blobs })
     }
 
@@ -228,14 +234,18 @@ impl BlobStore {
         if actual != *expected {
             return Err(BlobError::WrongDigest { expected: expected.clone(), actual });
         }
+
+        // Sync the content before it appears under its digest.
         let file = File::open(path)?;
         file.sync_all()?;
+
         {
             let _names = blob_file::lock_names();
             file.set_modified(SystemTime::now())?;
             self.create_dir(dir)?;
             fs::rename(path, dir.join(expected.hex()))?;
         }
+
         // Another request may have created the parents without having synced them yet.
         let mut parents = dir.ancestors().take(4).filter(|dir| !dir.as_os_str().is_empty());
         Ok(parents.try_for_each(hostfile::sync_dir)?)

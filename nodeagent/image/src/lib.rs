@@ -216,6 +216,7 @@ impl ImageStore {
     pub fn open(config: ImageStoreConfig) -> Result<Arc<ImageStore>, ImageError> {
         let content = ContentStore::open(&config.content_dir)?;
         let layer_slots = Semaphore::new(config.parallel_layers.max(1));
+
         Ok(Arc::new(ImageStore {
             records: Mutex::default(),
             pulls: Mutex::default(),
@@ -256,10 +257,13 @@ impl ImageStore {
     pub fn find(&self, reference_text: &str) -> Result<Option<Arc<ImageRecord>>, ImageError> {
         let index = self.lock();
         let records = &index.records;
+
+        // The reference is either an image ID or a name.
         let hex = reference_text.strip_prefix("sha256:").unwrap_or(reference_text);
         if hex.len() == 64 && hex.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             return Ok(records.get(&format!("sha256:{hex}")).cloned());
         }
+
         let name = reference::parse(reference_text)?;
         let canonical = name.canonical();
         let found = records.values().filter(|record| !record.is_orphan()).find(|record| {
@@ -287,12 +291,14 @@ impl ImageStore {
         if let Some(record) = self.pack_on_demand(&name.to_string()).await? {
             return Ok(record);
         }
+
         // Pulls with different credentials are separate, because the registry may respond differently.
         let key = (name.to_string(), auth.clone());
         let cell = {
             let mut pulls = self.pulls.lock();
             Arc::clone(pulls.entry(key.clone()).or_default())
         };
+
         let outcome = cell
             .get_or_init(|| async {
                 let this = Arc::clone(self);
@@ -304,6 +310,8 @@ impl ImageStore {
             })
             .await
             .clone();
+
+        // Remove the finished pull, unless a later one has taken its place.
         let mut pulls = self.pulls.lock();
         if pulls.get(&key).is_some_and(|current| Arc::ptr_eq(current, &cell)) {
             pulls.remove(&key);
@@ -360,10 +368,12 @@ impl ImageStore {
     /// no such image.
     async fn pack_on_demand(self: &Arc<Self>, name: &str) -> Result<Option<Arc<ImageRecord>>, ImageError> {
         let Some(image) = self.self_images.lock().get(name).cloned() else { return Ok(None) };
+
         let mut packed = Arc::clone(&self.packed).lock_owned().await;
         if let Some(record) = self.find(name)?.filter(|_| packed.contains(name)) {
             return Ok(Some(record));
         }
+
         let store = Arc::clone(self);
         let name = name.to_owned();
         // The thread holds the lock, so that a caller who stops waiting does not allow a second build.
@@ -406,10 +416,12 @@ impl ImageStore {
             if record.last_used.is_some_and(|last| now.abs_diff(last) < 60) {
                 return;
             }
+
             let updated = Arc::new(ImageRecord { last_used: Some(now), ..ImageRecord::clone(record) });
             *record = Arc::clone(&updated);
             updated
         };
+
         if let Err(error) = self.content.write_record(&self.config.namespace, &updated) {
             tracing::debug!(%error, "cannot save the last-used time of an image");
         }
@@ -420,6 +432,8 @@ impl ImageStore {
         let mut index = self.lock();
         let records = &mut index.records;
         let mut record = ImageRecord { last_used: Some(Timestamp::now().as_second()), ..record };
+
+        // Merge with the existing record of the same image.
         if let Some(old) = records.get(&record.id) {
             let keep = |mine: &mut Vec<String>, theirs: &[String]| {
                 let earlier: Vec<String> =
@@ -437,6 +451,8 @@ impl ImageStore {
             record.unpinned = old.unpinned && !record.local;
             record.local |= old.local;
         }
+
+        // A tag names one image, so remove these tags from all others.
         let retagged: Vec<ImageRecord> = records
             .values()
             .filter(|old| old.id != record.id && old.tags.iter().any(|tag| record.tags.contains(tag)))
@@ -446,6 +462,7 @@ impl ImageStore {
                 ..ImageRecord::clone(old)
             })
             .collect();
+
         let record = Arc::new(record);
         self.content.write_record(&self.config.namespace, &record)?;
         for old in retagged {

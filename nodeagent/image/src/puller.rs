@@ -35,6 +35,8 @@ pub async fn pull(
 ) -> Result<Arc<ImageRecord>, ImageError> {
     let shared = Arc::clone(store);
     let lease = blocking(move || shared.content.lease()).await?;
+
+    // Try each source until one succeeds.
     let mut errors = Vec::new();
     for source in repository::sources(store, name, auth).await? {
         match pull_from(store, source, name).await {
@@ -45,6 +47,8 @@ pub async fn pull(
             }
         }
     }
+
+    // All sources have failed. Release the lease, so that their layers can be collected.
     drop(lease);
     let shared = Arc::clone(store);
     if let Err(error) = blocking(move || shared.content.collect_garbage_if_short()).await {
@@ -62,12 +66,15 @@ async fn pull_from(
     // This comes first, so that an image never gets the UID of a later namespace.
     let owner = repository.owner().await?;
     let image = repository.resolve(requested).await?;
+
+    // Download the layers in parallel. They are unpacked in order.
     let diff_ids = &image.configuration.rootfs.diff_ids;
     let layers = ContentStore::layer_names(owner.as_ref(), diff_ids)?;
     let pull = LayerPull { store, repository: &repository, names: &layers, unpacked: watch::Sender::new(0) };
     let fetches: FuturesUnordered<_> =
         (0..layers.len()).map(|index| pull.pull(index, &diff_ids[index], &image.layers[index])).collect();
     fetches.try_collect::<()>().await?;
+
     let names = ImageNames {
         tags: if requested.digest.is_some() { Vec::new() } else { vec![requested.to_string()] },
         digests: vec![requested.with_digest(&image.digest)],
@@ -88,11 +95,14 @@ fn register(
 ) -> Result<Arc<ImageRecord>, ImageError> {
     let names = ImageNames { manifest: Some(store.content.put_blob(&image.manifest)?), ..names };
     let mut record = archive::image_record(store, &image.config, image.configuration, layers, names)?;
+
     if let Some(owner) = owner {
         let id = ContentStore::image_id(&owner, &Digest::of(&image.config)).to_string();
         record.owner = Some(owner);
         record.config = Some(std::mem::replace(&mut record.id, id));
     }
+
+    // Layers that are cached for other nodes count towards the size of the image.
     for layer in image.layers.into_iter().filter(|_| repository.is_public) {
         if let Ok(cached) = store.layer_cache.open(&layer.digest)
             && !record.cached_layers.contains(&layer.digest.to_string())
@@ -101,6 +111,7 @@ fn register(
             record.cached_layers.push(layer.digest.to_string());
         }
     }
+
     store.register(record)
 }
 
@@ -116,8 +127,10 @@ impl LayerPull<'_> {
             }
             None => None,
         };
+
         // The sender lives as long as `self`.
         let _ = self.unpacked.subscribe().wait_for(|count| *count == index).await;
+
         if let Some((file, layer_lock)) = fetched {
             let store = Arc::clone(self.store);
             let names = self.names[..=index].to_vec();
@@ -132,6 +145,7 @@ impl LayerPull<'_> {
             })
             .await?;
         }
+
         self.unpacked.send_replace(index + 1);
         Ok(())
     }
@@ -141,12 +155,14 @@ impl LayerPull<'_> {
         if let Some(file) = self.repository.local_blob(digest).await {
             return Ok(file);
         }
+
         let cache = &self.store.layer_cache;
         let is_public = self.repository.is_public;
         let path = self.store.content.download_path(&self.names[index], digest);
         let mut announcements = Vec::new();
         let announce = |state| announcements.extend(is_public.then(|| cache.announce(digest, state)));
         let file = self.repository.download((digest, size), &path, announce).await?;
+
         if is_public {
             cache.add(digest, &path).map_err(ImageError::io("keep a layer for other nodes"))?;
         }
@@ -159,16 +175,20 @@ impl LayerPull<'_> {
         let store = self.store;
         let slots =
             if self.repository.namespace.is_some() { &store.cluster_slots } else { &store.layer_slots };
+
         while !store.content.has_layer(name) {
             let slot = slots.acquire().await;
             let slot = slot.map_err(|_| ImageError::Registry("the image store is closed".to_owned()))?;
+
             if let Some(layer_lock) = store.content.try_lock_layer(name)? {
                 return Ok((!store.content.has_layer(name)).then_some((slot, layer_lock)));
             }
+
             // Release the slot for other layers while waiting.
             drop(slot);
             tokio::time::sleep(LAYER_POLL_INTERVAL).await;
         }
+
         Ok(None)
     }
 }

@@ -104,6 +104,7 @@ impl PodNetwork {
         Box::pin(async move {
             let used = existing.iter().flat_map(|pod| pod.ips.iter().map(|ip| (*ip, pod.sandbox.clone())));
             let ipam = HostLocalIpam::new(used);
+
             Ok(PodNetwork {
                 netns: netns.map(Path::to_owned),
                 netlink: Netlink::open(netns)?,
@@ -126,14 +127,18 @@ impl PodNetwork {
             if cidrs.is_empty() || *current == cidrs {
                 return Ok(());
             }
+
             enable_forwarding(self.netns.as_deref(), cidrs)?;
             self.restore_source_filter().await?;
+
+            // Reconnect the pods that were already running.
             let existing = std::mem::take(&mut *self.existing.lock());
             for pod in existing {
                 if let Err(error) = self.connect_node_end(cidrs, &link_name(&pod.sandbox), &pod.ips).await {
                     tracing::warn!(sandbox = pod.sandbox, %error, "cannot connect a running pod to the network again");
                 }
             }
+
             self.ensure_probe_device(cidrs).await?;
             *current = cidrs.to_vec();
             Ok(())
@@ -184,16 +189,20 @@ impl PodNetwork {
             if ips.is_empty() {
                 return Ok(inside.0.up(1).await?);
             }
+
             let cidrs = self.pod_cidrs().await?;
             let link = link_name(sandbox);
             // The filter comes first: the pod must not send a single packet without it.
             for ip in ips {
                 self.allow_source((link.clone(), *ip)).await?;
             }
+
+            // Create the veth pair, with one end in the pod's network namespace.
             let file = File::open(netns).map_err(NetError::of("open the pod's network namespace"))?;
             let node_end = VethEnd { name: &link, mac: Some(GATEWAY_MAC) };
             let pod_end = VethEnd { name: "eth0", mac: Some(mac(ips)) };
             self.netlink.add_veth(node_end, None, pod_end, file.as_raw_fd()).await?;
+
             self.connect_node_end(&cidrs, &link, ips).await?;
             Ok(connect_pod_end(&inside.0, ips).await?)
         })
@@ -361,6 +370,8 @@ impl PodNetwork {
             let foreign = BTreeSet::from_iter(foreign.iter().map(|it| it.cidr));
             let wanted = BTreeSet::from_iter(wanted.iter().copied().filter(|it| !foreign.contains(&it.cidr)));
             let installed = BTreeSet::from_iter(installed);
+
+            // Attempt every change, and return the first error.
             let mut outcome = Ok(());
             for route in installed.difference(&wanted) {
                 outcome = outcome.and(routes::delete(&self.netlink, *route).await);

@@ -205,12 +205,14 @@ pub fn firewall_exceptions(network: &LocalNetwork, api_port: u16) -> FirewallExc
         Match::Destination(Ipv4Net::from(network.bridge_ip).into()),
         Match::Port(Transport::Tcp, api_port),
     ];
+
     let rules = vec![
         // With the module `br_netfilter`, frames between the nodes pass these chains too.
         AcceptRule { hook: FilterHook::Forward, matches: vec![Match::InputLink(bridge())] },
         AcceptRule { hook: FilterHook::Forward, matches: vec![Match::OutputLink(bridge())] },
         AcceptRule { hook: FilterHook::Input, matches: api_server },
     ];
+
     FirewallExceptions::new(None, &network.bridge, rules)
 }
 

@@ -316,6 +316,7 @@ impl PathSelector {
         if self.selected.is_some_and(Path::is_direct) {
             return None;
         }
+
         let mut direct = self.candidates.iter().filter(|(path, _)| path.is_direct()).map(|(_, it)| it);
         Some(if now - self.search_since < SETTLING_TIME || direct.clone().any(Candidate::is_usable) {
             NoDirectPath::Probing
