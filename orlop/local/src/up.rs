@@ -407,6 +407,7 @@ impl LocalCluster {
 fn check_server_count(layout: &DataDir, subprocesses: usize) -> Result<()> {
     let existing = std::fs::read_dir(layout.servers()).map_or(0, |servers| servers.flatten().count());
     let root = layout.root().display();
+
     if subprocesses > 0 && layout.store().exists() {
         bail!(
             "the cluster in {root} has one server; start it without --servers, or choose another directory with --data-dir"
@@ -417,6 +418,7 @@ fn check_server_count(layout: &DataDir, subprocesses: usize) -> Result<()> {
             "the cluster in {root} has {existing} servers; start it with --servers {existing}, or choose another directory with --data-dir"
         );
     }
+
     Ok(())
 }
 

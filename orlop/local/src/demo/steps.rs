@@ -186,12 +186,14 @@ async fn wait_for_verdict(demo: &DemoCluster, is_expected: fn(Verdict) -> bool) 
         namespace: NAMESPACE.to_owned(),
         ..Question::default()
     };
+
     let deadline = std::time::Instant::now() + timeouts::scaled(VERDICT_TIMEOUT);
     loop {
         let answer = admin::why::ask(&demo.client, &question).await?;
         if is_expected(answer.verdict) {
             return Ok(answer);
         }
+
         if std::time::Instant::now() > deadline {
             bail!("unexpected answer: {}", explain_types::render::render(&answer).trim_end());
         }
@@ -222,6 +224,7 @@ fn kill_main_process(pod_uid: &str) -> Result<u32> {
         let Ok(pid) = process.file_name().to_string_lossy().parse::<u32>() else { continue };
         let cgroups = std::fs::read_to_string(process.path().join("cgroup")).unwrap_or_default();
         let command = std::fs::read(process.path().join("cmdline")).unwrap_or_default();
+
         if cgroups.contains(pod_uid) && String::from_utf8_lossy(&command).contains("workload") {
             nix::sys::signal::kill(
                 nix::unistd::Pid::from_raw(pid.try_into()?),
@@ -230,6 +233,7 @@ fn kill_main_process(pod_uid: &str) -> Result<u32> {
             return Ok(pid);
         }
     }
+
     bail!("no process found in the pod's cgroup")
 }
 
