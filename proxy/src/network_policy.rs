@@ -131,6 +131,7 @@ impl PolicyEnforcer {
     ) -> Result<PolicyEnforcer, PolicyError> {
         let open = |cidrs: &ClusterCidrs| PolicyFilter::open(config.netns.as_deref(), cidrs.family());
         let filters = config.cidrs.iter().map(open).collect::<Result<_, _>>().map_err(PolicyError::Open)?;
+
         Ok(PolicyEnforcer {
             events: EventRecorder::new(informers.client(), "network-policy", Some(&config.node_name)),
             local_pods: informers.get(ListScope::fields(format!("spec.nodeName={}", config.node_name))),
@@ -205,12 +206,14 @@ impl PolicyEnforcer {
             if addresses.is_empty() || !addresses.iter().all(is_filtered) {
                 return Err(PolicyError::Addresses(addresses.to_vec()));
             }
+
             {
                 let mut sandboxes = self.sandboxes.lock();
                 // The address is released a moment before its former sandbox is removed here.
                 sandboxes.retain(|_, (used, _)| !used.iter().any(|it| addresses.contains(it)));
                 sandboxes.insert(sandbox.to_owned(), (addresses.to_vec(), pod));
             }
+
             with_timeout(self.sync(addresses)).await.inspect_err(|_| self.outdated.notify_one())
         })
     }

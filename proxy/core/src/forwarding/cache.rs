@@ -41,14 +41,18 @@ impl ResponseCache {
         if ttl_seconds == 0 || response.len() > MAX_RESPONSE_BYTES {
             return;
         }
+
         let expires = now + Duration::from_secs(ttl_seconds.min(MAX_TTL_SECONDS).into());
         let key = Arc::<str>::from(key);
         let entry = Entry { response: response.into(), stored: now, expires };
+
         self.bytes += entry.bytes(&key);
         match self.entries.insert(key.clone(), entry) {
             Some(replaced) => self.bytes -= replaced.bytes(&key),
             None => self.order.push_back(key),
         }
+
+        // Evict from the front while the cache is too large or its oldest entry has expired.
         while let Some(oldest) = self.order.front()
             && (self.bytes > MAX_BYTES || self.get(oldest, now).is_none())
         {
