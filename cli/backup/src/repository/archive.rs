@@ -12,7 +12,7 @@ use rustic_core::repofile::SnapshotFile;
 use rustic_core::{BackupOptions, ParentOptions, ReadSource, ReadSourceEntry, RusticResult};
 use transfer::{Entry, FileType};
 
-use super::{HOST, Repository, failed, tree_of, volume_path};
+use super::{CLUSTER_DIR, HOST, Repository, failed, tree_of, volume_path};
 use crate::tree::to_node;
 
 type Data = Box<dyn Read + Send>;
@@ -75,7 +75,11 @@ impl Repository {
         if position != time {
             snapshot.label = position.to_string();
         }
+
+        // Files with the size and time of those in the parent are not read. That suits volumes, but the time of a
+        // cluster's files is only that of the backup, and says nothing about their content.
         let parent = self.snapshots_of(path).last().map(|parent| parent.id.to_hex().to_string());
+        let parent = parent.filter(|_| path != CLUSTER_DIR);
         // In rustic_core 0.13, `ignore_inode` has the opposite effect: it compares inode numbers. Without that, files
         // with the same size and times are mistaken for each other after their directories were swapped.
         let parents =

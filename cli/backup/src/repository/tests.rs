@@ -100,9 +100,9 @@ fn backups_are_incremental_and_expire() {
     let latest = [write(&mut repository, b"later".into(), manifest)];
     assert_eq!(keep(&mut repository, 1), latest);
 
-    // Backups of other clusters do not expire. The states differ in size, because all have the same time.
-    let [_, foreign] = [("a", "own"), ("b", "foreign")].map(|(id, state)| {
-        write(&mut repository, state.into(), Manifest { cluster: cluster(id), ..Manifest::default() })
+    // Backups of other clusters do not expire. These two have files of the same time and size.
+    let [_, foreign] = ["a", "b"].map(|id| {
+        write(&mut repository, id.into(), Manifest { cluster: cluster(id), ..Manifest::default() })
     });
     let empty = Manifest { cluster: cluster("a"), ..Manifest::default() };
     let newest = write(&mut repository, b"empty".into(), empty);
