@@ -1,8 +1,8 @@
 //! Checks the URLs that a registry sends: redirects, token realms and locations of uploads.
 //!
-//! Whoever names an image chooses the registry. It must not remove the encryption, except for downloads of blobs, or
-//! direct requests to the services of this host or to a cloud's metadata service. Host names other than `localhost` are
-//! not resolved for this check.
+//! A registry is not trusted, because any author of a pod can choose it. So it cannot direct a request to a service of
+//! this host or to a cloud's metadata service, and it can redirect from HTTPS to HTTP only the download of a blob. Host
+//! names other than `localhost` are not resolved for this check.
 
 use std::net::IpAddr;
 
