@@ -30,6 +30,9 @@ async fn unauthenticated_connections_only_displace_each_other() {
     let mut robot = cluster.client(None).await.with_token(&token);
     assert_eq!(robot.get("/api").await.0, StatusCode::OK);
     let mut admin = cluster.admin_client().await;
+    // With TLS 1.3, the client's handshake ends before the server has read its certificate. A response proves that it has.
+    assert_eq!(admin.get("/api").await.0, StatusCode::OK);
+
     // Start handshakes without completing them.
     let mut unfinished = Vec::new();
     for _ in 0..40 {
