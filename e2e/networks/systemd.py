@@ -1,11 +1,17 @@
 """`systemctl` and `journalctl` for the hosts of a lab. They run the services in /etc/systemd/system.
 
-Each active service has a supervisor process. Commands and flags that are not implemented fail.
+`lab power` uses `boot` and `shutdown`. Each active service has a supervisor process.
+Commands and flags that are not implemented fail.
 """
-import argparse, glob, json, os, re, shlex, shutil, signal, subprocess, sys, threading, time
+import argparse, contextlib, glob, json, os, re, shlex, shutil, signal, subprocess, sys, threading, time
 
 UNITS, RUN, JOURNAL = '/etc/systemd/system', '/run/systemd/lab', '/var/log/units'
 WANTS = f'{UNITS}/multi-user.target.wants'
+RC_LOCAL = '/etc/rc.local'
+# Exists while the host shuts down.
+STOPPING = f'{RUN}/stopping'
+# Seconds between SIGTERM and SIGKILL for the processes that are left after all units have stopped.
+FINAL_TIMEOUT = 10
 PATH = '/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin'
 INACTIVE = {'ActiveState': 'inactive', 'SubState': 'dead', 'MainPID': 0, 'NRestarts': 0, 'ExecMainStatus': 0}
 # Signals after which systemd counts an exit as clean.
@@ -218,7 +224,9 @@ def systemctl(words):
     if verb == 'daemon-reload':
         daemon_reload()
     elif verb == 'is-system-running':
-        print('running')
+        is_stopping = os.path.exists(STOPPING)
+        print('stopping' if is_stopping else 'running')
+        sys.exit(int(is_stopping))
     elif verb == 'default':
         verb, units = 'start', sorted(os.path.basename(path) for path in glob.glob(f'{WANTS}/*'))
     elif verb in ('is-active', 'is-enabled'):
@@ -255,8 +263,65 @@ def journalctl(words):
     sys.stdout.writelines(lines[max(0, len(lines) - flags.lines):])
 
 
+# === Boot and shutdown ===
+
+def boot(_):
+    """Runs /etc/rc.local, and starts the enabled units. As in systemd, they also start if the script fails."""
+    if os.access(RC_LOCAL, os.X_OK):
+        with open(f'{JOURNAL}/rc-local.service', 'a') as log:
+            script = subprocess.run(['sh', '-c', RC_LOCAL], env={'PATH': PATH}, cwd='/', stdin=subprocess.DEVNULL,
+                                    stdout=log, stderr=log, start_new_session=True)
+        if script.returncode:
+            print(f'{RC_LOCAL} failed. See "journalctl -u rc-local" for details.', file=sys.stderr)
+
+    systemctl(['default'])
+
+
+def send(pid, number):
+    """Sends a signal, and returns whether a process has received it."""
+    with contextlib.suppress(ProcessLookupError):
+        os.kill(pid, number)
+        return True
+    return False
+
+
+def stop_all():
+    """Stops all units at the same time, except that a unit stops before those that it names in `After`."""
+    signalled = set()
+    while True:
+        units = [os.path.basename(path).removesuffix('.state') for path in glob.glob(f'{RUN}/*.state')]
+        supervisors = {unit: state(unit).get('Supervisor') for unit in units}
+        active = {unit for unit, pid in supervisors.items() if pid and send(pid, 0)}
+        if not active:
+            return
+
+        needed = {name for unit in active for line in (settings(unit) or {}).get('After', []) for name in line.split()}
+        # If all are needed, their order has a cycle.
+        for pid in {supervisors[unit] for unit in active - needed or active} - signalled:
+            send(pid, signal.SIGTERM)
+            signalled.add(pid)
+        time.sleep(0.05)
+
+
+def shutdown(_):
+    """Stops all units, and then asks all other processes of the host to exit."""
+    # Outside of a host, the signal to -1 would reach all processes of the real machine.
+    if not os.path.exists('/run/boot_id'):
+        fail('this is not a host of a lab')
+
+    save(STOPPING, True)
+    stop_all()
+
+    send(-1, signal.SIGTERM)
+    send(-1, signal.SIGCONT)
+    deadline = time.monotonic() + FINAL_TIMEOUT
+    while send(-1, 0) and time.monotonic() < deadline:
+        time.sleep(0.05)
+
+
 if __name__ == '__main__':
     for directory in (RUN, JOURNAL):
         os.makedirs(directory, exist_ok=True)
-    programs = {'systemctl': systemctl, 'journalctl': journalctl, 'supervise': lambda words: Supervisor(*words).run()}
+    programs = {'systemctl': systemctl, 'journalctl': journalctl, 'supervise': lambda words: Supervisor(*words).run(),
+                'boot': boot, 'shutdown': shutdown}
     programs[sys.argv[1]](sys.argv[2:])
