@@ -1,9 +1,12 @@
 """Machines of a lab: hosts, routers and the internet. Each is a set of namespaces that ends with its process 1."""
-import glob, os, re, shlex, signal, stat, subprocess, sys, time
+import contextlib, glob, os, re, shlex, signal, stat, subprocess, sys, time
+
+import disks
 
 DIR = os.path.realpath(os.environ.get('LAB_DIR', '/var/tmp/orlop-lab'))
 SOURCES = os.path.dirname(os.path.realpath(__file__))
 SELF = [sys.executable, f'{SOURCES}/lab']
+SYSTEMD = [sys.executable, f'{SOURCES}/systemd.py']
 # Home directory of root on a host.
 HOME = '/var/lib/root'
 
@@ -15,6 +18,7 @@ if [ -d "$2/lib" ]; then
         mount -t overlay overlay -o "lowerdir=/$path,upperdir=$2/${path##*/},workdir=$2/${path##*/}.work" "/$path"
     done
     mount --bind "$2/lib" /var/lib; mount --bind "$2/log" /var/log; mount -t tmpfs tmpfs /run
+    if [ -f "$2/disk" ]; then mount -t ext4 -o loop,noinit_itable "$2/disk" "$2/data"; fi
     cat /proc/sys/kernel/random/uuid >/run/boot_id; mount --bind /run/boot_id /proc/sys/kernel/random/boot_id
     mkdir -p /run/proc /run/systemd/system; mount -t proc proc /run/proc; mount --make-rshared /
 fi
@@ -64,16 +68,45 @@ def power_on(machine):
     configure(machine, 'ip link set lo up; sysctl -qw net.ipv6.conf.default.accept_dad=0')
 
 
-def power_off(machine):
+def power_off(machine, keep_unsynced=False):
+    """Kills all processes of a machine, and removes its cgroups. `release_disk` must follow before it starts again."""
     pid = init_pid(machine)
-    roots = cgroup_roots(machine, pid)
-    if pid:
-        os.kill(int(pid), signal.SIGKILL)
-    while init_pid(machine):
-        time.sleep(0.05)
+    image = f'{DIR}/{machine}/disk'
+    roots = record_cgroup_roots(machine, pid)
+
+    with contextlib.ExitStack() as stack:
+        file_systems = disks.open_file_systems(stack, image, pid) if pid and os.path.exists(image) else []
+        # Before the processes end, because the kernel then unmounts their file systems, which syncs them.
+        if file_systems and not keep_unsynced:
+            disks.discard_unsynced(file_systems[0])
+        if pid:
+            os.kill(int(pid), signal.SIGKILL)
+        while init_pid(machine):
+            disks.thaw(file_systems)
+            time.sleep(0.05)
+        disks.thaw(file_systems)
+
     for root in roots:
         for top in glob.glob(f'/sys/fs/cgroup{root}') + glob.glob(f'/sys/fs/cgroup/*{root}'):
             subprocess.run(['find', top, '-depth', '-type', 'd', '-delete'], stderr=subprocess.DEVNULL)
+
+
+def release_disk(host):
+    """Waits until the kernel has unmounted the disk of a host that is off, if it has one."""
+    image = f'{DIR}/{host}/disk'
+    if os.path.exists(image) and not disks.release(image):
+        fail(f'{image} is still in use; end the processes that have opened files of {host} from outside')
+
+
+def record_cgroup_roots(machine, pid):
+    """Returns the cgroups of all boots. They are recorded, because the disk of a host that is off cannot be read."""
+    path = f'{DIR}/{machine}/cgroups'
+    recorded = set(read(path).split()) if os.path.exists(path) else set()
+    added = cgroup_roots(machine, pid) - recorded
+    if added:
+        with open(path, 'a') as file:
+            print(*added, file=file)
+    return recorded | added
 
 
 def cgroup_roots(machine, pid):
@@ -88,13 +121,14 @@ def cgroup_roots(machine, pid):
         return found
 
     processes = glob.glob(f'/proc/{pid}/root/proc/[0-9]*/cgroup') if pid else []
-    nodes = glob.glob(f'{DIR}/{machine}/data/*/nodes/*/agent.json') + glob.glob(f'{DIR}/{machine}/lib/*/nodes/*/agent.json')
+    directory = f'/proc/{pid}/root{DIR}/{machine}' if pid else f'{DIR}/{machine}'
+    nodes = [path for name in ('data', 'lib') for path in glob.glob(f'{directory}/{name}/*/nodes/*/agent.json')]
     # The lab itself can run in a pod.
     return roots(processes + nodes) - roots(['/proc/self/cgroup'])
 
 
 def enter(machine):
-    pid = init_pid(machine) or fail(f'{machine} does not exist; see `lab hosts`')
+    pid = init_pid(machine) or fail(f'{machine} is off or does not exist; see `lab hosts`')
     path = '/usr/local/bin:' + os.environ['PATH'] + ':/usr/sbin:/sbin'
     return ['nsenter', f'--target={pid}', '--net', '--uts', '--ipc', '--mount', '--pid', f'--wdns={os.getcwd()}',
             'env', '-u', 'KUBECONFIG', f'HOME={HOME}', f'PATH={path}', f'LAB_DIR={DIR}']
@@ -107,10 +141,13 @@ def configure(machine, script, stdin=None):
         fail(f'cannot configure {machine}: {script}')
 
 
-def create_disk(host, orlop):
+def create_disk(host, orlop, size):
+    """Creates the files of a host. With a size, its data directories are on a file system of their own."""
     root = f'{DIR}/{host}'
     for path in 'etc/systemd/system etc.work bin bin.work lib/root log data/orlop data/orlop-agent'.split():
         os.makedirs(f'{root}/{path}')
+    if size:
+        disks.create(f'{root}/disk', size, f'{root}/data')
     # Cgroups are named after the real path of the data directory, so that must differ between hosts.
     for name in ('orlop', 'orlop-agent'):
         os.symlink(f'{root}/data/{name}', f'{root}/lib/{name}')
@@ -118,10 +155,10 @@ def create_disk(host, orlop):
         os.symlink(os.path.realpath(orlop), f'{root}/bin/orlop')
     # Hides what is installed on the real machine. For overlayfs, the character device 0:0 is a deleted file.
     os.setxattr(f'{root}/etc/systemd/system', 'trusted.overlay.opaque', b'y')
-    for path in ['etc/orlop'] + ['bin/orlop'] * (not orlop):
+    for path in ['etc/orlop', 'etc/rc.local'] + ['bin/orlop'] * (not orlop):
         os.mknod(f'{root}/{path}', stat.S_IFCHR, 0)
     for name in ('systemctl', 'journalctl'):
-        write(f'{root}/bin/{name}', f'#!/bin/sh\nexec {shlex.join([sys.executable, f"{SOURCES}/systemd.py", name])} "$@"\n')
+        write(f'{root}/bin/{name}', f'#!/bin/sh\nexec {shlex.join([*SYSTEMD, name])} "$@"\n')
         os.chmod(f'{root}/bin/{name}', 0o755)
     write(f'{root}/etc/passwd', re.sub(r'(?m)^(root(:[^:]*){4}):[^:]*', rf'\1:{HOME}', read('/etc/passwd')))
     for name, text in {'hostname': host, 'machine-id': os.urandom(16).hex(), 'resolv.conf': 'nameserver 192.0.2.53',

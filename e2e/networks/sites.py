@@ -62,6 +62,10 @@ class Site:
     def address6(self, host):
         return f'2001:db8:{self.number}::{self.index(host)}'
 
+    def mac_address(self, index):
+        """Returns an address that survives reboots, so that the ARP caches of neighbours stay valid."""
+        return f'02:00:00:00:{self.number:02x}:{index:02x}'
+
     def create(self):
         power_on(self.router)
         enable_routing(self.router)
@@ -76,7 +80,8 @@ class Site:
             ip route add 203.0.113.{self.base}/28 via {self.wan_address()}
             ip route add 2001:db8:{n}::/64 via fe80::2 dev {self.link}''')
         configure('internet', 'nft -f -', self.uplink_rules(self.link))
-        configure(self.router, f'''ip link set wan mtu {mtu} up; ip link add lan type bridge; ip link set lan up
+        configure(self.router, f'''ip link set wan mtu {mtu} up; ip link add lan type bridge
+            ip link set lan address {self.mac_address(1)} up
             ip addr add fe80::2/64 dev wan nodad; ip route add default via fe80::1 dev wan
             ip addr add {self.gateway}/{self.prefix} dev lan; ip addr add 2001:db8:{n}::1/64 dev lan nodad''')
         self.configure_router()
@@ -125,11 +130,27 @@ class Site:
     def port(self, host):
         return f'port{self.hosts.index(host)}'
 
+    def route_protocol(self, host):
+        """Returns the number that marks the routes of `disconnect`."""
+        return 100 + self.hosts.index(host)
+
+    def disconnect(self, host):
+        """Drops all packets from and to a host until it boots. The router reports no error by ICMP."""
+        protocol = self.route_protocol(host)
+        # The port disappears some time after the host.
+        configure(self.router, f'''ip link set {self.port(host)} nomaster 2>/dev/null || true
+            ip route replace blackhole {self.address(host)} proto {protocol}
+            ip route replace blackhole {self.address6(host)} proto {protocol}''')
+
     def boot(self, host):
         power_on(host)
         port = self.port(host)
+        protocol = self.route_protocol(host)
+        mac_address = self.mac_address(2 + self.hosts.index(host))
         configure(self.router, f'''ip link del {port} 2>/dev/null || true
-            ip link add {port} type veth peer name eth0 netns {init_pid(host)}; ip link set {port} master lan up''')
+            ip link add {port} type veth peer name eth0 address {mac_address} netns {init_pid(host)}
+            ip link set {port} master lan up
+            ip -4 route flush proto {protocol}; ip -6 route flush proto {protocol}''')
         configure(host, 'sysctl -qw net.ipv4.ip_forward=0 net.ipv4.conf.all.rp_filter=2; ip link set eth0 up')
         self.configure_host(host)
 
@@ -160,7 +181,8 @@ def load_sites():
 
 
 def save_sites(sites):
-    write(f'{DIR}/sites.json', json.dumps([[site.number, site.text, site.moved] for site in sites]))
+    write(f'{DIR}/sites.next', json.dumps([[site.number, site.text, site.moved] for site in sites]))
+    os.rename(f'{DIR}/sites.next', f'{DIR}/sites.json')
 
 
 def site_of(machine, sites):
