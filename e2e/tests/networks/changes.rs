@@ -168,15 +168,13 @@ pub fn killed_processes() -> Result<()> {
 
 /// Peers reject a handshake whose timestamp is before that of the previous one.
 pub fn earlier_clock() -> Result<()> {
-    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/networks/earlier_clock.c");
-    let library = "/var/lib/clock.so";
-    HOMES.measure(|cluster| {
+    let library = "/var/lib/lab-clock/clock.so";
+    let plan = Plan { sites: "--clocks homes", ..HOMES };
+    plan.measure(|cluster| {
         let lab = &cluster.lab;
-        lab.run(
-            "b",
-            &format!("cc -shared -fPIC -o {library} '{source}'; echo {library} > /etc/ld.so.preload"),
-        )?;
-        lab.command(&["reboot", "b"])?;
+        lab.command(&["power", "b", "off"])?;
+        lab.command(&["clock", "b", "-3600"])?;
+        lab.command(&["power", "b", "on"])?;
         let booted = Instant::now();
         eventually("the pod runs again", || lab.process("b", "environ", "LAB_POD=1"))?;
         cluster.wait_for_traffic()?;

@@ -20,7 +20,7 @@ const LOG_LINES: usize = 40;
 /// Description of a cluster. Host `a` creates it.
 #[derive(Clone, Copy)]
 pub struct Plan {
-    /// Argument of `lab up`.
+    /// Arguments of `lab up`.
     pub sites: &'static str,
     /// Further servers.
     pub servers: &'static [&'static str],

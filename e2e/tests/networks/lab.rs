@@ -30,12 +30,14 @@ pub struct Location {
 // === impl Lab ===
 
 impl Lab {
-    /// Creates the sites, with the binary under test on each host.
+    /// Creates the sites, with the binary under test on each host. Flags of `lab up` can precede them.
     pub fn up(sites: &str) -> Result<Lab> {
         let lab = Lab { dir: tempfile::Builder::new().prefix("lab").tempdir()? };
         let orlop = e2e::binary::path()?.to_string_lossy();
         let owner = std::process::id().to_string();
-        lab.command(&["up", "--orlop", &orlop, "--owner", &owner, sites])?;
+        let mut words: Vec<&str> = vec!["up", "--orlop", &orlop, "--owner", &owner];
+        words.extend(sites.split_whitespace());
+        lab.command(&words)?;
         Ok(lab)
     }
 
