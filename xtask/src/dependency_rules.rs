@@ -101,6 +101,7 @@ const OTHER_CORES: &[(&str, &str)] = &[
     ("api", "api/src/"),
     ("api-admin", "api/admin/src/"),
     ("api-typed", "api/typed/src/"),
+    ("command-plan", "cli/plan/src/"),
     ("cri", "nodeagent/cri/src/"),
     ("explain-types", "explain/types/src/"),
     ("oci", "registry/oci/src/"),
