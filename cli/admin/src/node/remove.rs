@@ -20,12 +20,14 @@ use kubectl::help::examples;
 use kubectl::printers::print_line;
 use kubectl::report;
 
-use super::cluster::{Cluster, ClusterArgs, describe, is_voter};
+use super::cluster::{Cluster, ClusterArgs, describe};
 use super::destination::{self, Destination};
 use super::host::{HostFacts, Installation};
 use super::host_config::UserConfig;
+use super::remove_plan::Removal;
 use super::ssh::{HostKey, Shell, SshArgs};
 use super::{probe, remove_plan};
+use crate::plan_output::PlanOutputArgs;
 
 /// Arguments of `orlop node remove`.
 #[derive(Args, Debug)]
@@ -55,6 +57,11 @@ pub struct NodeRemoveArgs {
     /// Time to wait until the pods are evicted; 0 waits forever
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = parse_duration)]
     timeout: Duration,
+    /// Make all checks, and only show what would be done
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    plan_output: PlanOutputArgs,
     #[command(flatten)]
     ssh: SshArgs,
     #[command(flatten)]
@@ -80,8 +87,23 @@ pub async fn run(arguments: &NodeRemoveArgs) -> Result<()> {
     let mut host = if arguments.dead { None } else { Some(connect(arguments, &cluster).await?) };
     let (mut server, mut abandoned) = check(arguments, client, host.as_ref()).await?;
     let installation = host.as_ref().and_then(|host| host.installation.clone());
-    if installation.is_some() && cluster.node(name).is_some() {
-        let drain = DrainArgs::ignoring_daemon_sets(arguments.force, arguments.delete_emptydir_data);
+    let needs_drain = installation.is_some() && cluster.node(name).is_some();
+    let drain = DrainArgs::ignoring_daemon_sets(arguments.force, arguments.delete_emptydir_data);
+
+    if arguments.dry_run {
+        let evicted = if needs_drain { Some(drain.pods_to_evict(&session, name).await?) } else { None };
+        let removal = Removal {
+            name,
+            evicted: evicted.as_deref(),
+            server: server.as_ref(),
+            is_installed: installation.is_some(),
+            is_dead: arguments.dead,
+            abandoned: &abandoned,
+        };
+        return arguments.plan_output.print(&removal.plan(&cluster));
+    }
+
+    if needs_drain {
         probe::delete_pods(client, name).await?;
         drain.pods_to_evict(&session, name).await?;
         let draining = async {
@@ -117,14 +139,7 @@ pub async fn run(arguments: &NodeRemoveArgs) -> Result<()> {
         report!("warning: pods that use these claims cannot start any more: {}", abandoned.join(", "));
     }
     if arguments.dead {
-        let keys = if server.is_some() {
-            ". Its disk has the keys of the cluster: see `orlop key rotate`"
-        } else {
-            ""
-        };
-        report!(
-            "the host was not cleaned; if it returns, run `orlop node remove {name} --ssh DESTINATION`{keys}"
-        );
+        report!("{}", remove_plan::uncleaned_host_warning(name, server.is_some()));
     }
     print_line(&format!("node {name} removed"))
 }
@@ -212,8 +227,8 @@ async fn remove_server(client: &Client, server: &MemberInfo) -> Result<()> {
     }
     client.request_bytes(request(Method::DELETE, format!("{MEMBERS}/{}", server.id))?).await?;
     report!("server {} removed", server.name);
-    if cluster.members.iter().filter(|member| member.id != server.id && is_voter(member)).count() == 2 {
-        report!("warning: a cluster of two servers stops if either fails; add a third one");
+    if let Some(warning) = remove_plan::two_servers_warning(&cluster, server) {
+        report!("warning: {warning}");
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Decides whether a node can be removed without losing data or the quorum.
+//! Decides whether a node can be removed without losing data or the quorum, and describes the removal.
 
 use std::net::IpAddr;
 
@@ -7,11 +7,31 @@ use api_admin::MemberInfo;
 use api_typed::node::is_node_ready;
 use api_typed::object::Object as _;
 use api_typed::storage::{claim_ref, volume_node_affinity};
-use k8s_openapi::api::core::v1::{Node, PersistentVolume};
+use command_plan::{Action, Impact, Object, Plan, Step};
+use k8s_openapi::Resource as _;
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use kubectl::client_config::text_at;
 use kubectl::error::{Result, message};
+use serde_json::Value;
 
 use super::cluster::{Cluster, is_other_machine, is_voter};
 use super::host::{HostFacts, Installation};
+
+/// Removal of a node that has passed the checks.
+pub struct Removal<'a> {
+    /// Name of the node.
+    pub name: &'a str,
+    /// Pods to evict; `None` if the node is not drained.
+    pub evicted: Option<&'a [Value]>,
+    /// Server on its host.
+    pub server: Option<&'a MemberInfo>,
+    /// Whether its host has an installation to remove.
+    pub is_installed: bool,
+    /// Whether its host is said to be gone.
+    pub is_dead: bool,
+    /// Claims that lose their volumes, as `NAMESPACE/NAME`.
+    pub abandoned: &'a [String],
+}
 
 /// Returns the installation of a host, after checking that the host is the node `name` of this cluster. `None` if an
 /// earlier command has cleaned the host.
@@ -121,4 +141,61 @@ pub fn stranded_claims(cluster: &Cluster, name: &str, volumes: &[PersistentVolum
     let claims = volumes.iter().filter(|volume| is_stranded(volume)).filter_map(claim_ref);
     let text = |field: &Option<String>| field.clone().unwrap_or_default();
     claims.map(|claim| format!("{}/{}", text(&claim.namespace), text(&claim.name))).collect()
+}
+
+/// Returns a warning if two voters remain without `server`.
+pub fn two_servers_warning(cluster: &Cluster, server: &MemberInfo) -> Option<&'static str> {
+    let voters = cluster.members.iter().filter(|member| member.id != server.id && is_voter(member));
+    (voters.count() == 2).then_some("a cluster of two servers stops if either fails; add a third one")
+}
+
+/// Returns the warning for a node that is removed with `--dead`.
+pub fn uncleaned_host_warning(name: &str, is_server: bool) -> String {
+    let keys = if is_server { ". Its disk has the keys of the cluster: see `orlop key rotate`" } else { "" };
+    format!("the host was not cleaned; if it returns, run `orlop node remove {name} --ssh DESTINATION`{keys}")
+}
+
+// === impl Removal ===
+
+impl Removal<'_> {
+    /// Returns the plan, with the steps in the order in which they are taken.
+    pub fn plan(&self, cluster: &Cluster) -> Plan {
+        let name = self.name;
+        let node = Object::new(Node::KIND, "", name);
+        let mut plan = Plan::default();
+
+        if let Some(pods) = self.evicted {
+            plan.steps.push(Step::new(Action::Cordon, node.clone(), format!("cordon {node}")));
+            for pod in pods {
+                let namespace = text_at(pod, "/metadata/namespace");
+                let pod = Object::new(Pod::KIND, namespace, text_at(pod, "/metadata/name"));
+                let message = format!("evict {pod} in namespace {namespace}");
+                plan.steps.push(Step::new(Action::Evict, pod, message));
+            }
+        }
+
+        if let Some(server) = self.server {
+            let object = Object::new("Server", "", &server.name);
+            plan.steps.push(Step::new(Action::Delete, object, format!("remove server {}", server.name)));
+            plan.warnings.extend(two_servers_warning(cluster, server).map(str::to_owned));
+        }
+        if self.is_installed {
+            let message = "uninstall orlop from the host".to_owned();
+            plan.steps.push(Step::new(Action::Uninstall, node.clone(), message));
+        }
+        if cluster.node(name).is_some() {
+            plan.steps.push(Step::new(Action::Delete, node.clone(), format!("delete {node}")));
+        }
+
+        for key in self.abandoned {
+            let claim = Object::with_key(PersistentVolumeClaim::KIND, key);
+            plan.interruptions.push(Impact::new(&claim, "pods that use it cannot start any more"));
+            let reason = format!("only node {name} has its volume, whose files stay on the host");
+            plan.data_loss.push(Impact::new(&claim, &reason));
+        }
+        if self.is_dead {
+            plan.warnings.push(uncleaned_host_warning(name, self.server.is_some()));
+        }
+        plan
+    }
 }

@@ -201,3 +201,54 @@ fn claims_that_no_other_node_can_use_are_stranded() {
     ];
     assert_eq!(remove_plan::stranded_claims(&cluster("+"), "w", &volumes), ["n/here"]);
 }
+
+#[test]
+fn plan_of_a_removal_has_its_steps_and_abandoned_claims() {
+    let cluster = cluster("+++");
+    let pods = [json!({"metadata": {"namespace": "shop", "name": "web-1"}})];
+    let removal = remove_plan::Removal {
+        name: "a",
+        evicted: Some(&pods),
+        server: Some(&cluster.members[0]),
+        is_installed: true,
+        is_dead: false,
+        abandoned: &["shop/db".to_owned()],
+    };
+    let expected = [
+        "cordon Node/a",
+        "evict Pod/web-1 in namespace shop",
+        "remove server a",
+        "uninstall orlop from the host",
+        "delete Node/a",
+        "interruption: PersistentVolumeClaim/db in namespace shop: pods that use it cannot start any more",
+        "data loss: PersistentVolumeClaim/db in namespace shop: only node a has its volume, whose files stay on \
+         the host",
+        "warning: a cluster of two servers stops if either fails; add a third one",
+    ];
+    assert_eq!(removal.plan(&cluster).lines(), expected);
+
+    let dead = remove_plan::Removal {
+        name: "w",
+        evicted: None,
+        server: None,
+        is_installed: false,
+        is_dead: true,
+        abandoned: &[],
+    };
+    let expected = [
+        "delete Node/w",
+        "warning: the host was not cleaned; if it returns, run `orlop node remove w --ssh DESTINATION`",
+    ];
+    assert_eq!(dead.plan(&cluster).lines(), expected);
+}
+
+#[test]
+fn output_of_a_removal_requires_a_dry_run() {
+    let is_valid = |line: &str| {
+        let command =
+            <super::remove::NodeRemoveArgs as clap::Args>::augment_args(clap::Command::new("remove"));
+        command.try_get_matches_from(line.split(' ')).is_ok()
+    };
+    assert!(is_valid("remove w --dry-run") && is_valid("remove w --dry-run --output json"));
+    assert!(!is_valid("remove w -o json"));
+}
