@@ -14,7 +14,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use api_admin::restore::RestoreLock;
 use backup_core::image;
 use backup_core::namespace::{StoredObject, app, creation_order};
-use backup_core::report::{Outcome, Report};
+use backup_core::report::{Outcome, Report, Subject};
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::core::v1::Namespace;
 
@@ -22,7 +22,7 @@ use self::claims::ClaimPlan;
 use self::objects::Objects;
 use crate::image_data::restore_image;
 use crate::node_files::NodeFiles;
-use crate::volume_data::{Restore, data_name};
+use crate::volume_data::Restore;
 
 /// Restores a namespace, its images and the data of its local volumes. `objects` are those of the backup: at least the
 /// objects of the namespace, the Namespace and the PersistentVolumes. It can be repeated after any failure.
@@ -74,7 +74,7 @@ pub fn restore_namespace(restore: &Restore, objects: &[StoredObject], name: &str
     lock::acquire(&mut created, stored, present.as_ref(), &lock)?;
     if !claims::execute_all(restore, &mut created, &plans, &mut report) {
         for object in order {
-            report.set(object.display_name(), Outcome::LeftOut, "a claim does not have its data");
+            report.set(object.subject(), Outcome::LeftOut, "a claim does not have its data");
         }
         (cluster.report)(&format!("namespace {name} stays locked; {}", lock.advice(name)));
         return Ok(report);
@@ -108,7 +108,7 @@ fn without_replaced_revisions<'a>(
                     "{} has changed since the backup; delete it to restore both",
                     stored.display_name()
                 );
-                report.set(owned.display_name(), Outcome::LeftOut, reason);
+                report.set(owned.subject(), Outcome::LeftOut, reason);
                 order.retain(|it| it.uid() != owned.uid());
             }
         }
@@ -136,7 +136,7 @@ fn restore_images<'a>(
         let result =
             restore_one(object).unwrap_or_else(|error| Some((Outcome::Failed, format!("{error:#}"))));
         let Some((outcome, reason)) = result else { return true };
-        report.set(object.display_name(), outcome, reason);
+        report.set(object.subject(), outcome, reason);
         false
     });
     objects
@@ -162,18 +162,18 @@ fn plan<'a>(
     }
     for object in own.into_iter().chain([namespace]) {
         if let Some(reason) = object.why_left_out() {
-            report.set(object.display_name(), Outcome::LeftOut, reason);
+            report.set(object.subject(), Outcome::LeftOut, reason);
             continue;
         }
         let (outcome, reason) = object.compare(created.get(object)?.as_ref());
-        report.set(object.display_name(), outcome, reason);
+        report.set(object.subject(), outcome, reason);
         if object.is_claim() {
             match claims::plan(restore, &mut files, object, (objects, &volumes)) {
                 Ok(plan) => {
-                    report.set(claims::data_name_of(object), plan.outcome, &plan.reason);
+                    report.set(claims::data_subject(object), plan.outcome, &plan.reason);
                     plans.push(plan);
                 }
-                Err(error) => report.set(claims::data_name_of(object), Outcome::Failed, format!("{error:#}")),
+                Err(error) => report.set(claims::data_subject(object), Outcome::Failed, format!("{error:#}")),
             }
         }
     }
@@ -181,7 +181,7 @@ fn plan<'a>(
     for (volume, data) in
         restore.backup.manifest.volumes.iter().filter(|(_, it)| it.claim.starts_with(&prefix))
     {
-        let entry = data_name(volume, &data.claim);
+        let entry = Subject::data(volume, &data.claim);
         if !report.contains(&entry) {
             report.set(
                 entry,

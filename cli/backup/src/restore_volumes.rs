@@ -5,14 +5,14 @@ use api_typed::local_volume::node_of;
 use api_typed::object::Object as _;
 use api_typed::storage;
 use backup_core::claim::RESTORED_FROM;
-use backup_core::report::{Outcome, Report};
+use backup_core::report::{Outcome, Report, Subject};
 use backup_core::selection::{self, is_being_deleted};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 
 use crate::cluster::claim_of;
 use crate::image_data::add_linked_images;
 use crate::node_files::NodeFiles;
-use crate::volume_data::{DataPlan, Restore, data_name};
+use crate::volume_data::{DataPlan, Restore};
 
 /// Restores the volumes of the lost node `from_node` on [`Restore::to_node`], and deletes their pods so that they start
 /// there. Without these nodes, restores each volume whose file is missing on its own node, and the content of images
@@ -44,7 +44,7 @@ pub fn restore_volumes(restore: &Restore, from_node: Option<&str>) -> Result<Rep
     let mut plans = Vec::new();
     let mut files = NodeFiles::new(cluster);
     for (volume, node) in volumes.iter().filter_map(|it| Some((it, node_of(it)?))) {
-        let name = data_name(volume.name(), &claim_of(volume));
+        let subject = Subject::data(volume.name(), &claim_of(volume));
         let claim = claims.iter().find(|claim| storage::is_bound_to(volume, claim));
         let is_selected = from_node.is_none_or(|lost| lost == node) || Some(node) == restore.to_node;
         let planned = if !is_selected {
@@ -62,30 +62,30 @@ pub fn restore_volumes(restore: &Restore, from_node: Option<&str>) -> Result<Rep
         };
         match planned {
             Ok(plan) => {
-                report.set(&name, plan.outcome, &plan.reason);
-                plans.push((name, plan));
+                report.set(subject.clone(), plan.outcome, &plan.reason);
+                plans.push((subject, plan));
             }
-            Err((outcome, reason)) => report.set(name, outcome, reason),
+            Err((outcome, reason)) => report.set(subject, outcome, reason),
         }
     }
     add_missing_volumes(restore, from_node.is_some(), (&volumes, &claims), &mut report);
     if !restore.dry_run {
         (cluster.report)(&format!("plan: {}", report.totals(true)));
-        for (name, plan) in &plans {
-            (cluster.report)(&format!("plan for {name}: {}", plan.reason));
+        for (subject, plan) in &plans {
+            (cluster.report)(&format!("plan for {}: {}", subject.name, plan.reason));
         }
-        for (name, plan) in plans {
+        for (subject, plan) in plans {
             if let Err(error) = execute(restore, &plan) {
-                report.set(name, Outcome::Failed, format!("{error:#}"));
+                report.set(subject, Outcome::Failed, format!("{error:#}"));
             }
         }
     }
     if from_node.is_some() {
         for name in restore.backup.manifest.images.keys() {
-            report.set(format!("image {name}"), Outcome::LeftOut, "omit --from-node to restore images");
+            report.set(Subject::image(name), Outcome::LeftOut, "omit --from-node to restore images");
         }
     } else if let Err(error) = add_linked_images(restore, &mut report) {
-        report.set("images", Outcome::Failed, format!("{error:#}"));
+        report.set(Subject::images(), Outcome::Failed, format!("{error:#}"));
     }
     Ok(report)
 }
@@ -115,6 +115,6 @@ fn add_missing_volumes(
         let (outcome, advice) =
             if is_missed { (Outcome::Failed, ", or --skip-data") } else { (Outcome::LeftOut, "") };
         let reason = format!("{state}; use `orlop backup restore-namespace`{advice}");
-        report.set(data_name(name, &data.claim), outcome, reason);
+        report.set(Subject::data(name, &data.claim), outcome, reason);
     }
 }

@@ -56,11 +56,6 @@ pub(crate) struct DataPlan {
     pub reason: String,
 }
 
-/// Returns the name of the data of a volume in a report.
-pub(crate) fn data_name(volume: &str, claim: &str) -> String {
-    format!("volume {volume} of {claim}")
-}
-
 impl Restore<'_> {
     /// Returns whether `--skip-data` names a claim, which is given as `NAMESPACE/NAME`.
     pub(crate) fn skips(&self, claim: &str) -> bool {

@@ -22,6 +22,7 @@ use kubectl::terminal_text::escape_cell;
 
 use super::BackupContents;
 use crate::backup_key;
+use crate::plan_output::PlanOutputArgs;
 use crate::{blocking, cluster_of};
 
 /// Flags that select a repository.
@@ -59,6 +60,8 @@ struct CommonRestoreArgs {
     /// Only show what would be restored, kept and left out
     #[arg(long)]
     dry_run: bool,
+    #[command(flatten)]
+    plan_output: PlanOutputArgs,
     #[command(flatten)]
     connection: GlobalArgs,
 }
@@ -150,12 +153,17 @@ fn objects_for(contents: &BackupContents, name: &str) -> anyhow::Result<Vec<Stor
 }
 
 /// Prints the plan or the result of a restore, and fails if it has a failure.
-fn print_report(report: &Report, is_plan: bool) -> anyhow::Result<()> {
-    let mut text = format!("NAME\t{}\tREASON\n", if is_plan { "PLAN" } else { "RESULT" });
-    for row in report.rows(is_plan) {
-        text.push_str(&format!("{}\n", row.map(escape_cell).join("\t")));
+fn print_report(report: &Report, is_plan: bool, output: &PlanOutputArgs) -> anyhow::Result<()> {
+    if output.is_json() {
+        output.print(&report.plan())?;
+    } else {
+        let mut text = format!("NAME\t{}\tREASON\n", if is_plan { "PLAN" } else { "RESULT" });
+        for row in report.rows(is_plan) {
+            text.push_str(&format!("{}\n", row.map(escape_cell).join("\t")));
+        }
+        std::io::stdout().lock().write_all(tabwriter::align(&text, tabwriter::TABLE).as_bytes())?;
     }
-    std::io::stdout().lock().write_all(tabwriter::align(&text, tabwriter::TABLE).as_bytes())?;
+
     kubectl::report!("{}{}", if is_plan { "plan: " } else { "" }, report.totals(is_plan));
     match report.failures().next() {
         Some((name, reason)) => anyhow::bail!("cannot restore {name}: {reason}"),
@@ -196,7 +204,9 @@ impl CommonRestoreArgs {
         let cluster = cluster_of(&CliSession::open(&self.connection, "orlop").await?);
         blocking(
             self,
-            move |Self { source, backup, to_node, overwrite, adopt, skip_data, dry_run, .. }| {
+            move |Self {
+                      source, backup, to_node, overwrite, adopt, skip_data, dry_run, plan_output, ..
+                  }| {
                 let repository = source.open(Mode::Read)?;
                 let wanted =
                     Wanted { cluster: Some(&cluster.known_identity()?), namespace: namespace.as_deref() };
@@ -216,7 +226,7 @@ impl CommonRestoreArgs {
                     skip_data: &skip_data,
                     dry_run,
                 })?;
-                print_report(&report, dry_run)
+                print_report(&report, dry_run, &plan_output)
             },
         )
         .await

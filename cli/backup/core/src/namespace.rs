@@ -16,7 +16,7 @@ use k8s_openapi::api::core::v1::{
 use registry_core::build::pod::LABEL as BUILD_LABEL;
 use serde_json::{Value, json};
 
-use crate::report::Outcome;
+use crate::report::{Outcome, Subject};
 
 /// Annotation of a restored object whose owner references are not set yet, because its owners are created later.
 pub const OWNERS_PENDING: &str = "backup.orlop.dev/owners-pending";
@@ -143,6 +143,12 @@ impl StoredObject {
             Some((group, _)) => format!("{}.{group}/{}", self.resource, self.name()),
             None => format!("{}/{}", self.resource, self.name()),
         }
+    }
+
+    /// Returns it as the subject of an entry in a report.
+    pub fn subject(&self) -> Subject {
+        let object = command_plan::Object::new(self.text("/kind"), self.namespace(), self.name());
+        Subject::object(self.display_name(), object)
     }
 
     /// Returns why it is not restored; `None` if it is.

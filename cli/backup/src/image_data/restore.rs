@@ -5,7 +5,7 @@ use std::io;
 
 use anyhow::{Context as _, Result, ensure};
 use backup_core::image::{self, Plan, Scope};
-use backup_core::report::{Outcome, Report};
+use backup_core::report::{Outcome, Report, Subject};
 use oci::{Descriptor, Digest, ImageName, Reference};
 use registry_core::image::ImageStatus;
 
@@ -30,12 +30,12 @@ pub(crate) fn add_linked_images(restore: &Restore, report: &mut Report) -> Resul
     let stored: BTreeSet<_> = manifest.images.keys().chain(manifest.failed_images.keys()).collect();
     for name in &stored {
         let reason = "it no longer exists; use `orlop backup restore-namespace`";
-        report.set(format!("image {name}"), Outcome::LeftOut, reason);
+        report.set(Subject::image(name), Outcome::LeftOut, reason);
     }
     let present = cluster.block_on(images::list_images(&cluster.client, None))?;
     for name in present.iter().filter(|it| !it.status.blobs.is_empty()).filter_map(|it| it.name()) {
         let (outcome, reason) = restore_image(restore, &name, None);
-        report.set(format!("image {}", name.path()), outcome, reason);
+        report.set(Subject::image(&name.path()), outcome, reason);
     }
     Ok(())
 }

@@ -8,7 +8,7 @@ use api_typed::object::Object as _;
 use api_typed::storage;
 use backup_core::claim::{self, ClaimAction, ClaimState, RESTORED_FROM};
 use backup_core::namespace::StoredObject;
-use backup_core::report::{Outcome, Report};
+use backup_core::report::{Outcome, Report, Subject};
 use backup_core::selection::{self, is_being_deleted};
 use backup_core::volume_file::FileAction;
 use k8s_openapi::Resource as _;
@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use super::objects::Objects;
 use crate::cluster::{Cluster, MOVING_FROM};
 use crate::node_files::NodeFiles;
-use crate::volume_data::{DataPlan, Restore, data_name};
+use crate::volume_data::{DataPlan, Restore};
 
 /// Time limit for the controller to bind a claim.
 const BIND_TIMEOUT: Duration = Duration::from_secs(120);
@@ -40,10 +40,10 @@ pub(super) struct ClaimPlan<'a> {
     pub reason: String,
 }
 
-/// Returns the name of the data of a claim in a report.
-pub(super) fn data_name_of(claim: &StoredObject) -> String {
+/// Returns the data of a claim as the subject of an entry in a report.
+pub(super) fn data_subject(claim: &StoredObject) -> Subject {
     let volume = Some(claim.text("/spec/volumeName")).filter(|name| !name.is_empty());
-    data_name(volume.unwrap_or("<none>"), &claim.reference().key.to_string())
+    Subject::data(volume.unwrap_or("<none>"), &claim.reference().key.to_string())
 }
 
 /// Makes all checks for a claim, given the objects of the backup and the volumes of the cluster.
@@ -138,8 +138,8 @@ pub(super) fn execute_all<'a>(
     }
     failures.extend(done.into_iter().filter_map(|plan| Some((plan, verify(restore, plan).err()?))));
     for (plan, error) in &failures {
-        report.set(plan.stored.display_name(), Outcome::Failed, "it is not bound to its data");
-        report.set(data_name_of(plan.stored), Outcome::Failed, format!("{error:#}"));
+        report.set(plan.stored.subject(), Outcome::Failed, "it is not bound to its data");
+        report.set(data_subject(plan.stored), Outcome::Failed, format!("{error:#}"));
     }
     failures.is_empty()
 }

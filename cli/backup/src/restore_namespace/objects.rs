@@ -75,27 +75,19 @@ impl<'a> Objects<'a> {
     pub fn create_all(&mut self, objects: &[&'a StoredObject], report: &mut Report) {
         for &object in objects {
             if let Some(part) = object.is_app().then(|| app::failed_part(object, objects, report)).flatten() {
-                report.set(
-                    object.display_name(),
-                    Outcome::Failed,
-                    format!("it needs {part}; repeat the command"),
-                );
+                report.set(object.subject(), Outcome::Failed, format!("it needs {part}; repeat the command"));
                 continue;
             }
             match self.restore(object) {
-                Ok((outcome, reason)) => report.set(object.display_name(), outcome, reason),
-                Err(error) => report.set(object.display_name(), Outcome::Failed, format!("{error:#}")),
+                Ok((outcome, reason)) => report.set(object.subject(), outcome, reason),
+                Err(error) => report.set(object.subject(), Outcome::Failed, format!("{error:#}")),
             }
         }
         // After a failure, an owner may be missing that the next run creates.
         let is_final = report.failures().next().is_none();
         for object in &self.without_owners {
             if let Err(error) = self.set_owners(object, is_final) {
-                report.set(
-                    object.display_name(),
-                    Outcome::Failed,
-                    format!("cannot set its owners: {error:#}"),
-                );
+                report.set(object.subject(), Outcome::Failed, format!("cannot set its owners: {error:#}"));
             }
         }
     }

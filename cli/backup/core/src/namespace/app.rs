@@ -64,7 +64,7 @@ mod tests {
     use super::*;
     use crate::namespace::creation_order;
     use crate::namespace::tests::stored;
-    use crate::report::Outcome;
+    use crate::report::{Outcome, Subject};
 
     #[test]
     fn runs_and_revisions_come_back_and_the_observation_starts_again() {
@@ -106,9 +106,9 @@ mod tests {
         assert!(!has_moved_on(app, &app.object) && has_moved_on(app, &json!({"spec": {"retry": 1}})));
         assert!(has_moved_on(app, &json!({"status": {"jobs": [{"state": "Completed"}]}})));
         let mut report = Report::default();
-        report.set("configmaps/other", Outcome::Failed, "refused");
+        report.set(Subject::image("shop/other"), Outcome::Failed, "refused");
         assert_eq!(failed_part(app, &order, &report), None);
-        report.set("jobs.batch/migrate-1", Outcome::Failed, "refused");
+        report.set(order[2].subject(), Outcome::Failed, "refused");
         assert_eq!(failed_part(app, &order, &report).unwrap(), "jobs.batch/migrate-1");
     }
 }
