@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::Result;
 use api_typed::app::AppSpec;
+use command_plan::{Action, Object, Step};
 use compose_core::{HashedSecret, Image, PullPolicy};
 use futures::future::try_join_all;
 use images::build::Outline;
@@ -37,7 +38,7 @@ pub struct Draft {
     /// The Secrets that it names.
     pub secrets: Vec<HashedSecret>,
     /// Steps that a dry run has skipped, such as `build web`.
-    pub pending: Vec<String>,
+    pub pending: Vec<Step>,
 }
 
 /// The images that an application builds, and those that it only uses.
@@ -81,10 +82,12 @@ impl Images {
         Ok(Self { builds, pins })
     }
 
-    /// Returns what [`Self::store`] would do, in one line for each image.
-    pub fn pending(&self) -> Vec<String> {
-        let builds = self.builds.pending().into_iter().map(|label| format!("build {label}"));
-        builds.chain(self.pins.pending()).collect()
+    /// Returns what [`Self::store`] would do in a namespace, in one step for each image.
+    pub fn pending(&self, namespace: &str) -> Vec<Step> {
+        let build = |label| {
+            Step::new(Action::Build, Object::new("Image", namespace, label), format!("build {label}"))
+        };
+        self.builds.pending().into_iter().map(build).chain(self.pins.pending(namespace)).collect()
     }
 
     /// Returns the images by their references, as far as they are known before [`Self::store`].
@@ -105,7 +108,7 @@ impl Images {
     pub async fn store(mut self, deployment: &mut Deployment<'_>) -> Result<BTreeMap<String, Image>> {
         let Deployment { target, state, record, flags, .. } = deployment;
         target.prepare(state).await?;
-        let has_missing = !self.pins.pending().is_empty();
+        let has_missing = !self.pins.pending(&target.namespace).is_empty();
         self.pins.store_missing(target, record, flags.progress).await?;
         // The digests of base images in the namespace are inputs of the builds.
         if pins::copy_public_bases(target, state, &self.builds.pending_bases()).await? || has_missing {

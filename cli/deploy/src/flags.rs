@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use admin::plan_output::PlanOutputArgs;
 use api::flag_duration::parse_duration;
 use clap::{Args, ValueEnum};
 use compose_core::{HostOption, InvalidHost};
@@ -31,6 +32,9 @@ pub struct RolloutArgs {
     /// Let the server check the objects, and show the plan. Nothing is built or changed
     #[arg(long, conflicts_with = "watch")]
     pub dry_run: bool,
+    /// Format of the plan.
+    #[command(flatten)]
+    pub plan_output: PlanOutputArgs,
     /// Resolve the tags of images and base images again
     #[arg(long)]
     pub pull: bool,
@@ -48,7 +52,7 @@ pub struct RolloutArgs {
     #[arg(long, value_name = "DURATION", default_value = "90s", value_parser = parse_duration)]
     pub url_timeout: Duration,
     /// Deploy again whenever a file is saved, until Ctrl+C
-    #[arg(short, long, conflicts_with = "wait")]
+    #[arg(short, long, conflicts_with_all = ["wait", "output"])]
     pub watch: bool,
     /// Description of the revision in `orlop rollout history`. Default: "orlop deploy by USER"
     #[arg(short, long, value_name = "TEXT")]

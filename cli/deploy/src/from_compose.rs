@@ -9,6 +9,7 @@ use api_typed::app::APP_LABEL;
 use api_typed::object::{Object as _, TypedObject};
 use build_protocol::{MAX_SECRET_BYTES, PodOptions, Secret};
 use builder_core::BuildOptions;
+use command_plan::{Action, Object, Step};
 use compose_core::{
     BuildSecret, Cluster, Inputs, LocalPath, MountSource, Options, PACKED_FILE, Refused, Requirements,
     object_name,
@@ -72,8 +73,8 @@ pub async fn draft(deployment: &mut Deployment<'_>, project: &Project) -> Result
     let mut translation = compose_core::translate(project, &options, &inputs).map_err(refusal)?;
     if deployment.flags.dry_run {
         print_warnings(&translation.warnings);
-        let uploads = uploads.iter().map(|upload| format!("upload {}", upload.path.display()));
-        let pending = images.pending().into_iter().chain(uploads).collect();
+        let uploads = uploads.iter().map(|upload| upload_step(&options.namespace, &upload.path));
+        let pending = images.pending(&options.namespace).into_iter().chain(uploads).collect();
         return Ok(Draft { spec: translation.spec, secrets: translation.secrets, pending });
     }
     let stored = images.store(deployment).await?;
@@ -88,6 +89,11 @@ pub async fn draft(deployment: &mut Deployment<'_>, project: &Project) -> Result
     }
     print_warnings(&translation.warnings);
     Ok(Draft { spec: translation.spec, secrets: translation.secrets, pending: Vec::new() })
+}
+
+fn upload_step(namespace: &str, path: &Path) -> Step {
+    let path = path.display().to_string();
+    Step::new(Action::Upload, Object::new("Image", namespace, &path), format!("upload {path}"))
 }
 
 /// Returns the project for a directory with only a Dockerfile.

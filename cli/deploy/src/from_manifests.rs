@@ -69,7 +69,7 @@ pub async fn draft(
     let mut images = Images::find(deployment, builds, &wanted).await?;
     images.pins.leave_to_pods(&private);
     let (pending, pinned) = if deployment.flags.dry_run {
-        (images.pending(), images.expected(deployment).await)
+        (images.pending(&deployment.target.namespace), images.expected(deployment).await)
     } else {
         (Vec::new(), images.store(deployment).await?)
     };

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail};
+use command_plan::{Action, Object, Step};
 use compose_core::{Image, PullPolicy};
 use futures::future::try_join_all;
 use images::build::{BuildRequest, Dockerfile, ProgressMode};
@@ -250,15 +251,18 @@ impl Pins {
         Ok(pins)
     }
 
-    /// Returns what [`Self::store_missing`] would do, in one line for each image.
-    pub fn pending(&self) -> Vec<String> {
-        let line = |(reference, missing): (&String, &Missing)| match missing {
-            Missing::Public(name) => format!("copy {name}"),
-            Missing::Unreachable(reason) => {
-                format!("let a node fetch {reference}, which this host cannot: {reason}")
-            }
+    /// Returns what [`Self::store_missing`] would do in a namespace, in one step for each image.
+    pub fn pending(&self, namespace: &str) -> Vec<Step> {
+        let step = |(reference, missing): (&String, &Missing)| {
+            let message = match missing {
+                Missing::Public(name) => format!("copy {name}"),
+                Missing::Unreachable(reason) => {
+                    format!("let a node fetch {reference}, which this host cannot: {reason}")
+                }
+            };
+            Step::new(Action::Copy, Object::new("Image", namespace, reference), message)
         };
-        self.missing.iter().map(line).collect()
+        self.missing.iter().map(step).collect()
     }
 
     /// Leaves those of these images that this host cannot read to the pods, which have pull secrets for them.

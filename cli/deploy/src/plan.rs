@@ -1,108 +1,30 @@
-//! Describes how a deployment changes the objects of an App.
+//! The text form of the plan of a deployment.
 
-use std::collections::{BTreeMap, BTreeSet};
+use command_plan::{Action, Plan};
+use compose_core::Change;
 
-use api_typed::app::{App, AppSpec, ObjectId};
-use serde_json::Value;
-
-use crate::revision::Change;
-
-/// Maximum number of changed fields that are named for one object.
-const MAX_FIELDS: usize = 4;
-
-/// Returns the plan. `name` is that of the App, and `pending` has the steps that a dry run leaves out.
-pub fn lines(name: &str, app: Option<&App>, change: &Change, pending: &[String]) -> Vec<String> {
-    let mut steps = pending.to_vec();
+/// Returns the lines of the plan for a change. `name` is that of the App.
+pub fn lines(name: &str, change: &Change, plan: &Plan) -> Vec<String> {
     let heading = match change {
-        Change::None if pending.is_empty() => format!("No changes for {name}"),
+        Change::None if plan.steps.is_empty() => format!("No changes for {name}"),
         Change::Retry(_) => {
             format!("No changes for {name}, but its last revision has failed, and is tried again")
         }
         _ => format!("Plan for {name}:"),
     };
 
-    if let Change::Revision(spec) = change {
-        steps.extend(differences(app.map(|app| &app.spec), spec));
-        let last = app.and_then(|app| app.status.as_ref()?.revisions.last());
-        if let Some(last) = last.filter(|last| last.phase.has_failed()) {
-            steps.push(format!("(compared with revision {}, which has failed)", last.number));
-        }
-    }
-
-    [heading].into_iter().chain(steps.iter().map(|step| format!("  {step}"))).collect()
-}
-
-fn differences(old: Option<&AppSpec>, new: &AppSpec) -> Vec<String> {
-    let old_objects = old.iter().flat_map(|spec| &spec.objects);
-    let mut before: BTreeMap<_, _> = old_objects.map(|object| (ObjectId::of(object), object)).collect();
-
-    let mut lines = Vec::new();
-    for object in &new.objects {
-        let id = ObjectId::of(object);
-        match before.remove(&id) {
-            None if id.is_job() => lines.push(format!("run {id}")),
-            None => lines.push(format!("create {id}")),
-            Some(earlier) if earlier == object => {}
-            Some(earlier) => {
-                let runs = id.is_job() && earlier["spec"]["template"] != object["spec"]["template"];
-                lines.push(format!(
-                    "{} {id}: {}",
-                    if runs { "run" } else { "update" },
-                    summary(earlier, object)
-                ));
-            }
-        }
-    }
-
-    // What remains in `before` is no longer in the spec.
-    lines.extend(before.into_keys().map(|id| {
-        if id.is_claim() {
-            format!("keep {id} and its data, which is no longer used")
-        } else {
-            format!("delete {id}")
-        }
-    }));
-
-    if old.is_some_and(|old| old.rollout != new.rollout) {
-        lines.push("update the rollout policy".to_owned());
-    }
-    lines
-}
-
-/// Returns the names of the fields that differ. Values are left out, because they can be long or secret.
-fn summary(old: &Value, new: &Value) -> String {
-    let mut fields = BTreeSet::new();
-    add_changed_fields("", old, new, &mut fields);
-    let mut names: Vec<String> = fields.iter().take(MAX_FIELDS).cloned().collect();
-    if fields.len() > MAX_FIELDS {
-        names.push(format!("{} more", fields.len() - MAX_FIELDS));
-    }
-    names.join(", ")
-}
-
-/// Adds the innermost name that says what has changed: `image`, and `envFrom` rather than `name`.
-fn add_changed_fields(name: &str, old: &Value, new: &Value, fields: &mut BTreeSet<String>) {
-    let is_whole = ["env", "envFrom", "volumes", "volumeMounts", "ports", "resources", "rules", "tls"]
-        .contains(&name)
-        || name.ends_with("Probe");
-
-    match (old, new) {
-        _ if old == new => {}
-        (Value::Object(before), Value::Object(after)) if !is_whole => {
-            for key in before.keys().chain(after.keys()).collect::<BTreeSet<_>>() {
-                add_changed_fields(key, &old[key], &new[key], fields);
-            }
-        }
-        (Value::Array(before), Value::Array(after)) if !is_whole && before.len() == after.len() => {
-            before.iter().zip(after).for_each(|(old, new)| add_changed_fields(name, old, new, fields));
-        }
-        _ => drop(fields.insert(name.to_owned())),
-    }
+    // The heading tells of a retry, and the steps tell of interruptions and data loss.
+    let steps = plan.steps.iter().filter(|step| step.action != Action::Retry);
+    let steps = steps.map(|step| format!("  {}", step.message));
+    let warnings = plan.warnings.iter().map(|warning| format!("  ({warning})"));
+    [heading].into_iter().chain(steps).chain(warnings).collect()
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use api_typed::app::AppSpec;
+    use command_plan::{Object, Step};
+    use serde_json::{Value, json};
 
     use super::*;
     use crate::test_arguments::app;
@@ -135,7 +57,20 @@ mod tests {
             "  keep PersistentVolumeClaim/data and its data, which is no longer used",
             "  delete Service/old",
         ];
-        assert_eq!(lines("shop", Some(&app), &change, &["build web".into()]), expected);
-        assert_eq!(lines("shop", Some(&app), &Change::None, &[]), ["No changes for shop"]);
+        let mut plan = compose_core::plan("shop", "shop", Some(&app), &change);
+        plan.steps
+            .insert(0, Step::new(Action::Build, Object::new("Image", "shop", "web"), "build web".into()));
+        assert_eq!(lines("shop", &change, &plan), expected);
+        assert_eq!(lines("shop", &Change::None, &Plan::default()), ["No changes for shop"]);
+    }
+
+    #[test]
+    fn retry_is_in_the_heading_and_warnings_are_last() {
+        let retry = Change::Retry(AppSpec::default());
+        let mut plan = compose_core::plan("shop", "shop", None, &retry);
+        plan.warnings.push("a remark".to_owned());
+        let expected =
+            ["No changes for shop, but its last revision has failed, and is tried again", "  (a remark)"];
+        assert_eq!(lines("shop", &retry, &plan), expected);
     }
 }

@@ -4,6 +4,7 @@ use std::cell::Cell;
 
 use anyhow::{Result, anyhow};
 use api_typed::app::App;
+use compose_core::Change;
 use images::command_error;
 use kubectl::client_config::{CliSession, GlobalArgs};
 use kubectl::error::Error;
@@ -16,10 +17,9 @@ use crate::flags::{RolloutArgs, Wait};
 use crate::output::{print_result, progress};
 use crate::project::FIELD_MANAGER;
 use crate::record::Record;
-use crate::revision::{self, Change};
 use crate::source::{Content, Selection};
 use crate::watch::Watcher;
-use crate::{follow, from_compose, from_manifests, plan};
+use crate::{follow, from_compose, from_manifests, plan, revision};
 
 /// A command that deploys.
 struct Command<'a> {
@@ -138,11 +138,20 @@ impl Command<'_> {
         // Compare the spec with the current App.
         let current = deployment.state.app.as_ref();
         let change = Change::between(current, spec);
-        let lines = plan::lines(&deployment.target.argument(), current, &change, &pending);
+        let target = &deployment.target;
+        let mut plan = compose_core::plan(&target.namespace, &target.name, current, &change);
+        plan.steps.splice(..0, pending);
+        let lines = plan::lines(&target.argument(), &change, &plan);
 
         if flags.dry_run {
-            lines.iter().for_each(|line| print_result(line));
+            // Text helps to understand a refusal. A program must not get a plan that the server refuses.
+            if !flags.plan_output.is_json() {
+                lines.iter().for_each(|line| print_result(line));
+            }
             revision::dry_run(&deployment, &change, &session.namespace).await?;
+            if flags.plan_output.is_json() {
+                flags.plan_output.print(&plan)?;
+            }
             progress(flags, "Dry run: nothing was changed");
             return Ok(None);
         }

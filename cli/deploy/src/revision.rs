@@ -1,13 +1,13 @@
-//! Decides whether a deployment is a revision, and writes the App.
+//! Writes the App of a deployment and its Secrets, or lets the server check it.
 
 use anyhow::{Context as _, Result, bail};
-use api_typed::app::{App, AppSpec, CHANGE_CAUSE};
+use api_typed::app::{App, CHANGE_CAUSE};
 use api_typed::object::Object as _;
 use client::ClientError;
 use client::core::object::RestMapping;
 use client::core::writes::PatchType;
 use client::params::{Patch, WriteParams};
-use compose_core::HashedSecret;
+use compose_core::{Change, HashedSecret};
 use futures::future::try_join_all;
 use k8s_openapi::api::core::v1::Secret;
 use kubectl::report;
@@ -17,17 +17,6 @@ use serde_json::{Value, json};
 use crate::cluster::Target;
 use crate::draft::Deployment;
 use crate::record;
-
-/// Change that a deployment makes to its App.
-#[derive(Debug, PartialEq)]
-pub enum Change {
-    /// The App has the content already.
-    None,
-    /// The App gets other content.
-    Revision(AppSpec),
-    /// The content has failed in the last revision, and is tried again.
-    Retry(AppSpec),
-}
 
 /// Writes the Secrets and then the App, as far as they differ. Returns the App.
 pub async fn write(deployment: &Deployment<'_>, change: &Change, secrets: &[HashedSecret]) -> Result<App> {
@@ -156,35 +145,10 @@ fn default_cause() -> String {
     user.map_or_else(|| "orlop deploy".to_owned(), |user| format!("orlop deploy by {user}"))
 }
 
-// === impl Change ===
-
-impl Change {
-    /// Returns the change that gives an App the content of `spec`.
-    pub fn between(app: Option<&App>, spec: AppSpec) -> Self {
-        let Some(app) = app else { return Self::Revision(spec) };
-        let spec = AppSpec { retry: app.spec.retry, ..spec };
-        // A revision that only drops `rollbackTo` would run the Jobs of the older release.
-        if spec != (AppSpec { rollback_to: None, ..app.spec.clone() }) {
-            return Self::Revision(spec);
-        }
-        let last = app.status.as_ref().and_then(|status| status.revisions.last());
-        if last.is_some_and(|last| last.phase.has_failed() && last.digest == app.spec.digest()) {
-            return Self::Retry(AppSpec { retry: Some(spec.retry.unwrap_or(0).wrapping_add(1)), ..spec });
-        }
-        Self::None
-    }
-
-    /// Returns the specification to write.
-    pub fn spec(&self) -> Option<&AppSpec> {
-        match self {
-            Self::None => None,
-            Self::Revision(spec) | Self::Retry(spec) => Some(spec),
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use api_typed::app::AppSpec;
+
     use super::*;
     use crate::test_arguments::app;
 
@@ -193,31 +157,6 @@ mod tests {
             objects: vec![json!({"kind": "Service", "metadata": {"name": name}})],
             ..AppSpec::default()
         }
-    }
-
-    fn change(current: &AppSpec, phase: &str, next: &str) -> Change {
-        let status = json!({"revisions": [{"number": 1, "digest": current.digest(), "phase": phase}]});
-        Change::between(Some(&app(current, status)), spec(next))
-    }
-
-    #[test]
-    fn same_content_is_a_revision_only_after_a_failure() {
-        let retried = |name, retry| AppSpec { retry: Some(retry), ..spec(name) };
-        assert_eq!(Change::between(None, spec("a")), Change::Revision(spec("a")));
-        for phase in ["Progressing", "Observing", "Succeeded"] {
-            assert_eq!(change(&retried("a", 1), phase, "a"), Change::None);
-        }
-        for phase in ["RollingBack", "RolledBack", "Failed"] {
-            assert_eq!(change(&retried("a", 1), phase, "a"), Change::Retry(retried("a", 2)));
-        }
-        assert_eq!(change(&retried("a", 1), "Failed", "b"), Change::Revision(retried("b", 1)));
-    }
-
-    #[test]
-    fn next_revision_after_an_undo_runs_jobs() {
-        let undone = AppSpec { rollback_to: Some(1), ..spec("a") };
-        assert_eq!(change(&undone, "Succeeded", "a"), Change::None);
-        assert_eq!(change(&undone, "Succeeded", "b"), Change::Revision(spec("b")));
     }
 
     #[test]

@@ -2,12 +2,13 @@
 //!
 //! [`requirements`] checks a project, and says what the client must build, resolve, read and pack. [`translate`] takes
 //! the results, and returns the objects. Both run the same steps, which are listed in `translate.rs`. `keys.txt` says
-//! what is done with each key.
+//! what is done with each key. [`Change::between`] and [`plan()`] compare the result with the App in the cluster.
 //!
 //! - The objects depend only on the arguments, and not on where the project is.
 //! - The workload of a service depends on other services only through shared volumes, `network_mode`, and `depends_on`.
 //! - The values of variables, secrets and configs are only in Secrets.
 
+mod change;
 mod container;
 mod context;
 mod extension;
@@ -21,6 +22,7 @@ mod names;
 mod networks;
 mod outputs;
 mod placement;
+mod plan;
 mod pod;
 mod ports;
 mod rollout;
@@ -33,6 +35,7 @@ mod tests;
 mod translate;
 mod workload;
 
+pub use change::Change;
 pub use container::{NO_ENTRYPOINT, escaped};
 pub use ingress::ingress;
 pub use inputs::{Cluster, HostOption, Image, Inputs, InvalidHost, LocalPath, Options};
@@ -41,6 +44,7 @@ pub use outputs::{
     Build, BuildSecret, MountSource, PACKED_FILE, PublishedPort, PullPolicy, Refused, Requirements, Route,
     Translation,
 };
+pub use plan::plan;
 pub use secret::HashedSecret;
 pub use storage::{FILLED_FROM, volume_claims};
 pub use translate::{requirements, translate};

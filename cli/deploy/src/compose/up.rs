@@ -66,4 +66,13 @@ mod tests {
             assert!(try_parse::<UpArgs>(line).is_err(), "{line}");
         }
     }
+
+    #[test]
+    fn output_requires_a_dry_run() {
+        assert!(parse::<UpArgs>("--dry-run --output json").rollout.plan_output.is_json());
+        assert!(!parse::<UpArgs>("--dry-run").rollout.plan_output.is_json());
+        for line in ["-o json", "--watch -o json", "--dry-run -o yaml"] {
+            assert!(try_parse::<UpArgs>(line).is_err(), "{line}");
+        }
+    }
 }
