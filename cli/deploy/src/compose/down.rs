@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use admin::plan_output::PlanOutputArgs;
 use api::json::fields::items;
 use api_typed::app::{APP_LABEL, App, ObjectId};
 use api_typed::object::{Object as _, TypedObject};
@@ -10,8 +11,10 @@ use clap::Args;
 use client::core::object::ObjectRef;
 use client::core::writes::{Precondition, Propagation};
 use client::params::{DeleteOptions, ListParams};
+use command_plan::{Action, Impact, Object, Plan, Step};
 use compose_core::{FILLED_FROM, volume_claims};
 use compose_model::Project;
+use k8s_openapi::Resource as _;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kubectl::client_config::{CliSession, GlobalArgs, text_at};
 use kubectl::error::{Result, message};
@@ -37,6 +40,11 @@ pub struct DownArgs {
     /// Also delete services that are no longer in the Compose file; they are always deleted
     #[arg(long)]
     remove_orphans: bool,
+    /// Only show what would be deleted and kept
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    plan_output: PlanOutputArgs,
 }
 
 /// Runs `compose down`.
@@ -53,6 +61,19 @@ pub async fn run(arguments: &DownArgs, project: &ProjectArgs, connection: &Globa
         let all = pod_lookup::list(&session, Some(namespace), ListParams::all()).await?;
         deleted.iter().try_for_each(|claim| check_unused(claim.name(), &name, &all))?;
     }
+
+    if arguments.dry_run {
+        let mut plan = Plan::default();
+        match &app {
+            Some(app) => plan_app(&mut plan, app),
+            None => plan.warnings.push(format!("the namespace {namespace} has no app/{name}")),
+        }
+        for claim in &claims {
+            plan_claim(&mut plan, claim, arguments.reason_to_keep(claim, declared.as_ref()));
+        }
+        return arguments.plan_output.print(&plan);
+    }
+
     match &app {
         Some(app) => {
             delete(&session, app, Propagation::Foreground).await?;
@@ -74,6 +95,37 @@ pub async fn run(arguments: &DownArgs, project: &ProjectArgs, connection: &Globa
         report!("persistentvolumeclaim/{} kept ({reason})", claim.name());
     }
     Ok(())
+}
+
+/// Adds the deletion of an App and its objects to a plan.
+fn plan_app(plan: &mut Plan, app: &App) {
+    let own = Object::new("App", app.namespace(), app.name());
+    plan.steps.push(Step::new(Action::Delete, own.clone(), format!("delete {own}")));
+
+    // After a rollback, the cluster has objects that the spec lacks.
+    let mut ids: BTreeSet<ObjectId> = app.spec.objects.iter().map(ObjectId::of).collect();
+    ids.extend(app.status.iter().flat_map(|status| &status.objects).cloned());
+
+    for id in ids.iter().filter(|id| !id.is_claim()) {
+        let object = Object::new(&id.kind, app.namespace(), &id.name);
+        if id.workload_kind().is_some() {
+            plan.interruptions.push(Impact::new(&object, "it is deleted"));
+        }
+        plan.steps.push(Step::new(Action::Delete, object, format!("delete {id}")));
+    }
+}
+
+/// Adds a claim to a plan. It is deleted unless there is a reason to keep it.
+fn plan_claim(plan: &mut Plan, claim: &PersistentVolumeClaim, reason_to_keep: Option<&str>) {
+    let object = Object::new(PersistentVolumeClaim::KIND, claim.namespace(), claim.name());
+    if let Some(reason) = reason_to_keep {
+        let message = format!("keep {object} ({reason})");
+        plan.steps.push(Step::new(Action::Keep, object, message));
+    } else {
+        plan.data_loss.push(Impact::new(&object, "it is deleted with its data"));
+        let message = format!("delete {object}");
+        plan.steps.push(Step::new(Action::Delete, object, message));
+    }
 }
 
 /// Returns the names of the claims that the App declares, or else the Compose file. `None` if there is neither.
@@ -225,6 +277,38 @@ mod tests {
         assert_eq!(deleted("-v", None, Some(file)), [true, false, false]);
         assert_eq!(deleted("-v", None, None), [false; 3]);
         assert!(try_parse::<DownArgs>("web").is_err(), "the name of a service must not delete all of them");
+    }
+
+    #[test]
+    fn plan_interrupts_all_workloads_and_loses_deleted_claims() {
+        let entry = |version: &str, kind: &str, name: &str| {
+            let metadata = json!({"namespace": "prod", "name": name});
+            json!({"apiVersion": version, "kind": kind, "metadata": metadata})
+        };
+        let claim = |name| entry("v1", "PersistentVolumeClaim", name);
+        let objects = [claim("db"), entry("v1", "Service", "web"), entry("apps/v1", "Deployment", "web")];
+        let mut app = entry("orlop.dev/v1", "App", "shop");
+        app["spec"] = json!({"objects": objects});
+        app["status"] = json!({"objects": [{"group": "apps", "kind": "Deployment", "name": "api"}]});
+
+        let mut plan = Plan::default();
+        plan_app(&mut plan, &serde_json::from_value(app).unwrap());
+        plan_claim(&mut plan, &serde_json::from_value(claim("db")).unwrap(), None);
+        plan_claim(&mut plan, &serde_json::from_value(claim("files")).unwrap(), Some("it is mounted"));
+
+        let expected = [
+            "delete App/shop",
+            "delete Service/web",
+            "delete Deployment/api",
+            "delete Deployment/web",
+            "delete PersistentVolumeClaim/db",
+            "keep PersistentVolumeClaim/files (it is mounted)",
+            "interruption: Deployment/api in namespace prod: it is deleted",
+            "interruption: Deployment/web in namespace prod: it is deleted",
+            "data loss: PersistentVolumeClaim/db in namespace prod: it is deleted with its data",
+        ];
+        assert_eq!(plan.lines(), expected);
+        assert!(parse::<DownArgs>("--dry-run -o json").dry_run && try_parse::<DownArgs>("-o json").is_err());
     }
 
     #[test]
