@@ -1,0 +1,111 @@
+"""Data: no acknowledged write is lost unannounced, no migration is cut short, and no database runs twice."""
+import os
+import threading
+import time
+from collections import Counter
+
+from clients import CLIENTS
+from history import now
+from project import NAME
+
+WATCH_INTERVAL = 0.5
+
+
+def check(team):
+    """Reads all data back through the site."""
+    unreadable = team.history.lasting_outages()
+    # Finished jobs are in the database.
+    if 'rows' in unreadable:
+        unreadable.add('jobs')
+
+    for client in set(CLIENTS) - unreadable:
+        check_writes(team, client)
+    if 'rows' not in unreadable:
+        check_migrations(team)
+    if team.can_work():
+        check_images(team)
+
+
+def lost_writes(writes, present, losses):
+    """Returns the acknowledged writes whose numbers are not present, and that none of the losses covers."""
+    since = min((loss.since for loss in losses), default=float('inf'))
+    return [write for write in writes if not write.error and write.number not in present and write.end < since]
+
+
+def check_writes(team, client):
+    """Compares what a client has written with what the site has. Each missing write is judged once."""
+    history = team.history
+    judged = team.notes.setdefault(f'missing {client}', set())
+    writes = list(team.clients.writes[client])
+    present = team.clients.read(f'/{client}')
+    if present is None:
+        return history.fail('Data', f'the {client} cannot be read')
+
+    losses = [loss for loss in history.losses if loss.client == client]
+    history.losses = [loss for loss in history.losses if loss.client != client]
+    if lost := lost_writes(writes, judged.union(present), losses):
+        history.fail('Data', f'{len(lost)} acknowledged {client} are lost after {history.steps}\n'
+                             f'They have the numbers {lost[0].number} to {lost[-1].number}, and were written from '
+                             f'{lost[0].end:.1f} to {lost[-1].end:.1f}')
+    judged.update({write.number for write in writes}.difference(present))
+
+
+def check_migrations(team):
+    """A migration may only have been begun twice if the database, or the host of the migration, was taken away."""
+    judged = team.notes.setdefault('migrations', {})
+    since = team.notes.get('migrations checked', 0)
+    team.notes['migrations checked'] = now()
+    is_excused = any('rows' in outage.clients and outage.overlaps(since, now()) for outage in team.history.outages)
+
+    for version, attempts, _ in team.clients.read('/migrations') or []:
+        if attempts > judged.get(version, 1) and not is_excused:
+            team.history.fail('Data', f'migration {version} was stopped halfway, and begun again')
+        judged[version] = attempts
+
+
+def check_images(team):
+    """The images that were built in the cluster exist nowhere else. Those of a host that is off are not lost."""
+    for image in team.cluster.ask(f'get images -n {NAME}')['items'] if team.is_complete() else []:
+        for condition in image.get('status', {}).get('conditions', []):
+            if condition['type'] == 'Available' and condition['status'] == 'False':
+                since = team.notes.setdefault(f'unavailable {image["metadata"]["uid"]}', now())
+                # The condition follows a host that has returned within a minute.
+                if now() - since > 60:
+                    team.history.fail('Data', f'the image {image["metadata"]["name"]} is lost: {condition["message"]}')
+            elif condition['type'] == 'Available':
+                team.notes.pop(f'unavailable {image["metadata"]["uid"]}', None)
+
+
+def watch_writers(team):
+    """Starts a thread that looks, as `ps` on each host does, for two database servers in one directory."""
+    def watch():
+        while not team.clients.stopped.is_set():
+            for host in team.cluster.running():
+                for (program, _), count in Counter(database_servers(team.network.root(host))).items():
+                    if count > 1:
+                        team.history.fail('Data', f'two servers of {program} run in one directory on {host}')
+            time.sleep(WATCH_INTERVAL)
+
+    threading.Thread(target=watch, daemon=True).start()
+
+
+def database_servers(root):
+    """Yields the name and the working directory of each database server of a host. Each is process 1 of a container."""
+    try:
+        pids = [name for name in os.listdir(f'{root}/proc') if name.isdigit()]
+    except OSError:  # The host is off.
+        return
+
+    for pid in pids:
+        try:
+            with open(f'{root}/proc/{pid}/comm') as file:
+                program = file.read().strip()
+            if program not in ('postgres', 'redis-server'):
+                continue
+            with open(f'{root}/proc/{pid}/status') as file:
+                is_first = f'NSpid:\t{pid}\t1\n' in file.read()
+            directory = os.stat(f'{root}/proc/{pid}/cwd')
+        except OSError:  # The process has exited.
+            continue
+        if is_first:
+            yield program, (directory.st_dev, directory.st_ino)

@@ -1,0 +1,37 @@
+"""Growth: objects, disks and memory stay within bounds that do not depend on the number of steps."""
+import json
+from collections import Counter
+
+from project import NAME
+
+# An App keeps 10 revisions, and each of its 6 workloads 10 ReplicaSets or ControllerRevisions besides the present one.
+MAX_OBJECTS = {'Build': 20, 'ConfigMap': 15, 'ControllerRevision': 25, 'Image': 15, 'Job': 12, 'Pod': 40,
+               'ReplicaSet': 70, 'Secret': 60}
+MAX_OBJECT_KIB = 256
+# The images of the application, two copies of the large table, and what the volumes keep allocated.
+MAX_DISK_MIB = 3300
+MAX_MEMORY_MIB = 400
+MEMORY_OF_ORLOP = r'''for pid in $(pgrep orlop); do grep -s RssAnon /proc/$pid/status || true; done'''
+
+
+def check(team):
+    """Counts the objects of the application, and measures each host."""
+    fail = team.history.fail
+    if team.cluster.has_quorum():
+        objects = team.cluster.ask(f'get apps,{",".join(kind.lower() + "s" for kind in MAX_OBJECTS)} -n {NAME}')['items']
+        counts = Counter(item['kind'] for item in objects)
+        for kind, limit in MAX_OBJECTS.items():
+            if counts[kind] > limit:
+                fail('Growth', f'the namespace has more than {limit} objects of the kind {kind}')
+        for item in objects:
+            if len(json.dumps(item)) > MAX_OBJECT_KIB * 1024:
+                fail('Growth', f'{item["kind"]} {item["metadata"]["name"]} is larger than {MAX_OBJECT_KIB} KiB')
+
+    for host in team.cluster.running():
+        disk = int(team.network.must(host, 'df --output=used -m /var/lib/orlop*/ | tail -n 1'))
+        if disk > MAX_DISK_MIB:
+            fail('Growth', f'Orlop uses more than {MAX_DISK_MIB} MiB of the disk of {host}')
+
+        memory = sum(int(row.split()[1]) for row in team.network.must(host, MEMORY_OF_ORLOP).splitlines()) // 1024
+        if memory > MAX_MEMORY_MIB:
+            fail('Growth', f'the processes of Orlop on {host} use more than {MAX_MEMORY_MIB} MiB of memory')

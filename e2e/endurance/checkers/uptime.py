@@ -1,0 +1,26 @@
+"""Uptime: a request fails only in an outage that a plan has announced, or within the bounds of a fault."""
+
+
+def unexcused(writes, client, outages):
+    """Returns the failed writes of a client that overlap none of its outages."""
+    own = [outage for outage in outages if client in outage.clients]
+    failed = [write for write in writes if write.error]
+    return [write for write in failed if not any(outage.overlaps(write.start, write.end) for outage in own)]
+
+
+def check(team):
+    """Judges the requests since the last check."""
+    judged = team.notes.setdefault('judged requests', {})
+    failed = {}
+    for client, writes in team.clients.writes.items():
+        recent = writes[judged.get(client, 0):]
+        judged[client] = judged.get(client, 0) + len(recent)
+        failed |= {(write.start, client): write for write in unexcused(recent, client, team.history.outages)}
+
+    if failed:
+        first = failed[min(failed)]
+        last = max(write.end for write in failed.values())
+        clients = ', '.join(sorted({client for _, client in failed}))
+        team.history.fail('Uptime', f'an outage that nothing announced, during {team.history.steps}: {len(failed)} '
+                                    f'requests for {clients} have failed from {first.start:.1f} to {last:.1f}\n'
+                                    f'The first: {first.error}')

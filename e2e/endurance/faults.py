@@ -1,0 +1,74 @@
+"""How the world breaks hosts, and what `docs/promises.md` allows meanwhile."""
+import time
+
+from checkers import alarm
+from clients import CLIENTS
+from history import now
+
+# Time in which any request may fail after a host has failed or returned.
+FAILOVER_SECONDS = 15
+# The same if the host had all pods of a stateless service, which start again elsewhere.
+REPLACEMENT_SECONDS = 60
+
+
+def choose_host(team, random):
+    """Returns the argument that names a member."""
+    return {'host': random.choice(team.cluster.members())}
+
+
+def choose_time(team, random):
+    """Returns the arguments for a host that is gone for a moment, or long enough for its pods to be replaced."""
+    return {**choose_host(team, random), 'seconds': str(random.choice([0, 5, 25]))}
+
+
+def is_only_fault(team, host, **_):
+    """The precondition of most faults: this host runs, and so do all others."""
+    return team.is_complete() and host in team.cluster.running()
+
+
+def lose(team, host, reason):
+    """Records that a host is about to fail. Returns the periods of the outage and the problem that this causes."""
+    cluster = team.cluster
+    has_all_proxies = cluster.placement['proxy'] == {host} or team.is_disturbed
+    team.history.allow_outage(CLIENTS, reason, REPLACEMENT_SECONDS if has_all_proxies else FAILOVER_SECONDS)
+
+    # A step at the same time may just be moving pods to this host.
+    clients = CLIENTS if team.is_disturbed else cluster.clients_that_need(host)
+    cluster.hosts[host].is_up = False
+    return team.history.allow_outage(clients, reason), team.history.add_problem(reason)
+
+
+def regain(team, host):
+    """Records that a host is about to return."""
+    team.history.allow_outage(CLIENTS, f'{host} returns', FAILOVER_SECONDS)
+    team.cluster.hosts[host].is_up = True
+
+
+def interrupt(team, host, reason, stop, seconds, start):
+    """Takes a host away with the command `stop` of the lab, and brings it back with `start`."""
+    lose(team, host, reason)
+    team.network.lab(*stop)
+    team.history.log(f'{host} is gone')
+    time.sleep(int(seconds))
+
+    regain(team, host)
+    team.network.lab(*start)
+
+
+def switch_off(team, host):
+    """Cuts the power of a host until `end_absence`. If the cluster can send alerts without it, it must."""
+    periods = lose(team, host, f'{host} has lost power')
+    for period in periods:
+        period.is_lasting = True
+    team.notes['absence'] = periods
+
+    since = now()
+    team.network.lab('power', host, 'off')
+    if team.cluster.has_quorum():
+        alarm.expect_alert(team, since, rf'node/{host}\b', f'{host} is off')
+
+
+def end_absence(team):
+    """Lets the periods of a host that was off end with the next recovery."""
+    for period in team.notes.pop('absence'):
+        period.is_lasting = False
