@@ -1,0 +1,13 @@
+"""Turns off the spare host with the restored copy."""
+from cluster import SPARE
+
+WEIGHT = 0.5
+
+
+def precondition(team):
+    return 'restored copy' in team.invariants
+
+
+def run(team):
+    team.invariants.pop('restored copy')()
+    team.network.lab('power', SPARE, 'off')

@@ -1,0 +1,34 @@
+"""Gives up the host that is off: restores its volumes on another one, and removes it."""
+import faults
+import operations
+from project import HAS_DATA_OF
+from team import BACKUP_FLAGS
+
+EXCLUDES = ['everything']
+WEIGHT = 12
+
+
+def precondition(team):
+    cluster = team.cluster
+    if not cluster.down() or not cluster.has_quorum() or operations.has_host_path(team, cluster.down()[0]):
+        return False
+    has_backup = bool(team.backups) and team.backups[-1].project == team.project and operations.can_reach_backups(team)
+    return has_backup or not operations.claims_on(team, cluster.down()[0])
+
+
+def run(team):
+    cluster = team.cluster
+    host, = cluster.down()
+    if team.project.cache == 'anonymous' and host in cluster.placement['cache']:
+        team.history.allow_loss(HAS_DATA_OF['cache'], f'the anonymous volume of the cache was on {host}')
+
+    if operations.claims_on(team, host):
+        backup = team.backups[-1]
+        nodes = f'--from-node {host} --to-node {cluster.running()[0]}'
+        team.run_with_plan(f'orlop backup restore-volumes {nodes} --backup {backup.id} {BACKUP_FLAGS}', since=backup.start)
+    team.run_with_plan(f'orlop node remove {host} --dead')
+
+    cluster.hosts[host].role = None
+    cluster.hosts[host].is_retired = True
+    cluster.update_dns()
+    faults.end_absence(team)

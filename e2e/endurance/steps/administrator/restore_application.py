@@ -1,0 +1,31 @@
+"""Goes back to the last backup: deletes the namespace, and restores it."""
+import operations
+import releases
+from clients import CLIENTS
+from project import HAS_DATA_OF, NAME
+from team import BACKUP_FLAGS
+
+EXCLUDES = ['everything']
+WEIGHT = 2
+
+
+def precondition(team):
+    has_backup = bool(team.backups) and operations.can_reach_backups(team)
+    return team.can_work() and team.is_complete() and has_backup and team.project.database == 'volume'
+
+
+def run(team):
+    backup = team.backups[-1]
+    team.allow_downtime('the team deletes the namespace')
+    team.history.allow_loss(CLIENTS, 'the team goes back to a backup', since=backup.start)
+    if team.project.cache == 'anonymous':
+        team.history.allow_loss(HAS_DATA_OF['cache'], 'backups do not have anonymous volumes')
+
+    team.run(f'orlop delete namespace {NAME} --timeout 2m')
+    team.run(f'orlop backup restore-namespace {NAME} --backup {backup.id} {BACKUP_FLAGS}')
+    result = team.run(f'orlop rollout status app/{NAME} -n {NAME}')
+
+    team.project = backup.project
+    team.releases = [backup.project]
+    team.wait_for_clients()
+    releases.check_running(team, backup.project, result)

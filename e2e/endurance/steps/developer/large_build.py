@@ -1,0 +1,22 @@
+"""Deploys code whose build needs more memory than a host has. The build may fail, but nothing else."""
+from dataclasses import replace
+
+import releases
+
+WEIGHT = 2
+
+
+def run(team):
+    team.history.add_problem('a build needs more memory than its host has')
+    most = max(int(host.memory) for host in team.cluster.hosts.values())
+
+    def edit(project):
+        return replace(releases.next_version(project), build_memory=most)
+
+    result = releases.attempt(team, edit)
+    if result.status is None:
+        team.history.fail('Result', str(result))
+
+    # The node takes no pods while it is short of memory.
+    team.wait_until_alone()
+    releases.deploy(team, lambda project: replace(project, build_memory=0))

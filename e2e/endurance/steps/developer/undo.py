@@ -1,0 +1,25 @@
+"""Goes back to the previous release, if only the code or a variable has changed since."""
+from dataclasses import replace
+
+import releases
+from project import NAME
+
+WEIGHT = 2
+EXCLUDES = ['everything']
+
+
+def precondition(team):
+    if not team.can_work() or len(team.releases) < 2 or team.releases[-1] != team.project:
+        return False
+    previous = team.releases[-2]
+    return previous != team.project and replace(team.project, version=previous.version,
+                                                greeting=previous.greeting) == previous
+
+
+def run(team):
+    team.run(f'orlop rollout undo app/{NAME} -n {NAME}')
+    result = team.run(f'orlop rollout status app/{NAME} -n {NAME}')
+
+    team.project = team.releases[-2]
+    team.releases = [team.project]
+    releases.check_running(team, team.project, result)

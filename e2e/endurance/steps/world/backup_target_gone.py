@@ -1,0 +1,26 @@
+"""The storage loses the directory of the backups for some minutes. Scheduled backups fail, which needs an alert."""
+import operations
+from checkers import alarm
+from history import now, wait_until
+from provider import BACKUP_DIRECTORY, MACHINE
+
+EXCLUDES = ['backups']
+WEIGHT = 2
+
+
+def precondition(team):
+    return team.can_work() and team.is_complete() and team.has_schedule and operations.can_reach_backups(team)
+
+
+def run(team):
+    team.notes['backup_target'] = 'is gone'
+    team.history.add_problem('the repository of the backups is gone')
+    since = now()
+    team.network.must(MACHINE, f'mv {BACKUP_DIRECTORY} {BACKUP_DIRECTORY}.unmounted')
+
+    # The next backup begins with the next minute.
+    wait_until(lambda: any(alert['at'] > since for alert in team.provider.alerts), 60)
+    alarm.expect_alert(team, since, 'backup', 'scheduled backups fail')
+
+    team.network.must(MACHINE, f'mv -T {BACKUP_DIRECTORY}.unmounted {BACKUP_DIRECTORY}')
+    del team.notes['backup_target']

@@ -1,0 +1,30 @@
+"""A host gets another public address. The team changes the DNS, and the kubeconfig if it has that address."""
+import faults
+import operations
+from cluster import BEHIND_NAT
+
+EXCLUDES = ['everything']
+choose = faults.choose_host
+
+
+def precondition(team, host):
+    # If nobody else knows the way, the other hosts need the new address from an administrator.
+    is_found = len(team.cluster.members()) == 1 or operations.other_server(team, host)
+    return faults.is_only_fault(team, host) and bool(is_found)
+
+
+def run(team, host):
+    cluster = team.cluster
+    network = team.network
+    is_behind_nat = cluster.kind_of_network(host) in BEHIND_NAT
+    faults.lose(team, host, f'{host} gets another address')
+    network.lab('renumber', network.router[host] if is_behind_nat else host)
+    network.read_addresses()
+    if is_behind_nat:
+        network.forward_ssh(host)
+
+    faults.regain(team, host)
+    cluster.update_dns()
+    team.wait_until_alone()
+    if host == cluster.entry:
+        operations.use_server(team, host)
