@@ -1,0 +1,148 @@
+"""Makes the lines of a script from a seed: first the hosts and the project, then one step after the other."""
+import random as randomness
+
+import catalog
+from cluster import OTHER_SOFTWARE
+from script import Line
+
+# A third of the steps begin while another one runs, if half of those that could are followed by one.
+OVERLAP_PROBABILITY = 0.55
+# Factor for the weight of a step that has never followed the previous one.
+NEW_PAIR_FACTOR = 4
+ATTEMPTS = 200
+
+
+class Coverage:
+    """The pairs of steps that have run in that order. The seeds of one run share them through a file."""
+
+    def __init__(self, path):
+        self.path = path
+        path.touch()
+
+    def pairs(self):
+        """Returns all pairs so far."""
+        return {tuple(row.split()) for row in self.path.read_text().splitlines()}
+
+    def add(self, first, second):
+        """Records a pair."""
+        with open(self.path, 'a') as file:
+            file.write(f'{first} {second}\n')
+
+
+class Generator:
+    """A source of lines that completes none of the patterns in `avoided`."""
+
+    def __init__(self, seed, count, avoided, coverage):
+        self.random = randomness.Random(seed)
+        self.remaining = count
+        self.avoided = avoided
+        self.coverage = coverage
+        self.lines = []
+
+    def is_avoided(self, lines):
+        """Returns whether the last of the lines completes a pattern."""
+        return any(pattern.matches_end(lines) for pattern in self.avoided)
+
+    def setup(self):
+        """Returns the lines that describe the hosts, the project and the backups."""
+        while True:
+            lines = [*self.hosts(), self.project(), Line('backups', {'schedule': self.random.choice(['yes', 'no'])})]
+            if not any(self.is_avoided(lines[:end + 1]) for end in range(len(lines))):
+                self.lines = lines
+                return list(lines)
+
+    def hosts(self):
+        """Returns one, three or four hosts. The first is a server that the internet can reach."""
+        choice = self.random.choice
+        count = choice([1, 3, 3, 4])
+        servers = choice([1, 3]) if count > 1 else 1
+        networks = [choice(['public', 'cloud']), choice(['public', 'cloud', 'a']),
+                    choice(['public', 'home', 'symmetric']), choice(['home', 'symmetric'])]
+
+        def host(index):
+            software = choice(list(OTHER_SOFTWARE)) if self.random.random() < 0.2 else 'none'
+            return Line('host', {'name': 'abcd'[index], 'network': networks[index], 'software': software,
+                                 'role': 'server' if index < servers else 'node', 'memory': choice(['640', '1024'])})
+
+        return [host(index) for index in range(count)]
+
+    def project(self):
+        """Returns the shape of the project. Manifests say explicitly what is not kept, so theirs have only claims."""
+        choice = self.random.choice
+        shape = {'format': choice(['compose', 'compose', 'manifests']), 'order': choice(['start-first', 'default']),
+                 'size': choice(['small', 'small', 'large'])}
+        if shape['format'] == 'compose':
+            shape |= {'database': choice(['volume', 'volume', 'path']), 'cache': choice(['volume', 'anonymous'])}
+        return Line('project', shape)
+
+    def next_step(self, team):
+        """Returns the next step that begins alone, or None at the end."""
+        return self.choose(team, None) if self.remaining > 0 else None
+
+    def overlap(self):
+        """Returns the seconds after which another step begins beside the present one, or None."""
+        has_overlap = self.remaining > 0 and self.random.random() < OVERLAP_PROBABILITY
+        self.delay = self.random.choice([0, 1, 2, 4, 8]) if has_overlap else None
+        return self.delay
+
+    def overlapping_step(self, team, running):
+        """Returns a step that can begin beside a running one, or None."""
+        return self.choose(team, running)
+
+    def choose(self, team, running):
+        """Draws steps until one can begin and is not avoided."""
+        previous = self.lines[-1].name if self.lines[-1].name in catalog.STEPS else None
+        covered = self.coverage.pairs()
+        steps = list(catalog.STEPS.values())
+        weights = [step.weight * (1 if (previous, step.name) in covered else NEW_PAIR_FACTOR) for step in steps]
+
+        for step in self.random.choices(steps, weights, k=ATTEMPTS):
+            line = Line(step.name, step.choose(team, self.random), self.delay if running else None)
+            # Another run may place the pods elsewhere, so the script names a host by what it has.
+            if host := line.arguments.get('host'):
+                line.aliases['host'] = team.cluster.describe(host)
+                line.arguments['host'] = line.aliases['host'][0]
+            if not catalog.can_begin(team, line, running) or self.is_avoided([*self.lines, line]):
+                continue
+
+            if previous:
+                self.coverage.add(previous, line.name)
+            self.lines.append(line)
+            self.remaining -= 1
+            return line
+        return None
+
+
+class Replay:
+    """A source of the lines of a script. It leaves out steps that cannot begin."""
+
+    def __init__(self, script):
+        self.script = script
+        self.steps = script.steps()
+        self.skipped = []
+
+    def setup(self):
+        """Returns the lines before the steps."""
+        return [line for line in self.script.lines if line not in self.steps]
+
+    def next_step(self, team):
+        """Returns the next step, or None at the end."""
+        while self.steps:
+            line = self.steps.pop(0)
+            if catalog.can_begin(team, line):
+                return Line(line.name, line.arguments)
+            self.skip(team, line)
+        return None
+
+    def overlap(self):
+        """Returns the delay of the next step, if it has one."""
+        return self.steps[0].delay if self.steps else None
+
+    def overlapping_step(self, team, running):
+        """Returns the next step if it can begin beside a running one. Otherwise it begins later."""
+        return self.steps.pop(0) if catalog.can_begin(team, self.steps[0], running) else None
+
+    def skip(self, team, line):
+        """Records a step that is left out."""
+        team.history.log(f'left out, because it cannot begin: {line}')
+        self.skipped.append(line)
