@@ -1,6 +1,6 @@
 //! The steps of a deployment, in their order, and their repetition with `--watch`.
 
-use std::cell::Cell;
+use std::cell::OnceCell;
 
 use anyhow::{Result, anyhow};
 use api_typed::app::App;
@@ -29,8 +29,8 @@ struct Command<'a> {
     watcher: Watcher,
     /// Opened after the files were read, so that their mistakes are reported without a cluster.
     session: tokio::sync::OnceCell<CliSession>,
-    /// Whether a rollout may be running.
-    is_written: Cell<bool>,
+    /// The App as an argument of commands, as soon as a rollout may be running.
+    written: OnceCell<String>,
 }
 
 /// Deploys an application, once or after each change.
@@ -46,7 +46,7 @@ pub async fn run(
         connection,
         watcher,
         session: Default::default(),
-        is_written: Cell::new(false),
+        written: OnceCell::new(),
     };
 
     let mut signals = Signals::new()?;
@@ -157,7 +157,7 @@ impl Command<'_> {
         }
 
         lines.iter().for_each(|line| progress(flags, line));
-        self.is_written.set(true);
+        self.written.get_or_init(|| deployment.target.argument());
         let app = revision::write(&deployment, &change, &secrets).await?;
         Ok(Some((deployment.target, app)))
     }
@@ -172,11 +172,12 @@ impl Command<'_> {
         follow::until_done(target, app, self.flags).await
     }
 
-    fn state_after_stop(&self) -> &'static str {
-        if self.is_written.get() {
-            "a rollout that has begun goes on, and `orlop rollout status` shows it"
-        } else {
-            "the App was not changed"
+    fn state_after_stop(&self) -> String {
+        match self.written.get() {
+            Some(app) => {
+                format!("a rollout that has begun goes on, and `orlop rollout status {app}` shows it")
+            }
+            None => "the App was not changed".to_owned(),
         }
     }
 
