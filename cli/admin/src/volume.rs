@@ -9,6 +9,7 @@ use jiff::Timestamp;
 use kubectl::client_config::{CliSession, GlobalArgs};
 use kubectl::{RunningCommand, tabwriter};
 
+use crate::plan_output::PlanOutputArgs;
 use crate::{blocking, cluster_of};
 
 /// Move local volumes between nodes, and recover replaced data
@@ -42,6 +43,11 @@ struct VolumeMoveArgs {
     /// Use the file that this node has of a volume, instead of copying the present one
     #[arg(long, conflicts_with = "overwrite")]
     adopt: bool,
+    /// Only make the checks, and show what would be moved
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    plan_output: PlanOutputArgs,
 }
 
 #[derive(Args, Clone, Debug)]
@@ -61,10 +67,7 @@ pub fn run(arguments: &VolumeArgs) -> RunningCommand<'_> {
         let namespace = session.namespace.clone();
         match &arguments.command {
             VolumeCommand::Move(arguments) => {
-                blocking(arguments, move |VolumeMoveArgs { claims, to_node, overwrite, adopt }| {
-                    backup::move_volumes(&cluster, &namespace, &claims, &to_node, Choice { adopt, overwrite })
-                })
-                .await
+                blocking(arguments, move |arguments| move_volumes(&cluster, &namespace, arguments)).await
             }
             VolumeCommand::Recover(arguments) => {
                 blocking(arguments, move |VolumeRecoverArgs { claim, file }| match file {
@@ -75,6 +78,16 @@ pub fn run(arguments: &VolumeArgs) -> RunningCommand<'_> {
             }
         }
     })
+}
+
+fn move_volumes(cluster: &Cluster, namespace: &str, arguments: VolumeMoveArgs) -> anyhow::Result<()> {
+    let VolumeMoveArgs { claims, to_node, overwrite, adopt, dry_run, plan_output } = arguments;
+    let choice = Choice { adopt, overwrite };
+    if dry_run {
+        Ok(plan_output.print(&backup::plan_move(cluster, namespace, &claims, &to_node, choice)?)?)
+    } else {
+        backup::move_volumes(cluster, namespace, &claims, &to_node, choice)
+    }
 }
 
 fn list_replaced(cluster: &Cluster, namespace: &str, claim: &str) -> anyhow::Result<()> {

@@ -23,7 +23,7 @@ mod volume_data;
 pub use cluster::Cluster;
 pub use conditions::set_conditions;
 pub use create::{CreateOptions, create};
-pub use move_volumes::move_volumes;
+pub use move_volumes::{move_volumes, plan_move};
 pub use recover_volume::{ReplacedFile, recover_volume, replaced_files};
 pub use repository::{Backup, Catalog, Damage, Mode, Repository};
 pub use restore_namespace::restore_namespace;

@@ -15,6 +15,7 @@ use api_typed::pod::is_terminal;
 use api_typed::storage;
 use backup_core::move_steps::{self, MoveState, SourceFile, Start, Step};
 use backup_core::volume_file::{Choice, FoundFile};
+use command_plan::Plan;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use transfer::Client;
 
@@ -27,6 +28,14 @@ struct Move<'a> {
     cluster: &'a Cluster,
     node: Node,
     destination: Client,
+}
+
+/// Move that has passed its checks, and has changed nothing yet.
+struct CheckedMove<'a> {
+    this: Move<'a>,
+    volumes: Vec<PersistentVolume>,
+    /// How the moves begin that have not begun before, by their index in `volumes`.
+    starts: Vec<(usize, Start)>,
 }
 
 /// Moves the volumes of claims to a node. Their pods are deleted, and their replacements wait until the data is there.
@@ -43,45 +52,8 @@ pub fn move_volumes(
     to: &str,
     choice: Choice,
 ) -> Result<()> {
-    let mut this = Move { cluster, node: cluster.node(to)?, destination: cluster.connect(to)? };
-    let mut local = cluster.list::<PersistentVolume>(None)?;
-    local.retain(|it| node_of(it).is_some() && storage::volume_phase(it) == "Bound");
-    let (mut volumes, others): (Vec<_>, Vec<_>) = local.into_iter().partition(|volume| {
-        storage::claim_key(volume)
-            .is_some_and(|key| *key.namespace == *namespace && claims.iter().any(|it| **it == *key.name))
-    });
-    for claim in claims.iter().map(|name| format!("{namespace}/{name}")) {
-        ensure!(
-            volumes.iter().any(|it| claim_of(it) == claim),
-            "claim {claim} does not exist, or is not bound to a local volume"
-        );
-    }
-    let mut starts = Vec::new();
-    let mut bytes = 0;
-    for (index, volume) in volumes.iter().enumerate() {
-        let claim = claim_of(volume);
-        let assigned = node_of(volume).unwrap_or_default();
-        match volume.annotation(MOVING_FROM) {
-            None if assigned != to => {
-                let (start, needed) =
-                    this.check(volume, &others, choice).with_context(|| format!("cannot move {claim}"))?;
-                if choice.adopt && start != Start::Adopt {
-                    (cluster.report)(&format!(
-                        "warning: node {to} has no file of {claim} to adopt; its data is copied"
-                    ));
-                }
-                starts.push((index, start));
-                bytes += needed;
-            }
-            Some(from) if from != to && assigned != to => {
-                bail!(
-                    "{claim} is being moved; finish that with --to-node {assigned}, or cancel it with --to-node {from}"
-                )
-            }
-            _ => {}
-        }
-    }
-    this.destination.check_space(bytes).with_context(|| format!("cannot move to node {to}"))?;
+    let CheckedMove { mut this, mut volumes, starts } = check_move(cluster, namespace, claims, to, choice)?;
+
     // All are assigned first: a pod that uses several of them can be scheduled only if they are on one node.
     for (index, start) in starts {
         volumes[index] = this.begin(&volumes[index], start)?;
@@ -110,6 +82,81 @@ pub fn move_volumes(
         }
     }
     Ok(())
+}
+
+/// Makes the checks of [`move_volumes`], and returns what it would do.
+///
+/// # Errors
+/// When a claim cannot be moved or does not fit.
+pub fn plan_move(
+    cluster: &Cluster,
+    namespace: &str,
+    claims: &[String],
+    to: &str,
+    choice: Choice,
+) -> Result<Plan> {
+    let CheckedMove { volumes, starts, .. } = check_move(cluster, namespace, claims, to, choice)?;
+
+    let mut plan = Plan::default();
+    for (index, volume) in volumes.iter().enumerate() {
+        let start = starts.iter().find(|(other, _)| *other == index).map(|(_, start)| *start);
+        // The pods of an interrupted move also wait until it is finished or cancelled.
+        let interrupted = volume.annotation(MOVING_FROM).map(|_| Start::Copy);
+        move_steps::add_to_plan(&mut plan, &claim_of(volume), to, start.or(interrupted));
+    }
+    Ok(plan)
+}
+
+fn check_move<'a>(
+    cluster: &'a Cluster,
+    namespace: &str,
+    claims: &[String],
+    to: &str,
+    choice: Choice,
+) -> Result<CheckedMove<'a>> {
+    let mut this = Move { cluster, node: cluster.node(to)?, destination: cluster.connect(to)? };
+    let mut local = cluster.list::<PersistentVolume>(None)?;
+    local.retain(|it| node_of(it).is_some() && storage::volume_phase(it) == "Bound");
+    let (volumes, others): (Vec<_>, Vec<_>) = local.into_iter().partition(|volume| {
+        storage::claim_key(volume)
+            .is_some_and(|key| *key.namespace == *namespace && claims.iter().any(|it| **it == *key.name))
+    });
+
+    for claim in claims.iter().map(|name| format!("{namespace}/{name}")) {
+        ensure!(
+            volumes.iter().any(|it| claim_of(it) == claim),
+            "claim {claim} does not exist, or is not bound to a local volume"
+        );
+    }
+
+    let mut starts = Vec::new();
+    let mut bytes = 0;
+    for (index, volume) in volumes.iter().enumerate() {
+        let claim = claim_of(volume);
+        let assigned = node_of(volume).unwrap_or_default();
+        match volume.annotation(MOVING_FROM) {
+            None if assigned != to => {
+                let (start, needed) =
+                    this.check(volume, &others, choice).with_context(|| format!("cannot move {claim}"))?;
+                if choice.adopt && start != Start::Adopt {
+                    (cluster.report)(&format!(
+                        "warning: node {to} has no file of {claim} to adopt; its data is copied"
+                    ));
+                }
+                starts.push((index, start));
+                bytes += needed;
+            }
+            Some(from) if from != to && assigned != to => {
+                bail!(
+                    "{claim} is being moved; finish that with --to-node {assigned}, or cancel it with --to-node {from}"
+                )
+            }
+            _ => {}
+        }
+    }
+
+    this.destination.check_space(bytes).with_context(|| format!("cannot move to node {to}"))?;
+    Ok(CheckedMove { this, volumes, starts })
 }
 
 /// Assigns a volume to its previous node again, unless the copy is complete: pods may have written to that.

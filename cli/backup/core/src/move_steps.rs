@@ -3,6 +3,8 @@
 //! Each step follows from the PersistentVolume and the files of the two nodes, so an interrupted move continues where it
 //! has stopped.
 
+use command_plan::{Action, Impact, Object, Plan};
+
 use crate::volume_file::{Age, Choice, FoundFile, Summary, compare};
 
 /// File of a volume on the node that it comes from.
@@ -110,11 +112,44 @@ pub fn next_step(state: MoveState) -> Result<Step, MoveRefusal> {
     }
 }
 
+/// Adds the volume of a claim to the plan of a move to the node `to`. `claim` is `NAMESPACE/NAME`, and `start` is `None`
+/// if the volume is on that node already.
+pub fn add_to_plan(plan: &mut Plan, claim: &str, to: &str, start: Option<Start>) {
+    let object = Object::with_key("PersistentVolumeClaim", claim);
+    let Some(start) = start else {
+        return plan.steps.push(command_plan::Step::new(
+            Action::Keep,
+            object,
+            format!("keep {claim} on node {to}"),
+        ));
+    };
+
+    plan.interruptions
+        .push(Impact::new(&object, &format!("its pods are stopped until its data is on node {to}")));
+    if start == Start::Adopt {
+        plan.data_loss.push(Impact::new(&object, &format!("it gets the file that node {to} has")));
+    }
+    plan.steps.push(command_plan::Step::new(Action::Update, object, format!("move {claim} to node {to}")));
+}
+
 #[cfg(test)]
 mod tests {
     use jiff::Timestamp;
 
     use super::*;
+
+    #[test]
+    fn plan_announces_the_stop_of_the_pods_and_an_adopted_file() {
+        let mut plan = Plan::default();
+        add_to_plan(&mut plan, "shop/here", "b", None);
+        add_to_plan(&mut plan, "shop/copied", "b", Some(Start::Copy));
+        add_to_plan(&mut plan, "shop/adopted", "b", Some(Start::Adopt));
+
+        let names = |impacts: &[Impact]| impacts.iter().map(|it| it.object.name.clone()).collect::<Vec<_>>();
+        assert_eq!(names(&plan.interruptions), ["copied", "adopted"]);
+        assert_eq!(names(&plan.data_loss), ["adopted"]);
+        assert_eq!(plan.lines()[..2], ["keep shop/here on node b", "move shop/copied to node b"]);
+    }
 
     #[test]
     fn source_is_deleted_only_by_the_command_that_has_copied_it() {
