@@ -4,12 +4,12 @@ import re
 from dataclasses import dataclass
 from pathlib import Path
 
+from history import wait_until
 from project import NAME, NEEDED_BY
 from provider import REPOSITORY
 
-# Hosts that the team can add later, by their kinds of network. `spare` is in the network of the first host.
+# Hosts that the team can add later, by their kinds of network.
 UNUSED_HOSTS = {'e': 'public', 'f': 'home'}
-SPARE = 'spare'
 LAPTOPS = ('laptop', 'laptop2')
 BEHIND_NAT = ('home', 'symmetric')
 BACKUP_KEY = '/var/lib/backup.key'
@@ -146,6 +146,9 @@ class Cluster:
         if has_schedule:
             settings |= {'backup-repository': REPOSITORY, 'backup-key-file': BACKUP_KEY, 'backup-schedule': '* * * * *'}
 
+        # The hosts of the lab share /tmp, and a power cut would leave files there.
+        for role in ('server', 'agent'):
+            self.network.write(name, f'/etc/orlop/{role}.env', 'TMPDIR=/run\n')
         self.network.write(name, BACKUP_KEY, backup_key, '600')
         text = ''.join(f'{key}: {json.dumps(value)}\n' for key, value in settings.items())
         self.network.write(name, '/etc/orlop/config.yaml', text)
@@ -159,15 +162,21 @@ class Cluster:
         """Returns the systemd unit of a member."""
         return 'orlop-server' if self.hosts[name].role == 'server' else 'orlop-agent'
 
-    def ask(self, arguments):
-        """Returns the JSON that `orlop ARGUMENTS` prints on the first server that answers. Raises Unavailable."""
-        errors = []
-        for server in self.running('server'):
-            result = self.network.run(server, f'orlop {arguments} -o json --request-timeout 5s')
-            if result.stdout.startswith('{'):
-                return json.loads(result.stdout)
-            errors.append(f'on {server}, {result}')
-        raise Unavailable('\n'.join(errors))
+    def ask(self, arguments, seconds=90):
+        """Returns the JSON that `orlop ARGUMENTS` prints on a server. Raises Unavailable if none answers in time."""
+        errors = {}
+
+        def attempt():
+            for server in self.running('server'):
+                result = self.network.run(server, f'orlop {arguments} -o json --request-timeout 5s')
+                if result.stdout.startswith('{'):
+                    return json.loads(result.stdout)
+                errors[server] = f'on {server}, {result}'
+            return None
+
+        if answer := wait_until(attempt, seconds, interval=1):
+            return answer
+        raise Unavailable('\n'.join(errors.values()))
 
     def pods(self):
         """Returns the pods of the application that run or are about to."""
@@ -184,10 +193,18 @@ class Cluster:
 
     def unready(self):
         """Returns what keeps the running members from taking pods, one line each."""
+        for server in self.running('server'):
+            result = self.network.run(server, 'orlop get --raw /readyz --request-timeout 5s')
+            if result.status != 0:
+                return [f'on {server}, {result}']
         try:
-            nodes = {node['metadata']['name']: node for node in self.ask('get nodes')['items']}
+            nodes = {node['metadata']['name']: node for node in self.ask('get nodes', seconds=0)['items']}
         except Unavailable as error:
             return [str(error)]
+
+        # A Node stays ready for some seconds after its host has stopped.
+        findings = self.ask('status')['sections']['nodes']['findings']
+        silent = {it['name']: it['message'] for it in findings if it['health'] in ('problem', 'unknown')}
 
         def reasons(name):
             if name not in nodes:
@@ -195,6 +212,7 @@ class Cluster:
             conditions = nodes[name]['status'].get('conditions', [])
             wrong = [it['type'] + '=' + it['status'] for it in conditions
                      if it['status'] != ('True' if it['type'] == 'Ready' else 'False')]
-            return wrong + [taint['key'] for taint in nodes[name]['spec'].get('taints', [])]
+            taints = [taint['key'] for taint in nodes[name]['spec'].get('taints', [])]
+            return wrong + taints + ([silent[name]] if name in silent else [])
 
         return [f'node {name}: {reason}' for name in self.running() for reason in reasons(name)]

@@ -98,11 +98,19 @@ class Execution:
         """Waits until the hosts and the site work, and then runs all checkers."""
         team = self.team
         cluster = team.cluster
-        if cluster.has_quorum() and not wait_until(lambda: not cluster.unready(), RECOVERY_SECONDS, interval=1):
+
+        def is_ready():
+            for check in list(team.invariants.values()):
+                check()
+            return not cluster.has_quorum() or not cluster.unready()
+
+        if not wait_until(is_ready, RECOVERY_SECONDS, interval=1):
             reasons = '\n'.join(cluster.unready())
-            self.history.end('Uptime', f'nodes are not ready {RECOVERY_SECONDS} s after {self.history.steps}:\n{reasons}')
+            self.history.end('Uptime', f'nodes are not ready {RECOVERY_SECONDS} s after {self.history.steps}:\n'
+                                       + reasons)
 
         if failing := team.wait_for_clients():
+            data.check_images(team)
             errors = {write.error for client in failing for write in team.clients.writes[client][-5:] if write.error}
             self.history.end('Uptime', f'requests for {", ".join(sorted(failing))} still fail {RECOVERY_SECONDS} s '
                                        f'after {self.history.steps}:\n' + '\n'.join(sorted(errors)))
@@ -114,8 +122,6 @@ class Execution:
                                                        for service, nodes in cluster.placement.items()))
         for checker in CHECKERS:
             checker.check(team)
-        for check in list(team.invariants.values()):
-            check()
         self.note_failures()
 
     def note_failures(self):

@@ -4,6 +4,7 @@ import time
 from checkers import alarm
 from clients import CLIENTS
 from history import now
+from project import HAS_DATA_OF
 
 # Time in which any request may fail after a host has failed or returned.
 FAILOVER_SECONDS = 15
@@ -48,7 +49,7 @@ def interrupt(team, host, reason, stop, seconds, start):
     """Takes a host away with the command `stop` of the lab, and brings it back with `start`."""
     lose(team, host, reason)
     team.network.lab(*stop)
-    team.history.log(f'{host} is gone')
+    team.history.allow_outage(CLIENTS, f'{host} is gone', FAILOVER_SECONDS)
     time.sleep(int(seconds))
 
     regain(team, host)
@@ -61,6 +62,9 @@ def switch_off(team, host):
     for period in periods:
         period.is_lasting = True
     team.notes['absence'] = periods
+
+    if team.project.cache == 'anonymous' and host in team.cluster.placement['cache']:
+        team.history.allow_loss(HAS_DATA_OF['cache'], f'the anonymous volume of the cache is on {host}')
 
     since = now()
     team.network.lab('power', host, 'off')

@@ -9,6 +9,8 @@ from script import Line
 OVERLAP_PROBABILITY = 0.55
 # Factor for the weight of a step that has never followed the previous one.
 NEW_PAIR_FACTOR = 4
+# Factor for a step that is likely to touch the same things as one that is under way.
+RELATED_FACTOR = 3
 ATTEMPTS = 200
 
 
@@ -38,6 +40,7 @@ class Generator:
         self.avoided = avoided
         self.coverage = coverage
         self.lines = []
+        self.delay = None
 
     def is_avoided(self, lines):
         """Returns whether the last of the lines completes a pattern."""
@@ -58,21 +61,25 @@ class Generator:
         servers = choice([1, 3]) if count > 1 else 1
         networks = [choice(['public', 'cloud']), choice(['public', 'cloud', 'a']),
                     choice(['public', 'home', 'symmetric']), choice(['home', 'symmetric'])]
+        if self.random.random() < 0.25:
+            networks = ['public', 'a', 'a', 'a']
+        memory = choice(['640', '640', '1024'])
 
         def host(index):
             software = choice(list(OTHER_SOFTWARE)) if self.random.random() < 0.2 else 'none'
             return Line('host', {'name': 'abcd'[index], 'network': networks[index], 'software': software,
-                                 'role': 'server' if index < servers else 'node', 'memory': choice(['640', '1024'])})
+                                 'role': 'server' if index < servers else 'node', 'memory': memory})
 
         return [host(index) for index in range(count)]
 
     def project(self):
         """Returns the shape of the project. Manifests say explicitly what is not kept, so theirs have only claims."""
         choice = self.random.choice
-        shape = {'format': choice(['compose', 'compose', 'manifests']), 'order': choice(['start-first', 'default']),
-                 'size': choice(['small', 'small', 'large'])}
+        # Each release of manifests is observed for a minute.
+        shape = {'format': 'manifests' if self.random.random() < 0.15 else 'compose',
+                 'order': choice(['start-first', 'default']), 'size': choice(['small', 'large'])}
         if shape['format'] == 'compose':
-            shape |= {'database': choice(['volume', 'volume', 'path']), 'cache': choice(['volume', 'anonymous'])}
+            shape |= {'database': choice(['volume', 'path']), 'cache': choice(['volume', 'anonymous'])}
         return Line('project', shape)
 
     def next_step(self, team):
@@ -94,9 +101,15 @@ class Generator:
         previous = self.lines[-1].name if self.lines[-1].name in catalog.STEPS else None
         covered = self.coverage.pairs()
         steps = list(catalog.STEPS.values())
-        weights = [step.weight * (1 if (previous, step.name) in covered else NEW_PAIR_FACTOR) for step in steps]
 
-        for step in self.random.choices(steps, weights, k=ATTEMPTS):
+        def weight(step):
+            is_related = running and step.who == catalog.STEPS[running.name].who
+            # What an earlier step has left running has met no fault yet.
+            is_related = is_related or (team.invariants and 'hosts' in step.excludes)
+            is_new = (previous, step.name) not in covered
+            return step.weight * (NEW_PAIR_FACTOR if is_new else 1) * (RELATED_FACTOR if is_related else 1)
+
+        for step in self.random.choices(steps, list(map(weight, steps)), k=ATTEMPTS):
             line = Line(step.name, step.choose(team, self.random), self.delay if running else None)
             # Another run may place the pods elsewhere, so the script names a host by what it has.
             if host := line.arguments.get('host'):

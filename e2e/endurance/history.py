@@ -111,9 +111,10 @@ class History:
             self.add_problem(reason)
         return outage
 
-    def allow_loss(self, clients, reason, since=-math.inf):
-        """Lets these clients lose the writes that were acknowledged after `since`."""
+    def allow_loss(self, clients, reason, times=None):
+        """Lets these clients lose all writes, or those that were acknowledged after their time in `times`."""
         for client in sorted(clients):
+            since = times[client] if times else -math.inf
             self.losses.append(Loss(client, since, reason))
             self.log(f'{client} may be lost' + (f' since {since:.1f}' if since > 0 else '') + f': {reason}')
 

@@ -88,6 +88,8 @@ class Network:
 
     def __init__(self, directory, sites):
         os.environ['LAB_DIR'] = str(directory)
+        for name in [name for name in os.environ if name.lower().endswith('_proxy')]:
+            del os.environ[name]
         sys.path.append(str(LAB.parent))
         # The module reads LAB_DIR when it is imported.
         import machines
@@ -119,7 +121,7 @@ class Network:
     def start(self, machine, command, folder='/', stdin='', variables=()):
         """Starts a shell command as root of a machine. `variables` have the form NAME=VALUE."""
         try:
-            prefix = [*self.machines.enter(machine), 'env', f'--chdir={folder}', *variables]
+            prefix = [*self.machines.enter(machine), 'env', f'--chdir={folder}', 'TMPDIR=/run', *variables]
         except SystemExit:
             prefix = ['sh', '-c', f'echo "{machine} is off" >&2; exit 255']
         return Process(prefix, command, folder, stdin)

@@ -3,8 +3,8 @@ import json
 import re
 
 import releases
-from cluster import Unavailable
-from history import TIMEOUT_FACTOR, now, wait_until
+from clients import CLIENTS
+from history import TIMEOUT_FACTOR, now
 from project import HAS_DATA_OF, NAME, NEEDED_BY
 from provider import ALERTS, ISSUER
 from team import BACKUP_FLAGS, KUBECONFIG, Backup
@@ -35,29 +35,44 @@ def add_host(team, name, role):
     cluster.prepare(name)
     cluster.configure(name, team.has_schedule and role == 'server', team.backup_key)
 
-    team.run(f'orlop node add root@{team.network.public[name]} --timeout {60 * TIMEOUT_FACTOR}s' + (' --server' if role == 'server' else ''))
+    flags = f'--timeout {60 * TIMEOUT_FACTOR}s' + (' --server' if role == 'server' else '')
+    team.run(f'orlop node add root@{team.network.public[name]} {flags}')
     cluster.hosts[name].role = role
     cluster.update_dns()
 
 
 def can_remove(team, name):
-    """Returns whether the team can do without a running host: it has no data, and others take over its other duties."""
+    """Returns whether other hosts can take over the duties and the data of a running host."""
     cluster = team.cluster
     is_needed = cluster.hosts[name].role == 'server' and not other_server(team, name)
-    return not is_needed and not cluster.services_with_data(name, team.project) and not claims_on(team, name)
+    return not is_needed and not has_host_path(team, name)
+
+
+def move_volumes(team, name, target):
+    """Moves the volumes of a host, if it has any."""
+    if claims := claims_on(team, name):
+        team.history.add_problem(f'the volumes of {name} are moved')
+        result = team.run_with_plan(f'orlop volume move {" ".join(claims)} -n {NAME} --to-node {target}')
+        if left := set(claims) & set(claims_on(team, name)):
+            team.history.fail('Result', f'{", ".join(sorted(left))} are still on {name}, although {result}')
 
 
 def remove_host(team, name):
-    """Takes a running host out of the DNS and the kubeconfig, and removes it."""
+    """Takes a running host out of the DNS and the kubeconfig, moves its volumes, and removes it."""
     cluster = team.cluster
     team.history.add_problem(f'{name} is being removed')
     if name == cluster.entry:
         use_server(team, other_server(team, name))
     cluster.update_dns(without=name)
 
-    allow_eviction(team, name)
-    destination = f'root@{team.network.public[name]}'
-    result = team.run_with_plan(f'orlop node remove {name} --ssh {destination} --delete-emptydir-data')
+    def remove():
+        move_volumes(team, name, next(other for other in cluster.members() if other != name))
+        allow_eviction(team, name)
+        command = f'orlop node remove {name} --ssh root@{team.network.public[name]} --delete-emptydir-data'
+        plan = team.read_plan(command)
+        return team.attempt(command) if plan.status == 0 else plan
+
+    result = team.insist(remove)
     cluster.hosts[name].role = None
     if processes := team.network.run(name, 'pgrep --list-full orlop').stdout:
         team.history.fail('Result', f'{name} still runs {processes.strip()}, although {result}')
@@ -73,14 +88,14 @@ def rotate_key(team, key):
 def use_server(team, name):
     """Writes the address of a server into the laptop's kubeconfig."""
     team.run('orlop config set-cluster "$(orlop config view --minify -o "jsonpath={.clusters[0].name}")" '
-             f'--server https://{team.network.public[name]}:6443')
+             f'--server https://{team.network.public[name]}:6443 --tls-server-name kubernetes')
     team.cluster.entry = name
 
 
 def copy_kubeconfig(team):
     """Copies the administrator's kubeconfig from a server to the laptop."""
     server = team.cluster.entry
-    team.run(f'{team.ssh(server)} cat /var/lib/orlop/kubeconfig >{KUBECONFIG}.copy && mv {KUBECONFIG}.copy {KUBECONFIG}')
+    team.run(f'{team.ssh(server)} cat /var/lib/orlop/kubeconfig >copy && mv copy {KUBECONFIG}')
     use_server(team, server)
 
 
@@ -91,13 +106,16 @@ def other_server(team, name=None):
 
 
 def back_up(team):
-    """Creates a backup."""
-    start = now()
-    project = team.project
+    """Creates a backup, and records it unless another step leaves open what it has."""
+    times = dict.fromkeys(CLIENTS, now())
+    # A job that the worker moves later may be in neither of two volumes that are restored.
+    if queue := team.clients.read('/queue'):
+        times['jobs'] = team.clients.writes['jobs'][min(queue)].start
+
     result = team.run(f'orlop backup create {BACKUP_FLAGS}')
-    # A deployment at the same time leaves open which release the backup has.
-    if team.project is project and team.releases[-1:] == [project]:
-        team.backups.append(Backup(re.search(r'backup (\w+):', result.output)[1], start, project))
+    if not team.is_disturbed:
+        backup_id = re.search(r'backup (\w+):', result.output)[1]
+        team.backups.append(Backup(backup_id, times, team.project, team.cluster.members()))
 
 
 def can_reach_backups(team):
@@ -107,15 +125,8 @@ def can_reach_backups(team):
 
 def claims_on(team, name):
     """Returns the names of the claims whose volumes are on a host, also those that no service uses any more."""
-    def read():
-        try:
-            return [team.cluster.ask(f'get pvc -n {NAME}')['items']]
-        except Unavailable:
-            return None
-
-    claims, = wait_until(read, 120, interval=2)
-    selected = ('volume.kubernetes.io/selected-node', name)
-    return [claim['metadata']['name'] for claim in claims if selected in claim['metadata'].get('annotations', {}).items()]
+    volumes = [volume['spec'] for volume in team.cluster.ask('get persistentvolumes')['items']]
+    return [spec['claimRef']['name'] for spec in volumes if spec['csi']['volumeAttributes']['node'] == name]
 
 
 def has_host_path(team, name):
@@ -125,6 +136,7 @@ def has_host_path(team, name):
 
 def allow_eviction(team, name):
     """Reads the plan for the drain of a node, and accepts the harm that it and `--delete-emptydir-data` announce."""
+    team.notes['evicted'] = True
     result = team.attempt(f'orlop plan --drain {name} -o json')
     if result.stdout.startswith('{'):
         plan = json.loads(result.stdout)
@@ -133,5 +145,6 @@ def allow_eviction(team, name):
                 clients = team.clients_of(effect['service'], NEEDED_BY, [])
                 team.history.allow_outage(clients, f'the plan leaves {effect["service"]["name"]} without an endpoint')
 
+    team.cluster.read_placement(team.project)
     if team.project.cache == 'anonymous' and name in team.cluster.placement['cache']:
         team.history.allow_loss(HAS_DATA_OF['cache'], 'the command has --delete-emptydir-data')

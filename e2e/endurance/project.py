@@ -10,7 +10,7 @@ NAME = 'shop'
 PASSWORD = 'correct-horse'
 APPLICATION = Path(__file__).resolve().parent / 'application/app.py'
 DATABASE_DIRECTORY = '/var/lib/postgresql/data'
-# The clients whose requests need each service, and the clients whose data it has. The worker moves jobs to the database.
+# The clients whose requests need each service, and the clients whose data it has. Finished jobs are in `db`.
 NEEDED_BY = {'proxy': {'rows', 'jobs', 'files'}, 'web': {'rows', 'jobs', 'files'}, 'db': {'rows'}, 'cache': {'jobs'}}
 HAS_DATA_OF = {'web': {'files'}, 'db': {'rows', 'jobs'}, 'cache': {'jobs'}}
 
@@ -212,8 +212,11 @@ def workload(kind, name, container, port, mount, **spec):
         container['volumeMounts'] = [{'name': 'data', 'mountPath': path}]
 
     template = {'metadata': {'labels': labels}, 'spec': pod}
-    objects = [manifest('apps/v1', kind, name, spec={'selector': {'matchLabels': labels}, 'template': template, **spec})]
+    spec |= {'selector': {'matchLabels': labels}, 'template': template}
+    objects = [manifest('apps/v1', kind, name, spec=spec)]
     if port:
         container['readinessProbe'] = {'tcpSocket': {'port': port}, 'periodSeconds': 2}
+        # As for a Compose service, requests that are on their way get time to arrive.
+        container['lifecycle'] = {'preStop': {'sleep': {'seconds': 2}}}
         objects.append(manifest('v1', 'Service', name, spec={'selector': labels, 'ports': [{'port': port}]}))
     return objects

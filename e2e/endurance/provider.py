@@ -12,6 +12,8 @@ from pathlib import Path
 from history import now, wait_until
 
 MACHINE = 'provider'
+# The host on which the team tests its backups. It is in the network of the first host.
+SPARE = 'spare'
 SITE = 'shop.example.com'
 ISSUER = 'acme.example.com'
 REGISTRY = 'registry-1.docker.io'
@@ -27,7 +29,7 @@ CERTIFICATE_DAYS = 3650
 
 
 class Provider:
-    """Runs the services on one machine. `alerts` has each message that has arrived, with its time in `at`."""
+    """Runs the services on one machine. `alerts` has each message of the cluster, with its time in `at`."""
 
     def __init__(self, network, history, folder, tools):
         self.network = network
@@ -35,6 +37,7 @@ class Provider:
         self.folder = folder
         self.address = network.public[MACHINE]
         self.alerts = []
+        self.alerts_of_spare = []
         self.site_addresses = []
 
         self.create_certificate()
@@ -108,7 +111,8 @@ class Provider:
             def do_POST(self):
                 alert = json.loads(self.rfile.read(int(self.headers['Content-Length'])))
                 provider.history.log(f'alert: {alert["title"]}\n{alert["text"]}')
-                provider.alerts.append({**alert, 'at': now()})
+                is_own = self.client_address[0] != provider.network.public[SPARE]
+                (provider.alerts if is_own else provider.alerts_of_spare).append({**alert, 'at': now()})
                 self.send_response(204)
                 self.end_headers()
 

@@ -6,14 +6,15 @@ from dataclasses import replace
 from history import wait_until
 from project import NAME
 from provider import SITE
+from team import RECOVERY_SECONDS
 
 DEFECTS = ('crash', 'hang', 'errors')
 CHECKOUTS = itertools.count(1)
 
 
 def possible_defects(team):
-    """Manifests have fixed times for a rollout, so only a crash is found within the time of a step."""
-    return DEFECTS if team.project.format == 'compose' else DEFECTS[:1]
+    """Manifests have a fixed deadline of five minutes, which is too long for a step."""
+    return DEFECTS if team.project.format == 'compose' else ('crash', 'errors')
 
 
 def choose_defect(team, random):
@@ -25,7 +26,7 @@ def command(project):
     """Returns the command that deploys a project from its folder."""
     if project.format == 'compose':
         return 'orlop deploy'
-    return f'orlop deploy -f . --name {NAME} --host {project.name("proxy")}={SITE} --wait=ready'
+    return f'orlop deploy -f . --name {NAME} --host {project.name("proxy")}={SITE}'
 
 
 def start(team, edit):
@@ -36,14 +37,17 @@ def start(team, edit):
     with team.project_lock:
         before = team.project
         project = edit(before)
-        folder = team.folder / f'checkouts/{next(CHECKOUTS)}/{NAME}'
+        folder = team.scratch / f'checkouts/{next(CHECKOUTS)}/{NAME}'
         project.write(folder)
-        # A commit with a defect is reverted before anybody else pulls it.
-        if project.defect == 'none':
+        # A commit that cannot work is reverted before anybody else pulls it.
+        if project.defect == 'none' and not project.build_memory:
             team.project = project
 
-        # A plan that fails announces nothing, and the command then has to fail or to do no harm.
-        team.read_plan(command(project), before, project, folder=folder)
+        # A careful developer does not deploy without the plan.
+        def read_plan():
+            return team.read_plan(command(project), before, project, folder=folder).status == 0
+
+        wait_until(read_plan, RECOVERY_SECONDS if team.is_disturbed else 0, interval=3)
         process = team.start(command(project), folder)
         wait_until(lambda: not process.is_running() or 'rolling out' in process.result().output, 240, interval=0.1)
         return project, process

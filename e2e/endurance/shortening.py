@@ -2,12 +2,14 @@
 import re
 from dataclasses import replace
 
+from catalog import STEPS
 from script import SETUP, Line, Script
 
 
 def kind(promise, text):
-    """Returns what two runs of one failure have in common: the promise, and the first words without numbers."""
-    return promise, re.sub(r'[\d.]+', '', text.splitlines()[0]).split()[:5]
+    """Returns what two runs of one failure have in common: the promise, the first words, and the last step."""
+    words = re.sub(r'[\d.:]+', '', text.splitlines()[0]).split()
+    return promise, words[:5], [word for word in words if word in STEPS][-1:]
 
 
 def simpler(script):

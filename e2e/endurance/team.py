@@ -1,18 +1,17 @@
 """The team: all that a step can use, and the way in which people run commands."""
 import contextlib
 import json
-import math
 import os
 import threading
 from dataclasses import dataclass
 from pathlib import Path
 
 from clients import CLIENTS, Clients
-from cluster import BACKUP_KEY, LAPTOPS, SPARE, UNUSED_HOSTS, Cluster, Host, sites
+from cluster import BACKUP_KEY, LAPTOPS, UNUSED_HOSTS, Cluster, Host, sites
 from history import now, wait_until
 from network import Network
 from project import HAS_DATA_OF, NEEDED_BY, Project
-from provider import REPOSITORY, Provider
+from provider import REPOSITORY, SPARE, Provider
 
 KUBECONFIG = '/var/lib/kubeconfig'
 BACKUP_FLAGS = f'--repository {REPOSITORY} --key-file {BACKUP_KEY}'
@@ -25,11 +24,12 @@ BUGS = Path(__file__).resolve().parent / 'bugs'
 
 @dataclass
 class Backup:
-    """A backup that has succeeded. It has all writes that were acknowledged before `start`."""
+    """A backup that has succeeded. It has all writes of a client that were acknowledged before its time in `times`."""
 
     id: str
-    start: float
+    times: dict
     project: Project
+    hosts: list
 
 
 class Team:
@@ -47,6 +47,8 @@ class Team:
         hosts += [Host(SPARE, hosts[0].name), *(Host(name, network) for name, network in UNUSED_HOSTS.items())]
         self.network = Network(folder / 'lab', sites(hosts))
         self.network.enter('visitor')
+        # Large files are in the directory of the lab, which is removed also if the test is killed.
+        self.scratch = folder / 'lab/team'
         self.provider = Provider(self.network, history, folder, tools)
         self.cluster = Cluster(self.network, self.provider, hosts)
         self.clients = Clients(self.provider, history)
@@ -126,10 +128,10 @@ class Team:
 
     # === plans ===
 
-    def read_plan(self, command, *projects, since=-math.inf, **options):
+    def read_plan(self, command, *projects, times=None, **options):
         """Reads the plan of a command, and accepts the harm that it announces. Returns the result of the dry run.
 
-        `projects` have the names that the plan may use. With `since`, the plan means only the writes after that time.
+        `projects` have the names that the plan may use. With the `times` of a backup, only later writes are meant.
         """
         result = self.attempt(f'{command} --dry-run -o json', **options)
         if result.status != 0:
@@ -141,7 +143,7 @@ class Team:
             self.history.allow_outage(clients, f'the plan says of {entry["name"]}: {entry["reason"]}')
         for entry in plan['dataLoss']:
             reason = f'the plan says of {entry["name"]}: {entry["reason"]}'
-            self.history.allow_loss(self.clients_of(entry, HAS_DATA_OF, projects), reason, since)
+            self.history.allow_loss(self.clients_of(entry, HAS_DATA_OF, projects), reason, times)
         return result
 
     def clients_of(self, entry, table, projects):
@@ -197,9 +199,12 @@ class Team:
     # === preconditions ===
 
     def can_work(self):
-        """Returns whether the servers have a quorum, and all hosts with data run."""
-        has_data = any(self.cluster.services_with_data(name, self.project) for name in self.cluster.down())
-        return self.cluster.has_quorum() and not has_data and not self.history.lasting_outages()
+        """Returns whether the servers have a quorum, and releases do not have to wait for a host that is down."""
+        cluster = self.cluster
+        # The worker of the manifests is stopped before it is replaced, and a new image needs two nodes.
+        waits = any(cluster.services_with_data(name, self.project) or name in cluster.placement['worker']
+                    or len(cluster.running()) < 2 for name in cluster.down())
+        return cluster.has_quorum() and not waits and not self.history.lasting_outages()
 
     def is_complete(self):
         """Returns whether all members run."""

@@ -85,6 +85,7 @@ READERS = {
     'rows': lambda: numbers('rows'),
     # The queue is read first, because the worker moves jobs from there to the table.
     'jobs': lambda: [int(number) for number in cache.zrange('jobs', 0, -1)] + numbers('jobs'),
+    'queue': lambda: [int(number) for number in cache.zrange('jobs', 0, -1)],
     'files': intact_files,
     'migrations': lambda: query('SELECT version, attempts, is_done FROM migrations ORDER BY version'),
     'database': lambda: int(query('SHOW server_version_num')[0][0]) // 10000,

@@ -1,8 +1,8 @@
 """Advice: a command in a message works as printed. Steps that follow advice also check that it helps."""
 import re
 
-# A command in backquotes, or alone on its line.
-COMMAND = re.compile(r'`((?:sudo )?orlop [^`]+)`|^\s*((?:sudo )?orlop .+)$', re.M)
+# A command in backquotes, or at the end of a line that has nothing else but a label.
+COMMAND = re.compile(r'`((?:sudo )?orlop [^`]+)`|^\s*(?:\w+: )?((?:sudo )?orlop .+)$', re.M)
 # Words that the reader has to replace, such as NODE or <name>.
 PLACEHOLDER = re.compile(r'(?<![\w"/.-])[A-Z]{2,}(?![\w"])|<\w+>|…|\.\.\.')
 # These commands change nothing, so they are run whenever a message advises them.
@@ -10,6 +10,8 @@ READERS = re.compile(r'orlop (why|status|get|describe|logs|rollout (status|histo
 # Errors of a correct command that is run some time after its message, or that reports a failure as it should.
 STATE_ERRORS = re.compile(r'not found|has failed|is not ready')
 USAGE_ERROR = 2
+# With these functions, the shell only lets each `orlop` of a command line parse its arguments.
+ONLY_PARSE = 'sudo() { "$@"; }; orlop() { command orlop "$@" --help; }; '
 
 
 def commands(text):
@@ -48,8 +50,11 @@ def check(team):
     for text, folder in messages:
         for command in sorted(set(commands(text)) - tried):
             tried.add(command)
+            # With `--`, `--help` would be an argument of another program.
+            if ' -- ' in command:
+                continue
             is_harmless = READERS.match(command) and not re.search(r' (--fix|--watch|--follow|-f|-w)\b|[|;&]', command)
-            result = team.attempt(command if is_harmless else command.removeprefix('sudo ') + ' --help', 20, folder=folder)
+            result = team.attempt(command if is_harmless else ONLY_PARSE + command, 20, folder=folder)
             if is_refused(result):
                 line = next(line for line in text.splitlines() if command in line)
                 team.history.fail('Advice', f'{result}\nIt was advised by: {line.strip()}')

@@ -9,10 +9,18 @@ ALERT_SECONDS = 110
 AFTERMATH_SECONDS = 90
 
 
+def firing(team):
+    """Returns the alerts that have not ended."""
+    last = {alert['id']: alert for alert in team.provider.alerts}
+    return [alert for alert in last.values() if alert['status'] == 'firing']
+
+
 def expect_alert(team, since, pattern, problem):
     """Waits for an alert after `since` whose text matches. Returns it, or None after recording the failure."""
     def find():
+        # An alert that has not ended since an earlier problem is not sent again.
         alerts = [alert for alert in team.provider.alerts if alert['status'] == 'firing' and alert['at'] >= since]
+        alerts += firing(team)
         return next((alert for alert in alerts if re.search(pattern, f'{alert["title"]} {alert["text"]}', re.I)), None)
 
     alert = wait_until(find, ALERT_SECONDS)
@@ -38,6 +46,8 @@ def check(team):
     for alert in alerts:
         if alert['status'] == 'firing' and not has_cause(history.problems, alert['at']):
             history.fail('Alarm', f'nothing is broken, but an alert fires: {alert["title"]}\n{alert["text"]}')
+    for alert in team.provider.alerts_of_spare[:1]:
+        history.fail('Alarm', f'the restored copy on the spare host sends alerts as the cluster: {alert["title"]}')
 
     if team.cluster.has_quorum() and not has_cause(history.problems, now()):
         expect_green(team, 30)
@@ -51,12 +61,9 @@ def check_at_end(team):
     if team.history.has_lasting_problem() or not expect_green(team, AFTERMATH_SECONDS + 30):
         return
 
-    def firing():
-        last = {alert['id']: alert for alert in team.provider.alerts}
-        return [alert['title'] for alert in last.values() if alert['status'] == 'firing']
-
-    if not wait_until(lambda: not firing(), ALERT_SECONDS):
-        team.history.fail('Alarm', f'the cluster is green, but these alerts do not end: {", ".join(firing())}')
+    if not wait_until(lambda: not firing(team), ALERT_SECONDS):
+        titles = ', '.join(alert['title'] for alert in firing(team))
+        team.history.fail('Alarm', f'the cluster is green, but these alerts do not end: {titles}')
 
 
 def findings(team):

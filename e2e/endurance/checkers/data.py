@@ -5,7 +5,7 @@ import time
 from collections import Counter
 
 from clients import CLIENTS
-from history import now
+from history import now, wait_until
 from project import NAME
 
 WATCH_INTERVAL = 0.5
@@ -22,7 +22,7 @@ def check(team):
         check_writes(team, client)
     if 'rows' not in unreadable:
         check_migrations(team)
-    if team.can_work():
+    if team.is_complete():
         check_images(team)
 
 
@@ -56,6 +56,7 @@ def check_migrations(team):
     since = team.notes.get('migrations checked', 0)
     team.notes['migrations checked'] = now()
     is_excused = any('rows' in outage.clients and outage.overlaps(since, now()) for outage in team.history.outages)
+    is_excused = team.notes.pop('evicted', False) or is_excused
 
     for version, attempts, _ in team.clients.read('/migrations') or []:
         if attempts > judged.get(version, 1) and not is_excused:
@@ -64,16 +65,17 @@ def check_migrations(team):
 
 
 def check_images(team):
-    """The images that were built in the cluster exist nowhere else. Those of a host that is off are not lost."""
-    for image in team.cluster.ask(f'get images -n {NAME}')['items'] if team.is_complete() else []:
-        for condition in image.get('status', {}).get('conditions', []):
-            if condition['type'] == 'Available' and condition['status'] == 'False':
-                since = team.notes.setdefault(f'unavailable {image["metadata"]["uid"]}', now())
-                # The condition follows a host that has returned within a minute.
-                if now() - since > 60:
-                    team.history.fail('Data', f'the image {image["metadata"]["name"]} is lost: {condition["message"]}')
-            elif condition['type'] == 'Available':
-                team.notes.pop(f'unavailable {image["metadata"]["uid"]}', None)
+    """The images that were built in the cluster exist nowhere else."""
+    def unavailable():
+        images = team.cluster.ask(f'get images -n {NAME}')['items']
+        return {image['metadata']['name']: condition['message'] for image in images
+                for condition in image.get('status', {}).get('conditions', [])
+                if (condition['type'], condition['status']) == ('Available', 'False')}
+
+    # The condition follows a host that has returned within a minute.
+    if not wait_until(lambda: not unavailable(), 75, interval=3):
+        for name, message in unavailable().items():
+            team.history.end('Data', f'the image {name} is lost after {team.history.steps}: {message}')
 
 
 def watch_writers(team):

@@ -18,7 +18,8 @@ def check(team):
     """Counts the objects of the application, and measures each host."""
     fail = team.history.fail
     if team.cluster.has_quorum():
-        objects = team.cluster.ask(f'get apps,{",".join(kind.lower() + "s" for kind in MAX_OBJECTS)} -n {NAME}')['items']
+        resources = ','.join(kind.lower() + 's' for kind in ('App', *MAX_OBJECTS))
+        objects = team.cluster.ask(f'get {resources} -n {NAME}')['items']
         counts = Counter(item['kind'] for item in objects)
         for kind, limit in MAX_OBJECTS.items():
             if counts[kind] > limit:

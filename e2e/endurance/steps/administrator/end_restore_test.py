@@ -1,5 +1,5 @@
 """Turns off the spare host with the restored copy."""
-from cluster import SPARE
+from provider import SPARE
 
 WEIGHT = 0.5
 

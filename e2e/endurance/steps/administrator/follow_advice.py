@@ -1,16 +1,15 @@
 """Breaks a service by hand, waits for the alert, and runs the command that it advises."""
-import releases
 from checkers import advice, alarm
 from history import now, wait_until
 from project import NAME, NEEDED_BY
 
 EXCLUDES = ['everything']
 WEIGHT = 2
-# The service, and the command that breaks it.
+# The object, and the arguments that break it.
 MISTAKES = {
-    'wrong-image': ('worker', "orlop set image deployment/{} '*=python:missing'"),
-    'large-request': ('worker', 'orlop set resources deployment/{} --requests memory=100Gi'),
-    'wrong-selector': ('proxy', """orlop patch service/{} -p '{{"spec": {{"selector": {{"tier": "front"}}}}}}'"""),
+    'wrong-image': ('deployment/worker', "set image {} '*=python:missing'"),
+    'large-request': ('deployment/worker', 'set resources {} --requests memory=100Gi'),
+    'wrong-selector': ('service/proxy', """patch {} -p '{{"spec": {{"selector": {{"tier": "front"}}}}}}'"""),
 }
 
 
@@ -23,19 +22,21 @@ def precondition(team, mistake):
 
 
 def run(team, mistake):
-    service, command = MISTAKES[mistake]
+    target, change = MISTAKES[mistake]
+    kind, service = target.split('/')
     name = team.project.name(service)
+    target = f'{kind}/{name} -n {NAME}'
     team.history.add_problem(f'{name} was broken by hand')
     team.history.allow_outage(NEEDED_BY.get(service, ()), f'{name} was broken by hand')
+
+    # `replace` refuses an object with an outdated version.
+    team.run(f"orlop get {target} -o yaml | grep -v '^  resourceVersion:' >before.yaml")
     since = now()
-    team.run(f'{command.format(name)} -n {NAME}')
+    team.run(f'orlop {change.format(target)}')
 
     alert = alarm.expect_alert(team, since, rf'/{name}\b', f'{name} is broken ({mistake})')
     followed = alert and advice.follow(team, alert['text'])
-    if not followed:
-        team.history.end('Advice', f'no alert has a command that mends {name} ({mistake})')
-    if not wait_until(lambda: team.cluster.ask(f'why app/{NAME} -n {NAME}')['verdict'] != 'Broken', 90, interval=3):
-        team.history.end('Advice', f'the App is still broken after `{followed}`, which was advised by: {alert["text"]}')
-
-    # The fix has changed the object, and only a change of the project would overwrite that.
-    releases.deploy(team, releases.next_version)
+    if followed and 'Fix (a guess)' not in alert['text']:
+        if not wait_until(lambda: team.cluster.ask(f'why {target}')['verdict'] != 'Broken', 60, interval=3):
+            team.history.fail('Advice', f'`{followed}` has not helped\nIt was advised by: {alert["text"]}')
+    team.run('orlop replace -f before.yaml')

@@ -1,7 +1,6 @@
 """Moves all volumes of a host to another one."""
 import faults
 import operations
-from project import NAME
 
 EXCLUDES = ['everything']
 choose = faults.choose_host
@@ -13,11 +12,4 @@ def precondition(team, host):
 
 
 def run(team, host):
-    team.history.add_problem(f'the volumes of {host} are moved')
-    target = next(name for name in team.cluster.members() if name != host)
-    if claims := operations.claims_on(team, host):
-        command = f'orlop volume move {" ".join(claims)} -n {NAME} --to-node {target}'
-        team.read_plan(command)
-        result = team.run(command)
-        if left := operations.claims_on(team, host):
-            team.history.fail('Result', f'{", ".join(left)} are still on {host}, although {result}')
+    operations.move_volumes(team, host, next(name for name in team.cluster.members() if name != host))

@@ -1,10 +1,10 @@
-"""Removes a running host that has no volume. Its keys must be useless afterwards."""
+"""Moves the volumes of a running host, and removes it. Its keys must be useless afterwards."""
 import faults
 import operations
 from checkers import access
 
 EXCLUDES = ['administration', 'hosts']
-WEIGHT = 3
+WEIGHT = 2
 choose = faults.choose_host
 
 

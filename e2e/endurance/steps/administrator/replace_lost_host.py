@@ -1,7 +1,6 @@
 """Gives up the host that is off: restores its volumes on another one, and removes it."""
 import faults
 import operations
-from project import HAS_DATA_OF
 from team import BACKUP_FLAGS
 
 EXCLUDES = ['everything']
@@ -12,20 +11,18 @@ def precondition(team):
     cluster = team.cluster
     if not cluster.down() or not cluster.has_quorum() or operations.has_host_path(team, cluster.down()[0]):
         return False
-    has_backup = bool(team.backups) and team.backups[-1].project == team.project and operations.can_reach_backups(team)
-    return has_backup or not operations.claims_on(team, cluster.down()[0])
+    has_backup = bool(team.backups) and team.backups[-1].project.volumes() == team.project.volumes()
+    return (has_backup and operations.can_reach_backups(team)) or not operations.claims_on(team, cluster.down()[0])
 
 
 def run(team):
     cluster = team.cluster
     host, = cluster.down()
-    if team.project.cache == 'anonymous' and host in cluster.placement['cache']:
-        team.history.allow_loss(HAS_DATA_OF['cache'], f'the anonymous volume of the cache was on {host}')
-
     if operations.claims_on(team, host):
         backup = team.backups[-1]
         nodes = f'--from-node {host} --to-node {cluster.running()[0]}'
-        team.run_with_plan(f'orlop backup restore-volumes {nodes} --backup {backup.id} {BACKUP_FLAGS}', since=backup.start)
+        command = f'orlop backup restore-volumes {nodes} --backup {backup.id} {BACKUP_FLAGS}'
+        team.run_with_plan(command, times=backup.times)
     team.run_with_plan(f'orlop node remove {host} --dead')
 
     cluster.hosts[host].role = None

@@ -17,12 +17,14 @@ def precondition(team):
 def run(team):
     backup = team.backups[-1]
     team.allow_downtime('the team deletes the namespace')
-    team.history.allow_loss(CLIENTS, 'the team goes back to a backup', since=backup.start)
+    team.history.allow_loss(CLIENTS, 'the team goes back to a backup', backup.times)
     if team.project.cache == 'anonymous':
         team.history.allow_loss(HAS_DATA_OF['cache'], 'backups do not have anonymous volumes')
 
     team.run(f'orlop delete namespace {NAME} --timeout 2m')
-    team.run(f'orlop backup restore-namespace {NAME} --backup {backup.id} {BACKUP_FLAGS}')
+    has_all_hosts = set(backup.hosts) <= set(team.cluster.members())
+    node = '' if has_all_hosts else f' --to-node {team.cluster.members()[0]}'
+    team.run(f'orlop backup restore-namespace {NAME} --backup {backup.id} {BACKUP_FLAGS}{node}')
     result = team.run(f'orlop rollout status app/{NAME} -n {NAME}')
 
     team.project = backup.project

@@ -1,4 +1,4 @@
-"""Removes all hosts that the application can do without, one after the other."""
+"""Removes all hosts that the cluster can do without, one after the other."""
 import operations
 
 EXCLUDES = ['administration', 'hosts']

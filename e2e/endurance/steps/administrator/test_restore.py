@@ -2,8 +2,8 @@
 import json
 
 import operations
-from cluster import SPARE
 from history import wait_until
+from provider import SPARE
 from team import BACKUP_FLAGS
 
 EXCLUDES = ['backups']
@@ -16,7 +16,7 @@ def precondition(team):
 
 
 def run(team):
-    if not team.backups:
+    if not team.backups and not team.has_schedule:
         operations.back_up(team)
     team.notes[SPARE] = 'is used'
     team.cluster.prepare(SPARE)

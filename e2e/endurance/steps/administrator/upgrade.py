@@ -15,7 +15,7 @@ def run(team):
     # Bytes after the end of an executable change only its digest.
     content = team.orlop.read_bytes() + b'next'
     digest = hashlib.sha256(content).hexdigest()
-    binary = team.folder / 'binaries' / digest / 'orlop'
+    binary = team.scratch / 'binaries' / digest / 'orlop'
     binary.parent.mkdir(parents=True)
     binary.write_bytes(content)
     os.chmod(binary, 0o755)

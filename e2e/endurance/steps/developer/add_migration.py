@@ -7,7 +7,7 @@ WEIGHT = 2
 
 
 def choose(team, random):
-    return {'seconds': random.choice(['1', '10', '20']), **releases.choose_defect(team, random)}
+    return {'seconds': random.choice(['1', '15', '25']), **releases.choose_defect(team, random)}
 
 
 def run(team, seconds, defect='none'):

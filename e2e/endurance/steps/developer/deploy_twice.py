@@ -5,7 +5,7 @@ EXCLUDES = ['everything']
 
 
 def run(team):
-    folder = team.folder / 'checkouts/colleague/shop'
+    folder = team.scratch / 'checkouts/colleague/shop'
     project = releases.next_version(team.project)
     project.write(folder)
     other = team.start(releases.command(project), folder)

@@ -3,7 +3,7 @@ from dataclasses import replace
 
 import releases
 
-WEIGHT = 2
+WEIGHT = 3
 
 
 def run(team):
@@ -19,4 +19,4 @@ def run(team):
 
     # The node takes no pods while it is short of memory.
     team.wait_until_alone()
-    releases.deploy(team, lambda project: replace(project, build_memory=0))
+    releases.deploy(team, releases.next_version)
