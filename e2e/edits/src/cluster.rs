@@ -1,0 +1,207 @@
+//! A cluster in one thread and in simulated time, which advances in whole seconds when all components are idle.
+
+mod controllers;
+mod kubelet;
+mod scheduling;
+mod store;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail};
+use api_typed::app::{App, AppSpec, SERVICE_LABEL};
+use api_typed::json::FromJson;
+use api_typed::object::{Object as _, TypedObject};
+use api_typed::pod::is_terminal;
+use client_core::reflector::CacheChange;
+use client_core::writes::ApiWrite;
+use k8s_openapi::api::apps::v1::{ControllerRevision, Deployment, ReplicaSet};
+use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::core::v1::{Pod, Secret};
+use rand::SeedableRng as _;
+use rand_chacha::ChaCha8Rng;
+use scheduler_core::state_machine::{DEFAULT_SCHEDULER_NAME, Scheduler, SchedulerEvent};
+use scheduler_core::{StorageChange, StorageObject};
+use serde_json::{Value, json};
+
+use self::controllers::Controllers;
+use self::kubelet::Kubelet;
+use self::store::{Event, Store};
+use crate::programs::Programs;
+
+/// Name of the App and of its namespace.
+pub const NAMESPACE: &str = "shop";
+/// Maximum number of steps of the components at one time.
+const MAX_STEPS: usize = 10_000;
+
+/// The cluster, with the programs in its pods.
+pub struct Cluster {
+    pub store: Store,
+    pub programs: Programs,
+    pub app: Option<Arc<App>>,
+    /// Services of which a pod was created, or deleted before its end.
+    pub replaced: BTreeSet<String>,
+    controllers: Controllers,
+    scheduler: Scheduler,
+    kubelet: Kubelet,
+    /// UIDs of the pods whose deletion has been seen.
+    terminating: BTreeSet<String>,
+    rng: ChaCha8Rng,
+}
+
+impl Cluster {
+    /// Starts an empty cluster. `mutation` changes each write of the controllers.
+    pub fn new(mutation: fn(&mut ApiWrite)) -> Result<Self> {
+        let mut store = Store::default();
+        scheduling::add_objects(&mut store)?;
+        let mut cluster = Self {
+            controllers: Controllers::new(&store, mutation)?,
+            store,
+            programs: Programs::default(),
+            app: None,
+            replaced: BTreeSet::new(),
+            scheduler: Scheduler::new(DEFAULT_SCHEDULER_NAME, usize::MAX),
+            kubelet: Kubelet::default(),
+            terminating: BTreeSet::new(),
+            // A script alone determines a run.
+            rng: ChaCha8Rng::seed_from_u64(0),
+        };
+
+        cluster.deliver()?;
+        cluster.scheduler.handle_event(SchedulerEvent::Synced, Duration::ZERO);
+        Ok(cluster)
+    }
+
+    /// Creates the Secrets that are missing, and gives the App this content.
+    pub fn write_app(&mut self, spec: &AppSpec, secrets: Vec<Value>) -> Result<()> {
+        for mut secret in secrets {
+            if self.store.get("secrets", store::name(&secret)?).is_none() {
+                secret["metadata"]["namespace"] = NAMESPACE.into();
+                self.store.put::<Secret>(secret)?;
+            }
+        }
+
+        let mut app = match self.store.get("apps", NAMESPACE) {
+            Some(app) => Value::clone(app),
+            None => json!({"metadata": {"name": NAMESPACE, "namespace": NAMESPACE}}),
+        };
+        app["spec"] = json!(spec);
+        store::increment_generation(&mut app);
+        self.store.put::<App>(app)
+    }
+
+    /// Returns all objects of a kind.
+    pub fn list<K: TypedObject>(&self) -> Result<Vec<K>> {
+        self.store.list(&K::plural(&())).map(decode).collect()
+    }
+
+    /// Runs all components until they are idle. Returns the time of the next timer.
+    pub fn run_until_idle(&mut self) -> Result<Option<u64>> {
+        self.programs.advance(self.store.now);
+        for _ in 0..MAX_STEPS {
+            self.deliver()?;
+            self.kubelet.step(&mut self.store, &mut self.programs)?;
+
+            let has_worked = !self.store.events.is_empty()
+                || scheduling::step(&mut self.scheduler, &mut self.store, &mut self.rng)?
+                || self.controllers.step(&mut self.store, &mut self.rng)?;
+            if !has_worked {
+                self.programs.connect_migrations(self.store.now);
+                let scheduler = self.scheduler.poll_timeout().map(whole_seconds);
+                let timers = [self.controllers.timer, scheduler, self.kubelet.timer(), self.programs.timer()];
+                return Ok(timers.into_iter().flatten().min());
+            }
+        }
+        bail!("the components do not become idle")
+    }
+
+    /// Passes the changes of objects to the components that watch them.
+    fn deliver(&mut self) -> Result<()> {
+        while let Some(event) = self.store.events.pop_front() {
+            let object = event.object.as_ref();
+            let now = self.store.clock().moment;
+            let storage = |object| SchedulerEvent::Storage(StorageChange { object, is_deleted: false });
+            match event.resource.kind.as_ref() {
+                "App" => self.app = Some(self.cache(&event)?),
+                "ControllerRevision" => drop(self.cache::<ControllerRevision>(&event)?),
+                "Deployment" => drop(self.cache::<Deployment>(&event)?),
+                "Job" => drop(self.cache::<Job>(&event)?),
+                "ReplicaSet" => drop(self.cache::<ReplicaSet>(&event)?),
+                "Pod" => self.deliver_pod(&event)?,
+                "Namespace" => self.scheduler.handle_event(SchedulerEvent::Namespace(change(&event)?.1), now),
+                "Node" => self.scheduler.handle_event(SchedulerEvent::Node(change(&event)?.1), now),
+                "StorageClass" => {
+                    self.scheduler
+                        .handle_event(storage(StorageObject::Class(Arc::new(decode(object)?))), now);
+                }
+                "PersistentVolume" => {
+                    self.scheduler
+                        .handle_event(storage(StorageObject::Volume(Arc::new(decode(object)?))), now);
+                }
+                "PersistentVolumeClaim" => {
+                    self.scheduler
+                        .handle_event(storage(StorageObject::Claim(Arc::new(decode(object)?))), now);
+                    self.cache_metadata(&event)?;
+                    scheduling::provision(&mut self.store, store::name(object)?)?;
+                }
+                "Service" => {
+                    self.programs.observe_service(&decode(object)?, event.is_deleted);
+                    self.cache_metadata(&event)?;
+                }
+                _ => self.cache_metadata(&event)?,
+            }
+        }
+        Ok(())
+    }
+
+    fn deliver_pod(&mut self, event: &Event) -> Result<()> {
+        let pod = self.cache::<Pod>(event)?;
+        let is_stopped = pod.is_terminating() && self.terminating.insert(pod.uid().to_owned());
+        if event.is_created || is_stopped && !is_terminal(&pod) {
+            self.replaced.insert(pod.label(SERVICE_LABEL).context("a pod has no service")?.to_owned());
+        }
+
+        let now = self.store.clock().moment;
+        if event.is_deleted {
+            self.scheduler.handle_event(SchedulerEvent::PodDeleted(&pod.key()), now);
+            return Ok(());
+        }
+        self.scheduler.handle_event(SchedulerEvent::PodApplied(&pod), now);
+        self.kubelet.observe(&pod, self.store.now)
+    }
+
+    fn cache<K: TypedObject>(&self, event: &Event) -> Result<Arc<K>> {
+        let (object, change) = change::<K>(event)?;
+        self.controllers.manager.update(self.store.clock().wall, |cache| cache.apply(change));
+        Ok(object)
+    }
+
+    fn cache_metadata(&self, event: &Event) -> Result<()> {
+        let (_, change) = change(event)?;
+        let now = self.store.clock().wall;
+        self.controllers.manager.update(now, |cache| cache.apply_metadata(&event.resource, change));
+        Ok(())
+    }
+}
+
+/// Returns the object of an event, and the change that an informer reports. Consumers only ask whether `old` is set.
+fn change<K: FromJson>(event: &Event) -> Result<(Arc<K>, CacheChange<K>)> {
+    let object = Arc::new(decode(&event.object)?);
+    let change = if event.is_deleted {
+        CacheChange::Deleted { last: Arc::clone(&object) }
+    } else {
+        let old = (!event.is_created).then(|| Arc::clone(&object));
+        CacheChange::Applied { new: Arc::clone(&object), old }
+    };
+    Ok((object, change))
+}
+
+fn decode<K: FromJson>(object: &Value) -> Result<K> {
+    K::from_json(&object.to_string()).with_context(|| format!("cannot decode {object}"))
+}
+
+/// Rounds a time up.
+fn whole_seconds(time: Duration) -> u64 {
+    time.as_secs() + u64::from(time.subsec_nanos() > 0)
+}

@@ -1,0 +1,170 @@
+//! Model of the node agents: starts, restarts and stops the program of each pod, and reports its status.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use anyhow::{Context as _, Result};
+use api::component::condition;
+use api_typed::object::Object as _;
+use api_typed::pod::node_name;
+use k8s_openapi::api::core::v1::Pod;
+use serde_json::{Value, json};
+
+use super::store::Store;
+use crate::programs::{Program, Programs};
+
+/// Seconds before the second restart of a container. The first is immediate, and later ones wait twice as long.
+const FIRST_BACKOFF: u64 = 10;
+const MAX_BACKOFF: u64 = 300;
+
+/// Pods of all nodes that have not ended, by name.
+#[derive(Default)]
+pub struct Kubelet {
+    pods: BTreeMap<String, Worker>,
+}
+
+/// State of one pod, which has one container.
+struct Worker {
+    pod: Arc<Pod>,
+    program: Program,
+    restarts: u32,
+    /// Time of the next start, while the container does not run.
+    starts_at: Option<u64>,
+    /// State of the last instance that has exited.
+    last_exit: Option<Value>,
+    is_stopping: bool,
+    is_ready: bool,
+}
+
+// === impl Kubelet ===
+
+impl Kubelet {
+    pub fn observe(&mut self, pod: &Arc<Pod>, now: u64) -> Result<()> {
+        if let Some(worker) = self.pods.get_mut(pod.name()) {
+            worker.pod = Arc::clone(pod);
+        } else if node_name(pod).is_some() && api_typed::pod::phase(pod) == "Pending" {
+            let worker = Worker {
+                pod: Arc::clone(pod),
+                program: Program::of(pod)?,
+                restarts: 0,
+                starts_at: Some(now),
+                last_exit: None,
+                is_stopping: false,
+                is_ready: false,
+            };
+            self.pods.insert(pod.name().to_owned(), worker);
+        }
+        Ok(())
+    }
+
+    /// Does what is due for all pods.
+    pub fn step(&mut self, store: &mut Store, programs: &mut Programs) -> Result<()> {
+        let mut ended = Vec::new();
+        for (name, worker) in &mut self.pods {
+            if worker.step(store, programs)? {
+                ended.push(name.clone());
+            }
+        }
+        self.pods.retain(|name, _| !ended.contains(name));
+        Ok(())
+    }
+
+    /// Returns the time of the next restart.
+    pub fn timer(&self) -> Option<u64> {
+        self.pods.values().filter_map(|worker| worker.starts_at).min()
+    }
+}
+
+// === impl Worker ===
+
+impl Worker {
+    /// Does what is due. Returns whether the pod has ended.
+    fn step(&mut self, store: &mut Store, programs: &mut Programs) -> Result<bool> {
+        let pod = Arc::clone(&self.pod);
+        let spec = pod.spec.as_ref().context("a pod has no spec")?;
+        let container = spec.containers.first().context("a pod has no container")?;
+        let now = store.now;
+
+        if pod.is_terminating() && !self.is_stopping {
+            self.is_stopping = true;
+            if self.starts_at.is_some() {
+                return self.end(store, "Failed");
+            }
+            let hook = container.lifecycle.as_ref().and_then(|it| it.pre_stop.as_ref()?.sleep.as_ref());
+            programs.stop(pod.name(), now + hook.map_or(0, |sleep| sleep.seconds.unsigned_abs()));
+        }
+
+        let mut has_changed = false;
+        if let Some(code) = programs.take_exit(pod.name()) {
+            let id = self.container_id();
+            let exit = json!({"exitCode": code, "containerID": id, "finishedAt": store.time()});
+            self.last_exit = Some(json!({"terminated": exit}));
+
+            let policy = spec.restart_policy.as_deref().unwrap_or("Always");
+            if self.is_stopping || policy == "Never" || policy == "OnFailure" && code == 0 {
+                return self.end(store, if code == 0 { "Succeeded" } else { "Failed" });
+            }
+            let backoff = self.restarts.checked_sub(1).map_or(0, |count| FIRST_BACKOFF << count.min(5));
+            self.starts_at = Some(now + backoff.min(MAX_BACKOFF));
+            has_changed = true;
+        }
+
+        if self.starts_at.take_if(|at| *at <= now).is_some() {
+            self.restarts += u32::from(self.last_exit.is_some());
+            programs.start(pod.name(), self.program.clone(), now);
+            has_changed = true;
+        }
+
+        let has_probe = container.startup_probe.is_some();
+        let is_ready = self.starts_at.is_none() && (!has_probe || programs.answers(pod.name()));
+        if has_changed || is_ready != self.is_ready {
+            self.is_ready = is_ready;
+            programs.set_ready(pod.name(), is_ready && !self.is_stopping);
+            self.report(store, "Running")?;
+        }
+        Ok(false)
+    }
+
+    fn end(&mut self, store: &mut Store, phase: &str) -> Result<bool> {
+        self.is_ready = false;
+        self.report(store, phase)?;
+        Ok(true)
+    }
+
+    fn container_id(&self) -> String {
+        format!("model://{}", self.restarts)
+    }
+
+    /// Writes the status, and confirms the deletion of a pod that has ended.
+    fn report(&self, store: &mut Store, phase: &str) -> Result<()> {
+        let has_ended = phase != "Running";
+        let (state, last_state) = match self.starts_at {
+            _ if has_ended => (json!(self.last_exit), None),
+            Some(_) => (json!({"waiting": {"reason": "CrashLoopBackOff"}}), self.last_exit.as_ref()),
+            None => (json!({"running": {}}), self.last_exit.as_ref()),
+        };
+
+        let stored = store.get("pods", self.pod.name()).context("a running pod was removed")?;
+        let mut pod = Value::clone(stored);
+        let container = json!({
+            "name": pod["spec"]["containers"][0]["name"],
+            "image": "",
+            "imageID": "",
+            "containerID": self.container_id(),
+            "ready": self.is_ready,
+            "restartCount": self.restarts,
+            "state": state,
+            "lastState": last_state,
+        });
+        let ready = if self.is_ready { "True" } else { "False" };
+        let previous = pod["status"]["conditions"].get(0);
+        let condition =
+            condition::replacing(json!({"type": "Ready", "status": ready}), previous, &store.time());
+        pod["status"] = json!({"phase": phase, "conditions": [condition], "containerStatuses": [container]});
+
+        if has_ended && self.is_stopping {
+            pod["metadata"]["deletionGracePeriodSeconds"] = 0.into();
+        }
+        store.put::<Pod>(pod)
+    }
+}
