@@ -1,8 +1,10 @@
 //! Cluster members on loopback, with their own CA and mutual TLS.
 
 use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU16, Ordering};
 
 use super::slow_disk::{self, Delay};
 use hyper::service::service_fn;
@@ -167,13 +169,16 @@ async fn serve(listener: TcpListener, acceptor: TlsAcceptor, store: Store) {
     }
 }
 
-/// Returns unused loopback addresses.
-pub async fn addresses(count: usize) -> Vec<String> {
-    let mut listeners = Vec::new();
-    for _ in 0..count {
-        listeners.push(TcpListener::bind("127.0.0.1:0").await.unwrap());
-    }
-    listeners.iter().map(|listener| listener.local_addr().unwrap().to_string()).collect()
+/// Returns loopback addresses that stay free while their members are stopped.
+///
+/// The IP address belongs to this process, and the ports are below those that the kernel gives to other sockets.
+pub fn addresses(count: usize) -> Vec<String> {
+    static NEXT_PORT: AtomicU16 = AtomicU16::new(20_000);
+
+    // Process IDs have at most 22 bits.
+    let [_, high, middle, low] = std::process::id().to_be_bytes();
+    let ip = Ipv4Addr::new(127, high + 1, middle, low);
+    (0..count).map(|_| format!("{ip}:{}", NEXT_PORT.fetch_add(1, Ordering::Relaxed))).collect()
 }
 
 /// Cluster of three members.
@@ -196,7 +201,7 @@ impl TestCluster {
         let mut cluster = Self {
             authority: Authority::new(),
             members: BTreeMap::new(),
-            addresses: addresses(4).await,
+            addresses: addresses(4),
             delays: BTreeMap::new(),
             dir: tempfile::tempdir().unwrap(),
             _serial: serial,
