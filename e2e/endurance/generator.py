@@ -111,6 +111,7 @@ class Generator:
 
         for step in self.random.choices(steps, list(map(weight, steps)), k=ATTEMPTS):
             line = Line(step.name, step.choose(team, self.random), self.delay if running else None)
+            line.aliases['name'] = [f'@{step.who}']
             # Another run may place the pods elsewhere, so the script names a host by what it has.
             if host := line.arguments.get('host'):
                 line.aliases['host'] = team.cluster.describe(host)

@@ -14,7 +14,7 @@ class Line:
     name: str
     arguments: dict = field(default_factory=dict)
     delay: Optional[int] = None
-    # Further words that a pattern can name in place of a value, by key: what a host is, besides its name.
+    # Further words by which a pattern can name the step or its host, such as `@developer` and `@db`.
     aliases: dict = field(default_factory=dict, compare=False)
 
     @classmethod
@@ -40,7 +40,8 @@ class Line:
             own = {self.arguments.get(key), *self.aliases.get(key, ())}
             return not own.isdisjoint(values.split('|'))
 
-        has_name = pattern.name == '*' or self.name in pattern.name.split('|')
+        names = {'*', self.name, *self.aliases.get('name', ())}
+        has_name = not names.isdisjoint(pattern.name.split('|'))
         return has_name and all(has(key, values) for key, values in pattern.arguments.items())
 
 
