@@ -14,7 +14,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stage: [conformance, gateway-api, certificates, vm, node-add, simulator, load, operations, networks, backups, images, apps, web, fuzz, build-stats, benchmarks]
+        stage: [conformance, gateway-api, certificates, vm, node-add, simulator, load, operations, networks, backups, images, apps, endurance, web, fuzz, build-stats, benchmarks]
         include:
           # The virtual machine is made of the packages of its host, which must be Debian.
           - {stage: vm, container: "rust:bookworm"}
@@ -27,7 +27,7 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
-      - if: matrix.stage == 'conformance' || matrix.stage == 'gateway-api' || matrix.stage == 'certificates' || matrix.stage == 'load' || matrix.stage == 'networks' || matrix.stage == 'images' || matrix.stage == 'apps' || matrix.stage == 'web'
+      - if: matrix.stage == 'conformance' || matrix.stage == 'gateway-api' || matrix.stage == 'certificates' || matrix.stage == 'load' || matrix.stage == 'networks' || matrix.stage == 'images' || matrix.stage == 'apps' || matrix.stage == 'endurance' || matrix.stage == 'web'
         uses: actions/setup-go@v6
         with:
           go-version: "1.26"

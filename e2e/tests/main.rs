@@ -10,6 +10,7 @@ mod cluster;
 mod data_directory;
 mod demo;
 mod doctor;
+mod endurance;
 mod eviction;
 mod high_availability;
 mod lifecycle;
@@ -37,6 +38,7 @@ const SUITES: &[Suite] = &[
     ("data_directory", || Ok(data_directory::main())),
     ("demo", || Ok(demo::main())),
     ("doctor", || Ok(doctor::main())),
+    ("endurance", || Ok(endurance::main())),
     ("eviction", || Ok(eviction::main())),
     ("high_availability", || Ok(high_availability::main())),
     ("lifecycle", || Ok(lifecycle::main())),

@@ -1,11 +1,11 @@
-//! Project automation: `test` runs the tests, and `nightly` the long tier.
+//! Project automation: `test` runs the tests, `nightly` the long tier, and `endurance` the endurance test.
 //!
 //! `tidy`, `layers`, `licenses`, `deny` and `unused-dependencies` check the code rules, `codegen` generates the type
 //! table of `api::schema`, `docs` builds the documentation, `dist`, `release-notes` and `release-files` make a release,
 //! `release-data` keeps data of this version for the upgrade test, `sim-sweep` and `sim-mutants` run many simulations,
 //! `fuzz` runs the fuzz targets, and `build-stats` measures the time and code size of each crate.
 //!
-//! `test`, `nightly` and `build-stats` exist only on Linux. xtask also builds on macOS, where `dist` makes the client.
+//! `test`, `nightly`, `endurance` and `build-stats` exist only on Linux. xtask also builds on macOS, where `dist` makes the client.
 
 #![cfg_attr(
     not(target_os = "linux"),
@@ -20,6 +20,8 @@ mod conditions_and_finalizers;
 mod dependency_rules;
 mod dist;
 mod docs;
+#[cfg(target_os = "linux")]
+mod endurance;
 mod fuzz;
 mod import_cycles;
 mod kind_names;
@@ -44,6 +46,7 @@ const USAGE: &str = "\
 usage: cargo xtask test [--no-run] [--jobs N] [--changed[=REVISION]] [-p PACKAGE]... [--test NAME]... [--suite NAME]...
                         [FILTER]
        cargo xtask nightly [--only STAGE,STAGE]
+       cargo xtask endurance [--seed N] [--minutes M] [--script FILE] [--shorten FILE] [--checked-in [NAME]] [--help]
        cargo xtask build-stats [--record]
        cargo xtask tidy | layers | shared-features | test-targets | licenses | unused-dependencies
        cargo xtask codegen KUBERNETES_VERSION
@@ -73,6 +76,8 @@ fn main() -> ExitCode {
         "test" => return exit_code(task, test_runner::run(arguments.get(1..).unwrap_or_default())),
         #[cfg(target_os = "linux")]
         "nightly" => return exit_code(task, nightly::run(arguments.get(1..).unwrap_or_default())),
+        #[cfg(target_os = "linux")]
+        "endurance" => return exit_code(task, endurance::run(arguments.get(1..).unwrap_or_default())),
         #[cfg(target_os = "linux")]
         "build-stats" => build_stats::run(arguments.get(1..).unwrap_or_default()),
         "test-targets" => test_targets::check(),

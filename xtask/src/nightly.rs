@@ -2,13 +2,13 @@
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::time::Instant;
+use std::time::{Instant, SystemTime};
 
 use anyhow::{Context, Result, bail, ensure};
 use preconditions::*;
 
 use crate::test_runner::minutes;
-use crate::{build_stats, cargo, fuzz, sim, sources};
+use crate::{build_stats, cargo, endurance, fuzz, sim, sources};
 
 /// Suite of the long tier.
 struct Stage {
@@ -61,6 +61,7 @@ const STAGES: &[Stage] = &[
         run: images,
     },
     Stage { name: "apps", needs: &[CONTAINERS, &[DEBOOTSTRAP, GO, IP, NFT, OPENSSL, PYTHON]], run: apps },
+    Stage { name: "endurance", needs: &[CONTAINERS, &[GO, LOOP_DEVICES, PYTHON]], run: endurance },
     Stage { name: "web", needs: &[CONTAINERS, &[CHROMIUM, GO, NODE]], run: web },
     Stage { name: "fuzz", needs: &[&[CXX]], run: fuzz },
     Stage { name: "build-stats", needs: &[], run: || no_violations(build_stats::run(&[])?) },
@@ -293,6 +294,17 @@ fn images() -> Result<()> {
 fn apps() -> Result<()> {
     execute(&mut script("e2e/clients/prepare"))?;
     execute(script("e2e/apps/run").arg(cargo::build_orlop("release")?))
+}
+
+/// Runs new seeds on the cores. On real hosts, runs the checked-in scripts, and then an hour of new seeds.
+fn endurance() -> Result<()> {
+    let first_seed = SystemTime::UNIX_EPOCH.elapsed().context("the clock is before 1970")?.as_secs();
+    let mut edits =
+        cargo::command(&["test", "--release", "-p", "orlop-edits", "--", "--nocapture", "random_edits"]);
+    edits.env("ORLOP_EDITS_FIRST_SEED", first_seed.to_string()).env("ORLOP_EDITS_SEEDS", "1000");
+
+    let run = |flags: &[&str]| execute(endurance::command(&[])?.args(flags));
+    all([execute(&mut edits), run(&["--checked-in"]), run(&["--minutes", "60"])])
 }
 
 fn certificates() -> Result<()> {

@@ -167,6 +167,8 @@ needs! {
     PLAYWRIGHT = "Playwright", |_| programs::has_clients(&["browser/node_modules"]), PREPARE;
     /// The ACME server for tests.
     PEBBLE = "Pebble", |_| programs::has_clients(&["pebble/pebble"]), PREPARE;
+    /// The container images of the endurance test.
+    ENDURANCE_IMAGES = "endurance images", |_| programs::has_clients(&["endurance"]), "run e2e/endurance/prepare";
     /// The controllers, the HTTP-01 solver and the CRDs of cert-manager.
     CERT_MANAGER = "cert-manager", |_| programs::has_clients(&["cert-manager/.versions"]), "run e2e/clients/prepare-cert-manager";
 }

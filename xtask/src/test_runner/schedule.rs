@@ -24,6 +24,7 @@ const LONGEST: &[&str] = &[
     "e2e/cluster",
     "e2e/networks",
     "e2e/web",
+    "e2e/endurance",
     "runtime/runtime",
     "e2e/data_directory",
     "e2e/eviction",
@@ -35,7 +36,7 @@ const LONGEST: &[&str] = &[
 ];
 
 /// Packages besides the cores whose tests have no timeouts.
-const BACKGROUND: &[&str] = &["sim", "fuzz", "proto", "xtask", DOC_TESTS];
+const BACKGROUND: &[&str] = &["sim", "edits", "fuzz", "proto", "xtask", DOC_TESTS];
 
 /// Maximum default number of programs in the foreground. More do not help: the longest one takes as long as the rest.
 const MAX_JOBS: usize = 4;
