@@ -34,5 +34,6 @@ def check_nodes(team):
     """A node that obeys the copy stops its pods and deletes its volumes when somebody tidies up there."""
     result = team.network.run(SPARE, 'orlop get --raw /orlop/v1/heartbeats')
     if result.status == 0:
-        if taken := [name for name in team.cluster.members() if f'"{name}"' in json.dumps(json.loads(result.stdout))]:
+        senders = [heartbeat['node'] for heartbeat in json.loads(result.stdout)['items']]
+        if taken := [name for name in senders if name != SPARE]:
             team.history.end('Data', f'the restored copy on the spare host has taken the nodes {", ".join(taken)}')
