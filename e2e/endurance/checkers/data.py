@@ -67,12 +67,10 @@ def check_migrations(team):
 def check_images(team):
     """The images that were built in the cluster exist nowhere else."""
     def unavailable():
-        images = team.cluster.ask(f'get images -n {NAME}')['items']
-        return {image['metadata']['name']: condition['message'] for image in images
-                for condition in image.get('status', {}).get('conditions', [])
-                if (condition['type'], condition['status']) == ('Available', 'False')}
+        findings = team.cluster.ask('status')['sections'].get('images', {}).get('findings', [])
+        return {finding['name']: finding['message'] for finding in findings if finding['health'] == 'problem'}
 
-    # The condition follows a host that has returned within a minute.
+    # A host that has returned reports its images within a minute.
     if not wait_until(lambda: not unavailable(), 75, interval=3):
         for name, message in unavailable().items():
             team.history.end('Data', f'the image {name} is lost after {team.history.steps}: {message}')
