@@ -63,7 +63,8 @@ class Generator:
                     choice(['public', 'home', 'symmetric']), choice(['home', 'symmetric'])]
         if self.random.random() < 0.25:
             networks = ['public', 'a', 'a', 'a']
-        memory = choice(['640', '640', '1024'])
+        # The large database needs up to 500 MiB with its page cache, the other pods 150, and 100 stay free.
+        memory = choice(['800', '800', '1024'])
 
         def host(index):
             software = choice(list(OTHER_SOFTWARE)) if self.random.random() < 0.2 else 'none'
