@@ -26,9 +26,9 @@ pub struct Plan {
 /// What a command does with one object.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Step {
-    /// What is done.
+    /// Verb of the step, such as `update`.
     pub action: Action,
-    /// With what it is done.
+    /// Object that the step is about.
     #[serde(flatten)]
     pub object: Object,
     /// Names of the fields that change, without their values.

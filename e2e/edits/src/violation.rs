@@ -20,7 +20,7 @@ pub enum Promise {
 pub struct Violation {
     /// The promise.
     pub promise: Promise,
-    /// What has happened. It has no names and times, so that it stays the same while a script is shrunk.
+    /// Description of the violation. It omits names and times, so that shrinking a script does not change it.
     pub text: String,
 }
 
