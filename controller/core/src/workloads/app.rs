@@ -203,9 +203,12 @@ impl AppController {
         // Objects that the revision no longer has are deleted only after the rollout, unless they must be replaced.
         let may_prune = Stage::of(status) != Stage::Progressing;
         let mut deletions = jobs::clean_up(&view, status, &rollout.replaced, may_prune);
-        let is_unused = |id: &ObjectId| rollout.protected.is_empty() || id.workload_kind().is_none();
-        let removed =
-            removed.into_iter().filter(|(id, _)| may_prune && is_unused(id) || rollout.replaced.contains(id));
+        let mut is_unused = |id: &ObjectId| {
+            (rollout.protected.is_empty() || id.workload_kind().is_none())
+                && !phases.is_needed_in_rollback(id, status, plan)
+        };
+        let is_due = |(id, _): &&(ObjectId, _)| may_prune && is_unused(id) || rollout.replaced.contains(id);
+        let removed = removed.iter().filter(is_due).cloned();
 
         // Routes go first: one whose Service is missing would fail the requests that its successor is about to get.
         let (routes, others): (Vec<_>, Vec<_>) =

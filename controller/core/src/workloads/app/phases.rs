@@ -20,6 +20,8 @@ use crate::workloads::release_health::{
 const JOB_FAILED: &str = "JobFailed";
 /// Reason of a failure: a workload has missed its deadline.
 const NOT_READY: &str = "NotReady";
+/// Maximum time for which a rollback keeps what the failed revision has added. Its pods may need those resources.
+const MAX_OVERLAP_SECONDS: i64 = 60;
 
 /// Input of the decision about the phase of an App.
 pub(super) struct Phases<'a> {
@@ -61,6 +63,20 @@ impl Phases<'_> {
             set_phase(status, Phase::Observing)?.ready_at.clone_from(&last.ready_at);
         }
         self.observe(status, &last, plan)
+    }
+
+    /// Returns whether a rollback keeps an object of the failed revision, because pods of that revision may still use it.
+    pub fn is_needed_in_rollback(&self, id: &ObjectId, status: &AppStatus, plan: &mut Plan) -> bool {
+        let Some(failed) = status.revisions.last().filter(|last| last.phase == Phase::RollingBack) else {
+            return false;
+        };
+
+        let is_cause = failed.workload.as_ref() == Some(&id.to_string());
+        let deadline = after(self.time(failed.failed_at.as_ref()), MAX_OVERLAP_SECONDS);
+        !is_cause
+            && route_name(&id.kind, &id.name).is_none()
+            && !self.rollout.is_ready()
+            && !plan.is_due(deadline, self.view.now)
     }
 
     /// Converts a time of the status to the current clock.
