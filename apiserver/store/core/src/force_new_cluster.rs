@@ -1,11 +1,12 @@
 //! Creates the initial state of a new cluster from an existing state: from a backup, or from the last member of a
 //! cluster that has lost its quorum (as `etcd --force-new-cluster`).
 
-use raft::eraftpb::{ConfState, EntryType};
+use protobuf::Message as _;
+use raft::eraftpb::{ConfChange, ConfChangeType, ConfState, EntryType};
 
 use crate::checkpoint::CheckpointData;
 use crate::command;
-use crate::membership::{Member, Membership};
+use crate::membership::{ConfChangeContext, Member, Membership};
 use crate::recovery::{INITIAL_POSITION, RecoveredState};
 use crate::state::LogPosition;
 
@@ -32,8 +33,10 @@ pub fn replay(recovered: RecoveredState) -> Result<CheckpointData, ReplayError> 
     for entry in
         entries.iter().filter(|entry| entry.index > state.applied().index).cloned().collect::<Vec<_>>()
     {
-        // Skip membership changes: they belong to the old cluster.
-        if entry.entry_type == EntryType::EntryNormal && !entry.data.is_empty() {
+        if entry.entry_type == EntryType::EntryConfChange {
+            change_members(&mut state.members, &entry.data)
+                .map_err(|error| ReplayError { index: entry.index, reason: error.to_string() })?;
+        } else if entry.entry_type == EntryType::EntryNormal && !entry.data.is_empty() {
             let command = command::decode(&entry.data)
                 .map_err(|error| ReplayError { index: entry.index, reason: error.to_string() })?;
             // No client waits for the outcome.
@@ -49,6 +52,21 @@ pub fn replay(recovered: RecoveredState) -> Result<CheckpointData, ReplayError> 
         from_leader: false,
         snapshot: state.snapshot().clone(),
     })
+}
+
+/// Applies a membership change. The new cluster must know all former members, to refuse them and not to reuse their ids.
+fn change_members(members: &mut Membership, data: &[u8]) -> Result<(), Box<dyn std::error::Error>> {
+    let change = ConfChange::parse_from_bytes(data)?;
+    let id = change.node_id;
+
+    match change.get_change_type() {
+        ConfChangeType::AddLearnerNode if members.get(id).is_none() && !members.was_removed(id) => {
+            members.set(id, ConfChangeContext::decode(&change.context)?.member);
+        }
+        ConfChangeType::RemoveNode => members.remove(id),
+        _ => {}
+    }
+    Ok(())
 }
 
 /// Returns the initial state of a new cluster with the same objects, whose only member is `id`. All other members
@@ -74,6 +92,23 @@ pub fn force_new_cluster(checkpoint: CheckpointData, id: u64, member: Member) ->
 mod tests {
     use super::*;
     use crate::Snapshot;
+
+    #[test]
+    fn changes_of_the_members_since_the_checkpoint_count() {
+        let mut members = Membership::of(&[1, 2]);
+        let member = Member { name: "s3".to_owned(), address: "10.0.0.3:6443".to_owned() };
+        let context = ConfChangeContext { member: member.clone(), ..ConfChangeContext::default() };
+
+        for (kind, id) in [(ConfChangeType::AddLearnerNode, 3), (ConfChangeType::RemoveNode, 2)] {
+            let mut change =
+                ConfChange { node_id: id, context: context.encode().into(), ..ConfChange::default() };
+            change.set_change_type(kind);
+            change_members(&mut members, &change.write_to_bytes().unwrap()).unwrap();
+        }
+
+        assert_eq!(members.get(3), Some(&member));
+        assert!(members.was_removed(2));
+    }
 
     #[test]
     fn new_cluster_has_all_objects_and_one_member() {
