@@ -55,6 +55,13 @@ pub fn run(arguments: &ResetArgs) -> Result<()> {
         runtime::purge(&dir)?;
         nodeagent::unmount_volumes(&dir).context("unmounting the volumes of pods")?;
         crate::disk_cache::delete(&dir)?;
+        if !hostfs::loop_volume::list(&dir).context("listing the local volumes")?.is_empty() {
+            let volumes = hostfs::loop_volume::directory(&dir);
+            eprintln!(
+                "kept the local volumes in {}; delete it if their data is not needed",
+                volumes.display()
+            );
+        }
         let Some(file) = file else { continue };
         // A node with its own network namespace has no rules in the host's namespace.
         if let NodeKind::Embedded { netns: None, name, .. } = &file.role {
