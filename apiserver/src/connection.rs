@@ -8,6 +8,7 @@ use std::{
 };
 
 use apiserver_core::node_keys::{self, NodeAccess};
+use apiserver_core::restored_cluster::Origin;
 use apiserver_core::{User, node_names};
 use bytes::Bytes;
 use futures::TryFutureExt as _;
@@ -33,7 +34,7 @@ use crate::response_body::{BodyError, ServerBody};
 use crate::server_state::{ConnectionLimits, ServerState};
 use crate::tunnel::{self, NodeName};
 use crate::unauthenticated::{UnauthenticatedConnection, UnauthenticatedConnections};
-use crate::{peer_tls, relay, tls};
+use crate::{other_clusters, peer_tls, relay, tls};
 
 /// Maximum size of the request headers.
 const MAX_HEADER_BYTES: usize = 64 * 1024;
@@ -274,6 +275,10 @@ impl ConnectionAcceptor {
         let is_peer_stream = session.alpn_protocol() == Some(PEER_PROTOCOL);
         let is_relay = session.alpn_protocol() == Some(overlay::protocol::ALPN);
         let certificate = session.peer_certificates().and_then(|chain| chain.first());
+        let origin = certificate.map_or(Origin::Own, |it| other_clusters::origin(&self.state.ca, it));
+        if origin != Origin::Own && (is_relay || is_peer_stream) {
+            return tracing::debug!("closed the connection of a host of another cluster with the same CA");
+        }
         let Some(peer) = self.identify(certificate, unauthenticated) else {
             return tracing::debug!("closed a resumed TLS session: the client certificate has expired");
         };
@@ -305,7 +310,7 @@ impl ConnectionAcceptor {
             let omits_body = is_http2 && request.method() == Method::HEAD;
             // The future has several kilobytes, and hyper moves it more than once.
             Box::pin(async move {
-                let response = route(&state, &peer, cert_identity, request).await;
+                let response = route(&state, &peer, origin, cert_identity, request).await;
                 Ok::<_, Infallible>(response.map(|body| if omits_body { ServerBody::empty() } else { body }))
             })
         });
@@ -378,9 +383,14 @@ impl CertIdentity {
 async fn route(
     state: &Arc<ServerState>,
     peer: &ConnectionIdentity,
+    origin: Origin,
     cert_identity: CertIdentity,
     mut request: Request<Incoming>,
 ) -> Response<ServerBody> {
+    if let Some(response) = other_clusters::answer(state, origin, request.uri().path()) {
+        return response;
+    }
+
     let is_grpc = request.version() == Version::HTTP_2
         && request
             .headers()

@@ -3,6 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
+use api_admin::restored_cluster::server_name;
 use apiserver_core::User;
 use rustls::ClientConfig;
 use rustls::pki_types::{CertificateDer, ServerName};
@@ -15,8 +16,6 @@ use crate::pki::CertificateAuthority;
 const GROUP: &str = "system:orlop:servers";
 /// Prefix of a server's user name, followed by its member id.
 const USER_PREFIX: &str = "system:orlop:server:";
-/// Name that every server's certificate contains.
-const SERVER_NAME: &str = "kubernetes";
 /// End of the DNS name with which the certificate of a server names its member id.
 const MEMBER_SUFFIX: &str = ".member.orlop.invalid";
 
@@ -70,7 +69,7 @@ impl PeerConnector {
 impl Connector for PeerConnector {
     fn tls(&self) -> io::Result<PeerTls> {
         let config = self.config().map_err(io::Error::other)?;
-        let name = ServerName::try_from(SERVER_NAME).map_err(io::Error::other)?;
+        let name = ServerName::try_from(server_name(self.ca.cluster())).map_err(io::Error::other)?;
         Ok(PeerTls { config, name })
     }
 

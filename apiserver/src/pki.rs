@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_admin::certificates::id;
+use api_admin::restored_cluster::RestoredCluster;
 use apiserver_core::jwt::{JwtError, SigningKey};
 use apiserver_core::keyring::{CaKey, Keyring, TokenKey};
 use arc_swap::ArcSwap;
@@ -53,6 +54,7 @@ pub struct CertificateAuthority {
     changes: watch::Sender<()>,
     /// Held while files are written.
     write_lock: Mutex<()>,
+    restored: Option<RestoredCluster>,
 }
 
 /// Consistent set of keys.
@@ -153,7 +155,24 @@ impl CertificateAuthority {
             current: ArcSwap::from_pointee(keys),
             changes: watch::Sender::new(()),
             write_lock: Mutex::new(()),
+            restored: None,
         })
+    }
+
+    /// Sets the restored cluster that this CA belongs to. All certificates then name it.
+    #[must_use]
+    pub fn with_restored(self, restored: Option<RestoredCluster>) -> CertificateAuthority {
+        CertificateAuthority { restored, ..self }
+    }
+
+    /// Returns the cluster, if it was restored.
+    pub fn restored(&self) -> Option<&RestoredCluster> {
+        self.restored.as_ref()
+    }
+
+    /// Returns the ID of the cluster, if it was restored.
+    pub fn cluster(&self) -> Option<&str> {
+        Some(&self.restored()?.id)
     }
 
     /// Whether `dir` contains all keys of a server. The store's encryption key is created last.

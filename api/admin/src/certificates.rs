@@ -1,4 +1,4 @@
-//! Ids of CAs, and the issuer and the validity of a certificate.
+//! Ids of CAs, and the issuer, the cluster and the validity of a certificate.
 
 use jiff::Timestamp;
 use rustls_pki_types::CertificateDer;
@@ -32,6 +32,20 @@ pub fn issuer_of(certificate: &str, bundle: &str) -> Option<String> {
         authority_key_id(&parsed).is_some_and(|id| subject_key_id(&ca) == Some(id))
     };
     cas.iter().find(signed).map(|ca| id(ca))
+}
+
+/// Returns the ID of the restored cluster that has issued a certificate, which is its organizational unit. `None` if an
+/// original has, or the certificate is invalid.
+pub fn cluster_of(certificate: &CertificateDer<'_>) -> Option<String> {
+    // Error ignored: an invalid certificate passes no handshake.
+    let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
+    let unit = parsed.subject().iter_organizational_unit().next()?;
+    unit.as_str().ok().map(str::to_owned)
+}
+
+/// Like [`cluster_of`], for the first certificate in a PEM text.
+pub fn cluster_of_pem(pem: &str) -> Option<String> {
+    cluster_of(certificates(pem).first()?)
 }
 
 /// Returns the ids of the CAs in a bundle (PEM).

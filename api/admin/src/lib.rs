@@ -11,9 +11,13 @@ pub mod data_dir;
 pub mod keys;
 pub mod leader_records;
 pub mod restore;
+pub mod restored_cluster;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+
+/// DNS name in the certificates of all API servers.
+pub const SERVER_NAME: &str = "kubernetes";
 
 /// The CA certificate, readable by everyone. A joining machine checks it against the hash in its join token.
 pub const CA: &str = "/orlop/v1/ca";

@@ -41,6 +41,7 @@ pub mod request;
 mod request_context;
 mod resource_ops;
 pub mod response;
+pub mod restored_cluster;
 pub mod served_resource;
 pub mod server_nodes;
 mod service_allocator;

@@ -11,7 +11,7 @@ use network_core::peers::{NodeClaim, plan_peers};
 use overlay::peers::{Host, HostId, MAX_ENDPOINTS, MAX_KEYS, PeerList, Registration, Server};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use store_core::{Condition, KvChange, KvEvent, Snapshot, Txn};
+use store_core::{Condition, KvChange, KvEvent, Op, Snapshot, Txn};
 
 use crate::user::User;
 use crate::{json_scan, node_names, storage_keys};
@@ -121,6 +121,16 @@ pub fn register(
     ))
 }
 
+/// Returns the operations after which no host is sent a packet until it has registered again. Keys and addresses stay.
+pub(crate) fn forget_endpoints(snapshot: &Snapshot) -> Vec<Op> {
+    let mut ops = Vec::new();
+    for (name, mut record) in records(snapshot) {
+        record.registration.endpoints.clear();
+        ops.extend(Txn::put(storage_keys::overlay_host(name), serde_json::json!(record).to_string()).ops);
+    }
+    ops
+}
+
 /// Returns the transaction that makes all hosts replace their keys.
 pub fn request_key_rotation(snapshot: &Snapshot) -> Txn {
     Txn::put(KEY_GENERATION, (key_generation(snapshot) + 1).to_string())
@@ -226,7 +236,6 @@ mod tests {
     use bytes::Bytes;
     use overlay::peers::PublicKey;
     use serde_json::json;
-    use store_core::Op;
 
     use super::*;
 
@@ -309,6 +318,25 @@ mod tests {
                 Registration { keys: vec![PublicKey([1; 32])], sequence, ..Registration::default() };
             let txn = register(&cluster.snapshot(), &config(), &user("a", uid), &registration).unwrap();
             assert_eq!(txn.map(|txn| cluster.apply(txn.ops)).is_some(), is_stored, "{uid} {sequence}");
+        }
+    }
+
+    #[test]
+    fn forgotten_endpoints_return_with_the_same_registration() {
+        let mut cluster = Cluster::default();
+        cluster.join("a", "1", "");
+        let endpoints = vec!["192.0.2.1:51843".parse().unwrap()];
+        let registration =
+            Registration { keys: vec![PublicKey([1; 32])], endpoints, ..Registration::default() };
+
+        for _ in 0..2 {
+            let txn = register(&cluster.snapshot(), &config(), &user("a", "1"), &registration).unwrap();
+            cluster.apply(txn.unwrap().ops);
+            cluster.apply(forget_endpoints(&cluster.snapshot()));
+
+            let list = peer_list(&cluster.snapshot(), &config(), Vec::new());
+            assert_eq!(list.hosts["a"].id, 1);
+            assert!(list.hosts["a"].registration.endpoints.is_empty());
         }
     }
 

@@ -4,6 +4,7 @@ use std::ops::RangeInclusive;
 use std::time::{Duration, SystemTime};
 
 use api_admin::keys::NO_EXPIRY;
+use api_admin::restored_cluster::server_name;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName, DnType,
     ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose,
@@ -59,7 +60,8 @@ impl CertificateAuthority {
     pub fn issue_server(&self, names: &[String]) -> Result<IssuedCert, PkiError> {
         let subject = "kube-apiserver";
         let further = names.iter().map(String::as_str).filter(|name| !SERVER_NAMES.contains(name));
-        let names: Vec<String> = SERVER_NAMES.into_iter().chain(further).map(String::from).collect();
+        let mut names: Vec<String> = SERVER_NAMES.into_iter().chain(further).map(String::from).collect();
+        names.extend(self.cluster().map(|_| server_name(Some("*"))));
         let mut params = CertificateParams::new(names).map_err(|source| issue_error(subject, source))?;
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         self.issue(params, &Subject { user: subject, uid: None, group: None }, any_time())
@@ -99,6 +101,7 @@ impl CertificateAuthority {
             .map_err(|source| PkiError::Request { source })?;
         let mut params = client_params();
         set_common_params(&mut params, subject, from_now(lifetime));
+        self.add_cluster(&mut params);
         request.params = params;
         let certificate = request
             .signed_by(&self.current.load().issuer)
@@ -111,6 +114,13 @@ impl CertificateAuthority {
         self.issue_client(&format!("system:node:{node}"), Some("system:nodes"), COMPONENT_LIFETIME)
     }
 
+    /// Adds what [`api_admin::certificates::cluster_of`] reads.
+    fn add_cluster(&self, params: &mut CertificateParams) {
+        if let Some(id) = self.cluster() {
+            params.distinguished_name.push(DnType::OrganizationalUnitName, id);
+        }
+    }
+
     fn issue(
         &self,
         mut params: CertificateParams,
@@ -120,6 +130,7 @@ impl CertificateAuthority {
         let error = |source| issue_error(subject.user, source);
         let not_after = *period.end();
         set_common_params(&mut params, subject, period);
+        self.add_cluster(&mut params);
         let key = KeyPair::generate().map_err(error)?;
         let keys = self.current.load();
         let cert = params.signed_by(&key, &keys.issuer).map_err(error)?;

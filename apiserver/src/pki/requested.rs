@@ -66,6 +66,7 @@ fn reserved_name(request: &CertificateRequest) -> Option<&str> {
     });
     let is_server = |host: &&str| {
         host.contains('*')
+            || host.to_ascii_lowercase().contains(".orlop.invalid")
             || SERVER_NAMES.iter().any(|name| name.eq_ignore_ascii_case(host.trim_end_matches('.')))
     };
     identities.find(is_reserved).or_else(|| hosts.find(is_server))

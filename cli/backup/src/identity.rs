@@ -3,6 +3,7 @@
 //! Each restore of the store adds [`REVISION_BUMP`] to its revision, so the revision tells whether a cluster was restored.
 
 use anyhow::{Context as _, Result};
+use api_admin::restored_cluster::id_config_map;
 use api_typed::object::Object as _;
 use backup_core::manifest::ClusterId;
 use client::params::ListParams;
@@ -60,8 +61,8 @@ impl Cluster {
         if identity.id == identity.origin {
             return Ok((identity, None));
         }
-        // A backup has no ConfigMap with the number that its restore results in.
-        let name = format!("orlop-cluster-id-{}", revision / REVISION_BUMP);
+        // `backup restore` creates it with the ID of the cluster. `member recover` and earlier releases do not.
+        let name = id_config_map(revision / REVISION_BUMP);
         Ok(match self.get::<ConfigMap>(Some(NAMESPACE), &name)? {
             Some(map) => (ClusterId { id: map.uid().to_owned(), ..identity }, None),
             None => (identity, Some(name)),

@@ -1,8 +1,9 @@
-//! CIDRs and DNS domain of a cluster.
+//! CIDRs and DNS domain of a cluster, and whether it was restored.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use anyhow::{Context, Result, bail};
+use api_admin::restored_cluster::{RestoreMode, RestoredCluster};
 use cidr_core::{IpFamily, IpNet, nth, overlap};
 use serde::{Deserialize, Serialize};
 
@@ -34,6 +35,9 @@ pub struct ClusterNetwork {
     pub cluster_domain: String,
     /// CIDRs of the nodes' addresses in the overlay network. A family without one has a default.
     pub overlay_cidr: String,
+    /// `None` unless the cluster was restored from a backup. Each host gets it when it joins, so it holds without a server.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restored: Option<RestoredCluster>,
 }
 
 /// Default overlay CIDRs. The one for IPv6 has unique local addresses (RFC 4193).
@@ -53,6 +57,7 @@ impl Default for ClusterNetwork {
             cluster_dns: Ipv4Addr::new(10, 96, 0, 10).into(),
             cluster_domain: "cluster.local".to_owned(),
             overlay_cidr: default_overlay_cidr(),
+            restored: None,
         }
     }
 }

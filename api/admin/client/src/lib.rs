@@ -7,6 +7,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use anyhow::{Context, Result, bail};
+pub use api_admin::SERVER_NAME;
 use api_admin::bootstrap_token;
 use client::kube;
 use client::{Client, ClientError};
@@ -20,9 +21,6 @@ use rustls::pki_types::pem::PemObject;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use sha2::{Digest, Sha256};
-
-/// DNS name in the certificates of all API servers.
-pub const SERVER_NAME: &str = "kubernetes";
 
 /// Clock difference between a host and a server above which a warning is logged.
 const MAX_CLOCK_SKEW_SECONDS: i64 = 240;

@@ -1,0 +1,150 @@
+//! The first state of a cluster that is restored from a backup, and which hosts it serves (ADR 072).
+
+#[cfg(test)]
+mod tests;
+
+use std::cmp::Ordering;
+
+use api::component::condition;
+use api::json::fields::{items, text};
+use api::registry::ResourceRegistry;
+use api_admin::leader_records::{BACKUPS, KEY, NAMESPACE};
+use api_admin::restored_cluster::{NOT_REPORTED, RECORD, RestoreMode, RestoredCluster, id_config_map};
+use jiff::Timestamp;
+use rand::RngCore;
+use serde_json::{Value, json};
+use store_core::force_new_cluster::REVISION_BUMP;
+use store_core::state::StateMachine;
+use store_core::{Op, Snapshot, Txn};
+
+use crate::cluster_state::orlop_registry::{GROUP, IMAGES};
+use crate::{IdGenerator, object, overlay_hosts, storage_keys, system_objects};
+
+/// Name of the Secret with the receivers of alerts, and of the ConfigMap with their status.
+const ALERTS: &str = "orlop-alerts";
+/// Conditions of a Job that starts no more pods.
+const JOB_ENDS: [&str; 4] = ["Complete", "Failed", "FailureTarget", "SuccessCriteriaMet"];
+/// Number of hexadecimal digits at the start of an ID that order the restores.
+const ORDER_DIGITS: usize = 8;
+
+/// Cluster of a client, compared with that of the server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Origin {
+    /// The same cluster, or the client is no host.
+    Own,
+    /// A node of the original, or of an earlier restore.
+    EarlierNode,
+    /// Any other node or server. It is never served, so a node that was taken over does not go back.
+    Other,
+}
+
+// === impl Origin ===
+
+impl Origin {
+    /// Returns the origin of a node or server, from the IDs of its cluster and of the server's.
+    pub fn of_host(host: Option<&str>, own: Option<&str>, is_node: bool) -> Origin {
+        match host.cmp(&own) {
+            Ordering::Equal => Origin::Own,
+            Ordering::Less if is_node => Origin::EarlierNode,
+            _ => Origin::Other,
+        }
+    }
+}
+
+/// Whether an administrator has told this cluster to take over the nodes of its backup.
+pub fn takes_over(snapshot: &Snapshot, cluster: &RestoredCluster) -> bool {
+    let stored = snapshot.get(&storage_keys::object("", "configmaps", NAMESPACE, RECORD));
+    let Some(map) = stored.and_then(|entry| object::parse(&entry.value())) else { return false };
+
+    // The record of another cluster does not count, and no record ends a test.
+    let expected = RestoredCluster { id: cluster.id.clone(), mode: RestoreMode::TakeOver };
+    let record = serde_json::from_str::<RestoredCluster>(text(&map["data"][KEY]));
+    !cluster.mode.is_test() && record.is_ok_and(|record| record == expected)
+}
+
+/// Returns the identity and the first state of a cluster that is restored from the `backup` of `source`.
+pub fn restore(
+    backup: &Snapshot,
+    source: Option<&RestoredCluster>,
+    mode: RestoreMode,
+    now: Timestamp,
+    rng: &mut dyn RngCore,
+) -> (RestoredCluster, Snapshot) {
+    let mut ids = IdGenerator::new(rng);
+    let cluster = RestoredCluster { id: new_id(source, now, &ids.uid()), mode };
+    let restores = backup.revision() / REVISION_BUMP + 1;
+
+    let mut ops = overlay_hosts::forget_endpoints(backup);
+    ops.extend(config_map(RECORD, json!({KEY: json!(cluster).to_string()}), &ids.uid(), now));
+    ops.extend(config_map(&id_config_map(restores), json!({}), &cluster.id, now));
+
+    // What the original has observed says nothing about this cluster.
+    ops.extend(edit(backup, "", "nodes", &|node| disconnect(node, now)));
+    ops.extend(edit(backup, GROUP, IMAGES, &|image| image["status"]["conditions"] = json!([])));
+    if mode.is_test() {
+        ops.extend(switch_off(backup));
+    }
+
+    let mut state = StateMachine::fork(backup);
+    // A transaction without conditions cannot fail.
+    let _ = state.commit(&Txn { compares: Vec::new(), ops });
+    (cluster, state.snapshot().clone())
+}
+
+/// Returns an ID that begins with the time. It is greater than that of `source`, also if the clock is wrong.
+fn new_id(source: Option<&RestoredCluster>, now: Timestamp, uid: &str) -> String {
+    let earlier = source.and_then(|it| i64::from_str_radix(it.id.get(..ORDER_DIGITS)?, 16).ok());
+    let order = now.as_second().max(earlier.map_or(0, |order| order + 1)).min(u32::MAX.into());
+    format!("{order:0ORDER_DIGITS$x}{}", &uid[ORDER_DIGITS..])
+}
+
+/// Returns the operations that keep a test restore from acting like its original.
+fn switch_off(backup: &Snapshot) -> Vec<Op> {
+    let mut ops = edit(backup, "batch", "cronjobs", &|cron_job| cron_job["spec"]["suspend"] = true.into());
+    ops.extend(edit(backup, "batch", "jobs", &suspend_unless_ended));
+
+    // A node would announce an address of the pool before the controller has withdrawn it.
+    ops.extend(edit(backup, "", "services", &|service| service["status"]["loadBalancer"] = json!({})));
+
+    for (plural, name) in [("secrets", ALERTS), ("configmaps", ALERTS), ("configmaps", BACKUPS)] {
+        ops.push(Op::Delete { key: storage_keys::object("", plural, NAMESPACE, name) });
+    }
+    ops
+}
+
+fn suspend_unless_ended(job: &mut Value) {
+    let is_end = |it: &Value| it["status"] == "True" && JOB_ENDS.contains(&text(&it["type"]));
+    if !items(&job["status"]["conditions"]).iter().any(is_end) {
+        job["spec"]["suspend"] = true.into();
+    }
+}
+
+/// Makes a Node unknown. Of its internal addresses only the first stays: other nodes would probe those of its host.
+fn disconnect(node: &mut Value, now: Timestamp) {
+    let message = "the node has not reported since the cluster was restored";
+    let ready = json!({"type": "Ready", "status": "Unknown", "reason": NOT_REPORTED, "message": message});
+    condition::set_in_status(&mut node["status"], ready, &api::time::format(now));
+
+    if let Some(Value::Array(addresses)) = node["status"].get_mut("addresses") {
+        let mut is_first = true;
+        addresses.retain(|address| address["type"] != "InternalIP" || std::mem::take(&mut is_first));
+    }
+}
+
+/// Returns the operations that change all objects of a resource.
+fn edit(snapshot: &Snapshot, group: &str, plural: &str, change: &dyn Fn(&mut Value)) -> Vec<Op> {
+    let mut ops = Vec::new();
+    for (key, entry) in snapshot.prefix(storage_keys::prefix(group, plural).as_bytes()) {
+        // No component acts on an object that cannot be decoded.
+        let Some(mut object) = object::parse(&entry.value()) else { continue };
+        change(&mut object);
+        ops.push(Op::Put { key: key.clone(), value: object::encode(&mut object), expires_at_ms: None });
+    }
+    ops
+}
+
+fn config_map(name: &str, data: Value, uid: &str, now: Timestamp) -> Option<Op> {
+    let resource = ResourceRegistry::builtin().by_type("v1", "ConfigMap")?;
+    let map = json!({"metadata": {"namespace": NAMESPACE, "name": name}, "data": data});
+    Some(system_objects::put_object(resource, map, uid, now))
+}
