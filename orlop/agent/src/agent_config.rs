@@ -3,8 +3,9 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use admin_client::SERVER_NAME;
 use anyhow::{Context, Result};
+use api_admin::certificates::cluster_of_pem;
+use api_admin::restored_cluster::server_name;
 use client::Client;
 use config::cluster_network::ClusterNetwork;
 use config::host_address::AddressHistory;
@@ -129,6 +130,17 @@ impl AgentConfig {
         Some(Validity { not_before, not_after })
     }
 
+    /// Returns the ID of the restored cluster that the agent's certificate belongs to. Unlike `networks`, it follows a
+    /// take-over. `None` in an original, or if the certificate cannot be read.
+    pub(crate) fn cluster(&self) -> Option<String> {
+        cluster_of_pem(&std::fs::read_to_string(&self.certificate).ok()?)
+    }
+
+    /// Returns the name that the certificate of a server must have.
+    pub(crate) fn server_name(&self) -> String {
+        server_name(self.cluster().as_deref())
+    }
+
     /// Returns one `HOST:PORT` for each server. The agent's own server comes first, with its local address.
     pub fn server_addresses(&self) -> Vec<String> {
         let Some(own) = self.addresses.own_server else { return self.servers.clone() };
@@ -172,7 +184,7 @@ impl AgentConfig {
         let ca = read(&self.ca_file)?;
         let certificate = read(&self.certificate)?;
         let key = read(&self.key)?;
-        let client = Client::from_identity(&self.urls(), SERVER_NAME, &ca, &certificate, &key)?;
+        let client = Client::from_identity(&self.urls(), &self.server_name(), &ca, &certificate, &key)?;
         Ok(client.with_user_agent("kubelet"))
     }
 }

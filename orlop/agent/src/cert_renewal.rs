@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use admin_client::{clock_skew_warning, post};
 use anyhow::{Context, Result};
+use api_admin::certificates::cluster_of_pem;
 use api_admin::{CA, CERTIFICATE, JoinNodeRequest, JoinNodeResponse};
 use client::core::clock::ClockReading;
 use client::{Client, ClientError, clock};
@@ -15,6 +16,7 @@ use nodeagent_core::certificate_renewal::ServerClocks;
 use rcgen::{CertificateParams, KeyPair};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use crate::agent_config::{AgentConfig, NodeKind};
@@ -38,6 +40,8 @@ pub struct CertRenewal {
     clock_steps: watch::Sender<()>,
     /// Whether a difference between the clocks of this host and a server was logged.
     is_skewed: bool,
+    /// Cancelled when a restored cluster has taken the node over.
+    pub taken_over: CancellationToken,
 }
 
 /// Answer of one server.
@@ -60,7 +64,16 @@ struct Identity {
 impl CertRenewal {
     /// Creates the renewal. `clock_steps` is notified when the clock of a server was set.
     pub fn new(file: AgentConfig, client: Client, renews: bool, clock_steps: watch::Sender<()>) -> Self {
-        Self { file, client, renews, clocks: ServerClocks::default(), clock_steps, is_skewed: false }
+        let taken_over = CancellationToken::new();
+        Self {
+            file,
+            client,
+            renews,
+            clocks: ServerClocks::default(),
+            clock_steps,
+            is_skewed: false,
+            taken_over,
+        }
     }
 
     /// Runs until the future is dropped.
@@ -130,6 +143,7 @@ impl CertRenewal {
         let (key, request) = signing_request(name)?;
         let response: JoinNodeResponse = post(server, CERTIFICATE, &request).await?;
         let identity = Identity { ca_bundle: response.ca_bundle, key, certificate: response.certificate };
+        let is_other_cluster = cluster_of_pem(&identity.certificate) != self.file.cluster();
         let file = self.file.clone();
         let store = move || {
             write_private(&pending_path(&file), &serde_json::to_vec(&identity)?)?;
@@ -137,6 +151,10 @@ impl CertRenewal {
             anyhow::Ok(identity)
         };
         let identity = tokio::task::spawn_blocking(store).await??;
+        if is_other_cluster {
+            warn!("a restored cluster has taken over this node, restarting");
+            self.taken_over.cancel();
+        }
         Ok(self.client.replace_identity(&identity.ca_bundle, &identity.certificate, &identity.key)?)
     }
 }

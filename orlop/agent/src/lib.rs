@@ -151,7 +151,7 @@ pub fn run_as_child(path: PathBuf) -> LocalBoxFuture<'static, Result<()>> {
     })
 }
 
-async fn serve(path: PathBuf, file: AgentConfig, flags: &NodeArgs, mut requests: StopRequests) -> Result<()> {
+async fn serve(path: PathBuf, file: AgentConfig, flags: &NodeArgs, requests: StopRequests) -> Result<()> {
     let client = file.connect()?;
     let shutdown = CancellationToken::new();
     tokio::spawn(client.clone().monitor_servers());
@@ -159,6 +159,8 @@ async fn serve(path: PathBuf, file: AgentConfig, flags: &NodeArgs, mut requests:
     let renews = matches!(requests, StopRequests::Signals { .. });
     let (stepped, clock_steps) = watch::channel(());
     let renewal = cert_renewal::CertRenewal::new(file.clone(), client.clone(), renews, stepped);
+    // The restart closes all connections to the former cluster.
+    let mut requests = requests.or_restart(Box::pin(renewal.taken_over.clone().cancelled_owned()));
     tokio::spawn(shutdown.clone().run_until_cancelled_owned(may_block(renewal.run())));
     match &file.role {
         NodeKind::Hollow { names } => run_hollow(names, client, shutdown, requests).await,

@@ -4,7 +4,8 @@ use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
+use api_admin::restored_cluster::RestoredCluster;
 use api_admin::{JOIN_NODE, JoinNodeResponse};
 use client::Client;
 use config::data_dir::{self, DataDir};
@@ -42,6 +43,9 @@ pub struct ServerAgent {
     pub join: Option<String>,
     /// Flags of the node.
     pub flags: NodeArgs,
+    /// Cluster of the server, if it was restored.
+    #[serde(default)]
+    pub restored: Option<RestoredCluster>,
 }
 
 /// Node that a host has when its server starts.
@@ -109,6 +113,17 @@ impl ServerAgent {
     /// Returns whether the server accepts the node's identity, and has its Node. After a restore, neither is certain.
     /// Fails if the server cannot tell: joining again revokes the WireGuard key, which the quorum may need.
     async fn is_accepted(&self, name: &str, file: &AgentConfig) -> Result<bool> {
+        // A restore into the node's own data directory hands it over, but a node never goes back, or to a test.
+        let own = self.restored.as_ref().filter(|it| !it.mode.is_test()).map(|it| it.id.clone());
+        let of_node = file.cluster();
+        if file.validity().is_some() && of_node.as_ref() != self.restored.as_ref().map(|it| &it.id) {
+            ensure!(
+                of_node < own,
+                "node {name} belongs to another cluster. To remove it from this host, stop the server and run `orlop reset`"
+            );
+            return Ok(false);
+        }
+
         let Ok(client) = file.connect_to(&self.server.local.to_string()) else { return Ok(false) };
         match client.get::<Node>(None, name).await {
             // Without a `Status`, the TLS handshake may have failed.

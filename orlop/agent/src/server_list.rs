@@ -6,8 +6,8 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use admin_client::SERVER_NAME;
-use client::{Client, SharedInformer};
+use api_admin::restored_cluster::OTHER_CLUSTER;
+use client::{Client, ClientError, SharedInformer};
 use config::server_discovery::{self, SEARCH_INTERVAL};
 use http::Method;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -28,9 +28,10 @@ const ADVICE_DELAY: Duration = Duration::from_secs(20);
 
 /// Returns one tunnel configuration per server.
 pub fn tunnels(file: &AgentConfig) -> Vec<TunnelConfig> {
+    let server_name = hostfs::blocking::run(|| file.server_name());
     let tunnel = |server: &String| TunnelConfig {
         address: server.clone(),
-        server_name: SERVER_NAME.to_owned(),
+        server_name: server_name.clone(),
         ca_file: file.ca_file.clone(),
         certificate: file.certificate.clone(),
         key: file.key.clone(),
@@ -127,15 +128,26 @@ async fn search(file: &AgentConfig, initial: &[String], client: &Client) -> Vec<
     loop {
         client.servers_unavailable().await;
         let mut advise_at = file.addresses.own_server.is_none().then(|| Instant::now() + ADVICE_DELAY);
+        let mut refused = BTreeSet::new();
         while client.servers_are_unavailable() {
             let answers = server_discovery::search(*address, &ports).await;
             let mut candidates: BTreeSet<String> =
                 answers.iter().map(SocketAddr::to_string).chain(initial.to_vec()).collect();
             candidates.retain(|candidate| !file.servers.contains(candidate));
-            let checks = candidates
-                .into_iter()
-                .map(|server| async move { is_server(file, &server).await.then_some(server) });
-            let found: Vec<String> = futures::future::join_all(checks).await.into_iter().flatten().collect();
+            let checks = futures::future::join_all(candidates.iter().map(|server| check(file, server))).await;
+
+            let mut found = Vec::new();
+            for (server, outcome) in candidates.into_iter().zip(checks) {
+                match outcome {
+                    Some(Ok(_)) => found.push(server),
+                    Some(Err(error))
+                        if error.reason() == Some(OTHER_CLUSTER) && refused.insert(server.clone()) =>
+                    {
+                        warn!("not using the server at {server}: {error}");
+                    }
+                    _ => {}
+                }
+            }
             if !found.is_empty() {
                 tracing::info!(target: "orlop::process", servers = ?found, "servers found at other addresses");
                 return found;
@@ -158,21 +170,22 @@ async fn check_join(file: AgentConfig, client: Client) {
     if further.len() < join.split(',').count() {
         return;
     }
-    let answers = futures::future::join_all(further.iter().map(|address| is_server(&file, address))).await;
-    if !answers.contains(&true) && responds(&client).await {
+    let answers = futures::future::join_all(further.iter().map(|address| check(&file, address))).await;
+    if !answers.iter().flatten().any(Result::is_ok) && matches!(read_ca(&client).await, Some(Ok(_))) {
         warn!(
             "--join {join} is not used: no server of this node's cluster responds there. To join another cluster, stop the agent and run `orlop reset` first"
         );
     }
 }
 
-/// Returns whether a server responds at `address` with a certificate of this node's cluster.
-async fn is_server(file: &AgentConfig, address: &str) -> bool {
-    let Ok(client) = file.connect_to(address) else { return false };
-    responds(&client).await
+/// Sends a request that succeeds only if `address` is that of a server of this node's cluster, or of one that takes it
+/// over. Returns `None` if it cannot be sent, or times out.
+async fn check(file: &AgentConfig, address: &str) -> Option<Result<String, ClientError>> {
+    read_ca(&file.connect_to(address).ok()?).await
 }
 
-async fn responds(client: &Client) -> bool {
-    let Ok(request) = Client::new_request(Method::GET, api_admin::CA) else { return false };
-    matches!(tokio::time::timeout(CHECK_TIMEOUT, client.request_text(request)).await, Ok(Ok(_)))
+async fn read_ca(client: &Client) -> Option<Result<String, ClientError>> {
+    let request = Client::new_request(Method::GET, api_admin::CA).ok()?;
+    // Error ignored: it is the timeout.
+    tokio::time::timeout(CHECK_TIMEOUT, client.request_text(request)).await.ok()
 }

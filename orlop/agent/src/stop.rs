@@ -65,6 +65,18 @@ impl StopRequests {
         Ok(StopRequests::Parent(BufReader::new(input).lines()))
     }
 
+    /// Adds a reason to restart. The agents of `orlop up` ignore it.
+    pub(crate) fn or_restart(self, reason: BoxFuture<'static, ()>) -> StopRequests {
+        let StopRequests::Signals { interrupt, terminate, other } = self else { return self };
+        let other = Box::pin(async move {
+            tokio::select! {
+                mode = other => mode,
+                () = reason => StopMode::Restart,
+            }
+        });
+        StopRequests::Signals { interrupt, terminate, other }
+    }
+
     /// Waits until this process is told to stop.
     pub async fn stop(&mut self) -> StopMode {
         match self {

@@ -6,7 +6,7 @@ use client::Client;
 use upgrade::{Follower, Role};
 
 use crate::agent_config::AgentConfig;
-use crate::stop::{StopMode, StopRequests};
+use crate::stop::StopRequests;
 
 /// Adds a reason to stop: the restart for an upgrade. Call it when all components have started, because the trial of a
 /// new binary counts from then on. `path` is the file of the agent's configuration.
@@ -18,17 +18,9 @@ pub(crate) fn follow(
 ) -> StopRequests {
     // DATA_DIR/nodes/NAME/agent.json
     let Some(data_dir) = path.ancestors().nth(3).map(Path::to_owned) else { return requests };
-    // The agents of `orlop up` are not upgraded.
-    let StopRequests::Signals { interrupt, terminate, other } = requests else { return requests };
     let role = if file.addresses.own_server.is_some() { Role::ServerAgent } else { Role::Agent };
     let file = file.clone();
     let connect = Box::new(move |address: &str| file.connect_to(address));
     let follower = Follower { data_dir, role, server: None, has_agent: false, client, connect };
-    let other = Box::pin(async move {
-        tokio::select! {
-            mode = other => mode,
-            () = follower.run() => StopMode::Restart,
-        }
-    });
-    StopRequests::Signals { interrupt, terminate, other }
+    requests.or_restart(follower.run())
 }

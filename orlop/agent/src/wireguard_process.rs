@@ -7,7 +7,6 @@ use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
-use admin_client::SERVER_NAME;
 use anyhow::{Context, Result, bail};
 use runtime::cgroup::CgroupManager;
 use serde::{Deserialize, Serialize};
@@ -84,7 +83,7 @@ impl Supervisor {
             routed_cidrs: [networks.pod_cidrs()?, networks.overlay_cidrs()?].concat(),
             service_cidrs: networks.service_cidrs()?,
             api_port: own_server.map(|server| server.local.port()),
-            server_name: SERVER_NAME.to_owned(),
+            server_name: file.server_name(),
             ca_file: file.ca_file.clone(),
             certificate: file.certificate.clone(),
             key: file.key.clone(),

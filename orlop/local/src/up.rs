@@ -39,6 +39,7 @@ use server::node_lifecycle_args::NodeLifecycleArgs;
 use server::oidc::OidcArgs;
 use server::scheduled_backups::ScheduledBackupArgs;
 use server::scheduling_args::SchedulingArgs;
+use server::server_config::ServerConfig;
 use server::service_args::ServiceArgs;
 use server::toleration_args::TolerationArgs;
 use servers::ServerSupervisor;
@@ -251,7 +252,8 @@ impl LocalCluster {
         }
 
         // Separate servers and nodes with containers each need a network namespace.
-        let networks = ClusterNetwork::for_nodes(names.len());
+        let restored = ServerConfig::read(&layout)?.and_then(|file| file.networks.restored);
+        let networks = ClusterNetwork { restored, ..ClusterNetwork::for_nodes(names.len()) };
         check_server_count(&layout, servers.len())?;
         let mut members = servers.clone();
         if embedded {

@@ -127,7 +127,9 @@ impl ControlPlane {
         let load_balancer = services.load_balancer.options(&networks)?;
 
         check_store_not_lost(&layout)?;
-        let ca = Arc::new(CertificateAuthority::load_or_create(&layout.pki())?);
+        let ca = Arc::new(
+            CertificateAuthority::load_or_create(&layout.pki())?.with_restored(networks.restored.clone()),
+        );
         let (InitialCluster::New { name, .. } | InitialCluster::Join { name, .. }) = &start;
         let identity = format!("{name}_{member}");
         let store = open_store(&layout, &ca, member, start, member_addresses).await?;

@@ -26,7 +26,8 @@ pub mod standalone;
 pub mod toleration_args;
 mod upgrades;
 
-use admin_client::{BootstrapClient, JoinToken, SERVER_NAME};
+use admin_client::{BootstrapClient, JoinToken};
+use api_admin::restored_cluster::server_name;
 use api_admin::{JOIN_SERVER, JoinServerRequest};
 use apiserver::keys::JoinServerResponse;
 use futures::future::LocalBoxFuture;
@@ -311,17 +312,18 @@ fn start_node(
         server: OwnServer { local, advertised: file.address, listens_on_all_addresses },
         join: arguments.join.clone().filter(|_| file.joined),
         flags: arguments.node.clone(),
+        restored: file.networks.restored.clone(),
     };
     let Some(node) = OwnNode::start(arguments.own_node, agent.clone()) else { return Ok(None) };
     // Behind NAT, this server gets its first snapshot only through WireGuard. So its node joins at another server.
     if let Some(servers) = agent.join.as_ref().filter(|_| matches!(agent.host_node(), Ok(HostNode::None))) {
-        let ca = CertificateAuthority::load_or_create(&layout.pki())?;
+        let ca = CertificateAuthority::load_or_create(&layout.pki())?.with_restored(agent.restored.clone());
         let user = server_node_user(&file.name);
         let issued = ca.issue_in_memory(&user.name, apiserver::MASTERS)?;
         let urls = Vec::from_iter(servers.split(',').map(|server| format!("https://{server}")));
         node.set_client(client::Client::from_identity(
             &urls,
-            SERVER_NAME,
+            &server_name(ca.cluster()),
             &ca.ca_pem(),
             &issued.cert_pem,
             &issued.key_pem,
