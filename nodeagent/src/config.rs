@@ -47,6 +47,8 @@ pub struct KubeletConfig {
     pub port: Option<u16>,
     /// Network namespace of the node. `None`: that of the agent.
     pub netns: Option<PathBuf>,
+    /// Whether pods must not reach anything outside the cluster, such as an NFS server.
+    pub denies_egress: bool,
     /// IP addresses of the cluster DNS.
     pub cluster_dns: Vec<IpAddr>,
     /// Cluster domain, such as `cluster.local`.
@@ -144,6 +146,7 @@ impl KubeletConfig {
             external_addresses: Vec::new(),
             port: None,
             netns: None,
+            denies_egress: false,
             cluster_dns: vec![IpAddr::from([10, 96, 0, 10])],
             cluster_domain: "cluster.local".into(),
             resolv_conf: watch::Sender::default().subscribe(),

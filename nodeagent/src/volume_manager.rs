@@ -142,7 +142,10 @@ fn built_in_drivers(
     let mut drivers = BTreeMap::<_, Arc<dyn NodeDriver>>::new();
     drivers.insert(HOST_PATH_DRIVER, Arc::new(host_path::HostPathDriver(config.clone())));
     drivers.insert(LOCAL_DRIVER, Arc::new(local_path::LocalPathDriver));
-    drivers.insert(NFS_DRIVER, Arc::new(nfs::NfsDriver { netns: config.netns.clone() }));
+    drivers.insert(
+        NFS_DRIVER,
+        Arc::new(nfs::NfsDriver { netns: config.netns.clone(), denies_egress: config.denies_egress }),
+    );
     drivers.insert(
         local_volume::DRIVER,
         Arc::new(loop_volume::LoopVolumeDriver { node_dir: config.data_dir.clone(), disk }),

@@ -47,7 +47,7 @@ const MAX_CNAME_LOOKUPS: usize = 8;
 pub fn serve(
     sockets: &[Arc<DnsSockets>],
     zone: Arc<ArcSwap<ClusterZone>>,
-    upstream: watch::Receiver<Vec<SocketAddr>>,
+    upstream: Option<watch::Receiver<Vec<SocketAddr>>>,
     lookups: Arc<LookupLog>,
 ) -> io::Result<DnsServer> {
     DnsServer::start(
@@ -77,7 +77,7 @@ fn name_server(text: &str) -> Option<SocketAddr> {
 #[derive(Clone)]
 struct DnsHandler {
     zone: Arc<ArcSwap<ClusterZone>>,
-    upstream: watch::Receiver<Vec<SocketAddr>>,
+    upstream: Option<watch::Receiver<Vec<SocketAddr>>>,
     forwarder: Arc<Forwarder>,
     activity: Arc<Activity>,
     lookups: Arc<LookupLog>,
@@ -263,9 +263,14 @@ impl DnsHandler {
     }
 
     async fn forward(&self, question: &Question, client: IpAddr) -> DnsResponse {
+        let Some(upstream) = &self.upstream else {
+            // After any other code, some resolvers would not try their next search domain.
+            return DnsResponse { code: ResponseCode::NXDomain, ..DnsResponse::default() };
+        };
+
         let name = question.query.name();
         let stub_servers = self.zone.load().custom().stub_servers(&name.to_ascii()).map(<[_]>::to_vec);
-        let servers = stub_servers.unwrap_or_else(|| self.upstream.borrow().clone());
+        let servers = stub_servers.unwrap_or_else(|| upstream.borrow().clone());
 
         let mut message = match self.forwarder.resolve(question, servers, client).await {
             Ok(message) => message,
@@ -334,7 +339,7 @@ mod tests {
         let server = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let handler = DnsHandler {
             zone: Arc::new(ArcSwap::from_pointee(ClusterZone::new("cluster.local"))),
-            upstream: watch::channel(vec![server.local_addr().unwrap()]).1,
+            upstream: Some(watch::channel(vec![server.local_addr().unwrap()]).1),
             forwarder: Forwarder::new(),
             activity: Arc::default(),
             lookups: Arc::default(),

@@ -90,8 +90,8 @@ pub struct ProxyConfig {
     pub lookups: Arc<dns::LookupLog>,
     /// Cluster domain, for instance `cluster.local`.
     pub domain: String,
-    /// DNS servers for names outside the cluster. Can change at any time.
-    pub upstream: tokio::sync::watch::Receiver<Vec<SocketAddr>>,
+    /// DNS servers for names outside the cluster. Can change at any time. `None`: no such name exists, not even in a stub domain.
+    pub upstream: Option<tokio::sync::watch::Receiver<Vec<SocketAddr>>>,
     /// Resource version of EndpointSlices that is in effect in the node's gateway; `u64::MAX` if this process has none.
     pub gateway_revision: tokio::sync::watch::Receiver<u64>,
     /// Addresses on which the node's gateway listens.

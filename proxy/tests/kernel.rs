@@ -487,7 +487,7 @@ fn dns_queries(mut node: Node) -> Result<(), Failed> {
     let server = proxy::dns::serve(
         &[Arc::new(sockets)],
         Arc::new(ArcSwap::from_pointee(zone)),
-        upstream,
+        Some(upstream),
         log.clone(),
     )?;
     let lookups = std::thread::spawn(move || {

@@ -60,6 +60,7 @@ pub struct FilterConfig {
     closed_links: Vec<(String, bool)>,
     /// `None` without WireGuard.
     encryption: Option<Encryption>,
+    denies_egress: bool,
 }
 
 /// Tables in one network namespace.
@@ -98,6 +99,7 @@ impl FilterConfig {
         let closed_links = closed_links.iter().filter(|(closed, _)| *closed == family);
         Some(FilterConfig {
             encryption: overlay.map(|cidr| Encryption { cidr, trusted_link }),
+            denies_egress: config.denies_egress,
             address: family.first(&config.node_ips),
             family,
             pods,
@@ -119,6 +121,9 @@ impl FilterConfig {
         self.add_classification(table);
         if let Some(encryption) = &self.encryption {
             encryption.add_chains(table, self.pods);
+        }
+        if self.denies_egress {
+            self.add_egress_limits(table);
         }
 
         let classify = |condition: [NftExpr; 3]| [&condition[..], &[NftExpr::Jump(CLASSIFY.into())]].concat();
@@ -177,6 +182,19 @@ impl FilterConfig {
                 &[&condition[..], &set_mark(CLUSTER_MARK, true), &[NftExpr::Return]].concat(),
             );
         }
+    }
+
+    /// Refuses the connections of pods to anything outside the cluster. The backend of a Service is known at this hook.
+    fn add_egress_limits(&self, table: &mut NftTransaction) {
+        table.add_chain("egress", Some(Hook { kind: "filter", number: 2, priority: PRIORITY_MARK }));
+        table.add_rule("egress", &nftables::accept_established());
+        table
+            .add_rule("egress", &[&in_set(self.family, HOSTS, Destination)[..], &[NftExpr::Accept]].concat());
+
+        for cidr in self.encryption.iter().map(|it| it.cidr).chain([self.pods]) {
+            table.add_rule("egress", &[&within(cidr, Destination)[..], &[NftExpr::Accept]].concat());
+        }
+        table.add_rule("egress", &[&within(self.pods, Source)[..], &[NftExpr::RejectIcmp]].concat());
     }
 
     fn add_forwarding_limits(&self, table: &mut NftTransaction) {

@@ -14,6 +14,8 @@ use super::mount;
 pub(super) struct NfsDriver {
     /// Network namespace of the node, from which the server is reached. `None`: that of the agent.
     pub(super) netns: Option<PathBuf>,
+    /// Whether nothing is mounted, because the directory may be in use by the original of a test restore.
+    pub(super) denies_egress: bool,
 }
 
 impl NodeDriver for NfsDriver {
@@ -30,7 +32,12 @@ impl NodeDriver for NfsDriver {
         let target = request.target.clone();
         let netns = self.netns.clone();
         let is_block = request.volume.is_block;
+        let denies_egress = self.denies_egress;
         blocking(&request.target, move || {
+            if denies_egress {
+                let message = "a test restore mounts no nfs volumes; restore it with --allow-egress";
+                return Err(DriverError::Failed(message.to_owned()));
+            }
             if is_block {
                 return Err(DriverError::Failed("nfs does not support volumeMode Block".to_owned()));
             }

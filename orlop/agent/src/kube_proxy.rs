@@ -102,7 +102,7 @@ pub fn config(
         dns_sockets: Vec::new(),
         lookups: Default::default(),
         domain: networks.cluster_domain.clone(),
-        upstream,
+        upstream: (!networks.denies_egress()).then_some(upstream),
         gateway_revision: watch::channel(u64::MAX).1,
         gateway_sockets: watch::channel(None).1,
         gateway_ports: watch::Sender::default().subscribe(),

@@ -524,6 +524,7 @@ fn kubelet_config(
         nodeagent::KubeletConfig::new(name, state_dir, overlay_addresses.unwrap_or(vec![*address]));
     config.disk_check_file = Some(state_dir.join(data_dir::AGENT_LOCK));
     config.netns = netns.clone();
+    config.denies_egress = file.networks.denies_egress();
     config.cluster_dns = file.networks.dns_ips();
     config.cluster_domain = file.networks.cluster_domain.clone();
     config.labels = flags.node_label.iter().cloned().collect();

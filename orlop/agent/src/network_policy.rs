@@ -21,6 +21,7 @@ use config::cluster_network::ClusterNetwork;
 struct PolicyHook {
     enforcer: Weak<PolicyEnforcer>,
     lookups: Arc<LookupLog>,
+    denies_egress: bool,
 }
 
 /// Reason why a sandbox cannot be passed to the enforcer.
@@ -28,6 +29,10 @@ struct PolicyHook {
 enum HookError {
     #[error("cannot enforce NetworkPolicies: the agent is stopping")]
     Stopping,
+    #[error(
+        "a test restore runs no pods with hostNetwork, which could connect outwards; restore it with --allow-egress"
+    )]
+    HostNetwork,
 }
 
 /// Makes all later sandboxes of `runtime` wait for their policies. Returns the task that follows changes.
@@ -51,7 +56,12 @@ pub async fn enforce(
     let running = runtime.list_sandboxes().await?.into_iter().filter(|sandbox| sandbox.ready);
     let running = running.map(|sandbox| (sandbox.id.0.clone(), (sandbox.ips.clone(), pod(&sandbox))));
     let enforcer = Arc::new(PolicyEnforcer::new(config, informers, running.collect())?);
-    runtime.set_network_hook(Box::new(PolicyHook { enforcer: Arc::downgrade(&enforcer), lookups }));
+    let denies_egress = cluster.denies_egress();
+    runtime.set_network_hook(Box::new(PolicyHook {
+        enforcer: Arc::downgrade(&enforcer),
+        lookups,
+        denies_egress,
+    }));
     Ok(async move { Ok(enforcer.run().await?) })
 }
 
@@ -62,6 +72,10 @@ impl PolicyHook {
 }
 
 impl NetworkHook for PolicyHook {
+    fn admit_host_network(&self) -> Result<(), NetworkHookError> {
+        if self.denies_egress { Err(NetworkHookError::new(HookError::HostNetwork)) } else { Ok(()) }
+    }
+
     fn prepare<'a>(
         &'a self,
         sandbox: &'a SandboxStatus,

@@ -84,6 +84,7 @@ impl NodeNetwork {
             cluster_dns: cluster.dns_ips(),
             api_servers: servers.collect(),
             overlay: overlay_addresses.map(|_| overlay),
+            denies_egress: cluster.denies_egress(),
             node_ips,
         };
         Ok(NodeNetwork { config, netns: netns.clone(), closed_links: BTreeSet::new() })

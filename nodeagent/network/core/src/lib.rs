@@ -38,6 +38,8 @@ pub struct NetworkConfig {
     pub api_servers: Vec<SocketAddr>,
     /// Settings of a node with WireGuard, whose `node_ips` are overlay addresses. `None` in a local cluster.
     pub overlay: Option<OverlayConfig>,
+    /// Whether pods can only connect to pods, nodes and servers of the cluster.
+    pub denies_egress: bool,
 }
 
 /// Settings of a node whose traffic to other nodes is encrypted.

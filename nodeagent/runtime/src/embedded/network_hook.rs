@@ -19,6 +19,9 @@ pub struct NetworkHookError(Box<dyn Error + Send + Sync>);
 /// Packet filter for the sandboxes that have a pod IP. An error prevents the creation of the sandbox; it says what
 /// failed and why.
 pub trait NetworkHook: Send + Sync {
+    /// Called instead of the other methods for a sandbox in the network of the node, whose packets are not filtered.
+    fn admit_host_network(&self) -> Result<(), NetworkHookError>;
+
     /// Called before the sandbox gets its pod IPs. Returns the addresses that it must not get.
     fn prepare<'a>(
         &'a self,
