@@ -140,7 +140,7 @@ impl ControlPlane {
         // The API server starts only with a quorum. The guard stops the alert if the start fails.
         let stopping = CancellationToken::new();
         let guard = stopping.clone().drop_guard();
-        crate::quorum_alert::spawn(&store, &stopping);
+        crate::quorum_alert::spawn(&store, &networks, &stopping);
 
         let mut server_options = apiserver::ServerOptions::new(listen, store.clone(), ca.clone());
         server_options.config.advertise = advertise.iter().map(|at| (at.ip(), at.port())).collect();

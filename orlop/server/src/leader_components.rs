@@ -133,15 +133,18 @@ impl LeaderComponents {
         let mut running = JoinSet::new();
         let informers = shared_informers(self.client(User::authenticated(MANAGER, &[])));
         running.spawn(backup_metrics::follow_claims(informers.clone(), shutdown.clone()));
-        let alerter = self.client(User::authenticated(apiserver::ALERTS, &[]));
-        running.spawn(alerts::run(alerter.with_fencing(term), informers.clone(), shutdown.clone()));
+        let is_test = self.networks.is_test();
+        if !is_test {
+            let alerter = self.client(User::authenticated(apiserver::ALERTS, &[]));
+            running.spawn(alerts::run(alerter.with_fencing(term), informers.clone(), shutdown.clone()));
+        }
         running.spawn(self.registry.clone().maintain(shutdown.clone()));
         if !self.disabled.disable_scheduler {
             let client = self.client(User::authenticated(SCHEDULER, &[])).with_fencing(term);
             spawn_scheduler(&mut running, self.scheduling, &client, informers.clone(), shutdown);
         }
         if !self.disabled.disable_controller {
-            let settings = ControllerSettings {
+            let mut settings = ControllerSettings {
                 cluster_cidrs: node_cidr_sets(&self.networks)?,
                 root_ca: self.ca.ca_pem(),
                 certificate_issuer: Some(Arc::new(ClusterIssuer(self.ca.clone()))),
@@ -149,11 +152,15 @@ impl LeaderComponents {
                 load_balancer: self.load_balancer.clone(),
                 ..ControllerSettings::default()
             };
+            if is_test {
+                // The original announces these addresses.
+                settings.load_balancer.pool.clear();
+            }
             let this = self.clone();
             let term = term.clone();
             let service_account_client =
                 move |name: &str| this.client(User::service_account("kube-system", name)).with_fencing(&term);
-            spawn_controllers(&mut running, settings, service_account_client, informers, shutdown);
+            spawn_controllers(&mut running, settings, is_test, service_account_client, informers, shutdown);
         }
         let administrator = User::authenticated(MANIFEST_APPLIER, &["system:masters".to_owned()]);
         let client = self.client(administrator).with_fencing(term);
@@ -162,7 +169,7 @@ impl LeaderComponents {
         let client = self
             .client(User::authenticated(STATUS_WRITER, &["system:masters".to_owned()]))
             .with_fencing(term);
-        if let Some(backups) = self.backups.clone() {
+        if let Some(backups) = self.backups.clone().filter(|_| !is_test) {
             running.spawn(backups.run(client.clone(), self.identity.clone(), shutdown.clone()));
         }
         let disabled = [
@@ -226,16 +233,19 @@ pub fn controller_roles() -> Vec<ComponentRole> {
 }
 
 /// Runs the controllers in `running` until `shutdown`. Logs an error if they exit earlier. `service_account_client`
-/// returns the client of the ServiceAccount with this name.
+/// returns the client of the ServiceAccount with this name. A test restore (`is_test`) orders no certificates.
 pub fn spawn_controllers(
     running: &mut JoinSet<()>,
     settings: ControllerSettings,
+    is_test: bool,
     service_account_client: impl Fn(&str) -> Client + Send + 'static,
     informers: InformerFactory,
     shutdown: &CancellationToken,
 ) {
-    let acme_client = service_account_client(acme::ROLE.service_account);
-    running.spawn(acme::run(acme_client, informers.clone(), shutdown.clone()));
+    if !is_test {
+        let acme_client = service_account_client(acme::ROLE.service_account);
+        running.spawn(acme::run(acme_client, informers.clone(), shutdown.clone()));
+    }
     let config = controller::Config { settings, ..controller::Config::default() };
     // Tools such as Argo CD recognize the fields of controllers by this manager name.
     let client = move |name: &str| service_account_client(name).with_user_agent("kube-controller-manager");

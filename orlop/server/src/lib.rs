@@ -250,6 +250,11 @@ async fn run_server(mut arguments: ServerArgs) -> Result<()> {
         loaded = load_or_join(&mut arguments, &layout) => loaded?,
         () = signals.next() => return Ok(()),
     };
+    if file.networks.is_test() && arguments.disabled.disable_controller {
+        bail!(
+            "a separate controller manager would order certificates for this test restore; remove --disable-controller"
+        );
+    }
     for warning in ignored_flags(&arguments, &file) {
         tracing::warn!("{warning}");
     }

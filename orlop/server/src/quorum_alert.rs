@@ -1,6 +1,7 @@
 //! Gives the alert about a lost quorum what this server's store knows.
 
 use apiserver::storage_keys;
+use config::cluster_network::ClusterNetwork;
 use explain_types::alerts::{NAME, NAMESPACE};
 use explain_types::servers::Members;
 use futures::future::BoxFuture;
@@ -11,8 +12,12 @@ use tracing::warn;
 
 struct LocalStore(Store);
 
-/// Follows the quorum until `stopping` is cancelled.
-pub fn spawn(store: &Store, stopping: &CancellationToken) {
+/// Follows the quorum until `stopping` is cancelled, except in a test restore.
+pub fn spawn(store: &Store, cluster: &ClusterNetwork, stopping: &CancellationToken) {
+    if cluster.is_test() {
+        return;
+    }
+
     let alert = alerts::quorum::run(Box::new(LocalStore(store.clone())));
     tokio::spawn(stopping.clone().run_until_cancelled_owned(alert));
 }

@@ -119,6 +119,7 @@ async fn run_controller_manager(arguments: ControllerManagerArgs) -> Result<()> 
         leader_components::spawn_controllers(
             &mut running,
             settings.clone(),
+            false,
             service_account_client,
             shared_informers(client.clone()),
             shutdown,
