@@ -181,14 +181,17 @@ async fn download(
 ///
 /// # Errors
 /// When it cannot be read, the key is wrong, or it is damaged.
-pub fn open(source: &SourceArgs) -> anyhow::Result<(BackupContents, Option<(Repository, Backup)>)> {
+pub fn open(
+    source: &SourceArgs,
+    mode: Mode,
+) -> anyhow::Result<(BackupContents, Option<(Repository, Backup)>)> {
     let Some(location) = source.repository.clone() else {
         let contents = contents::open(&source.file.clone().unwrap_or_default(), &source.key_file)?;
         contents.warn_about_images();
         return Ok((contents, None));
     };
     let arguments = RepositoryArgs { repository: location, key_file: source.key_file.clone() };
-    let repository = arguments.open(Mode::Read)?;
+    let repository = arguments.open(mode)?;
     let backup = repository.find(source.backup.as_deref(), Wanted::default())?;
     Ok((arguments.read_state(&repository, &backup)?, Some((repository, backup))))
 }
@@ -206,7 +209,7 @@ pub fn summary(contents: &BackupContents) -> String {
 }
 
 fn inspect(arguments: SourceArgs) -> anyhow::Result<()> {
-    let (contents, stored) = open(&arguments)?;
+    let (contents, stored) = open(&arguments, Mode::Read)?;
     let mut counts: BTreeMap<String, usize> = BTreeMap::new();
     for (key, _) in contents.state.snapshot.prefix(b"/") {
         let key = String::from_utf8_lossy(key);

@@ -14,6 +14,7 @@ pub mod member;
 pub mod node;
 pub mod plan;
 pub mod plan_output;
+mod restored_cluster;
 mod server_addresses;
 pub mod status;
 pub mod token;

@@ -19,6 +19,9 @@ mod tests;
 
 use clap::{Args, Subcommand};
 use kubectl::RunningCommand;
+use kubectl::client_config::GlobalArgs;
+
+use crate::restored_cluster;
 
 /// Add hosts to the cluster and remove them, through SSH
 #[derive(Args, Debug)]
@@ -33,6 +36,11 @@ enum NodeCommand {
     Add(Box<add::NodeAddArgs>),
     /// Drain a node, remove it from the cluster, and uninstall Orlop from its host
     Remove(Box<remove::NodeRemoveArgs>),
+    /// Let a restored cluster take over the surviving nodes of its original. They never go back
+    TakeOver {
+        #[command(flatten)]
+        connection: Box<GlobalArgs>,
+    },
 }
 
 /// Runs `orlop node`.
@@ -41,6 +49,7 @@ pub fn run(arguments: &NodeArgs) -> RunningCommand<'_> {
         match &arguments.command {
             NodeCommand::Add(arguments) => add::run(arguments).await,
             NodeCommand::Remove(arguments) => remove::run(arguments).await,
+            NodeCommand::TakeOver { connection } => restored_cluster::take_over(connection).await,
         }
     })
 }

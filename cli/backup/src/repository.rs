@@ -50,6 +50,8 @@ const HOST: &str = "orlop";
 pub enum Mode {
     /// Only reads. Any number of processes can do so.
     Read,
+    /// Like `Read`, without a lock, so that nothing is written. A read fails if another process frees its data meanwhile.
+    ReadUnlocked,
     /// Creates or deletes backups. Other writers wait.
     Write,
     /// Like `Write`, and creates the repository unless it exists.
@@ -163,6 +165,7 @@ impl Repository {
                 bail!("it does not exist");
             }
             match mode {
+                Mode::ReadUnlocked => {}
                 Mode::Read => backend.lock_for_reading(report)?,
                 Mode::Write | Mode::Create => backend.lock_for_writing(report)?,
             }

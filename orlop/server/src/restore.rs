@@ -8,8 +8,10 @@ use std::path::{Path, PathBuf};
 
 use admin::backup::BackupContents;
 use anyhow::{Context, Result, bail};
+use api_admin::restored_cluster::RestoreMode;
 use apiserver::keys::{KeyRotation, Keyring};
 use apiserver::pki::{self, CertificateAuthority};
+use apiserver::restored_cluster;
 use base64::Engine as _;
 use jiff::Timestamp;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
@@ -20,6 +22,7 @@ use store_core::membership::Member;
 use crate::control_plane;
 use crate::own_node;
 use crate::server_config::ServerConfig;
+use config::cluster_network::ClusterNetwork;
 use config::data_dir::DataDir;
 use config::lock_file;
 
@@ -44,10 +47,18 @@ pub fn restore(
     data_dir: &Path,
     name: String,
     address: SocketAddr,
+    mode: RestoreMode,
 ) -> Result<ServerConfig> {
     let BackupContents { metadata, mut state } = contents;
-    state.snapshot = apiserver::without_upgrade_state(state.snapshot);
-    let networks = serde_json::from_value(metadata.cluster).context("unsupported backup format")?;
+    let mut networks: ClusterNetwork =
+        serde_json::from_value(metadata.cluster).context("unsupported backup format")?;
+
+    let source = networks.restored.as_ref();
+    let (cluster, snapshot) =
+        restored_cluster::restore(&state.snapshot, source, mode, Timestamp::now(), &mut rand::rng());
+    networks.restored = Some(cluster);
+    state.snapshot = apiserver::without_upgrade_state(snapshot);
+
     let token_key = base64::engine::general_purpose::STANDARD
         .decode(&metadata.token_seed)
         .context("unsupported backup format: tokenSeed")?;
@@ -181,7 +192,6 @@ mod tests {
     use store_core::checkpoint::CheckpointData;
 
     use super::*;
-    use config::cluster_network::ClusterNetwork;
 
     #[test]
     fn force_new_cluster_creates_a_new_store_and_keeps_the_old_one() {

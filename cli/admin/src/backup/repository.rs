@@ -23,7 +23,7 @@ use kubectl::terminal_text::escape_cell;
 use super::BackupContents;
 use crate::backup_key;
 use crate::plan_output::PlanOutputArgs;
-use crate::{blocking, cluster_of};
+use crate::{blocking, cluster_of, restored_cluster};
 
 /// Flags that select a repository.
 #[derive(Args, Clone, Debug)]
@@ -201,13 +201,15 @@ impl CommonRestoreArgs {
         namespace: Option<String>,
         work: impl FnOnce(&Restore) -> anyhow::Result<Report> + Send + 'static,
     ) -> Result<()> {
-        let cluster = cluster_of(&CliSession::open(&self.connection, "orlop").await?);
+        let session = CliSession::open(&self.connection, "orlop").await?;
+        let mode = if restored_cluster::is_test(&session).await? { Mode::ReadUnlocked } else { Mode::Read };
+        let cluster = cluster_of(&session);
         blocking(
             self,
             move |Self {
                       source, backup, to_node, overwrite, adopt, skip_data, dry_run, plan_output, ..
                   }| {
-                let repository = source.open(Mode::Read)?;
+                let repository = source.open(mode)?;
                 let wanted =
                     Wanted { cluster: Some(&cluster.known_identity()?), namespace: namespace.as_deref() };
                 let backup = repository.find(backup.as_deref(), wanted)?;

@@ -9,14 +9,20 @@ use backup_core::selection::EXCLUDE;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kubectl::client_config::CliSession;
-use kubectl::error::Result;
+use kubectl::error::{Result, message};
 
 use super::repository::RepositoryArgs;
 use super::{BackupCreateArgs, download, summary};
-use crate::{blocking, cluster_of, local_error};
+use crate::{blocking, cluster_of, local_error, restored_cluster};
 
 /// Creates a backup, records its result in the claims, and applies `--keep`.
 pub(super) async fn create(session: &CliSession, arguments: &BackupCreateArgs) -> Result<()> {
+    if restored_cluster::is_test(session).await? {
+        return message(
+            "this cluster is a test restore, which writes to no repository; back up its original",
+        );
+    }
+
     let location = arguments.repository.clone().context("--repository is missing").map_err(local_error)?;
     let location_text = location.to_string();
     let target = RepositoryArgs { repository: location, key_file: arguments.key_file.clone() };

@@ -4,6 +4,8 @@ use std::net::IpAddr;
 
 use admin_client::is_same_cluster;
 use api_admin::MemberInfo;
+use api_admin::restored_cluster::NOT_REPORTED;
+use api_typed::condition::HasConditions as _;
 use api_typed::node::is_node_ready;
 use api_typed::object::Object as _;
 use api_typed::storage::{claim_ref, volume_node_affinity};
@@ -44,7 +46,11 @@ pub struct Removal<'a> {
 pub fn identify(cluster: &Cluster, name: &str, facts: &HostFacts) -> Result<Option<Installation>> {
     let node = cluster.node(name);
     let installation = facts.installation()?;
+    let reason = node.and_then(|node| node.condition("Ready")?.reason.as_deref());
     let problem = match &installation {
+        Some(_) if reason == Some(NOT_REPORTED) => {
+            "it belongs to the original of this restored cluster".to_owned()
+        }
         Some(it) if !is_same_cluster(&it.ca, &cluster.ca) => "it belongs to another cluster".to_owned(),
         Some(it) if it.node != name => format!("it is node {}", it.node),
         _ if node.is_some_and(|node| is_other_machine(node, facts.get("machine-id"))) => {

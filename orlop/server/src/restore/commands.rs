@@ -5,6 +5,8 @@ use std::path::PathBuf;
 
 use admin::backup::{SourceArgs, open, summary};
 use admin::{blocking, local_error};
+use api_admin::restored_cluster::{RestoreMode, TAKE_OVER};
+use backup::Mode;
 use clap::Args;
 use config::{data_dir, host};
 use kubectl::RunningCommand;
@@ -27,6 +29,16 @@ pub struct BackupRestoreArgs {
     /// API server port
     #[arg(long, default_value_t = 6443)]
     port: u16,
+    /// Take over the surviving nodes of the original, which must be lost. They never go back
+    #[arg(long, conflicts_with = "test")]
+    take_over_nodes: bool,
+    /// Make a copy that cannot affect the original: it takes over no nodes, sends no alerts, backups or ACME orders,
+    /// and suspends CronJobs and Jobs. Its pods cannot connect to anything outside the cluster
+    #[arg(long)]
+    test: bool,
+    /// Let the pods of a test connect to the outside, use hostNetwork, and mount NFS volumes
+    #[arg(long, requires = "test")]
+    allow_egress: bool,
 }
 
 /// Disaster recovery after quorum loss: make the (stopped) server on this host the only member
@@ -40,18 +52,43 @@ pub struct MemberRecoverArgs {
     force_new_cluster: bool,
 }
 
+// === impl BackupRestoreArgs ===
+
+impl BackupRestoreArgs {
+    fn mode(&self) -> RestoreMode {
+        match (self.test, self.allow_egress) {
+            (true, true) => RestoreMode::TestWithEgress,
+            (true, false) => RestoreMode::Test,
+            (false, _) if self.take_over_nodes => RestoreMode::TakeOver,
+            (false, _) => RestoreMode::Separate,
+        }
+    }
+}
+
 /// Runs `orlop backup restore`.
 pub fn restore(arguments: &BackupRestoreArgs) -> RunningCommand<'_> {
     Box::pin(blocking(arguments, restore_backup))
 }
 
 fn restore_backup(arguments: BackupRestoreArgs) -> anyhow::Result<()> {
-    let (contents, stored) = open(&arguments.source)?;
+    let mode = arguments.mode();
+    let (contents, stored) =
+        open(&arguments.source, if mode.is_test() { Mode::ReadUnlocked } else { Mode::Read })?;
     let name = arguments.name.map_or_else(host::hostname, Ok)?;
     let address = SocketAddr::new(host::advertise_address(arguments.advertise_address), arguments.port);
     let summary = summary(&contents);
-    let file = super::restore(contents, &arguments.data_dir, name, address)?;
+    let file = super::restore(contents, &arguments.data_dir, name, address, mode)?;
     eprintln!("restored {summary}, as server {} (id {}) at {}", file.name, file.member, file.address);
+    if mode.is_test() {
+        eprintln!(
+            "this is a test restore: it takes over no nodes, and sends no alerts, backups or ACME orders"
+        );
+    } else if mode == RestoreMode::Separate {
+        eprintln!(
+            "the nodes of the original stay with it. If it is lost and they have survived, start this server and run `{TAKE_OVER}`. \
+             If it still runs, restore with --test instead: this cluster sends alerts and runs CronJobs too"
+        );
+    }
     println!("orlop server --data-dir {}", arguments.data_dir.display());
     let has_images =
         |it: &backup::Backup| !it.manifest.images.is_empty() || !it.manifest.failed_images.is_empty();
@@ -87,4 +124,33 @@ pub fn recover(arguments: &MemberRecoverArgs) -> Result<()> {
     eprintln!("the previous data was moved to {}", recovered.previous_data.display());
     println!("orlop server --data-dir {}", arguments.data_dir.display());
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Line {
+        #[command(flatten)]
+        restore: BackupRestoreArgs,
+    }
+
+    #[test]
+    fn flags_select_one_mode() {
+        for (flags, expected) in [
+            ("", Some(RestoreMode::Separate)),
+            ("--take-over-nodes", Some(RestoreMode::TakeOver)),
+            ("--test", Some(RestoreMode::Test)),
+            ("--test --allow-egress", Some(RestoreMode::TestWithEgress)),
+            ("--test --take-over-nodes", None),
+            ("--allow-egress", None),
+        ] {
+            let line =
+                Line::try_parse_from(format!("restore file --key-file key {flags}").split_whitespace());
+            assert_eq!(line.ok().map(|line| line.restore.mode()), expected, "{flags}");
+        }
+    }
 }
