@@ -54,6 +54,7 @@ mod template_images;
 mod alerting;
 mod components;
 mod keys;
+mod restored_cluster;
 mod servers;
 mod upgrade;
 
@@ -129,6 +130,8 @@ pub fn registry() -> Registry {
     registry.add_for_cluster(keys::check);
     registry.add_for_cluster(upgrade::check);
     registry.add_for_cluster(alerting::check);
+    registry.add_for_cluster(restored_cluster::check);
+    registry.add_amendment(restored_cluster::amend);
 
     // Everything else.
     registry.set_for_other_kinds(other_kind::explain);

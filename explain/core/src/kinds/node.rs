@@ -4,6 +4,7 @@ mod agent;
 
 use std::collections::BTreeMap;
 
+use api_admin::restored_cluster::NOT_REPORTED;
 use api_typed::component::label_selector;
 use api_typed::condition::{Condition as _, HasConditions as _};
 use api_typed::object::Object as _;
@@ -17,6 +18,7 @@ use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 
 pub use self::agent::{amend, silence};
 use super::overlay_network::add;
+use super::restored_cluster;
 use super::scheduling::enumerate;
 use super::volumes::{files, shortage};
 use crate::context::{Context, ExplainResult};
@@ -141,6 +143,9 @@ fn readiness(cx: &Context<'_>, node: &Node) -> Option<Finding> {
             return Some(
                 Finding::broken("Unreachable", id, message).field("status.conditions").fix(check_agent),
             );
+        }
+        Some(ready) if ready.reason.as_deref() == Some(NOT_REPORTED) => {
+            restored_cluster::not_reported(cx, id)
         }
         Some(ready) if ready.status == "Unknown" => {
             let silence =
