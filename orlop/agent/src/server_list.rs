@@ -123,6 +123,11 @@ async fn search(file: &AgentConfig, initial: &[String], client: &Client) -> Vec<
     let NodeKind::Embedded { address, netns: None, .. } = &file.role else {
         return std::future::pending().await;
     };
+    // A test restore would find the servers of its original.
+    if file.networks.is_test() {
+        return std::future::pending().await;
+    }
+
     let ports: BTreeSet<u16> =
         file.servers.iter().filter_map(|server| server.rsplit_once(':')?.1.parse().ok()).collect();
     loop {

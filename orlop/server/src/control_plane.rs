@@ -53,7 +53,7 @@ pub struct ControlPlaneConfig {
     pub listen: Vec<SocketAddr>,
     /// Addresses at which other hosts reach the API server; empty if the cluster is local.
     pub advertise: Vec<SocketAddr>,
-    /// Search for servers whose address has changed; `None` if the cluster is local.
+    /// Search for servers whose address has changed; `None` if the cluster is local, or a test restore.
     pub discovery: Option<PeerDiscovery>,
     /// Returns further addresses of a member; `None` if this server has no node.
     pub member_addresses: Option<MemberAddresses>,

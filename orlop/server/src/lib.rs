@@ -374,7 +374,7 @@ async fn start(
         listen: vec![arguments.listen_address()],
         member_addresses,
         advertise: vec![file.address],
-        discovery: arguments.netns.is_none().then(|| PeerDiscovery {
+        discovery: (arguments.netns.is_none() && !file.networks.is_test()).then(|| PeerDiscovery {
             address: file.address,
             bind_address: arguments.bind_address,
             join: arguments.join.clone(),

@@ -64,7 +64,9 @@ impl EmbeddedRuntime {
         let previous_ips = config.previous_ips.clone();
         let mut record = SandboxRecord::new(new_id(), config, root, &self.boot_id, Timestamp::now());
         if record.host_network {
-            self.network_hook.get().map(|hook| hook.admit_host_network()).transpose()?;
+            if let Some(hook) = self.network_hook.get() {
+                hook.admit_host_network()?;
+            }
             record.netns = self.config.netns.clone();
         } else {
             record.ips = self.allocate_ips(&record, &previous_ips).await?;
