@@ -46,8 +46,9 @@ def check(team):
     for alert in alerts:
         if alert['status'] == 'firing' and not has_cause(history.problems, alert['at']):
             history.fail('Alarm', f'nothing is broken, but an alert fires: {alert["title"]}\n{alert["text"]}')
-    for alert in team.provider.alerts_of_spare[:1]:
-        history.fail('Alarm', f'the restored copy on the spare host sends alerts as the cluster: {alert["title"]}')
+    if team.notes.get('copy is a test'):
+        for alert in team.provider.alerts_of_spare[:1]:
+            history.fail('Alarm', f'the test restore on the spare host sends alerts as the cluster: {alert["title"]}')
 
     if team.cluster.has_quorum() and not has_cause(history.problems, now()):
         expect_green(team, 30)

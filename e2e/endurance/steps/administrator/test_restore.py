@@ -10,12 +10,17 @@ EXCLUDES = ['backups']
 WEIGHT = 2
 
 
-def precondition(team):
+def choose(team, random):
+    """Some administrators forget `--test`."""
+    return {'test': random.choice(['yes', 'yes', 'no'])}
+
+
+def precondition(team, **_):
     is_free = 'restored copy' not in team.invariants and SPARE not in team.notes
     return team.can_work() and team.is_complete() and operations.can_reach_backups(team) and is_free
 
 
-def run(team):
+def run(team, test='yes'):
     if not team.backups and not team.has_schedule:
         operations.back_up(team)
     team.notes[SPARE] = 'is used'
@@ -23,7 +28,9 @@ def run(team):
     team.cluster.configure(SPARE, False, team.backup_key)
     team.network.lab('install', SPARE, team.orlop)
 
-    team.run(f'{team.ssh(SPARE)} orlop backup restore {BACKUP_FLAGS}')
+    team.notes['copy is a test'] = test == 'yes'
+    flag = '--test ' if test == 'yes' else ''
+    team.run(f'{team.ssh(SPARE)} orlop backup restore {flag}{BACKUP_FLAGS}')
     team.network.lab('start', SPARE, 'server', 'orlop', 'server')
     if not wait_until(lambda: team.network.run(SPARE, 'orlop get app --all-namespaces').status == 0, 60, interval=2):
         team.history.fail('Result', 'the restored server does not start: ' + team.network.lab('log', SPARE, 'server'))
