@@ -8,8 +8,8 @@ use std::{
 };
 
 use apiserver_core::node_keys::{self, NodeAccess};
+use apiserver_core::node_names;
 use apiserver_core::restored_cluster::Origin;
-use apiserver_core::{User, node_names};
 use bytes::Bytes;
 use futures::TryFutureExt as _;
 use http::{Method, Request, Response, Version, header};
@@ -285,10 +285,7 @@ impl ConnectionAcceptor {
         if is_relay {
             return Box::pin(self.serve_relay(*stream, peer)).await;
         }
-        let cert_identity = match &peer {
-            ConnectionIdentity::Known(caller) => CertIdentity::from_user(&caller.user),
-            ConnectionIdentity::OutOfDateNode(..) | ConnectionIdentity::Unknown(_) => CertIdentity::default(),
-        };
+        let cert_identity = CertIdentity::of(&peer);
         if is_peer_stream {
             match cert_identity.member {
                 Some(member) => self.state.store.accept_peer(member, (*stream).into()),
@@ -374,7 +371,9 @@ struct CertIdentity {
 // === impl CertIdentity ===
 
 impl CertIdentity {
-    fn from_user(user: &User) -> CertIdentity {
+    fn of(peer: &ConnectionIdentity) -> CertIdentity {
+        let ConnectionIdentity::Known(caller) = peer else { return CertIdentity::default() };
+        let user = &caller.user;
         CertIdentity { node: user.node().map(|node| NodeName(node.into())), member: peer_tls::member(user) }
     }
 }

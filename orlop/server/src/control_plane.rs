@@ -126,10 +126,7 @@ impl ControlPlane {
         let backups = backups.backups(&layout.kubeconfig())?;
         let load_balancer = services.load_balancer.options(&networks)?;
 
-        check_store_not_lost(&layout)?;
-        let ca = Arc::new(
-            CertificateAuthority::load_or_create(&layout.pki())?.with_restored(networks.restored.clone()),
-        );
+        let ca = load_ca(&layout, &networks)?;
         let (InitialCluster::New { name, .. } | InitialCluster::Join { name, .. }) = &start;
         let identity = format!("{name}_{member}");
         let store = open_store(&layout, &ca, member, start, member_addresses).await?;
@@ -210,6 +207,13 @@ impl ControlPlane {
             self.store.close().await;
         })
     }
+}
+
+/// Loads the keys, or creates them at the first start.
+fn load_ca(layout: &DataDir, networks: &ClusterNetwork) -> Result<Arc<CertificateAuthority>> {
+    check_store_not_lost(layout)?;
+    let ca = CertificateAuthority::load_or_create(&layout.pki())?;
+    Ok(Arc::new(ca.with_restored(networks.restored.clone())))
 }
 
 /// Passes the networks of the cluster to the API server.
