@@ -53,7 +53,7 @@ pub struct ControlPlaneConfig {
     pub listen: Vec<SocketAddr>,
     /// Addresses at which other hosts reach the API server; empty if the cluster is local.
     pub advertise: Vec<SocketAddr>,
-    /// Search for servers whose address has changed; `None` if the cluster is local.
+    /// Search for servers whose address has changed; `None` if the cluster is local, or a test restore.
     pub discovery: Option<PeerDiscovery>,
     /// Returns further addresses of a member; `None` if this server has no node.
     pub member_addresses: Option<MemberAddresses>,
@@ -126,8 +126,7 @@ impl ControlPlane {
         let backups = backups.backups(&layout.kubeconfig())?;
         let load_balancer = services.load_balancer.options(&networks)?;
 
-        check_store_not_lost(&layout)?;
-        let ca = Arc::new(CertificateAuthority::load_or_create(&layout.pki())?);
+        let ca = load_ca(&layout, &networks)?;
         let (InitialCluster::New { name, .. } | InitialCluster::Join { name, .. }) = &start;
         let identity = format!("{name}_{member}");
         let store = open_store(&layout, &ca, member, start, member_addresses).await?;
@@ -138,7 +137,7 @@ impl ControlPlane {
         // The API server starts only with a quorum. The guard stops the alert if the start fails.
         let stopping = CancellationToken::new();
         let guard = stopping.clone().drop_guard();
-        crate::quorum_alert::spawn(&store, &stopping);
+        crate::quorum_alert::spawn(&store, &networks, &stopping);
 
         let mut server_options = apiserver::ServerOptions::new(listen, store.clone(), ca.clone());
         server_options.config.advertise = advertise.iter().map(|at| (at.ip(), at.port())).collect();
@@ -208,6 +207,13 @@ impl ControlPlane {
             self.store.close().await;
         })
     }
+}
+
+/// Loads the keys, or creates them at the first start.
+fn load_ca(layout: &DataDir, networks: &ClusterNetwork) -> Result<Arc<CertificateAuthority>> {
+    check_store_not_lost(layout)?;
+    let ca = CertificateAuthority::load_or_create(&layout.pki())?;
+    Ok(Arc::new(ca.with_restored(networks.restored.clone())))
 }
 
 /// Passes the networks of the cluster to the API server.
