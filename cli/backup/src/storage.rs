@@ -7,6 +7,7 @@ mod directory;
 mod lock;
 mod s3;
 mod sftp;
+mod timeout;
 
 use std::fmt;
 use std::ops::Range;
@@ -22,6 +23,7 @@ use rand::RngCore as _;
 use rustic_core::{BytesList, ErrorKind, FileType, Id, ReadBackend, RusticError, RusticResult, WriteBackend};
 
 use self::lock::Lock;
+use self::timeout::FailFast;
 
 /// Directory with the locks and the reserve. restic ignores it.
 const OWN_DIR: &str = "orlop";
@@ -87,14 +89,14 @@ fn converted<T>(action: &str, path: &str, result: Result<T>) -> RusticResult<T> 
 impl Location {
     /// Connects to the storage.
     pub(crate) fn open(&self) -> Result<Arc<Backend>> {
-        let storage: Arc<dyn Storage> = match &self.kind {
-            Kind::Directory(path) => Arc::new(directory::Directory(path.clone())),
-            Kind::Sftp(address) => Arc::new(sftp::Sftp::connect(address)?),
-            Kind::S3(address) => Arc::new(s3::S3::new(address)?),
+        let storage: Box<dyn Storage> = match &self.kind {
+            Kind::Directory(path) => Box::new(directory::Directory(path.clone())),
+            Kind::Sftp(address) => Box::new(sftp::Sftp::connect(address)?),
+            Kind::S3(address) => Box::new(s3::S3::new(address)?),
         };
         Ok(Arc::new(Backend {
             location: self.text.clone(),
-            storage,
+            storage: Arc::new(FailFast::new(storage)),
             lock: Mutex::default(),
             write_error: Mutex::default(),
         }))

@@ -10,9 +10,11 @@ use http::{Method, StatusCode, header};
 use rusty_s3::actions::ListObjectsV2;
 use rusty_s3::{Bucket, Credentials, S3Action, UrlStyle};
 use tokio::runtime::Handle;
+use tokio::time::timeout;
 use url::Url;
 
 use super::Storage;
+use super::timeout::{TIMEOUT, is_timeout, transfer_time};
 
 const SIGNATURE_LIFETIME: Duration = Duration::from_secs(6 * 3600);
 /// Time limit for one request. It allows a pack of 64 MiB at 1 Mbit/s.
@@ -20,6 +22,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Number of retries after network errors and server errors. The delay starts at one second, and doubles.
 const RETRIES: u32 = 4;
+/// Number of attempts that may time out. They share [`TIMEOUT`].
+const SILENT_ATTEMPTS: u32 = 2;
 
 /// `[http://|https://]HOST[:PORT]/BUCKET[/PREFIX]`.
 #[derive(Clone, Debug)]
@@ -98,22 +102,39 @@ impl S3 {
     }
 
     fn send(&self, request: reqwest::RequestBuilder) -> Result<(StatusCode, Bytes)> {
+        let request = request.build().map_err(reqwest::Error::without_url)?;
         let mut retries = 0;
+        let mut timeouts = 0;
         loop {
             let attempt = request.try_clone().context("cannot repeat the request")?;
-            let result = self.runtime.block_on(async {
-                let response = attempt.send().await?;
-                Ok((response.status(), response.bytes().await?))
-            });
+            let result = self.runtime.block_on(self.exchange(attempt));
+            timeouts += u32::from(result.as_ref().is_err_and(is_timeout));
+
             let is_final =
                 |status: StatusCode| !status.is_server_error() && status != StatusCode::TOO_MANY_REQUESTS;
-            if retries == RETRIES || result.as_ref().is_ok_and(|(status, _)| is_final(*status)) {
-                // The URL contains the signature.
-                return Ok(result.map_err(reqwest::Error::without_url)?);
+            let is_last = retries == RETRIES || timeouts == SILENT_ATTEMPTS;
+            if is_last || result.as_ref().is_ok_and(|(status, _)| is_final(*status)) {
+                return result;
             }
             std::thread::sleep(Duration::from_secs(1 << retries));
             retries += 1;
         }
+    }
+
+    /// Sends a request once. Errors lack the URL, which contains the signature.
+    async fn exchange(&self, request: reqwest::Request) -> Result<(StatusCode, Bytes)> {
+        let silence = TIMEOUT / SILENT_ATTEMPTS;
+        let sent = request.body().and_then(reqwest::Body::as_bytes).map_or(0, |body| body.len() as u64);
+        let response = timeout(silence + transfer_time(sent), self.client.execute(request)).await?;
+        let mut response = response.map_err(reqwest::Error::without_url)?;
+
+        let mut body = Vec::new();
+        while let Some(chunk) =
+            timeout(silence, response.chunk()).await?.map_err(reqwest::Error::without_url)?
+        {
+            body.extend_from_slice(&chunk);
+        }
+        Ok((response.status(), body.into()))
     }
 }
 

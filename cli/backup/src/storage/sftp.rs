@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::process::Stdio;
 use std::str::FromStr;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
 use russh_sftp::client::error::Error;
 use russh_sftp::client::{Config, SftpSession};
@@ -14,9 +14,13 @@ use tokio::io::{AsyncReadExt, AsyncSeekExt, AsyncWriteExt};
 use tokio::process::{Child, Command};
 use tokio::runtime::Handle;
 
+use super::timeout::{TIMED_OUT, TIMEOUT, is_timeout};
 use super::{PARTIAL, Storage};
 
-const REQUEST_TIMEOUT_SECONDS: u64 = 120;
+/// Options of all connections. With the second one, `ssh` also ends if this process was killed and the server is gone.
+const OPTIONS: [&str; 2] = ["-oConnectTimeout=20", "-oServerAliveInterval=30"];
+/// Error of a program of OpenSSH that cannot be started.
+const NOT_INSTALLED: &str = "cannot run ssh; install an OpenSSH client";
 
 /// `[USER@]HOST:PATH`, or `//[USER@]HOST[:PORT]/PATH`. A relative path starts in the home directory.
 #[derive(Clone, Debug)]
@@ -65,21 +69,29 @@ impl Sftp {
     pub fn connect(address: &Address) -> Result<Self> {
         let runtime = Handle::current();
         let Address { destination, path } = address;
+        let log = tempfile::NamedTempFile::new()?;
         let mut command = Command::new("ssh");
+        command.args(OPTIONS).arg("-E").arg(log.path());
         command.args(["-s", "--", destination, "sftp"]).stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut ssh =
-            command.kill_on_drop(true).spawn().context("cannot run ssh; install an OpenSSH client")?;
+        let mut ssh = command.kill_on_drop(true).spawn().context(NOT_INSTALLED)?;
+
         let (output, input) = ssh.stdout.take().zip(ssh.stdin.take()).context("ssh has no pipes")?;
-        let config = Config { request_timeout_secs: REQUEST_TIMEOUT_SECONDS, ..Config::default() };
+        let config = Config { request_timeout_secs: TIMEOUT.as_secs(), ..Config::default() };
         let session = runtime.block_on(async {
             tokio::select! {
-                session = SftpSession::new_with_config(tokio::io::join(output, input), config) => session.ok(),
+                session = SftpSession::new_with_config(tokio::io::join(output, input), config) => Some(session),
                 _ = ssh.wait() => None,
             }
         });
-        let session =
-            session.with_context(|| format!("cannot connect; check that `ssh {destination}` works"))?;
-        Ok(Self { session, root: path.clone(), runtime, _ssh: ssh })
+        match session {
+            Some(Ok(session)) => Ok(Self { session, root: path.clone(), runtime, _ssh: ssh }),
+            Some(Err(Error::Timeout)) => bail!(TIMED_OUT),
+            Some(Err(_)) | None => {
+                let log = std::fs::read_to_string(log.path())?;
+                let reason = log.lines().last().unwrap_or("no SFTP session").trim_end_matches(['.', '\r']);
+                bail!("cannot connect: {reason}; check that `ssh {destination}` works")
+            }
+        }
     }
 
     fn path(&self, relative: &str) -> String {
@@ -136,7 +148,7 @@ impl Storage for Sftp {
             file.close().await?;
             Ok(self.session.rename(&partial, &path).await?)
         });
-        if written.is_err() {
+        if written.as_ref().is_err_and(|error| !is_timeout(error)) {
             // On a full disk, it would take the remaining space. The error of the write is the relevant one.
             let _ = self.runtime.block_on(self.session.remove_file(&partial));
         }
