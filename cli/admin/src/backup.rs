@@ -3,11 +3,11 @@
 mod contents;
 mod maintenance;
 mod repository;
+mod retention;
 mod to_repository;
 
 use std::collections::BTreeMap;
 use std::io::Write;
-use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -27,6 +27,7 @@ use store_core::membership::Member;
 pub use self::contents::BackupContents;
 use self::maintenance::DeleteArgs;
 use self::repository::{RepositoryArgs, RestoreNamespaceArgs, RestoreVolumesArgs};
+use self::retention::RetentionArgs;
 use crate::backup_key;
 use crate::{blocking, local_error};
 use kubectl::client_config::{CliSession, GlobalArgs};
@@ -56,7 +57,7 @@ pub enum BackupCommand {
 #[derive(Args, Debug)]
 pub struct BackupCreateArgs {
     /// File to write. It contains all objects, but not the data of volumes and images
-    #[arg(required_unless_present = "repository", conflicts_with_all = ["repository", "keep", "freeze_timeout"])]
+    #[arg(required_unless_present = "repository", conflicts_with_all = ["repository", "RetentionArgs", "freeze_timeout"])]
     file: Option<PathBuf>,
     /// Repository for objects, local volumes and images, created if missing: DIRECTORY, sftp:USER@HOST:PATH or
     /// s3:ENDPOINT/BUCKET
@@ -68,10 +69,8 @@ pub struct BackupCreateArgs {
     /// Encryption key file, created if missing. Store it separately: backups cannot be read without it
     #[arg(long, value_name = "FILE")]
     key_file: PathBuf,
-    /// Number of backups of this cluster to keep; older ones are deleted unless they have the last data of a volume.
-    /// Default: all
-    #[arg(long, value_name = "N")]
-    keep: Option<NonZeroUsize>,
+    #[command(flatten)]
+    retention: RetentionArgs,
     /// Maximum time for which writes to a volume wait
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_duration)]
     freeze_timeout: Duration,
@@ -121,7 +120,7 @@ pub(crate) async fn create_file(file: PathBuf, key_file: PathBuf, connection: &G
         repository: None,
         require_repository: false,
         key_file,
-        keep: None,
+        retention: RetentionArgs::default(),
         freeze_timeout: Duration::ZERO,
         format_version: None,
         connection: connection.clone(),

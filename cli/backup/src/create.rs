@@ -1,7 +1,6 @@
 //! Creates a backup: reads the images, then the volumes group by group, and then writes the manifest.
 
 use std::io::{self, Read};
-use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +10,7 @@ use api_typed::object::Object as _;
 use api_typed::size::human_size;
 use backup_core::image::Selected;
 use backup_core::manifest::{ClusterId, Manifest, VolumeBackup};
+use backup_core::retention::Retention;
 use backup_core::selection::{Group, ephemeral, groups};
 use bytes::Bytes;
 use jiff::Timestamp;
@@ -49,8 +49,8 @@ struct FileReader {
 pub struct CreateOptions {
     /// Maximum time for which writes to a volume wait.
     pub freeze_timeout: Duration,
-    /// Number of backups of the cluster to keep; `None` keeps all.
-    pub keep: Option<NonZeroUsize>,
+    /// Backups of the cluster to keep; `None` keeps all.
+    pub keep: Option<Retention>,
 }
 
 /// Backs up the local volumes of a cluster, and `state`, which is a backup file of its store from `time`, with the content

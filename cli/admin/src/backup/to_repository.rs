@@ -33,7 +33,8 @@ pub(super) async fn create(session: &CliSession, arguments: &BackupCreateArgs) -
         }
     };
     let cluster = cluster_of(session);
-    let options = CreateOptions { freeze_timeout: arguments.freeze_timeout, keep: arguments.keep };
+    let options =
+        CreateOptions { freeze_timeout: arguments.freeze_timeout, keep: arguments.retention.retention() };
     blocking(&options, move |options| {
         let record = |outcome: Outcome| {
             if let Err(error) = backup::set_conditions(&cluster, outcome) {

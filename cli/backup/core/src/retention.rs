@@ -1,4 +1,4 @@
-//! Decides which backups can be deleted. No decision depends on a time.
+//! Decides which backups can be deleted. Times can only keep more of them: see [`keep_periods`].
 //!
 //! All lists of backups are in the order of their creation (see [`crate::catalog::next_position`]), and results refer to
 //! them by their index.
@@ -6,15 +6,34 @@
 use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
 
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+use serde::{Deserialize, Serialize};
+
 use crate::image::newest_intact;
 use crate::manifest::{ClusterId, ImageBackup, Manifest, VolumeBackup};
+
+/// Backups of a cluster that stay. One stays if any field says so. Periods are in UTC, and count only if they have a backup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Retention {
+    /// Number of the newest backups.
+    pub last: NonZeroUsize,
+    /// Number of hours before the newest backup, all of whose backups stay.
+    pub hours: usize,
+    /// Number of days whose last backup stays.
+    pub daily: usize,
+    /// Number of weeks, from Monday, whose last backup stays.
+    pub weekly: usize,
+    /// Number of months whose last backup stays.
+    pub monthly: usize,
+}
 
 /// Decision about one backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// It stays, because it is not known to belong to the cluster.
     OtherCluster,
-    /// It stays, because it is among the newest ones.
+    /// It stays, because the [`Retention`] asks for it.
     Recent,
     /// It stays, because no newer backup has intact data of these claims or images.
     LastData(Vec<String>),
@@ -54,6 +73,35 @@ pub fn decide(
         };
     }
     verdicts
+}
+
+/// Changes the `verdicts` of [`decide`], so that the backups of the hours, days, weeks and months of `retention` stay.
+///
+/// Periods are counted in the order of creation, and never compared with the present. So a clock that was wrong for a
+/// while takes the place of one period of each kind, and a pause of the backups expires nothing.
+pub fn keep_periods(times: &[Timestamp], retention: Retention, verdicts: &mut [Verdict]) {
+    let own = times.iter().zip(verdicts).rev().filter(|(_, verdict)| **verdict != Verdict::OtherCluster);
+    let mut newest = None;
+    let mut kept: [BTreeSet<(i16, i16)>; 3] = Default::default();
+    for (time, verdict) in own {
+        let hours = newest.get_or_insert(*time).duration_since(*time).as_hours().unsigned_abs();
+        let mut stays = hours < retention.hours as u64;
+
+        let date = time.to_zoned(TimeZone::UTC).date();
+        let week = date.iso_week_date();
+        let periods = [
+            (retention.daily, (date.year(), date.day_of_year())),
+            (retention.weekly, (week.year(), i16::from(week.week()))),
+            (retention.monthly, (date.year(), i16::from(date.month()))),
+        ];
+        for (kept, (count, period)) in kept.iter_mut().zip(periods) {
+            stays |= kept.len() < count && kept.insert(period);
+        }
+
+        if stays {
+            *verdict = Verdict::Recent;
+        }
+    }
 }
 
 /// Returns descriptions of what the deletion of the `selected` backups loses: the last backup of a cluster, and the newest
@@ -138,6 +186,36 @@ pub fn needed_trees<'a>(backups: &[&'a Manifest]) -> BTreeSet<&'a str> {
         .collect()
 }
 
+// === impl Retention ===
+
+impl Retention {
+    /// Retention of `orlop backup enable`.
+    pub const DEFAULT: Self = Self { last: NonZeroUsize::MIN, hours: 24, daily: 7, weekly: 4, monthly: 6 };
+
+    /// Returns the flags of `orlop backup create` that select it.
+    pub fn flags(self) -> Vec<String> {
+        let Self { last, hours, daily, weekly, monthly } = self;
+        let counts = [
+            ("", last.get()),
+            ("-hours", hours),
+            ("-daily", daily),
+            ("-weekly", weekly),
+            ("-monthly", monthly),
+        ];
+        counts
+            .iter()
+            .filter(|(_, count)| *count > 0)
+            .map(|(name, count)| format!("--keep{name}={count}"))
+            .collect()
+    }
+}
+
+impl From<NonZeroUsize> for Retention {
+    fn from(last: NonZeroUsize) -> Self {
+        Self { last, hours: 0, daily: 0, weekly: 0, monthly: 0 }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -164,6 +242,53 @@ mod tests {
         check("a db=1, a db=2, a db=3", 2, "expired recent recent");
         check("b db=1, a", 1, "other recent");
         check("a db=1, a2 db=2, c, a db=3, b", 1, "expired other other recent other");
+    }
+
+    /// Checks which backups stay. Each is a word with its UTC time, after `+` if it stays and `-` if it expires.
+    fn check_periods([hours, daily, weekly, monthly]: [usize; 4], backups: &str) {
+        let time = |word: &str| format!("{}:00:00Z", &word[1..]).parse::<Timestamp>().unwrap();
+        let times = Vec::from_iter(backups.split(' ').map(time));
+        let mut verdicts = vec![Verdict::Expired; times.len()];
+        keep_periods(
+            &times,
+            Retention { last: NonZeroUsize::MIN, hours, daily, weekly, monthly },
+            &mut verdicts,
+        );
+
+        for (word, verdict) in backups.split(' ').zip(verdicts) {
+            assert_eq!(verdict == Verdict::Recent, word.starts_with('+'), "{word} of {backups}");
+        }
+    }
+
+    #[test]
+    fn last_backup_of_each_period_stays() {
+        check_periods([24, 0, 0, 0], "-2026-03-01T06 +2026-03-01T07 +2026-03-02T06");
+        check_periods(
+            [0, 2, 0, 0],
+            "-2026-01-01T06 -2026-02-01T06 +2026-02-01T18 -2026-03-02T00 +2026-03-02T06",
+        );
+        check_periods([0, 0, 2, 0], "-2025-12-27T06 +2025-12-28T06 -2025-12-29T06 +2026-01-02T06");
+        check_periods([0, 1, 0, 2], "-2025-02-28T06 +2025-03-31T06 -2026-03-01T06 +2026-03-02T06");
+    }
+
+    #[test]
+    fn wrong_clock_takes_the_place_of_one_period() {
+        check_periods(
+            [0, 3, 0, 0],
+            "-2026-03-01T06 +2026-03-02T06 +2026-03-03T06 -2036-01-01T00 +2036-01-01T06",
+        );
+        check_periods([24, 2, 0, 0], "-2036-01-01T06 +1970-01-01T00 +2026-03-02T06");
+    }
+
+    #[test]
+    fn backups_of_other_clusters_take_no_period() {
+        let mut verdicts = [Verdict::Expired, Verdict::OtherCluster];
+        keep_periods(
+            &[Timestamp::UNIX_EPOCH; 2],
+            Retention { hours: 0, ..Retention::DEFAULT },
+            &mut verdicts,
+        );
+        assert_eq!(verdicts, [Verdict::Recent, Verdict::OtherCluster]);
     }
 
     #[test]

@@ -120,7 +120,7 @@ fn images_are_incremental_and_come_back_after_a_prune() {
     registry.push("v1", "two");
     let backup = back_up(&mut repository, &registry);
     assert_eq!(*registry.downloads.lock(), 5, "each blob is read once");
-    repository.apply_retention(&cluster(), NonZeroUsize::MIN).unwrap();
+    repository.apply_retention(&cluster(), NonZeroUsize::MIN.into()).unwrap();
     assert_eq!(repository.catalog().backups.len(), 1);
     assert!(repository.verify().unwrap().is_empty());
     let source = (&repository, &backup);
@@ -154,7 +154,7 @@ fn unreadable_image_keeps_its_previous_data_and_fails_its_restore() {
     let second = back_up(&mut repository, &registry);
     assert!(second.manifest.failed_images["shop/team/web"].contains("no node has it"));
     assert_eq!(second.manifest.images, first.manifest.images);
-    repository.apply_retention(&cluster(), NonZeroUsize::MIN).unwrap();
+    repository.apply_retention(&cluster(), NonZeroUsize::MIN.into()).unwrap();
     assert!(repository.verify().unwrap().is_empty());
 
     let source = (&repository, &second);

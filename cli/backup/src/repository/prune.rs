@@ -1,22 +1,21 @@
 //! Deletes backups and frees their space, also when the storage is full. All of it needs the lock of the writer.
 
 use std::collections::BTreeSet;
-use std::num::NonZeroUsize;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use backup_core::manifest::ClusterId;
-use backup_core::retention::{self, Verdict};
+use backup_core::retention::{self, Retention, Verdict};
 use rustic_core::{LimitOption, PruneOptions};
 
 use super::{CLUSTER_DIR, REPAIR_ADVICE, Repository, Verifier, failed, tree_of};
 
 impl Repository {
-    /// Deletes all but the newest `keep` backups of a cluster, except those with the last data of a volume, and frees their
+    /// Deletes the backups of a cluster that `keep` does not keep, except those with the last data of a volume, and frees their
     /// space. Reports what it has deleted, and what stays for another reason than `keep`.
     ///
     /// # Errors
     /// When the repository cannot be read or written.
-    pub fn apply_retention(&mut self, cluster: &ClusterId, keep: NonZeroUsize) -> Result<()> {
+    pub fn apply_retention(&mut self, cluster: &ClusterId, keep: Retention) -> Result<()> {
         self.delete_expired(cluster, keep)?;
         self.free_space()
     }
@@ -54,7 +53,7 @@ impl Repository {
     pub(crate) fn write_or_free_space<T>(
         &mut self,
         cluster: &ClusterId,
-        keep: Option<NonZeroUsize>,
+        keep: Option<Retention>,
         mut write: impl FnMut(&mut Self) -> Result<T>,
     ) -> Result<T> {
         // If there is no space for the reserve, there may still be enough for a backup.
@@ -76,12 +75,14 @@ impl Repository {
         Err(anyhow!("{refused:#}; if it is full, use a smaller --keep or `orlop backup delete`"))
     }
 
-    fn delete_expired(&mut self, cluster: &ClusterId, keep: NonZeroUsize) -> Result<()> {
+    fn delete_expired(&mut self, cluster: &ClusterId, keep: Retention) -> Result<()> {
         self.reload()?;
         let catalog = self.catalog();
         let mut verifier = Verifier::new(self)?;
         let is_intact = |name: &str, data: &_| verifier.volume(name, data).is_ok();
-        let mut verdicts = retention::decide(&catalog.manifests(), cluster, keep, is_intact);
+        let mut verdicts = retention::decide(&catalog.manifests(), cluster, keep.last, is_intact);
+        let times = Vec::from_iter(catalog.backups.iter().map(|backup| backup.time));
+        retention::keep_periods(&times, keep, &mut verdicts);
         let is_intact = |name: &str, data: &_| verifier.image(name, data).is_ok();
         retention::keep_images(&catalog.manifests(), cluster, &mut verdicts, is_intact);
         let mut expired = Vec::new();

@@ -66,7 +66,7 @@ fn create() -> (tempfile::TempDir, Repository) {
 
 /// Applies `--keep` for the cluster `a`, and returns the IDs of the backups that stay.
 fn keep(repository: &mut Repository, count: usize) -> Vec<String> {
-    repository.apply_retention(&cluster("a"), NonZeroUsize::new(count).unwrap()).unwrap();
+    repository.apply_retention(&cluster("a"), NonZeroUsize::new(count).unwrap().into()).unwrap();
     repository.catalog().backups.into_iter().map(|backup| backup.id).collect()
 }
 
@@ -133,7 +133,7 @@ fn damaged_data_is_named_and_does_not_replace_intact_data() {
     assert_eq!(damaged(&repository), [&*newest.id]);
 
     std::fs::remove_file(&path).unwrap();
-    assert!(repository.apply_retention(&cluster("a"), NonZeroUsize::MIN).is_err());
+    assert!(repository.apply_retention(&cluster("a"), NonZeroUsize::MIN.into()).is_err());
     repository.reload().unwrap();
     assert_eq!(repository.catalog().backups.len(), 2);
     repository.delete_backups(&[newest.id], false).unwrap();
