@@ -4,6 +4,7 @@ mod contents;
 mod maintenance;
 mod repository;
 mod retention;
+mod source;
 mod to_repository;
 
 use std::collections::BTreeMap;
@@ -14,7 +15,7 @@ use std::time::Duration;
 use api::flag_duration::parse_duration;
 use api_admin::{BACKUP, BackupRequest};
 use api_typed::size::human_size;
-use backup::{Backup, Location, Mode, Repository};
+use backup::{Backup, Mode, Repository};
 use backup_core::catalog::Wanted;
 use clap::{Args, Subcommand};
 use client::Client;
@@ -25,9 +26,10 @@ use rand::Rng as _;
 use store_core::membership::Member;
 
 pub use self::contents::BackupContents;
-use self::maintenance::DeleteArgs;
-use self::repository::{RepositoryArgs, RestoreNamespaceArgs, RestoreVolumesArgs};
+use self::maintenance::{CheckArgs, DeleteArgs, ListArgs};
+use self::repository::{RestoreNamespaceArgs, RestoreVolumesArgs};
 use self::retention::RetentionArgs;
+pub use self::source::{RepositoryArgs, TARGET_VARIABLE};
 use crate::backup_key;
 use crate::{blocking, local_error};
 use kubectl::client_config::{CliSession, GlobalArgs};
@@ -40,13 +42,15 @@ pub enum BackupCommand {
     /// Create an encrypted backup of the running cluster
     Create(BackupCreateArgs),
     /// List the backups in a repository
-    List(RepositoryArgs),
+    List(ListArgs),
+    /// Check that a repository opens with its key, and that files can be written, read and deleted there
+    Check(CheckArgs),
     /// Read all backups in a repository, and name those that are damaged
-    Verify(RepositoryArgs),
+    Verify(ListArgs),
     /// Delete backups from a repository, and free their space
     Delete(DeleteArgs),
     /// Verify a backup and show its contents
-    Inspect(SourceArgs),
+    Inspect(InspectArgs),
     /// Restore the data of local volumes and images after `backup restore`, or the volumes of a lost node on another one
     RestoreVolumes(RestoreVolumesArgs),
     /// Restore a namespace, its volumes and its images into the running cluster. Objects that exist are not changed
@@ -56,19 +60,14 @@ pub enum BackupCommand {
 /// Arguments of `orlop backup create`.
 #[derive(Args, Debug)]
 pub struct BackupCreateArgs {
-    /// File to write. It contains all objects, but not the data of volumes and images
-    #[arg(required_unless_present = "repository", conflicts_with_all = ["repository", "RetentionArgs", "freeze_timeout"])]
+    /// File to write, instead of a repository. It contains all objects, but not the data of volumes and images
+    #[arg(requires = "key", conflicts_with_all = ["repository", "RetentionArgs", "freeze_timeout"])]
     file: Option<PathBuf>,
-    /// Repository for objects, local volumes and images, created if missing: DIRECTORY, sftp:USER@HOST:PATH or
-    /// s3:ENDPOINT/BUCKET
-    #[arg(long, value_name = "LOCATION")]
-    repository: Option<Location>,
-    /// Fail instead of creating the repository, for example if its disk is not mounted
+    #[command(flatten)]
+    source: RepositoryArgs,
+    /// Fail instead of creating the repository that --repository names, for example if its disk is not mounted
     #[arg(long, conflicts_with = "file")]
     require_repository: bool,
-    /// Encryption key file, created if missing. Store it separately: backups cannot be read without it
-    #[arg(long, value_name = "FILE")]
-    key_file: PathBuf,
     #[command(flatten)]
     retention: RetentionArgs,
     /// Maximum time for which writes to a volume wait
@@ -85,17 +84,23 @@ pub struct BackupCreateArgs {
 #[derive(Args, Clone, Debug)]
 pub struct SourceArgs {
     /// Backup file
-    #[arg(required_unless_present = "repository", conflicts_with_all = ["repository", "backup"])]
+    #[arg(requires = "key", conflicts_with_all = ["repository", "backup"])]
     file: Option<PathBuf>,
-    /// Repository with backups: DIRECTORY, sftp:USER@HOST:PATH or s3:ENDPOINT/BUCKET
-    #[arg(long, value_name = "LOCATION")]
-    pub repository: Option<Location>,
+    /// Flags that select the repository, or the key of the file.
+    #[command(flatten)]
+    pub repository: RepositoryArgs,
     /// ID of a backup in the repository. Default: the newest one, if all are of one cluster
     #[arg(long, value_name = "ID")]
     backup: Option<String>,
-    /// Encryption key file
-    #[arg(long, value_name = "FILE")]
-    pub key_file: PathBuf,
+}
+
+/// Arguments of `orlop backup inspect`.
+#[derive(Args, Clone, Debug)]
+pub struct InspectArgs {
+    #[command(flatten)]
+    source: SourceArgs,
+    #[command(flatten)]
+    connection: GlobalArgs,
 }
 
 /// Runs `orlop backup`.
@@ -104,9 +109,10 @@ pub fn run(command: &BackupCommand) -> RunningCommand<'_> {
         match command {
             BackupCommand::Create(arguments) => create(arguments).await,
             BackupCommand::List(arguments) => blocking(arguments, maintenance::list).await,
+            BackupCommand::Check(arguments) => blocking(arguments, maintenance::check).await,
             BackupCommand::Verify(arguments) => blocking(arguments, maintenance::verify).await,
             BackupCommand::Delete(arguments) => blocking(arguments, maintenance::delete).await,
-            BackupCommand::Inspect(arguments) => blocking(arguments, inspect).await,
+            BackupCommand::Inspect(arguments) => blocking(&arguments.source, inspect).await,
             BackupCommand::RestoreVolumes(arguments) => repository::restore_volumes(arguments).await,
             BackupCommand::RestoreNamespace(arguments) => repository::restore_namespace(arguments).await,
         }
@@ -117,9 +123,8 @@ pub fn run(command: &BackupCommand) -> RunningCommand<'_> {
 pub(crate) async fn create_file(file: PathBuf, key_file: PathBuf, connection: &GlobalArgs) -> Result<()> {
     let arguments = BackupCreateArgs {
         file: Some(file),
-        repository: None,
+        source: RepositoryArgs { key_file: Some(key_file), ..RepositoryArgs::default() },
         require_repository: false,
-        key_file,
         retention: RetentionArgs::default(),
         freeze_timeout: Duration::ZERO,
         format_version: None,
@@ -133,20 +138,21 @@ async fn create(arguments: &BackupCreateArgs) -> Result<()> {
     if let Some(file) = arguments.file.as_ref().filter(|file| file.exists()) {
         return Err(Error::Message(format!("{} already exists", file.display())));
     }
-    if !arguments.key_file.exists() {
-        to_repository::require_new(arguments).await?;
+    if let Some(key_file) = arguments.source.key_file.as_ref().filter(|file| !file.exists()) {
+        to_repository::require_new(arguments, key_file).await?;
         let key: [u8; 32] = rand::rng().random();
-        backup_key::write(&arguments.key_file, key).map_err(local_error)?;
+        backup_key::write(key_file, key).map_err(local_error)?;
         kubectl::report!(
             "created key file {}. Store it separately: backups cannot be read without it",
-            arguments.key_file.display()
+            key_file.display()
         );
     }
     let Some(file) = &arguments.file else { return to_repository::create(&session, arguments).await };
     hostfile::remove_leftovers(file);
     let mut partial = AtomicFile::create(file, Access::Umask)?;
     let path = partial.temporary_path().to_owned();
-    let contents = download(&session, arguments, &path, &mut partial).await?;
+    let key = arguments.source.key().map_err(local_error)?;
+    let contents = download(&session, arguments, &key, &path, &mut partial).await?;
     partial.commit(Durability::Synced)?;
     kubectl::report!("{}: {}", file.display(), summary(&contents));
     contents.warn_about_images();
@@ -157,12 +163,12 @@ async fn create(arguments: &BackupCreateArgs) -> Result<()> {
 async fn download(
     session: &CliSession,
     arguments: &BackupCreateArgs,
+    key: &str,
     path: &Path,
     file: &mut impl Write,
 ) -> Result<BackupContents> {
-    let key = hex::encode(backup_key::read(&arguments.key_file).map_err(local_error)?);
-    let body =
-        serde_json::to_vec(&BackupRequest { key, format: arguments.format_version }).map_err(local_error)?;
+    let options = BackupRequest { key: key.to_owned(), format: arguments.format_version };
+    let body = serde_json::to_vec(&options).map_err(local_error)?;
     let request = Client::new_request_with_body(Method::POST, BACKUP, "application/json", body)?;
     let response =
         session.client.stream(request).await.map_err(|error| session.connection_error(error.into()))?;
@@ -173,7 +179,7 @@ async fn download(
             file.write_all(&data)?;
         }
     }
-    contents::open(path, &arguments.key_file).map_err(local_error)
+    contents::open(path, key).map_err(local_error)
 }
 
 /// Reads a backup. For one in a repository, also returns both.
@@ -181,15 +187,14 @@ async fn download(
 /// # Errors
 /// When it cannot be read, the key is wrong, or it is damaged.
 pub fn open(source: &SourceArgs) -> anyhow::Result<(BackupContents, Option<(Repository, Backup)>)> {
-    let Some(location) = source.repository.clone() else {
-        let contents = contents::open(&source.file.clone().unwrap_or_default(), &source.key_file)?;
+    if let Some(file) = &source.file {
+        let contents = contents::open(file, &source.repository.key()?)?;
         contents.warn_about_images();
         return Ok((contents, None));
-    };
-    let arguments = RepositoryArgs { repository: location, key_file: source.key_file.clone() };
-    let repository = arguments.open(Mode::Read)?;
+    }
+    let repository = source.repository.open(Mode::Read)?;
     let backup = repository.find(source.backup.as_deref(), Wanted::default())?;
-    Ok((arguments.read_state(&repository, &backup)?, Some((repository, backup))))
+    Ok((source.repository.read_state(&repository, &backup)?, Some((repository, backup))))
 }
 
 /// Returns the size, revision and time of a backup, for a message.

@@ -6,16 +6,25 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use hostfile::{Access, AtomicFile, Durability};
 
-/// Reads an encryption key from a file with 64 hexadecimal digits.
+/// Returns the text of a key file, which has 64 hexadecimal digits.
 ///
 /// # Errors
 /// When the file cannot be read, or contains anything else.
-pub fn read(path: &Path) -> Result<[u8; 32]> {
+pub fn read(path: &Path) -> Result<String> {
     let text =
         std::fs::read_to_string(path).with_context(|| format!("reading the key file {}", path.display()))?;
+    to_bytes(text.trim()).with_context(|| format!("invalid key file {}", path.display()))?;
+    Ok(text.trim().to_owned())
+}
+
+/// Converts the text of a key.
+///
+/// # Errors
+/// When it is not 64 hexadecimal digits.
+pub fn to_bytes(key: &str) -> Result<[u8; 32]> {
     // Error ignored: it could quote the key, so the next line returns another one.
-    let bytes = hex::decode(text.trim()).ok().and_then(|bytes| <[u8; 32]>::try_from(bytes).ok());
-    bytes.with_context(|| format!("invalid key file {}: expected 64 hexadecimal digits", path.display()))
+    let bytes = hex::decode(key).ok().and_then(|bytes| <[u8; 32]>::try_from(bytes).ok());
+    bytes.context("expected a key of 64 hexadecimal digits")
 }
 
 /// Writes a new key file that only its owner can read.

@@ -4,6 +4,7 @@
 //! `/volumes/NAME` for each volume and of `/images/NAMESPACE/NAME` for each Image.
 
 mod archive;
+mod check;
 mod files;
 mod images;
 mod prune;
@@ -27,8 +28,10 @@ use rustic_core::{
 };
 use transfer::{Entry, FileType, Upload};
 
+pub use self::check::Check;
 pub(crate) use self::images::StoredImage;
 use crate::storage::{Backend, Location};
+use crate::target::Target;
 use crate::tree::to_entry;
 pub(crate) use archive::{Archived, Files};
 pub use verify::Damage;
@@ -59,6 +62,7 @@ pub enum Mode {
 /// Open repository. It is locked until it is dropped.
 pub struct Repository {
     backend: Arc<Backend>,
+    key: String,
     /// Shows a line to the user.
     report: fn(&str),
     inner: rustic_core::Repository<IndexedFullStatus>,
@@ -101,6 +105,17 @@ fn closed(backend: &Arc<Backend>) -> Result<rustic_core::Repository<()>> {
 
 fn is_initialized(backend: &Arc<Backend>) -> Result<bool> {
     Ok(closed(backend)?.config_id().map_err(failed)?.is_some())
+}
+
+/// Opens a repository that exists with its key.
+fn unlock(backend: &Arc<Backend>, key: &str) -> Result<rustic_core::Repository<OpenStatus>> {
+    closed(backend)?.open(&Credentials::password(key)).map_err(|error| {
+        if error.is_incorrect_password() {
+            anyhow!("wrong key; name that of the repository with --key-file or --recovery-file")
+        } else {
+            failed(error)
+        }
+    })
 }
 
 /// Reads the index, and the snapshots of Orlop from the oldest.
@@ -156,9 +171,10 @@ impl Repository {
     ///
     /// # Errors
     /// When it cannot be reached or read, does not exist, or has another password.
-    pub fn open(location: &Location, password: &str, mode: Mode, report: fn(&str)) -> Result<Self> {
+    pub fn open(target: &Target, mode: Mode, report: fn(&str)) -> Result<Self> {
+        let Target { location, key, credentials } = target;
         let open = || -> Result<Self> {
-            let backend = location.open()?;
+            let backend = location.open(credentials)?;
             if mode != Mode::Create && !is_initialized(&backend)? {
                 bail!("it does not exist");
             }
@@ -166,20 +182,16 @@ impl Repository {
                 Mode::Read => backend.lock_for_reading(report)?,
                 Mode::Write | Mode::Create => backend.lock_for_writing(report)?,
             }
-            let credentials = Credentials::password(password);
             let opened = if mode == Mode::Create && !is_initialized(&backend)? {
-                closed(&backend)?.init(&credentials, &KeyOptions::default(), &ConfigOptions::default())
+                let password = Credentials::password(key.as_str());
+                closed(&backend)?
+                    .init(&password, &KeyOptions::default(), &ConfigOptions::default())
+                    .map_err(failed)?
             } else {
-                closed(&backend)?.open(&credentials)
+                unlock(&backend, key)?
             };
-            let (inner, snapshots) = load(opened.map_err(|error| {
-                if error.is_incorrect_password() {
-                    anyhow!("wrong key; check --key-file")
-                } else {
-                    failed(error)
-                }
-            })?)?;
-            Ok(Self { backend, report, inner, snapshots })
+            let (inner, snapshots) = load(opened)?;
+            Ok(Self { backend, key: key.clone(), report, inner, snapshots })
         };
         open().with_context(|| format!("cannot open repository {location}"))
     }
@@ -189,8 +201,13 @@ impl Repository {
     /// # Errors
     /// When the location cannot be reached.
     pub fn exists(location: &Location) -> Result<bool> {
-        let exists = location.open().and_then(|backend| is_initialized(&backend));
+        let exists = location.open(&Default::default()).and_then(|backend| is_initialized(&backend));
         exists.with_context(|| format!("cannot open repository {location}"))
+    }
+
+    /// Returns the key with which it was opened. The state of the store in each backup is encrypted with it too.
+    pub fn key(&self) -> &str {
+        &self.key
     }
 
     /// Reads snapshots and index again, so that they contain what was written since.

@@ -9,9 +9,10 @@ mod s3;
 mod sftp;
 mod timeout;
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::sync::Arc;
 
@@ -33,15 +34,20 @@ const RESERVE: &str = "reserve";
 const MIN_RESERVE_BYTES: u64 = 256 << 10;
 /// Part of the name of a file that is being written.
 const PARTIAL: &str = ".partial";
+/// Start of the name of the empty file by which servers recognize that they use the same storage.
+const MARK: &str = "mark-";
+
+/// Credentials for a storage, by their names in a recovery file. Names that the storage does not know have no effect.
+pub type Credentials = BTreeMap<String, String>;
 
 /// Location of a repository, in restic's syntax: `DIRECTORY`, `sftp:[USER@]HOST:PATH` or `s3:ENDPOINT/BUCKET[/PREFIX]`.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Location {
     text: String,
     kind: Kind,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 enum Kind {
     Directory(PathBuf),
     Sftp(sftp::Address),
@@ -87,12 +93,63 @@ fn converted<T>(action: &str, path: &str, result: Result<T>) -> RusticResult<T> 
 // === impl Location ===
 
 impl Location {
+    /// Returns whether it is a directory.
+    pub fn is_directory(&self) -> bool {
+        matches!(self.kind, Kind::Directory(_))
+    }
+
+    /// Returns the location in a form that has the same meaning on other hosts: without the aliases, the user and the
+    /// port in this user's configuration of `ssh`.
+    ///
+    /// # Errors
+    /// When it is a relative path, or `ssh` fails.
+    pub fn for_servers(&self) -> Result<Self> {
+        if let Kind::Sftp(address) = &self.kind {
+            return format!("sftp:{}", address.resolved()?).parse();
+        }
+        ensure!(
+            !self.is_directory() || self.text.starts_with('/'),
+            "{self} is a relative path; name a directory of the servers, such as /mnt/backups"
+        );
+        Ok(self.clone())
+    }
+
+    /// Returns credentials with which other hosts can use the storage. They are the `known` ones, unless the environment
+    /// has others for S3, or there is an `ssh_key`. For SFTP with neither, it creates a key, and installs it on the server.
+    /// `report` tells the user which ones are taken.
+    ///
+    /// # Errors
+    /// When there are none, or the user cannot log in to the SFTP server.
+    pub fn credentials_for_servers(
+        &self,
+        known: Credentials,
+        ssh_key: Option<&Path>,
+        report: fn(&str),
+    ) -> Result<Credentials> {
+        match &self.kind {
+            Kind::Sftp(_) if ssh_key.is_none() && known.contains_key(sftp::KEY) => Ok(known),
+            Kind::Sftp(address) => address.grant_access(ssh_key, report),
+            _ if ssh_key.is_some() => bail!("--ssh-key needs a repository on an SFTP server"),
+            Kind::S3(_) => s3::credentials_for_servers(known, report),
+            Kind::Directory(_) => Ok(Credentials::new()),
+        }
+    }
+
+    /// Returns whether the storage can be used with these credentials alone, without those of this host.
+    pub fn is_covered_by(&self, credentials: &Credentials) -> bool {
+        match &self.kind {
+            Kind::Directory(_) => true,
+            Kind::Sftp(_) => credentials.contains_key(sftp::KEY),
+            Kind::S3(_) => credentials.contains_key(s3::KEY_ID),
+        }
+    }
+
     /// Connects to the storage.
-    pub(crate) fn open(&self) -> Result<Arc<Backend>> {
+    pub(crate) fn open(&self, credentials: &Credentials) -> Result<Arc<Backend>> {
         let storage: Box<dyn Storage> = match &self.kind {
             Kind::Directory(path) => Box::new(directory::Directory(path.clone())),
-            Kind::Sftp(address) => Box::new(sftp::Sftp::connect(address)?),
-            Kind::S3(address) => Box::new(s3::S3::new(address)?),
+            Kind::Sftp(address) => Box::new(sftp::Sftp::connect(address, credentials)?),
+            Kind::S3(address) => Box::new(s3::S3::new(address, credentials)?),
         };
         Ok(Arc::new(Backend {
             location: self.text.clone(),
@@ -190,6 +247,28 @@ impl Backend {
         self.storage.delete(&format!("{OWN_DIR}/{RESERVE}"))
     }
 
+    /// Writes, reads and deletes a file. It is empty, so that a full storage passes: a backup can free space there.
+    pub fn probe(&self) -> Result<()> {
+        let path = format!("{OWN_DIR}/probe-{:016x}", rand::random::<u64>());
+        self.storage.write(&path, Bytes::new()).context("cannot write a file")?;
+        let read = self.storage.read(&path, None).context("cannot read a file");
+        self.storage.delete(&path).context("cannot delete a file")?;
+        read.map(drop)
+    }
+
+    /// Deletes all marks, and writes the one with this ID.
+    pub fn set_mark(&self, id: Option<u64>) -> Result<()> {
+        for (name, _) in self.storage.list(OWN_DIR)?.iter().filter(|(name, _)| name.starts_with(MARK)) {
+            self.storage.delete(&format!("{OWN_DIR}/{name}"))?;
+        }
+        id.map_or(Ok(()), |id| self.storage.write(&format!("{OWN_DIR}/{MARK}{id}"), Bytes::new()))
+    }
+
+    /// Returns whether the storage has the mark with this ID.
+    pub fn has_mark(&self, id: u64) -> Result<bool> {
+        Ok(self.storage.size(&format!("{OWN_DIR}/{MARK}{id}"))?.is_some())
+    }
+
     /// Deletes the incomplete packs of processes that were killed. Needs the lock of the writer.
     pub fn delete_partial_packs(&self) -> Result<()> {
         for (name, _) in self.storage.list("data")?.iter().filter(|(name, _)| name.contains(PARTIAL)) {
@@ -269,8 +348,14 @@ mod tests {
 
     #[test]
     fn locations_have_the_syntax_of_restic() {
-        let valid =
-            ["/mnt/a:b", "backups", "sftp:me@host:/srv", "sftp://me@host:2222//srv", "s3:host/bucket/a/b"];
+        let valid = [
+            "/mnt/a:b",
+            "backups",
+            "sftp:me@host:/srv",
+            "sftp://me@host:2222//srv",
+            "sftp://[::1]:22/a",
+            "s3:host/bucket/a/b",
+        ];
         for text in valid {
             assert!(text.parse::<Location>().is_ok(), "{text}");
         }
@@ -279,6 +364,9 @@ mod tests {
             "rest:http://host",
             "sftp:host",
             "sftp:-oProxyCommand=x:/",
+            "sftp:me@-oProxyCommand:/",
+            "sftp:$(id)@host:/",
+            "sftp://host%0a/srv",
             "s3:host",
             "s3:https://a:b@host/bucket",
         ];

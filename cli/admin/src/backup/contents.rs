@@ -50,13 +50,13 @@ impl BackupContents {
 ///
 /// # Errors
 /// When a file cannot be read, the key is wrong, or the backup is damaged.
-pub fn open(file: &Path, key_file: &Path) -> Result<BackupContents> {
-    let key = backup_key::read(key_file)?;
+pub fn open(file: &Path, key: &str) -> Result<BackupContents> {
+    let key = backup_key::to_bytes(key)?;
     let read =
         std::fs::File::open(file).map_err(BackupError::Read).and_then(|opened| backup::read(opened, key));
     let read = read.map_err(|error| match error {
         BackupError::Crypt(store_core::crypt::CryptError::WrongKey { .. }) => {
-            anyhow::anyhow!("{} is not the encryption key of backup {}", key_file.display(), file.display())
+            anyhow::anyhow!("the given key is not the encryption key of this backup")
         }
         error => anyhow::Error::from(error),
     });

@@ -1,13 +1,42 @@
-//! `orlop backup list`, `verify` and `delete`, which need a repository but no cluster.
+//! `orlop backup list`, `verify`, `check` and `delete`, which need a repository but no cluster.
 
 use std::io::Write as _;
 
 use anyhow::{Result, ensure};
-use backup::{Backup, Mode};
+use backup::{Backup, Check, Mode, Repository};
 use clap::Args;
+use kubectl::client_config::GlobalArgs;
 use kubectl::tabwriter;
 
-use super::repository::{RepositoryArgs, age};
+use super::RepositoryArgs;
+use super::repository::age;
+
+/// Arguments of a command that needs only a repository.
+#[derive(Args, Clone, Debug)]
+pub struct ListArgs {
+    #[command(flatten)]
+    pub(super) source: RepositoryArgs,
+    #[command(flatten)]
+    pub(super) connection: GlobalArgs,
+}
+
+/// Arguments of `orlop backup check`. The hidden ones are for `orlop backup enable`.
+#[derive(Args, Clone, Debug)]
+pub struct CheckArgs {
+    /// Write a mark with this ID; the repository need not exist
+    #[arg(long, value_name = "ID", hide = true, group = "step")]
+    mark: Option<u64>,
+    /// Expect the mark with this ID; the repository need not exist
+    #[arg(long, value_name = "ID", hide = true, group = "step")]
+    expect_mark: Option<u64>,
+    /// Create the repository unless it exists, and delete the mark
+    #[arg(long, hide = true, group = "step")]
+    create: bool,
+    #[command(flatten)]
+    pub(super) source: RepositoryArgs,
+    #[command(flatten)]
+    pub(super) connection: GlobalArgs,
+}
 
 /// Arguments of `orlop backup delete`.
 #[derive(Args, Clone, Debug)]
@@ -22,12 +51,14 @@ pub struct DeleteArgs {
     #[arg(long)]
     force: bool,
     #[command(flatten)]
-    target: RepositoryArgs,
+    pub(super) source: RepositoryArgs,
+    #[command(flatten)]
+    pub(super) connection: GlobalArgs,
 }
 
 /// Runs `orlop backup list`.
-pub(super) fn list(arguments: RepositoryArgs) -> Result<()> {
-    let catalog = arguments.open(Mode::Read)?.catalog();
+pub(super) fn list(ListArgs { source, .. }: ListArgs) -> Result<()> {
+    let catalog = source.open(Mode::Read)?.catalog();
     let has_images = catalog
         .backups
         .iter()
@@ -54,8 +85,8 @@ pub(super) fn list(arguments: RepositoryArgs) -> Result<()> {
 }
 
 /// Runs `orlop backup verify`.
-pub(super) fn verify(arguments: RepositoryArgs) -> Result<()> {
-    let repository = arguments.open(Mode::Read)?;
+pub(super) fn verify(ListArgs { source, .. }: ListArgs) -> Result<()> {
+    let repository = source.open(Mode::Read)?;
     let damages = repository.verify()?;
     let catalog = repository.catalog();
     let total = catalog.backups.len() + catalog.unreadable.len();
@@ -65,7 +96,7 @@ pub(super) fn verify(arguments: RepositoryArgs) -> Result<()> {
     }
     let mut intact = 0;
     for backup in catalog.backups.iter().filter(|backup| damages.iter().all(|it| it.backup != backup.id)) {
-        if let Err(error) = arguments.read_state(&repository, backup) {
+        if let Err(error) = source.read_state(&repository, backup) {
             kubectl::report!("backup {} is damaged: {error:#}", backup.id);
             continue;
         }
@@ -86,13 +117,57 @@ pub(super) fn verify(arguments: RepositoryArgs) -> Result<()> {
     Ok(())
 }
 
+/// Runs `orlop backup check`.
+pub(super) fn check(arguments: CheckArgs) -> Result<()> {
+    let plain = if arguments.create { Check::Create } else { Check::Existing };
+    let check = arguments.mark.map(Check::Mark).or(arguments.expect_mark.map(Check::Marked)).unwrap_or(plain);
+    let target = arguments.source.target()?;
+    Repository::check(&target, check)?;
+
+    if check == Check::Existing {
+        kubectl::report!("repository {} can be written and read", target.location);
+    }
+    Ok(())
+}
+
 /// Runs `orlop backup delete`.
-pub(super) fn delete(DeleteArgs { mut ids, of_cluster, force, target }: DeleteArgs) -> Result<()> {
-    let mut repository = target.open(Mode::Write)?;
+pub(super) fn delete(DeleteArgs { mut ids, of_cluster, force, source, .. }: DeleteArgs) -> Result<()> {
+    let mut repository = source.open(Mode::Write)?;
     if let Some(cluster) = of_cluster {
         let own = repository.catalog().backups.into_iter().filter(|backup| backup.cluster() == cluster);
         ids.extend(own.map(|backup| backup.id));
         ensure!(!ids.is_empty(), "there is no backup of cluster {cluster}; see `orlop backup list`");
     }
     repository.delete_backups(&ids, force)
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Line {
+        #[command(flatten)]
+        check: CheckArgs,
+    }
+
+    #[test]
+    fn only_the_storage_that_was_marked_has_the_mark() {
+        let folder = tempfile::tempdir().unwrap();
+        let root = folder.path().display();
+        std::fs::write(folder.path().join("key"), "ab".repeat(32)).unwrap();
+        let passes = |name: &str, flags: &str| {
+            let line = format!("check --repository {root}/{name} --key-file {root}/key {flags}");
+            check(Line::parse_from(line.split_whitespace()).check).is_ok()
+        };
+
+        assert!(passes("a", "--mark 1") && passes("a", "--expect-mark 1"));
+        assert!(!passes("a", "--expect-mark 2") && !passes("a", ""));
+        assert!(!passes("b", "--expect-mark 1") && !folder.path().join("b").exists());
+
+        assert!(passes("a", "--create") && folder.path().join("a/config").exists());
+        assert!(!folder.path().join("a/orlop/mark-1").exists());
+    }
 }

@@ -1,12 +1,11 @@
 //! The parts of `orlop backup` that work with a repository, and so with volumes.
 
 use std::io::Write as _;
-use std::path::PathBuf;
 
 use anyhow::Context as _;
 use api::time::human_duration;
 use api_typed::size::human_size;
-use backup::{Backup, Location, Mode, Repository, Restore};
+use backup::{Backup, Mode, Restore};
 use backup_core::catalog::Wanted;
 use backup_core::namespace::StoredObject;
 use backup_core::report::Report;
@@ -20,26 +19,14 @@ use kubectl::error::Result;
 use kubectl::tabwriter;
 use kubectl::terminal_text::escape_cell;
 
-use super::BackupContents;
-use crate::backup_key;
+use super::{BackupContents, RepositoryArgs};
 use crate::plan_output::PlanOutputArgs;
 use crate::{blocking, cluster_of};
 
-/// Flags that select a repository.
 #[derive(Args, Clone, Debug)]
-pub struct RepositoryArgs {
-    /// Repository with backups: DIRECTORY, sftp:USER@HOST:PATH or s3:ENDPOINT/BUCKET
-    #[arg(long, value_name = "LOCATION")]
-    pub repository: Location,
-    /// Encryption key file
-    #[arg(long, value_name = "FILE")]
-    pub key_file: PathBuf,
-}
-
-#[derive(Args, Clone, Debug)]
-struct CommonRestoreArgs {
+pub(super) struct CommonRestoreArgs {
     #[command(flatten)]
-    source: RepositoryArgs,
+    pub source: RepositoryArgs,
     /// ID of the backup. Default: the newest one, unless those of several clusters fit
     #[arg(long, value_name = "ID")]
     backup: Option<String>,
@@ -63,7 +50,7 @@ struct CommonRestoreArgs {
     #[command(flatten)]
     plan_output: PlanOutputArgs,
     #[command(flatten)]
-    connection: GlobalArgs,
+    pub connection: GlobalArgs,
 }
 
 /// Arguments of `orlop backup restore-volumes`.
@@ -75,7 +62,7 @@ pub struct RestoreVolumesArgs {
     #[arg(long, value_name = "NODE", requires = "to_node")]
     from_node: Option<String>,
     #[command(flatten)]
-    common: CommonRestoreArgs,
+    pub(super) common: CommonRestoreArgs,
 }
 
 /// Arguments of `orlop backup restore-namespace`.
@@ -84,7 +71,7 @@ pub struct RestoreNamespaceArgs {
     /// Name of the namespace
     name: String,
     #[command(flatten)]
-    common: CommonRestoreArgs,
+    pub(super) common: CommonRestoreArgs,
 }
 
 /// Returns the volumes of a backup as a table with tabs, after an empty line.
@@ -173,24 +160,6 @@ fn print_report(report: &Report, is_plan: bool, output: &PlanOutputArgs) -> anyh
 
 pub(super) fn age(time: Timestamp) -> String {
     human_duration(Timestamp::now().duration_since(time))
-}
-
-// === impl RepositoryArgs ===
-
-impl RepositoryArgs {
-    /// Opens the repository. Its password is the text of the key file, so that restic can read it with `--password-file`.
-    pub fn open(&self, mode: Mode) -> anyhow::Result<Repository> {
-        backup_key::read(&self.key_file)?;
-        let password = std::fs::read_to_string(&self.key_file)?;
-        Repository::open(&self.repository, password.trim(), mode, |line| kubectl::report!("{line}"))
-    }
-
-    /// Reads and verifies the objects of a backup.
-    pub fn read_state(&self, repository: &Repository, backup: &Backup) -> anyhow::Result<BackupContents> {
-        let mut file = tempfile::NamedTempFile::new()?;
-        repository.read_state(backup, &mut file)?;
-        super::contents::open(file.path(), &self.key_file)
-    }
 }
 
 // === impl CommonRestoreArgs ===

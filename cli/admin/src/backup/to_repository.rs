@@ -1,4 +1,6 @@
-//! `orlop backup create --repository`.
+//! `orlop backup create` with a repository.
+
+use std::path::Path;
 
 use anyhow::Context as _;
 use api_admin::leader_records::{BACKUPS, BackupRecord, KEY, NAMESPACE};
@@ -9,22 +11,23 @@ use backup_core::selection::EXCLUDE;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kubectl::client_config::CliSession;
-use kubectl::error::Result;
+use kubectl::error::{Result, message};
 
-use super::repository::RepositoryArgs;
 use super::{BackupCreateArgs, download, summary};
 use crate::{blocking, cluster_of, local_error};
 
 /// Creates a backup, records its result in the claims, and applies `--keep`.
 pub(super) async fn create(session: &CliSession, arguments: &BackupCreateArgs) -> Result<()> {
-    let location = arguments.repository.clone().context("--repository is missing").map_err(local_error)?;
-    let location_text = location.to_string();
-    let target = RepositoryArgs { repository: location, key_file: arguments.key_file.clone() };
-    let mode = if arguments.require_repository { Mode::Write } else { Mode::Create };
+    let target = arguments.source.target().map_err(local_error)?;
+    let location_text = target.location.to_string();
+    let key = target.key.clone();
+    let may_create = arguments.source.repository.is_some() && !arguments.require_repository;
+    let mode = if may_create { Mode::Create } else { Mode::Write };
     // The objects are read after the wait for the lock, so that a later backup never has older ones.
-    let repository = tokio::task::spawn_blocking(move || target.open(mode)).await.map_err(local_error)?;
+    let open = move || Repository::open(&target, mode, |line| kubectl::report!("{line}"));
+    let repository = tokio::task::spawn_blocking(open).await.map_err(local_error)?;
     let time = Timestamp::now();
-    let (summary, state, images) = match read_objects(session, arguments).await {
+    let (summary, state, images) = match read_objects(session, arguments, &key).await {
         Ok(objects) => objects,
         Err(error) => {
             // The drop waits until the lock is removed, and this thread drives the connection that does so.
@@ -69,7 +72,7 @@ pub(super) async fn create(session: &CliSession, arguments: &BackupCreateArgs) -
     })
     .await?;
 
-    let key_file = arguments.key_file.display().to_string();
+    let key_file = arguments.source.key_file.clone().unwrap_or_default().display().to_string();
     if let Err(error) = end_scheduled_failure(session, &location_text, &key_file).await {
         kubectl::report!("warning: cannot record the result in the ConfigMap {BACKUPS}: {error:#}");
     }
@@ -95,9 +98,10 @@ async fn end_scheduled_failure(session: &CliSession, repository: &str, key_file:
 async fn read_objects(
     session: &CliSession,
     arguments: &BackupCreateArgs,
+    key: &str,
 ) -> Result<(String, Vec<u8>, Vec<Selected>)> {
     let file = tempfile::NamedTempFile::new()?;
-    let contents = download(session, arguments, file.path(), &mut file.as_file()).await?;
+    let contents = download(session, arguments, key, file.path(), &mut file.as_file()).await?;
     let summary = summary(&contents);
     let images = contents.images().map_err(local_error)?;
     drop(contents);
@@ -124,9 +128,15 @@ fn require_complete(Backup { id, manifest, .. }: &Backup) -> anyhow::Result<()> 
 }
 
 /// Fails unless `orlop backup create` would create its repository. One that exists has a key already.
-pub(super) async fn require_new(arguments: &BackupCreateArgs) -> Result<()> {
-    let Some(location) = &arguments.repository else { return Ok(()) };
-    let key_file = arguments.key_file.display().to_string();
+pub(super) async fn require_new(arguments: &BackupCreateArgs, key_file: &Path) -> Result<()> {
+    let Some(location) = &arguments.source.repository else {
+        return if arguments.file.is_some() {
+            Ok(())
+        } else {
+            message("--key-file needs --repository, or a backup file")
+        };
+    };
+    let key_file = key_file.display().to_string();
     let may_create = !arguments.require_repository;
     blocking(location, move |location| {
         anyhow::ensure!(

@@ -84,8 +84,8 @@ fn cluster() -> ClusterId {
 
 fn create() -> (tempfile::TempDir, Repository, Arc<MemoryRegistry>) {
     let directory = tempfile::tempdir().unwrap();
-    let location = directory.path().to_str().unwrap().parse().unwrap();
-    (directory, Repository::open(&location, "key", Mode::Create, |_| {}).unwrap(), Arc::default())
+    let target = crate::Target::new(directory.path().to_str().unwrap().parse().unwrap(), "key".to_owned());
+    (directory, Repository::open(&target, Mode::Create, |_| {}).unwrap(), Arc::default())
 }
 
 fn back_up(repository: &mut Repository, registry: &Arc<MemoryRegistry>) -> Backup {

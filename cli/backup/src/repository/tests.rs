@@ -58,9 +58,9 @@ fn cluster(id: &str) -> ClusterId {
 
 fn create() -> (tempfile::TempDir, Repository) {
     let directory = tempfile::tempdir().unwrap();
-    let location = directory.path().to_str().unwrap().parse().unwrap();
-    assert!(Repository::open(&location, KEY, Mode::Write, |_| {}).is_err());
-    let repository = Repository::open(&location, KEY, Mode::Create, |_| {}).unwrap();
+    let target = Target::new(directory.path().to_str().unwrap().parse().unwrap(), KEY.to_owned());
+    assert!(Repository::open(&target, Mode::Write, |_| {}).is_err());
+    let repository = Repository::open(&target, Mode::Create, |_| {}).unwrap();
     (directory, repository)
 }
 

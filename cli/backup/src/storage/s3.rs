@@ -1,4 +1,4 @@
-//! Repository in a bucket of an S3-compatible service. The credentials come from the environment, as in restic.
+//! Repository in a bucket of an S3-compatible service. Credentials have the names of the environment variables that restic reads.
 
 use std::ops::Range;
 use std::str::FromStr;
@@ -16,6 +16,12 @@ use url::Url;
 use super::Storage;
 use super::timeout::{TIMEOUT, is_timeout, transfer_time};
 
+pub(super) const KEY_ID: &str = "AWS_ACCESS_KEY_ID";
+const SECRET_KEY: &str = "AWS_SECRET_ACCESS_KEY";
+const SESSION_TOKEN: &str = "AWS_SESSION_TOKEN";
+const REGION: &str = "AWS_DEFAULT_REGION";
+const NO_CREDENTIALS: &str = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
+
 const SIGNATURE_LIFETIME: Duration = Duration::from_secs(6 * 3600);
 /// Time limit for one request. It allows a pack of 64 MiB at 1 Mbit/s.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
@@ -26,7 +32,7 @@ const RETRIES: u32 = 4;
 const SILENT_ATTEMPTS: u32 = 2;
 
 /// `[http://|https://]HOST[:PORT]/BUCKET[/PREFIX]`.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Address {
     endpoint: Url,
     bucket: String,
@@ -41,6 +47,32 @@ pub(super) struct S3 {
     credentials: Credentials,
     client: reqwest::Client,
     runtime: Handle,
+}
+
+fn from_environment() -> super::Credentials {
+    let variable = |name: &str| Some((name.to_owned(), std::env::var(name).ok()?.trim().to_owned()));
+    let variables = [KEY_ID, SECRET_KEY, SESSION_TOKEN, REGION].into_iter().filter_map(variable);
+    variables.filter(|(_, value)| !value.is_empty()).collect()
+}
+
+/// Returns the credentials of the environment, or else the `known` ones.
+pub(super) fn credentials_for_servers(
+    known: super::Credentials,
+    report: fn(&str),
+) -> Result<super::Credentials> {
+    let given = from_environment();
+    if !given.contains_key(KEY_ID) && known.contains_key(KEY_ID) {
+        return Ok(known);
+    }
+
+    ensure!(given.contains_key(KEY_ID) && given.contains_key(SECRET_KEY), NO_CREDENTIALS);
+    report("using the credentials in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY");
+    if given.contains_key(SESSION_TOKEN) {
+        report(
+            "warning: credentials with AWS_SESSION_TOKEN expire; then backups fail, and the recovery file does not work",
+        );
+    }
+    Ok(given)
 }
 
 /// Returns the body of a successful response, or an error with the explanation of the service.
@@ -75,12 +107,17 @@ impl FromStr for Address {
 // === impl S3 ===
 
 impl S3 {
-    pub fn new(address: &Address) -> Result<Self> {
+    pub fn new(address: &Address, given: &super::Credentials) -> Result<Self> {
         let Address { endpoint, bucket, prefix } = address.clone();
-        let credentials =
-            Credentials::from_env().context("set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")?;
+        let mut values = if given.contains_key(KEY_ID) { given.clone() } else { from_environment() };
+        let (id, secret) = values.remove(KEY_ID).zip(values.remove(SECRET_KEY)).context(NO_CREDENTIALS)?;
+        let credentials = match values.remove(SESSION_TOKEN) {
+            Some(token) => Credentials::new_with_token(id, secret, token),
+            None => Credentials::new(id, secret),
+        };
+
         let in_host = endpoint.domain().and_then(|it| it.strip_prefix("s3.")?.strip_suffix(".amazonaws.com"));
-        let region = std::env::var("AWS_DEFAULT_REGION").unwrap_or(in_host.unwrap_or("us-east-1").to_owned());
+        let region = values.remove(REGION).unwrap_or(in_host.unwrap_or("us-east-1").to_owned());
         let client = hosthttp::builder().timeout(REQUEST_TIMEOUT).connect_timeout(CONNECT_TIMEOUT).build()?;
         let bucket = Bucket::new(endpoint, UrlStyle::Path, bucket, region)?;
         Ok(Self { bucket, prefix, credentials, client, runtime: Handle::current() })

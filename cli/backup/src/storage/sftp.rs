@@ -1,4 +1,7 @@
-//! Repository on an SFTP server. Like restic, it connects with `ssh`, so the user's keys, known hosts and settings apply.
+//! Repository on an SFTP server. Like restic, it connects with `ssh`, so the user's keys, known hosts and settings apply,
+//! unless the credentials have a key.
+
+mod access;
 
 use std::io::SeekFrom;
 use std::ops::Range;
@@ -7,6 +10,7 @@ use std::str::FromStr;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
+use hostfile::{Access, Durability};
 use russh_sftp::client::error::Error;
 use russh_sftp::client::{Config, SftpSession};
 use russh_sftp::protocol::StatusCode;
@@ -15,18 +19,26 @@ use tokio::process::{Child, Command};
 use tokio::runtime::Handle;
 
 use super::timeout::{TIMED_OUT, TIMEOUT, is_timeout};
-use super::{PARTIAL, Storage};
+use super::{Credentials, PARTIAL, Storage};
 
+/// Name of the credential with a private key, in the format of OpenSSH.
+pub(super) const KEY: &str = "ssh-key";
+/// Name of the credential with the public keys of the server: lines `TYPE KEY`.
+const HOST_KEYS: &str = "ssh-host-key";
+/// Options of a connection with a [`KEY`]. Nothing of this host's configuration applies, and nothing is asked.
+const ISOLATED_OPTIONS: &str = "-Fnone -oBatchMode=yes -oIdentitiesOnly=yes -oIdentityAgent=none -oCheckHostIP=no \
+    -oStrictHostKeyChecking=yes -oUpdateHostKeys=no -oGlobalKnownHostsFile=/dev/null -oHostKeyAlias=repository";
 /// Options of all connections. With the second one, `ssh` also ends if this process was killed and the server is gone.
 const OPTIONS: [&str; 2] = ["-oConnectTimeout=20", "-oServerAliveInterval=30"];
 /// Error of a program of OpenSSH that cannot be started.
 const NOT_INSTALLED: &str = "cannot run ssh; install an OpenSSH client";
 
 /// `[USER@]HOST:PATH`, or `//[USER@]HOST[:PORT]/PATH`. A relative path starts in the home directory.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Address {
-    /// Destination for `ssh`.
+    /// `[USER@]HOST`.
     destination: String,
+    port: Option<u16>,
     path: String,
 }
 
@@ -57,22 +69,61 @@ impl FromStr for Address {
             Some(url) => url.split_once('/').context(EXPECTED)?,
             None => text.split_once(':').context(EXPECTED)?,
         };
-        ensure!(!host.is_empty() && !host.starts_with('-') && !path.is_empty(), EXPECTED);
-        let scheme = if text.starts_with("//") { "ssh://" } else { "" };
-        Ok(Self { destination: format!("{scheme}{host}"), path: path.trim_end_matches('/').to_owned() })
+
+        // `ssh` can pass user and host to a shell, for example in a ProxyCommand.
+        let is_plain = host.chars().all(|it| it.is_ascii_alphanumeric() || "-_.+@:[]".contains(it));
+        let is_option = host.split('@').any(|part| part.starts_with('-'));
+        ensure!(!host.is_empty() && is_plain && !is_option && !path.is_empty(), EXPECTED);
+
+        let (host, port) = match host.rsplit_once(':').filter(|(_, port)| !port.contains(']')) {
+            Some((host, port)) => (host, Some(port.parse().context(EXPECTED)?)),
+            None => (host, None),
+        };
+        Ok(Self {
+            destination: host.replace(['[', ']'], ""),
+            port,
+            path: path.trim_end_matches('/').to_owned(),
+        })
+    }
+}
+
+impl Address {
+    /// Returns the last arguments of `ssh`. Its own URLs cannot have an IPv6 address.
+    fn arguments(&self) -> Vec<String> {
+        let port = self.port.map(|port| format!("-p{port}"));
+        port.into_iter().chain(["--".to_owned(), self.destination.clone()]).collect()
     }
 }
 
 // === impl Sftp ===
 
 impl Sftp {
-    pub fn connect(address: &Address) -> Result<Self> {
+    pub fn connect(address: &Address, credentials: &Credentials) -> Result<Self> {
+        let Some(key) = credentials.get(KEY) else { return Self::start(address, &[]) };
+        let host_keys =
+            credentials.get(HOST_KEYS).with_context(|| format!("the credentials lack {HOST_KEYS}"))?;
+
+        // The files exist only until the login has ended.
+        let directory = tempfile::tempdir()?;
+        let key_file = directory.path().join("key");
+        let hosts_file = directory.path().join("known_hosts");
+        hostfile::write(&key_file, format!("{key}\n").as_bytes(), Access::Owner, Durability::Unsynced)?;
+        let hosts = String::from_iter(host_keys.lines().map(|line| format!("repository {line}\n")));
+        std::fs::write(&hosts_file, hosts)?;
+
+        let mut options = Vec::from_iter(ISOLATED_OPTIONS.split(' ').map(str::to_owned));
+        options.push(format!("-i{}", key_file.display()));
+        options.push(format!("-oUserKnownHostsFile=\"{}\"", hosts_file.display()));
+        Self::start(address, &options)
+    }
+
+    fn start(address: &Address, options: &[String]) -> Result<Self> {
         let runtime = Handle::current();
-        let Address { destination, path } = address;
+        let arguments = address.arguments();
         let log = tempfile::NamedTempFile::new()?;
         let mut command = Command::new("ssh");
-        command.args(OPTIONS).arg("-E").arg(log.path());
-        command.args(["-s", "--", destination, "sftp"]).stdin(Stdio::piped()).stdout(Stdio::piped());
+        command.args(options).args(OPTIONS).arg("-E").arg(log.path());
+        command.arg("-s").args(&arguments).arg("sftp").stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut ssh = command.kill_on_drop(true).spawn().context(NOT_INSTALLED)?;
 
         let (output, input) = ssh.stdout.take().zip(ssh.stdin.take()).context("ssh has no pipes")?;
@@ -84,12 +135,12 @@ impl Sftp {
             }
         });
         match session {
-            Some(Ok(session)) => Ok(Self { session, root: path.clone(), runtime, _ssh: ssh }),
+            Some(Ok(session)) => Ok(Self { session, root: address.path.clone(), runtime, _ssh: ssh }),
             Some(Err(Error::Timeout)) => bail!(TIMED_OUT),
             Some(Err(_)) | None => {
                 let log = std::fs::read_to_string(log.path())?;
                 let reason = log.lines().last().unwrap_or("no SFTP session").trim_end_matches(['.', '\r']);
-                bail!("cannot connect: {reason}; check that `ssh {destination}` works")
+                bail!("cannot connect: {reason}; check that `ssh {}` works", arguments.join(" "))
             }
         }
     }

@@ -55,14 +55,14 @@ fn restore_backup(arguments: BackupRestoreArgs) -> anyhow::Result<()> {
     println!("orlop server --data-dir {}", arguments.data_dir.display());
     let has_images =
         |it: &backup::Backup| !it.manifest.images.is_empty() || !it.manifest.failed_images.is_empty();
-    if let (Some((_, backup)), Some(location)) = (stored, &arguments.source.repository)
+    if let Some((_, backup)) = stored
         && (has_images(&backup) || !backup.manifest.volumes.is_empty())
     {
         let data = if has_images(&backup) { "volumes and images" } else { "volumes" };
         eprintln!(
             "when the nodes are ready, restore the {data}:\n  \
-             orlop backup restore-volumes --repository {location} --key-file {} --backup {}",
-            arguments.source.key_file.display(),
+             orlop backup restore-volumes{} --backup {}",
+            arguments.source.repository.flags(),
             backup.id
         );
     }

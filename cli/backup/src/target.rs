@@ -1,0 +1,98 @@
+//! Location, key and credentials of a repository, and the recovery file that has them.
+
+use std::str::FromStr;
+
+use anyhow::{Context as _, Result};
+
+use crate::storage::{Credentials, Location};
+
+const REPOSITORY: &str = "repository";
+const KEY: &str = "key";
+const HEADER: &str = "\
+# Recovery file of an Orlop cluster. Keep it outside the cluster, for example in a password manager.
+# The backups cannot be read without it. Whoever has it can read and delete them, and take over the cluster.
+#
+# Restore the cluster on new hosts:
+#   orlop backup restore-cluster --recovery-file FILE USER@HOST...
+#
+# The key is the password for restic:
+#   sed -n 's/^key: //p' FILE > backup.key
+#   restic --repo REPOSITORY --password-file backup.key snapshots
+
+";
+
+/// All that is needed to open a repository. It has no `Debug`, so that no log shows it.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Target {
+    /// Location of the repository.
+    pub location: Location,
+    /// Password of the repository: the text of a key file.
+    pub key: String,
+    /// Credentials for the storage. Without any, those of the environment and of the user's `ssh` apply.
+    pub credentials: Credentials,
+}
+
+impl Target {
+    /// Returns a target without credentials of its own.
+    pub fn new(location: Location, key: String) -> Self {
+        Self { location, key, credentials: Credentials::new() }
+    }
+
+    /// Returns the text of its recovery file: comments, and lines `NAME: VALUE`. A name is repeated for each line of its
+    /// value.
+    pub fn recovery_file(&self) -> String {
+        let location = self.location.to_string();
+        let credentials = self.credentials.iter().map(|(name, value)| (name.as_str(), value));
+
+        let mut text = HEADER.to_owned();
+        for (name, value) in [(REPOSITORY, &location), (KEY, &self.key)].into_iter().chain(credentials) {
+            text.extend(value.lines().map(|line| format!("{name}: {line}\n")));
+        }
+        text
+    }
+}
+
+impl FromStr for Target {
+    type Err = anyhow::Error;
+
+    /// Parses a recovery file. Errors do not quote the key or the credentials.
+    fn from_str(text: &str) -> Result<Self> {
+        let mut values = Credentials::new();
+        for (index, line) in text.lines().map(str::trim).enumerate() {
+            if line.is_empty() || line.starts_with('#') {
+                continue;
+            }
+            let (name, value) =
+                line.split_once(':').with_context(|| format!("line {} is not NAME: VALUE", index + 1))?;
+            let append = |lines: &mut String| lines.extend(["\n", value.trim()]);
+            values.entry(name.to_owned()).and_modify(append).or_insert_with(|| value.trim().to_owned());
+        }
+
+        let location = values.remove(REPOSITORY).context("it names no repository")?.parse()?;
+        let key = values.remove(KEY).context("it has no key")?;
+        Ok(Self { location, key, credentials: values })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn recovery_file_outlasts_other_line_ends_and_indentation() {
+        let mut target = Target::new("sftp:me@host:/srv".parse().unwrap(), "ab".repeat(32));
+        target.credentials.insert("ssh-key".to_owned(), "-----BEGIN\na: b\n\n-----END".to_owned());
+
+        let text = target.recovery_file();
+        assert!(text.contains("\nrepository: sftp:me@host:/srv\nkey: abab"), "{text}");
+        assert!(text.parse::<Target>().unwrap() == target);
+        assert!(text.replace('\n', "\r\n  ").parse::<Target>().unwrap() == target);
+    }
+
+    #[test]
+    fn errors_do_not_quote_the_file() {
+        let error = |text: &str| text.parse::<Target>().err().unwrap().to_string();
+        assert_eq!(error("abab"), "line 1 is not NAME: VALUE");
+        assert_eq!(error("key: abab"), "it names no repository");
+    }
+}
