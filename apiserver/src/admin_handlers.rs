@@ -52,7 +52,12 @@ impl ServerState {
         caller: &AuthenticatedUser,
     ) -> Response<ServerBody> {
         if request.info.path == api_admin::BACKUP && request.info.method == Method::POST {
-            return match self.backup(request).await {
+            let body = if request.info.param(api_admin::backup_command::ARGUMENT).is_some() {
+                Box::pin(self.run_backup_command(request, caller)).await
+            } else {
+                self.backup(request).await
+            };
+            return match body {
                 Ok(body) => Response::new(body),
                 Err(error) => error.into_http(),
             };

@@ -27,6 +27,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::aggregator_client::AggregatorClients;
 use crate::audit_log::{AuditLog, AuditOptions};
+use crate::backup_runner::BackupRunner;
 use crate::connection::{self, ConnectionAcceptor, HttpBuilders};
 use crate::conversion_cache::ConversionCache;
 use crate::denial_log::DenialLog;
@@ -90,6 +91,8 @@ pub struct ServerOptions {
     pub needs_node_leases: bool,
     /// Directory for the binaries of upgrades; `None` if the server takes none.
     pub binaries_dir: Option<std::path::PathBuf>,
+    /// Starts subcommands of `orlop backup`; `None` if the server runs none.
+    pub backup_runner: Option<BackupRunner>,
     /// Settings of the image registry.
     pub registry: registry::Options,
 }
@@ -147,6 +150,7 @@ impl ServerOptions {
             audit: None,
             needs_node_leases: false,
             binaries_dir: None,
+            backup_runner: None,
             registry: registry::Options::default(),
         }
     }
@@ -174,14 +178,11 @@ impl Server {
             audit,
             needs_node_leases,
             binaries_dir,
+            backup_runner,
             registry,
         } = options;
         let oidc = Arc::new(OidcAuthenticator::new(issuers)?);
-        let listeners = listen.into_iter().map(bind).collect::<Result<Vec<_>, _>>()?;
-        let addresses: Vec<SocketAddr> = listeners.iter().filter_map(|l| l.local_addr().ok()).collect();
-        if config.advertise.is_empty() {
-            config.advertise = advertised_addresses(&addresses);
-        }
+        let (listeners, addresses) = bind_all(listen, &mut config)?;
         tls_names.push(peer_tls::member_name(store.leadership().borrow().member));
         let tls = Arc::new(TlsConfig::new(ca.clone(), certificate_names(&config, &addresses, tls_names))?);
 
@@ -221,6 +222,7 @@ impl Server {
             write_locks: KeyedMutex::default(),
             openapi: OpenApiCache::default(),
             binaries_dir,
+            backup_runner,
             rollout: Default::default(),
             stop: stop.clone(),
             tasks: tasks.clone(),
@@ -319,6 +321,19 @@ impl Drop for Server {
     fn drop(&mut self) {
         self.state.stop.cancel();
     }
+}
+
+/// Returns the listeners and their addresses. These are advertised unless `config` has others.
+fn bind_all(
+    listen: Vec<SocketAddr>,
+    config: &mut ApiServerConfig,
+) -> Result<(Vec<TcpListener>, Vec<SocketAddr>), StartError> {
+    let listeners = listen.into_iter().map(bind).collect::<Result<Vec<_>, _>>()?;
+    let addresses: Vec<SocketAddr> = listeners.iter().filter_map(|l| l.local_addr().ok()).collect();
+    if config.advertise.is_empty() {
+        config.advertise = advertised_addresses(&addresses);
+    }
+    Ok((listeners, addresses))
 }
 
 async fn wait_for_quorum(store: &Store) -> Result<(), StartError> {

@@ -15,6 +15,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::aggregator_client::AggregatorClients;
 use crate::audit_log::{AuditLog, RequestAudit};
+use crate::backup_runner::BackupRunner;
 use crate::conversion_cache::ConversionCache;
 use crate::denial_log::DenialLog;
 use crate::flow_control::FlowController;
@@ -90,6 +91,7 @@ pub(crate) struct ServerState {
     pub(crate) write_locks: KeyedMutex,
     pub(crate) openapi: OpenApiCache,
     pub(crate) binaries_dir: Option<std::path::PathBuf>,
+    pub(crate) backup_runner: Option<BackupRunner>,
     pub(crate) rollout: RolloutCache,
     pub(crate) stop: CancellationToken,
     pub(crate) tasks: TaskTracker,

@@ -41,7 +41,7 @@ enum MemberCommand {
     Recover(server::restore::commands::MemberRecoverArgs),
 }
 
-/// Create, inspect and restore cluster backups
+/// Enable, create, inspect and restore cluster backups
 #[derive(Args, Debug)]
 pub struct BackupArgs {
     #[command(subcommand)]

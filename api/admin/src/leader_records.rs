@@ -2,6 +2,8 @@
 //!
 //! Each one is JSON in a ConfigMap of the namespace `kube-system`, and exists only while its feature is used.
 
+use std::collections::BTreeMap;
+
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -11,6 +13,8 @@ pub const NAMESPACE: &str = "kube-system";
 pub const KEY: &str = "status";
 /// Name of the ConfigMap with the [`BackupRecord`].
 pub const BACKUPS: &str = "orlop-backups";
+/// Name of the ConfigMap with the [`BackupChecks`]. Unlike the other records, all servers write it.
+pub const BACKUP_CHECKS: &str = "orlop-backup-checks";
 /// Name of the ConfigMap with the Lease names of the components that the elected server does not run.
 pub const STANDALONE_COMPONENTS: &str = "orlop-standalone-components";
 
@@ -29,10 +33,10 @@ pub struct BackupRecord {
     pub server: String,
     /// Cron schedule, in UTC.
     pub schedule: String,
-    /// Value of `--backup-repository`. Earlier releases leave it empty.
+    /// Location of the repository. Earlier releases leave it empty.
     #[serde(default)]
     pub repository: String,
-    /// Value of `--backup-key-file`: a path on the server. Earlier releases leave it empty.
+    /// Value of `--backup-key-file`: a path on the server. Empty after `orlop backup enable`, and in earlier releases.
     #[serde(default)]
     pub key_file: String,
     /// Time since which the schedule applies.
@@ -45,6 +49,25 @@ pub struct BackupRecord {
     pub last_success: Option<Timestamp>,
     /// Error of the last backup, if it has failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+}
+
+/// Results of the servers' attempts to use a repository, by their member IDs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BackupChecks {
+    /// Errors with the settings that are in use.
+    pub failures: BTreeMap<u64, String>,
+    /// Results with the settings that `orlop backup enable` proposes.
+    pub candidates: BTreeMap<u64, CandidateResult>,
+}
+
+/// Result of one server with proposed settings.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CandidateResult {
+    /// ID of the settings.
+    pub id: u64,
+    /// Error, if it cannot use them.
     pub error: Option<String>,
 }
 
@@ -71,17 +94,23 @@ impl BackupRecord {
         }
     }
 
-    /// Returns the record after a successful backup by hand; `None` if that changes nothing. It ends a failure only if
-    /// it has used the repository and the key file of the schedule.
+    /// Returns whether the schedule is that of `orlop backup enable`, and not that of a server's flags.
+    pub fn is_from_secret(&self) -> bool {
+        !self.repository.is_empty() && self.key_file.is_empty()
+    }
+
+    /// Returns the record after a successful backup by hand; `None` if that changes nothing. It ends a failure, or is the
+    /// first success, only if it has used the repository and the key file of the schedule.
     pub fn after_manual_backup(self, repository: &str, key_file: &str, now: Timestamp) -> Option<Self> {
-        let is_resolved = self.error.is_some() && self.repository == repository && self.key_file == key_file;
+        let is_needed = self.error.is_some() || self.last_success.is_none();
+        let is_resolved = is_needed && self.repository == repository && self.key_file == key_file;
         is_resolved.then_some(Self { error: None, last_success: Some(now), ..self })
     }
 
-    /// Returns the record after the election of a server without a schedule. The record of another server stays, so
-    /// that the backups are reported as overdue if only some servers have the flags.
+    /// Returns the record after the election of a server without a schedule. The record of another server's flags stays,
+    /// so that the backups are reported as overdue if only some servers have them.
     pub fn without_schedule(self, server: &str) -> Option<Self> {
-        (self.server != server).then_some(Self { running_since: None, ..self })
+        (self.server != server && !self.is_from_secret()).then_some(Self { running_since: None, ..self })
     }
 }
 
@@ -101,6 +130,8 @@ mod tests {
         );
         assert_eq!(BackupRecord::resumed(Some(second.clone()), "b_2", "@hourly", at(40)).since, at(40));
         assert_eq!(second.clone().without_schedule("c_3").as_ref(), Some(&second));
+        let from_secret = BackupRecord { repository: "/backups".to_owned(), ..second.clone() };
+        assert_eq!(from_secret.without_schedule("c_3"), None);
         assert_eq!(second.without_schedule("b_2"), None);
     }
 

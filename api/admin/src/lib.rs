@@ -5,6 +5,7 @@
 //!
 //! The modules have what else servers, agents and commands must agree on. So only servers link the API server.
 
+pub mod backup_command;
 pub mod bootstrap_token;
 pub mod certificates;
 pub mod data_dir;
@@ -32,7 +33,7 @@ pub const KEYRING: &str = "/orlop/v1/keyring";
 /// Makes all nodes replace their WireGuard keys.
 pub const ROTATE_WIREGUARD_KEYS: &str = "/orlop/v1/network/rotate";
 
-/// Backup of the whole cluster, encrypted with a key from the request.
+/// Backup of the whole cluster, encrypted with a key from the request. See also [`backup_command`].
 pub const BACKUP: &str = "/orlop/v1/backup";
 
 /// Group of machines that authenticate with a join token for nodes.

@@ -1,9 +1,12 @@
 //! `orlop backup`: creates, inspects and restores encrypted backups of a cluster.
 
 mod contents;
+mod enable;
 mod maintenance;
+mod on_server;
 mod repository;
 mod retention;
+pub mod settings;
 mod source;
 mod to_repository;
 
@@ -26,7 +29,10 @@ use rand::Rng as _;
 use store_core::membership::Member;
 
 pub use self::contents::BackupContents;
+use self::enable::EnableArgs;
+pub use self::enable::is_enabled;
 use self::maintenance::{CheckArgs, DeleteArgs, ListArgs};
+pub use self::on_server::ServerCommand;
 use self::repository::{RestoreNamespaceArgs, RestoreVolumesArgs};
 use self::retention::RetentionArgs;
 pub use self::source::{RepositoryArgs, TARGET_VARIABLE};
@@ -39,6 +45,13 @@ use kubectl::{RunningCommand, tabwriter};
 /// Subcommands of `orlop backup` that need no data directory.
 #[derive(Subcommand, Debug)]
 pub enum BackupCommand {
+    /// Turn scheduled backups on, or change their settings. Creates a backup, and writes the recovery file
+    ///
+    /// Each server tries the repository first. Backups of the last 24 hours stay, and one for each of 7 days, 4 weeks and
+    /// 6 months. A --keep-* flag changes only its own number; --keep sets the numbers without a flag to 0.
+    Enable(EnableArgs),
+    /// Turn scheduled backups off. The repository and its key stay
+    Disable(GlobalArgs),
     /// Create an encrypted backup of the running cluster
     Create(BackupCreateArgs),
     /// List the backups in a repository
@@ -103,10 +116,38 @@ pub struct InspectArgs {
     connection: GlobalArgs,
 }
 
+impl BackupCommand {
+    /// Returns the flags of the connection if a server runs the command: it is one of these, and names no repository.
+    fn for_server(&self) -> Option<&GlobalArgs> {
+        let (source, connection) = match self {
+            Self::Enable(_) | Self::Disable(_) => return None,
+            Self::Create(it) => (&it.source, &it.connection),
+            Self::List(it) | Self::Verify(it) => (&it.source, &it.connection),
+            Self::Check(it) => (&it.source, &it.connection),
+            Self::Delete(it) => (&it.source, &it.connection),
+            Self::Inspect(it) => (&it.source.repository, &it.connection),
+            Self::RestoreVolumes(it) => (&it.common.source, &it.common.connection),
+            Self::RestoreNamespace(it) => (&it.common.source, &it.common.connection),
+        };
+        (!source.is_given()).then_some(connection)
+    }
+
+    /// Returns whether it changes nothing, or only adds a backup.
+    fn only_reads_or_backs_up(&self) -> bool {
+        matches!(self, Self::List(_) | Self::Verify(_) | Self::Inspect(_))
+            || matches!(self, Self::Create(it) if it.retention.retention().is_none())
+    }
+}
+
 /// Runs `orlop backup`.
 pub fn run(command: &BackupCommand) -> RunningCommand<'_> {
     Box::pin(async move {
+        if let Some(connection) = command.for_server().filter(|_| !on_server::is_on_server()) {
+            return on_server::forward(connection).await;
+        }
         match command {
+            BackupCommand::Enable(arguments) => enable::enable(arguments).await,
+            BackupCommand::Disable(connection) => enable::disable(connection).await,
             BackupCommand::Create(arguments) => create(arguments).await,
             BackupCommand::List(arguments) => blocking(arguments, maintenance::list).await,
             BackupCommand::Check(arguments) => blocking(arguments, maintenance::check).await,

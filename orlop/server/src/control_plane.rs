@@ -123,13 +123,13 @@ impl ControlPlane {
             manifests,
             backups,
         } = options;
-        let backups = backups.backups(&layout.kubeconfig())?;
         let load_balancer = services.load_balancer.options(&networks)?;
 
         check_store_not_lost(&layout)?;
         let ca = Arc::new(CertificateAuthority::load_or_create(&layout.pki())?);
         let (InitialCluster::New { name, .. } | InitialCluster::Join { name, .. }) = &start;
         let identity = format!("{name}_{member}");
+        let backups = backups.commands(name, member, layout.kubeconfig());
         let store = open_store(&layout, &ca, member, start, member_addresses).await?;
         if let Some(discovery) = discovery {
             tokio::spawn(discovery.run(store.clone()));
@@ -145,14 +145,13 @@ impl ControlPlane {
         server_options.tls_names = [tls_names, vec![url.ip().to_string()]].concat();
         set_networks(&mut server_options, &networks)?;
         server_options.config.allowed_external_ips = services.allow_external_ips;
-        server_options.config.component_roles = controller_roles();
         tolerations.apply(&mut server_options.config);
-        server_options.limits = connection_limits();
         server_options.issuers = issuers;
         server_options.audit = audit;
         server_options.needs_node_leases = disabled.disable_controller;
         server_options.binaries_dir = Some(upgrade::binaries_dir(layout.root()));
-        set_image_grace_period(&mut server_options)?;
+        server_options.backup_runner = Some(backups.runner());
+        set_options_without_flags(&mut server_options)?;
 
         let server = Server::start(server_options).await?;
         upgrade::check_cluster_version(apiserver::cluster_version(&store.snapshot()))?;
@@ -238,6 +237,12 @@ fn spawn_components(
         drop(guard);
     });
     (task, ended)
+}
+
+fn set_options_without_flags(options: &mut apiserver::ServerOptions) -> Result<()> {
+    options.config.component_roles = controller_roles();
+    options.limits = connection_limits();
+    set_image_grace_period(options)
 }
 
 fn set_image_grace_period(options: &mut apiserver::ServerOptions) -> Result<()> {

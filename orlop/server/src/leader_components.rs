@@ -29,6 +29,8 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tracing::error;
 
+use crate::backup_checks;
+use crate::backup_commands::BackupCommands;
 use crate::backup_metrics;
 use crate::informers::shared_informers;
 use crate::leader_election::ElectedRunner;
@@ -83,8 +85,8 @@ pub struct LeaderComponents {
     pub scheduling: SchedulingArgs,
     /// Directory with manifests to apply.
     pub manifests: PathBuf,
-    /// Scheduled backups, if any.
-    pub backups: Option<ScheduledBackups>,
+    /// Starts backups, and the checks of their repository.
+    pub backups: BackupCommands,
 }
 
 /// The cluster's CA, as the issuer of the built-in signers.
@@ -116,6 +118,10 @@ impl LeaderComponents {
     /// Takes part in the leader election, and runs the components while this server is elected. Returns when `stopping`
     /// is cancelled, or as soon as a component exits unexpectedly.
     pub async fn run(self, stopping: CancellationToken) {
+        // Unlike the components, this runs on each server.
+        let checks = backup_checks::run(self.backups.clone(), self.status_writer());
+        tokio::spawn(stopping.clone().run_until_cancelled_owned(checks));
+
         let candidate = ElectedRunner {
             client: self.client(User::authenticated(MANAGER, &[])),
             lease: SERVER_LEASE,
@@ -153,33 +159,33 @@ impl LeaderComponents {
             let term = term.clone();
             let service_account_client =
                 move |name: &str| this.client(User::service_account("kube-system", name)).with_fencing(&term);
-            spawn_controllers(&mut running, settings, service_account_client, informers, shutdown);
+            spawn_controllers(&mut running, settings, service_account_client, informers.clone(), shutdown);
         }
         let administrator = User::authenticated(MANIFEST_APPLIER, &["system:masters".to_owned()]);
         let client = self.client(administrator).with_fencing(term);
         let manifests = ManifestApplier::new(self.manifests.clone(), &client);
         running.spawn(manifests.run(shutdown.clone()));
-        let client = self
-            .client(User::authenticated(STATUS_WRITER, &["system:masters".to_owned()]))
-            .with_fencing(term);
-        if let Some(backups) = self.backups.clone() {
-            running.spawn(backups.run(client.clone(), self.identity.clone(), shutdown.clone()));
-        }
+        let client = self.status_writer().with_fencing(term);
+        let backups = ScheduledBackups {
+            commands: self.backups.clone(),
+            client: client.clone(),
+            identity: self.identity.clone(),
+        };
+        running.spawn(backups.run(informers, shutdown.clone()));
         let disabled = [
             (self.disabled.disable_scheduler, SCHEDULER_LEASE),
             (self.disabled.disable_controller, CONTROLLER_LEASE),
         ];
         let standalone =
             disabled.iter().filter(|(is_disabled, _)| *is_disabled).map(|(_, lease)| (*lease).to_owned());
-        let publish = record_writer::publish(
-            client,
-            self.identity.clone(),
-            standalone.collect(),
-            self.backups.is_some(),
-        );
+        let publish = record_writer::publish(client, standalone.collect());
         // Not in `running`, where a task that ends is a failed component.
         tokio::spawn(shutdown.clone().run_until_cancelled_owned(publish));
         Ok(running)
+    }
+
+    fn status_writer(&self) -> Client {
+        self.client(User::authenticated(STATUS_WRITER, &["system:masters".to_owned()]))
     }
 
     fn client(&self, user: User) -> Client {

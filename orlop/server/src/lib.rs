@@ -4,6 +4,8 @@
 //! controllers as separate processes ([`standalone`]).
 
 pub mod audit;
+mod backup_checks;
+pub mod backup_commands;
 mod backup_metrics;
 pub mod control_plane;
 mod informers;

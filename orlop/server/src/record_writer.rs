@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::Result;
 use api_admin::leader_records::{self, KEY, NAMESPACE};
 use client::Client;
+use client::core::writes::Precondition;
 use client::params::DeleteOptions;
 use k8s_openapi::api::core::v1::ConfigMap;
 use serde::Serialize;
@@ -15,32 +16,29 @@ const ATTEMPTS: u32 = 5;
 /// Delay between the attempts.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
-/// Publishes the Leases of the components that run as separate processes, and that `server` has no backup schedule.
-pub async fn publish(client: Client, server: String, standalone: Vec<String>, has_backups: bool) {
+/// Publishes the Leases of the components that run as separate processes.
+pub async fn publish(client: Client, standalone: Vec<String>) {
     let standalone = Some(standalone).filter(|leases| !leases.is_empty());
     update(&client, leader_records::STANDALONE_COMPONENTS, |_| standalone.clone()).await;
-    if !has_backups {
-        let change = |record: Option<leader_records::BackupRecord>| record?.without_schedule(&server);
-        update(&client, leader_records::BACKUPS, change).await;
-    }
 }
 
 /// Replaces a record by the result of `change`; `None` deletes it. Writes nothing if it stays the same. A failure is only
-/// logged, because it must not stop the work that the record describes.
+/// logged, because it must not stop the work that the record describes. Returns whether it has succeeded.
 pub async fn update<T: Serialize + DeserializeOwned>(
     client: &Client,
     name: &str,
     change: impl Fn(Option<T>) -> Option<T>,
-) {
+) -> bool {
     for attempt in 1..=ATTEMPTS {
         match try_update(client, name, &change).await {
-            Ok(()) => return,
+            Ok(()) => return true,
             Err(error) if attempt == ATTEMPTS => {
                 tracing::warn!("cannot update the ConfigMap {name}: {error:#}")
             }
             Err(_) => tokio::time::sleep(RETRY_DELAY).await,
         }
     }
+    false
 }
 
 async fn try_update<T: Serialize + DeserializeOwned>(
@@ -58,7 +56,11 @@ async fn try_update<T: Serialize + DeserializeOwned>(
         return Ok(());
     }
     let Some(text) = after else {
-        return Ok(client.delete::<ConfigMap>(Some(NAMESPACE), name, &DeleteOptions::default()).await?);
+        // Another server may have added to the record meanwhile.
+        let resource_version = existing.and_then(|map| map.metadata.resource_version);
+        let precondition = Precondition { resource_version, ..Precondition::default() };
+        let options = DeleteOptions { precondition, ..DeleteOptions::default() };
+        return Ok(client.delete::<ConfigMap>(Some(NAMESPACE), name, &options).await?);
     };
     let data = Some([(KEY.to_owned(), text)].into());
     if let Some(existing) = existing {

@@ -1,34 +1,28 @@
 //! Creates backups on a schedule, on the server that is the leader.
-//!
-//! Each backup is a process of `orlop backup create`, so that its memory is freed afterwards, and a failure cannot affect
-//! the server.
 
-use std::ffi::OsString;
 use std::num::NonZeroUsize;
-use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
+use admin::backup::settings::{ACTIVE, DEFAULT_SCHEDULE, Settings};
 use api::cron::Schedule;
 use api::flag_duration::parse_duration;
+use api_admin::leader_records::{self, BackupRecord};
 use backup::Location;
 use clap::Args;
-use client::Client;
 use client::core::clock::StepDetector;
 use client::core::event_correlator::{EventInfo, EventType};
 use client::event_recorder::EventRecorder;
+use client::{Client, InformerFactory};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use k8s_openapi::api::core::v1::ObjectReference;
 use serde::{Deserialize, Serialize};
 use serde_with::{As, DisplayFromStr};
-use tokio::process::Command;
 use tokio_util::sync::CancellationToken;
 
+use crate::backup_commands::{BackupCommands, SecretKey, Source};
 use crate::{backup_metrics, record_writer};
-use admin::backup_key;
-use api_admin::leader_records::{self, BackupRecord};
 
 /// Interval at which the wall clock is read: timers do not follow it when it is set, or while the host is suspended.
 const CLOCK_INTERVAL: Duration = Duration::from_secs(1);
@@ -39,7 +33,8 @@ const MAX_DURATION: Duration = Duration::from_secs(24 * 3600);
 #[derive(Args, Clone, Debug, Default, Serialize, Deserialize)]
 #[command(next_help_heading = "Scheduled backups")]
 pub struct ScheduledBackupArgs {
-    /// Repository for backups of objects, local volumes and images: DIRECTORY, sftp:USER@HOST:PATH or s3:ENDPOINT/BUCKET
+    /// Repository for backups of objects, local volumes and images: DIRECTORY, sftp:USER@HOST:PATH or s3:ENDPOINT/BUCKET.
+    /// The settings of `orlop backup enable` take precedence
     #[arg(long, value_name = "LOCATION", requires = "backup_key_file")]
     #[serde(with = "As::<Option<DisplayFromStr>>")]
     backup_repository: Option<Location>,
@@ -47,7 +42,7 @@ pub struct ScheduledBackupArgs {
     #[arg(long, value_name = "FILE", requires = "backup_repository")]
     backup_key_file: Option<PathBuf>,
     /// Times of the backups in UTC, like the schedule of a CronJob
-    #[arg(long, value_name = "CRON", default_value = "0 */6 * * *", requires = "backup_repository")]
+    #[arg(long, value_name = "CRON", default_value = DEFAULT_SCHEDULE, requires = "backup_repository")]
     backup_schedule: String,
     /// Number of backups to keep
     #[arg(long, value_name = "N", default_value = "28", requires = "backup_repository")]
@@ -57,51 +52,51 @@ pub struct ScheduledBackupArgs {
     backup_freeze_timeout: Duration,
 }
 
-/// Schedule and command of the backups.
-#[derive(Clone)]
-pub struct ScheduledBackups {
-    schedule: Schedule,
-    /// Value of `--backup-schedule`.
-    schedule_text: String,
-    /// Value of `--backup-repository`.
-    repository: String,
-    /// Value of `--backup-key-file`.
-    key_file: String,
-    /// Arguments of `orlop backup create`.
-    arguments: Vec<OsString>,
+/// Schedule of the elected server.
+pub(crate) struct ScheduledBackups {
+    /// Starts the backups.
+    pub commands: BackupCommands,
+    /// Client for the record and the events.
+    pub client: Client,
+    /// Holder identity of this server.
+    pub identity: String,
+}
+
+/// Waits for the next time of a schedule. After a step forward of the clock, one backup is due for all missed times.
+async fn next_time(schedule: &str) {
+    // An invalid schedule is never due, which `orlop status` reports.
+    let Ok(schedule) = Schedule::parse(schedule) else { return std::future::pending().await };
+    let next = || schedule.next(Timestamp::now(), &TimeZone::UTC).unwrap_or(Timestamp::MAX);
+    let mut due = next();
+    let mut detector = StepDetector::default();
+    while Timestamp::now() < due {
+        if detector.observe(client::clock::now()).is_some_and(|step| step.size.is_negative()) {
+            due = next();
+        }
+        tokio::time::sleep(CLOCK_INTERVAL).await;
+    }
 }
 
 // === impl ScheduledBackupArgs ===
 
 impl ScheduledBackupArgs {
-    /// Returns the backups of the cluster that `kubeconfig` refers to; `None` if there are none.
-    ///
-    /// # Errors
-    /// When the schedule or the key file is invalid.
-    pub fn backups(&self, kubeconfig: &Path) -> Result<Option<ScheduledBackups>> {
-        let (Some(repository), Some(key_file), Some(keep)) =
-            (&self.backup_repository, &self.backup_key_file, self.backup_keep)
-        else {
-            return Ok(None);
+    /// Returns what starts the backup commands of a server. It reads no file, so that nothing keeps the server from
+    /// starting.
+    pub(crate) fn commands(&self, server: &str, member: u64, kubeconfig: PathBuf) -> BackupCommands {
+        BackupCommands { server: server.to_owned(), member, kubeconfig, flags: self.source() }
+    }
+
+    fn source(&self) -> Option<Source> {
+        let settings = Settings {
+            id: 0,
+            recovery_file: String::new(),
+            schedule: self.backup_schedule.clone(),
+            retention: self.backup_keep?.into(),
+            freeze_timeout: self.backup_freeze_timeout,
+            is_disabled: false,
         };
-        let schedule = Schedule::parse(&self.backup_schedule).context("invalid --backup-schedule")?;
-        backup_key::read(key_file).context("create the key and a first backup with `orlop backup create`")?;
-        let arguments = vec![
-            format!("--repository={repository}").into(),
-            format!("--keep={keep}").into(),
-            format!("--freeze-timeout={}ms", self.backup_freeze_timeout.as_millis()).into(),
-            "--key-file".into(),
-            key_file.into(),
-            "--kubeconfig".into(),
-            kubeconfig.into(),
-        ];
-        Ok(Some(ScheduledBackups {
-            schedule,
-            schedule_text: self.backup_schedule.clone(),
-            repository: repository.to_string(),
-            key_file: key_file.display().to_string(),
-            arguments,
-        }))
+        let key_file = Some(self.backup_key_file.as_ref()?.display().to_string());
+        Some(Source { settings, repository: self.backup_repository.as_ref()?.to_string(), key_file })
     }
 }
 
@@ -109,9 +104,70 @@ impl ScheduledBackupArgs {
 
 impl ScheduledBackups {
     /// Creates backups until `shutdown`, and records an event in the namespace `kube-system` for each. The
-    /// [`BackupRecord`] has the last result. `server` is the holder identity of this server.
-    pub async fn run(self, client: Client, server: String, shutdown: CancellationToken) {
-        let recorder = EventRecorder::new(&client, "backup", None);
+    /// [`BackupRecord`] has the last result.
+    pub async fn run(self, informers: InformerFactory, shutdown: CancellationToken) {
+        shutdown.run_until_cancelled(self.follow_settings(&informers)).await;
+        backup_metrics::clear_schedule();
+    }
+
+    async fn follow_settings(&self, informers: &InformerFactory) {
+        let mut stored = SecretKey::new(informers, ACTIVE);
+        loop {
+            let value = stored.value().await;
+            match self.commands.source(value.as_deref()) {
+                Ok(Some(source)) if !source.settings.is_disabled => {
+                    self.follow_schedule(&source, &mut stored, value.as_deref()).await;
+                    backup_metrics::clear_schedule();
+                }
+                Ok(disabled) => {
+                    let change = |record: Option<BackupRecord>| {
+                        record.filter(|_| disabled.is_none())?.without_schedule(&self.identity)
+                    };
+                    record_writer::update(&self.client, leader_records::BACKUPS, change).await;
+                }
+                // The check of each server reports it.
+                Err(_) => {}
+            }
+            stored.changed(value.as_deref()).await;
+        }
+    }
+
+    /// Creates backups until the Secret no longer has `value`. A backup that has started is completed.
+    async fn follow_schedule(&self, source: &Source, stored: &mut SecretKey, value: Option<&[u8]>) {
+        let recorder = EventRecorder::new(&self.client, "backup", None);
+        self.update_record(source, |_| {}).await;
+        loop {
+            tokio::select! {
+                biased;
+                () = stored.changed(value) => return,
+                () = next_time(&source.settings.schedule) => recorder.record(self.create(source).await),
+            }
+        }
+    }
+
+    /// Creates a backup, records its result, and returns its event.
+    async fn create(&self, source: &Source) -> EventInfo {
+        self.update_record(source, |record| record.running_since = Some(Timestamp::now())).await;
+        let arguments = [vec!["create".to_owned()], source.settings.retention.flags()].concat();
+        let result = self.commands.run(source, &arguments, MAX_DURATION).await;
+        self.update_record(source, |record| {
+            record.error = result.as_ref().err().map(|error| format!("{error:#}"));
+            if result.is_ok() {
+                record.last_success = Some(Timestamp::now());
+            }
+        })
+        .await;
+
+        let (kind, reason, message) = match result {
+            Ok(messages) => {
+                let summary = messages.lines().rev().find(|line| line.starts_with("backup "));
+                (EventType::Normal, "BackupCreated", summary.unwrap_or_default().to_owned())
+            }
+            Err(error) => {
+                tracing::error!("the scheduled backup has failed: {error:#}");
+                (EventType::Warning, "BackupFailed", format!("{error:#}"))
+            }
+        };
         let regarding = ObjectReference {
             api_version: Some("v1".to_owned()),
             kind: Some("Namespace".to_owned()),
@@ -119,76 +175,24 @@ impl ScheduledBackups {
             namespace: Some("kube-system".to_owned()),
             ..ObjectReference::default()
         };
-        let backups = async {
-            self.update_record(&client, &server, |_| {}).await;
-            loop {
-                self.next_time().await;
-                self.update_record(&client, &server, |record| record.running_since = Some(Timestamp::now()))
-                    .await;
-                let result = self.create().await;
-                self.update_record(&client, &server, |record| {
-                    record.error = result.as_ref().err().map(|error| format!("{error:#}"));
-                    if result.is_ok() {
-                        record.last_success = Some(Timestamp::now());
-                    }
-                })
-                .await;
-                let (kind, reason, message) = match result {
-                    Ok(summary) => (EventType::Normal, "BackupCreated", summary),
-                    Err(error) => {
-                        tracing::error!("the scheduled backup has failed: {error:#}");
-                        (EventType::Warning, "BackupFailed", format!("{error:#}"))
-                    }
-                };
-                let regarding = regarding.clone();
-                let reason = reason.to_owned();
-                recorder.record(EventInfo { regarding, kind, reason, action: String::new(), message });
-            }
-        };
-        shutdown.run_until_cancelled(backups).await;
-        backup_metrics::clear_schedule();
+        EventInfo { regarding, kind, reason: reason.to_owned(), action: String::new(), message }
     }
 
     /// Writes the record with this server's schedule, no backup in progress, and then `change`.
-    async fn update_record(&self, client: &Client, server: &str, change: impl Fn(&mut BackupRecord)) {
+    async fn update_record(&self, source: &Source, change: impl Fn(&mut BackupRecord)) {
         let next = |previous: Option<BackupRecord>| {
-            let mut record = BackupRecord::resumed(previous, server, &self.schedule_text, Timestamp::now());
-            record.repository.clone_from(&self.repository);
-            record.key_file.clone_from(&self.key_file);
+            // The results with another repository say nothing about this one.
+            let previous =
+                previous.filter(|it| it.repository.is_empty() || it.repository == source.repository);
+            let schedule = &source.settings.schedule;
+            let mut record = BackupRecord::resumed(previous, &self.identity, schedule, Timestamp::now());
+            record.repository.clone_from(&source.repository);
+            record.key_file = source.key_file.clone().unwrap_or_default();
             change(&mut record);
             backup_metrics::set_schedule(&record);
             Some(record)
         };
-        record_writer::update(client, leader_records::BACKUPS, next).await;
-    }
-
-    /// Waits for the next time of the schedule. After a step forward of the clock, one backup is due for all missed times.
-    async fn next_time(&self) {
-        let next = || self.schedule.next(Timestamp::now(), &TimeZone::UTC).unwrap_or(Timestamp::MAX);
-        let mut due = next();
-        let mut detector = StepDetector::default();
-        while Timestamp::now() < due {
-            if detector.observe(client::clock::now()).is_some_and(|step| step.size.is_negative()) {
-                due = next();
-            }
-            tokio::time::sleep(CLOCK_INTERVAL).await;
-        }
-    }
-
-    /// Creates a backup, and returns its summary.
-    async fn create(&self) -> Result<String> {
-        let mut command = Command::new("/proc/self/exe");
-        command.arg0("orlop").args(["backup", "create", "--require-repository"]).args(&self.arguments);
-        let output =
-            tokio::time::timeout(MAX_DURATION, command.stdin(Stdio::null()).kill_on_drop(true).output());
-        let output = output.await.context("the backup was stopped after 24 hours")??;
-        let messages = String::from_utf8_lossy(&output.stderr);
-        let line = |prefix: &str| messages.lines().rev().find(|line| line.starts_with(prefix));
-        match line("error: ") {
-            _ if output.status.success() => Ok(line("backup ").unwrap_or_default().to_owned()),
-            Some(error) => bail!("{}", error.trim_start_matches("error: ")),
-            None => bail!("`orlop backup create` has ended with {}", output.status),
-        }
+        record_writer::update(&self.client, leader_records::BACKUPS, next).await;
     }
 }
 
@@ -204,32 +208,47 @@ mod tests {
         scheduled: ScheduledBackupArgs,
     }
 
-    #[test]
-    fn flags_give_the_schedule_and_the_command() {
-        let folder = tempfile::tempdir().expect("folder");
-        let key = folder.path().join("key");
-        backup_key::write(&key, [7; 32]).expect("key");
-        let key = key.to_str().expect("path");
-        let given = Line::parse_from([
+    fn commands() -> BackupCommands {
+        let line = Line::parse_from([
             "up",
             "--backup-repository=/backups",
-            "--backup-key-file",
-            key,
+            "--backup-key-file=/missing",
             "--backup-schedule=5 4 * * *",
             "--backup-keep=3",
             "--backup-freeze-timeout=2s",
         ]);
-        let backups = given.scheduled.backups(Path::new("admin")).expect("valid flags").expect("backups");
-        assert_eq!(backups.schedule, Schedule::parse("5 4 * * *").expect("schedule"));
-        let expected = [
-            "--repository=/backups",
-            "--keep=3",
-            "--freeze-timeout=2000ms",
-            "--key-file",
-            key,
-            "--kubeconfig",
-            "admin",
-        ];
-        assert_eq!(backups.arguments, expected.map(OsString::from));
+        line.scheduled.commands("a", 1, "admin".into())
+    }
+
+    /// Returns the arguments of the process for a scheduled backup.
+    fn arguments(source: &Source) -> String {
+        let given = [vec!["create".to_owned()], source.settings.retention.flags()].concat();
+        let command = commands().command(source, &given);
+        Vec::from_iter(command.as_std().get_args().map(|it| it.to_string_lossy())).join(" ")
+    }
+
+    #[test]
+    fn flags_give_the_schedule_and_the_command() {
+        let source = commands().source(None).unwrap().unwrap();
+        assert_eq!(source.settings.schedule, "5 4 * * *");
+        assert_eq!(
+            arguments(&source),
+            "backup create --repository=/backups --key-file=/missing --require-repository --freeze-timeout=2000ms --keep=3"
+        );
+    }
+
+    #[test]
+    fn secret_replaces_the_flags_and_never_uses_the_credentials_of_the_server() {
+        let source = |recovery_file: &str| {
+            let settings = commands().flags.unwrap().settings;
+            let settings = Settings { recovery_file: recovery_file.to_owned(), ..settings };
+            commands().source(Some(&serde_json::to_vec(&settings).unwrap()))
+        };
+        let stored = source("repository: sftp:me@host:/a\nkey: secret\nssh-key: secret").unwrap().unwrap();
+        assert_eq!(stored.repository, "sftp:me@host:/a");
+        assert_eq!(arguments(&stored), "backup create --require-repository --freeze-timeout=2000ms --keep=3");
+
+        assert!(source("repository: sftp:me@host:/a\nkey: secret").is_err());
+        assert!(commands().source(Some(b"{}")).is_err());
     }
 }

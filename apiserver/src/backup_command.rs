@@ -1,0 +1,50 @@
+//! Passes the requests of [`api_admin::backup_command`] to the part of the server that starts processes.
+
+use api_admin::backup_command::{ARGUMENT, SECRET};
+use api_admin::leader_records::NAMESPACE;
+use apiserver_core::authz::{self, AuthzAttributes};
+use apiserver_core::errors::{self, ApiError};
+use apiserver_core::{ClusterState, ParsedRequest, storage_keys};
+use bytes::Bytes;
+use futures::StreamExt as _;
+use http_body_util::StreamBody;
+use hyper::body::Frame;
+
+use crate::backup_runner::BackupCall;
+use crate::response_body::{BodyError, ServerBody};
+use crate::server_state::{AuthenticatedUser, ServerState};
+
+impl ServerState {
+    /// Handles an authorized request.
+    pub(crate) async fn run_backup_command(
+        &self,
+        request: &ParsedRequest,
+        caller: &AuthenticatedUser,
+    ) -> Result<ServerBody, ApiError> {
+        let runner = self.backup_runner.as_ref().ok_or_else(errors::no_such_path)?;
+        let snapshot = self.latest().await?;
+        let derived = self.derived.load();
+        let config = self.config.load();
+        let cluster = ClusterState { snapshot: &snapshot, derived: &derived, config: &config };
+        let everything = AuthzAttributes {
+            verb: "*",
+            is_resource: true,
+            group: "*",
+            resource: "*",
+            ..AuthzAttributes::default()
+        };
+
+        let arguments = request.info.query.iter().filter(|(name, _)| name == ARGUMENT);
+        let secret = snapshot.get(&storage_keys::object("", "secrets", NAMESPACE, SECRET));
+        let call = BackupCall {
+            arguments: arguments.map(|(_, value)| value.clone()).collect(),
+            body: request.body.clone(),
+            secret: secret.map(|stored| stored.value()),
+            has_all_permissions: authz::authorize(&cluster, &caller.user, &everything).allowed(),
+        };
+
+        let lines = runner(call).map_err(|status| ApiError::from(*status))?;
+        let frames = lines.map(|line| Ok::<_, BodyError>(Frame::data(Bytes::from(line))));
+        Ok(ServerBody::stream(StreamBody::new(frames.take_until(self.stop.clone().cancelled_owned()))))
+    }
+}
