@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use api::cron::Schedule;
 use api::time::{self, human_duration};
-use api_admin::leader_records::{self, BackupRecord};
+use api_admin::leader_records::{self, BackupChecks, BackupRecord};
 use api_admin::restore::{RESTORING, RestoreLock};
 use api_typed::anonymous_volume::ANONYMOUS_LABEL;
 use api_typed::app::APP_LABEL;
@@ -32,6 +32,8 @@ const LONG_RUN_TIME: SignedDuration = SignedDuration::from_hours(1);
 const MAX_AGE: SignedDuration = SignedDuration::from_hours(7 * 24);
 /// Maximum number of claims whose backups a finding about their node lists.
 const MAX_LISTED_CLAIMS: usize = 5;
+/// Command that turns the backups on.
+const ENABLE: &str = "orlop backup enable --repository LOCATION";
 
 /// Record of the scheduled backups; `None` if there is no schedule.
 struct Record(Result<Option<BackupRecord>, Unreadable>);
@@ -43,9 +45,12 @@ struct ScheduleProblem(Option<Finding>);
 pub fn check_schedule(cx: &Context<'_>) -> Vec<Finding> {
     let problem = cx.cached("", || {
         ScheduleProblem(match &read_record(cx).0 {
-            Ok(Some(record)) => failure(cx, record).or_else(|| delay(cx, record)),
+            Ok(Some(record)) => {
+                failure(cx, record).or_else(|| failed_check(cx)).or_else(|| delay(cx, record))
+            }
+            Ok(None) => failed_check(cx),
             // The answer names a permission that is missing.
-            Ok(None) | Err(Unreadable::Forbidden(_)) => None,
+            Err(Unreadable::Forbidden(_)) => None,
             Err(error) => {
                 Some(Finding { reason: "BackupUnknown".to_owned(), ..error.finding(schedule_id()) })
             }
@@ -76,9 +81,29 @@ fn failure(cx: &Context<'_>, record: &BackupRecord) -> Option<Finding> {
         return Some(finding.because(causes));
     }
 
-    let summary = "remove the cause, and create a backup on a server; its success ends this problem";
-    let command = format!("orlop backup create --require-repository {}", repository_flags(cx));
+    let place = if record.is_from_secret() { "" } else { " on a server" };
+    let summary = format!("remove the cause, and create a backup{place}; its success ends this problem");
+    let command = format!("orlop backup create --require-repository{}", repository_flags(cx));
     Some(finding.fix(Fix::guess(summary).command(command)))
+}
+
+/// Returns the finding that servers cannot use the repository.
+fn failed_check(cx: &Context<'_>) -> Option<Finding> {
+    // The answer names a record that cannot be read, and another check reports that the servers are unknown.
+    let Ok(Some(checks)) = cx.record::<BackupChecks>(leader_records::BACKUP_CHECKS) else { return None };
+    let Ok(plane) = cx.control_plane() else { return None };
+    let failures = plane.members.reachable().filter_map(|member| {
+        Some(format!("on the server {}: {}", member.name, checks.failures.get(&member.id)?))
+    });
+    let failures = Vec::from_iter(failures);
+
+    let (first, others) = failures.split_first()?;
+    let mut finding =
+        Finding::broken("BackupRepositoryUnusable", schedule_id(), format!("cannot work {first}"));
+    finding.evidence.extend(others.iter().cloned());
+    let finding = finding.fix(Fix::guess("remove the cause; each server tries again within 5 minutes"));
+    let change = Fix::guess("to change the repository or its credentials, enable the backups again");
+    Some(finding.fix(change.command(ENABLE)))
 }
 
 /// Returns why the claims that the last backup has not read have no data to read; nothing unless that is so for all.
@@ -108,8 +133,15 @@ fn delay(cx: &Context<'_>, record: &BackupRecord) -> Option<Finding> {
     }
 
     let Some(due) = next_time(record, last) else {
-        let message = format!("is never due: no time matches {:?}", record.schedule);
-        let fix = Fix::guess("correct --backup-schedule on all servers, and restart them");
+        let message = match api::cron::check(&record.schedule) {
+            Ok(()) => format!("is never due: no time matches {:?}", record.schedule),
+            Err(error) => format!("is never due: {:?} is invalid: {error}", record.schedule),
+        };
+        let fix = if record.is_from_secret() {
+            Fix::guess("correct the schedule").command("orlop backup enable --schedule CRON")
+        } else {
+            Fix::guess("correct --backup-schedule on all servers, and restart them")
+        };
         return Some(Finding::broken("BackupNeverDue", schedule_id(), message).fix(fix));
     };
     let is_waiting = record.running_since.is_some_and(|start| cx.age(start) <= LONG_RUN_TIME);
@@ -127,6 +159,12 @@ fn delay(cx: &Context<'_>, record: &BackupRecord) -> Option<Finding> {
         return Some(finding.evidence("the previous one is still in progress").fix(fix));
     }
 
+    if record.is_from_secret() {
+        return Some(
+            finding.fix(Fix::guess("check all servers, and create a backup").command("orlop backup enable")),
+        );
+    }
+
     let summary =
         "check that all servers have --backup-repository; if backups were turned off, delete their record";
     let command =
@@ -134,7 +172,7 @@ fn delay(cx: &Context<'_>, record: &BackupRecord) -> Option<Finding> {
     Some(finding.fix(Fix::guess(summary).command(command)))
 }
 
-/// Returns the first time of the schedule after `after`. Servers do not start with an invalid schedule.
+/// Returns the first time of the schedule after `after`. An invalid schedule has none.
 fn next_time(record: &BackupRecord, after: Timestamp) -> Option<Timestamp> {
     let Ok(schedule) = Schedule::parse(&record.schedule) else { return None };
     schedule.next(after, &TimeZone::UTC)
@@ -185,12 +223,12 @@ pub(super) fn of_claim(cx: &Context<'_>, claim: &PersistentVolumeClaim, is_local
     // A schedule that works reaches the claim by itself, unless a backup has tried and has never read it.
     let has_no_schedule = matches!(record.0, Ok(None));
     let is_reported = has_no_schedule || (has_failed && (last_good.is_none() || record.0.is_err()));
-    let summary = if has_failed {
-        "remove the cause, and create a backup"
+    let create = if has_failed {
+        let command = format!("orlop backup create{}", repository_flags(cx));
+        Fix::guess("remove the cause, and create a backup").command(command)
     } else {
-        "create a backup; for a schedule, start the servers with --backup-repository"
+        Fix::guess("turn scheduled backups on").command(ENABLE)
     };
-    let create = Fix::guess(summary).command(format!("orlop backup create {}", repository_flags(cx)));
     is_reported.then(|| finding.fix(create).fix(exclude(claim, "if its data needs no backup")))
 }
 
@@ -223,14 +261,15 @@ fn describe(cx: &Context<'_>, claim: &PersistentVolumeClaim) -> String {
     }
 }
 
-/// Returns the flags that select the repository. Without a schedule, only the user knows their values.
+/// Returns the flags that select the repository, each after a space. Without a schedule, only the user knows their values.
 fn repository_flags(cx: &Context<'_>) -> String {
     let record = read_record(cx);
     match &record.0 {
+        Ok(Some(record)) if record.is_from_secret() => String::new(),
         Ok(Some(record)) if !record.repository.is_empty() => {
-            format!("--repository {} --key-file {}", quote(&record.repository), quote(&record.key_file))
+            format!(" --repository {} --key-file {}", quote(&record.repository), quote(&record.key_file))
         }
-        _ => "--repository LOCATION --key-file FILE".to_owned(),
+        _ => " --repository LOCATION --key-file FILE".to_owned(),
     }
 }
 
@@ -254,7 +293,7 @@ pub(super) fn with_restore(
 
     // The command fails for a claim that is not in the backup. If none is known to be, the user may know better: the
     // objects in a backup are older than its result.
-    let mut command = format!("orlop backup restore-volumes{nodes} {}", repository_flags(cx));
+    let mut command = format!("orlop backup restore-volumes{nodes}{}", repository_flags(cx));
     let unsaved: Vec<_> =
         claims.iter().filter(|claim| last_good(claim).is_none() && !backup::is_excluded(claim)).collect();
     if unsaved.len() < claims.len() {
@@ -283,7 +322,7 @@ pub fn amend_namespace(cx: &Context<'_>, id: &ObjectId, findings: &mut Vec<Findi
 
     let name = quote(&id.name);
     let repeat = Fix::guess("if the restore was interrupted, repeat it").command(format!(
-        "orlop backup restore-namespace {name} --backup {} {}",
+        "orlop backup restore-namespace {name} --backup {}{}",
         quote(&lock.backup),
         repository_flags(cx)
     ));
