@@ -5,6 +5,7 @@
 // These macros do not escape control characters. Use `print_line` and `report!`.
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
+mod backup_hint;
 mod builds;
 mod cluster;
 mod command;

@@ -20,7 +20,7 @@ use crate::project::FIELD_MANAGER;
 use crate::record::{self, Record};
 use crate::source::{Content, Selection};
 use crate::watch::Watcher;
-use crate::{follow, from_compose, from_manifests, plan, review, revision};
+use crate::{backup_hint, follow, from_compose, from_manifests, plan, review, revision};
 
 /// A command that deploys.
 struct Command<'a> {
@@ -169,6 +169,7 @@ impl Command<'_> {
         self.written.get_or_init(|| deployment.target.argument());
         let app = revision::write(&deployment, &change, &draft.secrets).await?;
         record::store_copy(&deployment.target, Some(&deployment.record)).await;
+        backup_hint::print(&deployment.target.client, deployment.state.app.as_ref(), &app, flags).await;
         Ok(Some((deployment.target, app)))
     }
 
