@@ -191,9 +191,9 @@ impl Running {
     fn into_lines(self) -> BoxStream<'static, String> {
         Box::pin(futures::stream::unfold(Some(self), |running| async move {
             let mut running = running?;
+            let next = tokio::time::timeout(KEEPALIVE_INTERVAL, running.next());
             // Error ignored: a command may be silent for long.
-            let output =
-                tokio::time::timeout(KEEPALIVE_INTERVAL, running.next()).await.unwrap_or(Output::Keepalive);
+            let output = next.await.unwrap_or(Output::Keepalive);
             let rest = (!matches!(output, Output::Exit(_))).then_some(running);
             Some((format!("{}\n", serde_json::json!(output)), rest))
         }))
