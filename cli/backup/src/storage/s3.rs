@@ -1,4 +1,4 @@
-//! Repository in a bucket of an S3-compatible service. The credentials come from the environment, as in restic.
+//! Repository in a bucket of an S3-compatible service. Credentials have the names of the environment variables that restic reads.
 
 use std::ops::Range;
 use std::str::FromStr;
@@ -10,9 +10,17 @@ use http::{Method, StatusCode, header};
 use rusty_s3::actions::ListObjectsV2;
 use rusty_s3::{Bucket, Credentials, S3Action, UrlStyle};
 use tokio::runtime::Handle;
+use tokio::time::timeout;
 use url::Url;
 
 use super::Storage;
+use super::timeout::{TIMEOUT, is_timeout, transfer_time};
+
+pub(super) const KEY_ID: &str = "AWS_ACCESS_KEY_ID";
+const SECRET_KEY: &str = "AWS_SECRET_ACCESS_KEY";
+const SESSION_TOKEN: &str = "AWS_SESSION_TOKEN";
+const REGION: &str = "AWS_DEFAULT_REGION";
+const NO_CREDENTIALS: &str = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
 
 const SIGNATURE_LIFETIME: Duration = Duration::from_secs(6 * 3600);
 /// Time limit for one request. It allows a pack of 64 MiB at 1 Mbit/s.
@@ -20,9 +28,11 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Number of retries after network errors and server errors. The delay starts at one second, and doubles.
 const RETRIES: u32 = 4;
+/// Number of attempts that may time out. They share [`TIMEOUT`].
+const SILENT_ATTEMPTS: u32 = 2;
 
 /// `[http://|https://]HOST[:PORT]/BUCKET[/PREFIX]`.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Address {
     endpoint: Url,
     bucket: String,
@@ -37,6 +47,32 @@ pub(super) struct S3 {
     credentials: Credentials,
     client: reqwest::Client,
     runtime: Handle,
+}
+
+fn from_environment() -> super::Credentials {
+    let variable = |name: &str| Some((name.to_owned(), std::env::var(name).ok()?.trim().to_owned()));
+    let variables = [KEY_ID, SECRET_KEY, SESSION_TOKEN, REGION].into_iter().filter_map(variable);
+    variables.filter(|(_, value)| !value.is_empty()).collect()
+}
+
+/// Returns the credentials of the environment, or else the `known` ones.
+pub(super) fn credentials_for_servers(
+    known: super::Credentials,
+    report: fn(&str),
+) -> Result<super::Credentials> {
+    let given = from_environment();
+    if !given.contains_key(KEY_ID) && known.contains_key(KEY_ID) {
+        return Ok(known);
+    }
+
+    ensure!(given.contains_key(KEY_ID) && given.contains_key(SECRET_KEY), NO_CREDENTIALS);
+    report("using the credentials in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY");
+    if given.contains_key(SESSION_TOKEN) {
+        report(
+            "warning: credentials with AWS_SESSION_TOKEN expire; then backups fail, and the recovery file does not work",
+        );
+    }
+    Ok(given)
 }
 
 /// Returns the body of a successful response, or an error with the explanation of the service.
@@ -71,12 +107,17 @@ impl FromStr for Address {
 // === impl S3 ===
 
 impl S3 {
-    pub fn new(address: &Address) -> Result<Self> {
+    pub fn new(address: &Address, given: &super::Credentials) -> Result<Self> {
         let Address { endpoint, bucket, prefix } = address.clone();
-        let credentials =
-            Credentials::from_env().context("set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")?;
+        let mut values = if given.contains_key(KEY_ID) { given.clone() } else { from_environment() };
+        let (id, secret) = values.remove(KEY_ID).zip(values.remove(SECRET_KEY)).context(NO_CREDENTIALS)?;
+        let credentials = match values.remove(SESSION_TOKEN) {
+            Some(token) => Credentials::new_with_token(id, secret, token),
+            None => Credentials::new(id, secret),
+        };
+
         let in_host = endpoint.domain().and_then(|it| it.strip_prefix("s3.")?.strip_suffix(".amazonaws.com"));
-        let region = std::env::var("AWS_DEFAULT_REGION").unwrap_or(in_host.unwrap_or("us-east-1").to_owned());
+        let region = values.remove(REGION).unwrap_or(in_host.unwrap_or("us-east-1").to_owned());
         let client = hosthttp::builder().timeout(REQUEST_TIMEOUT).connect_timeout(CONNECT_TIMEOUT).build()?;
         let bucket = Bucket::new(endpoint, UrlStyle::Path, bucket, region)?;
         Ok(Self { bucket, prefix, credentials, client, runtime: Handle::current() })
@@ -98,22 +139,39 @@ impl S3 {
     }
 
     fn send(&self, request: reqwest::RequestBuilder) -> Result<(StatusCode, Bytes)> {
+        let request = request.build().map_err(reqwest::Error::without_url)?;
         let mut retries = 0;
+        let mut timeouts = 0;
         loop {
             let attempt = request.try_clone().context("cannot repeat the request")?;
-            let result = self.runtime.block_on(async {
-                let response = attempt.send().await?;
-                Ok((response.status(), response.bytes().await?))
-            });
+            let result = self.runtime.block_on(self.exchange(attempt));
+            timeouts += u32::from(result.as_ref().is_err_and(is_timeout));
+
             let is_final =
                 |status: StatusCode| !status.is_server_error() && status != StatusCode::TOO_MANY_REQUESTS;
-            if retries == RETRIES || result.as_ref().is_ok_and(|(status, _)| is_final(*status)) {
-                // The URL contains the signature.
-                return Ok(result.map_err(reqwest::Error::without_url)?);
+            let is_last = retries == RETRIES || timeouts == SILENT_ATTEMPTS;
+            if is_last || result.as_ref().is_ok_and(|(status, _)| is_final(*status)) {
+                return result;
             }
             std::thread::sleep(Duration::from_secs(1 << retries));
             retries += 1;
         }
+    }
+
+    /// Sends a request once. Errors lack the URL, which contains the signature.
+    async fn exchange(&self, request: reqwest::Request) -> Result<(StatusCode, Bytes)> {
+        let silence = TIMEOUT / SILENT_ATTEMPTS;
+        let sent = request.body().and_then(reqwest::Body::as_bytes).map_or(0, |body| body.len() as u64);
+        let response = timeout(silence + transfer_time(sent), self.client.execute(request)).await?;
+        let mut response = response.map_err(reqwest::Error::without_url)?;
+
+        let mut body = Vec::new();
+        while let Some(chunk) =
+            timeout(silence, response.chunk()).await?.map_err(reqwest::Error::without_url)?
+        {
+            body.extend_from_slice(&chunk);
+        }
+        Ok((response.status(), body.into()))
     }
 }
 
