@@ -82,8 +82,9 @@ impl Client {
         self.execute(&Request::SetAside { volume: volume.clone(), name: name.to_owned() })
     }
 
-    /// Returns the numbers of the replaced files of a volume, the oldest first. A number is about the time of the
-    /// replacement, in seconds since 1970. A node that does not keep replaced files closes the connection.
+    /// Returns the numbers of the replaced and [kept](VolumeId::kept) files of a volume, the oldest first. A number
+    /// is about the time of the replacement, in seconds since 1970. A node that does not keep replaced files closes the
+    /// connection.
     pub fn replaced(&mut self, volume: &VolumeId) -> io::Result<Vec<u64>> {
         match self.call(&Request::ListReplaced(volume.clone()))?.0 {
             Response::Replaced(numbers) => Ok(numbers),

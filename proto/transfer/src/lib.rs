@@ -18,6 +18,9 @@ pub const PROTOCOL: &str = "v1.volumes.local.orlop.dev";
 /// Path of the node agent's API at which a POST request upgrades to the protocol.
 pub const PATH: &str = "/volumes";
 
+/// Part of the name of a kept file, between the name of its volume and its number.
+const KEPT_INFIX: &str = "-kept-";
+
 /// What a volume contains. It is part of the file name, so that the kernel never mounts what a pod has written as a
 /// block device: ext4 is not safe against crafted images.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,6 +59,21 @@ pub struct Listing {
     pub size: Size,
     /// Its root directory and everything below it, sorted by path. A block volume has one file, `device`.
     pub entries: Vec<Entry>,
+}
+
+// === impl VolumeId ===
+
+impl VolumeId {
+    /// Returns the file with the data that this volume had before the restore with a number. Unlike other replaced
+    /// files, a node never deletes it by itself.
+    pub fn kept(&self, number: u64) -> Self {
+        Self { name: format!("{}{KEPT_INFIX}{number}", self.name), ..*self }
+    }
+
+    /// Returns the number of a file, if it is a [kept](Self::kept) one of this volume.
+    pub fn kept_number(&self, file: &str) -> Option<u64> {
+        file.strip_prefix(&self.name)?.strip_prefix(KEPT_INFIX)?.parse().ok()
+    }
 }
 
 // === impl Content ===

@@ -11,7 +11,7 @@ use transfer::message::{Request, Response, receive, send};
 use super::reader::Reader;
 use super::writer::Writer;
 use crate::ext4::Identity;
-use crate::loop_volume::{Freezer, LoopVolume};
+use crate::loop_volume::{self, Freezer, LoopVolume};
 
 /// Node whose volumes are served.
 pub struct Node<'a> {
@@ -92,7 +92,7 @@ impl Session<'_> {
                 self.volume(&volume)?.set_aside(&self.volume(&VolumeId { name, ..volume })?)?;
             }
             Request::ListReplaced(volume) => {
-                return Ok(Some((Response::Replaced(self.volume(&volume)?.replaced()?), Vec::new())));
+                return Ok(Some((Response::Replaced(self.replaced(&volume)?), Vec::new())));
             }
             Request::Recover { volume, number } => {
                 self.volume(&volume)?.recover(number)?;
@@ -156,6 +156,15 @@ impl Session<'_> {
         }
 
         Ok(())
+    }
+
+    /// Returns the numbers of the replaced and kept files of a volume, the oldest first.
+    fn replaced(&self, id: &VolumeId) -> io::Result<Vec<u64>> {
+        let mut numbers = self.volume(id)?.replaced()?;
+        let files = loop_volume::list(self.node.dir)?;
+        numbers.extend(files.iter().filter_map(|file| id.kept_number(file.path().file_stem()?.to_str()?)));
+        numbers.sort_unstable();
+        Ok(numbers)
     }
 
     /// Executes a request without a response. An error discards the new volume.

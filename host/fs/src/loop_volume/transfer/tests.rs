@@ -175,6 +175,9 @@ fn replaced_volume_can_be_recovered() {
         let numbers = client.replaced(&volume).unwrap();
         client.recover(&volume, numbers[0]).unwrap();
         assert_eq!(contents(&mut client, &volume)[1].1, b"newer");
+
+        client.create(&volume.kept(7), SIZE, false).unwrap().commit().unwrap();
+        assert_eq!(client.replaced(&volume).unwrap()[0], 7);
     });
 }
 
