@@ -2,12 +2,15 @@
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use crate::condition::{Condition as _, HasConditions as _};
 use crate::object::Object as _;
 
 /// Annotation of a claim. With the value `true`, backups do not contain its data.
 pub const EXCLUDE: &str = "backup.orlop.dev/exclude";
+/// Annotation of a claim whose data was replaced in place: the number of the last such restore.
+pub const DATA_REPLACED: &str = "backup.orlop.dev/data-replaced";
 /// Type of the condition of a claim. Its `lastProbeTime` is the time of the newest data in a backup.
 pub const BACKED_UP: &str = "BackedUp";
 /// Reason if the last backup could not read the volume, or has failed as a whole.
@@ -29,6 +32,11 @@ pub struct ClaimState {
 /// Returns whether backups leave out the data of a claim.
 pub fn is_excluded(claim: &PersistentVolumeClaim) -> bool {
     claim.annotation(EXCLUDE) == Some("true")
+}
+
+/// Returns a text that changes when a claim is created again, or gets other data from a restore.
+pub fn data_identity(claim: &ObjectMeta) -> String {
+    [claim.uid(), claim.annotation(DATA_REPLACED).unwrap_or_default()].concat()
 }
 
 /// Returns the state in the condition of a claim; `None` if it has none, or is excluded.

@@ -22,8 +22,9 @@ const BACKOFF_LIMIT: i32 = 5;
 /// Length of the digest of a template in [`JobInputs`].
 const DIGEST_LENGTH: usize = 16;
 
-/// What a Job works on: the volumes of itself and of the workloads that it uses, each claim with its uid. A workload
-/// without a volume loses its files with its pods, so it is listed with the digest of its template.
+/// What a Job works on: the volumes of itself and of the workloads that it uses, each claim with its
+/// [identity](crate::backup::data_identity). A workload without a volume loses its files with its pods, so it is listed
+/// with the digest of its template.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct JobInputs(BTreeMap<String, String>);
 

@@ -12,6 +12,7 @@ use api_typed::app::{
     App, AppSpec, JobInputs, JobRuns, ObjectId, Phase, SERVICE_LABEL, Workload, WorkloadKind, entry_digest,
     is_stopped, overlap, stops_first,
 };
+use api_typed::backup::data_identity;
 use api_typed::object::Object as _;
 use command_plan::{Action, Impact, Object, Plan, Step};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
@@ -160,7 +161,7 @@ impl Comparison<'_> {
     fn job_step(&self, job: &Workload, earlier: Option<&Value>) -> Option<Step> {
         // A claim that is created gets a uid that no run has seen.
         let claim_uid = |name: &str| {
-            let uid = self.claim(name).map(|claim| claim.uid().to_owned());
+            let uid = self.claim(name).map(|claim| data_identity(&claim.metadata));
             uid.or_else(|| self.is_missing(name).then(|| "new".to_owned()))
         };
         let inputs = JobInputs::of(job, &self.new, &claim_uid);

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use api_typed::app::{APP_LABEL, APPLIED_DIGEST, App, ObjectId, WorkloadKind};
+use api_typed::backup::DATA_REPLACED;
 use api_typed::object::{Object as _, TypedObject};
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, StatefulSet};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -150,15 +151,17 @@ fn cached<K: TypedObject>(cache: &Cache, key: &Key) -> Live {
 }
 
 fn found(meta: &ObjectMeta) -> Live {
-    let only =
-        |name: &str, value: Option<&str>| value.map(|value| [(name.to_owned(), value.to_owned())].into());
+    let only = |names: &[&str], all: &Option<BTreeMap<String, String>>| {
+        let entries = all.iter().flatten().filter(|(name, _)| names.contains(&name.as_str()));
+        Some(entries.map(|(name, value)| (name.clone(), value.clone())).collect::<BTreeMap<_, _>>())
+    };
     Live::Found(Arc::new(ObjectMeta {
         uid: meta.uid.clone(),
         resource_version: meta.resource_version.clone(),
         deletion_timestamp: meta.deletion_timestamp.clone(),
         owner_references: meta.owner_references.clone(),
-        labels: only(APP_LABEL, meta.label(APP_LABEL)),
-        annotations: only(APPLIED_DIGEST, meta.annotation(APPLIED_DIGEST)),
+        labels: only(&[APP_LABEL], &meta.labels),
+        annotations: only(&[APPLIED_DIGEST, DATA_REPLACED], &meta.annotations),
         ..ObjectMeta::default()
     }))
 }

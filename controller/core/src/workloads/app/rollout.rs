@@ -6,6 +6,7 @@ use api_typed::app::{
     AppStatus, Dependency, JobInputs, JobRuns, ObjectId, SERVICE_LABEL, StartCondition, Workload,
     WorkloadKind, WorkloadState, WorkloadStatus, has_completed, is_stopped,
 };
+use api_typed::backup::data_identity;
 use api_typed::object::Object as _;
 use api_typed::pod::{container_statuses, is_ready};
 use api_typed::time::to_api_time;
@@ -101,7 +102,7 @@ impl<'a> Rollout<'a> {
         plan: &mut Plan,
     ) -> Progress<'a> {
         let claim_uid = |name: &str| match view.live(&ObjectId::new("", "PersistentVolumeClaim", name)) {
-            Live::Found(meta) => meta.uid.clone(),
+            Live::Found(meta) => Some(data_identity(&meta)),
             Live::Absent | Live::Unknown(_) => None,
         };
         let inputs = || JobInputs::of(workload, all, &claim_uid);
