@@ -26,7 +26,7 @@ pub use self::objects::{
     owning_app,
 };
 pub use self::one_shots::{JobInputs, as_job, has_completed};
-pub use self::running::{KeptService, LostRevision};
+pub use self::running::{KeptService, LostRevision, refers_to};
 pub use self::start_order::{Dependency, SpecError, StartCondition, Workload, format_dependencies};
 use crate::custom_resource::impl_custom_resources;
 use crate::pod_failure::FailedPod;

@@ -28,7 +28,8 @@ pub enum Location {
 // === impl Location ===
 
 impl Location {
-    fn of(volume: &Value) -> Option<Self> {
+    /// Returns the place of the files of a pod's volume, unless that is read-only or has no data.
+    pub fn of(volume: &Value) -> Option<Self> {
         let claim = &volume["persistentVolumeClaim"];
         let nfs = &volume["nfs"];
         if claim["readOnly"] == true || nfs["readOnly"] == true {

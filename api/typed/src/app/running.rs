@@ -133,7 +133,7 @@ impl AppSpec {
 }
 
 /// Returns whether a part of an object has a reference with this name.
-pub(super) fn refers_to(value: &Value, name: &str) -> bool {
+pub fn refers_to(value: &Value, name: &str) -> bool {
     match value {
         Value::Object(fields) => {
             ["name", "claimName", "secretName", "serviceAccountName"].iter().any(|field| value[field] == name)

@@ -4,6 +4,7 @@
 pub mod catalog;
 pub mod claim;
 pub mod condition;
+pub mod data_request;
 pub mod image;
 pub mod lock;
 pub mod manifest;
@@ -14,4 +15,5 @@ pub mod namespace;
 pub mod report;
 pub mod retention;
 pub mod selection;
+pub mod switch_steps;
 pub mod volume_file;

@@ -72,7 +72,8 @@ pub fn creation_order<'a>(objects: &'a [StoredObject], namespace: &str) -> Vec<&
     restored
 }
 
-fn remove(object: &mut Value, pointer: &str, keys: &[&str]) {
+/// Removes fields from the part of an object at a JSON pointer, if it has that.
+pub(crate) fn remove(object: &mut Value, pointer: &str, keys: &[&str]) {
     if let Some(Value::Object(map)) = object.pointer_mut(pointer) {
         map.retain(|key, _| !keys.contains(&key.as_str()));
     }

@@ -1,0 +1,220 @@
+//! Selects the objects of a backup that `orlop backup restore-data` restores, under the names that they get.
+
+mod copy;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use api::json::fields::{items, text};
+use api_typed::app::{App, AppSpec, Location, LostRevision, ObjectId, written_locations};
+use api_typed::object::Object as _;
+use k8s_openapi::Resource as _;
+use k8s_openapi::api::apps::v1::ControllerRevision;
+use k8s_openapi::api::core::v1::{Namespace, PersistentVolume};
+use serde::Deserialize as _;
+use serde_json::Value;
+
+use crate::manifest::Manifest;
+use crate::namespace::StoredObject;
+
+/// Claims or an App whose data is restored, and where it goes.
+#[derive(Clone, Debug, Default)]
+pub struct DataRequest {
+    /// Namespace in the backup.
+    pub namespace: String,
+    /// Names of the claims; empty for an App.
+    pub claims: BTreeSet<String>,
+    /// Name of the App.
+    pub app: Option<String>,
+    /// Namespace that gets the data. It can be the same one.
+    pub to_namespace: String,
+    /// Name of the claim that gets the data of the only one.
+    pub to_claim: Option<String>,
+}
+
+/// Objects that a restore brings into one namespace.
+#[derive(Clone, Debug, Default)]
+pub struct Selection {
+    /// Namespace that gets them.
+    pub namespace: String,
+    /// Namespace that they have in the backup.
+    pub source_namespace: String,
+    /// Whether they are all objects of the namespace.
+    pub is_whole: bool,
+    /// The objects, their Namespace and their PersistentVolumes.
+    pub objects: Vec<StoredObject>,
+    /// For the PersistentVolumes of copied claims: the volume of the backup that has their data.
+    pub sources: BTreeMap<String, String>,
+    /// Name of the App that is copied.
+    pub copied_app: Option<String>,
+    /// What the user must know about the result.
+    pub warnings: Vec<String>,
+}
+
+/// Reason why a backup cannot serve a request.
+#[derive(Debug, thiserror::Error)]
+pub enum SelectError {
+    /// The backup lacks this object.
+    #[error("it has no {0}; check the namespace, or choose another backup with --backup")]
+    Missing(String),
+    /// This claim was excluded, not bound, not local or ephemeral, or could not be read.
+    #[error("it has no data of claim {0}; `orlop backup inspect` lists its volumes")]
+    NoData(String),
+    /// This App has nothing to restore in place.
+    #[error("app/{0} has no claims in it; `orlop rollout undo` returns to an earlier release")]
+    NoClaims(String),
+    /// The content of the App is unknown.
+    #[error(transparent)]
+    Revision(#[from] LostRevision),
+    /// An object is invalid.
+    #[error("cannot decode an object")]
+    Decode(#[from] serde_json::Error),
+}
+
+/// Returns the objects for a request. `present` is the App with the requested name in the namespace that gets the data.
+///
+/// # Errors
+/// When the backup lacks what is requested.
+pub fn select(
+    request: &DataRequest,
+    (objects, manifest): (&[StoredObject], &Manifest),
+    present: Option<&App>,
+) -> Result<Selection, SelectError> {
+    let namespace = request.namespace.as_str();
+    let own: Vec<&StoredObject> = objects.iter().filter(|it| it.namespace() == namespace).collect();
+    let missing = |kind: &str, name: &str| SelectError::Missing(format!("{kind} {namespace}/{name}"));
+    let mut selection = Selection {
+        namespace: request.to_namespace.clone(),
+        source_namespace: namespace.to_owned(),
+        ..Selection::default()
+    };
+
+    let mut claims = Vec::new();
+    for name in &request.claims {
+        let claim = own.iter().copied().find(|it| it.is_claim() && it.name() == name);
+        let claim = claim.ok_or_else(|| missing("claim", name))?;
+        if claim.why_left_out().is_some() || !manifest.volumes.contains_key(claim.text("/spec/volumeName")) {
+            return Err(SelectError::NoData(name.clone()));
+        }
+        claims.push(claim);
+    }
+
+    if let Some(name) = &request.app {
+        let stored = own.iter().find(|it| it.is_app() && it.name() == name);
+        let app = App::deserialize(&stored.ok_or_else(|| missing("App", name))?.object)?;
+        let spec = running_spec(&app, &own)?;
+        let is_own =
+            |claim: &str| has_claim(&spec, claim) || present.is_some_and(|it| has_claim(&it.spec, claim));
+        claims.extend(own.iter().copied().filter(|it| it.is_claim() && is_own(it.name())));
+
+        if request.to_namespace != namespace {
+            selection.copied_app = Some(name.clone());
+            if present.is_none() {
+                copy::add_app(&mut selection, name, spec, &own)?;
+            }
+        } else if claims.is_empty() {
+            return Err(SelectError::NoClaims(name.clone()));
+        } else {
+            selection.warnings = what_stays(&app, spec, present);
+        }
+    }
+
+    let stored_namespace = objects.iter().filter(|it| it.is_core(Namespace::KIND) && it.name() == namespace);
+    stored_namespace.for_each(|stored| copy::add_namespace(&mut selection, stored));
+    for claim in claims {
+        let mut volumes = objects.iter().filter(|it| it.is_core(PersistentVolume::KIND));
+        let volume = volumes.find(|it| it.name() == claim.text("/spec/volumeName"));
+        copy::add_claim(&mut selection, claim, volume, request.to_claim.as_deref().unwrap_or(claim.name()));
+    }
+    Ok(selection)
+}
+
+/// Returns whether an App declares or uses a claim.
+pub fn has_claim(spec: &AppSpec, claim: &str) -> bool {
+    spec.entry(&ObjectId::new("", "PersistentVolumeClaim", claim)).is_some()
+        || spec.objects.iter().any(|entry| uses_claim(entry, claim))
+}
+
+/// Returns whether a pod of a workload uses a claim, or would with more replicas.
+pub fn uses_claim(workload: &Value, claim: &str) -> bool {
+    let is_of_replica = |template: &Value| {
+        let prefix =
+            format!("{}-{}-", text(&template["metadata"]["name"]), text(&workload["metadata"]["name"]));
+        claim.strip_prefix(&prefix).is_some_and(|ordinal| ordinal.parse::<u32>().is_ok())
+    };
+    let pod = workload.pointer(pod_spec_pointer(workload)).unwrap_or(&Value::Null);
+    items(&pod["volumes"]).iter().any(|volume| volume["persistentVolumeClaim"]["claimName"] == claim)
+        || items(&workload["spec"]["volumeClaimTemplates"]).iter().any(is_of_replica)
+}
+
+/// Returns where a CronJob, another workload or a pod has the spec of its pods.
+fn pod_spec_pointer(workload: &Value) -> &'static str {
+    let templates = ["/spec/jobTemplate/spec/template/spec", "/spec/template/spec"];
+    templates.into_iter().find(|pointer| workload.pointer(pointer).is_some()).unwrap_or("/spec")
+}
+
+/// Returns the content that an App of a backup was running. After a rollback, that is not its `spec`.
+fn running_spec(app: &App, objects: &[&StoredObject]) -> Result<AppSpec, SelectError> {
+    let Some(status) = app.status.as_ref().filter(|it| !it.revisions.is_empty()) else {
+        return Ok(app.spec.clone());
+    };
+
+    let mut revisions = Vec::new();
+    for stored in objects.iter().filter(|it| it.resource == ControllerRevision::URL_PATH_SEGMENT) {
+        revisions.push(ControllerRevision::deserialize(&stored.object)?);
+    }
+    Ok(app.target_spec(status, &|name| revisions.iter().find(|it| it.name() == name))?)
+}
+
+/// Returns warnings about what does not go back with the claims of an App. `spec` is what the `stored` one was running.
+fn what_stays(stored: &App, mut spec: AppSpec, present: Option<&App>) -> Vec<String> {
+    let name = stored.name();
+    let namespace = stored.namespace();
+    let Some(present) = present else {
+        return vec![format!(
+            "app/{name} does not exist, so only its claims are restored; deploy it to use them"
+        )];
+    };
+
+    let locations = present.spec.objects.iter().flat_map(written_locations);
+    let others: BTreeSet<Location> = locations.filter(|it| !matches!(it, Location::Claim(_))).collect();
+    let mut warnings: Vec<String> = others
+        .iter()
+        .map(|it| format!("app/{name} keeps its files in {it}, which no backup contains"))
+        .collect();
+
+    spec.keep_stops_and_restarts(&present.spec);
+    if stored.spec != present.spec && spec.objects != present.spec.objects {
+        let then = stored.status.as_ref().and_then(|status| status.revision(status.target_revision));
+        let mut revisions = present.status.iter().flat_map(|status| &status.revisions);
+        let advice = match revisions.find(|it| then.is_some_and(|then| then.digest == it.digest)) {
+            Some(it) => {
+                format!("run `orlop rollout undo app/{name} -n {namespace} --to-revision {}`", it.number)
+            }
+            None => "deploy that one again".to_owned(),
+        };
+        warnings.push(format!(
+            "app/{name} has changed since the backup: its data goes back, but its release does not. For the release of \
+             the backup, {advice} afterwards. Any other revision runs the one-shot services again on the restored data"
+        ));
+    }
+    warnings
+}
+
+// === impl DataRequest ===
+
+impl DataRequest {
+    /// Returns the arguments of `orlop` that make this request.
+    pub fn command(&self) -> Vec<String> {
+        let mut words = Vec::from(["backup", "restore-data"].map(str::to_owned));
+        words.extend(self.app.iter().map(|name| format!("app/{name}")));
+        words.extend(self.claims.iter().map(|name| format!("pvc/{name}")));
+        words.extend(["-n".to_owned(), self.namespace.clone()]);
+        if self.to_namespace != self.namespace {
+            words.push(format!("--to-namespace={}", self.to_namespace));
+        }
+        words.extend(self.to_claim.iter().map(|name| format!("--to-claim={name}")));
+        words
+    }
+}
