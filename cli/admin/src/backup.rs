@@ -26,6 +26,7 @@ use store_core::membership::Member;
 
 pub use self::contents::BackupContents;
 use self::maintenance::DeleteArgs;
+use self::repository::restore_data::{self, RestoreDataArgs};
 use self::repository::{RepositoryArgs, RestoreNamespaceArgs, RestoreVolumesArgs};
 use crate::backup_key;
 use crate::{blocking, local_error};
@@ -50,6 +51,8 @@ pub enum BackupCommand {
     RestoreVolumes(RestoreVolumesArgs),
     /// Restore a namespace, its volumes and its images into the running cluster. Objects that exist are not changed
     RestoreNamespace(RestoreNamespaceArgs),
+    /// Give claims or an App the data of a backup, and keep the present data. Or copy them to another claim or namespace
+    RestoreData(RestoreDataArgs),
 }
 
 /// Arguments of `orlop backup create`.
@@ -110,6 +113,7 @@ pub fn run(command: &BackupCommand) -> RunningCommand<'_> {
             BackupCommand::Inspect(arguments) => blocking(arguments, inspect).await,
             BackupCommand::RestoreVolumes(arguments) => repository::restore_volumes(arguments).await,
             BackupCommand::RestoreNamespace(arguments) => repository::restore_namespace(arguments).await,
+            BackupCommand::RestoreData(arguments) => restore_data::run(arguments).await,
         }
     })
 }

@@ -1,5 +1,6 @@
 //! `orlop volume`: moves local volumes between nodes, and recovers their replaced files.
 
+use std::collections::BTreeSet;
 use std::io::Write as _;
 
 use backup::Cluster;
@@ -25,7 +26,7 @@ pub struct VolumeArgs {
 enum VolumeCommand {
     /// Move the volumes of claims to another node. Their pods are deleted, and start again when the data is copied
     Move(VolumeMoveArgs),
-    /// List the files of a volume that a restore or a move has replaced, or use one of them again
+    /// List the files of a volume that a restore or a move has replaced, use one of them again, or delete it
     Recover(VolumeRecoverArgs),
 }
 
@@ -52,11 +53,16 @@ struct VolumeMoveArgs {
 
 #[derive(Args, Clone, Debug)]
 struct VolumeRecoverArgs {
-    /// Name of the PersistentVolumeClaim
-    claim: String,
-    /// Replaced file to use. The present one becomes a replaced file. Default: only list the files
+    /// Names of the PersistentVolumeClaims. All of them get their files together
+    #[arg(required = true, value_name = "CLAIM")]
+    claims: Vec<String>,
+    /// Replaced file to use. The present one becomes a replaced file. For a file that is kept until it is deleted, the pods
+    /// are stopped and start again. Default: only list the files
     #[arg(long, value_name = "NUMBER")]
     file: Option<u64>,
+    /// Delete the file that --file names, instead of using it
+    #[arg(long, requires = "file")]
+    delete: bool,
 }
 
 /// Runs `orlop volume`.
@@ -70,11 +76,7 @@ pub fn run(arguments: &VolumeArgs) -> RunningCommand<'_> {
                 blocking(arguments, move |arguments| move_volumes(&cluster, &namespace, arguments)).await
             }
             VolumeCommand::Recover(arguments) => {
-                blocking(arguments, move |VolumeRecoverArgs { claim, file }| match file {
-                    Some(number) => backup::recover_volume(&cluster, &namespace, &claim, number),
-                    None => list_replaced(&cluster, &namespace, &claim),
-                })
-                .await
+                blocking(arguments, move |arguments| recover(&cluster, &namespace, arguments)).await
             }
         }
     })
@@ -90,13 +92,28 @@ fn move_volumes(cluster: &Cluster, namespace: &str, arguments: VolumeMoveArgs) -
     }
 }
 
+fn recover(cluster: &Cluster, namespace: &str, arguments: VolumeRecoverArgs) -> anyhow::Result<()> {
+    let claims = BTreeSet::from_iter(arguments.claims);
+    match arguments.file {
+        Some(number) if arguments.delete => backup::delete_kept_files(cluster, namespace, &claims, number),
+        Some(number) => backup::recover_volumes(cluster, namespace, &claims, number),
+        None => claims.iter().try_for_each(|claim| list_replaced(cluster, namespace, claim)),
+    }
+}
+
 fn list_replaced(cluster: &Cluster, namespace: &str, claim: &str) -> anyhow::Result<()> {
     let files = backup::replaced_files(cluster, namespace, claim)?;
     anyhow::ensure!(!files.is_empty(), "no node has a replaced file of claim {namespace}/{claim}");
-    let mut text = "FILE\tNODE\tREPLACED\n".to_owned();
+    let mut text = "FILE\tNODE\tREPLACED\tCLAIM\tKEPT\n".to_owned();
     for file in files {
         let time = i64::try_from(file.number).ok().and_then(|it| Timestamp::from_second(it).ok());
-        text.push_str(&format!("{}\t{}\t{}\n", file.number, file.node, time.unwrap_or_default()));
+        let kept = if file.is_kept { "until it is deleted" } else { "for a day if space allows" };
+        text.push_str(&format!(
+            "{}\t{}\t{}\t{claim}\t{kept}\n",
+            file.number,
+            file.node,
+            time.unwrap_or_default()
+        ));
     }
     std::io::stdout().lock().write_all(tabwriter::align(&text, tabwriter::TABLE).as_bytes())?;
     kubectl::report!("nothing was changed; use one of these files with --file");

@@ -24,6 +24,8 @@ use transfer::{Content, PATH, PROTOCOL, VolumeId};
 
 /// Time after which a node that neither sends nor receives is given up. It includes a freeze, and the flush of a volume.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+/// Time limit for the pods of a volume to stop.
+pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// One direction of a connection to a node.
 struct Blocking<T>(T, Handle);
@@ -204,17 +206,23 @@ impl Cluster {
     ) -> Result<()> {
         let is_on_node = |pod: &&Pod| is_selected(node_name(pod));
         for pod in self.pods_using(volume)?.iter().filter(is_on_node) {
-            let options = DeleteOptions {
-                precondition: Precondition::same_uid(pod),
-                grace_period_seconds,
-                ..DeleteOptions::default()
-            };
-            match self.block_on(self.client.delete::<Pod>(Some(pod.namespace()), pod.name(), &options)) {
-                Err(error) if error.is_not_found() || error.is_conflict() => {}
-                Err(error) => return Err(error).with_context(|| format!("cannot delete pod {}", pod.key())),
-                Ok(()) if pod.is_terminating() && grace_period_seconds.is_none() => {}
-                Ok(()) => (self.report)(&format!("deleted pod {}", pod.key())),
-            }
+            self.delete_pod(pod, grace_period_seconds)?;
+        }
+        Ok(())
+    }
+
+    /// Deletes a pod, unless another one has its name by now.
+    pub(crate) fn delete_pod(&self, pod: &Pod, grace_period_seconds: Option<i64>) -> Result<()> {
+        let options = DeleteOptions {
+            precondition: Precondition::same_uid(pod),
+            grace_period_seconds,
+            ..DeleteOptions::default()
+        };
+        match self.block_on(self.client.delete::<Pod>(Some(pod.namespace()), pod.name(), &options)) {
+            Err(error) if error.is_not_found() || error.is_conflict() => {}
+            Err(error) => return Err(error).with_context(|| format!("cannot delete pod {}", pod.key())),
+            Ok(()) if pod.is_terminating() && grace_period_seconds.is_none() => {}
+            Ok(()) => (self.report)(&format!("deleted pod {}", pod.key())),
         }
         Ok(())
     }

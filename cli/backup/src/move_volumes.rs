@@ -19,9 +19,8 @@ use command_plan::Plan;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use transfer::Client;
 
-use crate::cluster::{Cluster, MOVING_FROM, claim_of, id_of};
+use crate::cluster::{Cluster, MOVING_FROM, STOP_TIMEOUT, claim_of, id_of};
 use crate::node_files::{existing_name, renamed, require_replaced_files, summarize};
-use crate::volume_data::STOP_TIMEOUT;
 
 /// Move of some volumes to one node.
 struct Move<'a> {

@@ -1,16 +1,21 @@
-//! Lists and recovers the files of a volume that a restore or a move has replaced.
+//! Lists, recovers and deletes the files of a volume that a restore or a move has replaced.
 
+use std::collections::BTreeSet;
 use std::io::ErrorKind;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use api_typed::local_volume::node_of;
 use api_typed::object::Object as _;
 use api_typed::storage;
 use backup_core::claim::RESTORED_FROM;
+use backup_core::switch_steps::Step;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use serde_json::json;
 
 use crate::cluster::{Cluster, MOVING_FROM, id_of};
+use crate::namespace_lock::{self, restore_lock};
 use crate::node_files::NodeFiles;
+use crate::switch::{self, Switch};
 
 /// Replaced file of a volume.
 #[derive(Clone, Debug)]
@@ -19,6 +24,8 @@ pub struct ReplacedFile {
     pub node: String,
     /// Its number on that node: about the time of its replacement, in seconds since 1970.
     pub number: u64,
+    /// Whether it stays until the user deletes it. Otherwise the node deletes it after a day, or for its space.
+    pub is_kept: bool,
 }
 
 /// Returns the replaced files of the volume of a claim.
@@ -31,7 +38,13 @@ pub fn replaced_files(cluster: &Cluster, namespace: &str, claim: &str) -> Result
     for (node, client) in NodeFiles::new(cluster).clients()? {
         match client.replaced(&id) {
             Ok(numbers) => {
-                files.extend(numbers.into_iter().map(|number| ReplacedFile { node: node.clone(), number }))
+                for number in numbers {
+                    files.push(ReplacedFile {
+                        node: node.clone(),
+                        number,
+                        is_kept: client.exists(&id.kept(number))?,
+                    });
+                }
             }
             Err(error) => {
                 (cluster.report)(&format!("warning: cannot list the replaced files of node {node}: {error}"))
@@ -41,27 +54,118 @@ pub fn replaced_files(cluster: &Cluster, namespace: &str, claim: &str) -> Result
     Ok(files)
 }
 
-/// Makes a replaced file the file of its volume again. The present file on its node becomes a replaced one.
+/// Gives claims the files that the restore with a number has kept, and keeps the present ones. Their pods are stopped for
+/// that. It can be repeated after any failure.
 ///
 /// # Errors
-/// When there is no such file, or a pod uses the volume.
-pub fn recover_volume(cluster: &Cluster, namespace: &str, claim: &str, number: u64) -> Result<()> {
+/// When there is no such file, or the pods do not become ready again.
+pub fn recover_volumes(
+    cluster: &Cluster,
+    namespace: &str,
+    claims: &BTreeSet<String>,
+    number: u64,
+) -> Result<()> {
+    let names: Vec<&str> = claims.iter().map(String::as_str).collect();
+    let command = format!("volume recover {} -n {namespace} --file {number}", names.join(" "));
+    let mut lock =
+        namespace_lock::for_command(cluster, namespace, "", command.split(' ').map(str::to_owned).collect())?;
+
+    let mut switches = Vec::new();
+    for claim in claims {
+        let volume = volume_of(cluster, namespace, claim)?;
+        ensure!(
+            volume.annotation(MOVING_FROM).is_none(),
+            "claim {claim} is being moved; finish or cancel `orlop volume move`"
+        );
+        cluster.require_controllers(&volume)?;
+
+        let switch =
+            Switch { claim: claim.clone(), incoming: id_of(&volume).kept(number), volume, patch: json!({}) };
+        let is_elsewhere =
+            cluster.is_lost(switch.node())? || switch.next_step(cluster, lock.number)? == Step::Write;
+        if is_elsewhere && !lock.has_data {
+            let file = find_file(cluster, namespace, claim, number)?;
+            if !file.is_kept {
+                ensure!(
+                    claims.len() == 1,
+                    "recover the file {number} of claim {claim} with a command of its own"
+                );
+                return recover_expiring(cluster, &switch, &file);
+            }
+
+            // The volume was moved since.
+            let mut source = cluster.connect(&file.node)?;
+            source.copy(&switch.incoming, &mut cluster.connect(switch.node())?, &switch.incoming)?;
+            source.delete(&switch.incoming)?;
+        }
+        switches.push(switch);
+    }
+    switch::require_permissions(cluster, namespace)?;
+
+    // While a node has a connection, `orlop status` knows that the command still runs.
+    let _connection = switches.first().map(|it| cluster.connect(it.node())).transpose()?;
+    switches.iter().try_for_each(|it| forget_source(cluster, &it.volume))?;
+    namespace_lock::set(cluster, namespace, Some(&lock))?;
+    let switched = switch::execute(cluster, namespace, &mut lock, &Vec::from_iter(&switches));
+    switched.map_err(|error| anyhow!("{error:#}; {}", lock.advice(namespace)))?;
+
+    namespace_lock::release_claims(cluster, namespace, &mut lock)?;
+    let ready = switch::wait_until_ready(cluster, namespace, &names, None);
+    namespace_lock::set(cluster, namespace, None)?;
+    ready
+}
+
+/// Deletes the files of claims that the restore with a number has kept.
+///
+/// # Errors
+/// When a claim has no such file, or a restore in the namespace has not finished.
+pub fn delete_kept_files(
+    cluster: &Cluster,
+    namespace: &str,
+    claims: &BTreeSet<String>,
+    number: u64,
+) -> Result<()> {
+    if let Some(lock) = restore_lock(cluster, namespace)? {
+        bail!("a restore in namespace {namespace} has not finished; {}", lock.advice(namespace));
+    }
+
+    let mut files = Vec::new();
+    for claim in claims {
+        let file = find_file(cluster, namespace, claim, number)?;
+        ensure!(
+            file.is_kept,
+            "node {} deletes the file {number} by itself, after a day or for its space",
+            file.node
+        );
+        files.push((claim, file.node, id_of(&volume_of(cluster, namespace, claim)?).kept(number)));
+    }
+    for (claim, node, file) in files {
+        cluster
+            .connect(&node)?
+            .delete(&file)
+            .with_context(|| format!("cannot delete {} on node {node}", file.name))?;
+        (cluster.report)(&format!("deleted file {number} of {namespace}/{claim} on node {node}"));
+    }
+    Ok(())
+}
+
+/// Returns the replaced file of a claim with a number. That on the node of its volume is preferred.
+fn find_file(cluster: &Cluster, namespace: &str, claim: &str, number: u64) -> Result<ReplacedFile> {
     let volume = volume_of(cluster, namespace, claim)?;
-    let mut files = replaced_files(cluster, namespace, claim)?;
-    ensure!(
-        volume.annotation(MOVING_FROM).is_none(),
-        "claim {claim} is being moved; finish or cancel `orlop volume move`"
-    );
-    files.retain(|file| file.number == number);
-    let file = files.iter().find(|file| node_of(&volume) == Some(file.node.as_str())).or(files.first());
-    let node = &file
-        .with_context(|| {
-            format!("no node has the file {number}; `orlop volume recover {claim}` lists the files")
-        })?
-        .node;
-    // The volume will no longer have the data that a restore has written to it, even if this command is interrupted.
-    cluster.annotate::<PersistentVolume>(None, volume.name(), RESTORED_FROM, None)?;
-    match cluster.connect(node)?.recover(&id_of(&volume), number) {
+    let files = replaced_files(cluster, namespace, claim)?.into_iter().filter(|file| file.number == number);
+    files.max_by_key(|file| node_of(&volume) == Some(file.node.as_str())).with_context(|| {
+        format!(
+            "no node has the file {number}; `orlop volume recover {claim} -n {namespace}` lists the files"
+        )
+    })
+}
+
+/// Makes a file that is not kept the file of its volume again. The present file on its node takes its place.
+fn recover_expiring(cluster: &Cluster, switch: &Switch, file: &ReplacedFile) -> Result<()> {
+    let Switch { claim, volume, .. } = switch;
+    let ReplacedFile { node, number, .. } = file;
+    forget_source(cluster, volume)?;
+    match cluster.connect(node)?.recover(&id_of(volume), *number) {
         Err(error) if error.kind() == ErrorKind::ResourceBusy => {
             bail!(
                 "claim {claim} is in use; scale its workload to 0 replicas, and wait until its pods are gone"
@@ -69,13 +173,19 @@ pub fn recover_volume(cluster: &Cluster, namespace: &str, claim: &str, number: u
         }
         result => result.with_context(|| format!("cannot recover file {number} on node {node}"))?,
     }
-    (cluster.report)(&format!("recovered file {number} of {namespace}/{claim} on node {node}"));
-    if node_of(&volume) != Some(node.as_str()) {
+    (cluster.report)(&format!("recovered file {number} of claim {claim} on node {node}"));
+    if node_of(volume) != Some(node.as_str()) {
         (cluster.report)(&format!(
             "the volume is on another node; use the file with `orlop volume move {claim} --to-node {node} --adopt`"
         ));
     }
     Ok(())
+}
+
+/// Records that a volume will no longer have the data that a restore has written to it. This comes first, because
+/// the command can be interrupted.
+fn forget_source(cluster: &Cluster, volume: &PersistentVolume) -> Result<()> {
+    cluster.annotate::<PersistentVolume>(None, volume.name(), RESTORED_FROM, None)
 }
 
 fn volume_of(cluster: &Cluster, namespace: &str, name: &str) -> Result<PersistentVolume> {

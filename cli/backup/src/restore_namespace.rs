@@ -1,62 +1,131 @@
 //! Restores one namespace into a running cluster: `docs/adr/037-restores.md`.
 //!
 //! 1. All checks are made. If a claim cannot get its data, nothing is changed.
-//! 2. The namespace is locked, so that no other client creates these claims, or pods that use them.
-//! 3. The claims get their data, and are unlocked when they are bound to it.
-//! 4. The images are pushed.
-//! 5. The other objects are created, and the lock is removed.
+//! 2. The namespace is locked, so that no other client creates the missing claims, or pods that use them.
+//! 3. Data that replaces a file is written beside it. The missing claims get their data.
+//! 4. The pods of the replaced files stop, all their claims are switched, and the claims are unlocked.
+//! 5. The images are pushed, and the other objects are created.
+//! 6. The lock is removed. A command that replaces data first waits for the pods.
 
 mod claims;
-mod lock;
 mod objects;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use api_admin::restore::RestoreLock;
+use backup_core::data_request::Selection;
 use backup_core::image;
 use backup_core::namespace::{StoredObject, app, creation_order};
 use backup_core::report::{Outcome, Report, Subject};
 use k8s_openapi::Resource as _;
-use k8s_openapi::api::core::v1::Namespace;
+use k8s_openapi::api::core::v1::{Namespace, PersistentVolume, PersistentVolumeClaim};
+use oci::ImageName;
 
 use self::claims::ClaimPlan;
 use self::objects::Objects;
 use crate::image_data::restore_image;
+use crate::namespace_lock;
 use crate::node_files::NodeFiles;
+use crate::switch::{self, Switch};
 use crate::volume_data::Restore;
 
+/// Restore that has passed its checks, and has locked its namespace.
+struct Locked<'a> {
+    restore: &'a Restore<'a>,
+    selection: &'a Selection,
+    created: Objects<'a>,
+    plans: Vec<ClaimPlan<'a>>,
+    lock: RestoreLock,
+    report: Report,
+}
+
 /// Restores a namespace, its images and the data of its local volumes. `objects` are those of the backup: at least the
-/// objects of the namespace, the Namespace and the PersistentVolumes. It can be repeated after any failure.
+/// objects of the namespace, the Namespace and the PersistentVolumes. `is_default` says that the user has not chosen the
+/// backup. It can be repeated after any failure.
 ///
 /// # Errors
 /// When the backup does not have the namespace, another restore of it is unfinished, or it cannot be locked. Objects and
 /// volumes that fail are in the report.
-pub fn restore_namespace(restore: &Restore, objects: &[StoredObject], name: &str) -> Result<Report> {
-    let cluster = restore.cluster;
-    let id = &restore.backup.id;
-    let stored = objects.iter().find(|it| it.is_core(Namespace::KIND) && it.name() == name);
-    let stored = stored.with_context(|| {
-        format!("backup {id} has no namespace {name}; choose an earlier one with --backup")
-    })?;
-    if let Some(lock) = RestoreLock::of(&stored.object) {
-        bail!("backup {id} was made while namespace {name} was being restored; use --backup {}", lock.backup);
+pub fn restore_namespace(
+    restore: &Restore,
+    objects: Vec<StoredObject>,
+    name: &str,
+    is_default: bool,
+) -> Result<Report> {
+    check_backup(restore, &objects, name, is_default)?;
+    let namespace = name.to_owned();
+    let selection = Selection {
+        source_namespace: namespace.clone(),
+        namespace,
+        is_whole: true,
+        objects,
+        ..Selection::default()
+    };
+
+    let mut command = Vec::new();
+    if restore.choice.overwrite {
+        command = restore
+            .with_flags(["backup", "restore-namespace", name, "--overwrite"].map(str::to_owned).into());
+        command.extend(restore.choice.adopt.then(|| "--adopt".to_owned()));
     }
+    let mut report = run(restore, &selection, command, Report::default())?;
+    add_missing_data(restore, &selection, &mut report)?;
+    Ok(report)
+}
+
+/// Fails unless a backup has a namespace in a state that the user can want.
+pub(crate) fn check_backup(
+    restore: &Restore,
+    objects: &[StoredObject],
+    name: &str,
+    is_default: bool,
+) -> Result<()> {
+    const ADVICE: &str = "choose an earlier one with --backup; see `orlop backup list`";
+    let id = &restore.backup.id;
+    let stored = find_namespace(objects, name)
+        .with_context(|| format!("backup {id} has no namespace {name}; {ADVICE}"))?;
+    ensure!(
+        !(is_default && stored.is_terminating()),
+        "backup {id} was made while namespace {name} was being deleted, and may lack objects and data; {ADVICE}"
+    );
+
+    // While no claim is locked, the backup is consistent. But it may have the very data that the user was replacing.
+    let Some(lock) = RestoreLock::of(&stored.object) else { return Ok(()) };
+    if is_default || lock.all_objects || !lock.claims.is_empty() || lock.command.is_empty() {
+        let advice =
+            if lock.backup.is_empty() { ADVICE.to_owned() } else { format!("use --backup {}", lock.backup) };
+        bail!("backup {id} was made while namespace {name} was being restored; {advice}");
+    }
+    Ok(())
+}
+
+fn find_namespace<'a>(objects: &'a [StoredObject], name: &str) -> Option<&'a StoredObject> {
+    objects.iter().find(|it| it.is_core(Namespace::KIND) && it.name() == name)
+}
+
+/// Restores a selection. `command` is that of its [`RestoreLock`]. A failure in `report` keeps it from changing anything.
+pub(crate) fn run(
+    restore: &Restore,
+    selection: &Selection,
+    command: Vec<String>,
+    mut report: Report,
+) -> Result<Report> {
+    let cluster = restore.cluster;
+    let name = selection.namespace.as_str();
+    let stored = find_namespace(&selection.objects, name).context("the backup lacks the Namespace")?;
     let mut created = Objects::new(cluster);
     let present = created.get(stored)?;
-    let earlier = present.as_ref().and_then(RestoreLock::of);
-    if let Some(lock) = earlier.as_ref().filter(|lock| lock.backup != *id) {
-        bail!("namespace {name} is being restored from another backup; {}", lock.advice(name));
-    }
     let is_terminating = present.as_ref().is_some_and(|it| !it["metadata"]["deletionTimestamp"].is_null());
     ensure!(!is_terminating, "namespace {name} is being deleted; wait until it is gone");
-    if stored.is_terminating() {
-        (cluster.report)(&format!(
-            "warning: backup {id} was made while namespace {name} was being deleted, and may lack objects"
-        ));
+    let mut lock = namespace_lock::for_command(cluster, name, &restore.backup.id, command)?;
+
+    let plans = plan(restore, (selection, stored), &lock, &created, &mut report)?;
+    let order = without_replaced_revisions(&selection.objects, name, &created, &mut report)?;
+    for warning in &selection.warnings {
+        (cluster.report)(&format!("warning: {warning}"));
+        report.warnings.push(warning.clone());
     }
-    let (mut report, plans) = plan(restore, objects, stored, &created)?;
-    let order = without_replaced_revisions(objects, name, &created, &mut report)?;
     if restore.dry_run {
-        restore_images(restore, &mut created, order, &mut report);
+        restore_images(restore, selection, &mut created, order, &mut report);
         return Ok(report);
     }
     if report.failures().next().is_some() {
@@ -64,30 +133,32 @@ pub fn restore_namespace(restore: &Restore, objects: &[StoredObject], name: &str
         return Ok(report);
     }
     (cluster.report)(&format!("plan: {}", report.totals(true)));
-    for data in plans.iter().filter_map(|plan| plan.data.as_ref()) {
-        (cluster.report)(&format!("plan for {}: {}", crate::cluster::claim_of(&data.volume), data.reason));
+    for plan in plans.iter().filter(|plan| plan.data.is_some()) {
+        (cluster.report)(&format!("plan for {name}/{}: {}", plan.stored.name(), plan.reason));
     }
 
-    let all_objects = present.is_none() || earlier.as_ref().is_some_and(|lock| lock.all_objects);
-    let claims = plans.iter().filter(|plan| plan.needs_lock).map(|plan| plan.stored.name().to_owned());
-    let mut lock = RestoreLock { backup: id.clone(), claims: claims.collect(), all_objects };
-    lock::acquire(&mut created, stored, present.as_ref(), &lock)?;
-    if !claims::execute_all(restore, &mut created, &plans, &mut report) {
-        for object in order {
-            report.set(object.subject(), Outcome::LeftOut, "a claim does not have its data");
-        }
-        (cluster.report)(&format!("namespace {name} stays locked; {}", lock.advice(name)));
-        return Ok(report);
+    let name_of = |plan: &ClaimPlan| plan.stored.name().to_owned();
+    lock.all_objects |= present.is_none() && selection.is_whole;
+    lock.claims.extend(plans.iter().filter(|plan| plan.needs_lock).map(name_of));
+    lock.without_file.extend(plans.iter().filter(|plan| !plan.keeps_file()).map(name_of));
+    // While a node has a connection, `orlop status` knows that the command still runs.
+    let node = plans.iter().find_map(|plan| plan.data.as_ref()).map(|data| data.node.as_str());
+    let _connection = node.map(|node| cluster.connect(node)).transpose()?;
+    created.lock_namespace(stored, present.is_some(), &lock)?;
+
+    let mut locked = Locked { restore, selection, created, plans, lock, report };
+    if let Err(error) = claims::write_incoming(restore, &locked.plans, locked.lock.number) {
+        // An interrupted run may have changed something.
+        let is_unchanged = present.is_some_and(|it| RestoreLock::of(&it).is_none());
+        let result = if is_unchanged && locked.cancel().is_ok() {
+            "nothing was changed".to_owned()
+        } else {
+            locked.advice()
+        };
+        bail!("{error:#}; {result}");
     }
-    let had_claims = !std::mem::take(&mut lock.claims).is_empty();
-    lock::set(cluster, name, Some(&lock))?;
-    if present.is_some() && (had_claims || earlier.is_some()) {
-        lock::wake_controllers(cluster, name)?;
-    }
-    let others = restore_images(restore, &mut created, order, &mut report);
-    created.create_all(&others, &mut report);
-    lock::set(cluster, name, None)?;
-    Ok(report)
+    locked.execute(order).map_err(|error| anyhow!("{error:#}; {}", locked.advice()))?;
+    Ok(locked.report)
 }
 
 /// Returns the objects to create, in that order. Leaves out the missing objects of Apps that have changed since.
@@ -120,17 +191,19 @@ fn without_replaced_revisions<'a>(
 /// its image.
 fn restore_images<'a>(
     restore: &Restore,
+    selection: &Selection,
     created: &mut Objects<'a>,
     mut objects: Vec<&'a StoredObject>,
     report: &mut Report,
 ) -> Vec<&'a StoredObject> {
     let mut restore_one = |object: &'a StoredObject| -> Result<Option<(Outcome, String)>> {
         let Some(image) = image::select(object)? else { return Ok(None) };
-        if !restore.dry_run && restore.backup.manifest.images.contains_key(&image.name.path()) {
+        let source = ImageName { namespace: selection.source_namespace.clone(), ..image.name.clone() };
+        if !restore.dry_run && restore.backup.manifest.images.contains_key(&source.path()) {
             // A push would create the object without its labels, annotations and owners.
             created.create(object, object.for_creation())?;
         }
-        Ok(Some(restore_image(restore, &image.name, Some(&image.content))))
+        Ok(Some(restore_image(restore, &source, &image.name, Some(&image.content))))
     };
     objects.retain(|object| {
         let result =
@@ -142,53 +215,154 @@ fn restore_images<'a>(
     objects
 }
 
-/// Returns the plan for all objects and volumes, and the steps for the claims.
+/// Adds the plan for all objects and volumes to the report, and returns the steps for the claims.
 fn plan<'a>(
     restore: &Restore,
-    objects: &'a [StoredObject],
-    namespace: &'a StoredObject,
+    (selection, namespace): (&'a Selection, &'a StoredObject),
+    lock: &RestoreLock,
     created: &Objects,
-) -> Result<(Report, Vec<ClaimPlan<'a>>)> {
+    report: &mut Report,
+) -> Result<Vec<ClaimPlan<'a>>> {
+    let cluster = restore.cluster;
     let name = namespace.name();
-    let volumes = restore.cluster.list(None)?;
-    let mut report = Report::default();
-    let mut plans = Vec::new();
-    let mut files = NodeFiles::new(restore.cluster);
-    let own: Vec<_> = objects.iter().filter(|it| it.namespace() == name).collect();
     for skipped in restore.skip_data {
         let claim = skipped.strip_prefix(&format!("{name}/")).unwrap_or(skipped);
-        let is_known = own.iter().any(|it| it.is_claim() && it.name() == claim);
+        let is_known = selection.objects.iter().any(|it| it.name() == claim)
+            || cluster.get::<PersistentVolumeClaim>(Some(name), claim)?.is_some();
         ensure!(is_known, "--skip-data: the backup has no claim {claim} in namespace {name}");
     }
-    for object in own.into_iter().chain([namespace]) {
+
+    let volumes = cluster.list::<PersistentVolume>(None)?;
+    let mut plans = Vec::new();
+    let mut files = NodeFiles::new(cluster);
+    for object in selection.objects.iter().filter(|it| it.namespace() == name).chain([namespace]) {
         if let Some(reason) = object.why_left_out() {
             report.set(object.subject(), Outcome::LeftOut, reason);
             continue;
         }
         let (outcome, reason) = object.compare(created.get(object)?.as_ref());
+        // Whoever asks only for data must not be advised to delete a claim.
+        let reason = if outcome == Outcome::Kept && !selection.is_whole { "it exists" } else { reason };
         report.set(object.subject(), outcome, reason);
         if object.is_claim() {
-            match claims::plan(restore, &mut files, object, (objects, &volumes)) {
+            match claims::plan(restore, &mut files, object, (selection, &volumes, lock)) {
                 Ok(plan) => {
-                    report.set(claims::data_subject(object), plan.outcome, &plan.reason);
+                    let has_data =
+                        restore.backup.manifest.volumes.contains_key(object.text("/spec/volumeName"));
+                    let is_unused = has_data && plan.outcome == Outcome::Kept && !restore.choice.overwrite;
+                    let advice = if is_unused { "; --overwrite gives it the data of the backup" } else { "" };
+                    report.set(
+                        claims::data_subject(object),
+                        plan.outcome,
+                        format!("{}{advice}", plan.reason),
+                    );
                     plans.push(plan);
                 }
                 Err(error) => report.set(claims::data_subject(object), Outcome::Failed, format!("{error:#}")),
             }
         }
     }
+
+    if !lock.command.is_empty() {
+        switch::require_permissions(cluster, name)?;
+        claims::require_space(cluster, &plans)?;
+    }
+    Ok(plans)
+}
+
+/// Reports the data that the namespace had at the time of the backup, and that no restore can bring back.
+fn add_missing_data(restore: &Restore, selection: &Selection, report: &mut Report) -> Result<()> {
+    let name = selection.namespace.as_str();
+    let manifest = &restore.backup.manifest;
     let prefix = format!("{name}/");
-    for (volume, data) in
-        restore.backup.manifest.volumes.iter().filter(|(_, it)| it.claim.starts_with(&prefix))
-    {
+    for (volume, data) in manifest.volumes.iter().filter(|(_, it)| it.claim.starts_with(&prefix)) {
         let entry = Subject::data(volume, &data.claim);
-        if !report.contains(&entry) {
-            report.set(
-                entry,
-                Outcome::LeftOut,
-                "no restored claim was bound to it; restic can restore its files",
-            );
+        let reason = "no restored claim was bound to it; restic can restore its files";
+        if report.contains(&entry) {
+            continue;
+        }
+        let is_needless = manifest.ephemeral.contains(volume) || restore.skips(volume);
+        if is_needless || restore.cluster.get::<PersistentVolume>(None, volume)?.is_some() {
+            report.set(entry, Outcome::LeftOut, reason);
+        } else {
+            report.set(entry, Outcome::Failed, format!("{reason}. Go without it with --skip-data {volume}"));
         }
     }
-    Ok((report, plans))
+
+    for object in &selection.objects {
+        let is_snapshot =
+            object.resource == "volumesnapshots" && object.namespace() == name && !object.is_terminating();
+        let is_wanted = is_snapshot && !restore.skips(&format!("{prefix}{}", object.name()));
+        if is_wanted && Objects::new(restore.cluster).get(object)?.is_none() {
+            let reason =
+                format!("backups do not contain snapshots; go without it with --skip-data {}", object.name());
+            report.set(object.subject(), Outcome::Failed, reason);
+        }
+    }
+    if let Some(stored) = find_namespace(&selection.objects, name).filter(|it| it.is_terminating()) {
+        let reason = "it was being deleted, so the backup may lack objects and data; an earlier one has them";
+        report.set(stored.subject(), Outcome::Failed, reason);
+    }
+    Ok(())
+}
+
+// === impl Locked ===
+
+impl<'a> Locked<'a> {
+    /// Executes the steps that follow the writing of the incoming files. `order` has the objects other than claims.
+    fn execute(&mut self, order: Vec<&'a StoredObject>) -> Result<()> {
+        let restore = self.restore;
+        let selection = self.selection;
+        let cluster = restore.cluster;
+        let name = selection.namespace.as_str();
+        let switches: Vec<&Switch> = self.plans.iter().filter_map(ClaimPlan::switch).collect();
+        if !switches.is_empty() {
+            // A pod that waits for a missing claim would start before the other claims have their data.
+            switch::delete_pods(cluster, name, &self.lock.claims)?;
+        }
+
+        if !claims::execute_all(restore, &mut self.created, &self.plans, &mut self.report) {
+            let unswitched = self.plans.iter().filter(|plan| plan.switch().is_some());
+            let data = unswitched.map(|plan| claims::data_subject(plan.stored));
+            for subject in data.chain(order.iter().map(|object| object.subject())) {
+                self.report.set(subject, Outcome::LeftOut, "a claim does not have its data");
+            }
+            (cluster.report)(&self.advice());
+            return Ok(());
+        }
+        switch::execute(cluster, name, &mut self.lock, &switches)?;
+        claims::finish(restore, &self.plans)?;
+        namespace_lock::release_claims(cluster, name, &mut self.lock)?;
+
+        let others = restore_images(restore, selection, &mut self.created, order, &mut self.report);
+        self.created.create_all(&others, &mut self.report);
+
+        // The lock stays until the end, so that a repeated command does not replace the data once more.
+        if !self.lock.command.is_empty() && self.report.failures().next().is_none() {
+            self.lock.all_objects = false;
+            namespace_lock::set(cluster, name, Some(&self.lock))?;
+            let claims: Vec<&str> = self.plans.iter().map(|plan| plan.stored.name()).collect();
+            if let Err(error) =
+                switch::wait_until_ready(cluster, name, &claims, selection.copied_app.as_deref())
+            {
+                self.report.set(Subject::pods(name), Outcome::Failed, format!("{error:#}"));
+            }
+        }
+        namespace_lock::set(cluster, name, None)
+    }
+
+    /// Deletes the incoming files, and removes the lock. Nothing else must have been changed.
+    fn cancel(&self) -> Result<()> {
+        let cluster = self.restore.cluster;
+        // If the node cannot be reached, `orlop status` reports its file later.
+        for switch in self.plans.iter().filter_map(ClaimPlan::switch) {
+            let _ = cluster.connect(switch.node()).map(|mut client| client.delete(&switch.incoming));
+        }
+        namespace_lock::set(cluster, &self.selection.namespace, None)
+    }
+
+    fn advice(&self) -> String {
+        let name = &self.selection.namespace;
+        format!("namespace {name} stays locked; {}", self.lock.advice(name))
+    }
 }

@@ -14,6 +14,10 @@ use crate::image_data::add_linked_images;
 use crate::node_files::NodeFiles;
 use crate::volume_data::{DataPlan, Restore};
 
+/// Reason why `--overwrite` is not obeyed for a volume.
+const IN_USE: &str = "it has its file, which this command never replaces; use `orlop backup restore-data`, or keep the \
+                      file with --skip-data";
+
 /// Restores the volumes of the lost node `from_node` on [`Restore::to_node`], and deletes their pods so that they start
 /// there. Without these nodes, restores each volume whose file is missing on its own node, and the content of images
 /// that no node has.
@@ -57,10 +61,13 @@ pub fn restore_volumes(restore: &Restore, from_node: Option<&str>) -> Result<Rep
             let is_excluded = claim.is_some_and(selection::is_excluded);
             let target = restore.to_node.unwrap_or(node);
             // The file of a volume without a claim is kept too, whatever the flags say.
-            let plan = restore.plan_data(&mut files, volume, target, (true, is_excluded));
+            let plan = restore.plan_data(&mut files, (volume, None), target, (true, is_excluded));
             plan.map_err(|error| (Outcome::Failed, format!("{error:#}")))
         };
         match planned {
+            Ok(plan) if from_node.is_none() && ignores_overwrite(restore, &plan) => {
+                report.set(subject, Outcome::Failed, IN_USE);
+            }
             Ok(plan) => {
                 report.set(subject.clone(), plan.outcome, &plan.reason);
                 plans.push((subject, plan));
@@ -88,6 +95,12 @@ pub fn restore_volumes(restore: &Restore, from_node: Option<&str>) -> Result<Rep
         report.set(Subject::images(), Outcome::Failed, format!("{error:#}"));
     }
     Ok(report)
+}
+
+/// Returns whether a plan keeps a file although the user has asked for the data of the backup.
+fn ignores_overwrite(restore: &Restore, plan: &DataPlan) -> bool {
+    let is_in_backup = restore.backup.manifest.volumes.contains_key(plan.volume.name());
+    restore.choice.wants_backup() && is_in_backup && plan.outcome == Outcome::Kept
 }
 
 fn execute(restore: &Restore, plan: &DataPlan) -> Result<()> {

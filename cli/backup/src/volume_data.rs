@@ -1,27 +1,25 @@
 //! Plans and writes the data of one restored volume. Restores of namespaces and of volumes share it.
 
-use std::io::ErrorKind;
-use std::time::{Duration, Instant};
-
 use anyhow::{Context as _, Result, ensure};
 use api::time::human_duration;
-use api_typed::local_volume::node_of;
+use api_admin::restore::RestoreLock;
+use api_typed::local_volume::{has_full_allocation, node_of};
 use api_typed::object::Object as _;
 use api_typed::storage;
 use backup_core::claim::RESTORED_FROM;
 use backup_core::manifest::VolumeBackup;
 use backup_core::report::Outcome;
+use backup_core::switch_steps::{self, Step};
 use backup_core::volume_file::{self, Assignment, BackedUp, Choice, FileAction, Summary, VolumeState};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
-use transfer::Size;
+use serde_json::json;
+use transfer::{Size, VolumeId};
 
 use crate::cluster::{Cluster, MOVING_FROM, claim_of, id_of};
 use crate::node_files::{NodeFiles, add_entry, existing_name, renamed, require_replaced_files};
 use crate::repository::{Backup, Repository};
-
-/// Time limit for the pods of a volume to stop.
-pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(600);
+use crate::switch::Switch;
 
 /// Source and settings of a restore.
 pub struct Restore<'a> {
@@ -50,8 +48,10 @@ pub(crate) struct DataPlan {
     /// Node that has the data afterwards.
     pub node: String,
     pub action: FileAction,
-    /// Whether the pods that use the volume are deleted first.
-    stops_pods: bool,
+    /// Set if the data is written beside the present file, and takes its place later.
+    pub switch: Option<Switch>,
+    /// Estimate of the disk space that is still to be taken.
+    pub bytes: u64,
     pub outcome: Outcome,
     pub reason: String,
 }
@@ -64,11 +64,19 @@ impl Restore<'_> {
             .any(|it| it == claim || claim.split_once('/').is_some_and(|(_, name)| it == name))
     }
 
-    /// Decides where a volume gets its data from. `is_bound` says whether it exists and is bound to its claim.
+    /// Returns the arguments of a command with the flags that `--to-node` and `--skip-data` have in this restore.
+    pub(crate) fn with_flags(&self, mut command: Vec<String>) -> Vec<String> {
+        command.extend(self.to_node.map(|node| format!("--to-node={node}")));
+        command.extend(self.skip_data.iter().map(|claim| format!("--skip-data={claim}")));
+        command
+    }
+
+    /// Decides where a volume gets its data from. `is_bound` says whether it exists and is bound to its claim. `source` is
+    /// the volume of the backup, if the caller knows it.
     pub(crate) fn plan_data(
         &self,
         files: &mut NodeFiles,
-        volume: &PersistentVolume,
+        (volume, source): (&PersistentVolume, Option<&str>),
         target: &str,
         (is_bound, is_excluded): (bool, bool),
     ) -> Result<DataPlan> {
@@ -84,8 +92,8 @@ impl Restore<'_> {
         };
         let found = files.find(&id_of(volume), Some(target).filter(|_| assignment == Assignment::Bound))?;
         let is_known = |name: &&str| self.backup.manifest.volumes.contains_key(*name);
-        let source = Some(volume.name())
-            .filter(is_known)
+        let source = source
+            .or(Some(volume.name()).filter(is_known))
             .or(volume.annotation(RESTORED_FROM))
             .unwrap_or(volume.name());
         let summary = self.summary(source)?;
@@ -116,35 +124,80 @@ impl Restore<'_> {
         for other in found.iter().filter(|file| file.node != node) {
             reason.push_str(&format!("; {}, which is not used", other.describe(summary, "the backup")));
         }
+        let bytes =
+            if outcome == Outcome::Restored { self.needed_bytes(volume, source, summary)? } else { 0 };
         let volume = volume.clone();
         let source = source.to_owned();
         let node = node.to_owned();
-        Ok(DataPlan { volume, source, node, action, stops_pods: false, outcome, reason })
+        Ok(DataPlan { volume, source, node, action, switch: None, bytes, outcome, reason })
     }
 
-    /// Plans to replace the data of a bound volume with that of the volume `source` of the backup.
-    pub(crate) fn plan_replacement(&self, volume: &PersistentVolume, source: &str) -> Result<DataPlan> {
-        let cluster = self.cluster;
-        let node = node_of(volume).unwrap_or_default();
-        let summary = self.summary(source)?.ok_or(volume_file::FileRefusal::NoData)?;
-        self.require_no_move(volume.name())?;
-        cluster.require_controllers(volume)?;
-        let mut client = cluster.connect(node)?;
+    /// Plans to replace the data of a claim's volume with that of the volume `source` of the backup. Returns `None`
+    /// if an interrupted run with this lock has given the volume its data, and has no file to set aside.
+    pub(crate) fn plan_switch(
+        &self,
+        (claim, volume): (&str, &PersistentVolume),
+        source: &str,
+        lock: &RestoreLock,
+    ) -> Result<Option<DataPlan>> {
+        let id = id_of(volume);
         let size = self.size(volume, self.data(source)?);
-        client
-            .check_space(summary.bytes.min(size.bytes))
-            .with_context(|| format!("it does not fit on node {node}"))?;
-        let replace = client.exists(&id_of(volume))?;
-        let upload = self.describe_upload(source, volume, replace, node)?;
-        Ok(DataPlan {
+        // With the size in its name, the file of an interrupted run is not used for a volume that has grown since.
+        let name = format!("{}-restoring-{}-{}", id.name, lock.number, size.bytes);
+        let incoming = VolumeId { name, ..id };
+        let switch = Switch { claim: claim.to_owned(), volume: volume.clone(), incoming, patch: json!({}) };
+
+        let state = switch.state(self.cluster, lock.number)?;
+        let step = switch_steps::next_step(state);
+        if step != Step::Done && state.has_present && (lock.has_data || lock.without_file.contains(claim)) {
+            return Ok(None);
+        }
+        self.require_unchanged(volume)?;
+
+        let node = switch.node().to_owned();
+        let mut reason = self.describe_upload(source, volume, false, &node)?;
+        reason.push_str("; its pods stop, and its present data with the writes since then is set aside");
+        if self.to_node.is_some_and(|other| other != node) {
+            reason.push_str("; --to-node does not move it, because its node is ready");
+        }
+        Ok(Some(DataPlan {
             volume: volume.clone(),
             source: source.to_owned(),
-            node: node.to_owned(),
-            action: FileAction::Upload { replace },
-            stops_pods: true,
+            node,
+            action: FileAction::Upload { replace: state.has_present || state.has_kept },
+            switch: Some(switch),
+            bytes: if step == Step::Write {
+                self.needed_bytes(volume, source, self.summary(source)?)?
+            } else {
+                0
+            },
             outcome: Outcome::Restored,
-            reason: format!("into volume {}, whose pods are deleted, {upload}", volume.name()),
-        })
+            reason,
+        }))
+    }
+
+    /// Writes the incoming file of a switch, unless an interrupted run has. This reads all its data in the backup.
+    pub(crate) fn write_incoming(&self, plan: &DataPlan, switch: &Switch, number: u64) -> Result<()> {
+        if switch.next_step(self.cluster, number)? != Step::Write {
+            return Ok(());
+        }
+        (self.cluster.report)(&format!("writing the data of {} beside its present file", switch.claim));
+        self.upload(plan, &switch.incoming, false).with_context(|| format!("cannot restore {}", switch.claim))
+    }
+
+    /// Fails if a volume has been moved, expanded or deleted since it was read, or a pod of it would not be created again.
+    pub(crate) fn require_unchanged(&self, volume: &PersistentVolume) -> Result<()> {
+        let is_same = |it: &PersistentVolume| {
+            node_of(it) == node_of(volume) && storage::capacity_bytes(it) == storage::capacity_bytes(volume)
+        };
+        let current = self.cluster.get::<PersistentVolume>(None, volume.name())?;
+        ensure!(
+            current.is_some_and(|it| is_same(&it) && !it.is_terminating()),
+            "the volume of {} was moved, expanded or deleted meanwhile; run the command again",
+            claim_of(volume)
+        );
+        self.require_no_move(volume.name())?;
+        self.cluster.require_controllers(volume)
     }
 
     /// Gives the node of a plan the file of the volume.
@@ -164,20 +217,7 @@ impl Restore<'_> {
                     .commit()?;
             }
             FileAction::Upload { replace } => {
-                let data = self.data(&plan.source)?;
-                let deadline = Instant::now() + STOP_TIMEOUT;
-                let may_wait = || plan.stops_pods && Instant::now() < deadline;
-                loop {
-                    if plan.stops_pods {
-                        self.cluster.delete_pods(&plan.volume, |_| true, None)?;
-                    }
-                    let mut upload = match client.create(&id, self.size(&plan.volume, data), replace) {
-                        Err(error) if error.kind() == ErrorKind::ResourceBusy && may_wait() => continue,
-                        upload => upload?,
-                    };
-                    self.repository.read_volume(&plan.source, data, &mut upload)?;
-                    break upload.commit()?;
-                }
+                self.upload(plan, &id, replace)?;
                 (self.cluster.report)(&format!("restored {} {}", claim_of(&plan.volume), plan.reason));
             }
         }
@@ -217,6 +257,14 @@ impl Restore<'_> {
         Ok(())
     }
 
+    fn upload(&self, plan: &DataPlan, file: &VolumeId, replace: bool) -> Result<()> {
+        let data = self.data(&plan.source)?;
+        let mut client = self.cluster.connect(&plan.node)?;
+        let mut upload = client.create(file, self.size(&plan.volume, data), replace)?;
+        self.repository.read_volume(&plan.source, data, &mut upload)?;
+        Ok(upload.commit()?)
+    }
+
     fn data(&self, source: &str) -> Result<&VolumeBackup> {
         Ok(self.backup.manifest.volumes.get(source).ok_or(volume_file::FileRefusal::NoData)?)
     }
@@ -226,6 +274,16 @@ impl Restore<'_> {
         let mut summary = Summary::default();
         self.repository.list_volume(source, data, |entry| add_entry(&mut summary, entry))?;
         Ok(Some(summary))
+    }
+
+    /// Estimates the disk space that a volume takes with the data of `source`, which has these `files`.
+    fn needed_bytes(&self, volume: &PersistentVolume, source: &str, files: Option<Summary>) -> Result<u64> {
+        let size = self.size(volume, self.data(source)?).bytes;
+        let attributes = storage::csi_source(volume).and_then(|it| it.volume_attributes.as_ref());
+        if storage::is_block(volume) || has_full_allocation(attributes) {
+            return Ok(size);
+        }
+        Ok(files.map_or(size, |files| files.bytes.min(size)))
     }
 
     fn size(&self, volume: &PersistentVolume, data: &VolumeBackup) -> Size {

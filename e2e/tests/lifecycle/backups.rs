@@ -72,15 +72,15 @@ fn replaced_claim_is_noticed(dir: &ClusterDir, shop: &Kubectl, restore: &str, no
     backup(dir, &format!("{restore} --overwrite"))?;
     expect(shop, node, "older").context("after the restore of a replaced claim")?;
 
-    let listed = orlop(dir, "-n shop volume recover data-db-0")?;
-    let number =
-        listed.lines().last().and_then(|line| line.split(' ').next()).context("no file is listed")?;
-    shop.ok(&["scale", "statefulset/db", "--replicas=0"])?;
-    eventually("the file is recovered", || {
-        orlop(dir, &format!("-n shop volume recover data-db-0 --file {number}"))
-    })?;
-    shop.ok(&["scale", "statefulset/db", "--replicas=1"])?;
+    let kept_file = || -> Result<String> {
+        let listed = orlop(dir, "-n shop volume recover data-db-0")?;
+        let number = listed.lines().last().and_then(|line| line.split(' ').next());
+        Ok(format!("-n shop volume recover data-db-0 --file {}", number.context("no file is listed")?))
+    };
+    orlop(dir, &kept_file()?)?;
     expect(shop, node, "replaced").context("after the recovery of the replaced file")?;
+    orlop(dir, &format!("{} --delete", kept_file()?))?;
+    ensure!(kept_file().is_err(), "a kept file is left");
     shop.ok(&["uncordon", other]).map(drop)
 }
 

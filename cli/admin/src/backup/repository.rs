@@ -1,5 +1,7 @@
 //! The parts of `orlop backup` that work with a repository, and so with volumes.
 
+pub(super) mod restore_data;
+
 use std::io::Write as _;
 use std::path::PathBuf;
 
@@ -46,7 +48,7 @@ struct CommonRestoreArgs {
     /// Node to restore the volumes on. Default: the node that had them
     #[arg(long, value_name = "NODE")]
     to_node: Option<String>,
-    /// Use the backup where a node has other data for a restored volume. A replaced file stays for a day if space allows
+    /// Use the backup where a node has other data for a restored volume. `orlop volume recover` has the replaced file
     #[arg(long)]
     overwrite: bool,
     /// Use the newest file that a node has of a restored volume, instead of the backup. With --overwrite, unless it is
@@ -124,11 +126,13 @@ pub(super) async fn restore_volumes(arguments: &RestoreVolumesArgs) -> Result<()
 pub(super) async fn restore_namespace(arguments: &RestoreNamespaceArgs) -> Result<()> {
     let name = arguments.name.clone();
     let source = arguments.common.source.clone();
+    let common = arguments.common.continuing(&name).await?;
+    let is_default = common.backup.is_none();
     let work = move |restore: &Restore| {
         let contents = source.read_state(restore.repository, restore.backup)?;
-        backup::restore_namespace(restore, &objects_for(&contents, &name)?, &name)
+        backup::restore_namespace(restore, objects_for(&contents, &name)?, &name, is_default)
     };
-    arguments.common.run(Some(arguments.name.clone()), work).await
+    common.run(Some(arguments.name.clone()), work).await
 }
 
 /// Returns the objects of a namespace, all Namespaces and all PersistentVolumes.

@@ -6,6 +6,7 @@ use api_typed::storage;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 
 use crate::selection::{self, is_being_deleted};
+use crate::volume_file::Choice;
 
 /// Annotation of a PersistentVolume: the volume of a backup whose data was written to it.
 pub const RESTORED_FROM: &str = "backup.orlop.dev/restored-from";
@@ -21,8 +22,8 @@ pub struct ClaimState<'a> {
     pub volumes: &'a [PersistentVolume],
     /// Whether the user has given up its data.
     pub skips_data: bool,
-    /// Whether the data of another volume may be replaced.
-    pub overwrite: bool,
+    /// Whether the data of a volume is replaced.
+    pub choice: Choice,
 }
 
 /// Way in which a claim gets its data.
@@ -32,7 +33,7 @@ pub enum ClaimAction<'a> {
     WithoutData(&'static str),
     /// It is bound to this volume. `None` if its PersistentVolume must be created from the backup.
     Bind(Option<&'a PersistentVolume>),
-    /// It keeps this other volume, whose data is replaced.
+    /// It keeps this volume, whose data is replaced.
     Replace(&'a PersistentVolume),
 }
 
@@ -60,6 +61,11 @@ pub enum ClaimRefusal {
          its pods first"
     )]
     WaitsForData(String),
+    /// The data of the claim is to be replaced, but the backup cannot have it.
+    #[error(
+        "it had no local volume, so its data is not in the backup; keep its present data with --skip-data"
+    )]
+    NotLocal,
     /// This volume is being deleted.
     #[error("its volume {0} is being deleted; wait until it is gone")]
     VolumeDeleted(String),
@@ -75,10 +81,16 @@ pub enum ClaimRefusal {
 pub fn decide<'a>(state: &ClaimState<'a>) -> Result<ClaimAction<'a>, ClaimRefusal> {
     let ClaimState { stored, present, volumes, .. } = *state;
     let find = |name: &str| volumes.iter().find(|volume| volume.name() == name);
-    let Some(name) = storage::volume_name(stored) else {
-        return Ok(ClaimAction::WithoutData("it had no volume"));
-    };
     let named = present.and_then(storage::volume_name);
+    let is_replaced = state.choice.wants_backup() && !state.skips_data && !selection::is_excluded(stored);
+    let Some(name) = storage::volume_name(stored) else {
+        let has_newer_data = is_replaced && named.is_some();
+        return if has_newer_data {
+            Err(ClaimRefusal::NotLocal)
+        } else {
+            Ok(ClaimAction::WithoutData("it had no volume"))
+        };
+    };
     if state.skips_data {
         // A restore whose upload has failed leaves such a claim, and `volumeName` is immutable.
         if named == Some(name) && find(name).is_none() && is_local_claim(stored) {
@@ -107,12 +119,14 @@ pub fn decide<'a>(state: &ClaimState<'a>) -> Result<ClaimAction<'a>, ClaimRefusa
         }
     }
     match (other, volume.filter(|volume| node_of(volume).is_some())) {
+        (_, Some(local)) if is_replaced => Ok(ClaimAction::Replace(local)),
+        (None, None) if is_replaced && volume.is_some() => Err(ClaimRefusal::NotLocal),
         (None, _) => Ok(ClaimAction::Bind(volume)),
         (Some(_), None) => Err(ClaimRefusal::Incompatible),
         (Some(_), Some(local)) if local.annotation(RESTORED_FROM) == Some(name) => {
             Ok(ClaimAction::Bind(volume))
         }
-        (Some(_), Some(local)) if state.overwrite => Ok(ClaimAction::Replace(local)),
+        (Some(_), Some(local)) if state.choice.overwrite => Ok(ClaimAction::Replace(local)),
         (Some(other), Some(_)) => Err(ClaimRefusal::OtherVolume(other.to_owned())),
     }
 }
@@ -123,6 +137,8 @@ mod tests {
     use serde_json::{from_value, json};
 
     use super::*;
+
+    const OVERWRITE: Choice = Choice { adopt: false, overwrite: true };
 
     fn claim(volume: &str) -> PersistentVolumeClaim {
         from_value(json!({"metadata": {"namespace": "shop", "name": "data"}, "spec": {"volumeName": volume}}))
@@ -153,17 +169,43 @@ mod tests {
             present: Some(&replaced),
             volumes: &empty,
             skips_data: false,
-            overwrite: false,
+            choice: Choice::default(),
         };
         assert_eq!(decide(&state), Err(ClaimRefusal::OtherVolume("empty".into())));
-        assert_eq!(decide(&ClaimState { overwrite: true, ..state }), Ok(ClaimAction::Replace(&empty[0])));
+        assert_eq!(decide(&ClaimState { choice: OVERWRITE, ..state }), Ok(ClaimAction::Replace(&empty[0])));
         assert!(matches!(decide(&ClaimState { skips_data: true, ..state }), Ok(ClaimAction::WithoutData(_))));
-        let repeated = ClaimState { volumes: &filled, overwrite: true, ..state };
+        let repeated = ClaimState { volumes: &filled, ..state };
         assert_eq!(decide(&repeated), Ok(ClaimAction::Bind(Some(&filled[0]))));
         assert_eq!(decide(&ClaimState { present: Some(&pending), ..state }), Ok(ClaimAction::Bind(None)));
         let taken = [volume("original", "other", "")];
         let refusal = ClaimRefusal::VolumeTaken("original".into());
         assert_eq!(decide(&ClaimState { present: None, volumes: &taken, ..state }), Err(refusal));
+    }
+
+    #[test]
+    fn overwrite_replaces_the_data_of_a_bound_claim_or_is_refused() {
+        let stored = claim("original");
+        let local = [volume("original", "data", "")];
+        let state = ClaimState {
+            stored: &stored,
+            present: Some(&stored),
+            volumes: &local,
+            skips_data: false,
+            choice: OVERWRITE,
+        };
+        assert_eq!(decide(&state), Ok(ClaimAction::Replace(&local[0])));
+
+        let mut excluded = stored.clone();
+        excluded.metadata.annotations = Some([(selection::EXCLUDE.to_owned(), "true".to_owned())].into());
+        assert_eq!(
+            decide(&ClaimState { stored: &excluded, ..state }),
+            Ok(ClaimAction::Bind(Some(&local[0])))
+        );
+
+        let mut foreign = local.clone();
+        foreign[0].metadata.annotations = None;
+        assert_eq!(decide(&ClaimState { volumes: &foreign, ..state }), Err(ClaimRefusal::NotLocal));
+        assert_eq!(decide(&ClaimState { stored: &claim(""), ..state }), Err(ClaimRefusal::NotLocal));
     }
 
     #[test]
@@ -176,7 +218,7 @@ mod tests {
             present: Some(&stored),
             volumes: &[],
             skips_data: true,
-            overwrite: false,
+            choice: Choice::default(),
         };
         assert_eq!(decide(&state), Err(ClaimRefusal::WaitsForData("original".into())));
         assert!(decide(&ClaimState { present: None, ..state }).is_ok());

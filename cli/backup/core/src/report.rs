@@ -34,6 +34,8 @@ pub struct Subject {
 pub struct Report {
     /// Entries, by the names of their subjects.
     entries: BTreeMap<String, Entry>,
+    /// Remarks on the restore as a whole.
+    pub warnings: Vec<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -89,6 +91,11 @@ impl Subject {
         Self::object(format!("image {path}"), Object::with_key("Image", path))
     }
 
+    /// Returns the subject for the pods that a restore waits for.
+    pub fn pods(namespace: &str) -> Self {
+        Self::object("the pods".to_owned(), Object::new("Pod", namespace, ""))
+    }
+
     /// Returns the subject for all images together.
     pub fn images() -> Self {
         Self::object("images".to_owned(), Object::new("Image", "", ""))
@@ -130,7 +137,7 @@ impl Report {
 
     /// Returns the report of a dry run as a plan, with one step for each of its [rows](Self::rows).
     pub fn plan(&self) -> Plan {
-        let mut plan = Plan::default();
+        let mut plan = Plan { warnings: self.warnings.clone(), ..Plan::default() };
         for Entry { subject, outcome, reason } in self.by_outcome() {
             let mut message = format!("{} {}", outcome.text(true), subject.name);
             if !reason.is_empty() {

@@ -101,8 +101,8 @@ pub enum FileAction {
 pub enum FileRefusal {
     /// A node has other data than the backup. The field describes its file.
     #[error(
-        "{0}. Use that file with --adopt, or the backup with --overwrite, which keeps a replaced file for a day if \
-         space allows"
+        "{0}. Use that file with --adopt, or the backup with --overwrite, after which `orlop volume recover` has \
+         the replaced file"
     )]
     Differs(String),
     /// Another node has data that the file in use may lack.
@@ -186,7 +186,7 @@ pub fn decide(state: &VolumeState, choice: Choice) -> Result<FileAction, FileRef
 /// Keeps the file of a bound volume, unless another node may have writes that it lacks.
 fn decide_in_use(state: &VolumeState, own: &FoundFile, choice: Choice) -> Result<FileAction, FileRefusal> {
     let backup = if let BackedUp::Data(summary) = state.backup { Some(summary) } else { None };
-    let are_others_given_up = choice.overwrite && !choice.adopt;
+    let are_others_given_up = choice.wants_backup();
     for file in state.files.iter().filter(|file| file.node != own.node && !are_others_given_up) {
         let description = match (compare(file.summary, own.summary), compare(file.summary, backup)) {
             (Age::Newer, _) | (Age::Unknown, Age::Newer | Age::Unknown) => {
@@ -226,6 +226,15 @@ fn decide_without_backup(
         _ if backup == BackedUp::Excluded => Ok(FileAction::CreateEmpty),
         Some(file) => Err(FileRefusal::OnlyOnNode(file.node.clone())),
         None => Err(FileRefusal::NoData),
+    }
+}
+
+// === impl Choice ===
+
+impl Choice {
+    /// Returns whether the backup is used whatever the files contain.
+    pub fn wants_backup(self) -> bool {
+        self.overwrite && !self.adopt
     }
 }
 

@@ -34,16 +34,17 @@ pub(crate) fn add_linked_images(restore: &Restore, report: &mut Report) -> Resul
     }
     let present = cluster.block_on(images::list_images(&cluster.client, None))?;
     for name in present.iter().filter(|it| !it.status.blobs.is_empty()).filter_map(|it| it.name()) {
-        let (outcome, reason) = restore_image(restore, &name, None);
+        let (outcome, reason) = restore_image(restore, &name, &name, None);
         report.set(Subject::image(&name.path()), outcome, reason);
     }
     Ok(())
 }
 
 /// Restores an image, and returns its entry for a report. `object` is its status among the objects of the backup, if all
-/// of it is to be restored. Otherwise, only what the cluster's Image links is.
+/// of it is to be restored. Otherwise, only what the cluster's Image links is. `source` is its name in the backup.
 pub(crate) fn restore_image(
     restore: &Restore,
+    source: &ImageName,
     name: &ImageName,
     object: Option<&ImageStatus>,
 ) -> (Outcome, String) {
@@ -51,8 +52,8 @@ pub(crate) fn restore_image(
         (restore.cluster.report)(&format!("checking image {}", name.path()));
     }
     let registry = ClusterRegistry::new(restore.cluster, name);
-    let image = ImageRestore::open(&registry, name, restore.repository, restore.backup);
-    let result = image.and_then(|image| image.run(object, restore.dry_run));
+    let image = ImageRestore::open(&registry, source, restore.repository, restore.backup);
+    let result = image.and_then(|image| ImageRestore { name, ..image }.run(object, restore.dry_run));
     result.unwrap_or_else(|error| (Outcome::Failed, format!("{error:#}")))
 }
 

@@ -1,16 +1,21 @@
 //! Gives the claims of a restored namespace their volumes and data, and checks the result.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use api_admin::restore::RestoreLock;
 use api_typed::local_volume::{node_of, set_node};
 use api_typed::object::Object as _;
 use api_typed::storage;
 use backup_core::claim::{self, ClaimAction, ClaimState, RESTORED_FROM};
+use backup_core::data_request::Selection;
 use backup_core::namespace::StoredObject;
 use backup_core::report::{Outcome, Report, Subject};
 use backup_core::selection::{self, is_being_deleted};
 use backup_core::volume_file::FileAction;
+use client::core::writes::PatchType;
+use client::params::Patch;
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use serde_json::{Value, json};
@@ -18,6 +23,7 @@ use serde_json::{Value, json};
 use super::objects::Objects;
 use crate::cluster::{Cluster, MOVING_FROM};
 use crate::node_files::NodeFiles;
+use crate::switch::Switch;
 use crate::volume_data::{DataPlan, Restore};
 
 /// Time limit for the controller to bind a claim.
@@ -46,29 +52,30 @@ pub(super) fn data_subject(claim: &StoredObject) -> Subject {
     Subject::data(volume.unwrap_or("<none>"), &claim.reference().key.to_string())
 }
 
-/// Makes all checks for a claim, given the objects of the backup and the volumes of the cluster.
+/// Makes all checks for a claim, given the objects that are restored, the volumes of the cluster, and the lock.
 pub(super) fn plan<'a>(
     restore: &Restore,
     files: &mut NodeFiles,
     stored: &'a StoredObject,
-    (objects, volumes): (&'a [StoredObject], &[PersistentVolume]),
+    (selection, volumes, lock): (&'a Selection, &[PersistentVolume], &RestoreLock),
 ) -> Result<ClaimPlan<'a>> {
     let typed = serde_json::from_value::<PersistentVolumeClaim>(stored.object.clone())?;
-    let source = stored.text("/spec/volumeName");
+    let name = stored.text("/spec/volumeName");
+    let source = selection.sources.get(name).map_or(name, String::as_str);
     let present = get_claim(restore.cluster, stored)?;
     let skips_data = restore.skips(&typed.key().to_string());
-    let overwrite = restore.choice.overwrite;
+    let choice = restore.choice;
     let action = claim::decide(&ClaimState {
         stored: &typed,
         present: present.as_ref(),
         volumes,
         skips_data,
-        overwrite,
+        choice,
     })?;
     let is_excluded = selection::is_excluded(&typed);
     let mut plan = ClaimPlan {
         stored,
-        volume: Some(source.to_owned()),
+        volume: Some(name.to_owned()),
         missing_volume: None,
         data: None,
         needs_lock: true,
@@ -85,43 +92,107 @@ pub(super) fn plan<'a>(
                 ..plan
             });
         }
-        ClaimAction::Replace(volume) => plan.data = Some(restore.plan_replacement(volume, source)?),
-        ClaimAction::Bind(Some(volume)) => {
+        ClaimAction::Replace(volume) | ClaimAction::Bind(Some(volume)) => {
             let is_bound = present.as_ref().is_some_and(|claim| storage::is_bound_to(volume, claim));
             plan.needs_lock = !is_bound;
             if let Some(node) = node_of(volume) {
                 let is_lost = restore.cluster.is_lost(node)?;
-                let target = restore.to_node.filter(|_| is_lost).unwrap_or(node);
-                let data = restore.plan_data(files, volume, target, (is_bound, is_excluded))?;
-                plan.needs_lock |= data.node != node || !matches!(data.action, FileAction::Use(_));
-                plan.data = Some(data);
+                if matches!(action, ClaimAction::Replace(_)) && !is_lost {
+                    plan.data = restore.plan_switch((stored.name(), volume), source, lock)?;
+                }
+                if plan.data.is_none() {
+                    let target = restore.to_node.filter(|_| is_lost).unwrap_or(node);
+                    let data =
+                        restore.plan_data(files, (volume, Some(source)), target, (is_bound, is_excluded))?;
+                    plan.needs_lock |= data.node != node || !matches!(data.action, FileAction::Use(_));
+                    plan.data = Some(data);
+                }
             }
         }
         ClaimAction::Bind(None) => {
-            let found = objects.iter().find(|it| it.is_core(PersistentVolume::KIND) && it.name() == source);
-            let found = found
-                .context("its PersistentVolume is not in the backup; go on without it with --skip-data")?;
-            let volume: PersistentVolume = serde_json::from_value(found.object.clone())?;
+            let (found, volume) = stored_volume(selection, name)?;
             let node = node_of(&volume).context(
                 "its PersistentVolume is gone, and backups contain only local volumes; create it with the same name, or go on without it with --skip-data",
             )?;
-            plan.data = Some(restore.plan_data(
-                files,
-                &volume,
-                restore.to_node.unwrap_or(node),
-                (false, is_excluded),
-            )?);
+            let target = restore.to_node.unwrap_or(node);
+            plan.data =
+                Some(restore.plan_data(files, (&volume, Some(source)), target, (false, is_excluded))?);
             plan.missing_volume = Some(found);
         }
     }
-    if let Some(data) = &plan.data {
+    if let Some(data) = &mut plan.data {
+        if let Some((switch, present)) = data.switch.as_mut().zip(present.as_ref()) {
+            data.reason.push_str(plan_expansion(restore.cluster, switch, &typed, present)?);
+        }
         (plan.volume, plan.outcome, plan.reason) =
             (Some(data.volume.name().to_owned()), data.outcome, data.reason.clone());
     }
     Ok(plan)
 }
 
-/// Executes the steps of all claims. Returns whether each of them is bound to its data.
+/// Returns the PersistentVolume with a name among the objects that are restored, also decoded.
+fn stored_volume<'a>(selection: &'a Selection, name: &str) -> Result<(&'a StoredObject, PersistentVolume)> {
+    let found = selection.objects.iter().find(|it| it.is_core(PersistentVolume::KIND) && it.name() == name);
+    let found =
+        found.context("its PersistentVolume is not in the backup; go on without it with --skip-data")?;
+    Ok((found, serde_json::from_value(found.object.clone())?))
+}
+
+/// Lets a switch expand a claim that is smaller than in the backup. Returns what that adds to the reason in the report.
+fn plan_expansion(
+    cluster: &Cluster,
+    switch: &mut Switch,
+    stored: &PersistentVolumeClaim,
+    present: &PersistentVolumeClaim,
+) -> Result<&'static str> {
+    let bytes = storage::requested_bytes(stored);
+    if bytes <= storage::requested_bytes(present).max(storage::capacity_bytes(&switch.volume)) {
+        return Ok("");
+    }
+
+    switch.patch = json!({"spec": {"resources": stored.spec.as_ref().map(|spec| &spec.resources)}});
+    let mut patch = Patch::new(PatchType::Merge, switch.patch.clone());
+    patch.params.dry_run = true;
+    let request =
+        cluster.client.patch::<PersistentVolumeClaim>(Some(present.namespace()), present.name(), &patch);
+    cluster.block_on(request).context("the claim is smaller than in the backup, and cannot be expanded")?;
+    Ok("; the claim is expanded to its size in the backup")
+}
+
+/// Fails unless each node has room for all the data that it gets, beside the files that it has.
+pub(super) fn require_space(cluster: &Cluster, plans: &[ClaimPlan]) -> Result<()> {
+    let mut needed: BTreeMap<&str, u64> = BTreeMap::new();
+    for data in plans.iter().filter_map(|plan| plan.data.as_ref()).filter(|data| data.bytes > 0) {
+        *needed.entry(&data.node).or_default() += data.bytes;
+    }
+    for (node, bytes) in needed {
+        cluster.connect(node)?.check_space(bytes).with_context(|| {
+            format!("nothing was changed, because node {node} has no room for the restored data beside the present one")
+        })?;
+    }
+    Ok(())
+}
+
+/// Writes the incoming files of all switches, while the pods of their claims still run.
+pub(super) fn write_incoming(restore: &Restore, plans: &[ClaimPlan], number: u64) -> Result<()> {
+    let switches = || plans.iter().filter_map(|plan| plan.data.as_ref().zip(plan.switch()));
+    switches().try_for_each(|(data, switch)| restore.write_incoming(data, switch, number))?;
+    switches().try_for_each(|(data, _)| restore.require_unchanged(&data.volume))
+}
+
+/// Checks that the claims are still bound after the switches, and records which data their volumes have.
+pub(super) fn finish(restore: &Restore, plans: &[ClaimPlan]) -> Result<()> {
+    for plan in plans {
+        verify(restore, plan).with_context(|| format!("cannot restore {}", plan.stored.name()))?;
+        let source = plan.stored.text("/spec/volumeName");
+        if let Some(name) = plan.volume.as_deref().filter(|name| *name != source) {
+            restore.cluster.annotate::<PersistentVolume>(None, name, RESTORED_FROM, Some(json!(source)))?;
+        }
+    }
+    Ok(())
+}
+
+/// Executes the steps of all claims, except the switches. Returns whether each claim is bound to its volume.
 pub(super) fn execute_all<'a>(
     restore: &Restore,
     created: &mut Objects<'a>,
@@ -159,7 +230,7 @@ fn execute<'a>(restore: &Restore, created: &mut Objects<'a>, plan: &ClaimPlan<'a
             cluster.patch::<PersistentVolumeClaim>(Some(claim.namespace()), claim.name(), body)?;
         }
     }
-    if let Some(data) = &plan.data {
+    if let Some(data) = plan.data.as_ref().filter(|data| data.switch.is_none()) {
         restore.write_data(data)?;
         if let Some(volume) = plan.missing_volume {
             let mut object = volume.for_creation();
@@ -171,10 +242,6 @@ fn execute<'a>(restore: &Restore, created: &mut Objects<'a>, plan: &ClaimPlan<'a
         } else {
             restore.assign(data)?;
         }
-    }
-    let source = stored.text("/spec/volumeName");
-    if name != source {
-        cluster.annotate::<PersistentVolume>(None, name, RESTORED_FROM, Some(json!(source)))?;
     }
     if plan.missing_volume.is_none() {
         reserve(cluster, name, stored, present.as_ref())?;
@@ -213,7 +280,9 @@ fn verify(restore: &Restore, plan: &ClaimPlan) -> Result<()> {
         if storage::claim_phase(&claim) == "Bound"
             && volume.is_some_and(|it| storage::is_bound_to(&it, &claim))
         {
-            return plan.data.as_ref().map_or(Ok(()), |data| restore.verify_data(data));
+            // A switch checks its own files.
+            let data = plan.data.as_ref().filter(|data| data.switch.is_none());
+            return data.map_or(Ok(()), |data| restore.verify_data(data));
         }
         ensure!(Instant::now() < deadline, "the claim was not bound within {BIND_TIMEOUT:?}; see its events");
         std::thread::sleep(POLL_INTERVAL);
@@ -229,4 +298,18 @@ fn require_volume(claim: &PersistentVolumeClaim, name: &str) -> Result<()> {
 
 fn get_claim(cluster: &Cluster, stored: &StoredObject) -> Result<Option<PersistentVolumeClaim>> {
     cluster.get(Some(stored.namespace()), stored.name())
+}
+
+// === impl ClaimPlan ===
+
+impl ClaimPlan<'_> {
+    pub fn switch(&self) -> Option<&Switch> {
+        self.data.as_ref()?.switch.as_ref()
+    }
+
+    /// Returns whether the claim has a file that the restore sets aside and keeps.
+    pub fn keeps_file(&self) -> bool {
+        let data = self.data.as_ref().filter(|data| data.switch.is_some());
+        data.is_some_and(|data| data.action == FileAction::Upload { replace: true })
+    }
 }

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::{Result, ensure};
-use api_admin::restore::RESTORE;
+use anyhow::{Context as _, Result, ensure};
+use api_admin::restore::{RESTORE, RESTORING, RestoreLock};
 use backup_core::namespace::{OWNERS_PENDING, StoredObject, app};
 use backup_core::report::{Outcome, Report};
 use client::core::writes::PatchType;
@@ -11,10 +11,11 @@ use client::params::{Patch, WriteParams};
 use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
+use crate::namespace_lock;
 
 /// Objects that a restore has created or found.
 pub(super) struct Objects<'a> {
-    pub cluster: &'a Cluster,
+    cluster: &'a Cluster,
     /// Present UIDs by those in the backup.
     uids: BTreeMap<String, String>,
     without_owners: Vec<&'a StoredObject>,
@@ -69,6 +70,23 @@ impl<'a> Objects<'a> {
         let uid = present["metadata"]["uid"].as_str().unwrap_or_default();
         self.uids.insert(stored.uid().to_owned(), uid.to_owned());
         Ok(Some(present).filter(|_| !is_new))
+    }
+
+    /// Locks a namespace, and creates it with that lock unless it `exists`.
+    pub fn lock_namespace(
+        &mut self,
+        stored: &'a StoredObject,
+        exists: bool,
+        lock: &RestoreLock,
+    ) -> Result<()> {
+        if !exists {
+            let mut namespace = stored.for_creation();
+            namespace["metadata"]["annotations"][RESTORING] = lock.encode();
+            self.create(stored, namespace)
+                .with_context(|| format!("cannot create namespace {}", stored.name()))?;
+        }
+        // Another client may have created the namespace first.
+        namespace_lock::set(self.cluster, stored.name(), Some(lock))
     }
 
     /// Creates objects in this order, and then sets the owners of all that were created.

@@ -10,6 +10,7 @@ use crate::catalog::Wanted;
 use crate::claim::{self, ClaimAction, ClaimState, RESTORED_FROM};
 use crate::manifest::ClusterId;
 use crate::move_steps::{self, MoveState, SourceFile, Start, Step};
+use crate::switch_steps::{self, SwitchState};
 use crate::volume_file::{self, Assignment, BackedUp, Choice, FileAction, FoundFile, VolumeState};
 
 /// Plan for one claim.
@@ -74,6 +75,7 @@ impl World {
         let volumes: Vec<_> =
             self.objects.iter().map(|(claim, volume)| volume_object(claim, volume)).collect();
         let mut plans = Vec::new();
+        let mut switches = Vec::new();
         for (&claim, &stored) in &self.backups[index].objects {
             let present = self.objects.get(claim).copied();
             let object = claim_object(claim, &stored);
@@ -83,7 +85,7 @@ impl World {
                 present: present_object.as_ref(),
                 volumes: &volumes,
                 skips_data: false,
-                overwrite: choice.overwrite,
+                choice,
             };
             let plan = match claim::decide(&state).map_err(|_| Stop::Refused)? {
                 ClaimAction::WithoutData(_) => {
@@ -91,11 +93,22 @@ impl World {
                 }
                 ClaimAction::Bind(_) => self.plan(index, (claim, present.unwrap_or(stored)), to, choice)?,
                 ClaimAction::Replace(_) => {
-                    let volume = Volume { restored_from: Some(stored.id), ..present.unwrap() };
+                    let mut volume = present.unwrap();
+                    if volume.id != stored.id {
+                        volume.restored_from = Some(stored.id);
+                    }
+                    if self.lost_nodes.contains(volume.node) {
+                        plans.push((self.plan(index, (claim, volume), to, choice)?, stored));
+                        continue;
+                    }
                     let backup = self.backed_up(index, stored.id);
                     require(backup.is_some() && volume.moving_from.is_none(), Stop::Refused)?;
-                    require(!self.lost_nodes.contains(volume.node), Stop::Refused)?;
-                    Plan { claim, volume, action: FileAction::Upload { replace: true }, backup }
+                    let plan = Plan { claim, volume, action: FileAction::Upload { replace: true }, backup };
+                    if self.live_data(claim).is_some() {
+                        switches.push(plan);
+                        continue;
+                    }
+                    plan
                 }
             };
             plans.push((plan, stored));
@@ -105,6 +118,59 @@ impl World {
             let volume = self.objects[plan.claim];
             let is_same = volume.id == stored.id || volume.restored_from == Some(stored.id);
             require(is_same, Stop::Violation("a restore has succeeded with another volume"))?;
+        }
+        self.replace_in_place(&switches)
+    }
+
+    /// Switches claims to the data of a backup. After a crash, the command is repeated or given up.
+    fn replace_in_place(&mut self, plans: &[Plan]) -> Outcome {
+        let before = Vec::from_iter(plans.iter().map(|plan| self.live_data(plan.claim)));
+        let number = self.next_number();
+        if let Err(stop) = self.switch(plans, number) {
+            // Claims whose data is that of the backup anyway do not count.
+            let differing = || plans.iter().zip(&before).filter(|(plan, old)| plan.backup != **old);
+            let has_old = differing().any(|(plan, old)| self.live_data(plan.claim) == *old);
+            let has_new = differing().any(|(plan, _)| self.live_data(plan.claim) == plan.backup);
+            require(!(has_old && has_new), Stop::Violation("a restore has left old and new data usable"))?;
+
+            require(stop == Stop::Crashed && number.is_multiple_of(2), stop)?;
+            self.effects_until_crash = None;
+            self.switch(plans, number)?;
+        }
+
+        for (plan, old) in plans.iter().zip(before) {
+            let kept = self.file(plan.volume.node, plan.volume.id, Name::Kept(number));
+            require(kept == old, Stop::Violation("a restore has not kept the previous data"))?;
+            let has_data = self.live_data(plan.claim) == plan.backup;
+            require(has_data, Stop::Violation("a restore has succeeded without the data"))?;
+        }
+        Ok(())
+    }
+
+    fn switch(&mut self, plans: &[Plan], number: u64) -> Outcome {
+        use switch_steps::Step::{Done, SetAside, Use, Write};
+        for step in [Write].into_iter().chain(switch_steps::WITHOUT_PODS).chain([Done]) {
+            for plan in plans {
+                let Volume { id, node, .. } = plan.volume;
+                let has = |name| self.file(node, id, name).is_some();
+                let state = SwitchState {
+                    has_present: has(Name::Usable),
+                    has_incoming: has(Name::Incoming(number)),
+                    has_kept: has(Name::Kept(number)),
+                };
+                if switch_steps::next_step(state) != step {
+                    continue;
+                }
+                match step {
+                    Write => {
+                        self.effect()?;
+                        self.files.insert((node, id, Name::Incoming(number)), plan.backup.unwrap());
+                    }
+                    SetAside => self.rename(node, id, Name::Usable, Name::Kept(number))?,
+                    Use => self.rename(node, id, Name::Incoming(number), Name::Usable)?,
+                    Done => self.assign(plan.claim, plan.volume)?,
+                }
+            }
         }
         Ok(())
     }

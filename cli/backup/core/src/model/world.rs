@@ -39,6 +39,8 @@ pub enum Name {
     Usable,
     Renamed,
     Replaced(u64),
+    Incoming(u64),
+    Kept(u64),
 }
 
 /// PersistentVolume, with the claim that is bound to it.

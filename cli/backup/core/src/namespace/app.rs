@@ -54,6 +54,10 @@ pub fn has_moved_on(app: &StoredObject, present: &Value) -> bool {
 /// Returns an object of an App that was not restored. Its controller would take a missing Job for a failed one, and could
 /// not apply a missing revision, so the App must wait for it.
 pub fn failed_part(app: &StoredObject, objects: &[&StoredObject], report: &Report) -> Option<String> {
+    // A copy has no UID. It waits for everything, because only its data is restored once it exists.
+    if app.uid().is_empty() {
+        return report.failures().next().map(|(name, _)| name.to_owned());
+    }
     let own =
         objects.iter().filter(|it| it.object["metadata"]["labels"][APP_LABEL] == app.name() && !it.is_app());
     own.map(|it| it.display_name()).find(|name| report.failures().any(|(failed, _)| failed == name))

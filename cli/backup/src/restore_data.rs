@@ -1,0 +1,73 @@
+//! Restores the data of claims or of an App: in place, into another claim, or as a copy in another namespace.
+
+use anyhow::{Context as _, Result, ensure};
+use api_typed::app::{App, Phase};
+use api_typed::backup::is_excluded;
+use api_typed::object::Object as _;
+use api_typed::storage::bound_volume_name;
+use backup_core::data_request::{self, DataRequest, has_claim};
+use backup_core::namespace::StoredObject;
+use backup_core::report::{Outcome, Report, Subject};
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+
+use crate::namespace_lock::restore_lock;
+use crate::restore_namespace::{check_backup, run};
+use crate::volume_data::Restore;
+
+/// Restores what a request names. `objects` and `is_default` are as for [`crate::restore_namespace()`]. It can be repeated
+/// after any failure.
+///
+/// # Errors
+/// When the backup lacks what is requested, another restore is unfinished, or the data cannot be written. Claims that
+/// fail a check are in the report.
+pub fn restore_data(
+    restore: &Restore,
+    objects: &[StoredObject],
+    request: &DataRequest,
+    is_default: bool,
+) -> Result<Report> {
+    let cluster = restore.cluster;
+    let backup = restore.backup;
+    let namespace = request.to_namespace.as_str();
+    check_backup(restore, objects, &request.namespace, is_default)?;
+    let app = request.app.as_deref().map_or(Ok(None), |name| cluster.get::<App>(Some(namespace), name))?;
+    let selection = data_request::select(request, (objects, &backup.manifest), app.as_ref());
+    let selection = selection.with_context(|| format!("cannot use backup {}", backup.id))?;
+
+    let mut report = Report::default();
+    if let Some(app) = &app {
+        if restore_lock(cluster, namespace)?.is_none() {
+            require_no_migration(app)?;
+        }
+
+        // These claims would stay newer than the others.
+        for claim in cluster.list::<PersistentVolumeClaim>(Some(namespace))? {
+            let is_selected = selection.objects.iter().any(|it| it.is_claim() && it.name() == claim.name());
+            let volume =
+                bound_volume_name(&claim).filter(|_| !is_selected && has_claim(&app.spec, claim.name()));
+            let Some(volume) = volume else { continue };
+            let key = claim.key().to_string();
+            let (outcome, reason) = if is_excluded(&claim) || restore.skips(&key) {
+                (Outcome::LeftOut, "it is not in the backup, and keeps its present data")
+            } else {
+                (Outcome::Failed, "it is not in the backup; keep its present data with --skip-data")
+            };
+            report.set(Subject::data(volume, &key), outcome, reason);
+        }
+    }
+    run(restore, &selection, restore.with_flags(request.command()), report)
+}
+
+/// Fails while a Job of an App runs that will end: it would do a part of its work on each state of the data.
+fn require_no_migration(app: &App) -> Result<()> {
+    let Some(status) = &app.status else { return Ok(()) };
+    for run in status.jobs.iter().filter(|run| run.is_unfinished()) {
+        ensure!(
+            !run.will_end(status.phase == Some(Phase::Progressing)),
+            "the Job {} of app/{} is running; wait until it has ended, or stop it",
+            run.name,
+            app.name()
+        );
+    }
+    Ok(())
+}

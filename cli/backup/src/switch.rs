@@ -1,0 +1,236 @@
+//! Gives claims other files together, while their pods are stopped, and keeps the previous ones.
+//!
+//! The steps are those of [`backup_core::switch_steps`]. The lock of the namespace has the number of the kept files, and keeps
+//! new pods from being created.
+
+use std::collections::BTreeSet;
+use std::io::ErrorKind;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, anyhow, ensure};
+use api::json::fields::{items, text};
+use api_admin::restore::RestoreLock;
+use api_typed::app::{App, Phase, has_completed};
+use api_typed::backup::DATA_REPLACED;
+use api_typed::local_volume::node_of;
+use api_typed::object::Object as _;
+use api_typed::pod::{is_ready, is_terminal};
+use api_typed::storage::pod_claims;
+use backup_core::data_request::uses_claim;
+use backup_core::switch_steps::{self, Step, SwitchState};
+use client::core::object::RestMapping;
+use client::params::{ListParams, WriteParams};
+use k8s_openapi::api::apps::v1::{DaemonSet, ReplicaSet, StatefulSet};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
+use serde_json::{Value, json};
+use transfer::VolumeId;
+
+use crate::cluster::{Cluster, STOP_TIMEOUT, id_of};
+use crate::namespace_lock::{self, restore_lock};
+
+/// Time limit for the pods to become ready with the new data.
+const READY_TIMEOUT: Duration = Duration::from_secs(240);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Verb, group and resource of the requests in the namespace that come only after pods have been stopped, or stop them.
+const PERMISSIONS: [(&str, &str, &str); 6] = [
+    ("delete", "", "pods"),
+    ("patch", "", "persistentvolumeclaims"),
+    ("list", "apps", "daemonsets"),
+    ("list", "apps", "replicasets"),
+    ("list", "apps", "statefulsets"),
+    ("list", "batch", "jobs"),
+];
+
+/// Change of the file of one claim.
+pub(crate) struct Switch {
+    pub claim: String,
+    pub volume: PersistentVolume,
+    /// File on the node of the volume that takes the place of the present one.
+    pub incoming: VolumeId,
+    /// Merge patch for the claim, when it has the file.
+    pub patch: Value,
+}
+
+/// Fails unless the user may stop the pods of a namespace, and let them start again.
+pub(crate) fn require_permissions(cluster: &Cluster, namespace: &str) -> Result<()> {
+    const KIND: &str = "SelfSubjectAccessReview";
+    let reviews = RestMapping::new("authorization.k8s.io", "v1", KIND, "selfsubjectaccessreviews", false);
+    for (verb, group, resource) in PERMISSIONS {
+        let attributes = json!({"namespace": namespace, "verb": verb, "group": group, "resource": resource});
+        let body = json!({"apiVersion": reviews.api_version(), "kind": KIND, "spec": {"resourceAttributes": attributes}});
+        let review =
+            cluster.block_on(cluster.client.create_object(&reviews, None, &body, &WriteParams::default()))?;
+        ensure!(
+            review["status"]["allowed"] == true,
+            "replacing data needs the permission to {verb} {resource} in namespace {namespace}"
+        );
+    }
+    Ok(())
+}
+
+/// Stops the pods of claims, and gives each claim its incoming file. The claims stay in the `lock`, which must be set.
+pub(crate) fn execute(
+    cluster: &Cluster,
+    namespace: &str,
+    lock: &mut RestoreLock,
+    switches: &[&Switch],
+) -> Result<()> {
+    let number = lock.number;
+    let mut pending = Vec::new();
+    for switch in switches.iter().filter(|_| !lock.has_data) {
+        let step = switch.next_step(cluster, number)?;
+        ensure!(step != Step::Write, "the new file of claim {} was deleted meanwhile", switch.claim);
+        pending.extend((step != Step::Done).then_some(*switch));
+    }
+
+    if !pending.is_empty() {
+        let is_own = restore_lock(cluster, namespace)?.as_ref() == Some(&*lock);
+        ensure!(is_own, "another command has changed the lock of namespace {namespace}");
+        let claims: BTreeSet<String> = switches.iter().map(|it| it.claim.clone()).collect();
+        lock.claims.extend(claims.iter().cloned());
+        namespace_lock::set(cluster, namespace, Some(&*lock))?;
+        wait(STOP_TIMEOUT, &|| {
+            Ok(delete_pods(cluster, namespace, &claims)?.map(|pod| format!("pod {pod} has not stopped")))
+        })?;
+    }
+    for step in switch_steps::WITHOUT_PODS {
+        for switch in &pending {
+            if switch.next_step(cluster, number)? == step {
+                switch.rename(cluster, step, number)?;
+            }
+        }
+    }
+
+    let mut kept = Vec::new();
+    for switch in switches {
+        let state = switch.state(cluster, number)?;
+        ensure!(state.has_present && !state.has_incoming, "claim {} has not got its new file", switch.claim);
+        kept.extend(state.has_kept.then_some(switch.claim.as_str()));
+
+        let mut patch = switch.patch.clone();
+        patch["metadata"] = json!({"annotations": {DATA_REPLACED: number.to_string()}});
+        cluster.patch::<PersistentVolumeClaim>(Some(namespace), &switch.claim, patch)?;
+    }
+    if !kept.is_empty() {
+        let command = format!("orlop volume recover {} -n {namespace} --file {number}", kept.join(" "));
+        (cluster.report)(&format!(
+            "the previous data is kept; use it again with `{command}`, or add --delete to delete it"
+        ));
+    }
+    Ok(())
+}
+
+/// Deletes the pods of claims that their controllers create again. Returns the name of a pod that has not ended.
+pub(crate) fn delete_pods(
+    cluster: &Cluster,
+    namespace: &str,
+    claims: &BTreeSet<String>,
+) -> Result<Option<String>> {
+    let mut pods = cluster.list::<Pod>(Some(namespace))?;
+    pods.retain(|pod| !is_terminal(pod) && pod_claims(pod).any(|claim| claims.contains(&*claim.name)));
+    for pod in pods.iter().filter(|pod| pod.controller().is_some() && !pod.is_terminating()) {
+        cluster.delete_pod(pod, None)?;
+    }
+    Ok(pods.first().map(|pod| pod.name().to_owned()))
+}
+
+/// Waits until the workloads that use these claims have all their pods ready, and an App has rolled out.
+pub(crate) fn wait_until_ready(
+    cluster: &Cluster,
+    namespace: &str,
+    claims: &[&str],
+    app: Option<&str>,
+) -> Result<()> {
+    (cluster.report)("waiting until the pods are ready");
+    let waited = wait(READY_TIMEOUT, &|| {
+        if let Some(name) = app {
+            let phase = cluster.get::<App>(Some(namespace), name)?.and_then(|app| app.status?.phase);
+            if matches!(phase, None | Some(Phase::Progressing | Phase::Failed)) {
+                return Ok(Some(format!("app/{name} is not ready")));
+            }
+        }
+        unready_workload(cluster, namespace, claims)
+    });
+    waited
+        .map_err(|error| anyhow!("the claims have their data, but {error:#}; see `orlop why -n {namespace}`"))
+}
+
+/// Returns a sentence about a workload that uses one of these claims, and lacks a ready pod. It counts the pods, because
+/// the status of the workload may still be that from before their stop.
+fn unready_workload(cluster: &Cluster, namespace: &str, claims: &[&str]) -> Result<Option<String>> {
+    let mut pods = cluster.list::<Pod>(Some(namespace))?;
+    pods.retain(|pod| (is_ready(pod) && !pod.is_terminating()) || has_completed(pod));
+
+    for resource in
+        [RestMapping::of::<StatefulSet>(), RestMapping::of::<ReplicaSet>(), RestMapping::of::<DaemonSet>()]
+    {
+        let list =
+            cluster.block_on(cluster.client.list_page(&resource, Some(namespace), &ListParams::all()))?;
+        for workload in
+            items(&list["items"]).iter().filter(|it| claims.iter().any(|claim| uses_claim(it, claim)))
+        {
+            let wanted = workload["spec"]["replicas"]
+                .as_u64()
+                .or(workload["status"]["desiredNumberScheduled"].as_u64());
+            let ready =
+                pods.iter().filter(|pod| pod.is_controlled_by(text(&workload["metadata"]["uid"]))).count();
+            if wanted.is_some_and(|wanted| wanted > ready as u64) {
+                return Ok(Some(format!(
+                    "{} {} is not ready",
+                    resource.kind,
+                    text(&workload["metadata"]["name"])
+                )));
+            }
+        }
+    }
+    Ok(None)
+}
+
+/// Waits until `obstacle` returns none. The error has the last one.
+fn wait(limit: Duration, obstacle: &dyn Fn() -> Result<Option<String>>) -> Result<()> {
+    let deadline = Instant::now() + limit;
+    while let Some(obstacle) = obstacle()? {
+        ensure!(Instant::now() < deadline, "after {limit:?}, {obstacle}");
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    Ok(())
+}
+
+// === impl Switch ===
+
+impl Switch {
+    pub fn node(&self) -> &str {
+        node_of(&self.volume).unwrap_or_default()
+    }
+
+    /// Returns which files the node has, for the restore with a number.
+    pub fn state(&self, cluster: &Cluster, number: u64) -> Result<SwitchState> {
+        let id = id_of(&self.volume);
+        let mut client = cluster.connect(self.node())?;
+        Ok(SwitchState {
+            has_present: client.exists(&id)?,
+            has_incoming: client.exists(&self.incoming)?,
+            has_kept: client.exists(&id.kept(number))?,
+        })
+    }
+
+    pub fn next_step(&self, cluster: &Cluster, number: u64) -> Result<Step> {
+        Ok(switch_steps::next_step(self.state(cluster, number)?))
+    }
+
+    /// Executes one of the steps that rename a file, as soon as that is no longer attached.
+    fn rename(&self, cluster: &Cluster, step: Step, number: u64) -> Result<()> {
+        let id = id_of(&self.volume);
+        let kept = id.kept(number);
+        let (file, renamed) = if step == Step::SetAside { (&id, &kept) } else { (&self.incoming, &id) };
+
+        let waited =
+            wait(STOP_TIMEOUT, &|| match cluster.connect(self.node())?.rename(file, &renamed.name) {
+                Err(error) if error.kind() == ErrorKind::ResourceBusy => {
+                    Ok(Some("it is still in use, for example by a backup".to_owned()))
+                }
+                result => Ok(result.map(|()| None)?),
+            });
+        waited.with_context(|| format!("cannot rename the file {} on node {}", file.name, self.node()))
+    }
+}
