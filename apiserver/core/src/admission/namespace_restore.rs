@@ -1,9 +1,10 @@
-//! NamespaceRestore: rejects new objects that the unfinished restore of their namespace must create first, and pods whose
-//! claims do not have their data yet. Kubernetes does not have this plugin.
+//! NamespaceRestore: rejects new objects that the unfinished restore of their namespace must create first, pods whose
+//! claims do not have their data yet, and revisions of Apps while data is replaced. Kubernetes does not have this plugin.
 
 use api_admin::restore::{RESTORING, RestoreLock};
 
 use super::plugin::prelude::*;
+use crate::cluster_state::orlop_registry::{APPS, GROUP};
 use crate::json_scan;
 
 pub const PLUGIN: Plugin = Plugin { handles, validate, ..Plugin::NO_OP };
@@ -14,7 +15,9 @@ const ROOT_CA: &str = "kube-root-ca.crt";
 const ENDPOINTS_MANAGED_BY: &str = "endpoints.kubernetes.io/managed-by";
 
 fn handles(admission: &Admission<'_>) -> bool {
-    admission.attributes.operation == AdmissionOperation::Create
+    let operation = admission.attributes.operation;
+    let updates_app = operation == AdmissionOperation::Update && admission.call.resource.is(GROUP, APPS);
+    (operation == AdmissionOperation::Create || updates_app)
         && admission.attributes.subresource.is_empty()
         && admission.call.resource.namespaced()
         && !admission.is_restore
@@ -26,9 +29,15 @@ fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
     let stored = admission.stored(kinds::NAMESPACE, name);
     let locked = stored.filter(|it| json_scan::has_rare_field(it, &["metadata", "annotations", RESTORING]));
     let Some(lock) = locked.and_then(|it| RestoreLock::of(&object::parse(&it)?)) else { return Ok(()) };
+    let is_update = admission.attributes.operation == AdmissionOperation::Update;
+    let replaces_data = !lock.command.is_empty() && !lock.has_data;
     let what = match claims_of(admission, new).into_iter().find(|claim| lock.claims.contains(*claim)) {
         Some(claim) => format!("claim {claim} does not have its data yet"),
-        None if lock.all_objects && !is_from_controller(admission, new) => {
+        // A migration would run on the data that is about to be replaced, and count as done.
+        None if is_update && replaces_data && new["spec"] != admission.attributes.old["spec"] => {
+            "its data is about to be replaced".to_owned()
+        }
+        None if !is_update && lock.all_objects && !is_from_controller(admission, new) => {
             "the backup may have this object".to_owned()
         }
         None => return Ok(()),
