@@ -277,16 +277,16 @@ pub fn amend_namespace(cx: &Context<'_>, id: &ObjectId, findings: &mut Vec<Findi
     let Some(lock) = RestoreLock::of(&namespace) else { return };
 
     if files::is_any_node_transferring(cx) {
-        let message = format!("is being restored from the backup {}", lock.backup);
-        return add(findings, vec![Finding::starting("Restoring", id.clone(), message)]);
+        return add(findings, vec![Finding::starting("Restoring", id.clone(), "is being restored")]);
     }
 
     let name = quote(&id.name);
-    let repeat = Fix::guess("if the restore was interrupted, repeat it").command(format!(
-        "orlop backup restore-namespace {name} --backup {} {}",
-        quote(&lock.backup),
-        repository_flags(cx)
-    ));
+    let mut words: Vec<String> = lock.arguments(&id.name).into_iter().map(quote).collect();
+    if !lock.backup.is_empty() {
+        words.push(repository_flags(cx));
+    }
+    let command = format!("orlop {}", words.join(" ").trim_end());
+    let repeat = Fix::guess("if the restore was interrupted, repeat it").command(command);
     let give_up =
         Fix::guess("give the restore up").command(format!("orlop annotate namespace {name} {RESTORING}-"));
     let finding =

@@ -72,6 +72,7 @@ pub fn amend(cx: &Context<'_>, id: &ObjectId, findings: &mut Vec<Finding>) {
     let mut more = Vec::from_iter(shortage::of_claim(cx, &claim, volume.is_some()));
     findings.retain(|finding| more.iter().all(|other| other.reason != finding.reason));
     more.extend(volume.as_deref().and_then(|volume| files::second_file(cx, &claim, volume)));
+    more.extend(volume.as_deref().and_then(|volume| files::kept_data(cx, &claim, volume)));
     more.extend(backups::of_claim(cx, &claim, volume.is_some()).filter(|_| has_data(cx, &claim)));
     add(findings, more);
 }

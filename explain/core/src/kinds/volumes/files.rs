@@ -1,12 +1,14 @@
-//! The files of local volumes, as their nodes report them: missing, on a lost node, on two nodes, or without a claim.
+//! The files of local volumes, as their nodes report them: missing, on a lost node, on two nodes, kept by a restore, or
+//! without a claim.
 //!
 //! A node that loses data loses that of all its claims, so the root cause is about the node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
 use api::time::human_duration;
+use api_admin::restore::RestoreLock;
 use api_typed::local_volume::{MOVING_FROM, NodeRequests, Space, node_of};
 use api_typed::node::{is_node_ready, taints};
 use api_typed::object::Object as _;
@@ -15,7 +17,7 @@ use explain_types::fix::{Fix, Risk};
 use explain_types::shell::quote;
 use explain_types::{Finding, ObjectId, Verdict};
 use jiff::SignedDuration;
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim};
 
 use crate::context::Context;
 use crate::kinds::backups::with_restore;
@@ -31,6 +33,8 @@ const MOVING: &str = "VolumeMoving";
 const MOVE_UNFINISHED: &str = "MoveUnfinished";
 /// End of the name that the file of a volume has on its previous node during a move.
 const MOVING_SUFFIX: &str = "-moving";
+/// Part of the name of a file that a restore has kept, between the name of its volume and its number.
+const KEPT_INFIX: &str = "-kept-";
 
 /// Answers of the nodes that are ready, by their names.
 struct Reports(BTreeMap<String, NodeStorage>);
@@ -83,7 +87,7 @@ pub fn missing(
     if !is_node_ready(&node) {
         return None;
     }
-    let storage = cx.storage(name).filter(|storage| lacks(storage, volume))?;
+    let storage = cx.storage(name).filter(|storage| lacks(cx, storage, volume))?;
     if let Some(from) = volume.annotation(MOVING_FROM) {
         return Some(moving(claim, from, name, storage.is_transferring));
     }
@@ -106,7 +110,7 @@ pub fn missing(
 /// Returns the finding that a node lacks files of its volumes that no other node has either.
 pub fn lost_on(cx: &Context<'_>, node: &str, storage: &NodeStorage) -> Option<Finding> {
     let is_lost = |volume: &PersistentVolume| {
-        lacks(storage, volume)
+        lacks(cx, storage, volume)
             && volume.annotation(MOVING_FROM).is_none()
             && file_elsewhere(cx, volume).is_none()
     };
@@ -169,6 +173,43 @@ pub fn second_file(
     Some(finding.fix(Fix::guess(delete).risk(Risk::DeletesData)).fix(adopt.risk(Risk::DeletesData)))
 }
 
+/// Returns the finding that restores have kept earlier data of a claim. Its commands are about the last restore, and name
+/// all claims of that.
+pub fn kept_data(
+    cx: &Context<'_>,
+    claim: &PersistentVolumeClaim,
+    volume: &PersistentVolume,
+) -> Option<Finding> {
+    let reports = reports(cx);
+    let files = reports.0.values().flat_map(|storage| storage.files.keys());
+    let kept: Vec<(&str, u64)> = files.filter_map(|file| split_kept(file)).collect();
+    let own: BTreeSet<u64> = kept.iter().filter(|it| it.0 == volume.name()).map(|it| it.1).collect();
+    let number = *own.last()?;
+
+    let mut claims = BTreeSet::new();
+    for (name, _) in kept.iter().filter(|it| it.1 == number) {
+        // The answer names a permission that is missing.
+        if let Ok(Some(other)) = cx.get::<PersistentVolume>("", name)
+            && let Some(key) = claim_key(&other).filter(|key| *key.namespace == *claim.namespace())
+            && volume_phase(&other) == "Bound"
+        {
+            claims.insert(key.name.to_string());
+        }
+    }
+
+    let claims = Vec::from_iter(claims).join(" ");
+    let command = format!("orlop volume recover {claims} -n {} --file {number}", claim.namespace());
+    let delete = Fix::guess("if it is no longer needed, delete it").command(format!("{command} --delete"));
+    let recover = Fix::guess("use it again; the present data is kept then").command(&command);
+    // `orlop status` shows only the message.
+    let message = format!(
+        "has {} with its data from before a restore; `{command}` uses it again, and `{command} --delete` deletes it",
+        counted(own.len(), "kept file")
+    );
+    let finding = Finding::notice("ReplacedDataKept", ObjectId::of(claim), message);
+    Some(finding.fix(delete.risk(Risk::DeletesData)).fix(recover.risk(Risk::RestartsPods)))
+}
+
 /// Returns the finding that a node has files to which no claim or retained volume refers.
 pub fn without_claim(cx: &Context<'_>, node: &Node, storage: &NodeStorage) -> Option<Finding> {
     // The controller and a restore create the PersistentVolume when its file is complete.
@@ -178,6 +219,7 @@ pub fn without_claim(cx: &Context<'_>, node: &Node, storage: &NodeStorage) -> Op
     let requests = NodeRequests::of(node).requests;
     let is_unclaimed = |file: &&str| {
         let name = file.strip_suffix(MOVING_SUFFIX).unwrap_or(*file);
+        let name = split_kept(name).map_or(name, |(volume, _)| volume);
         match cx.get::<PersistentVolume>("", name) {
             Ok(Some(volume)) => node_of(&volume) != Some(node.name()) && volume_phase(&volume) != "Bound",
             Ok(None) => !requests.contains_key(name),
@@ -212,8 +254,24 @@ fn reports(cx: &Context<'_>) -> Rc<Reports> {
     })
 }
 
-fn lacks(storage: &NodeStorage, volume: &PersistentVolume) -> bool {
-    !storage.has_more_files && !storage.files.contains_key(volume.name())
+fn lacks(cx: &Context<'_>, storage: &NodeStorage, volume: &PersistentVolume) -> bool {
+    !storage.has_more_files && !storage.files.contains_key(volume.name()) && !is_being_restored(cx, volume)
+}
+
+/// Whether a restore has locked the claim of a volume. A missing file is then a problem of that restore.
+fn is_being_restored(cx: &Context<'_>, volume: &PersistentVolume) -> bool {
+    let Some(claim) = claim_key(volume) else { return false };
+    // The answer names a permission that is missing.
+    let Ok(Some(namespace)) = cx.get_json(&ObjectId::named::<Namespace>("", &claim.namespace)) else {
+        return false;
+    };
+    RestoreLock::of(&namespace).is_some_and(|lock| lock.claims.contains(&*claim.name))
+}
+
+/// Returns the volume and the number of a file that a restore has kept.
+fn split_kept(file: &str) -> Option<(&str, u64)> {
+    let (volume, number) = file.rsplit_once(KEPT_INFIX)?;
+    Some((volume, number.parse().ok()?))
 }
 
 /// Returns the node and the age of the newest file of a volume that is not on its own node.
