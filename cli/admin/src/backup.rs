@@ -33,6 +33,7 @@ use self::enable::EnableArgs;
 pub use self::enable::is_enabled;
 use self::maintenance::{CheckArgs, DeleteArgs, ListArgs};
 pub use self::on_server::ServerCommand;
+use self::repository::restore_data::{self, RestoreDataArgs};
 use self::repository::{RestoreNamespaceArgs, RestoreVolumesArgs};
 use self::retention::RetentionArgs;
 pub use self::source::{RepositoryArgs, TARGET_VARIABLE};
@@ -68,6 +69,8 @@ pub enum BackupCommand {
     RestoreVolumes(RestoreVolumesArgs),
     /// Restore a namespace, its volumes and its images into the running cluster. Objects that exist are not changed
     RestoreNamespace(RestoreNamespaceArgs),
+    /// Give claims or an App the data of a backup, and keep the present data. Or copy them to another claim or namespace
+    RestoreData(RestoreDataArgs),
 }
 
 /// Arguments of `orlop backup create`.
@@ -126,6 +129,7 @@ impl BackupCommand {
             Self::Check(it) => (&it.source, &it.connection),
             Self::Delete(it) => (&it.source, &it.connection),
             Self::Inspect(it) => (&it.source.repository, &it.connection),
+            Self::RestoreData(it) => (&it.common.source, &it.common.connection),
             Self::RestoreVolumes(it) => (&it.common.source, &it.common.connection),
             Self::RestoreNamespace(it) => (&it.common.source, &it.common.connection),
         };
@@ -156,6 +160,7 @@ pub fn run(command: &BackupCommand) -> RunningCommand<'_> {
             BackupCommand::Inspect(arguments) => blocking(&arguments.source, inspect).await,
             BackupCommand::RestoreVolumes(arguments) => repository::restore_volumes(arguments).await,
             BackupCommand::RestoreNamespace(arguments) => repository::restore_namespace(arguments).await,
+            BackupCommand::RestoreData(arguments) => restore_data::run(arguments).await,
         }
     })
 }

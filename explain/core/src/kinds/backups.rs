@@ -316,16 +316,14 @@ pub fn amend_namespace(cx: &Context<'_>, id: &ObjectId, findings: &mut Vec<Findi
     let Some(lock) = RestoreLock::of(&namespace) else { return };
 
     if files::is_any_node_transferring(cx) {
-        let message = format!("is being restored from the backup {}", lock.backup);
-        return add(findings, vec![Finding::starting("Restoring", id.clone(), message)]);
+        return add(findings, vec![Finding::starting("Restoring", id.clone(), "is being restored")]);
     }
 
     let name = quote(&id.name);
-    let repeat = Fix::guess("if the restore was interrupted, repeat it").command(format!(
-        "orlop backup restore-namespace {name} --backup {}{}",
-        quote(&lock.backup),
-        repository_flags(cx)
-    ));
+    let words: Vec<String> = lock.arguments(&id.name).into_iter().map(quote).collect();
+    let flags = if lock.backup.is_empty() { String::new() } else { repository_flags(cx) };
+    let command = format!("orlop {}{flags}", words.join(" "));
+    let repeat = Fix::guess("if the restore was interrupted, repeat it").command(command);
     let give_up =
         Fix::guess("give the restore up").command(format!("orlop annotate namespace {name} {RESTORING}-"));
     let finding =
