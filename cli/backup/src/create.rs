@@ -8,10 +8,11 @@ use anyhow::{Result, anyhow, bail};
 use api_typed::local_volume::node_of;
 use api_typed::object::Object as _;
 use api_typed::size::human_size;
+use api_typed::storage::bound_volume_name;
 use backup_core::image::Selected;
 use backup_core::manifest::{ClusterId, Manifest, VolumeBackup};
 use backup_core::retention::Retention;
-use backup_core::selection::{Group, ephemeral, groups};
+use backup_core::selection::{Group, ephemeral, groups, is_excluded};
 use bytes::Bytes;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolume;
@@ -121,11 +122,14 @@ fn read_volumes(
             .delete_attempts(&attempts, &Vec::from_iter(manifest.volumes.values().map(|it| &*it.tree)))?;
     }
 
-    let others = volumes.iter().filter(|volume| node_of(volume).is_none()).count();
-    if others > 0 {
-        (cluster.report)(&format!(
-            "warning: the data of {others} volumes of other drivers is not in the backup"
-        ));
+    for claim in claims.iter().filter(|claim| !is_excluded(claim)) {
+        let volume = volumes.iter().find(|volume| Some(volume.name()) == bound_volume_name(claim));
+        if volume.is_some_and(|it| node_of(it).is_none() && !manifest.ephemeral.contains(it.name())) {
+            (cluster.report)(&format!(
+                "warning: the data of {} is not in the backup: it is not a local volume",
+                claim.key()
+            ));
+        }
     }
     Ok(())
 }
