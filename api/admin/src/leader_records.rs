@@ -18,6 +18,9 @@ pub const BACKUP_CHECKS: &str = "orlop-backup-checks";
 /// Name of the ConfigMap with the Lease names of the components that the elected server does not run.
 pub const STANDALONE_COMPONENTS: &str = "orlop-standalone-components";
 
+/// Maximum length of a message in a record. Its text can come from a storage or a volume.
+pub const MAX_MESSAGE_CHARS: usize = 1000;
+
 /// Lease for leader election among the servers. Its holder identity is `NAME_MEMBERID`.
 pub const SERVER_LEASE: &str = "orlop-control-plane";
 /// Lease for leader election of schedulers, as in Kubernetes.
@@ -50,6 +53,28 @@ pub struct BackupRecord {
     /// Error of the last backup, if it has failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
+    /// Warnings of the last scheduled backup, if it has succeeded with any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
+    /// Results of reading backups back. Earlier releases have none.
+    #[serde(default)]
+    pub verification: Verification,
+}
+
+/// State of the verifications of the newest backup.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Verification {
+    /// Time between two scheduled ones; 0 if there are none.
+    pub interval_seconds: u64,
+    /// Start of the first scheduled one.
+    pub first_start: Option<Timestamp>,
+    /// End of the last one, whatever its result.
+    pub last_end: Option<Timestamp>,
+    /// End of the last successful one.
+    pub last_success: Option<Timestamp>,
+    /// Error of the last one, if it has failed.
+    pub error: Option<String>,
 }
 
 /// Results of the servers' attempts to use a repository, by their member IDs.
@@ -79,7 +104,8 @@ impl BackupRecord {
     pub fn resumed(previous: Option<Self>, server: &str, schedule: &str, now: Timestamp) -> Self {
         let unchanged = previous.as_ref().filter(|previous| previous.schedule == schedule);
         let since = unchanged.map_or(now, |previous| previous.since.min(now));
-        let (last_success, error) = previous.map(|it| (it.last_success, it.error)).unwrap_or_default();
+        let results = previous.map(|it| (it.last_success, it.error, it.warning, it.verification));
+        let (last_success, error, warning, verification) = results.unwrap_or_default();
         let server = server.to_owned();
         let schedule = schedule.to_owned();
         Self {
@@ -91,6 +117,8 @@ impl BackupRecord {
             running_since: None,
             last_success,
             error,
+            warning,
+            verification,
         }
     }
 
@@ -105,6 +133,33 @@ impl BackupRecord {
         let is_needed = self.error.is_some() || self.last_success.is_none();
         let is_resolved = is_needed && self.repository == repository && self.key_file == key_file;
         is_resolved.then_some(Self { error: None, last_success: Some(now), ..self })
+    }
+
+    /// Returns whether the newest backup is to be verified: after the first backup, after the interval, and after each
+    /// backup that follows a failed verification.
+    pub fn is_verification_due(&self, now: Timestamp) -> bool {
+        let Verification { interval_seconds, last_end, error, .. } = &self.verification;
+        // A time far in the future must not delay it.
+        let has_expired = |end| now.duration_since(end).as_secs().unsigned_abs() >= *interval_seconds;
+        let is_retried = error.is_some() && self.last_success > *last_end;
+        *interval_seconds > 0
+            && self.last_success.is_some()
+            && (is_retried || last_end.is_none_or(has_expired))
+    }
+
+    /// Records the result of a verification, unless it has read another repository than that of the schedule.
+    pub fn set_verified(&mut self, repository: &str, error: Option<&str>, now: Timestamp) {
+        if self.repository != repository {
+            return;
+        }
+
+        if error.is_none() {
+            self.verification.last_success = Some(now);
+            // The backups since the failure have warned about it.
+            self.warning.take_if(|_| self.verification.error.is_some());
+        }
+        self.verification.last_end = Some(now);
+        self.verification.error = error.map(|error| error.chars().take(MAX_MESSAGE_CHARS).collect());
     }
 
     /// Returns the record after the election of a server without a schedule. The record of another server's flags stays,
@@ -133,6 +188,29 @@ mod tests {
         let from_secret = BackupRecord { repository: "/backups".to_owned(), ..second.clone() };
         assert_eq!(from_secret.without_schedule("c_3"), None);
         assert_eq!(second.without_schedule("b_2"), None);
+    }
+
+    #[test]
+    fn verification_follows_the_first_backup_the_interval_and_a_failure() {
+        let at = |second| Timestamp::from_second(second).unwrap();
+        let mut record = BackupRecord::resumed(None, "a_1", "@daily", at(0));
+        record.verification.interval_seconds = 100;
+        assert!(!record.is_verification_due(at(500)));
+        record.last_success = Some(at(500));
+        record.set_verified("/other", None, at(500));
+        assert!(record.is_verification_due(at(500)));
+
+        record.set_verified("", None, at(510));
+        let mut record = BackupRecord::resumed(Some(record), "b_2", "@hourly", at(520));
+        assert_eq!([609, 610, 5].map(|now| record.is_verification_due(at(now))), [false, true, true]);
+
+        record.set_verified("", Some("damaged"), at(610));
+        assert_eq!(record.verification.last_success, Some(at(510)));
+        assert!(!record.is_verification_due(at(620)));
+        record.last_success = Some(at(630));
+        assert!(record.is_verification_due(at(630)));
+        record.verification.interval_seconds = 0;
+        assert!(!record.is_verification_due(at(630)));
     }
 
     #[test]

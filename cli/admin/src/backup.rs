@@ -4,11 +4,13 @@ mod contents;
 mod enable;
 mod maintenance;
 mod on_server;
+mod record;
 mod repository;
 mod retention;
 pub mod settings;
 mod source;
 mod to_repository;
+mod verify;
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -36,6 +38,7 @@ pub use self::on_server::ServerCommand;
 use self::repository::{RestoreNamespaceArgs, RestoreVolumesArgs};
 use self::retention::RetentionArgs;
 pub use self::source::{RepositoryArgs, TARGET_VARIABLE};
+use self::verify::VerifyArgs;
 use crate::backup_key;
 use crate::{blocking, local_error};
 use kubectl::client_config::{CliSession, GlobalArgs};
@@ -59,7 +62,7 @@ pub enum BackupCommand {
     /// Check that a repository opens with its key, and that files can be written, read and deleted there
     Check(CheckArgs),
     /// Read all backups in a repository, and name those that are damaged
-    Verify(ListArgs),
+    Verify(VerifyArgs),
     /// Delete backups from a repository, and free their space
     Delete(DeleteArgs),
     /// Verify a backup and show its contents
@@ -122,7 +125,8 @@ impl BackupCommand {
         let (source, connection) = match self {
             Self::Enable(_) | Self::Disable(_) => return None,
             Self::Create(it) => (&it.source, &it.connection),
-            Self::List(it) | Self::Verify(it) => (&it.source, &it.connection),
+            Self::List(it) => (&it.source, &it.connection),
+            Self::Verify(it) => (&it.common.source, &it.common.connection),
             Self::Check(it) => (&it.source, &it.connection),
             Self::Delete(it) => (&it.source, &it.connection),
             Self::Inspect(it) => (&it.source.repository, &it.connection),
@@ -151,7 +155,7 @@ pub fn run(command: &BackupCommand) -> RunningCommand<'_> {
             BackupCommand::Create(arguments) => create(arguments).await,
             BackupCommand::List(arguments) => blocking(arguments, maintenance::list).await,
             BackupCommand::Check(arguments) => blocking(arguments, maintenance::check).await,
-            BackupCommand::Verify(arguments) => blocking(arguments, maintenance::verify).await,
+            BackupCommand::Verify(arguments) => verify::run(arguments).await,
             BackupCommand::Delete(arguments) => blocking(arguments, maintenance::delete).await,
             BackupCommand::Inspect(arguments) => blocking(&arguments.source, inspect).await,
             BackupCommand::RestoreVolumes(arguments) => repository::restore_volumes(arguments).await,

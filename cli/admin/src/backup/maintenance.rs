@@ -84,7 +84,7 @@ pub(super) fn list(ListArgs { source, .. }: ListArgs) -> Result<()> {
     Ok(())
 }
 
-/// Runs `orlop backup verify`.
+/// Runs `orlop backup verify` for all backups.
 pub(super) fn verify(ListArgs { source, .. }: ListArgs) -> Result<()> {
     let repository = source.open(Mode::Read)?;
     let damages = repository.verify()?;

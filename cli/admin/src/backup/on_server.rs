@@ -175,6 +175,12 @@ mod tests {
     }
 
     #[test]
+    fn whoever_may_back_up_may_verify_the_latest_backup() {
+        assert_eq!(parse("verify --latest").unwrap().arguments, ["verify", "--latest"]);
+        assert!(!parse("verify --latest").unwrap().needs_all_permissions);
+    }
+
+    #[test]
     fn deletions_and_restores_need_all_permissions() {
         let needs_all = |line| parse(line).unwrap().needs_all_permissions;
         assert_eq!(["create", "list", "inspect --backup a", "verify"].map(needs_all), [false; 4]);

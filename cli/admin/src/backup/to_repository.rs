@@ -3,13 +3,12 @@
 use std::path::Path;
 
 use anyhow::Context as _;
-use api_admin::leader_records::{BACKUPS, BackupRecord, KEY, NAMESPACE};
+use api_admin::leader_records::BackupRecord;
 use backup::{Backup, CreateOptions, Mode, Repository};
 use backup_core::condition::Outcome;
 use backup_core::image::Selected;
 use backup_core::selection::EXCLUDE;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::ConfigMap;
 use kubectl::client_config::CliSession;
 use kubectl::error::{Result, message};
 
@@ -79,24 +78,13 @@ pub(super) async fn create(session: &CliSession, arguments: &BackupCreateArgs) -
     .await?;
 
     let key_file = arguments.source.key_file.clone().unwrap_or_default().display().to_string();
-    if let Err(error) = end_scheduled_failure(session, &location_text, &key_file).await {
-        kubectl::report!("warning: cannot record the result in the ConfigMap {BACKUPS}: {error:#}");
-    }
-    Ok(())
-}
-
-/// Removes the error of the last scheduled backup from its record, if this backup shows that the cause is gone.
-async fn end_scheduled_failure(session: &CliSession, repository: &str, key_file: &str) -> anyhow::Result<()> {
-    let Some(mut map) = session.client.get_opt::<ConfigMap>(Some(NAMESPACE), BACKUPS).await? else {
-        return Ok(());
+    let change = |record: BackupRecord| {
+        if record.repository == location_text && record.verification.error.is_some() {
+            kubectl::report!("warning: this backup may reuse damaged data; see `orlop why backup/schedule`");
+        }
+        record.after_manual_backup(&location_text, &key_file, Timestamp::now())
     };
-    let Some(text) = map.data.as_mut().and_then(|data| data.get_mut(KEY)) else { return Ok(()) };
-
-    let record: BackupRecord = serde_json::from_str(text)?;
-    if let Some(record) = record.after_manual_backup(repository, key_file, Timestamp::now()) {
-        *text = serde_json::to_string(&record)?;
-        session.client.replace(&map).await?;
-    }
+    super::record::update(&session.client, &change).await;
     Ok(())
 }
 

@@ -131,6 +131,8 @@ fn damaged_data_is_named_and_does_not_replace_intact_data() {
 
     std::fs::write(&path, vec![0; path.metadata().unwrap().len() as usize]).unwrap();
     assert_eq!(damaged(&repository), [&*newest.id]);
+    assert_eq!(repository.verify_backup(&newest).unwrap().len(), 1);
+    assert!(repository.verify_backup(&repository.catalog().backups[0]).unwrap().is_empty());
 
     std::fs::remove_file(&path).unwrap();
     assert!(repository.apply_retention(&cluster("a"), NonZeroUsize::MIN.into()).is_err());

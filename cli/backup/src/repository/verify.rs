@@ -29,8 +29,8 @@ pub(crate) struct Verifier<'a> {
     repository: &'a Repository,
     packs: BTreeSet<PackId>,
     intact_trees: BTreeSet<TreeId>,
-    /// Results for the blobs that were read; `None` if only their existence is checked.
-    blobs: Option<BTreeMap<DataId, Result<(), String>>>,
+    /// Sizes or errors of the blobs that were read; `None` if only their existence is checked.
+    blobs: Option<BTreeMap<DataId, Result<u64, String>>>,
 }
 
 fn first_line(finding: &impl ToString) -> String {
@@ -99,20 +99,23 @@ impl<'a> Verifier<'a> {
             }
             for node in self.repository.inner.get_tree(&id).map_err(failed)?.nodes {
                 pending.extend(node.subtree);
-                node.content.iter().flatten().try_for_each(|blob| self.blob(*blob))?;
+                let size = node.content.iter().flatten().map(|blob| self.blob(*blob)).sum::<Result<u64>>()?;
+                ensure!(self.blobs.is_none() || size == node.meta.size, "{:?} has another size", node.name);
             }
         }
         self.intact_trees.extend(visited);
         Ok(())
     }
 
-    fn blob(&mut self, id: DataId) -> Result<()> {
+    /// Returns the number of bytes that were read.
+    fn blob(&mut self, id: DataId) -> Result<u64> {
         let inner = &self.repository.inner;
         let pack = inner.get_index_entry(&id).map_err(failed)?.pack;
         ensure!(self.packs.contains(&pack), "pack {} does not exist", pack.to_hex().as_str());
-        let Some(blobs) = &mut self.blobs else { return Ok(()) };
+        let Some(blobs) = &mut self.blobs else { return Ok(0) };
         let read = blobs.entry(id).or_insert_with(|| {
-            inner.cat_blob(BlobType::Data, &id.to_hex()).map(drop).map_err(|error| failed(error).to_string())
+            let data = inner.cat_blob(BlobType::Data, &id.to_hex());
+            data.map(|data| data.len() as u64).map_err(|error| failed(error).to_string())
         });
         read.clone().map_err(|error| anyhow!("cannot read pack {}: {error}", pack.to_hex().as_str()))
     }
@@ -121,6 +124,14 @@ impl<'a> Verifier<'a> {
 // === impl Repository ===
 
 impl Repository {
+    /// Reads all data of one backup, and returns the parts of it that cannot be restored.
+    ///
+    /// # Errors
+    /// When the repository cannot be read.
+    pub fn verify_backup(&self, backup: &Backup) -> Result<Vec<Damage>> {
+        Ok(Verifier { blobs: Some(BTreeMap::new()), ..Verifier::new(self)? }.backup(backup))
+    }
+
     /// Reads all data of all backups, and returns the parts of them that cannot be restored.
     ///
     /// # Errors
