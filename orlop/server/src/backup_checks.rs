@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use admin::backup::settings::{ACTIVE, CANDIDATE, Settings};
 use anyhow::Result;
-use api_admin::leader_records::{BACKUP_CHECKS, BACKUPS, BackupChecks, CandidateResult};
+use api_admin::leader_records::{BACKUP_CHECKS, BACKUPS, BackupChecks, CandidateResult, MAX_MESSAGE_CHARS};
 use client::{Client, InformerFactory};
 use k8s_openapi::api::core::v1::ConfigMap;
 
@@ -18,8 +18,6 @@ const MAX_DURATION: Duration = Duration::from_secs(180);
 /// Delay after the first failure. It doubles, because SSH servers block clients whose logins fail often.
 const FIRST_RETRY_DELAY: Duration = Duration::from_secs(10);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(300);
-/// Maximum length of an error. Its text can come from the storage.
-const MAX_ERROR_CHARS: usize = 1000;
 
 struct Checker {
     commands: BackupCommands,
@@ -117,5 +115,5 @@ impl Checker {
 }
 
 fn error_of(result: Result<()>) -> Option<String> {
-    result.err().map(|error| format!("{error:#}").chars().take(MAX_ERROR_CHARS).collect())
+    result.err().map(|error| format!("{error:#}").chars().take(MAX_MESSAGE_CHARS).collect())
 }

@@ -1,13 +1,15 @@
-//! Creates backups on a schedule, on the server that is the leader.
+//! Creates and verifies backups on a schedule, on the server that is the leader.
+
+mod verification;
 
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use admin::backup::settings::{ACTIVE, DEFAULT_SCHEDULE, Settings};
+use admin::backup::settings::{ACTIVE, DEFAULT_SCHEDULE, Settings, default_verify_interval};
 use api::cron::Schedule;
 use api::flag_duration::parse_duration;
-use api_admin::leader_records::{self, BackupRecord};
+use api_admin::leader_records::{self, BackupRecord, MAX_MESSAGE_CHARS};
 use backup::Location;
 use clap::Args;
 use client::core::clock::StepDetector;
@@ -26,7 +28,7 @@ use crate::{backup_metrics, record_writer};
 
 /// Interval at which the wall clock is read: timers do not follow it when it is set, or while the host is suspended.
 const CLOCK_INTERVAL: Duration = Duration::from_secs(1);
-/// Time limit of a backup, so that one that hangs does not silently prevent all later ones.
+/// Time limit of a backup or a verification, so that one that hangs does not silently prevent all later ones.
 const MAX_DURATION: Duration = Duration::from_secs(24 * 3600);
 
 /// Flags for scheduled backups.
@@ -50,6 +52,9 @@ pub struct ScheduledBackupArgs {
     /// Maximum time for which writes to a volume wait
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_duration, requires = "backup_repository")]
     backup_freeze_timeout: Duration,
+    /// Time between two checks that the newest backup can be restored; 0 for none. Default: 168h
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, requires = "backup_repository")]
+    backup_verify_interval: Option<Duration>,
 }
 
 /// Schedule of the elected server.
@@ -77,6 +82,12 @@ async fn next_time(schedule: &str) {
     }
 }
 
+/// Returns the warnings among the messages of a command as one text, if there are any.
+fn warnings_in(messages: &str) -> Option<String> {
+    let warnings = Vec::from_iter(messages.lines().filter_map(|line| line.strip_prefix("warning: ")));
+    (!warnings.is_empty()).then(|| warnings.join("; ").chars().take(MAX_MESSAGE_CHARS).collect())
+}
+
 // === impl ScheduledBackupArgs ===
 
 impl ScheduledBackupArgs {
@@ -93,6 +104,7 @@ impl ScheduledBackupArgs {
             schedule: self.backup_schedule.clone(),
             retention: self.backup_keep?.into(),
             freeze_timeout: self.backup_freeze_timeout,
+            verify_interval: self.backup_verify_interval.unwrap_or_else(default_verify_interval),
             is_disabled: false,
         };
         let key_file = Some(self.backup_key_file.as_ref()?.display().to_string());
@@ -106,7 +118,9 @@ impl ScheduledBackups {
     /// Creates backups until `shutdown`, and records an event in the namespace `kube-system` for each. The
     /// [`BackupRecord`] has the last result.
     pub async fn run(self, informers: InformerFactory, shutdown: CancellationToken) {
-        shutdown.run_until_cancelled(self.follow_settings(&informers)).await;
+        // A long verification must not delay a backup.
+        let both = futures::future::join(self.follow_settings(&informers), self.verify_when_due(&informers));
+        shutdown.run_until_cancelled(both).await;
         backup_metrics::clear_schedule();
     }
 
@@ -116,7 +130,7 @@ impl ScheduledBackups {
             let value = stored.value().await;
             match self.commands.source(value.as_deref()) {
                 Ok(Some(source)) if !source.settings.is_disabled => {
-                    self.follow_schedule(&source, &mut stored, value.as_deref()).await;
+                    self.follow_schedule(informers, &source, &mut stored, value.as_deref()).await;
                     backup_metrics::clear_schedule();
                 }
                 Ok(disabled) => {
@@ -133,24 +147,39 @@ impl ScheduledBackups {
     }
 
     /// Creates backups until the Secret no longer has `value`. A backup that has started is completed.
-    async fn follow_schedule(&self, source: &Source, stored: &mut SecretKey, value: Option<&[u8]>) {
+    async fn follow_schedule(
+        &self,
+        informers: &InformerFactory,
+        source: &Source,
+        stored: &mut SecretKey,
+        value: Option<&[u8]>,
+    ) {
         let recorder = EventRecorder::new(&self.client, "backup", None);
         self.update_record(source, |_| {}).await;
         loop {
             tokio::select! {
                 biased;
                 () = stored.changed(value) => return,
-                () = next_time(&source.settings.schedule) => recorder.record(self.create(source).await),
+                () = next_time(&source.settings.schedule) => recorder.record(self.create(informers, source).await),
             }
         }
     }
 
     /// Creates a backup, records its result, and returns its event.
-    async fn create(&self, source: &Source) -> EventInfo {
+    async fn create(&self, informers: &InformerFactory, source: &Source) -> EventInfo {
         self.update_record(source, |record| record.running_since = Some(Timestamp::now())).await;
-        let arguments = [vec!["create".to_owned()], source.settings.retention.flags()].concat();
+
+        // While the newest backup may be damaged, older ones may have the only intact data.
+        let mut arguments = vec!["create".to_owned()];
+        if verification::read_record(informers, source).await.is_none_or(|it| it.verification.error.is_none())
+        {
+            arguments.extend(source.settings.retention.flags());
+        }
+
         let result = self.commands.run(source, &arguments, MAX_DURATION).await;
+        let warning = result.iter().find_map(|messages| warnings_in(messages));
         self.update_record(source, |record| {
+            record.warning.clone_from(&warning);
             record.error = result.as_ref().err().map(|error| format!("{error:#}"));
             if result.is_ok() {
                 record.last_success = Some(Timestamp::now());
@@ -160,8 +189,14 @@ impl ScheduledBackups {
 
         let (kind, reason, message) = match result {
             Ok(messages) => {
-                let summary = messages.lines().rev().find(|line| line.starts_with("backup "));
-                (EventType::Normal, "BackupCreated", summary.unwrap_or_default().to_owned())
+                let summary =
+                    messages.lines().rev().find(|line| line.starts_with("backup ")).unwrap_or_default();
+                if let Some(warning) = warning {
+                    tracing::warn!("the scheduled backup has warnings: {warning}");
+                    (EventType::Warning, "BackupCreated", format!("{summary}; warning: {warning}"))
+                } else {
+                    (EventType::Normal, "BackupCreated", summary.to_owned())
+                }
             }
             Err(error) => {
                 tracing::error!("the scheduled backup has failed: {error:#}");
@@ -188,6 +223,7 @@ impl ScheduledBackups {
             let mut record = BackupRecord::resumed(previous, &self.identity, schedule, Timestamp::now());
             record.repository.clone_from(&source.repository);
             record.key_file = source.key_file.clone().unwrap_or_default();
+            record.verification.interval_seconds = source.settings.verify_interval.as_secs();
             change(&mut record);
             backup_metrics::set_schedule(&record);
             Some(record)
@@ -216,6 +252,7 @@ mod tests {
             "--backup-schedule=5 4 * * *",
             "--backup-keep=3",
             "--backup-freeze-timeout=2s",
+            "--backup-verify-interval=1h",
         ]);
         line.scheduled.commands("a", 1, "admin".into())
     }
@@ -231,6 +268,7 @@ mod tests {
     fn flags_give_the_schedule_and_the_command() {
         let source = commands().source(None).unwrap().unwrap();
         assert_eq!(source.settings.schedule, "5 4 * * *");
+        assert_eq!(source.settings.verify_interval.as_secs(), 3600);
         assert_eq!(
             arguments(&source),
             "backup create --repository=/backups --key-file=/missing --require-repository --freeze-timeout=2000ms --keep=3"

@@ -24,7 +24,9 @@ use kubectl::report;
 
 use super::on_server;
 use super::retention::RetentionArgs;
-use super::settings::{ACTIVE, CANDIDATE, DEFAULT_SCHEDULE, Settings, StoredSettings};
+use super::settings::{
+    ACTIVE, CANDIDATE, DEFAULT_SCHEDULE, Settings, StoredSettings, default_verify_interval,
+};
 use super::source::read_recovery_file;
 use crate::{backup_key, local_error};
 
@@ -51,6 +53,9 @@ pub struct EnableArgs {
     /// Maximum time for which writes to a volume wait. Default: the present one, or 30s
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     freeze_timeout: Option<Duration>,
+    /// Time between two checks that the newest backup can be restored; 0 for none. Default: the present one, or 168h
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    verify_interval: Option<Duration>,
     /// File to write, with all that a restore needs. If it exists, it must be that of the repository
     #[arg(long, value_name = "FILE", default_value = "orlop-recovery.txt")]
     recovery_file: PathBuf,
@@ -258,12 +263,14 @@ impl EnableArgs {
     fn settings(&self, target: &Target, previous: Option<&Settings>) -> Settings {
         let schedule = self.schedule.as_ref().or(previous.map(|it| &it.schedule));
         let freeze_timeout = self.freeze_timeout.or(previous.map(|it| it.freeze_timeout));
+        let verify_interval = self.verify_interval.or(previous.map(|it| it.verify_interval));
         Settings {
             id: rand::random(),
             recovery_file: target.recovery_file(),
             schedule: schedule.map_or(DEFAULT_SCHEDULE, String::as_str).to_owned(),
             retention: self.retention.applied_to(previous.map_or(Retention::DEFAULT, |it| it.retention)),
             freeze_timeout: freeze_timeout.unwrap_or(DEFAULT_FREEZE_TIMEOUT),
+            verify_interval: verify_interval.unwrap_or_else(default_verify_interval),
             is_disabled: false,
         }
     }
@@ -323,6 +330,16 @@ mod tests {
 
     fn target(location: &str, key: &str) -> Target {
         Target::new(location.parse().unwrap(), key.to_owned())
+    }
+
+    #[test]
+    fn verify_interval_stays_until_it_is_changed() {
+        let target = target("/a", "key");
+        let settings =
+            |flags: &str, previous: Option<&Settings>| parse(flags).unwrap().settings(&target, previous);
+        assert_eq!(settings("", None).verify_interval, default_verify_interval());
+        let never = settings("--verify-interval 0", None);
+        assert_eq!(settings("", Some(&never)).verify_interval, Duration::ZERO);
     }
 
     #[test]

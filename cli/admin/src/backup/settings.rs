@@ -34,6 +34,9 @@ pub struct Settings {
     pub retention: Retention,
     /// Maximum time for which writes to a volume wait.
     pub freeze_timeout: Duration,
+    /// Time between two verifications of the newest backup; zero for none.
+    #[serde(default = "default_verify_interval")]
+    pub verify_interval: Duration,
     /// Whether `orlop backup disable` has stopped the schedule.
     pub is_disabled: bool,
 }
@@ -42,6 +45,11 @@ pub struct Settings {
 pub(super) struct StoredSettings {
     client: Client,
     secret: Option<Secret>,
+}
+
+/// Returns the default time between two verifications.
+pub fn default_verify_interval() -> Duration {
+    Duration::from_secs(7 * 24 * 3600)
 }
 
 /// Returns the value of [`ACTIVE`] or [`CANDIDATE`].
