@@ -30,6 +30,8 @@ const START_TIME: SignedDuration = SignedDuration::from_secs(60);
 const LONG_RUN_TIME: SignedDuration = SignedDuration::from_hours(1);
 /// Age from which the last good backup of a claim is too old, unless a working schedule asks for no more.
 const MAX_AGE: SignedDuration = SignedDuration::from_hours(7 * 24);
+/// Time after its interval in which a verification is expected to succeed.
+const VERIFY_TIME: SignedDuration = SignedDuration::from_hours(48);
 /// Maximum number of claims whose backups a finding about their node lists.
 const MAX_LISTED_CLAIMS: usize = 5;
 /// Command that turns the backups on.
@@ -41,8 +43,22 @@ struct Record(Result<Option<BackupRecord>, Unreadable>);
 /// Finding about the schedule of the backups, if it has a problem.
 struct ScheduleProblem(Option<Finding>);
 
-/// Returns what is wrong with the scheduled backups.
+/// Returns what is wrong with the scheduled backups and their verification.
 pub fn check_schedule(cx: &Context<'_>) -> Vec<Finding> {
+    let mut findings = check_creation(cx);
+    let record = read_record(cx);
+
+    // A repository that is gone fails both, and is one problem.
+    if let Ok(Some(record)) = &record.0
+        && Verdict::of(&findings) != Verdict::Broken
+    {
+        findings.extend(unverified(cx, record).or_else(|| warning(record)));
+    }
+    findings
+}
+
+/// Returns what keeps the scheduled backups from being created.
+fn check_creation(cx: &Context<'_>) -> Vec<Finding> {
     let problem = cx.cached("", || {
         ScheduleProblem(match &read_record(cx).0 {
             Ok(Some(record)) => {
@@ -85,6 +101,36 @@ fn failure(cx: &Context<'_>, record: &BackupRecord) -> Option<Finding> {
     let summary = format!("remove the cause, and create a backup{place}; its success ends this problem");
     let command = format!("orlop backup create --require-repository{}", repository_flags(cx));
     Some(finding.fix(Fix::guess(summary).command(command)))
+}
+
+/// Returns the finding that the last verification has failed, or that none has succeeded for too long.
+fn unverified(cx: &Context<'_>, record: &BackupRecord) -> Option<Finding> {
+    let verification = &record.verification;
+    let command = format!("orlop backup verify --latest{}", repository_flags(cx));
+    let repeat = Fix::guess("verify the newest backup; its success ends this problem").command(command);
+
+    let Some(error) = &verification.error else {
+        let age = cx.age(verification.last_success.or(verification.first_start)?);
+        let interval = SignedDuration::from_secs(i64::try_from(verification.interval_seconds).ok()?);
+        let message = format!("has not verified a backup for {}", human_duration(age));
+        let finding = Finding::broken("BackupVerificationOverdue", schedule_id(), message).fix(repeat);
+        return (!interval.is_zero() && age - VERIFY_TIME > interval).then_some(finding);
+    };
+
+    // This also works with the flags of the servers, because the settings take precedence.
+    let replace = Fix::guess("if data is damaged, change to a new repository; keep the old one and its key");
+    let replace = replace.command(format!("{ENABLE} --recovery-file FILE"));
+    let message = format!("could not verify a backup: {error}");
+    let finding = Finding::broken("BackupVerificationFailed", schedule_id(), message);
+    let effect = "later backups may reuse damaged data, so the schedule deletes no old ones";
+    Some(finding.evidence(effect).fix(repeat).fix(replace))
+}
+
+/// Returns the finding that the last scheduled backup has warnings.
+fn warning(record: &BackupRecord) -> Option<Finding> {
+    let message = format!("reports a warning of the last backup: {}", record.warning.as_ref()?);
+    let fix = Fix::guess("remove the cause; the next scheduled backup then ends this warning");
+    Some(Finding::notice("BackupWarning", schedule_id(), message).fix(fix))
 }
 
 /// Returns the finding that servers cannot use the repository.
@@ -211,7 +257,7 @@ pub(super) fn of_claim(cx: &Context<'_>, claim: &PersistentVolumeClaim, is_local
     // Whatever a schedule fails to do is one problem, that of the schedule.
     let record = read_record(cx);
     if let Ok(Some(record)) = &record.0 {
-        let causes = check_schedule(cx);
+        let causes = check_creation(cx);
         if Verdict::of(&causes) == Verdict::Broken {
             if was_due_twice(cx, record, last_good.unwrap_or(claim.creation_timestamp()).max(record.since)) {
                 finding.verdict = Verdict::Broken;

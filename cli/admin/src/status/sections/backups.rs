@@ -23,7 +23,11 @@ pub fn section(observation: &Observation) -> Reading<Section> {
             None => "none has succeeded yet".to_owned(),
         };
         let running = if record.running_since.is_some() { ", one is in progress" } else { "" };
-        format!("schedule {:?}, {last}{running}", record.schedule)
+        let verified = match record.verification.last_success {
+            Some(time) => format!("last verified {} ago", age(observation, time)),
+            None => "not verified yet".to_owned(),
+        };
+        format!("schedule {:?}, {last}, {verified}{running}", record.schedule)
     });
 
     let mut section = Section::new(summary, super::findings(observation, "backups"));
