@@ -162,6 +162,7 @@ fn check_server(target: &Target) -> Result<()> {
     ensure!(original.len() == 1, "{original:?}");
     shop.until("pvc/data-db-0", "{.status.conditions[?(@.type==\"BackedUp\")].status}", "True")?;
     target.backup("verify")?;
+    ensure!(target.backup("verify --latest")?.contains(&format!("backup {} is intact", original[0].0)));
     target.restic("check --read-data")?;
     let volume = shop.path("pvc/data-db-0", "{.spec.volumeName}")?;
     ensure!(
@@ -174,6 +175,7 @@ fn check_server(target: &Target) -> Result<()> {
     let (cluster, kubectl) = start(dir)?;
     target.backup("restore-volumes")?;
     ensure!(exec(&kubectl.namespaced("shop"), "db-0", &["cat", "/data/row"])? == "saved");
+    check_restic_after_enable(dir)?;
     cluster.stop(Signal::SIGTERM)?;
 
     let cluster = target.start_with_schedule(&[])?;
@@ -184,6 +186,30 @@ fn check_server(target: &Target) -> Result<()> {
     ensure!(backups.first() == original.first(), "the restored cluster has deleted the original's backup");
     // The stop may have come between a backup and its retention.
     ensure!((2..=3).contains(&(backups.len() - 1)), "the schedule has not kept two backups: {backups:?}");
+    Ok(())
+}
+
+/// Enables backups into a directory, and reads them with restic, as the comment in the recovery file says.
+fn check_restic_after_enable(dir: &ClusterDir) -> Result<()> {
+    let location = dir.folder().join("enabled").display().to_string();
+    let target = Target(dir, &location);
+    target.run(
+        e2e::binary::path()?,
+        &format!("backup enable --repository {location} --schedule @yearly --verify-interval 0"),
+    )?;
+
+    let recovery_file = fs::read_to_string(dir.folder().join("orlop-recovery.txt"))?;
+    let commands = Vec::from_iter(recovery_file.lines().filter_map(|line| line.strip_prefix("#   ")));
+    let first =
+        commands.iter().position(|line| line.starts_with("sed ")).context("no command for the key")?;
+    let script = commands[first..].join(" && ").replace("FILE", "orlop-recovery.txt");
+    fs::write(dir.folder().join("read"), script.replace("REPOSITORY", &format!("{location} --no-cache")))?;
+    ensure!(target.run("sh", "read")?.contains("shop/data-db-0"));
+    target
+        .run("restic", &format!("--no-cache -r {location} --password-file backup.key check --read-data"))?;
+
+    // Without the Secret, the flags of the server apply again.
+    target.run(e2e::binary::path()?, "delete secret orlop-backups -n kube-system")?;
     Ok(())
 }
 
