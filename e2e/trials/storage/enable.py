@@ -96,6 +96,10 @@ def failure_changes_nothing(t):
         fails(t, target.orlop('backup', 'enable', '--repository', '/proc/backups'), 'cannot write')
         fails(t, target.orlop('backup', 'enable', '--repository', t.work + '/b', '--recovery-file', target.recovery_file), 'another')
 
+        os.rename(target.folder, target.folder + '.unmounted')
+        fails(t, s.orlop(t, 'backup', 'enable', '--recovery-file', target.recovery_file), 'does not exist')
+        os.rename(target.folder + '.unmounted', target.folder)
+
         # This disk passes the checks, but has no room for a backup.
         subprocess.run(f'mkdir {t.work}/small && mount -t tmpfs -o size=16k none {t.work}/small', shell=True, check=True)
         fails(t, target.orlop('backup', 'enable', '--repository', t.work + '/small'), 'not changed')

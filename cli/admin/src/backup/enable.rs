@@ -40,7 +40,7 @@ const UNCHANGED: &str = "the settings of the backups were not changed";
 #[derive(Args, Clone, Debug)]
 pub struct EnableArgs {
     /// Repository, created if missing: a DIRECTORY that all servers have, sftp:USER@HOST:PATH or s3:ENDPOINT/BUCKET.
-    /// Default: the present one, or that of the recovery file
+    /// Default: the present one, or that of the recovery file, which must exist
     #[arg(long, value_name = "LOCATION")]
     repository: Option<Location>,
     /// Times of the backups in UTC, like the schedule of a CronJob. Default: the present one, or "0 */6 * * *"
@@ -106,6 +106,10 @@ pub(super) async fn enable(arguments: &EnableArgs) -> Result<()> {
     }
 
     let prepared = async {
+        // If its disk is not mounted, an empty repository must not take the place of the present one.
+        if arguments.repository.is_none() {
+            on_server::run(&session, &["check".to_owned()], Some(&settings), &mut |_| {}).await?;
+        }
         check_on_all_servers(&session, &mut stored, &settings).await?;
         file.write(&target).map_err(local_error)?;
         on_server::run(&session, &["check".to_owned(), "--create".to_owned()], Some(&settings), &mut |_| {})
