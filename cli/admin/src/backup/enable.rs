@@ -251,8 +251,13 @@ impl EnableArgs {
             );
         }
 
-        // The user logs in with the location as it was given, which may be an alias with settings of its own.
+        // The environment may have the user's own credentials for S3, which a change of the schedule must not copy.
         let known = known.filter(|_| !self.new_ssh_key).map(|it| it.credentials.clone()).unwrap_or_default();
+        if self.repository.is_none() && self.ssh_key.is_none() && !known.is_empty() {
+            return Ok(Target { location, key, credentials: known });
+        }
+
+        // The user logs in with the location as it was given, which may be an alias with settings of its own.
         let given = self.repository.as_ref().unwrap_or(&location);
         let credentials =
             given.credentials_for_servers(known, self.ssh_key.as_deref(), |line| report!("{line}"))?;
