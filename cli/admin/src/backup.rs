@@ -32,7 +32,7 @@ pub use self::contents::BackupContents;
 use self::enable::EnableArgs;
 pub use self::enable::is_enabled;
 use self::maintenance::{CheckArgs, DeleteArgs, ListArgs};
-pub use self::on_server::ServerCommand;
+pub use self::on_server::{PIPE_VARIABLE, ServerCommand};
 use self::repository::restore_data::{self, RestoreDataArgs};
 use self::repository::{RestoreNamespaceArgs, RestoreVolumesArgs};
 use self::retention::RetentionArgs;
@@ -145,6 +145,7 @@ impl BackupCommand {
 
 /// Runs `orlop backup`.
 pub fn run(command: &BackupCommand) -> RunningCommand<'_> {
+    on_server::exit_with_server();
     Box::pin(async move {
         if let Some(connection) = command.for_server().filter(|_| !on_server::is_on_server()) {
             return on_server::forward(connection).await;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use admin::backup::settings::{self, ACTIVE, Settings};
-use admin::backup::{ServerCommand, TARGET_VARIABLE};
+use admin::backup::{PIPE_VARIABLE, ServerCommand, TARGET_VARIABLE};
 use anyhow::{Context as _, Result, bail, ensure};
 use api::status::{GroupResource, Status};
 use api_admin::backup_command::{KEEPALIVE_INTERVAL, Output, SECRET};
@@ -21,7 +21,7 @@ use client::{ChangeStream, InformerFactory, ListScope, SharedInformer};
 use futures::stream::BoxStream;
 use k8s_openapi::api::core::v1::Secret;
 use tokio::io::{AsyncBufReadExt as _, BufReader, Split};
-use tokio::process::{Child, ChildStderr, ChildStdout, Command};
+use tokio::process::{Child, ChildStderr, ChildStdin, ChildStdout, Command};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Maximum number of commands that a server runs for clients at a time. Each needs memory for the repository's index.
@@ -62,6 +62,8 @@ pub(crate) struct SecretKey {
 struct Running {
     server: String,
     child: Child,
+    /// The process exits when this is closed, which `Child::wait` would do.
+    _stdin: Option<ChildStdin>,
     stdout: Split<BufReader<ChildStdout>>,
     stderr: Split<BufReader<ChildStderr>>,
     _permit: OwnedSemaphorePermit,
@@ -172,11 +174,14 @@ impl BackupCommands {
             "backups are not enabled; run `orlop backup enable --repository LOCATION`, or name a repository with --recovery-file or --repository",
         )?;
 
-        let mut child = self.command(&source, arguments).spawn().context("cannot start `orlop backup`")?;
+        let mut command = self.command(&source, arguments);
+        command.env(PIPE_VARIABLE, "1").stdin(Stdio::piped());
+        let mut child = command.spawn().context("cannot start `orlop backup`")?;
         let (stdout, stderr) =
             child.stdout.take().zip(child.stderr.take()).context("the process has no pipes")?;
         Ok(Running {
             server: self.server.clone(),
+            _stdin: child.stdin.take(),
             child,
             stdout: BufReader::new(stdout).split(b'\n'),
             stderr: BufReader::new(stderr).split(b'\n'),

@@ -22,6 +22,8 @@ use super::settings::Settings;
 use super::{BackupCommand, TARGET_VARIABLE};
 use crate::local_error;
 
+/// Environment variable of a command whose stdin is a pipe that a server keeps open.
+pub const PIPE_VARIABLE: &str = "ORLOP_INTERNAL_BACKUP_PIPE";
 /// Time after which a server that sends nothing is given up.
 const SILENCE_TIMEOUT: Duration = KEEPALIVE_INTERVAL.saturating_mul(6);
 const INTERRUPTED: &str =
@@ -75,6 +77,17 @@ impl ServerCommand {
 /// Returns whether a server has started this process for its stored settings.
 pub(super) fn is_on_server() -> bool {
     std::env::var_os(TARGET_VARIABLE).is_some()
+}
+
+/// Ends this process if its server is killed. The user then repeats the command, and two restores must not run at once.
+pub(super) fn exit_with_server() {
+    if std::env::var_os(PIPE_VARIABLE).is_some() {
+        std::thread::spawn(|| {
+            // An error also means that the pipe is gone.
+            let _ = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
+            std::process::exit(1);
+        });
+    }
 }
 
 /// Lets a server run the command line of this process.
