@@ -8,7 +8,6 @@ use api_admin::leader_records::NAMESPACE;
 use backup::Target;
 use backup_core::retention::Retention;
 use client::Client;
-use client::params::DeleteOptions;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use serde::{Deserialize, Serialize};
@@ -90,7 +89,7 @@ impl StoredSettings {
         Ok((Self { client: client.clone(), secret }, settings))
     }
 
-    /// Sets or removes a key. The Secret exists only while it has one.
+    /// Sets or removes a key.
     pub async fn set(&mut self, key: &str, settings: Option<&Settings>) -> Result<()> {
         let mut secret = self.secret.clone().unwrap_or_default();
         secret.metadata.namespace = Some(NAMESPACE.to_owned());
@@ -100,9 +99,7 @@ impl StoredSettings {
             Some(settings) => data.insert(key.to_owned(), ByteString(serde_json::to_vec(settings)?)),
             None => data.remove(key),
         };
-        let is_empty = data.is_empty();
 
-        // Unlike the deletion, the update fails if another command has changed the Secret.
         let written = if self.secret.is_some() {
             self.client.replace(&secret).await
         } else {
@@ -110,10 +107,6 @@ impl StoredSettings {
         };
         self.secret =
             Some(written.with_context(|| format!("cannot write the Secret {SECRET} in {NAMESPACE}"))?);
-        if is_empty {
-            self.client.delete::<Secret>(Some(NAMESPACE), SECRET, &DeleteOptions::default()).await?;
-            self.secret = None;
-        }
         Ok(())
     }
 }
