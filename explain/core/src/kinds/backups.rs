@@ -137,11 +137,7 @@ fn delay(cx: &Context<'_>, record: &BackupRecord) -> Option<Finding> {
             Ok(()) => format!("is never due: no time matches {:?}", record.schedule),
             Err(error) => format!("is never due: {:?} is invalid: {error}", record.schedule),
         };
-        let fix = if record.is_from_secret() {
-            Fix::guess("correct the schedule").command("orlop backup enable --schedule CRON")
-        } else {
-            Fix::guess("correct --backup-schedule on all servers, and restart them")
-        };
+        let fix = Fix::guess("correct --backup-schedule on all servers, and restart them");
         return Some(Finding::broken("BackupNeverDue", schedule_id(), message).fix(fix));
     };
     let is_waiting = record.running_since.is_some_and(|start| cx.age(start) <= LONG_RUN_TIME);
