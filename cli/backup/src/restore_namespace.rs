@@ -140,7 +140,7 @@ pub(crate) fn run(
     let name_of = |plan: &ClaimPlan| plan.stored.name().to_owned();
     lock.all_objects |= present.is_none() && selection.is_whole;
     lock.claims.extend(plans.iter().filter(|plan| plan.needs_lock).map(name_of));
-    lock.without_file.extend(plans.iter().filter(|plan| !plan.keeps_file()).map(name_of));
+    lock.without_file.extend(plans.iter().filter(|plan| !plan.has_previous_file()).map(name_of));
     // While a node has a connection, `orlop status` knows that the command still runs.
     let node = plans.iter().find_map(|plan| plan.data.as_ref()).map(|data| data.node.as_str());
     let _connection = node.map(|node| cluster.connect(node)).transpose()?;

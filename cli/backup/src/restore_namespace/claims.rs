@@ -307,9 +307,11 @@ impl ClaimPlan<'_> {
         self.data.as_ref()?.switch.as_ref()
     }
 
-    /// Returns whether the claim has a file that the restore sets aside and keeps.
-    pub fn keeps_file(&self) -> bool {
-        let data = self.data.as_ref().filter(|data| data.switch.is_some());
-        data.is_some_and(|data| data.action == FileAction::Upload { replace: true })
+    /// Returns whether the claim has a file that a repeated command must not take for the restored one: the file that is
+    /// set aside, or that on a lost node, which may return.
+    pub fn has_previous_file(&self) -> bool {
+        let Some(data) = self.data.as_ref().filter(|_| self.missing_volume.is_none()) else { return false };
+        let is_set_aside = data.switch.is_some() && data.action == FileAction::Upload { replace: true };
+        is_set_aside || node_of(&data.volume) != Some(data.node.as_str())
     }
 }
