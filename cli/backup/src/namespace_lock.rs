@@ -37,9 +37,12 @@ pub(crate) fn for_command(
 
     let lock = RestoreLock { backup: backup.to_owned(), command, number, ..RestoreLock::default() };
     let Some(earlier) = restore_lock(cluster, namespace)? else { return Ok(lock) };
-    if earlier.backup == backup && earlier.command == lock.command {
+    // A node can be lost after the interruption.
+    let is_compared = |word: &&String| !word.starts_with("--to-node=");
+    let is_same = earlier.command.iter().filter(is_compared).eq(lock.command.iter().filter(is_compared));
+    if earlier.backup == backup && is_same {
         (cluster.report)(&format!("continuing the interrupted restore in namespace {namespace}"));
-        return Ok(earlier);
+        return Ok(RestoreLock { command: lock.command, ..earlier });
     }
 
     let adds_overwrite = earlier.command.is_empty() && lock.command.iter().any(|word| word == "--overwrite");
