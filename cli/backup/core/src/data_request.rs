@@ -48,6 +48,8 @@ pub struct Selection {
     pub sources: BTreeMap<String, String>,
     /// Name of the App that is copied.
     pub copied_app: Option<String>,
+    /// Names of the Services in the namespace of that App.
+    pub services: Vec<String>,
     /// What the user must know about the result.
     pub warnings: Vec<String>,
 }

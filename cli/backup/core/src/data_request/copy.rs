@@ -88,6 +88,9 @@ pub(super) fn add_app(
     mut spec: AppSpec,
     stored: &[&StoredObject],
 ) -> Result<(), serde_json::Error> {
+    let services = stored.iter().filter(|it| it.is_core(Service::KIND));
+    selection.services = services.map(|it| it.name().to_owned()).collect();
+
     let mut users = spec.objects.clone();
     // ServiceAccounts are first, because they name pull secrets.
     for kind in [ServiceAccount::KIND, Secret::KIND, ConfigMap::KIND] {
@@ -250,7 +253,22 @@ impl Selection {
         if text.strip_prefix("system:serviceaccounts:") == Some(from.as_str()) {
             return format!("system:serviceaccounts:{to}");
         }
-        text.replace(&format!(".{from}.svc"), &format!(".{to}.svc"))
+
+        // `db.shop` reaches the original too. Only the name of a Service tells it from a public name.
+        let is_separator = |it: char| !it.is_ascii_alphanumeric() && it != '-' && it != '.';
+        let mut renamed = String::new();
+        for part in text.split_inclusive(is_separator) {
+            let host = part.trim_end_matches(is_separator);
+            let prefix = host.strip_suffix(from.as_str()).and_then(|it| it.strip_suffix('.'));
+            let service = prefix.and_then(|it| it.rsplit('.').next());
+            match prefix.filter(|_| self.services.iter().any(|it| Some(it.as_str()) == service)) {
+                Some(prefix) => renamed.push_str(&format!("{prefix}.{to}{}", &part[host.len()..])),
+                None => renamed.push_str(part),
+            }
+        }
+
+        renamed
+            .replace(&format!(".{from}.svc"), &format!(".{to}.svc"))
             .replace(&format!("system:serviceaccount:{from}:"), &format!("system:serviceaccount:{to}:"))
     }
 }

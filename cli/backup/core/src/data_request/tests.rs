@@ -16,6 +16,7 @@ fn app(image: &str, status: Value) -> Value {
     let container = json!({
         "image": format!("cluster.local/shop/{image}"),
         "ports": [{"containerPort": 80, "hostPort": 80}],
+        "args": ["postgres://me@db.shop:5432/a", "db-0.db.shop"],
         "envFrom": [{"secretRef": {"name": "settings"}}],
         "volumeMounts": [{"name": "files", "mountPath": "/files"}],
     });
@@ -52,6 +53,7 @@ fn backup(app: Value) -> Vec<StoredObject> {
         // The value is `db.shop.svc`.
         own("v1", "Secret", "settings", json!({"data": {"HOST": "ZGIuc2hvcC5zdmM="}})),
         own("v1", "Secret", "unrelated", json!({})),
+        own("v1", "Service", "db", json!({})),
         own("orlop.dev/v1", "Image", "db", json!({"spec": {"repository": "db"}})),
     ];
     objects.map(|object| StoredObject { resource: String::new(), object }).into()
@@ -121,7 +123,7 @@ fn copy_of_an_app_has_nothing_of_the_original() {
         assert!(!text.contains(word), "{word} in {text}");
     }
     // The last one is `db.test.svc`.
-    for word in ["cluster.local/test/db:1", r#""suspend":true"#, "ZGIudGVzdC5zdmM="] {
+    for word in ["cluster.local/test/db:1", "me@db.test:5432/a", r#""suspend":true"#, "ZGIudGVzdC5zdmM="] {
         assert!(text.contains(word), "no {word} in {text}");
     }
     assert_eq!(selection.warnings.len(), 5);
