@@ -20,6 +20,7 @@ use transfer::Size;
 
 use crate::cluster::{Cluster, MOVING_FROM, claim_of, id_of};
 use crate::image_data;
+use crate::namespace_lock::locked_backups;
 use crate::registry::{ClusterRegistry, Registry};
 use crate::repository::{Archived, Backup, Files, REPAIR_ADVICE, Repository, Verifier};
 
@@ -81,7 +82,14 @@ pub fn create(
         require_data(repository, &manifest)?;
         repository.write_backup(state.clone(), manifest, time)
     };
-    repository.write_or_free_space(identity, options.keep, attempt)
+    repository.needed_by_restores = locked_backups(cluster)?;
+    let backup = repository.write_or_free_space(identity, options.keep, attempt)?;
+
+    // A restore may have begun meanwhile. An error leaves the earlier list, because the backup is complete.
+    if let Ok(ids) = locked_backups(cluster) {
+        repository.needed_by_restores = ids;
+    }
+    Ok(backup)
 }
 
 fn read_volumes(

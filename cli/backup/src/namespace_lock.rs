@@ -20,6 +20,12 @@ pub(crate) fn restore_lock(cluster: &Cluster, namespace: &str) -> Result<Option<
     Ok(RestoreLock::of(&json!(cluster.get::<Namespace>(None, namespace)?)))
 }
 
+/// Returns the IDs of the backups whose restore has not finished.
+pub(crate) fn locked_backups(cluster: &Cluster) -> Result<Vec<String>> {
+    let namespaces = cluster.list::<Namespace>(None)?;
+    Ok(namespaces.iter().filter_map(|it| RestoreLock::of(&json!(it))).map(|lock| lock.backup).collect())
+}
+
 /// Returns the lock that an interrupted run of a command has left, or else a new one. Writes nothing.
 pub(crate) fn for_command(
     cluster: &Cluster,

@@ -70,6 +70,8 @@ pub struct Repository {
     inner: rustic_core::Repository<IndexedFullStatus>,
     /// Snapshots of Orlop whose data is in the index, oldest first.
     snapshots: Vec<SnapshotFile>,
+    /// IDs of the backups that unfinished restores need. Retention keeps them.
+    pub(crate) needed_by_restores: Vec<String>,
 }
 
 /// Complete backup of a cluster.
@@ -194,7 +196,7 @@ impl Repository {
                 unlock(&backend, key)?
             };
             let (inner, snapshots) = load(opened)?;
-            Ok(Self { backend, key: key.clone(), report, inner, snapshots })
+            Ok(Self { backend, key: key.clone(), report, inner, snapshots, needed_by_restores: Vec::new() })
         };
         open().with_context(|| format!("cannot open repository {location}"))
     }

@@ -89,6 +89,9 @@ impl Repository {
         let mut others = 0;
         for (backup, verdict) in catalog.backups.iter().zip(verdicts) {
             match verdict {
+                Verdict::Expired if self.needed_by_restores.contains(&backup.id) => {
+                    (self.report)(&format!("kept backup {}: its restore has not finished", backup.id));
+                }
                 Verdict::Expired => expired.push(&backup.snapshot),
                 Verdict::OtherCluster => others += 1,
                 Verdict::Recent => {}
