@@ -47,11 +47,16 @@ struct Locked<'a> {
 /// volumes that fail are in the report.
 pub fn restore_namespace(
     restore: &Restore,
-    objects: Vec<StoredObject>,
+    mut objects: Vec<StoredObject>,
     name: &str,
     is_default: bool,
 ) -> Result<Report> {
     check_backup(restore, &objects, name, is_default)?;
+    let replaced = replaced_revisions(&objects, &Objects::new(restore.cluster))?;
+    objects.retain(|it| {
+        it.namespace() != name || !replaced.iter().any(|(subject, ..)| *subject == it.subject())
+    });
+
     let namespace = name.to_owned();
     let selection = Selection {
         source_namespace: namespace.clone(),
@@ -69,6 +74,9 @@ pub fn restore_namespace(
     }
     let mut report = run(restore, &selection, command, Report::default())?;
     add_missing_data(restore, &selection, &mut report)?;
+    for (subject, outcome, reason) in replaced {
+        report.set(subject, outcome, reason);
+    }
     Ok(report)
 }
 
@@ -119,7 +127,7 @@ pub(crate) fn run(
     let mut lock = namespace_lock::for_command(cluster, name, &restore.backup.id, command)?;
 
     let plans = plan(restore, (selection, stored), &lock, &created, &mut report)?;
-    let order = without_replaced_revisions(&selection.objects, name, &created, &mut report)?;
+    let order = creation_order(&selection.objects, name);
     for warning in &selection.warnings {
         (cluster.report)(&format!("warning: {warning}"));
         report.warnings.push(warning.clone());
@@ -161,15 +169,13 @@ pub(crate) fn run(
     Ok(locked.report)
 }
 
-/// Returns the objects to create, in that order. Leaves out the missing objects of Apps that have changed since.
-fn without_replaced_revisions<'a>(
-    objects: &'a [StoredObject],
-    namespace: &str,
+/// Returns the entries of a report for the missing objects of Apps that have changed since. They are not restored.
+fn replaced_revisions(
+    objects: &[StoredObject],
     created: &Objects,
-    report: &mut Report,
-) -> Result<Vec<&'a StoredObject>> {
-    let mut order = creation_order(objects, namespace);
-    for stored in order.clone().into_iter().filter(|it| it.is_app()) {
+) -> Result<Vec<(Subject, Outcome, String)>> {
+    let mut entries = Vec::new();
+    for stored in objects.iter().filter(|it| it.is_app() && it.why_left_out().is_none()) {
         if !created.get(stored)?.is_some_and(|present| app::has_moved_on(stored, &present)) {
             continue;
         }
@@ -179,12 +185,18 @@ fn without_replaced_revisions<'a>(
                     "{} has changed since the backup; delete it to restore both",
                     stored.display_name()
                 );
-                report.set(owned.subject(), Outcome::LeftOut, reason);
-                order.retain(|it| it.uid() != owned.uid());
+                // Controllers delete these as a matter of course.
+                let is_history =
+                    matches!(owned.resource.as_str(), "controllerrevisions" | "jobs" | "replicasets");
+                entries.push((
+                    owned.subject(),
+                    if is_history { Outcome::LeftOut } else { Outcome::Failed },
+                    reason,
+                ));
             }
         }
     }
-    Ok(order)
+    Ok(entries)
 }
 
 /// Restores the Images that have content, and returns the other objects. A failure does not stop those: a pod waits for
