@@ -90,7 +90,7 @@ pub fn recover_volumes(
                     claims.len() == 1,
                     "recover the file {number} of claim {claim} with a command of its own"
                 );
-                return recover_expiring(cluster, &switch, &file);
+                return recover_expiring(cluster, namespace, &switch, &file);
             }
 
             // The volume was moved since.
@@ -161,7 +161,7 @@ fn find_file(cluster: &Cluster, namespace: &str, claim: &str, number: u64) -> Re
 }
 
 /// Makes a file that is not kept the file of its volume again. The present file on its node takes its place.
-fn recover_expiring(cluster: &Cluster, switch: &Switch, file: &ReplacedFile) -> Result<()> {
+fn recover_expiring(cluster: &Cluster, namespace: &str, switch: &Switch, file: &ReplacedFile) -> Result<()> {
     let Switch { claim, volume, .. } = switch;
     let ReplacedFile { node, number, .. } = file;
     forget_source(cluster, volume)?;
@@ -176,7 +176,7 @@ fn recover_expiring(cluster: &Cluster, switch: &Switch, file: &ReplacedFile) -> 
     (cluster.report)(&format!("recovered file {number} of claim {claim} on node {node}"));
     if node_of(volume) != Some(node.as_str()) {
         (cluster.report)(&format!(
-            "the volume is on another node; use the file with `orlop volume move {claim} --to-node {node} --adopt`"
+            "the volume is on another node; use the file with `orlop volume move {claim} -n {namespace} --to-node {node} --adopt`"
         ));
     }
     Ok(())
