@@ -84,6 +84,11 @@ class Cluster:
         """Returns the members that are off or disconnected."""
         return [name for name in self.members() if not self.hosts[name].is_up]
 
+    def is_unused(self, name):
+        """Returns whether a host can become a member."""
+        host = self.hosts[name]
+        return host.is_up and not host.role and not host.is_retired
+
     def kind_of_network(self, name):
         """Returns the kind of the site of a host."""
         network = self.hosts[name].network

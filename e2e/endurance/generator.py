@@ -69,7 +69,7 @@ class Generator:
     def setup(self):
         """Returns the lines that describe the hosts, the project and the backups."""
         while True:
-            lines = [*self.hosts(), self.project(), Line('backups', {'schedule': self.random.choice(['yes', 'no'])})]
+            lines = [*self.hosts(), self.project(), self.backups()]
             if not any(self.is_avoided(lines[:end + 1]) for end in range(len(lines))):
                 self.lines = lines
                 return list(lines)
@@ -102,6 +102,11 @@ class Generator:
         if shape['format'] == 'compose':
             shape |= {'database': choice(['volume', 'path']), 'cache': choice(['volume', 'anonymous'])}
         return Line('project', shape)
+
+    def backups(self):
+        """Returns whether there is a backup each minute, and whether `enable` or flags have the settings."""
+        choice = self.random.choice
+        return Line('backups', {'schedule': choice(['yes', 'no']), 'settings': choice(['enable', 'enable', 'flags'])})
 
     def next_step(self, team):
         """Returns the next step that begins alone, or None at the end."""

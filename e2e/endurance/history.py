@@ -51,11 +51,12 @@ class Outage(Period):
 
 @dataclass
 class Loss:
-    """Permission to lose the writes of a client that were acknowledged after `since`, until the next check."""
+    """Permission to lose the writes of a client that were made from `since` to `until`. The next check ends it."""
 
     client: str
     since: float
     reason: str
+    until: float = math.inf
 
 
 @dataclass(frozen=True)
@@ -117,6 +118,11 @@ class History:
             since = times[client] if times else -math.inf
             self.losses.append(Loss(client, since, reason))
             self.log(f'{client} may be lost' + (f' since {since:.1f}' if since > 0 else '') + f': {reason}')
+
+    def end_losses(self):
+        """Records that the command which has announced losses has ended, so that later writes must stay."""
+        for loss in self.losses:
+            loss.until = min(loss.until, now())
 
     def add_problem(self, reason):
         """Records that something needs a person from now on."""

@@ -1,13 +1,12 @@
 """What administrators do in more than one step."""
 import json
-import re
 
+import backups
 import releases
-from clients import CLIENTS
 from history import TIMEOUT_FACTOR, now
 from project import NAME, NEEDED_BY
 from provider import ALERTS, ISSUER
-from team import BACKUP_FLAGS, KUBECONFIG, Backup
+from team import KUBECONFIG
 
 # An alert is sent when its cause has lasted for this many seconds.
 ALERT_DELAY = 20
@@ -18,8 +17,8 @@ def found_cluster(team, hosts):
     problem = team.history.add_problem('the cluster is being set up')
     for host in hosts:
         add_host(team, host['name'], host['role'])
-        if host is hosts[0] and team.has_schedule:
-            team.run(f'orlop backup create {BACKUP_FLAGS}')
+        if host is hosts[0]:
+            backups.set_up(team)
 
     team.run('orlop create secret generic acme-issuer-default -n kube-system --type orlop.dev/acme '
              f'--from-literal directory=https://{ISSUER}:14000/dir --from-file ca.crt={team.provider.trusted}')
@@ -33,7 +32,7 @@ def add_host(team, name, role):
     """Makes a host a server or a node."""
     cluster = team.cluster
     cluster.prepare(name)
-    cluster.configure(name, team.has_schedule and role == 'server', team.backup_key)
+    cluster.configure(name, team.has_backup_flags and role == 'server', team.backup_key)
 
     flags = f'--timeout {60 * TIMEOUT_FACTOR}s' + (' --server' if role == 'server' else '')
     team.run(f'orlop node add root@{team.network.public[name]} {flags}')
@@ -103,24 +102,6 @@ def other_server(team, name=None):
     """Returns a running server besides this host that the laptop can reach, or None."""
     servers = team.cluster.public(team.cluster.running('server'))
     return next((server for server in servers if server != name), None)
-
-
-def back_up(team):
-    """Creates a backup, and records it unless another step leaves open what it has."""
-    times = dict.fromkeys(CLIENTS, now())
-    # A job that the worker moves later may be in neither of two volumes that are restored.
-    if queue := team.clients.read('/queue'):
-        times['jobs'] = team.clients.writes['jobs'][min(queue)].start
-
-    result = team.run(f'orlop backup create {BACKUP_FLAGS}')
-    if not team.is_disturbed:
-        backup_id = re.search(r'backup (\w+):', result.output)[1]
-        team.backups.append(Backup(backup_id, times, team.project, team.cluster.members()))
-
-
-def can_reach_backups(team):
-    """Returns whether the repository of the backups exists, or can be created."""
-    return 'backup_target' not in team.notes
 
 
 def claims_on(team, name):

@@ -78,6 +78,11 @@ class Project:
         anonymous = {'cache': f'anonymous-{self.name("cache")}-0'} if self.cache == 'anonymous' else {}
         return {**self.volumes(), **anonymous}
 
+    def exec_in(self, service, namespace=NAME):
+        """Returns the beginning of a command line that runs a program in a pod of a service."""
+        kind = 'statefulset' if service == 'db' and self.format == 'manifests' else 'deployment'
+        return f'orlop exec -i -n {namespace} {kind}/{self.name(service)} --'
+
     def write(self, folder):
         """Replaces the content of a folder with the files of the project."""
         shutil.rmtree(folder, ignore_errors=True)

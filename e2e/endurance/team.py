@@ -3,7 +3,6 @@ import contextlib
 import json
 import os
 import threading
-from dataclasses import dataclass
 from pathlib import Path
 
 from clients import CLIENTS, Clients
@@ -11,25 +10,14 @@ from cluster import BACKUP_KEY, LAPTOPS, UNUSED_HOSTS, Cluster, Host, sites
 from history import now, wait_until
 from network import Network
 from project import HAS_DATA_OF, NEEDED_BY, Project
-from provider import REPOSITORY, SPARE, Provider
+from provider import SPARE, Provider
 
 KUBECONFIG = '/var/lib/kubeconfig'
-BACKUP_FLAGS = f'--repository {REPOSITORY} --key-file {BACKUP_KEY}'
 # No command of this test has a reason to take longer.
 COMMAND_SECONDS = 240
 # Time for a cluster whose hosts are back to serve all clients, and to take pods.
 RECOVERY_SECONDS = 120
 BUGS = Path(__file__).resolve().parent / 'bugs'
-
-
-@dataclass
-class Backup:
-    """A backup that has succeeded. It has all writes of a client that were acknowledged before its time in `times`."""
-
-    id: str
-    times: dict
-    project: Project
-    hosts: list
 
 
 class Team:
@@ -41,7 +29,10 @@ class Team:
         self.folder = folder
         self.orlop = tools.orlop
         self.bugs = [bug['name'] for bug in script.setup('bug')]
-        self.has_schedule = {'schedule': 'yes'} in script.setup('backups')
+        backups, = script.setup('backups') or [{}]
+        self.has_schedule = backups.get('schedule') == 'yes'
+        self.begins_with_enable = backups.get('settings') == 'enable'
+        self.has_backup_flags = self.has_schedule and not self.begins_with_enable
 
         hosts = [Host(**{**arguments, 'role': None}) for arguments in script.setup('host')]
         hosts += [Host(SPARE, hosts[0].name), *(Host(name, network) for name, network in UNUSED_HOSTS.items())]
@@ -64,6 +55,10 @@ class Team:
         self.releases = []
         self.project_lock = threading.Lock()
         self.backups = []
+        # The text of the recovery file, once `orlop backup enable` has run.
+        self.recovery_file = None
+        # The files that the last restore in place has replaced.
+        self.kept = None
         # What steps remember for later steps, and checkers for their next check.
         self.notes = {}
         # Results of all commands, and identities whose access has been revoked, for the checkers.

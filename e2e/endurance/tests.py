@@ -99,6 +99,18 @@ class Checkers(unittest.TestCase):
         self.assertEqual(lost(set(), 4), [0])
         self.assertEqual(lost(set(), 4, -math.inf), [])
 
+    def test_loss_does_not_cover_writes_after_its_command(self):
+        lost = data.lost_writes(self.WRITES, set(), [Loss('rows', -math.inf, 'a plan', until=3)])
+        self.assertEqual([write.number for write in lost], [2])
+
+    def test_restored_data_has_its_backup_and_nothing_from_then_to_the_restore(self):
+        def differences(present):
+            return data.differences(data.Contents({'rows': {0}}, end=2.5), 'rows', self.WRITES, present, until=5.5)
+
+        self.assertEqual(differences({0}), ([], []))
+        self.assertEqual(differences({0, 1, 3}), ([], []))
+        self.assertEqual(differences({2}), ([0], [2]))
+
     def test_outage_excuses_only_its_clients_and_its_time(self):
         def failed(client, *outages):
             return [write.number for write in uptime.unexcused(self.WRITES, client, outages)]

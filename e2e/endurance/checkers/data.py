@@ -3,12 +3,21 @@ import os
 import threading
 import time
 from collections import Counter
+from dataclasses import dataclass
 
 from clients import CLIENTS
 from history import now, wait_until
-from project import NAME
+from project import HAS_DATA_OF
 
 WATCH_INTERVAL = 0.5
+
+
+@dataclass
+class Contents:
+    """What a copy of the volumes has: at least the `numbers` of each client, and no write that began after `end`."""
+
+    numbers: dict
+    end: float
 
 
 def check(team):
@@ -28,8 +37,47 @@ def check(team):
 
 def lost_writes(writes, present, losses):
     """Returns the acknowledged writes whose numbers are not present, and that none of the losses covers."""
-    since = min((loss.since for loss in losses), default=float('inf'))
-    return [write for write in writes if not write.error and write.number not in present and write.end < since]
+    def is_covered(write):
+        return any(loss.since <= write.end and write.start <= loss.until for loss in losses)
+
+    return [write for write in writes if not write.error and write.number not in present and not is_covered(write)]
+
+
+def read_numbers(team):
+    """Returns the numbers that the site has of each client."""
+    return {client: set(team.clients.read(f'/{client}') or ()) for client in CLIENTS}
+
+
+def differences(contents, client, writes, present, until):
+    """Returns the numbers that restored data lacks, and those that it has of the time from its copy to `until`."""
+    later = {write.number for write in writes if contents.end < write.start and write.end < until}
+    return sorted(contents.numbers[client] - present), sorted(later & present)
+
+
+def check_restored(team, contents, present, until, result):
+    """Compares the numbers that are `present` with `contents`, after a restore that has begun at `until`."""
+    for client, numbers in present.items():
+        missing, later = differences(contents, client, team.clients.writes[client], numbers, until)
+        if missing:
+            team.history.fail('Data', f'{len(missing)} {client} of the restored data are missing, '
+                                      f'from {missing[0]} to {missing[-1]}, although {result}')
+
+        # The files in a path of a host do not go back.
+        services = {service for service, clients in HAS_DATA_OF.items() if client in clients}
+        if later and services <= set(team.project.claims()):
+            team.history.fail('Result', f'{len(later)} {client} are newer than the restored data, '
+                                        f'from {later[0]} to {later[-1]}, although {result}')
+
+
+def check_site_restored(team, contents, until, result):
+    """Like `check_restored`, with what the site has, which it returns. What has come back must stay from now on."""
+    team.history.end_losses()
+    team.wait_for_clients()
+    present = read_numbers(team)
+    check_restored(team, contents, present, until, result)
+    for client, numbers in present.items():
+        team.notes.setdefault(f'missing {client}', set()).difference_update(numbers)
+    return present
 
 
 def check_writes(team, client):

@@ -10,8 +10,7 @@ def choose(team, random):
 
 
 def precondition(team, host, role):
-    unused = team.cluster.hosts[host]
-    return team.can_work() and team.is_complete() and not unused.role and not unused.is_retired
+    return team.can_work() and team.is_complete() and team.cluster.is_unused(host)
 
 
 def run(team, host, role):

@@ -1,13 +1,10 @@
 """Creates a backup."""
-import operations
+import backups
 
 EXCLUDES = ['backups']
 WEIGHT = 3
-
-
-def precondition(team):
-    return team.can_work() and team.is_complete() and operations.can_reach_backups(team)
+precondition = backups.can_begin
 
 
 def run(team):
-    operations.back_up(team)
+    backups.back_up(team)

@@ -1,40 +1,64 @@
 """Restores a backup on a spare host to see whether it works. The copy runs until the next `end-restore-test`."""
 import json
+import shlex
 
-import operations
-from history import wait_until
+import backups
+from history import now, wait_until
+from project import NAME
 from provider import SPARE
-from team import BACKUP_FLAGS
+from team import KUBECONFIG
 
 EXCLUDES = ['backups']
 WEIGHT = 2
 
 
 def choose(team, random):
-    """Some administrators forget `--test`."""
+    """Some administrators restore by hand, and some of those forget `--test`."""
+    if team.recovery_file and random.random() < 0.6:
+        return {'command': 'restore-cluster'}
     return {'test': random.choice(['yes', 'yes', 'no'])}
 
 
-def precondition(team, **_):
+def precondition(team, command='restore', **_):
     is_free = 'restored copy' not in team.invariants and SPARE not in team.notes
-    return team.can_work() and team.is_complete() and operations.can_reach_backups(team) and is_free
+    return backups.can_begin(team) and is_free and (command == 'restore' or bool(team.recovery_file))
 
 
-def run(team, test='yes'):
-    if not team.backups and not team.has_schedule:
-        operations.back_up(team)
+def run(team, command='restore', test='yes'):
     team.notes[SPARE] = 'is used'
+    team.notes['copy is a test'] = test == 'yes'
+    backups.back_up(team)
+    if command == 'restore':
+        restore_by_hand(team, '--test ' if test == 'yes' else '')
+    else:
+        restore_cluster(team)
+    team.invariants['restored copy'] = lambda: check_nodes(team)
+
+
+def restore_by_hand(team, flag):
     team.cluster.prepare(SPARE)
     team.cluster.configure(SPARE, False, team.backup_key)
     team.network.lab('install', SPARE, team.orlop)
 
-    team.notes['copy is a test'] = test == 'yes'
-    flag = '--test ' if test == 'yes' else ''
-    team.run(f'{team.ssh(SPARE)} orlop backup restore {flag}{BACKUP_FLAGS}')
+    source = backups.REPOSITORY_FLAGS
+    if team.recovery_file:
+        team.network.write(SPARE, backups.RECOVERY_FILE, team.recovery_file, '600')
+        source = f'--recovery-file {backups.RECOVERY_FILE}'
+    team.run(f'{team.ssh(SPARE)} orlop backup restore {flag}{source}')
     team.network.lab('start', SPARE, 'server', 'orlop', 'server')
     if not wait_until(lambda: team.network.run(SPARE, 'orlop get app --all-namespaces').status == 0, 60, interval=2):
         team.history.fail('Result', 'the restored server does not start: ' + team.network.lab('log', SPARE, 'server'))
-    team.invariants['restored copy'] = lambda: check_nodes(team)
+
+
+def restore_cluster(team):
+    """The laptop goes on with the original, so the copy gets a kubeconfig of its own."""
+    def on_spare(command):
+        return team.run(f'{team.ssh(SPARE)} {shlex.quote(command)}')
+
+    result = team.run(f'{backups.prepare_cluster_restore(team, [SPARE])} --test --kubeconfig {KUBECONFIG}-test')
+    if not team.is_disturbed:
+        backup = team.backups[-1]
+        backups.check_copy(team, backup.project, backups.contents_used(backup, result, now()), on_spare, NAME, result)
 
 
 def check_nodes(team):

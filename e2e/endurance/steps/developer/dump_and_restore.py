@@ -1,15 +1,11 @@
 """Dumps a table to the laptop, and loads the dump into a second database."""
-from project import NAME
-
 EXCLUDES = ['everything']
 # More output than fits into any buffer on its way.
 ROWS = 300_000
 
 
 def run(team):
-    project = team.project
-    kind = 'deployment' if project.format == 'compose' else 'statefulset'
-    prefix = f'orlop exec -i -n {NAME} {kind}/{project.name("db")} --'
+    prefix = team.project.exec_in('db')
     psql = f'{prefix} psql -U postgres -v ON_ERROR_STOP=1 -qAt'
 
     team.run(psql, stdin=f'DROP DATABASE IF EXISTS copy; CREATE DATABASE copy; DROP TABLE IF EXISTS orders;\n'

@@ -1,5 +1,5 @@
 """The storage loses the directory of the backups for some minutes. Scheduled backups fail, which needs an alert."""
-import operations
+import backups
 from checkers import alarm
 from history import now, wait_until
 from provider import BACKUP_DIRECTORY, MACHINE
@@ -9,7 +9,7 @@ WEIGHT = 2
 
 
 def precondition(team):
-    return team.can_work() and team.is_complete() and team.has_schedule and operations.can_reach_backups(team)
+    return backups.can_begin(team) and team.has_schedule
 
 
 def run(team):

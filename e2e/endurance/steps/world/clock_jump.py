@@ -18,4 +18,8 @@ def run(team, weeks):
     offset = team.notes['clock offset'] = team.notes.get('clock offset', 0) + int(weeks) * WEEK
     for machine in (*team.cluster.hosts, *LAPTOPS):
         team.network.lab('clock', machine, offset)
+
+    # Of a past day, the retention keeps only the last backup.
+    if team.recovery_file and team.has_schedule:
+        team.backups.clear()
     time.sleep(RENEWAL_SECONDS)
