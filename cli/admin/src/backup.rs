@@ -35,7 +35,7 @@ use self::maintenance::{CheckArgs, DeleteArgs, ListArgs};
 pub use self::on_server::ServerCommand;
 use self::repository::{RestoreNamespaceArgs, RestoreVolumesArgs};
 use self::retention::RetentionArgs;
-pub use self::source::{RepositoryArgs, TARGET_VARIABLE};
+pub use self::source::{READ_ONLY_VARIABLE, RepositoryArgs, TARGET_VARIABLE};
 use crate::backup_key;
 use crate::{blocking, local_error};
 use kubectl::client_config::{CliSession, GlobalArgs};

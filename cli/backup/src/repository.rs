@@ -174,14 +174,18 @@ impl Repository {
     /// # Errors
     /// When it cannot be reached or read, does not exist, or has another password.
     pub fn open(target: &Target, mode: Mode, report: fn(&str)) -> Result<Self> {
-        let Target { location, key, credentials } = target;
+        let Target { location, key, credentials, is_read_only } = target;
         let open = || -> Result<Self> {
+            if matches!(mode, Mode::Write | Mode::Create) {
+                target.require_writable()?;
+            }
             let backend = location.open(credentials)?;
             if mode != Mode::Create && !is_initialized(&backend)? {
                 bail!("it does not exist");
             }
             match mode {
                 Mode::ReadUnlocked => {}
+                Mode::Read if *is_read_only => {}
                 Mode::Read => backend.lock_for_reading(report)?,
                 Mode::Write | Mode::Create => backend.lock_for_writing(report)?,
             }

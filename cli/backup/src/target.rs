@@ -2,7 +2,7 @@
 
 use std::str::FromStr;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 
 use crate::storage::{Credentials, Location};
 
@@ -30,12 +30,20 @@ pub struct Target {
     pub key: String,
     /// Credentials for the storage. Without any, those of the environment and of the user's `ssh` apply.
     pub credentials: Credentials,
+    /// Whether nothing may be written, not even a lock. It is not in the recovery file.
+    pub is_read_only: bool,
 }
 
 impl Target {
     /// Returns a target without credentials of its own.
     pub fn new(location: Location, key: String) -> Self {
-        Self { location, key, credentials: Credentials::new() }
+        Self { location, key, credentials: Credentials::new(), is_read_only: false }
+    }
+
+    /// Fails if it is read-only.
+    pub(crate) fn require_writable(&self) -> Result<()> {
+        ensure!(!self.is_read_only, "this cluster is a test restore, which writes to no repository");
+        Ok(())
     }
 
     /// Returns the text of its recovery file: comments, and lines `NAME: VALUE`. A name is repeated for each line of its
@@ -70,7 +78,7 @@ impl FromStr for Target {
 
         let location = values.remove(REPOSITORY).context("it names no repository")?.parse()?;
         let key = values.remove(KEY).context("it has no key")?;
-        Ok(Self { location, key, credentials: values })
+        Ok(Self { credentials: values, ..Self::new(location, key) })
     }
 }
 
@@ -87,6 +95,23 @@ mod tests {
         assert!(text.contains("\nrepository: sftp:me@host:/srv\nkey: abab"), "{text}");
         assert!(text.parse::<Target>().unwrap() == target);
         assert!(text.replace('\n', "\r\n  ").parse::<Target>().unwrap() == target);
+    }
+
+    #[test]
+    fn read_only_target_is_read_without_a_lock_and_never_written() {
+        use crate::{Check, Mode, Repository};
+
+        let folder = tempfile::tempdir().unwrap();
+        let mut target = Target::new(folder.path().to_str().unwrap().parse().unwrap(), "ab".repeat(32));
+        drop(Repository::open(&target, Mode::Create, |_| {}).unwrap());
+        let own_files = || std::fs::read_dir(folder.path().join("orlop")).into_iter().flatten().count();
+        let before = own_files();
+
+        target.is_read_only = true;
+        let _reader = Repository::open(&target, Mode::Read, |_| {}).unwrap();
+        assert!(Repository::open(&target, Mode::Write, |_| {}).is_err());
+        assert!(Repository::check(&target, Check::Mark(1)).is_err());
+        assert_eq!(own_files(), before);
     }
 
     #[test]

@@ -74,6 +74,12 @@ def check_copy(t, server):
     for code, output in (s.orlop(t, 'node', 'take-over'), s.backup(t, 'create')):
         t.want(code != 0 and 'test restore' in output, output)
 
+    # The server runs these with the settings of the original.
+    s.must(t, s.orlop(t, 'backup', 'list'))
+    for words in (['check'], ['enable', '--recovery-file', t.work + '/copy.txt'], ['delete', '--force', 'abababab']):
+        code, output = s.orlop(t, 'backup', *words)
+        t.want(code != 0 and 'test restore' in output, output)
+
 
 def check(t):
     with hosts.network(t, 3) as network:
@@ -83,6 +89,7 @@ def check(t):
         t.apply(CRON_JOB)
         receiver.start(t, network.prefix + '.254')
         s.must(t, s.backup(t, 'create'))
+        s.must(t, s.backup(t, 'enable', '--recovery-file', t.work + '/recovery.txt', '--schedule', '@yearly'))
         repository = files(t)
         container = t.pod('db-0')['status']['containerStatuses'][0]['containerID']
 

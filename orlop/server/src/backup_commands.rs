@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use admin::backup::settings::{self, ACTIVE, Settings};
-use admin::backup::{ServerCommand, TARGET_VARIABLE};
+use admin::backup::{READ_ONLY_VARIABLE, ServerCommand, TARGET_VARIABLE};
 use anyhow::{Context as _, Result, bail, ensure};
 use api::status::{GroupResource, Status};
 use api_admin::backup_command::{KEEPALIVE_INTERVAL, Output, SECRET};
@@ -49,6 +49,8 @@ pub struct BackupCommands {
     pub kubeconfig: PathBuf,
     /// Settings of the flags, which apply while the Secret has none.
     pub flags: Option<Source>,
+    /// Whether no command may write to the repository, because the cluster is a test restore.
+    pub is_read_only: bool,
 }
 
 /// Follows one key of the Secret with the settings.
@@ -95,6 +97,7 @@ impl BackupCommands {
             // Other users of the host can read the arguments of a process, but not its environment.
             None => command.env(TARGET_VARIABLE, &source.settings.recovery_file),
         };
+        command.envs(self.is_read_only.then_some((READ_ONLY_VARIABLE, "1")));
 
         if arguments.first().is_some_and(|name| name == "create") {
             let timeout = format!("={}ms", source.settings.freeze_timeout.as_millis());

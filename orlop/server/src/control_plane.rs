@@ -128,7 +128,8 @@ impl ControlPlane {
         let ca = load_ca(&layout, &networks)?;
         let (InitialCluster::New { name, .. } | InitialCluster::Join { name, .. }) = &start;
         let identity = format!("{name}_{member}");
-        let backups = backups.commands(name, member, layout.kubeconfig());
+        let mut backups = backups.commands(name, member, layout.kubeconfig());
+        backups.is_read_only = networks.is_test();
         let store = open_store(&layout, &ca, member, start, member_addresses).await?;
         if let Some(discovery) = discovery {
             tokio::spawn(discovery.run(store.clone()));

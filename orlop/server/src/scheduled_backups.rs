@@ -83,7 +83,13 @@ impl ScheduledBackupArgs {
     /// Returns what starts the backup commands of a server. It reads no file, so that nothing keeps the server from
     /// starting.
     pub(crate) fn commands(&self, server: &str, member: u64, kubeconfig: PathBuf) -> BackupCommands {
-        BackupCommands { server: server.to_owned(), member, kubeconfig, flags: self.source() }
+        BackupCommands {
+            server: server.to_owned(),
+            member,
+            kubeconfig,
+            flags: self.source(),
+            is_read_only: false,
+        }
     }
 
     fn source(&self) -> Option<Source> {

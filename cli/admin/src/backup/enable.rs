@@ -252,7 +252,7 @@ impl EnableArgs {
         let given = self.repository.as_ref().unwrap_or(&location);
         let credentials =
             given.credentials_for_servers(known, self.ssh_key.as_deref(), |line| report!("{line}"))?;
-        Ok(Target { location, key, credentials })
+        Ok(Target { credentials, ..Target::new(location, key) })
     }
 
     fn settings(&self, target: &Target, previous: Option<&Settings>) -> Settings {

@@ -12,6 +12,8 @@ use crate::backup_key;
 
 /// Environment variable in which a server passes the text of a recovery file to the command that it runs.
 pub const TARGET_VARIABLE: &str = "ORLOP_INTERNAL_BACKUP_TARGET";
+/// Environment variable by which the server of a test restore makes the repository read-only for its commands.
+pub const READ_ONLY_VARIABLE: &str = "ORLOP_INTERNAL_BACKUP_READ_ONLY";
 
 /// Flags that select a repository. Without any, a server runs the command with the cluster's repository.
 #[derive(Args, Clone, Debug, Default)]
@@ -57,6 +59,10 @@ impl RepositoryArgs {
     /// # Errors
     /// When there is neither, or a file cannot be read.
     pub fn target(&self) -> Result<Target> {
+        Ok(Target { is_read_only: std::env::var_os(READ_ONLY_VARIABLE).is_some(), ..self.named_target()? })
+    }
+
+    fn named_target(&self) -> Result<Target> {
         match (self.repository.clone(), &self.key_file, &self.recovery_file) {
             (Some(location), Some(key_file), _) => Ok(Target::new(location, backup_key::read(key_file)?)),
             (None, Some(_), _) => bail!("--key-file needs --repository, or a backup file"),

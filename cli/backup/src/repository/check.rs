@@ -25,6 +25,7 @@ impl Repository {
     /// When one of these fails, or the storage is not as `check` expects.
     pub fn check(target: &Target, check: Check) -> Result<()> {
         let run = || -> Result<()> {
+            target.require_writable()?;
             let backend = target.location.open(&target.credentials)?;
             let exists = is_initialized(&backend)?;
             if exists {
