@@ -41,6 +41,7 @@ pub fn next_position(previous: Option<Timestamp>, time: Timestamp) -> Timestamp 
 ///
 /// A running cluster prefers its own backups, then those of its origin. Backups of an unrelated cluster compete with them
 /// if they have volumes or images of the wanted namespace: after a reinstallation, the own backups lack their data.
+/// Without a running cluster, the backups of a restored cluster follow those of its original, unless both have run at once.
 ///
 /// # Errors
 /// When there is no backup, or the user has to choose between clusters.
@@ -61,8 +62,17 @@ pub fn newest(backups: &[&Manifest], wanted: Wanted) -> Result<usize, NewestErro
     match newest[..] {
         [] => Err(NewestError::Empty),
         [index] => Ok(index),
+        [.., index] if wanted.cluster.is_none() && succeeds_all(&backups[index].cluster, backups) => {
+            Ok(index)
+        }
         _ => Err(NewestError::SeveralClusters(newest)),
     }
+}
+
+/// Returns whether all backups have the origin of `cluster`, and no other cluster has made one since its first.
+fn succeeds_all(cluster: &ClusterId, backups: &[&Manifest]) -> bool {
+    let mut since_first = backups.iter().skip_while(|it| !it.is_of(cluster));
+    backups.iter().all(|it| it.is_related_to(cluster)) && since_first.all(|it| it.is_of(cluster))
 }
 
 #[cfg(test)]
@@ -87,6 +97,8 @@ mod tests {
         assert_eq!(newest("", None, None), Err(NewestError::Empty));
         assert_eq!(newest("a, a", None, None), Ok(1));
         assert_eq!(newest("a, a, b", None, None), several(&[1, 2]));
+        assert_eq!(newest("a, a, a2, a3, a3", None, None), Ok(4));
+        assert_eq!(newest("a, a2, a", None, None), several(&[1, 2]));
         assert_eq!(newest("a db=1, a db=2", Some("b"), Some("shop")), Ok(1));
         assert_eq!(newest("a, a2, b", Some("a"), None), Ok(0));
         assert_eq!(newest("a, b", Some("a2"), None), Ok(0));
