@@ -1,13 +1,16 @@
 //! Restores the data of volumes whose PersistentVolumes exist: after a restore of the cluster, or after a node was lost.
 
+use std::collections::BTreeMap;
+
 use anyhow::{Result, ensure};
 use api_typed::local_volume::node_of;
 use api_typed::object::Object as _;
 use api_typed::storage;
 use backup_core::claim::RESTORED_FROM;
+use backup_core::placement::RESTORING_TO;
 use backup_core::report::{Outcome, Report, Subject};
 use backup_core::selection::{self, is_being_deleted};
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 
 use crate::cluster::claim_of;
 use crate::image_data::add_linked_images;
@@ -15,27 +18,21 @@ use crate::node_files::NodeFiles;
 use crate::volume_data::{DataPlan, Restore};
 
 /// Restores the volumes of the lost node `from_node` on [`Restore::to_node`], and deletes their pods so that they start
-/// there. Without these nodes, restores each volume whose file is missing on its own node, and the content of images
-/// that no node has.
+/// there. The default is a node with room. Without `from_node`, restores each volume whose file is missing on its own
+/// node, and the content of images that no node has. `replaces_nodes` adds the volumes of all Nodes that are deleted or
+/// [unreported](crate::is_unreported), and deletes those Nodes.
 ///
 /// # Errors
 /// When `from_node` is ready, or the API fails. Volumes that fail are in the report, and do not stop the others.
-pub fn restore_volumes(restore: &Restore, from_node: Option<&str>) -> Result<Report> {
+pub fn restore_volumes(restore: &Restore, from_node: Option<&str>, replaces_nodes: bool) -> Result<Report> {
     let cluster = restore.cluster;
     let volumes = cluster.list::<PersistentVolume>(None)?;
     let claims = cluster.list::<PersistentVolumeClaim>(None)?;
     if let Some(name) = from_node {
-        ensure!(
-            cluster.is_lost(name)?,
-            "node {name} is ready, and has newer data than the backup; use `orlop volume move`"
-        );
-        // An interrupted command has assigned some volumes already.
-        let is_known = volumes.iter().any(|it| node_of(it) == Some(name)) || cluster.has_pods_on(name)?;
-        ensure!(
-            is_known,
-            "node {name} has no local volumes; if they were restored already, nothing is left to do"
-        );
+        require_lost(restore, name, &volumes)?;
     }
+    let needs_nodes = replaces_nodes || (from_node.is_some() && restore.to_node.is_none());
+    let chosen = if needs_nodes { cluster.choose_nodes(&volumes, from_node)? } else { BTreeMap::new() };
     for name in restore.skip_data.iter() {
         let count = claims.iter().filter(|claim| claim.name() == name).count();
         ensure!(count <= 1, "--skip-data {name}: {count} namespaces have such a claim; use NAMESPACE/{name}");
@@ -46,7 +43,8 @@ pub fn restore_volumes(restore: &Restore, from_node: Option<&str>) -> Result<Rep
     for (volume, node) in volumes.iter().filter_map(|it| Some((it, node_of(it)?))) {
         let subject = Subject::data(volume.name(), &claim_of(volume));
         let claim = claims.iter().find(|claim| storage::is_bound_to(volume, claim));
-        let is_selected = from_node.is_none_or(|lost| lost == node) || Some(node) == restore.to_node;
+        let is_assigned = [restore.to_node, volume.annotation(RESTORING_TO)].contains(&Some(node));
+        let is_selected = from_node.is_none_or(|lost| lost == node) || is_assigned;
         let planned = if !is_selected {
             Err((Outcome::LeftOut, format!("it is on node {node}")))
         } else if is_being_deleted(volume) {
@@ -55,7 +53,7 @@ pub fn restore_volumes(restore: &Restore, from_node: Option<&str>) -> Result<Rep
             Err((Outcome::LeftOut, "--skip-data names it".to_owned()))
         } else {
             let is_excluded = claim.is_some_and(selection::is_excluded);
-            let target = restore.to_node.unwrap_or(node);
+            let target = chosen.get(volume.name()).map(String::as_str).or(restore.to_node).unwrap_or(node);
             // The file of a volume without a claim is kept too, whatever the flags say.
             let plan = restore.plan_data(&mut files, volume, target, (true, is_excluded));
             plan.map_err(|error| (Outcome::Failed, format!("{error:#}")))
@@ -73,11 +71,18 @@ pub fn restore_volumes(restore: &Restore, from_node: Option<&str>) -> Result<Rep
         (cluster.report)(&format!("plan: {}", report.totals(true)));
         for (subject, plan) in &plans {
             (cluster.report)(&format!("plan for {}: {}", subject.name, plan.reason));
+            if chosen.contains_key(plan.volume.name()) {
+                let node = Some(plan.node.as_str().into());
+                cluster.annotate::<PersistentVolume>(None, plan.volume.name(), RESTORING_TO, node)?;
+            }
         }
         for (subject, plan) in plans {
             if let Err(error) = execute(restore, &plan) {
                 report.set(subject, Outcome::Failed, format!("{error:#}"));
             }
+        }
+        if report.failures().next().is_none() {
+            retire_nodes(restore, from_node, replaces_nodes)?;
         }
     }
     if from_node.is_some() {
@@ -90,10 +95,38 @@ pub fn restore_volumes(restore: &Restore, from_node: Option<&str>) -> Result<Rep
     Ok(report)
 }
 
+fn require_lost(restore: &Restore, name: &str, volumes: &[PersistentVolume]) -> Result<()> {
+    let cluster = restore.cluster;
+    ensure!(
+        cluster.is_lost(name)?,
+        "node {name} is ready, and has newer data than the backup; use `orlop volume move`"
+    );
+
+    // An interrupted command has assigned some volumes already.
+    let is_known = volumes.iter().any(|it| node_of(it) == Some(name)) || cluster.has_pods_on(name)?;
+    ensure!(
+        is_known,
+        "node {name} has no local volumes; if they were restored already, nothing is left to do"
+    );
+    Ok(())
+}
+
+/// Deletes the Nodes that are replaced, or says how: one that was lost on its own may be a server, or return.
+fn retire_nodes(restore: &Restore, from_node: Option<&str>, replaces_nodes: bool) -> Result<()> {
+    let cluster = restore.cluster;
+    if let Some(name) = from_node
+        && cluster.get::<Node>(None, name)?.is_some()
+    {
+        (cluster.report)(&format!("if its host will not return, run `orlop node remove {name} --dead`"));
+    }
+    if replaces_nodes { cluster.delete_unreported_nodes() } else { Ok(()) }
+}
+
 fn execute(restore: &Restore, plan: &DataPlan) -> Result<()> {
     restore.write_data(plan)?;
     restore.assign(plan)?;
-    restore.verify_data(plan)
+    restore.verify_data(plan)?;
+    restore.cluster.annotate::<PersistentVolume>(None, plan.volume.name(), RESTORING_TO, None)
 }
 
 /// Reports the volumes of the backup that have no PersistentVolume.

@@ -179,7 +179,8 @@ mod tests {
         let needs_all = |line| parse(line).unwrap().needs_all_permissions;
         assert_eq!(["create", "list", "inspect --backup a", "verify"].map(needs_all), [false; 4]);
         assert_eq!(
-            ["create --keep 1", "delete a", "restore-volumes", "check --create"].map(needs_all),
+            ["create --keep 1", "delete a", "restore-volumes --replace-nodes", "check --create"]
+                .map(needs_all),
             [true; 4]
         );
     }

@@ -57,10 +57,14 @@ pub(super) struct CommonRestoreArgs {
 #[derive(Args, Clone, Debug)]
 #[command(mut_arg("to_node", |it| it.requires("from_node")))]
 pub struct RestoreVolumesArgs {
-    /// Lost node. Its volumes are restored on --to-node, and their pods are deleted. Default: restore the volumes that are
-    /// missing on their own nodes
-    #[arg(long, value_name = "NODE", requires = "to_node")]
+    /// Lost node. Its volumes are restored on nodes with room, or on --to-node, and their pods are deleted. Default: restore
+    /// the volumes that are missing on their own nodes
+    #[arg(long, value_name = "NODE")]
     from_node: Option<String>,
+    /// After `backup restore`: delete the Nodes that have not reported since, and restore the volumes of all deleted Nodes
+    /// on nodes with room
+    #[arg(long, conflicts_with_all = ["from_node", "to_node"])]
+    replace_nodes: bool,
     #[command(flatten)]
     pub(super) common: CommonRestoreArgs,
 }
@@ -104,7 +108,10 @@ pub(super) fn image_table(Backup { manifest, .. }: &Backup) -> String {
 /// Runs `orlop backup restore-volumes`.
 pub(super) async fn restore_volumes(arguments: &RestoreVolumesArgs) -> Result<()> {
     let from_node = arguments.from_node.clone();
-    arguments.common.run(None, move |restore| backup::restore_volumes(restore, from_node.as_deref())).await
+    let replaces_nodes = arguments.replace_nodes;
+    let work =
+        move |restore: &Restore| backup::restore_volumes(restore, from_node.as_deref(), replaces_nodes);
+    arguments.common.run(None, work).await
 }
 
 /// Runs `orlop backup restore-namespace`.

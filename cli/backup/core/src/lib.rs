@@ -11,6 +11,7 @@ pub mod manifest;
 mod model;
 pub mod move_steps;
 pub mod namespace;
+pub mod placement;
 pub mod report;
 pub mod retention;
 pub mod selection;

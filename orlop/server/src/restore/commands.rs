@@ -96,9 +96,13 @@ fn restore_backup(arguments: BackupRestoreArgs) -> anyhow::Result<()> {
         && (has_images(&backup) || !backup.manifest.volumes.is_empty())
     {
         let data = if has_images(&backup) { "volumes and images" } else { "volumes" };
+        let (effect, flag) = match mode {
+            RestoreMode::TakeOver => ("", ""),
+            _ => (", and delete the Nodes that have not returned", " --replace-nodes"),
+        };
         eprintln!(
-            "when the nodes are ready, restore the {data}:\n  \
-             orlop backup restore-volumes{} --backup {}",
+            "when the nodes are ready, restore the {data}{effect}:\n  \
+             orlop backup restore-volumes{flag}{} --backup {}",
             arguments.source.repository.flags(),
             backup.id
         );

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use api::time::human_duration;
 use api_typed::local_volume::{MOVING_FROM, NodeRequests, Space, node_of};
-use api_typed::node::{is_node_ready, taints};
+use api_typed::node::is_node_ready;
 use api_typed::object::Object as _;
 use api_typed::storage::{claim_key, is_bound_to, volume_phase};
 use explain_types::fix::{Fix, Risk};
@@ -130,7 +130,7 @@ pub fn with_stranded_data(cx: &Context<'_>, finding: Finding) -> Finding {
     if claims.is_empty() {
         return finding;
     }
-    let nodes = node_flags(cx, &finding.object.name);
+    let nodes = node_flag(&finding.object.name);
     with_restore(cx, finding, &claims, "if the host is lost and switched off", &nodes)
 }
 
@@ -263,16 +263,12 @@ fn deleted_node(cx: &Context<'_>, name: &str) -> Finding {
     let finding =
         Finding::broken("NodeWithVolumesDeleted", id, "was deleted, but claims have their volumes on it");
     let advice = format!("let {name} join again; if its host is lost and switched off");
-    with_restore(cx, finding, &claims_on(cx, name, &|_| true), &advice, &node_flags(cx, name))
+    with_restore(cx, finding, &claims_on(cx, name, &|_| true), &advice, &node_flag(name))
 }
 
-/// Returns the flags that restore the volumes of a lost node on the one with the most space that accepts all pods.
-fn node_flags(cx: &Context<'_>, lost: &str) -> String {
-    let nodes = cx.list_visible::<Node>().items;
-    let ready = nodes.iter().filter(|node| is_node_ready(node));
-    let best =
-        ready.max_by_key(|node| (taints(node).is_empty(), Space::of(node).map(|it| it.available_bytes)));
-    format!(" --from-node {} --to-node {}", quote(lost), quote(best.map_or("NODE", |node| node.name())))
+/// Returns the flag that restores the volumes of a lost node on others.
+fn node_flag(lost: &str) -> String {
+    format!(" --from-node {}", quote(lost))
 }
 
 /// Returns the finding about a volume whose new node does not have its file yet.
