@@ -4,6 +4,9 @@ use serde::{Deserialize, Serialize};
 
 /// Name of the ConfigMap with the [`RestoredCluster`], in the format of the [`leader_records`](crate::leader_records).
 pub const RECORD: &str = "orlop-restore";
+/// Name of a ConfigMap in `kube-system` that exists until `orlop backup restore-cluster` has restored all data. A backup would
+/// lack some and yet be the newest, so none is made.
+pub const UNFINISHED: &str = "orlop-restore-unfinished";
 /// Command that changes [`RestoreMode::Separate`] to [`RestoreMode::TakeOver`].
 pub const TAKE_OVER: &str = "orlop node take-over";
 /// Reason of the condition `Ready` of a Node that has not reported since the restore.

@@ -9,7 +9,9 @@ use api::component::condition;
 use api::json::fields::{items, text};
 use api::registry::ResourceRegistry;
 use api_admin::leader_records::{BACKUPS, KEY, NAMESPACE};
-use api_admin::restored_cluster::{NOT_REPORTED, RECORD, RestoreMode, RestoredCluster, id_config_map};
+use api_admin::restored_cluster::{
+    NOT_REPORTED, RECORD, RestoreMode, RestoredCluster, UNFINISHED, id_config_map,
+};
 use jiff::Timestamp;
 use rand::RngCore;
 use serde_json::{Value, json};
@@ -85,10 +87,19 @@ pub fn restore(
         ops.extend(switch_off(backup));
     }
 
-    let mut state = StateMachine::fork(backup);
+    (cluster, apply(backup, ops))
+}
+
+/// Returns a state with the ConfigMap [`UNFINISHED`].
+pub fn mark_unfinished(state: &Snapshot, now: Timestamp, rng: &mut dyn RngCore) -> Snapshot {
+    apply(state, Vec::from_iter(config_map(UNFINISHED, json!({}), &IdGenerator::new(rng).uid(), now)))
+}
+
+fn apply(snapshot: &Snapshot, ops: Vec<Op>) -> Snapshot {
+    let mut state = StateMachine::fork(snapshot);
     // A transaction without conditions cannot fail.
     let _ = state.commit(&Txn { compares: Vec::new(), ops });
-    (cluster, state.snapshot().clone())
+    state.snapshot().clone()
 }
 
 /// Returns an ID that begins with the time. It is greater than that of `source`, also if the clock is wrong.

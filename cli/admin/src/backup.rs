@@ -1,10 +1,12 @@
 //! `orlop backup`: creates, inspects and restores encrypted backups of a cluster.
 
 mod contents;
+mod description;
 mod enable;
 mod maintenance;
 mod on_server;
 mod repository;
+mod restore_cluster;
 mod retention;
 pub mod settings;
 mod source;
@@ -29,11 +31,14 @@ use rand::Rng as _;
 use store_core::membership::Member;
 
 pub use self::contents::BackupContents;
+pub(crate) use self::description::Description;
 use self::enable::EnableArgs;
 pub use self::enable::is_enabled;
 use self::maintenance::{CheckArgs, DeleteArgs, ListArgs};
 pub use self::on_server::ServerCommand;
 use self::repository::{RestoreNamespaceArgs, RestoreVolumesArgs};
+use self::restore_cluster::RestoreClusterArgs;
+pub use self::restore_cluster::RestoreModeArgs;
 use self::retention::RetentionArgs;
 pub use self::source::{READ_ONLY_VARIABLE, RepositoryArgs, TARGET_VARIABLE};
 use crate::backup_key;
@@ -64,6 +69,11 @@ pub enum BackupCommand {
     Delete(DeleteArgs),
     /// Verify a backup and show its contents
     Inspect(InspectArgs),
+    /// Bring a lost cluster back on new hosts, through SSH
+    ///
+    /// Installs Orlop, restores the objects, images and volumes, deletes the Nodes of the lost hosts, and waits until the
+    /// applications are ready. If it is interrupted, repeat it.
+    RestoreCluster(Box<RestoreClusterArgs>),
     /// Restore the data of local volumes and images after `backup restore`, or the volumes of a lost node on another one
     RestoreVolumes(RestoreVolumesArgs),
     /// Restore a namespace, its volumes and its images into the running cluster. Objects that exist are not changed
@@ -112,6 +122,9 @@ pub struct SourceArgs {
 pub struct InspectArgs {
     #[command(flatten)]
     source: SourceArgs,
+    /// Print what `orlop backup restore-cluster` needs to know, as JSON
+    #[arg(long, hide = true)]
+    describe: bool,
     #[command(flatten)]
     connection: GlobalArgs,
 }
@@ -120,7 +133,7 @@ impl BackupCommand {
     /// Returns the flags of the connection if a server runs the command: it is one of these, and names no repository.
     fn for_server(&self) -> Option<&GlobalArgs> {
         let (source, connection) = match self {
-            Self::Enable(_) | Self::Disable(_) => return None,
+            Self::Enable(_) | Self::Disable(_) | Self::RestoreCluster(_) => return None,
             Self::Create(it) => (&it.source, &it.connection),
             Self::List(it) | Self::Verify(it) => (&it.source, &it.connection),
             Self::Check(it) => (&it.source, &it.connection),
@@ -153,6 +166,8 @@ pub fn run(command: &BackupCommand) -> RunningCommand<'_> {
             BackupCommand::Check(arguments) => blocking(arguments, maintenance::check).await,
             BackupCommand::Verify(arguments) => blocking(arguments, maintenance::verify).await,
             BackupCommand::Delete(arguments) => blocking(arguments, maintenance::delete).await,
+            BackupCommand::RestoreCluster(arguments) => Box::pin(restore_cluster::run(arguments)).await,
+            BackupCommand::Inspect(it) if it.describe => blocking(&it.source, description::print).await,
             BackupCommand::Inspect(arguments) => blocking(&arguments.source, inspect).await,
             BackupCommand::RestoreVolumes(arguments) => repository::restore_volumes(arguments).await,
             BackupCommand::RestoreNamespace(arguments) => repository::restore_namespace(arguments).await,

@@ -21,6 +21,7 @@ use clap::{Args, Subcommand};
 use kubectl::RunningCommand;
 use kubectl::client_config::GlobalArgs;
 
+pub(crate) use self::add::restored;
 use crate::restored_cluster;
 
 /// Add hosts to the cluster and remove them, through SSH

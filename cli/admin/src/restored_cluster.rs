@@ -1,7 +1,7 @@
 //! `orlop node take-over`, and how commands recognize a test restore (ADR 072).
 
 use api_admin::leader_records::{KEY, NAMESPACE};
-use api_admin::restored_cluster::{RECORD, RestoreMode, RestoredCluster};
+use api_admin::restored_cluster::{RECORD, RestoreMode, RestoredCluster, UNFINISHED};
 use k8s_openapi::api::core::v1::ConfigMap;
 use kubectl::client_config::{CliSession, GlobalArgs};
 use kubectl::error::{Error, Result, message};
@@ -25,6 +25,15 @@ pub(crate) async fn is_test(session: &CliSession) -> Result<bool> {
         // Such a user cannot read the ID of a restored cluster either, and so can use no repository with one.
         Err(Error::Server(error)) if error.code() == Some(403) => Ok(false),
         record => Ok(record?.is_some_and(|(cluster, _)| cluster.mode.is_test())),
+    }
+}
+
+/// Returns whether the cluster has the ConfigMap [`UNFINISHED`].
+pub(crate) async fn is_unfinished(session: &CliSession) -> Result<bool> {
+    match session.client.get_opt::<ConfigMap>(Some(NAMESPACE), UNFINISHED).await {
+        // As in `is_test`.
+        Err(error) if error.code() == Some(403) => Ok(false),
+        map => Ok(map?.is_some()),
     }
 }
 

@@ -37,7 +37,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const UNCHANGED: &str = "the settings of the backups were not changed";
 
 /// Arguments of `orlop backup enable`.
-#[derive(Args, Clone, Debug)]
+#[derive(Args, Clone, Debug, Default)]
 pub struct EnableArgs {
     /// Repository, created if missing: a DIRECTORY that all servers have, sftp:USER@HOST:PATH or s3:ENDPOINT/BUCKET.
     /// Default: the present one, or that of the recovery file
@@ -255,7 +255,7 @@ impl EnableArgs {
         Ok(Target { credentials, ..Target::new(location, key) })
     }
 
-    fn settings(&self, target: &Target, previous: Option<&Settings>) -> Settings {
+    pub(super) fn settings(&self, target: &Target, previous: Option<&Settings>) -> Settings {
         let schedule = self.schedule.as_ref().or(previous.map(|it| &it.schedule));
         let freeze_timeout = self.freeze_timeout.or(previous.map(|it| it.freeze_timeout));
         Settings {

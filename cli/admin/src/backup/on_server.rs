@@ -168,6 +168,7 @@ mod tests {
             "list --recovery-file /etc/shadow",
             "enable",
             "restore",
+            "restore-cluster --recovery-file /etc/shadow root@a",
             "list --help",
         ] {
             assert!(parse(line).is_err(), "{line}");
@@ -177,7 +178,7 @@ mod tests {
     #[test]
     fn deletions_and_restores_need_all_permissions() {
         let needs_all = |line| parse(line).unwrap().needs_all_permissions;
-        assert_eq!(["create", "list", "inspect --backup a", "verify"].map(needs_all), [false; 4]);
+        assert_eq!(["create", "list", "inspect --backup a --describe", "verify"].map(needs_all), [false; 4]);
         assert_eq!(
             ["create --keep 1", "delete a", "restore-volumes --replace-nodes", "check --create"]
                 .map(needs_all),

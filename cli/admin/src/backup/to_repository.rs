@@ -4,6 +4,7 @@ use std::path::Path;
 
 use anyhow::Context as _;
 use api_admin::leader_records::{BACKUPS, BackupRecord, KEY, NAMESPACE};
+use api_admin::restored_cluster::UNFINISHED;
 use backup::{Backup, CreateOptions, Mode, Repository};
 use backup_core::condition::Outcome;
 use backup_core::image::Selected;
@@ -22,6 +23,11 @@ pub(super) async fn create(session: &CliSession, arguments: &BackupCreateArgs) -
         return message(
             "this cluster is a test restore, which writes to no repository; back up its original",
         );
+    }
+    if restored_cluster::is_unfinished(session).await? {
+        return message(format!(
+            "the restore of this cluster has not finished; repeat `orlop backup restore-cluster`, or give it up with `orlop delete configmap {UNFINISHED} -n {NAMESPACE}`"
+        ));
     }
 
     let target = arguments.source.target().map_err(local_error)?;

@@ -1,5 +1,7 @@
 //! `orlop node add`: checks a host, installs and starts Orlop, and waits until its pods reach those of the other nodes.
 
+pub mod restored;
+
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -86,21 +88,18 @@ struct Addition<'a> {
     client: Option<Client>,
     /// Token that must be revoked.
     token: Option<JoinToken>,
+    /// Recovery file and flags of a `backup restore` that runs before the first start. Empty if there is none.
+    restore: Vec<String>,
 }
 
 /// Runs `orlop node add`.
 pub async fn run(arguments: &NodeAddArgs) -> Result<()> {
     let (client, cluster) = existing_cluster(arguments).await?.unzip();
-    report!("checking {}", arguments.destination);
-    let address = match &arguments.address {
-        Some(address) => address.trim_matches(['[', ']']).to_ascii_lowercase(),
-        None => arguments.ssh.host_name(&arguments.destination).await?,
-    };
-    let mut shell = arguments.ssh.connect(&arguments.destination, HostKey::Configured).await?;
-    let facts = HostFacts::read(&mut shell).await?;
+    let (address, shell, facts) = log_in(arguments).await?;
     let request = Request { is_server: arguments.server, name: arguments.name.as_deref() };
     let plan = add_plan::plan(request, &facts, cluster.as_ref())?;
-    let mut addition = Addition { arguments, shell, facts, plan, address, client, token: None };
+    let mut addition =
+        Addition { arguments, shell, facts, plan, address, client, token: None, restore: Vec::new() };
     addition.check_address(cluster.is_none())?;
     let installation = addition.prepare(cluster.as_ref()).await?;
     let mut signals = Signals::new()?;
@@ -113,6 +112,18 @@ pub async fn run(arguments: &NodeAddArgs) -> Result<()> {
         Ok(summary) => cleaned.and_then(|()| print_line(&summary)),
         Err(error) => Error::all(std::iter::once(error).chain(cleaned.err()).collect()),
     }
+}
+
+/// Returns the address of the host for clients, a shell on it, and its facts.
+async fn log_in(arguments: &NodeAddArgs) -> Result<(String, Shell, HostFacts)> {
+    report!("checking {}", arguments.destination);
+    let address = match &arguments.address {
+        Some(address) => address.trim_matches(['[', ']']).to_ascii_lowercase(),
+        None => arguments.ssh.host_name(&arguments.destination).await?,
+    };
+    let mut shell = arguments.ssh.connect(&arguments.destination, HostKey::Configured).await?;
+    let facts = HostFacts::read(&mut shell).await?;
+    Ok((address, shell, facts))
 }
 
 /// Returns the cluster to join, or `None` to create one. A cluster that does not answer is no reason for a new one.
@@ -177,10 +188,14 @@ impl Addition<'_> {
         }
         let config = self.check_with(executable, cluster).await;
         if config.is_err() {
-            // Without a connection, the next attempt removes it.
-            let _ = self.shell.run(r#"rm -rf "${1%/*}""#, &[STAGED]).await;
+            self.remove_upload().await;
         }
         Ok(Some((executable, config?)))
+    }
+
+    async fn remove_upload(&mut self) {
+        // Without a connection, the next attempt removes it.
+        let _ = self.shell.run(r#"rm -rf "${1%/*}""#, &[STAGED]).await;
     }
 
     /// Checks the kernel and the way to a server. Returns the configuration file for the host.
@@ -245,6 +260,11 @@ impl Addition<'_> {
         new: Option<(&str, String)>,
         cluster: Option<&Cluster>,
     ) -> Result<String> {
+        self.start(new, cluster).await?;
+        self.verify_or_explain().await
+    }
+
+    async fn start(&mut self, new: Option<(&str, String)>, cluster: Option<&Cluster>) -> Result<()> {
         let role = self.plan.role;
         let node = self.plan.node.clone();
         let needs_token =
@@ -266,7 +286,8 @@ impl Addition<'_> {
             None => report!("starting server {node} as the first one of its cluster"),
         }
         if let Some((executable, config)) = new {
-            let arguments = [executable, role.name(), role.unit(), &config, &token];
+            let mut arguments = vec![executable, role.name(), role.unit(), config.as_str(), token.as_str()];
+            arguments.extend(self.restore.iter().map(String::as_str));
             self.shell.check("install orlop", include_str!("scripts/install.sh"), &arguments).await?;
         } else {
             // Error ignored: `updated_config` has printed it, and an empty text leaves the file as it is.
@@ -277,6 +298,13 @@ impl Addition<'_> {
             let arguments = [role.name(), &token, &config, restart];
             self.shell.check("start orlop", include_str!("scripts/resume.sh"), &arguments).await?;
         }
+        Ok(())
+    }
+
+    /// Waits until the node works. A failure has the end of its log.
+    async fn verify_or_explain(&mut self) -> Result<String> {
+        let role = self.plan.role;
+        let node = self.plan.node.clone();
         match self.verify().await {
             Ok(summary) => Ok(summary),
             Err(error) => {

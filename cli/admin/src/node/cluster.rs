@@ -14,7 +14,7 @@ use kubectl::error::{Error, Result};
 use overlay::status::NetworkStatus;
 
 /// Flags that select a cluster. The other global options are missing, because `--server` means something else here.
-#[derive(Args, Debug, Default)]
+#[derive(Args, Clone, Debug, Default)]
 #[command(next_help_heading = "Cluster options")]
 pub struct ClusterArgs {
     /// Path to the kubeconfig file
@@ -22,7 +22,7 @@ pub struct ClusterArgs {
     kubeconfig: Option<PathBuf>,
     /// Kubeconfig context to use. With --new-cluster, the name of the context to create
     #[arg(long, value_name = "NAME")]
-    context: Option<String>,
+    pub(super) context: Option<String>,
 }
 
 /// State of a cluster at one time.

@@ -7,6 +7,8 @@ use serde_json::{Map, Value};
 pub const PATH: &str = "/etc/orlop/config.yaml";
 const BEGIN: &str = "# Begin of the settings of `orlop node add`";
 const END: &str = "# End of the settings of `orlop node add`";
+/// Start of the comment by which `backup restore-cluster` knows its hosts. It is in the block, and so is removed with it.
+const RESTORED: &str = "# Restored from backup ";
 
 /// Part of the file that belongs to the user.
 #[derive(Debug)]
@@ -33,6 +35,16 @@ pub fn with_join(file: &str, join: &str) -> Option<String> {
     let (earlier, rest) = block.split_once("\njoin: ")?;
     let later = rest.split_once('\n')?.1;
     Some(format!("{before}{BEGIN}{earlier}\njoin: {}\n{later}{END}{after}", Value::from(join)))
+}
+
+/// Returns a file that has the block, with the name of the restore that installs the host.
+pub fn with_restore(file: &str, restore: &str) -> String {
+    file.replacen(END, &format!("{RESTORED}{restore}\n{END}"), 1)
+}
+
+/// Returns the name that [`with_restore`] has added.
+pub fn restore_of(file: &str) -> Option<&str> {
+    file.lines().find_map(|line| line.strip_prefix(RESTORED))
 }
 
 // === impl UserConfig ===
@@ -91,6 +103,16 @@ mod tests {
         let file = |join: &str| format!("port: 1\n{BEGIN}\nname: \"a\"\njoin: \"{join}\"\n{END}\n# mine\n");
         assert_eq!(with_join(&file("a:1"), "b:1,c:1"), Some(file("b:1,c:1")));
         assert_eq!(with_join(&format!("\njoin: a:1\n{BEGIN}\nname: a\n{END}\n"), "b:1"), None);
+    }
+
+    #[test]
+    fn name_of_a_restore_lasts_until_the_host_is_installed_again() {
+        let install = |file: &str| {
+            UserConfig::parse(file).unwrap().with_settings(&[("join", "a:1".to_owned())]).unwrap()
+        };
+        let file = with_restore(&install(""), "ab12 on root@a");
+        assert_eq!(restore_of(&with_join(&file, "b:1").unwrap()), Some("ab12 on root@a"));
+        assert_eq!(restore_of(&install(&file)), None);
     }
 
     #[test]

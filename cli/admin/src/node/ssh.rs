@@ -33,7 +33,7 @@ const DEFAULT_OPTIONS: [&str; 2] = ["-oConnectTimeout=20", "-oServerAliveInterva
 const LOCK: &str = "/run/orlop-node.lock";
 
 /// Flags for the SSH connection.
-#[derive(Args, Debug, Default)]
+#[derive(Args, Clone, Debug, Default)]
 #[command(next_help_heading = "SSH options")]
 pub struct SshArgs {
     /// Private key for SSH. Default: the keys of ssh-agent and ~/.ssh/config

@@ -3,12 +3,14 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
-use admin::backup::{SourceArgs, open, summary};
+use admin::backup::{RestoreModeArgs, SourceArgs, open, summary};
 use admin::{blocking, local_error};
 use api_admin::restored_cluster::{RestoreMode, TAKE_OVER};
+use apiserver::restored_cluster::mark_unfinished;
 use backup::Mode;
 use clap::Args;
 use config::{data_dir, host};
+use jiff::Timestamp;
 use kubectl::RunningCommand;
 use kubectl::error::{Error, Result};
 
@@ -29,16 +31,11 @@ pub struct BackupRestoreArgs {
     /// API server port
     #[arg(long, default_value_t = 6443)]
     port: u16,
-    /// Take over the surviving nodes of the original, which must be lost. They never go back
-    #[arg(long, conflicts_with = "test")]
-    take_over_nodes: bool,
-    /// Make a copy that cannot affect the original: it takes over no nodes, sends no alerts, backups or ACME orders,
-    /// and suspends CronJobs and Jobs. Its pods cannot connect to anything outside the cluster
-    #[arg(long)]
-    test: bool,
-    /// Let the pods of a test connect to the outside, use hostNetwork, and mount NFS volumes
-    #[arg(long, requires = "test")]
-    allow_egress: bool,
+    #[command(flatten)]
+    mode: RestoreModeArgs,
+    /// Make no backups until `orlop backup restore-cluster` has restored the data
+    #[arg(long, hide = true)]
+    unfinished: bool,
 }
 
 /// Disaster recovery after quorum loss: make the (stopped) server on this host the only member
@@ -52,31 +49,22 @@ pub struct MemberRecoverArgs {
     force_new_cluster: bool,
 }
 
-// === impl BackupRestoreArgs ===
-
-impl BackupRestoreArgs {
-    fn mode(&self) -> RestoreMode {
-        match (self.test, self.allow_egress) {
-            (true, true) => RestoreMode::TestWithEgress,
-            (true, false) => RestoreMode::Test,
-            (false, _) if self.take_over_nodes => RestoreMode::TakeOver,
-            (false, _) => RestoreMode::Separate,
-        }
-    }
-}
-
 /// Runs `orlop backup restore`.
 pub fn restore(arguments: &BackupRestoreArgs) -> RunningCommand<'_> {
     Box::pin(blocking(arguments, restore_backup))
 }
 
 fn restore_backup(arguments: BackupRestoreArgs) -> anyhow::Result<()> {
-    let mode = arguments.mode();
-    let (contents, stored) =
+    let mode = arguments.mode.mode();
+    let (mut contents, stored) =
         open(&arguments.source, if mode.is_test() { Mode::ReadUnlocked } else { Mode::Read })?;
     let name = arguments.name.map_or_else(host::hostname, Ok)?;
     let address = SocketAddr::new(host::advertise_address(arguments.advertise_address), arguments.port);
     let summary = summary(&contents);
+    if arguments.unfinished {
+        contents.state.snapshot =
+            mark_unfinished(&contents.state.snapshot, Timestamp::now(), &mut rand::rng());
+    }
     let file = super::restore(contents, &arguments.data_dir, name, address, mode)?;
     eprintln!("restored {summary}, as server {} (id {}) at {}", file.name, file.member, file.address);
     if mode.is_test() {
@@ -147,14 +135,14 @@ mod tests {
         for (flags, expected) in [
             ("", Some(RestoreMode::Separate)),
             ("--take-over-nodes", Some(RestoreMode::TakeOver)),
-            ("--test", Some(RestoreMode::Test)),
+            ("--test --unfinished", Some(RestoreMode::Test)),
             ("--test --allow-egress", Some(RestoreMode::TestWithEgress)),
             ("--test --take-over-nodes", None),
             ("--allow-egress", None),
         ] {
             let line =
                 Line::try_parse_from(format!("restore file --key-file key {flags}").split_whitespace());
-            assert_eq!(line.ok().map(|line| line.restore.mode()), expected, "{flags}");
+            assert_eq!(line.ok().map(|line| line.restore.mode.mode()), expected, "{flags}");
         }
     }
 }

@@ -1,5 +1,5 @@
 # Installs the executable $1, the unit of the role $2 with the text $3, and the configuration $4, and starts the unit.
-# $5 is the join token, or empty.
+# $5 is the join token, or empty. With the recovery file $6, `backup restore` runs first, with the remaining arguments.
 replace() {
     # Keeps a symbolic link.
     target=$(readlink -f "$1")
@@ -30,4 +30,8 @@ printf %s "$4" | replace /etc/orlop/config.yaml
 } | replace "/etc/orlop/$2.env"
 umask 022
 systemctl daemon-reload
+if [ $# -gt 5 ]; then
+    # In the environment, the key is neither on the disk nor visible to other users.
+    (export ORLOP_INTERNAL_BACKUP_TARGET="$6" && shift 6 && exec /usr/local/bin/orlop backup restore "$@")
+fi
 systemctl enable --now "orlop-$2.service"

@@ -1,0 +1,185 @@
+//! `orlop backup restore-cluster`: installs new hosts, and restores all of a backup on them.
+//! See `docs/adr/072-restored-clusters.md`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use api_admin::leader_records::NAMESPACE;
+use api_admin::restored_cluster::{RestoreMode, UNFINISHED};
+use backup::{Location, Target};
+use clap::Args;
+use client::Client;
+use client::params::DeleteOptions;
+use explain_types::Verdict;
+use explain_types::review::Question;
+use k8s_openapi::api::core::v1::ConfigMap;
+use kubectl::client_config::CliSession;
+use kubectl::error::{Error, Result, message};
+use kubectl::printers::print_line;
+use kubectl::report;
+use tokio::time::Instant;
+
+use super::enable::EnableArgs;
+use super::settings::{ACTIVE, StoredSettings};
+use super::source::read_recovery_file;
+use super::{Description, on_server};
+use crate::node::restored::{self, HostsArgs, Installed, Source};
+use crate::{local_error, restored_cluster, why};
+
+/// Kinds that must work. Routes are not among them, because they may wait for the DNS records.
+const WORKLOADS: [&str; 7] =
+    ["App", "DaemonSet", "Deployment", "PersistentVolumeClaim", "Pod", "ReplicaSet", "StatefulSet"];
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Arguments of `orlop backup restore-cluster`.
+#[derive(Args, Debug)]
+pub struct RestoreClusterArgs {
+    /// File of `orlop backup enable`, with the location, key and credentials of the repository
+    #[arg(long, value_name = "FILE")]
+    recovery_file: PathBuf,
+    /// Location of the repository for the new hosts, also for further backups. Default: that of the recovery file
+    #[arg(long, value_name = "LOCATION")]
+    repository: Option<Location>,
+    /// ID of the backup. Default: that of an interrupted run, or else the newest one
+    #[arg(long, value_name = "ID")]
+    backup: Option<String>,
+    /// Go on without the data of this claim. Can be repeated
+    #[arg(long, value_name = "[NAMESPACE/]CLAIM")]
+    skip_data: Vec<String>,
+    /// Only check the hosts and the backup, and show what would be lost
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    mode: RestoreModeArgs,
+    #[command(flatten)]
+    hosts: HostsArgs,
+}
+
+/// Flags that say what a restored cluster may do.
+#[derive(Args, Clone, Debug)]
+pub struct RestoreModeArgs {
+    /// Take over the surviving nodes of the original, which must be lost. They never go back
+    #[arg(long, conflicts_with = "test")]
+    pub take_over_nodes: bool,
+    /// Make a copy that cannot affect the original: it takes over no nodes, sends no alerts, backups or ACME orders,
+    /// and suspends CronJobs and Jobs. Its pods cannot connect to anything outside the cluster
+    #[arg(long)]
+    test: bool,
+    /// Let the pods of a test connect to the outside, use hostNetwork, and mount NFS volumes
+    #[arg(long, requires = "test")]
+    allow_egress: bool,
+}
+
+/// Runs `orlop backup restore-cluster`.
+pub(super) async fn run(arguments: &RestoreClusterArgs) -> Result<()> {
+    let mut target = read_recovery_file(&arguments.recovery_file).map_err(local_error)?;
+    if let Some(location) = &arguments.repository {
+        target.location = location.for_servers().map_err(local_error)?;
+    }
+    let source = Source { target: &target, backup: arguments.backup.as_deref(), mode: &arguments.mode };
+    let installed = restored::install(&arguments.hosts, &source, arguments.dry_run).await?;
+    let Some(Installed { client, backup, addresses }) = installed else { return Ok(()) };
+
+    let session = CliSession::with_client(client, "default");
+    if restored_cluster::is_unfinished(&session).await? {
+        let advice = Error::Plain(
+            "the restore has not finished, so the cluster makes no backups; repeat the command".to_owned(),
+        );
+        restore_data(&session, arguments, &target, &backup)
+            .await
+            .map_err(|error| Error::Many(vec![error, advice]))?;
+    }
+
+    report!("waiting until the applications are ready");
+    let mut errors =
+        Vec::from_iter(wait_for_workloads(&session.client, arguments.hosts.deadline()).await.err());
+    let (_, settings) = StoredSettings::read(&session.client).await.map_err(local_error)?;
+    if !arguments.mode.test && settings.is_some_and(|it| !it.is_disabled) {
+        report!("creating the first backup of the restored cluster");
+        errors.extend(on_server::run(&session, &["create".to_owned()], None, &mut |_| {}).await.err());
+    }
+
+    backup.report();
+    if !arguments.mode.test {
+        for hostname in &backup.hostnames {
+            print_line(&format!("change the DNS record: {hostname} -> {}", addresses.join(", ")))?;
+        }
+    }
+    Error::all(errors)?;
+    print_line(&format!("backup {} is restored on {}", backup.id, addresses.join(", ")))
+}
+
+/// Restores the volumes, the images and the pods without a controller, and then allows backups.
+async fn restore_data(
+    session: &CliSession,
+    arguments: &RestoreClusterArgs,
+    target: &Target,
+    backup: &Description,
+) -> Result<()> {
+    // The settings in the backup may have another location, or credentials that were replaced since.
+    let (mut stored, previous) = StoredSettings::read(&session.client).await.map_err(local_error)?;
+    let mut settings = EnableArgs::default().settings(target, previous.as_ref());
+    settings.is_disabled = previous.is_some_and(|it| it.is_disabled);
+    stored.set(ACTIVE, Some(&settings)).await.map_err(local_error)?;
+
+    let mut command =
+        vec!["restore-volumes".to_owned(), "--replace-nodes".to_owned(), format!("--backup={}", backup.id)];
+    command.extend(arguments.skip_data.iter().map(|claim| format!("--skip-data={claim}")));
+    on_server::run(session, &command, None, &mut |_| {}).await?;
+
+    for pod in &backup.pods {
+        if let Err(error) = session.client.create(pod).await
+            && !error.is_already_exists()
+        {
+            return Err(error.into());
+        }
+    }
+    Ok(session.client.delete::<ConfigMap>(Some(NAMESPACE), UNFINISHED, &DeleteOptions::default()).await?)
+}
+
+/// Waits until `orlop why` has nothing to say against any workload.
+async fn wait_for_workloads(client: &Client, deadline: Instant) -> Result<()> {
+    let question = Question { with_summary: true, without_logs: true, ..Question::default() };
+    loop {
+        // The status of a workload follows the deletion of its pods with a delay.
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let answer = why::ask(client, &question).await?;
+        let mut findings = answer.summary.iter().flat_map(|summary| &summary.findings);
+        let waiting =
+            findings.find(|it| it.verdict != Verdict::Notice && WORKLOADS.contains(&it.object.kind.as_str()));
+
+        let Some(finding) = waiting else { return Ok(()) };
+        if Instant::now() >= deadline {
+            let object = &finding.object;
+            return message(format!(
+                "the data is restored, but {object} {}; see `orlop why {}`",
+                finding.message,
+                object.arguments()
+            ));
+        }
+    }
+}
+
+// === impl RestoreModeArgs ===
+
+impl RestoreModeArgs {
+    /// Returns the mode that the flags select.
+    pub fn mode(&self) -> RestoreMode {
+        match (self.test, self.allow_egress) {
+            (true, true) => RestoreMode::TestWithEgress,
+            (true, false) => RestoreMode::Test,
+            (false, _) if self.take_over_nodes => RestoreMode::TakeOver,
+            (false, _) => RestoreMode::Separate,
+        }
+    }
+
+    /// Returns the flags, for another command.
+    pub(crate) fn flags(&self) -> Vec<String> {
+        let all = [
+            ("--take-over-nodes", self.take_over_nodes),
+            ("--test", self.test),
+            ("--allow-egress", self.allow_egress),
+        ];
+        all.into_iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag.to_owned()).collect()
+    }
+}
