@@ -4,7 +4,7 @@
 pub(crate) mod pod;
 
 // Scheduling, nodes and volumes.
-mod backups;
+pub(crate) mod backups;
 mod node;
 mod overlay_network;
 mod persistent_volume;

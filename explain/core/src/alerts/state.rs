@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use crate::kinds::backups::RESTORE_VOLUMES;
 use explain_types::alerts::TestResult;
 use explain_types::alerts::config::Config;
 use explain_types::fix::Fix;
@@ -205,6 +206,8 @@ fn text(problem: &Problem, has_evidence: bool) -> String {
     }
 
     let fix = cause.fixes.iter().find(|fix| !fix.writes.is_empty()).or(cause.fixes.first());
+    // Only the reader knows whether a host is lost or will return.
+    let restore = cause.fixes.iter().skip(1).find(|fix| fix.command.starts_with(RESTORE_VOLUMES));
     let subject = problem.affected.first().map(|id| format!(" {}", id.arguments())).unwrap_or_default();
     let details = printable(&format!("Details: orlop why{subject}"), MAX_TEXT_BYTES);
     let silence = format!("Silence: orlop alerts silence {} --for 4h", problem.source.arguments());
@@ -213,8 +216,9 @@ fn text(problem: &Problem, has_evidence: bool) -> String {
     let evidence = cause.evidence.iter().take(if has_evidence { MAX_EVIDENCE } else { 0 });
     let evidence = evidence.map(|line| format!("- {}", printable(line, MAX_TEXT_BYTES)));
     // The caveat is about the sender, which may apply no fix, and not about the reader.
-    let fix = fix.map(|fix| fix_lines(&Fix { caveat: String::new(), ..fix.clone() }).join("\n"));
-    for line in fix.into_iter().chain([details, silence]).chain(evidence) {
+    let lines = |fix: &Fix| fix_lines(&Fix { caveat: String::new(), ..fix.clone() }).join("\n");
+    let fixes = fix.into_iter().chain(restore).map(lines);
+    for line in fixes.chain([details, silence]).chain(evidence) {
         // A command is never cut, nor separated from its risks.
         if text.len() + line.len() < MAX_TEXT_BYTES {
             text.push('\n');

@@ -257,6 +257,18 @@ fn a_message_names_the_sites_then_the_cause_then_the_command() {
 }
 
 #[test]
+fn a_message_also_has_the_restore_of_lost_data() {
+    let mut problem = dead_node(1);
+    let restore = "orlop backup restore-volumes --from-node a";
+    problem.cause.fixes.push(Fix::guess("if the host is lost, restore").command(restore));
+    let mut cluster = Cluster::new(&[WEBHOOK]);
+    cluster.run(5, &[problem]);
+
+    let text = cluster.json("webhook")[0]["text"].to_string();
+    assert!(text.contains("orlop drain a") && text.contains(restore), "{text}");
+}
+
+#[test]
 fn alertmanager_gets_the_same_labels_every_minute_and_the_end_once() {
     let mut cluster = Cluster::new(&[("alertmanager", "http://example.com:9093/")]);
     for pod in 0..10 {

@@ -34,6 +34,8 @@ const MAX_AGE: SignedDuration = SignedDuration::from_hours(7 * 24);
 const MAX_LISTED_CLAIMS: usize = 5;
 /// Command that turns the backups on.
 const ENABLE: &str = "orlop backup enable --repository LOCATION";
+/// Command that restores the volumes of a node.
+pub(crate) const RESTORE_VOLUMES: &str = "orlop backup restore-volumes";
 
 /// Record of the scheduled backups; `None` if there is no schedule.
 struct Record(Result<Option<BackupRecord>, Unreadable>);
@@ -293,7 +295,7 @@ pub(super) fn with_restore(
 
     // The command fails for a claim that is not in the backup. If none is known to be, the user may know better: the
     // objects in a backup are older than its result.
-    let mut command = format!("orlop backup restore-volumes{nodes}{}", repository_flags(cx));
+    let mut command = format!("{RESTORE_VOLUMES}{nodes}{}", repository_flags(cx));
     let unsaved: Vec<_> =
         claims.iter().filter(|claim| last_good(claim).is_none() && !backup::is_excluded(claim)).collect();
     if unsaved.len() < claims.len() {
@@ -301,6 +303,9 @@ pub(super) fn with_restore(
     }
 
     let mut summary = format!("{advice}, restore the volumes from a backup, without the writes since then");
+    if let Some(time) = claims.iter().filter_map(|claim| last_good(claim)).min() {
+        summary.push_str(&format!(" (up to {})", human_duration(cx.age(time))));
+    }
     if !unsaved.is_empty() {
         summary.push_str("; for a claim without one, delete it and its pods to start with an empty volume");
     }
