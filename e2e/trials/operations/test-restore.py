@@ -90,6 +90,8 @@ def check(t):
         receiver.start(t, network.prefix + '.254')
         s.must(t, s.backup(t, 'create'))
         s.must(t, s.backup(t, 'enable', '--recovery-file', t.work + '/recovery.txt', '--schedule', '@yearly'))
+        # Otherwise the original would write to the repository at each start. The backup has the schedule.
+        s.must(t, s.orlop(t, 'backup', 'disable'))
         repository = files(t)
         container = t.pod('db-0')['status']['containerStatuses'][0]['containerID']
 

@@ -63,7 +63,7 @@ pub(super) fn print(source: SourceArgs) -> Result<()> {
         "/gateway.networking.k8s.io/",
     ] {
         for (_, stored) in contents.state.snapshot.prefix(prefix.as_bytes()) {
-            description.add(prefix, &serde_json::from_slice(&stored.value())?)?;
+            description.add(prefix, &serde_json::from_slice::<Value>(&stored.value())?)?;
         }
     }
     Ok(writeln!(std::io::stdout().lock(), "{}", serde_json::to_string(&description)?)?)
