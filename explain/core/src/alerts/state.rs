@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::kinds::backups::RESTORE_VOLUMES;
 use explain_types::alerts::TestResult;
 use explain_types::alerts::config::Config;
 use explain_types::fix::Fix;
@@ -12,6 +11,8 @@ use explain_types::review::{Answer, Problem};
 use explain_types::{ObjectId, Verdict};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
+
+use crate::kinds::backups::RESTORE_VOLUMES;
 
 /// Maximum number of alerts. With the limits below, they fit into one Secret.
 const MAX_ALERTS: usize = 80;
