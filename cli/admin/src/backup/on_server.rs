@@ -181,6 +181,7 @@ mod tests {
             "list --recovery-file /etc/shadow",
             "enable",
             "restore",
+            "restore-cluster --recovery-file /etc/shadow root@a",
             "list --help",
         ] {
             assert!(parse(line).is_err(), "{line}");
@@ -196,9 +197,10 @@ mod tests {
     #[test]
     fn deletions_and_restores_need_all_permissions() {
         let needs_all = |line| parse(line).unwrap().needs_all_permissions;
-        assert_eq!(["create", "list", "inspect --backup a", "verify"].map(needs_all), [false; 4]);
+        assert_eq!(["create", "list", "inspect --backup a --describe", "verify"].map(needs_all), [false; 4]);
         assert_eq!(
-            ["create --keep 1", "delete a", "restore-volumes", "check --create"].map(needs_all),
+            ["create --keep 1", "delete a", "restore-volumes --replace-nodes", "check --create"]
+                .map(needs_all),
             [true; 4]
         );
     }
