@@ -259,7 +259,7 @@ impl EnableArgs {
         // The environment may have the user's own credentials for S3, which a change of the schedule must not copy.
         let known = known.filter(|_| !self.new_ssh_key).map(|it| it.credentials.clone()).unwrap_or_default();
         if self.repository.is_none() && self.ssh_key.is_none() && !known.is_empty() {
-            return Ok(Target { location, key, credentials: known });
+            return Ok(Target { location, key, credentials: known, is_read_only: false });
         }
 
         // The user logs in with the location as it was given, which may be an alias with settings of its own.

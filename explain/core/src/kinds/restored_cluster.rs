@@ -37,6 +37,7 @@ pub fn check(cx: &Context<'_>) -> Vec<Finding> {
 }
 
 /// Withdraws the notices about what a test restore has switched off.
+#[expect(clippy::ptr_arg, reason = "all amendments have this signature")]
 pub fn amend(cx: &Context<'_>, _: &ObjectId, findings: &mut Vec<Finding>) {
     let is_expected =
         |it: &Finding| it.verdict == Verdict::Notice && SWITCHED_OFF.contains(&it.reason.as_str());
