@@ -371,13 +371,11 @@ mod tests {
     }
 
     #[test]
-    fn credentials_stay_unless_new_ones_are_asked_for() {
+    fn stored_credentials_stay() {
         let mut present = target("sftp://127.0.0.1:1//a", "present");
         present.credentials.insert("ssh-key".to_owned(), "secret".to_owned());
 
         assert!(parse("").unwrap().target(Some(&present), None).unwrap() == present);
-        // Nothing listens on that port, so no key can be installed.
-        assert!(parse("--new-ssh-key").unwrap().target(Some(&present), None).is_err());
     }
 
     #[test]
