@@ -80,7 +80,8 @@ pub enum BackupCommand {
     RestoreCluster(Box<RestoreClusterArgs>),
     /// Restore the data of local volumes and images after `backup restore`, or the volumes of a lost node on another one
     RestoreVolumes(RestoreVolumesArgs),
-    /// Restore a namespace, its volumes and its images into the running cluster. Objects that exist are not changed
+    /// Restore a namespace, its volumes and its images into the running cluster. Objects that exist stay, and so does the
+    /// data of their claims without --overwrite
     RestoreNamespace(RestoreNamespaceArgs),
     /// Give claims or an App the data of a backup, and keep the present data. Or copy them to another claim or namespace
     RestoreData(RestoreDataArgs),
