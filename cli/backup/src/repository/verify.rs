@@ -6,8 +6,8 @@ use std::fmt;
 use anyhow::{Context as _, Result, anyhow, ensure};
 use backup_core::manifest::{ImageBackup, VolumeBackup};
 use oci::ImageName;
-use rustic_core::repofile::{BlobType, PackId};
-use rustic_core::{CheckOptions, DataId, TreeId};
+use rustic_core::repofile::{BlobType, IndexFile, PackId};
+use rustic_core::{CheckOptions, DataId, FileType, ReadBackend as _, TreeId};
 
 use super::images::image_path;
 use super::{Backup, Repository, failed, tree_of, volume_path};
@@ -54,9 +54,15 @@ impl fmt::Display for Damage {
 // === impl Verifier ===
 
 impl<'a> Verifier<'a> {
-    /// Returns a verifier that checks that data is in the index and that its packs exist, without reading it.
+    /// Returns a verifier that checks that data is in the index and that its packs are complete, without reading it.
     pub fn new(repository: &'a Repository) -> Result<Self> {
-        let packs = repository.inner.list().map_err(failed)?.collect();
+        let sizes = BTreeMap::from_iter(repository.backend.list_with_size(FileType::Pack).map_err(failed)?);
+        let mut packs = BTreeSet::new();
+        for file in repository.inner.stream_files::<IndexFile>().map_err(failed)? {
+            let (_, index) = file.map_err(failed)?;
+            let complete = index.packs.iter().filter(|pack| sizes.get(&*pack.id) == Some(&pack.pack_size()));
+            packs.extend(complete.map(|pack| pack.id));
+        }
         Ok(Self { repository, packs, intact_trees: BTreeSet::new(), blobs: None })
     }
 
@@ -111,7 +117,7 @@ impl<'a> Verifier<'a> {
     fn blob(&mut self, id: DataId) -> Result<u64> {
         let inner = &self.repository.inner;
         let pack = inner.get_index_entry(&id).map_err(failed)?.pack;
-        ensure!(self.packs.contains(&pack), "pack {} does not exist", pack.to_hex().as_str());
+        ensure!(self.packs.contains(&pack), "pack {} is missing or truncated", pack.to_hex().as_str());
         let Some(blobs) = &mut self.blobs else { return Ok(0) };
         let read = blobs.entry(id).or_insert_with(|| {
             let data = inner.cat_blob(BlobType::Data, &id.to_hex());
