@@ -10,16 +10,19 @@ own = True
 
 def check(t):
     t.start(args=['--runtime', 'hollow'])
-    os.mkdir(t.work + '/share')
-    os.mkfifo(t.work + '/share/config')
 
-    def create(name, location):
+    def create(name, location, *flags):
         path = f'{t.work}/recovery-{name}'
         with open(path, 'w') as recovery:
             recovery.write(f'repository: {location}\nkey: {"ab" * 32}\nAWS_ACCESS_KEY_ID: a\nAWS_SECRET_ACCESS_KEY: b\n')
-        return s.orlop(t, 'backup', 'create', '--recovery-file', path, seconds=90)
+        return s.orlop(t, 'backup', 'create', '--recovery-file', path, *flags, seconds=90)
+
+    share = t.work + '/share'
+    s.must(t, create('directory', share, '--repository', share))
+    os.remove(share + '/config')
+    os.mkfifo(share + '/config')
 
     with targets.silent_port() as port, concurrent.futures.ThreadPoolExecutor() as pool:
-        locations = [f'sftp://127.0.0.1:{port}//backups', f's3:http://127.0.0.1:{port}/bucket', t.work + '/share']
+        locations = [f'sftp://127.0.0.1:{port}//backups', f's3:http://127.0.0.1:{port}/bucket', share]
         for code, said in pool.map(create, ['sftp', 's3', 'directory'], locations):
             t.want(code == 1 and 'timed out' in said.splitlines()[-1], said)
