@@ -94,9 +94,11 @@ impl Controller for AppController {
         };
 
         let mut status = app.status.clone().unwrap_or_default();
-        history::begin_revision(app, &mut status, cx.now);
+        if !history::is_recorded(cache, app, &status) {
+            history::begin_revision(app, &mut status, cx.now);
+            history::store_revision(cache, app, &status, &mut plan);
+        }
         self.correct_times(&mut status, cx.now);
-        history::store_revision(cache, app, &status, &mut plan);
 
         // A revision that cannot be applied at all fails like one that does not become ready.
         let outcome = history::target_spec(cache, app, &status)

@@ -10,7 +10,7 @@ use api_typed::pod_failure::FailedPod;
 use api_typed::time::to_api_time;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::ControllerRevision;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::kept;
 use crate::framework::cache::Cache;
@@ -28,6 +28,23 @@ pub(super) struct Failure {
     /// Workload as `KIND/NAME`.
     pub workload: Option<String>,
     pub pod: Option<FailedPod>,
+}
+
+/// Returns whether the `spec` is known to be the last revision, and is stored. It neither copies nor hashes the objects.
+pub(super) fn is_recorded(cache: &Cache, app: &App, status: &AppStatus) -> bool {
+    let last =
+        status.revisions.last().filter(|_| app.metadata.generation == Some(status.observed_generation));
+    let Some(data) = last.and_then(|last| stored(cache, app, &last.name)?.data.0.as_object()) else {
+        return false;
+    };
+
+    let secrets = app.spec.secrets.clone();
+    let images = app.spec.images.clone();
+    let rollout = app.spec.rollout.clone();
+    let rest = json!(AppSpec { objects: Vec::new(), secrets, images, rollout, ..app.spec });
+    let is_other = |(name, _): &(&String, &Value)| *name != "objects";
+    data.get("objects").and_then(Value::as_array) == Some(&app.spec.objects)
+        && rest.as_object().is_some_and(|rest| rest.iter().filter(is_other).eq(data.iter().filter(is_other)))
 }
 
 /// Adds a revision if the `spec` is not that of the last one, and makes it the target.
