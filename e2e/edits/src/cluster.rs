@@ -20,6 +20,7 @@ use client_core::writes::ApiWrite;
 use k8s_openapi::api::apps::v1::{ControllerRevision, Deployment, ReplicaSet};
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{Pod, Secret};
+use k8s_openapi::serde::Deserialize as _;
 use rand::SeedableRng as _;
 use rand_chacha::ChaCha8Rng;
 use scheduler_core::state_machine::{DEFAULT_SCHEDULER_NAME, Scheduler, SchedulerEvent};
@@ -41,6 +42,8 @@ pub struct Cluster {
     pub store: Store,
     pub programs: Programs,
     pub app: Option<Arc<App>>,
+    /// ControllerRevisions of the App.
+    pub revisions: Vec<ControllerRevision>,
     /// Services of which a pod was created, or deleted before its end.
     pub replaced: BTreeSet<String>,
     controllers: Controllers,
@@ -61,6 +64,7 @@ impl Cluster {
             store,
             programs: Programs::default(),
             app: None,
+            revisions: Vec::new(),
             replaced: BTreeSet::new(),
             scheduler: Scheduler::new(DEFAULT_SCHEDULER_NAME, usize::MAX),
             kubelet: Kubelet::default(),
@@ -124,8 +128,12 @@ impl Cluster {
             let now = self.store.clock().moment;
             let storage = |object| SchedulerEvent::Storage(StorageChange { object, is_deleted: false });
             match event.resource.kind.as_ref() {
-                "App" => self.app = Some(self.cache(&event)?),
-                "ControllerRevision" => drop(self.cache::<ControllerRevision>(&event)?),
+                "App" => self.deliver_app(&event)?,
+                "ControllerRevision" => {
+                    let revision = self.cache::<ControllerRevision>(&event)?;
+                    self.revisions.retain(|other| other.name() != revision.name());
+                    self.revisions.extend((!event.is_deleted).then(|| ControllerRevision::clone(&revision)));
+                }
                 "Deployment" => drop(self.cache::<Deployment>(&event)?),
                 "Job" => drop(self.cache::<Job>(&event)?),
                 "ReplicaSet" => drop(self.cache::<ReplicaSet>(&event)?),
@@ -153,6 +161,15 @@ impl Cluster {
                 _ => self.cache_metadata(&event)?,
             }
         }
+        Ok(())
+    }
+
+    fn deliver_app(&mut self, event: &Event) -> Result<()> {
+        // The App is the largest object and changes most often, so it is not converted to text first.
+        let app = Arc::new(App::deserialize(event.object.as_ref()).context("cannot decode the App")?);
+        let change = change_of(event, Arc::clone(&app));
+        self.controllers.manager.update(self.store.clock().wall, |cache| cache.apply(change));
+        self.app = Some(app);
         Ok(())
     }
 
@@ -205,7 +222,7 @@ fn change_of<K>(event: &Event, object: Arc<K>) -> CacheChange<K> {
 }
 
 fn decode<K: FromJson>(object: &Value) -> Result<K> {
-    K::from_json(&object.to_string()).with_context(|| format!("cannot decode {object}"))
+    K::from_json(&serde_json::to_string(object)?).with_context(|| format!("cannot decode {object}"))
 }
 
 /// Rounds a time up.

@@ -8,7 +8,6 @@ use api_typed::app::AppSpec;
 use api_typed::object::Object as _;
 use command_plan::Plan;
 use compose_core::{Change, Current, HashedSecret, Image, Inputs, Options};
-use k8s_openapi::api::apps::v1::ControllerRevision;
 use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, NAMESPACE};
@@ -24,9 +23,8 @@ pub fn translate(cluster: &Cluster, project: &Project) -> Result<Option<(AppSpec
 
     let mut inputs = Inputs::default();
     if let Some((app, status)) = cluster.app.as_ref().and_then(|app| Some((app, app.status.as_ref()?))) {
-        let stored: Vec<ControllerRevision> = cluster.list()?;
-        inputs.cluster.previous =
-            Some(app.target_spec(status, &|name| stored.iter().find(|it| it.name() == name))?);
+        let stored = |name: &str| cluster.revisions.iter().find(|it| it.name() == name);
+        inputs.cluster.previous = Some(app.target_spec(status, &stored)?);
     }
     inputs.cluster.volumes = cluster.list()?;
     inputs.cluster.claims = Some(cluster.list()?);
@@ -50,8 +48,7 @@ pub fn translate(cluster: &Cluster, project: &Project) -> Result<Option<(AppSpec
 /// Returns the plan for a change.
 pub fn plan(cluster: &Cluster, change: &Change) -> Result<Plan> {
     let app = cluster.app.as_deref();
-    let stored: Vec<ControllerRevision> = cluster.list()?;
-    let applied = app.map(|app| app.applied_spec(&stored)).transpose()?.unwrap_or_default();
+    let applied = app.map(|app| app.applied_spec(&cluster.revisions)).transpose()?.unwrap_or_default();
 
     let current = Current { applied, claims: Some(cluster.list()?), ..Current::default() };
     Ok(compose_core::plan(NAMESPACE, NAMESPACE, app, &current, change))
@@ -63,9 +60,8 @@ pub fn undo(cluster: &Cluster) -> Result<Option<(i64, AppSpec)>> {
     let status = app.status.as_ref().context("the App has no status")?;
     let last = status.revisions.last().context("the App has no revision")?;
 
-    let stored: Vec<ControllerRevision> = cluster.list()?;
     for revision in std::iter::successors(status.fallback(last.number), |it| status.fallback(it.number)) {
-        let content = stored.iter().find(|it| it.name() == revision.name);
+        let content = cluster.revisions.iter().find(|it| it.name() == revision.name);
         let spec = content.and_then(|it| revision.verified_spec_of(it)).context("a revision is lost")?;
         let AppSpec { rollback_to, retry, stop_jobs, .. } = app.spec;
         let spec = AppSpec { rollback_to, retry, stop_jobs, ..spec };
