@@ -19,8 +19,11 @@ use serde_json::{Value, json};
 
 /// Time at which every run starts.
 const START: Timestamp = Timestamp::constant(1_700_000_000, 0);
-/// Annotation of a Deployment that its controller owns, so that an apply leaves it.
-const REVISION: &str = "deployment.kubernetes.io/revision";
+/// Annotations that controllers own, so that an apply leaves them.
+const FOREIGN_ANNOTATIONS: [&str; 2] =
+    ["deployment.kubernetes.io/revision", "pv.kubernetes.io/bind-completed"];
+/// The same for fields of the spec of a claim.
+const FOREIGN_FIELDS: [&str; 2] = ["storageClassName", "volumeName"];
 
 /// All objects, and the clock.
 #[derive(Default)]
@@ -143,8 +146,15 @@ impl Store {
 
     /// Returns the result of a forced apply. Its field manager is taken to own all that clients may set.
     fn applied(&self, resource: &RestMapping, old: &Value, mut new: Value) -> Result<Value> {
-        if let Some(revision) = old["metadata"]["annotations"].get(REVISION) {
-            new["metadata"]["annotations"][REVISION] = revision.clone();
+        for name in FOREIGN_ANNOTATIONS {
+            if let Some(value) = old["metadata"]["annotations"].get(name) {
+                new["metadata"]["annotations"][name] = value.clone();
+            }
+        }
+        for name in FOREIGN_FIELDS {
+            if let Some(value) = old["spec"].get(name) {
+                new["spec"][name] = value.clone();
+            }
         }
 
         let builtin = builtin(resource)?;
