@@ -133,9 +133,26 @@ pub(super) fn waiting_for(job: &Job) -> String {
 
 /// Returns whether a Job may be connected to a workload.
 pub(super) fn may_use(job: &Job, workload: &Workload) -> bool {
+    workload.is_database() || depends_on(job, workload.service)
+}
+
+/// Returns whether a Job declares a dependency on a service.
+pub(super) fn depends_on(job: &Job, service: &str) -> bool {
     let mut dependencies = job.annotation(DEPENDS_ON).unwrap_or_default().split(',');
-    workload.is_database()
-        || dependencies.any(|it| it.split('=').next().map(str::trim) == Some(workload.service))
+    dependencies.any(|it| it.split('=').next().map(str::trim) == Some(service))
+}
+
+/// Clears the inputs of the unfinished runs that can reach a workload which now gets others, `inputs`. A Job that waits
+/// for its database connects to the next one, so it is unknown what it has worked on.
+pub(super) fn forget_inputs(view: &View, workload: &Workload, inputs: &JobInputs, runs: &mut [JobRuns]) {
+    let earlier = runs.iter_mut().filter(|run| run.revision != view.target && run.is_unfinished());
+    for run in earlier.filter(|run| run.has_new_inputs(inputs)) {
+        let Found::Own(job) = find(view, run) else { continue };
+        let uses_all = job.annotation(DEPENDS_ON).is_none_or(str::is_empty);
+        if depends_on(job, workload.service) || uses_all && workload.is_database() {
+            run.inputs = Some(JobInputs::default());
+        }
+    }
 }
 
 /// Returns whether the next reconcile treats a Deployment as a Job, because a run of its service has just completed.

@@ -128,6 +128,10 @@ impl<'a> Rollout<'a> {
             jobs::record_one_shot(view, workload, inputs(), runs);
         }
 
+        if workload.kind != WorkloadKind::Job && matches!(change, Ok(Some(_))) {
+            jobs::forget_inputs(view, workload, &JobInputs::of(workload, &[], &claim_uid), runs);
+        }
+
         let is_applied = matches!(change, Ok(None));
         match change {
             Ok(write) => self.workload_writes.extend(write.filter(|_| self.blocker.is_none())),
