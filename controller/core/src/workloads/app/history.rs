@@ -112,8 +112,9 @@ pub(super) fn fail(cache: &Cache, app: &App, status: &mut AppStatus, mut failure
         kept::exclude_cause(app, status, failure.reason);
         let remarks = match kept::choose(cache, app, status, fallback) {
             Ok(kept) => {
+                let written = kept::written(cache, app, status);
                 (status.target_revision, status.kept, phase) = (fallback, kept, Phase::RollingBack);
-                kept::left_behind(cache, app, status)
+                kept::left_behind(cache, app, status, &written)
             }
             Err(why) => vec![why],
         };

@@ -6,11 +6,11 @@
 use std::collections::BTreeSet;
 
 use api_typed::app::{
-    App, AppStatus, KeptService, NETWORK_LABEL_PREFIX, Phase, Workload, WorkloadKind, WorkloadState, overlap,
-    written_locations,
+    App, AppStatus, KeptService, Location, NETWORK_LABEL_PREFIX, Phase, Workload, WorkloadKind,
+    WorkloadState, overlap, written_locations,
 };
-use k8s_openapi::Resource as _;
-use k8s_openapi::api::batch::v1::Job;
+use api_typed::object::Object as _;
+use k8s_openapi::api::apps::v1::ControllerRevision;
 use serde_json::Value;
 
 use super::history;
@@ -149,22 +149,31 @@ fn networks<'a>(workload: &Workload<'a>) -> BTreeSet<&'a String> {
     labels.into_iter().flat_map(|it| it.keys()).filter(|it| it.starts_with(NETWORK_LABEL_PREFIX)).collect()
 }
 
-/// Returns a sentence for each volume that the failed revision has written, and that its rollback does not use.
-pub(super) fn left_behind(cache: &Cache, app: &App, status: &AppStatus) -> Vec<String> {
+/// Returns what the applied workloads can write to. Some can be those of a revision that was superseded.
+pub(super) fn written(cache: &Cache, app: &App, status: &AppStatus) -> BTreeSet<Location> {
+    let stored = cache.owned_by::<ControllerRevision>(app.uid()).map(|it| ControllerRevision::clone(it));
+    let current = App { status: Some(status.clone()), ..app.clone() };
+    let Ok(applied) = current.applied_spec(&Vec::from_iter(stored)) else { return BTreeSet::new() };
+
+    // Without the states of its workloads, the revision could not be applied at all.
+    let is_reached = |workload: &Workload| {
+        let mut own = status.workloads.iter().filter(|it| it.service == workload.service);
+        let has_run = own.any(|it| it.state != WorkloadState::Waiting);
+        has_run || workload.kind != WorkloadKind::Job && !status.workloads.is_empty()
+    };
+    applied.unordered_workloads().into_iter().filter(is_reached).flat_map(|it| it.locations).collect()
+}
+
+/// Returns a sentence for each of the `written` volumes that a rollback does not use.
+pub(super) fn left_behind(
+    cache: &Cache,
+    app: &App,
+    status: &AppStatus,
+    written: &BTreeSet<Location>,
+) -> Vec<String> {
     let Ok(target) = history::target_spec(cache, app, status) else { return Vec::new() };
     let used = target.objects.iter().flat_map(written_locations).collect();
 
-    let is_reached = |service: &str| {
-        // One that waits can have been applied by a revision that was superseded.
-        let mut own = status.workloads.iter().filter(|it| it.service == service);
-        own.any(|it| {
-            it.state != WorkloadState::Waiting || it.kind != Job::KIND && it.applied_digest.is_none()
-        })
-    };
-    let reached = app.spec.objects.iter().filter(|entry| Workload::service_of(entry).is_some_and(is_reached));
-    let unused: BTreeSet<_> = reached.flat_map(written_locations).filter(|it| !it.is_among(&used)).collect();
-    unused
-        .iter()
-        .map(|location| format!("{location} is no longer used, and keeps what was written to it"))
-        .collect()
+    let unused = written.iter().filter(|it| !it.is_among(&used));
+    unused.map(|location| format!("{location} is no longer used, and keeps what was written to it")).collect()
 }
