@@ -58,10 +58,18 @@ pub(super) fn exclude_cause(app: &App, status: &mut AppStatus, reason: &str) {
     }
 }
 
-/// Lets a kept service return after all, because it fails too.
-pub(super) fn release(view: &View, status: &mut AppStatus, kept: &KeptService) {
-    for revision in status.revisions.iter_mut().filter(|revision| revision.number == kept.revision) {
-        revision.started_with_data.retain(|service| *service != kept.service);
+/// Returns the revision that decides what a rollback does to a service: the last one in which it has started with its
+/// data, or the one at which it is kept.
+pub(super) fn last_start(status: &AppStatus, service: &String) -> Option<i64> {
+    let mut later = status.revisions.iter().rev().take_while(|it| it.number > status.target_revision);
+    let started = later.find(|it| it.started_with_data.contains(service)).map(|it| it.number);
+    started.or(status.kept.iter().find(|it| it.service == *service).map(|it| it.revision))
+}
+
+/// Withdraws the start of a service in a revision, because it fails in the rollback. It returns to an earlier start.
+pub(super) fn release(view: &View, status: &mut AppStatus, service: &str, number: i64) {
+    for revision in status.revisions.iter_mut().filter(|revision| revision.number == number) {
+        revision.started_with_data.retain(|other| other != service);
     }
     // Error ignored: if an earlier revision of the service cannot be kept, the one that fails stays.
     if let Ok(kept) = choose(view.cache, view.app, status, status.target_revision) {

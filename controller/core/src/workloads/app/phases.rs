@@ -271,21 +271,27 @@ impl Phases<'_> {
 
     fn finish_rollback(&self, status: &mut AppStatus, failed: &Revision, plan: &mut Plan) {
         let mut are_kept_stable = true;
-        for service in status.kept.clone() {
-            let mut workloads = self.rollout.workloads.iter();
-            let Some(workload) = workloads.find(|it| it.status.service == service.service) else { continue };
+        for workload in &self.rollout.workloads {
+            let service = &workload.status.service;
+            let Some(revision) = kept::last_start(status, service) else { continue };
+
             // Long after the rollback, a failure has other causes than the release.
             let may_return = failed.phase == Phase::RollingBack && workload.is_applied;
+            let kept = status.kept.clone();
             if may_return && self.check_workload(workload, failed, plan).is_some() {
-                kept::release(self.view, status, &service);
+                kept::release(self.view, status, service, revision);
             }
-            if !status.kept.contains(&service) {
+            if status.kept != kept {
                 // The rollback of this service begins now.
                 if let Some(last) = status.revisions.last_mut() {
                     last.failed_at = Some(to_api_time(self.view.now));
                 }
                 return;
             }
+            if kept.iter().all(|it| it.service != *service) {
+                continue;
+            }
+
             let pods = &workload.readiness.pods;
             are_kept_stable &= pods.is_empty() || have_recovered(pods, self.view.now, plan);
         }
