@@ -164,6 +164,13 @@ pub(super) fn cached_workload(view: &View, id: &ObjectId) -> Option<Value> {
     }
 }
 
+/// Returns `false` if a workload is known to have no ready pod, of any template.
+pub(super) fn may_have_ready_pod(view: &View, id: &ObjectId) -> bool {
+    let has_ready_pod =
+        |status: &Value| ["readyReplicas", "numberReady"].iter().any(|it| status[it].as_i64() > Some(0));
+    cached_workload(view, id).is_none_or(|it| has_ready_pod(&it["status"]))
+}
+
 fn read<'a>(view: &View<'a>, id: &ObjectId, target: ObjectRef, plan: &mut Plan) -> Result<&'a Value, String> {
     let read = LiveRead::GetObject(target);
     match view.reads.get(&read) {

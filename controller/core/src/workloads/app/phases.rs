@@ -9,7 +9,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use super::history::{self, APPLY_FAILED, Failure, set_phase};
 use super::rollout::{Progress, Rollout};
 use super::view::{Stage, View};
-use super::{AppController, failed_pod, jobs, kept, start_times};
+use super::{AppController, failed_pod, jobs, kept, objects, start_times};
 use crate::framework::plan::{Plan, PlannedWrite};
 use crate::framework::time::after;
 use crate::workloads::release_health::{
@@ -67,16 +67,18 @@ impl Phases<'_> {
 
     /// Returns whether a rollback keeps an object of the failed revision, because pods of that revision may still use it.
     pub fn is_needed_in_rollback(&self, id: &ObjectId, status: &AppStatus, plan: &mut Plan) -> bool {
-        let Some(failed) = status.revisions.last().filter(|last| last.phase == Phase::RollingBack) else {
+        let Some(failed) = status.revisions.last().filter(|_| Stage::of(status) == Stage::RollingBack) else {
             return false;
         };
 
+        // The workload that has failed can still have the pods of a superseded revision.
         let is_cause = failed.workload.as_ref() == Some(&id.to_string());
+        let is_useless = is_cause && !objects::may_have_ready_pod(self.view, id);
         let deadline = after(self.time(failed.failed_at.as_ref()), MAX_OVERLAP_SECONDS);
-        !is_cause
+        !is_useless
             && route_name(&id.kind, &id.name).is_none()
             && !self.rollout.is_ready()
-            && !plan.is_due(deadline, self.view.now)
+            && (!self.rollout.protected.is_empty() || !plan.is_due(deadline, self.view.now))
     }
 
     /// Converts a time of the status to the current clock.

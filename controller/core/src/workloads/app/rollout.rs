@@ -12,7 +12,6 @@ use api_typed::time::to_api_time;
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::batch::v1::Job;
-use serde_json::Value;
 
 use super::live::Live;
 use super::objects::{self, Postponed, RETRY_SECONDS};
@@ -168,9 +167,7 @@ impl<'a> Rollout<'a> {
         let Takeover { from, to, location } = own.clone().next()?;
 
         // A migration can be waiting for this very workload, if its predecessor does not answer.
-        let has_ready_pod =
-            |status: &Value| ["readyReplicas", "numberReady"].iter().any(|it| status[it].as_i64() > Some(0));
-        let may_be_used = objects::cached_workload(view, from).is_none_or(|it| has_ready_pod(&it["status"]));
+        let may_be_used = objects::may_have_ready_pod(view, from);
         if let Some(job) = self.protected.first().filter(|_| may_be_used) {
             return Some(jobs::waiting_for(job));
         }
