@@ -168,7 +168,14 @@ impl<'a> Rollout<'a> {
 
         // A migration can be waiting for this very workload, if its predecessor does not answer.
         let may_be_used = objects::may_have_ready_pod(view, from);
-        if let Some(job) = self.protected.first().filter(|_| may_be_used) {
+        // The gateway already sends requests to a successor with a route, so that one waits only for a Job that needs it.
+        let must_wait = |job: &Job| {
+            !workload.has_route
+                || from.is_job()
+                || jobs::may_use(job, workload)
+                || jobs::depends_on(job, &from.name)
+        };
+        if let Some(job) = self.protected.iter().find(|job| may_be_used && must_wait(job)) {
             return Some(jobs::waiting_for(job));
         }
         if self.blocker.is_none() {
