@@ -38,6 +38,8 @@ pub struct Ended<'a> {
     pub undoes_failure: bool,
     /// Whether the project can run on the files that there are.
     pub is_sound: bool,
+    /// Whether the App says that it waits for a Job, and how to stop that.
+    pub advises_stop_jobs: bool,
 }
 
 impl Ended<'_> {
@@ -56,7 +58,10 @@ impl Ended<'_> {
 
         // An interruption ends, also if it was announced, unless there is only a broken revision to run.
         let must_serve = self.is_sound || self.is_rolled_back;
-        if let Some(role) = self.client.outage.filter(|_| self.client.was_served && must_serve) {
+        // Only the user may stop a database under a migration, which the rollback of its rename would have to do.
+        let needs_user = self.advises_stop_jobs && self.cluster.programs.has_stuck_migration();
+        let outage = self.client.outage.filter(|role| *role != Role::Database || !needs_user);
+        if let Some(role) = outage.filter(|_| self.client.was_served && must_serve) {
             violations.push(Promise::Uptime.violated(format!("{role} stays down after the rollout")));
         }
         violations

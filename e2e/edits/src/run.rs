@@ -248,6 +248,7 @@ impl<'a> Run<'a> {
                 it.phase == Phase::Failed && (status.target_revision..revision.number).contains(&it.number)
             }),
             is_sound: self.is_sound(project),
+            advises_stop_jobs: status.conditions.iter().any(|it| it.message.contains("--stop-jobs")),
         };
         self.report(ended.violations());
 
