@@ -174,8 +174,22 @@ impl AppController {
         let reads = cx.live_reads;
         let write_error = cx.failure.map(|it| it.message.as_str());
         let starts = &self.starts;
-        let view =
-            View { cache, app, spec, live, starts, now, reads, write_error, stage, target, is_rollback };
+        let digests =
+            spec.objects.iter().map(|entry| (ObjectId::of(entry), app::entry_digest(entry))).collect();
+        let view = View {
+            cache,
+            app,
+            spec,
+            digests,
+            live,
+            starts,
+            now,
+            reads,
+            write_error,
+            stage,
+            target,
+            is_rollback,
+        };
 
         // Bring the status up to date, and advance the rollout.
         objects::update_inventory(&view, status);

@@ -83,7 +83,7 @@ pub(super) fn apply(view: &View, entry: &Value, plan: &mut Plan) -> Change {
     }
     let live = match view.live(&id) {
         Live::Unknown(error) => return Err(Postponed(format!("cannot read {id}: {error}"))),
-        Live::Found(meta) if is_applied(view, &id, entry, &meta)? => return Ok(None),
+        Live::Found(meta) if is_applied(view, &id, &meta)? => return Ok(None),
         Live::Found(meta) => Some(meta),
         Live::Absent => None,
     };
@@ -115,13 +115,14 @@ pub(super) fn apply(view: &View, entry: &Value, plan: &mut Plan) -> Change {
 }
 
 /// Returns whether an existing object needs no write. The error says why the App cannot use it.
-fn is_applied(view: &View, id: &ObjectId, entry: &Value, live: &ObjectMeta) -> Result<bool, String> {
+fn is_applied(view: &View, id: &ObjectId, live: &ObjectMeta) -> Result<bool, String> {
     if live.is_terminating() {
         return Err(format!("{id} is being deleted"));
     }
     let is_other_app =
         |name: &str| name != view.app.name() && view.cache.named::<App>(view.app.namespace(), name).is_some();
-    let has_digest = live.annotation(APPLIED_DIGEST) == Some(app::entry_digest(entry).as_str());
+    let has_digest =
+        view.digests.get(id).is_some_and(|it| live.annotation(APPLIED_DIGEST) == Some(it.as_str()));
     if id.is_claim() {
         return Ok(has_digest || live.label(APP_LABEL).is_some_and(is_other_app));
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use api_typed::app::{APPLIED_DIGEST, App, AppSpec, AppStatus, ObjectId, Phase, Workload, entry_digest};
+use api_typed::app::{APPLIED_DIGEST, App, AppSpec, AppStatus, ObjectId, Phase, Workload};
 use api_typed::object::Object as _;
 use jiff::Timestamp;
 
@@ -34,6 +34,8 @@ pub(super) struct View<'a> {
     pub app: &'a App,
     /// Content of the target revision.
     pub spec: &'a AppSpec,
+    /// Digests of its entries.
+    pub digests: BTreeMap<ObjectId, String>,
     pub live: BTreeMap<ObjectId, Live>,
     pub starts: &'a Starts,
     pub now: Timestamp,
@@ -80,7 +82,7 @@ impl View<'_> {
 
     /// Returns whether a workload that is no Job has its entry.
     pub fn is_applied(&self, workload: &Workload) -> bool {
-        self.applied_digest(&workload.id) == entry_digest(workload.entry)
+        self.digests.get(&workload.id).is_some_and(|digest| digest == self.applied_digest(&workload.id))
     }
 
     /// If this reconcile begins a revision, returns whether the previous one had settled.
