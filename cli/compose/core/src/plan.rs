@@ -192,8 +192,8 @@ impl Comparison<'_> {
             let next = self.next.entry(&id);
             let old = self.old.iter().find(|old| old.id == id);
             let is_server = !run.will_end(!old.is_some_and(Workload::may_run_forever));
-            let is_replaced =
-                next.is_none_or(|next| self.next.rollback_to.is_none() && entry_digest(next) != run.digest);
+            let may_stop = self.next.rollback_to.is_none() || self.next.stop_jobs && !is_server;
+            let is_replaced = next.is_none_or(|next| may_stop && entry_digest(next) != run.digest);
 
             if !is_server && !self.next.stop_jobs {
                 plan.warnings.push(format!("{id} has not ended; what it works on changes only after that"));

@@ -97,7 +97,7 @@ pub(super) fn unfinished<'a, 'r>(view: &View<'a>, runs: &'r [JobRuns]) -> Vec<(&
 /// Returns the Jobs of other revisions that are running and will end. Such a migration must not be stopped halfway,
 /// and neither must its database, unless the revision has `stopJobs`.
 pub(super) fn protected<'a>(view: &View<'a>, runs: &[JobRuns]) -> Vec<&'a Job> {
-    if view.spec.stop_jobs && matches!(view.stage, Stage::Progressing | Stage::Observing) {
+    if stops_jobs(view) {
         return Vec::new();
     }
 
@@ -109,6 +109,11 @@ pub(super) fn protected<'a>(view: &View<'a>, runs: &[JobRuns]) -> Vec<&'a Job> {
             && pods.any(|pod| is_running(pod) || is_about_to_run(view, pod))
     };
     unfinished(view, runs).into_iter().filter(is_protected).map(|(_, job)| job).collect()
+}
+
+/// Returns whether the user has told the revision that is being rolled out to stop running Jobs.
+fn stops_jobs(view: &View) -> bool {
+    view.spec.stop_jobs && matches!(view.stage, Stage::Progressing | Stage::Observing)
 }
 
 /// Returns whether a container of a pod is running.
@@ -354,6 +359,14 @@ pub(super) fn clean_up(
         let Some(run) = status.jobs.iter().find(|run| id_of(run).name == job.name()) else {
             return deletion(view, job);
         };
+
+        // An undo starts no run that would replace this one.
+        let is_migration = run.is_unfinished() && run.will_end(job.annotation(WAIT_FOR) != Some("started"));
+        let is_wanted = view.digests.get(&ObjectId::new("batch", "Job", &run.name)) == Some(&run.digest);
+        if view.is_rollback && stops_jobs(view) && is_migration && !is_wanted {
+            return deletion(view, job);
+        }
+
         let Some(entry) = entry_of(view, run) else {
             // A rollback neither interrupts a migration nor removes its logs.
             let is_service = run.is_unfinished() && job.annotation(WAIT_FOR) == Some("started");
