@@ -18,7 +18,7 @@ use k8s_openapi::api::core::v1::{ContainerState, Pod};
 use serde_json::json;
 
 use super::live::Live;
-use super::objects::{Change, Postponed, is_prunable};
+use super::objects::{Change, Postponed, cached_workload, is_prunable};
 use super::readiness::Readiness;
 use super::view::{Stage, View};
 use crate::framework::cache::Cache;
@@ -107,8 +107,22 @@ pub(super) fn protected<'a>(view: &View<'a>, runs: &[JobRuns]) -> Vec<&'a Job> {
         (view.is_rollback || run.revision != view.target)
             && will_end
             && pods.any(|pod| is_running(pod) || is_about_to_run(view, pod))
+            && !has_lost_dependencies(view, job)
     };
     unfinished(view, runs).into_iter().filter(is_protected).map(|(_, job)| job).collect()
+}
+
+/// Returns whether all dependencies of a Job are gone, and the target does not have them either. That happens if its
+/// database is renamed before it answers. Such a Job could wait for ever.
+fn has_lost_dependencies(view: &View, job: &Job) -> bool {
+    let runs = view.app.status.iter().flat_map(|status| &status.jobs).map(|run| run.name.as_str());
+    let mut known = runs.chain(view.spec.objects.iter().filter_map(Workload::service_of));
+    let mut live = view.live.keys().filter_map(|id| cached_workload(view, id));
+
+    dependencies(job).next().is_some()
+        && dependencies(job).all(|(_, condition)| condition != "completed")
+        && !known.any(|service| depends_on(job, service))
+        && !live.any(|it| Workload::service_of(&it).is_some_and(|service| depends_on(job, service)))
 }
 
 /// Returns whether the user has told the revision that is being rolled out to stop running Jobs.
@@ -143,8 +157,13 @@ pub(super) fn may_use(job: &Job, workload: &Workload) -> bool {
 
 /// Returns whether a Job declares a dependency on a service.
 pub(super) fn depends_on(job: &Job, service: &str) -> bool {
-    let mut dependencies = job.annotation(DEPENDS_ON).unwrap_or_default().split(',');
-    dependencies.any(|it| it.split('=').next().map(str::trim) == Some(service))
+    dependencies(job).any(|(name, _)| name == service)
+}
+
+/// Returns the names and conditions of the dependencies that a Job declares.
+fn dependencies(job: &Job) -> impl Iterator<Item = (&str, &str)> {
+    let items = job.annotation(DEPENDS_ON).unwrap_or_default().split(',').map(str::trim);
+    items.filter(|item| !item.is_empty()).map(|item| item.split_once('=').unwrap_or((item, "")))
 }
 
 /// Clears the inputs of the unfinished runs that can reach a workload which now gets others, `inputs`. A Job that waits
@@ -153,7 +172,7 @@ pub(super) fn forget_inputs(view: &View, workload: &Workload, inputs: &JobInputs
     let earlier = runs.iter_mut().filter(|run| run.revision != view.target && run.is_unfinished());
     for run in earlier.filter(|run| run.has_new_inputs(inputs)) {
         let Found::Own(job) = find(view, run) else { continue };
-        let uses_all = job.annotation(DEPENDS_ON).is_none_or(str::is_empty);
+        let uses_all = dependencies(job).next().is_none();
         if depends_on(job, workload.service) || uses_all && workload.is_database() {
             run.inputs = Some(JobInputs::default());
         }
