@@ -238,8 +238,8 @@ impl Phases<'_> {
         let unready = self.rollout.workloads.iter().find(|workload| !workload.readiness.is_done());
         let unready = unready.map(|it| format!("{} is not ready, as before this revision", it.name()));
         let unpruned = self.removed.first().map(|(id, _)| format!("{id} could not be deleted"));
-        let outdated =
-            self.rollout.workloads.iter().find(|it| it.readiness.is_outdated).map(Progress::describe);
+        let outdated = self.rollout.workloads.iter().filter(|it| it.readiness.is_outdated);
+        let outdated = outdated.map(Progress::describe).reduce(|all, next| format!("{all}; {next}"));
         let unobserved =
             self.view.spec.objects.iter().map(ObjectId::of).find(|id| {
                 id.is("", "Pod") || id.is("", "ReplicationController") || id.is("apps", "ReplicaSet")
