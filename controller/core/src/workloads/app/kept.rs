@@ -88,9 +88,10 @@ pub(super) fn choose(
     let earlier = earlier.unordered_workloads();
 
     let mut kept = Vec::new();
-    let mut decided = BTreeSet::new();
+    let mut decided = BTreeSet::<String>::new();
     for revision in status.revisions.iter().rev().take_while(|revision| revision.number > fallback) {
-        let open: Vec<&String> = revision.started_with_data.iter().filter(|it| decided.insert(*it)).collect();
+        let open: Vec<&String> =
+            revision.started_with_data.iter().filter(|it| !decided.contains(*it)).collect();
         if open.is_empty() {
             continue;
         }
@@ -98,8 +99,14 @@ pub(super) fn choose(
         let later = history::content(cache, app, status, revision.number)?;
         let later = later.workloads().map_err(|error| error.to_string())?;
         for workload in later.iter().filter(|it| open.iter().any(|service| *service == it.service)) {
-            if must_stay(workload, &later, &earlier)? {
+            let stays = must_stay(workload, &later, &earlier)?;
+            if stays {
                 kept.push(KeptService { service: workload.service.to_owned(), revision: revision.number });
+            }
+
+            // A start on other files says nothing about those that the rollback returns to.
+            if stays || earlier.iter().any(|it| overlap(&it.locations, &workload.locations).is_some()) {
+                decided.insert(workload.service.to_owned());
             }
         }
     }
