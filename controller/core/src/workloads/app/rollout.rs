@@ -175,7 +175,11 @@ impl<'a> Rollout<'a> {
                 || jobs::may_use(job, workload)
                 || jobs::depends_on(job, &from.name)
         };
-        if let Some(job) = self.protected.iter().find(|job| may_be_used && must_wait(job)) {
+        let needs_successor =
+            |job: &Job| jobs::depends_on(job, &to.name) && !jobs::depends_on(job, &from.name);
+        if let Some(job) =
+            self.protected.iter().find(|job| may_be_used && must_wait(job) && !needs_successor(job))
+        {
             return Some(jobs::waiting_for(job));
         }
         if self.blocker.is_none() {
