@@ -280,7 +280,12 @@ impl Phases<'_> {
             // Long after the rollback, a failure has other causes than the release.
             let may_return = failed.phase == Phase::RollingBack && workload.is_applied;
             let kept = status.kept.clone();
-            if may_return && self.check_workload(workload, failed, plan).is_some() {
+            // Its own deadline counts from when its dependencies were ready, so it ends after that of the rollback.
+            let is_late = workload.status.state == WorkloadState::Progressing
+                && workload.status.dependencies_ready_at.is_some()
+                && !workload.is_excused()
+                && self.is_overdue(failed.failed_at.as_ref(), plan);
+            if may_return && (is_late || self.check_workload(workload, failed, plan).is_some()) {
                 kept::release(self.view, status, service, revision);
             }
             if status.kept != kept {
