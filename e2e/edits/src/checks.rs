@@ -31,6 +31,8 @@ pub struct Ended<'a> {
     pub project: &'a Project,
     /// Plans of its command, and of those that it has overlapped.
     pub plans: &'a [Plan],
+    /// Services whose update an earlier plan has named, and that had not become ready when its revision failed.
+    pub unfinished: &'a [String],
     pub is_undo: bool,
     /// Whether the App has tried to return to an earlier revision.
     pub is_rolled_back: bool,
@@ -126,8 +128,8 @@ impl Ended<'_> {
             Promise::Plan.violated(format!("{text} ({role})"))
         };
 
-        let unnamed =
-            self.cluster.replaced.iter().filter(|name| !named.contains(name) && !self.undoes_failure);
+        let is_announced = |name: &String| named.contains(name) || self.unfinished.contains(name);
+        let unnamed = self.cluster.replaced.iter().filter(|name| !is_announced(name) && !self.undoes_failure);
         let mut violations: Vec<_> =
             unnamed.map(|name| violated(name, "pods are replaced that the plan does not name")).collect();
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result, bail};
-use api_typed::app::{AppSpec, KeptService, Phase, Revision};
+use api_typed::app::{AppSpec, KeptService, Phase, Revision, WorkloadState};
 use client_core::writes::ApiWrite;
 use command_plan::Plan;
 use compose_core::Change;
@@ -60,6 +60,8 @@ pub struct Run<'a> {
     /// Plans and facts of the commands since the last rollout has ended.
     plans: Vec<Plan>,
     facts: Vec<Facts>,
+    /// Services that the last rollout has applied, but not made ready.
+    unfinished: Vec<String>,
 }
 
 /// Runs a script. Returns its violations that `known` does not tolerate, and its timeline.
@@ -105,6 +107,7 @@ impl<'a> Run<'a> {
             running: Vec::new(),
             plans: Vec::new(),
             facts: Vec::new(),
+            unfinished: Vec::new(),
         })
     }
 
@@ -242,6 +245,7 @@ impl<'a> Run<'a> {
             revision,
             project,
             plans: &self.plans,
+            unfinished: &self.unfinished,
             is_undo: app.spec.rollback_to.is_some(),
             is_rolled_back: status.target_revision != revision.number && !status.kept.iter().any(is_broken),
             undoes_failure: status.revisions.iter().any(|it| {
@@ -252,6 +256,11 @@ impl<'a> Run<'a> {
         };
         self.report(ended.violations());
 
+        let applied =
+            status.workloads.iter().filter(|it| it.kind == "Deployment" && it.applied_digest.is_none());
+        let unready =
+            applied.filter(|it| revision.phase == Phase::Failed && it.state != WorkloadState::Ready);
+        self.unfinished = unready.map(|it| it.service.clone()).collect();
         if revision.phase != Phase::Failed {
             self.running = Vec::from_iter(self.revisions.get(&status.target_revision).cloned());
         }
