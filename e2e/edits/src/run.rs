@@ -239,6 +239,10 @@ impl<'a> Run<'a> {
                 .and_then(|role| self.revisions.get(&kept.revision)?.services.get(&role));
             service.is_some_and(|service| service.behavior == "hangs" && !service.healthcheck)
         };
+        // For the same reason, a revision with such a database can succeed, and be the one to return to.
+        let target = KeptService { service: Role::Database.to_string(), revision: status.target_revision };
+        let keeps_database = status.kept.iter().any(|it| Role::of(&it.service) == Some(Role::Database));
+        let runs_broken = status.kept.iter().any(is_broken) || !keeps_database && is_broken(&target);
         let ended = Ended {
             cluster: &self.cluster,
             client: &self.client,
@@ -247,7 +251,7 @@ impl<'a> Run<'a> {
             plans: &self.plans,
             unfinished: &self.unfinished,
             is_undo: app.spec.rollback_to.is_some(),
-            is_rolled_back: status.target_revision != revision.number && !status.kept.iter().any(is_broken),
+            is_rolled_back: status.target_revision != revision.number && !runs_broken,
             undoes_failure: status.revisions.iter().any(|it| {
                 it.phase == Phase::Failed && (status.target_revision..revision.number).contains(&it.number)
             }),
