@@ -232,9 +232,8 @@ impl AppController {
         let routes: Vec<PlannedWrite> = routes.into_iter().filter_map(|(_, deletion)| deletion).collect();
         deletions.extend(others.into_iter().filter_map(|(_, deletion)| deletion));
 
-        let rolling_out = status.revisions.last().filter(|last| last.phase.is_rolling_out());
-        if let Some(began) = rolling_out.and_then(|last| last.started_at.as_ref()) {
-            deletions.extend(start_times::restarts(&view, &rollout.workloads, began.0, plan));
+        if status.phase.is_some_and(Phase::is_rolling_out) {
+            deletions.extend(start_times::restarts(&view, &rollout.workloads, plan));
         }
         let (objects, workloads) = rollout.take_writes();
         Ok(Outcome { writes: vec![objects, workloads, routes, deletions], problem })

@@ -131,14 +131,9 @@ pub(super) fn short_deadline(view: &View, progress: &Progress, plan: &mut Plan) 
     Some((since.min()?.max(progress.status.started_at.as_ref()?.0), seconds))
 }
 
-/// Returns the deletions of the pods since `began` that wait for a restart because they have exited while their
+/// Returns the deletions of the pods that wait for a restart because they have exited while their
 /// database was starting. Their backoff can have grown to five minutes.
-pub(super) fn restarts(
-    view: &View,
-    all: &[Progress],
-    began: Timestamp,
-    plan: &mut Plan,
-) -> Vec<PlannedWrite> {
+pub(super) fn restarts(view: &View, all: &[Progress], plan: &mut Plan) -> Vec<PlannedWrite> {
     let is_backing_off = |pod: &Pod| {
         let statuses = pod.status.iter().flat_map(|status| status.container_statuses.iter().flatten());
         let mut waiting = statuses.filter_map(|status| status.state.as_ref()?.waiting.as_ref());
@@ -149,7 +144,7 @@ pub(super) fn restarts(
     for progress in all.iter().filter(|it| it.is_changed() && it.workload.kind != WorkloadKind::Job) {
         let Some(end) = unexcused_from(progress, all) else { continue };
         for pod in progress.readiness.pods.iter().filter(|pod| is_active(pod) && is_backing_off(pod)) {
-            if (began..end).contains(&pod.creation_timestamp()) && plan.is_due(end, view.now) {
+            if pod.creation_timestamp() < end && plan.is_due(end, view.now) {
                 deletions.push(delete::<Pod>(&pod.metadata));
             }
         }
