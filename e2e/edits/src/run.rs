@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::{Context as _, Result, bail};
 use api_typed::app::{AppSpec, KeptService, Phase, Revision, WorkloadState};
 use client_core::writes::ApiWrite;
-use command_plan::Plan;
+use command_plan::{Impact, Plan};
 use compose_core::Change;
 use serde_json::Value;
 
@@ -62,6 +62,8 @@ pub struct Run<'a> {
     facts: Vec<Facts>,
     /// Services that the last rollout has applied, but not made ready.
     unfinished: Vec<String>,
+    /// Data loss that was confirmed for a revision which has failed without a rollback. Its old pods may still run.
+    confirmed: Vec<Impact>,
 }
 
 /// Runs a script. Returns its violations that `known` does not tolerate, and its timeline.
@@ -108,6 +110,7 @@ impl<'a> Run<'a> {
             plans: Vec::new(),
             facts: Vec::new(),
             unfinished: Vec::new(),
+            confirmed: Vec::new(),
         })
     }
 
@@ -180,6 +183,7 @@ impl<'a> Run<'a> {
             self.client.begin_command();
             self.cluster.replaced.clear();
         }
+        plan.data_loss.append(&mut self.confirmed);
         self.plans.push(plan);
         self.facts.push(facts);
         Ok(())
@@ -267,6 +271,9 @@ impl<'a> Run<'a> {
         self.unfinished = unready.map(|it| it.service.clone()).collect();
         if revision.phase != Phase::Failed {
             self.running = Vec::from_iter(self.revisions.get(&status.target_revision).cloned());
+        }
+        if revision.phase == Phase::Failed && status.target_revision == revision.number {
+            self.confirmed = self.plans.iter().flat_map(|plan| plan.data_loss.clone()).collect();
         }
         self.plans.clear();
         self.facts.clear();
