@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result, bail};
-use api_typed::app::{AppSpec, KeptService, Phase, Revision};
+use api_typed::app::{AppSpec, KeptService, Phase, Revision, WorkloadState};
 use client_core::writes::ApiWrite;
-use command_plan::Plan;
+use command_plan::{Impact, Plan};
 use compose_core::Change;
 use serde_json::Value;
 
@@ -60,6 +60,10 @@ pub struct Run<'a> {
     /// Plans and facts of the commands since the last rollout has ended.
     plans: Vec<Plan>,
     facts: Vec<Facts>,
+    /// Services that the last rollout has applied, but not made ready.
+    unfinished: Vec<String>,
+    /// Data loss that was confirmed for a revision which has failed without a rollback. Its old pods may still run.
+    confirmed: Vec<Impact>,
 }
 
 /// Runs a script. Returns its violations that `known` does not tolerate, and its timeline.
@@ -105,6 +109,8 @@ impl<'a> Run<'a> {
             running: Vec::new(),
             plans: Vec::new(),
             facts: Vec::new(),
+            unfinished: Vec::new(),
+            confirmed: Vec::new(),
         })
     }
 
@@ -177,6 +183,7 @@ impl<'a> Run<'a> {
             self.client.begin_command();
             self.cluster.replaced.clear();
         }
+        plan.data_loss.append(&mut self.confirmed);
         self.plans.push(plan);
         self.facts.push(facts);
         Ok(())
@@ -236,23 +243,37 @@ impl<'a> Run<'a> {
                 .and_then(|role| self.revisions.get(&kept.revision)?.services.get(&role));
             service.is_some_and(|service| service.behavior == "hangs" && !service.healthcheck)
         };
+        // For the same reason, a revision with such a database can succeed, and be the one to return to.
+        let target = KeptService { service: Role::Database.to_string(), revision: status.target_revision };
+        let keeps_database = status.kept.iter().any(|it| Role::of(&it.service) == Some(Role::Database));
+        let runs_broken = status.kept.iter().any(is_broken) || !keeps_database && is_broken(&target);
         let ended = Ended {
             cluster: &self.cluster,
             client: &self.client,
             revision,
             project,
             plans: &self.plans,
+            unfinished: &self.unfinished,
             is_undo: app.spec.rollback_to.is_some(),
-            is_rolled_back: status.target_revision != revision.number && !status.kept.iter().any(is_broken),
+            is_rolled_back: status.target_revision != revision.number && !runs_broken,
             undoes_failure: status.revisions.iter().any(|it| {
                 it.phase == Phase::Failed && (status.target_revision..revision.number).contains(&it.number)
             }),
             is_sound: self.is_sound(project),
+            advises_stop_jobs: status.conditions.iter().any(|it| it.message.contains("--stop-jobs")),
         };
         self.report(ended.violations());
 
+        let applied =
+            status.workloads.iter().filter(|it| it.kind == "Deployment" && it.applied_digest.is_none());
+        let unready =
+            applied.filter(|it| revision.phase == Phase::Failed && it.state != WorkloadState::Ready);
+        self.unfinished = unready.map(|it| it.service.clone()).collect();
         if revision.phase != Phase::Failed {
             self.running = Vec::from_iter(self.revisions.get(&status.target_revision).cloned());
+        }
+        if revision.phase == Phase::Failed && status.target_revision == revision.number {
+            self.confirmed = self.plans.iter().flat_map(|plan| plan.data_loss.clone()).collect();
         }
         self.plans.clear();
         self.facts.clear();

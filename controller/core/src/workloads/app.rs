@@ -94,9 +94,11 @@ impl Controller for AppController {
         };
 
         let mut status = app.status.clone().unwrap_or_default();
-        history::begin_revision(app, &mut status, cx.now);
+        if !history::is_recorded(cache, app, &status) {
+            history::begin_revision(app, &mut status, cx.now);
+            history::store_revision(cache, app, &status, &mut plan);
+        }
         self.correct_times(&mut status, cx.now);
-        history::store_revision(cache, app, &status, &mut plan);
 
         // A revision that cannot be applied at all fails like one that does not become ready.
         let outcome = history::target_spec(cache, app, &status)
@@ -172,8 +174,22 @@ impl AppController {
         let reads = cx.live_reads;
         let write_error = cx.failure.map(|it| it.message.as_str());
         let starts = &self.starts;
-        let view =
-            View { cache, app, spec, live, starts, now, reads, write_error, stage, target, is_rollback };
+        let digests =
+            spec.objects.iter().map(|entry| (ObjectId::of(entry), app::entry_digest(entry))).collect();
+        let view = View {
+            cache,
+            app,
+            spec,
+            digests,
+            live,
+            starts,
+            now,
+            reads,
+            write_error,
+            stage,
+            target,
+            is_rollback,
+        };
 
         // Bring the status up to date, and advance the rollout.
         objects::update_inventory(&view, status);
@@ -216,9 +232,8 @@ impl AppController {
         let routes: Vec<PlannedWrite> = routes.into_iter().filter_map(|(_, deletion)| deletion).collect();
         deletions.extend(others.into_iter().filter_map(|(_, deletion)| deletion));
 
-        let rolling_out = status.revisions.last().filter(|last| last.phase.is_rolling_out());
-        if let Some(began) = rolling_out.and_then(|last| last.started_at.as_ref()) {
-            deletions.extend(start_times::restarts(&view, &rollout.workloads, began.0, plan));
+        if status.phase.is_some_and(Phase::is_rolling_out) {
+            deletions.extend(start_times::restarts(&view, &rollout.workloads, plan));
         }
         let (objects, workloads) = rollout.take_writes();
         Ok(Outcome { writes: vec![objects, workloads, routes, deletions], problem })

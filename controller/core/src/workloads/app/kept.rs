@@ -6,11 +6,11 @@
 use std::collections::BTreeSet;
 
 use api_typed::app::{
-    App, AppStatus, KeptService, NETWORK_LABEL_PREFIX, Phase, Workload, WorkloadKind, WorkloadState, overlap,
-    written_locations,
+    App, AppStatus, KeptService, Location, NETWORK_LABEL_PREFIX, Phase, Workload, WorkloadKind,
+    WorkloadState, overlap, written_locations,
 };
-use k8s_openapi::Resource as _;
-use k8s_openapi::api::batch::v1::Job;
+use api_typed::object::Object as _;
+use k8s_openapi::api::apps::v1::ControllerRevision;
 use serde_json::Value;
 
 use super::history;
@@ -58,10 +58,18 @@ pub(super) fn exclude_cause(app: &App, status: &mut AppStatus, reason: &str) {
     }
 }
 
-/// Lets a kept service return after all, because it fails too.
-pub(super) fn release(view: &View, status: &mut AppStatus, kept: &KeptService) {
-    for revision in status.revisions.iter_mut().filter(|revision| revision.number == kept.revision) {
-        revision.started_with_data.retain(|service| *service != kept.service);
+/// Returns the revision that decides what a rollback does to a service: the last one in which it has started with its
+/// data, or the one at which it is kept.
+pub(super) fn last_start(status: &AppStatus, service: &String) -> Option<i64> {
+    let mut later = status.revisions.iter().rev().take_while(|it| it.number > status.target_revision);
+    let started = later.find(|it| it.started_with_data.contains(service)).map(|it| it.number);
+    started.or(status.kept.iter().find(|it| it.service == *service).map(|it| it.revision))
+}
+
+/// Withdraws the start of a service in a revision, because it fails in the rollback. It returns to an earlier start.
+pub(super) fn release(view: &View, status: &mut AppStatus, service: &str, number: i64) {
+    for revision in status.revisions.iter_mut().filter(|revision| revision.number == number) {
+        revision.started_with_data.retain(|other| other != service);
     }
     // Error ignored: if an earlier revision of the service cannot be kept, the one that fails stays.
     if let Ok(kept) = choose(view.cache, view.app, status, status.target_revision) {
@@ -80,9 +88,10 @@ pub(super) fn choose(
     let earlier = earlier.unordered_workloads();
 
     let mut kept = Vec::new();
-    let mut decided = BTreeSet::new();
+    let mut decided = BTreeSet::<String>::new();
     for revision in status.revisions.iter().rev().take_while(|revision| revision.number > fallback) {
-        let open: Vec<&String> = revision.started_with_data.iter().filter(|it| decided.insert(*it)).collect();
+        let open: Vec<&String> =
+            revision.started_with_data.iter().filter(|it| !decided.contains(*it)).collect();
         if open.is_empty() {
             continue;
         }
@@ -90,8 +99,14 @@ pub(super) fn choose(
         let later = history::content(cache, app, status, revision.number)?;
         let later = later.workloads().map_err(|error| error.to_string())?;
         for workload in later.iter().filter(|it| open.iter().any(|service| *service == it.service)) {
-            if must_stay(workload, &later, &earlier)? {
+            let stays = must_stay(workload, &later, &earlier)?;
+            if stays {
                 kept.push(KeptService { service: workload.service.to_owned(), revision: revision.number });
+            }
+
+            // A start on other files says nothing about those that the rollback returns to.
+            if stays || earlier.iter().any(|it| overlap(&it.locations, &workload.locations).is_some()) {
+                decided.insert(workload.service.to_owned());
             }
         }
     }
@@ -149,22 +164,31 @@ fn networks<'a>(workload: &Workload<'a>) -> BTreeSet<&'a String> {
     labels.into_iter().flat_map(|it| it.keys()).filter(|it| it.starts_with(NETWORK_LABEL_PREFIX)).collect()
 }
 
-/// Returns a sentence for each volume that the failed revision has written, and that its rollback does not use.
-pub(super) fn left_behind(cache: &Cache, app: &App, status: &AppStatus) -> Vec<String> {
+/// Returns what the applied workloads can write to. Some can be those of a revision that was superseded.
+pub(super) fn written(cache: &Cache, app: &App, status: &AppStatus) -> BTreeSet<Location> {
+    let stored = cache.owned_by::<ControllerRevision>(app.uid()).map(|it| ControllerRevision::clone(it));
+    let current = App { status: Some(status.clone()), ..app.clone() };
+    let Ok(applied) = current.applied_spec(&Vec::from_iter(stored)) else { return BTreeSet::new() };
+
+    // Without the states of its workloads, the revision could not be applied at all.
+    let is_reached = |workload: &Workload| {
+        let mut own = status.workloads.iter().filter(|it| it.service == workload.service);
+        let has_run = own.any(|it| it.state != WorkloadState::Waiting);
+        has_run || workload.kind != WorkloadKind::Job && !status.workloads.is_empty()
+    };
+    applied.unordered_workloads().into_iter().filter(is_reached).flat_map(|it| it.locations).collect()
+}
+
+/// Returns a sentence for each of the `written` volumes that a rollback does not use.
+pub(super) fn left_behind(
+    cache: &Cache,
+    app: &App,
+    status: &AppStatus,
+    written: &BTreeSet<Location>,
+) -> Vec<String> {
     let Ok(target) = history::target_spec(cache, app, status) else { return Vec::new() };
     let used = target.objects.iter().flat_map(written_locations).collect();
 
-    let is_reached = |service: &str| {
-        // One that waits can have been applied by a revision that was superseded.
-        let mut own = status.workloads.iter().filter(|it| it.service == service);
-        own.any(|it| {
-            it.state != WorkloadState::Waiting || it.kind != Job::KIND && it.applied_digest.is_none()
-        })
-    };
-    let reached = app.spec.objects.iter().filter(|entry| Workload::service_of(entry).is_some_and(is_reached));
-    let unused: BTreeSet<_> = reached.flat_map(written_locations).filter(|it| !it.is_among(&used)).collect();
-    unused
-        .iter()
-        .map(|location| format!("{location} is no longer used, and keeps what was written to it"))
-        .collect()
+    let unused = written.iter().filter(|it| !it.is_among(&used));
+    unused.map(|location| format!("{location} is no longer used, and keeps what was written to it")).collect()
 }

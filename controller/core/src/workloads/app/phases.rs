@@ -9,7 +9,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use super::history::{self, APPLY_FAILED, Failure, set_phase};
 use super::rollout::{Progress, Rollout};
 use super::view::{Stage, View};
-use super::{AppController, failed_pod, jobs, kept, start_times};
+use super::{AppController, failed_pod, jobs, kept, objects, start_times};
 use crate::framework::plan::{Plan, PlannedWrite};
 use crate::framework::time::after;
 use crate::workloads::release_health::{
@@ -67,16 +67,18 @@ impl Phases<'_> {
 
     /// Returns whether a rollback keeps an object of the failed revision, because pods of that revision may still use it.
     pub fn is_needed_in_rollback(&self, id: &ObjectId, status: &AppStatus, plan: &mut Plan) -> bool {
-        let Some(failed) = status.revisions.last().filter(|last| last.phase == Phase::RollingBack) else {
+        let Some(failed) = status.revisions.last().filter(|_| Stage::of(status) == Stage::RollingBack) else {
             return false;
         };
 
+        // The workload that has failed can still have the pods of a superseded revision.
         let is_cause = failed.workload.as_ref() == Some(&id.to_string());
+        let is_useless = is_cause && !objects::may_have_ready_pod(self.view, id);
         let deadline = after(self.time(failed.failed_at.as_ref()), MAX_OVERLAP_SECONDS);
-        !is_cause
+        !is_useless
             && route_name(&id.kind, &id.name).is_none()
             && !self.rollout.is_ready()
-            && !plan.is_due(deadline, self.view.now)
+            && (!self.rollout.protected.is_empty() || !plan.is_due(deadline, self.view.now))
     }
 
     /// Converts a time of the status to the current clock.
@@ -236,8 +238,8 @@ impl Phases<'_> {
         let unready = self.rollout.workloads.iter().find(|workload| !workload.readiness.is_done());
         let unready = unready.map(|it| format!("{} is not ready, as before this revision", it.name()));
         let unpruned = self.removed.first().map(|(id, _)| format!("{id} could not be deleted"));
-        let outdated =
-            self.rollout.workloads.iter().find(|it| it.readiness.is_outdated).map(Progress::describe);
+        let outdated = self.rollout.workloads.iter().filter(|it| it.readiness.is_outdated);
+        let outdated = outdated.map(Progress::describe).reduce(|all, next| format!("{all}; {next}"));
         let unobserved =
             self.view.spec.objects.iter().map(ObjectId::of).find(|id| {
                 id.is("", "Pod") || id.is("", "ReplicationController") || id.is("apps", "ReplicaSet")
@@ -271,21 +273,32 @@ impl Phases<'_> {
 
     fn finish_rollback(&self, status: &mut AppStatus, failed: &Revision, plan: &mut Plan) {
         let mut are_kept_stable = true;
-        for service in status.kept.clone() {
-            let mut workloads = self.rollout.workloads.iter();
-            let Some(workload) = workloads.find(|it| it.status.service == service.service) else { continue };
+        for workload in &self.rollout.workloads {
+            let service = &workload.status.service;
+            let Some(revision) = kept::last_start(status, service) else { continue };
+
             // Long after the rollback, a failure has other causes than the release.
             let may_return = failed.phase == Phase::RollingBack && workload.is_applied;
-            if may_return && self.check_workload(workload, failed, plan).is_some() {
-                kept::release(self.view, status, &service);
+            let kept = status.kept.clone();
+            // Its own deadline counts from when its dependencies were ready, so it ends after that of the rollback.
+            let is_late = workload.status.state == WorkloadState::Progressing
+                && workload.status.dependencies_ready_at.is_some()
+                && !workload.is_excused()
+                && self.is_overdue(failed.failed_at.as_ref(), plan);
+            if may_return && (is_late || self.check_workload(workload, failed, plan).is_some()) {
+                kept::release(self.view, status, service, revision);
             }
-            if !status.kept.contains(&service) {
+            if status.kept != kept {
                 // The rollback of this service begins now.
                 if let Some(last) = status.revisions.last_mut() {
                     last.failed_at = Some(to_api_time(self.view.now));
                 }
                 return;
             }
+            if kept.iter().all(|it| it.service != *service) {
+                continue;
+            }
+
             let pods = &workload.readiness.pods;
             are_kept_stable &= pods.is_empty() || have_recovered(pods, self.view.now, plan);
         }

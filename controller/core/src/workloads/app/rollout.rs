@@ -13,7 +13,6 @@ use api_typed::time::to_api_time;
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::batch::v1::Job;
-use serde_json::Value;
 
 use super::live::Live;
 use super::objects::{self, Postponed, RETRY_SECONDS};
@@ -129,6 +128,10 @@ impl<'a> Rollout<'a> {
             jobs::record_one_shot(view, workload, inputs(), runs);
         }
 
+        if workload.kind != WorkloadKind::Job && matches!(change, Ok(Some(_))) {
+            jobs::forget_inputs(view, workload, &JobInputs::of(workload, &[], &claim_uid), runs);
+        }
+
         let is_applied = matches!(change, Ok(None));
         match change {
             Ok(write) => self.workload_writes.extend(write.filter(|_| self.blocker.is_none())),
@@ -165,10 +168,19 @@ impl<'a> Rollout<'a> {
         let Takeover { from, to, location } = own.clone().next()?;
 
         // A migration can be waiting for this very workload, if its predecessor does not answer.
-        let has_ready_pod =
-            |status: &Value| ["readyReplicas", "numberReady"].iter().any(|it| status[it].as_i64() > Some(0));
-        let may_be_used = objects::cached_workload(view, from).is_none_or(|it| has_ready_pod(&it["status"]));
-        if let Some(job) = self.protected.first().filter(|_| may_be_used) {
+        let may_be_used = objects::may_have_ready_pod(view, from);
+        // The gateway already sends requests to a successor with a route, so that one waits only for a Job that needs it.
+        let must_wait = |job: &Job| {
+            !workload.has_route
+                || from.is_job()
+                || jobs::may_use(job, workload)
+                || jobs::depends_on(job, &from.name)
+        };
+        let needs_successor =
+            |job: &Job| jobs::depends_on(job, &to.name) && !jobs::depends_on(job, &from.name);
+        if let Some(job) =
+            self.protected.iter().find(|job| may_be_used && must_wait(job) && !needs_successor(job))
+        {
             return Some(jobs::waiting_for(job));
         }
         if self.blocker.is_none() {
