@@ -116,6 +116,10 @@ def expanded(t):
     back_up(t)
     patch = '{"spec": {"resources": {"requests": {"storage": "128Mi"}}}}'
     s.must(t, t.kubectl('patch', 'pvc', 'data-db-0', '-p', patch))
+    # Without CAP_SYS_RESOURCE, a file system grows only when it is mounted.
+    t.until(lambda: 'Resiz' in t.kubectl('get', 'pvc', 'data-db-0', '-o', 'jsonpath={.status}')[1], 10)
+    s.must(t, t.kubectl('delete', 'pod', 'db-0'))
+    t.until(lambda: s.rows(t) == 'orders', 60, 1)
 
     def mebibytes():
         return int(shell(t, 'df -Pm .').splitlines()[-1].split()[1])
