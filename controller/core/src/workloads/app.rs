@@ -216,28 +216,36 @@ impl AppController {
             return Ok(Outcome { writes: Vec::new(), problem });
         }
 
-        // Objects that the revision no longer has are deleted only after the rollout, unless they must be replaced.
-        let may_prune = Stage::of(status) != Stage::Progressing;
-        let mut deletions = jobs::clean_up(&view, status, &rollout.replaced, may_prune);
-        let mut is_unused = |id: &ObjectId| {
-            (rollout.protected.is_empty() || id.workload_kind().is_none())
-                && !phases.is_needed_in_rollback(id, status, plan)
-        };
-        let is_due = |(id, _): &&(ObjectId, _)| may_prune && is_unused(id) || rollout.replaced.contains(id);
-        let removed = removed.iter().filter(is_due).cloned();
-
-        // Routes go first: one whose Service is missing would fail the requests that its successor is about to get.
-        let (routes, others): (Vec<_>, Vec<_>) =
-            removed.partition(|(id, _)| route_name(&id.kind, &id.name).is_some());
-        let routes: Vec<PlannedWrite> = routes.into_iter().filter_map(|(_, deletion)| deletion).collect();
-        deletions.extend(others.into_iter().filter_map(|(_, deletion)| deletion));
-
-        if status.phase.is_some_and(Phase::is_rolling_out) {
-            deletions.extend(start_times::restarts(&view, &rollout.workloads, plan));
-        }
+        let (routes, deletions) = deletions(&phases, status, plan);
         let (objects, workloads) = rollout.take_writes();
         Ok(Outcome { writes: vec![objects, workloads, routes, deletions], problem })
     }
+}
+
+/// Returns the deletions that are due: those of routes, and those that follow them.
+fn deletions(phases: &Phases, status: &AppStatus, plan: &mut Plan) -> (Vec<PlannedWrite>, Vec<PlannedWrite>) {
+    let Phases { view, rollout, removed, .. } = *phases;
+
+    // Objects that the revision no longer has are deleted only after the rollout, unless they must be replaced.
+    let may_prune = Stage::of(status) != Stage::Progressing;
+    let mut deletions = jobs::clean_up(view, status, &rollout.replaced, may_prune);
+    let mut is_unused = |id: &ObjectId| {
+        (rollout.protected.is_empty() || id.workload_kind().is_none())
+            && !phases.is_needed_in_rollback(id, status, plan)
+    };
+    let is_due = |(id, _): &&(ObjectId, _)| may_prune && is_unused(id) || rollout.replaced.contains(id);
+    let removed = removed.iter().filter(is_due).cloned();
+
+    // Routes go first: one whose Service is missing would fail the requests that its successor is about to get.
+    let (routes, others): (Vec<_>, Vec<_>) =
+        removed.partition(|(id, _)| route_name(&id.kind, &id.name).is_some());
+    let routes: Vec<PlannedWrite> = routes.into_iter().filter_map(|(_, deletion)| deletion).collect();
+    deletions.extend(others.into_iter().filter_map(|(_, deletion)| deletion));
+
+    if status.phase.is_some_and(Phase::is_rolling_out) {
+        deletions.extend(start_times::restarts(view, &rollout.workloads, plan));
+    }
+    (routes, deletions)
 }
 
 /// Returns the App of a pod while its pods matter. At other times, the status of the workloads is enough.
