@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result, bail};
-use api_typed::app::{AppSpec, KeptService, Phase, Revision, WorkloadState};
+use api_typed::app::{AppSpec, KeptService, ObjectId, Phase, Revision, WorkloadState};
 use client_core::writes::ApiWrite;
 use command_plan::{Impact, Plan};
 use compose_core::Change;
@@ -269,6 +269,16 @@ impl<'a> Run<'a> {
         let unready =
             applied.filter(|it| revision.phase == Phase::Failed && it.state != WorkloadState::Ready);
         self.unfinished = unready.map(|it| it.service.clone()).collect();
+        // After a rollback, the status has no state for what only the failed revision has.
+        let programs = &self.cluster.programs;
+        let is_unfinished = |id: &&ObjectId| {
+            let mut pods = programs.processes.iter().filter(|(_, it)| it.program.service == id.name);
+            id.kind == "Deployment"
+                && status.workloads.iter().all(|it| it.name != id.name)
+                && !pods.any(|(pod, _)| programs.answers(pod))
+        };
+        self.unfinished.extend(status.objects.iter().filter(is_unfinished).map(|id| id.name.clone()));
+
         if revision.phase != Phase::Failed {
             self.running = Vec::from_iter(self.revisions.get(&status.target_revision).cloned());
         }
