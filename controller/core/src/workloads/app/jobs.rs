@@ -102,14 +102,18 @@ pub(super) fn protected<'a>(view: &View<'a>, runs: &[JobRuns]) -> Vec<&'a Job> {
     }
 
     let is_protected = |(run, job): &(&JobRuns, &Job)| {
-        let will_end = run.will_end(job.annotation(WAIT_FOR) != Some("started"));
         let mut pods = view.cache.owned_by::<Pod>(job.uid());
         (view.is_rollback || run.revision != view.target)
-            && will_end
+            && is_migration(run, job)
             && pods.any(|pod| is_running(pod) || is_about_to_run(view, pod))
             && !has_lost_dependencies(view, job)
     };
     unfinished(view, runs).into_iter().filter(is_protected).map(|(_, job)| job).collect()
+}
+
+/// Returns whether a run has not ended, and is expected to.
+fn is_migration(run: &JobRuns, job: &Job) -> bool {
+    run.is_unfinished() && run.will_end(job.annotation(WAIT_FOR) != Some("started"))
 }
 
 /// Returns whether all dependencies of a Job are gone, and the target does not have them either. That happens if its
@@ -379,10 +383,10 @@ pub(super) fn clean_up(
             return deletion(view, job);
         };
 
-        // An undo starts no run that would replace this one.
-        let is_migration = run.is_unfinished() && run.will_end(job.annotation(WAIT_FOR) != Some("started"));
-        let is_wanted = view.digests.get(&ObjectId::new("batch", "Job", &run.name)) == Some(&run.digest);
-        if view.is_rollback && stops_jobs(view) && is_migration && !is_wanted {
+        // No run replaces this one in an undo, or if its Job is removed.
+        let digest = view.digests.get(&ObjectId::new("batch", "Job", &run.name));
+        let is_unwanted = digest.is_none_or(|digest| view.is_rollback && *digest != run.digest);
+        if stops_jobs(view) && is_migration(run, job) && is_unwanted {
             return deletion(view, job);
         }
 
