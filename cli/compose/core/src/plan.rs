@@ -193,15 +193,18 @@ impl Comparison<'_> {
             let old = self.old.iter().find(|old| old.id == id);
             let is_server = !run.will_end(!old.is_some_and(Workload::may_run_forever));
             let may_stop = self.next.rollback_to.is_none() || self.next.stop_jobs && !is_server;
-            let is_replaced = next.is_none_or(|next| may_stop && entry_digest(next) != run.digest);
+            let object = self.object(&id);
+            let runs_again =
+                plan.steps.iter().any(|step| step.object == object && step.action == Action::Run);
+            let is_replaced = next.is_none_or(|next| may_stop && entry_digest(next) != run.digest)
+                || self.next.stop_jobs && runs_again;
 
             if !is_server && !self.next.stop_jobs {
                 plan.warnings.push(format!("{id} has not ended; what it works on changes only after that"));
             } else if is_replaced {
-                plan.interruptions.push(Impact::new(&self.object(&id), "it is stopped before it has ended"));
+                plan.interruptions.push(Impact::new(&object, "it is stopped before it has ended"));
             }
 
-            let object = self.object(&id);
             if is_replaced && plan.steps.iter().all(|step| step.object != object) {
                 plan.steps.push(Step::new(
                     Action::Delete,

@@ -134,6 +134,33 @@ fn stops_jobs(view: &View) -> bool {
     view.spec.stop_jobs && matches!(view.stage, Stage::Progressing | Stage::Observing)
 }
 
+/// Returns the Job of an earlier run that `stopJobs` ends, because a workload has another template or other inputs.
+fn superseded<'a>(
+    view: &View<'a>,
+    workload: &Workload,
+    inputs: &JobInputs,
+    runs: &[JobRuns],
+) -> Option<&'a Job> {
+    if !view.spec.stop_jobs || view.stage != Stage::Progressing || view.is_rollback {
+        return None;
+    }
+
+    let (run, job) = unfinished(view, runs).into_iter().find(|(run, _)| run.name == workload.id.name)?;
+    let is_outdated = view.digests.get(&workload.id) != Some(&run.digest) || run.has_new_inputs(inputs);
+    (run.revision != view.target && is_migration(run, job) && is_outdated).then_some(job)
+}
+
+/// Returns the deletion of a [`superseded`] run while its successor waits. It would begin to migrate as soon as its
+/// database answers.
+pub(super) fn stop_superseded(
+    view: &View,
+    workload: &Workload,
+    inputs: &JobInputs,
+    runs: &[JobRuns],
+) -> Option<PlannedWrite> {
+    deletion(view, superseded(view, workload, inputs, runs)?)
+}
+
 /// Returns whether a container of a pod is running.
 pub(super) fn is_running(pod: &Pod) -> bool {
     // Cached pods have only the states of containers that fail or have exited.
@@ -225,6 +252,7 @@ pub(super) fn run<'a>(
     let without_change = |state, message: &str| (Readiness::new(state, message), Ok(None));
     let digest = app::entry_digest(workload.entry);
     let may_start = view.stage == Stage::Progressing && !view.is_rollback;
+    let may_go_on = superseded(view, workload, &inputs, runs).is_none();
     let mut latest = runs.iter_mut().find(|run| run.name == workload.id.name);
     // An earlier release of Orlop has recorded no inputs.
     if let Some(run) = latest.as_mut().filter(|_| view.stage == Stage::Settled) {
@@ -244,7 +272,9 @@ pub(super) fn run<'a>(
     }
 
     match &latest {
-        Some(run) if run.digest == digest && run.is_unfinished() => return follow(view, workload, run, plan),
+        Some(run) if run.digest == digest && run.is_unfinished() && may_go_on => {
+            return follow(view, workload, run, plan);
+        }
         Some(run)
             if run.digest == digest && !has_completed && (run.revision == view.target || !may_start) =>
         {

@@ -108,7 +108,9 @@ impl<'a> Rollout<'a> {
         let waiting = if status.started_at.is_none() { self.wait(view, workload, &status) } else { None };
         let applying = || Readiness::new(WorkloadState::Progressing, "is being applied");
         let (mut readiness, change) = if let Some(why) = waiting {
-            (Readiness::new(WorkloadState::Waiting, why), Ok(None))
+            let is_job = workload.kind == WorkloadKind::Job;
+            let deletion = if is_job { jobs::stop_superseded(view, workload, &inputs(), runs) } else { None };
+            (Readiness::new(WorkloadState::Waiting, why), Ok(deletion))
         } else if let Some(why) = self.wait_for_others(view, workload, plan) {
             (applying(), Err(Postponed(why)))
         } else if jobs::has_just_become_one_shot(workload, runs) {
