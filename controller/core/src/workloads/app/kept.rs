@@ -99,13 +99,16 @@ pub(super) fn choose(
         let later = history::content(cache, app, status, revision.number)?;
         let later = later.workloads().map_err(|error| error.to_string())?;
         for workload in later.iter().filter(|it| open.iter().any(|service| *service == it.service)) {
-            let stays = must_stay(workload, &later, &earlier)?;
-            if stays {
-                kept.push(KeptService { service: workload.service.to_owned(), revision: revision.number });
+            let own = running(&earlier, workload.service);
+            let template = &workload.entry["spec"]["template"];
+            if own.is_some_and(|own| own.id == workload.id && own.entry["spec"]["template"] == *template) {
+                decided.insert(workload.service.to_owned());
+                continue;
             }
 
-            // A start on other files says nothing about those that the rollback returns to.
-            if stays || earlier.iter().any(|it| overlap(&it.locations, &workload.locations).is_some()) {
+            // If it cannot stay at this revision, its previous start decides.
+            if must_stay(workload, &later, &earlier)? {
+                kept.push(KeptService { service: workload.service.to_owned(), revision: revision.number });
                 decided.insert(workload.service.to_owned());
             }
         }
@@ -117,10 +120,6 @@ pub(super) fn choose(
 /// that nor return.
 fn must_stay(workload: &Workload, later: &[Workload], earlier: &[Workload]) -> Result<bool, String> {
     let own = running(earlier, workload.service);
-    let template = |it: &Workload| it.entry["spec"]["template"].clone();
-    if own.is_some_and(|own| own.id == workload.id && template(own) == template(workload)) {
-        return Ok(false);
-    }
 
     // These wrote its files before, and do not in the later revision.
     let writes_its_files = |other: &Workload| overlap(&other.locations, &workload.locations).is_some();
