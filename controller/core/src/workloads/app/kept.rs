@@ -6,14 +6,15 @@
 use std::collections::BTreeSet;
 
 use api_typed::app::{
-    App, AppStatus, KeptService, Location, NETWORK_LABEL_PREFIX, Phase, Workload, WorkloadKind,
-    WorkloadState, overlap, written_locations,
+    App, AppStatus, KeptService, Location, NETWORK_LABEL_PREFIX, ObjectId, Phase, Workload, WorkloadKind,
+    WorkloadState, entry_digest, overlap, written_locations,
 };
 use api_typed::object::Object as _;
 use k8s_openapi::api::apps::v1::ControllerRevision;
 use serde_json::Value;
 
 use super::history;
+use super::readiness::Readiness;
 use super::rollout::Progress;
 use super::view::View;
 use crate::framework::cache::Cache;
@@ -37,6 +38,39 @@ pub(super) fn record(view: &View, workloads: &[Progress], status: &mut AppStatus
         }
     }
     last.started_with_data = started;
+    record_superseded(view, status, plan);
+}
+
+/// Records the databases that start only after their revision was superseded. They have its entry until the rollout
+/// updates or prunes them.
+fn record_superseded(view: &View, status: &mut AppStatus, plan: &mut Plan) {
+    let is_outdated = |id: &ObjectId| {
+        let applied = view.applied_digest(id);
+        id.workload_kind().is_some()
+            && !applied.is_empty()
+            && view.digests.get(id).is_none_or(|it| it != applied)
+    };
+    if !view.live.keys().any(is_outdated) {
+        return;
+    }
+
+    let recorded = status.clone();
+    for revision in status.revisions.iter_mut().rev().skip(1).take_while(|it| it.phase == Phase::Superseded) {
+        // A rollback reports a revision whose content is unknown.
+        let Ok(spec) = history::content(view.cache, view.app, &recorded, revision.number) else { continue };
+        for workload in spec.unordered_workloads().iter().filter(|it| it.is_database() && is_outdated(&it.id))
+        {
+            let is_listed = revision.started_with_data.iter().any(|it| it == workload.service);
+            if is_listed || entry_digest(workload.entry) != view.applied_digest(&workload.id) {
+                continue;
+            }
+
+            let readiness = Readiness::of(view, workload, plan);
+            if readiness.has_started() && !are_failing(&readiness.pods, view.now, plan) {
+                revision.started_with_data.push(workload.service.to_owned());
+            }
+        }
+    }
 }
 
 /// Lets the services return that have failed the last revision, for this reason.
