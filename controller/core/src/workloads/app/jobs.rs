@@ -281,14 +281,11 @@ pub(super) fn run<'a>(
             return without_change(WorkloadState::Failed, &failure_message(view, run));
         }
         Some(run) if run.is_unfinished() && may_start => {
-            let waiting = Readiness::new(WorkloadState::Progressing, format!("stopping {}", id_of(run)));
-            match find(view, run) {
-                Found::Own(job) if protected(view, std::slice::from_ref(run)).is_empty() => {
-                    return (waiting, Ok(deletion(view, job)));
-                }
-                Found::Own(job) => return (waiting, Err(Postponed(waiting_for(job)))),
-                Found::Unknown(why) => return (waiting, Err(Postponed(why))),
-                Found::Absent | Found::Foreign => {}
+            if let Some(change) = end_earlier(view, run) {
+                return (
+                    Readiness::new(WorkloadState::Progressing, format!("stopping {}", id_of(run))),
+                    change,
+                );
             }
         }
         _ => {}
@@ -318,6 +315,18 @@ pub(super) fn run<'a>(
     runs.retain(|other| other.name != run.name);
     runs.push(run);
     result
+}
+
+/// Returns what an unfinished run needs before the next one can start. `None` if its Job is gone.
+fn end_earlier(view: &View, run: &JobRuns) -> Option<Change> {
+    match find(view, run) {
+        Found::Own(job) if protected(view, std::slice::from_ref(run)).is_empty() => {
+            Some(Ok(deletion(view, job)))
+        }
+        Found::Own(job) => Some(Err(Postponed(waiting_for(job)))),
+        Found::Unknown(why) => Some(Err(Postponed(why))),
+        Found::Absent | Found::Foreign => None,
+    }
 }
 
 /// Returns the state of a stopped Job, and the deletion of its run. The migration of another revision goes on.
