@@ -102,14 +102,18 @@ pub(super) fn protected<'a>(view: &View<'a>, runs: &[JobRuns]) -> Vec<&'a Job> {
     }
 
     let is_protected = |(run, job): &(&JobRuns, &Job)| {
-        let will_end = run.will_end(job.annotation(WAIT_FOR) != Some("started"));
         let mut pods = view.cache.owned_by::<Pod>(job.uid());
         (view.is_rollback || run.revision != view.target)
-            && will_end
+            && is_migration(run, job)
             && pods.any(|pod| is_running(pod) || is_about_to_run(view, pod))
             && !has_lost_dependencies(view, job)
     };
     unfinished(view, runs).into_iter().filter(is_protected).map(|(_, job)| job).collect()
+}
+
+/// Returns whether a run has not ended, and is expected to.
+fn is_migration(run: &JobRuns, job: &Job) -> bool {
+    run.is_unfinished() && run.will_end(job.annotation(WAIT_FOR) != Some("started"))
 }
 
 /// Returns whether all dependencies of a Job are gone, and the target does not have them either. That happens if its
@@ -128,6 +132,33 @@ fn has_lost_dependencies(view: &View, job: &Job) -> bool {
 /// Returns whether the user has told the revision that is being rolled out to stop running Jobs.
 fn stops_jobs(view: &View) -> bool {
     view.spec.stop_jobs && matches!(view.stage, Stage::Progressing | Stage::Observing)
+}
+
+/// Returns the Job of an earlier run that `stopJobs` ends, because a workload has another template or other inputs.
+fn superseded<'a>(
+    view: &View<'a>,
+    workload: &Workload,
+    inputs: &JobInputs,
+    runs: &[JobRuns],
+) -> Option<&'a Job> {
+    if !view.spec.stop_jobs || view.stage != Stage::Progressing || view.is_rollback {
+        return None;
+    }
+
+    let (run, job) = unfinished(view, runs).into_iter().find(|(run, _)| run.name == workload.id.name)?;
+    let is_outdated = view.digests.get(&workload.id) != Some(&run.digest) || run.has_new_inputs(inputs);
+    (run.revision != view.target && is_migration(run, job) && is_outdated).then_some(job)
+}
+
+/// Returns the deletion of a [`superseded`] run while its successor waits. It would begin to migrate as soon as its
+/// database answers.
+pub(super) fn stop_superseded(
+    view: &View,
+    workload: &Workload,
+    inputs: &JobInputs,
+    runs: &[JobRuns],
+) -> Option<PlannedWrite> {
+    deletion(view, superseded(view, workload, inputs, runs)?)
 }
 
 /// Returns whether a container of a pod is running.
@@ -221,6 +252,7 @@ pub(super) fn run<'a>(
     let without_change = |state, message: &str| (Readiness::new(state, message), Ok(None));
     let digest = app::entry_digest(workload.entry);
     let may_start = view.stage == Stage::Progressing && !view.is_rollback;
+    let may_go_on = superseded(view, workload, &inputs, runs).is_none();
     let mut latest = runs.iter_mut().find(|run| run.name == workload.id.name);
     // An earlier release of Orlop has recorded no inputs.
     if let Some(run) = latest.as_mut().filter(|_| view.stage == Stage::Settled) {
@@ -240,21 +272,20 @@ pub(super) fn run<'a>(
     }
 
     match &latest {
-        Some(run) if run.digest == digest && run.is_unfinished() => return follow(view, workload, run, plan),
+        Some(run) if run.digest == digest && run.is_unfinished() && may_go_on => {
+            return follow(view, workload, run, plan);
+        }
         Some(run)
             if run.digest == digest && !has_completed && (run.revision == view.target || !may_start) =>
         {
             return without_change(WorkloadState::Failed, &failure_message(view, run));
         }
         Some(run) if run.is_unfinished() && may_start => {
-            let waiting = Readiness::new(WorkloadState::Progressing, format!("stopping {}", id_of(run)));
-            match find(view, run) {
-                Found::Own(job) if protected(view, std::slice::from_ref(run)).is_empty() => {
-                    return (waiting, Ok(deletion(view, job)));
-                }
-                Found::Own(job) => return (waiting, Err(Postponed(waiting_for(job)))),
-                Found::Unknown(why) => return (waiting, Err(Postponed(why))),
-                Found::Absent | Found::Foreign => {}
+            if let Some(change) = end_earlier(view, run) {
+                return (
+                    Readiness::new(WorkloadState::Progressing, format!("stopping {}", id_of(run))),
+                    change,
+                );
             }
         }
         _ => {}
@@ -284,6 +315,18 @@ pub(super) fn run<'a>(
     runs.retain(|other| other.name != run.name);
     runs.push(run);
     result
+}
+
+/// Returns what an unfinished run needs before the next one can start. `None` if its Job is gone.
+fn end_earlier(view: &View, run: &JobRuns) -> Option<Change> {
+    match find(view, run) {
+        Found::Own(job) if protected(view, std::slice::from_ref(run)).is_empty() => {
+            Some(Ok(deletion(view, job)))
+        }
+        Found::Own(job) => Some(Err(Postponed(waiting_for(job)))),
+        Found::Unknown(why) => Some(Err(Postponed(why))),
+        Found::Absent | Found::Foreign => None,
+    }
 }
 
 /// Returns the state of a stopped Job, and the deletion of its run. The migration of another revision goes on.
@@ -379,10 +422,10 @@ pub(super) fn clean_up(
             return deletion(view, job);
         };
 
-        // An undo starts no run that would replace this one.
-        let is_migration = run.is_unfinished() && run.will_end(job.annotation(WAIT_FOR) != Some("started"));
-        let is_wanted = view.digests.get(&ObjectId::new("batch", "Job", &run.name)) == Some(&run.digest);
-        if view.is_rollback && stops_jobs(view) && is_migration && !is_wanted {
+        // No run replaces this one in an undo, or if its Job is removed.
+        let digest = view.digests.get(&ObjectId::new("batch", "Job", &run.name));
+        let is_unwanted = digest.is_none_or(|digest| view.is_rollback && *digest != run.digest);
+        if stops_jobs(view) && is_migration(run, job) && is_unwanted {
             return deletion(view, job);
         }
 
