@@ -12,16 +12,21 @@ EXCLUDES = ['backups']
 WEIGHT = 2
 
 
+def can_restore_cluster(team):
+    """A database in a path of its host is in no backup, and runs on no other host."""
+    return bool(team.recovery_file) and team.project.database == 'volume'
+
+
 def choose(team, random):
     """Some administrators restore by hand, and some of those forget `--test`."""
-    if team.recovery_file and random.random() < 0.6:
+    if can_restore_cluster(team) and random.random() < 0.6:
         return {'command': 'restore-cluster'}
     return {'test': random.choice(['yes', 'yes', 'no'])}
 
 
 def precondition(team, command='restore', **_):
     is_free = 'restored copy' not in team.invariants and SPARE not in team.notes
-    return backups.can_begin(team) and is_free and (command == 'restore' or bool(team.recovery_file))
+    return backups.can_begin(team) and is_free and (command == 'restore' or can_restore_cluster(team))
 
 
 def run(team, command='restore', test='yes'):
