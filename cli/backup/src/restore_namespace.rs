@@ -17,6 +17,8 @@ use backup_core::image;
 use backup_core::namespace::{StoredObject, app, creation_order};
 use backup_core::report::{Outcome, Report, Subject};
 use k8s_openapi::Resource as _;
+use k8s_openapi::api::apps::v1::{ControllerRevision, ReplicaSet};
+use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolume, PersistentVolumeClaim};
 use oci::ImageName;
 
@@ -186,8 +188,12 @@ fn replaced_revisions(
                     stored.display_name()
                 );
                 // Controllers delete these as a matter of course.
-                let is_history =
-                    matches!(owned.resource.as_str(), "controllerrevisions" | "jobs" | "replicasets");
+                let history = [
+                    ControllerRevision::URL_PATH_SEGMENT,
+                    Job::URL_PATH_SEGMENT,
+                    ReplicaSet::URL_PATH_SEGMENT,
+                ];
+                let is_history = history.contains(&owned.resource.as_str());
                 entries.push((
                     owned.subject(),
                     if is_history { Outcome::LeftOut } else { Outcome::Failed },

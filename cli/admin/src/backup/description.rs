@@ -10,6 +10,8 @@ use api_typed::object::Object as _;
 use api_typed::pod::is_active;
 use backup::Mode;
 use jiff::Timestamp;
+use k8s_openapi::Resource as _;
+use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::Pod;
 use kubectl::report;
 use serde::{Deserialize, Serialize};
@@ -116,7 +118,7 @@ impl Description {
             ));
         }
         // A DaemonSet expects the paths that each host has.
-        let is_daemon = pod.controller().is_some_and(|owner| owner.kind == "DaemonSet");
+        let is_daemon = pod.controller().is_some_and(|owner| owner.kind == DaemonSet::KIND);
         for path in items(&spec["volumes"])
             .iter()
             .filter_map(|it| it["hostPath"]["path"].as_str())

@@ -60,7 +60,7 @@ pub(super) fn not_reported(cx: &Context<'_>, id: ObjectId) -> Finding {
         Some(RestoreMode::TakeOver) => Fix::guess(
             "stop the servers of the original; if the node is in another network, restart its agent with --join HOST:PORT",
         ),
-        _ => Fix::guess("if the original is lost and the host has survived, take it over for good")
+        _ => Fix::guess("if the original is lost and the host has survived, take it over permanently")
             .command(TAKE_OVER),
     };
     Finding::broken("Unreachable", id, "is a node of the cluster that this one was restored from").fix(fix)

@@ -5,12 +5,16 @@ use api_admin::restore::RestoreLock;
 use backup::Restore;
 use backup_core::data_request::DataRequest;
 use clap::Args;
-use k8s_openapi::api::core::v1::Namespace;
+use k8s_openapi::Resource as _;
+use k8s_openapi::api::core::v1::{Namespace, PersistentVolumeClaim};
 use kubectl::client_config::CliSession;
 use kubectl::error::Result;
 
 use super::{CommonRestoreArgs, objects_for};
 use crate::local_error;
+
+/// Resource of Apps.
+const APPS: &str = "apps";
 
 /// Arguments of `orlop backup restore-data`.
 #[derive(Args, Clone, Debug)]
@@ -58,12 +62,10 @@ impl RestoreDataArgs {
         };
         for target in &self.targets {
             match target.split_once('/') {
-                Some(("pvc" | "persistentvolumeclaim" | "persistentvolumeclaims", name)) => {
+                Some(("pvc" | "persistentvolumeclaim" | PersistentVolumeClaim::URL_PATH_SEGMENT, name)) => {
                     request.claims.insert(name.to_owned());
                 }
-                Some(("app" | "apps", name)) if self.targets.len() == 1 => {
-                    request.app = Some(name.to_owned())
-                }
+                Some(("app" | APPS, name)) if self.targets.len() == 1 => request.app = Some(name.to_owned()),
                 _ => {
                     anyhow::bail!("cannot restore {target}; name claims as pvc/NAME, or one App as app/NAME")
                 }

@@ -5,6 +5,7 @@ use api_typed::app::{App, AppSpec, Location, ObjectId, digest, refers_to, writte
 use api_typed::local_volume::DRIVER;
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret, Service, ServiceAccount};
+use k8s_openapi::api::networking::v1::NetworkPolicy;
 use oci::name::HOST;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
@@ -120,7 +121,7 @@ pub(super) fn add_app(
 
     spec.objects.retain_mut(|entry| {
         let id = ObjectId::of(entry);
-        let is_copied = COPIED_GROUPS.contains(&id.group.as_str()) || id.kind == "NetworkPolicy";
+        let is_copied = COPIED_GROUPS.contains(&id.group.as_str()) || id.kind == NetworkPolicy::KIND;
         let original = entry.clone();
         let change = if is_copied {
             isolate(entry)
