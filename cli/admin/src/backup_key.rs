@@ -6,6 +6,9 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use hostfile::{Access, AtomicFile, Durability};
 
+/// Environment variable in which a server passes the text of a recovery file to the command that it runs.
+pub const TARGET_VARIABLE: &str = "ORLOP_INTERNAL_BACKUP_TARGET";
+
 /// Returns the text of a key file, which has 64 hexadecimal digits.
 ///
 /// # Errors

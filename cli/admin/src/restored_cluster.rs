@@ -1,11 +1,16 @@
 //! `orlop node take-over`, and how commands recognize a test restore (ADR 072).
 
+mod description;
+mod mode;
+
 use api_admin::leader_records::{KEY, NAMESPACE};
 use api_admin::restored_cluster::{RECORD, RestoreMode, RestoredCluster, UNFINISHED};
 use k8s_openapi::api::core::v1::ConfigMap;
 use kubectl::client_config::{CliSession, GlobalArgs};
 use kubectl::error::{Error, Result, message};
 
+pub use self::description::Description;
+pub use self::mode::RestoreModeArgs;
 use crate::local_error;
 
 /// Returns the record of a restored cluster, with its ConfigMap.

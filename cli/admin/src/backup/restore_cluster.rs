@@ -5,14 +5,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use api_admin::leader_records::NAMESPACE;
-use api_admin::restored_cluster::{RestoreMode, UNFINISHED};
+use api_admin::restored_cluster::UNFINISHED;
 use backup::{Location, Target};
 use clap::Args;
 use client::Client;
 use client::params::DeleteOptions;
 use explain_types::Verdict;
 use explain_types::review::Question;
-use k8s_openapi::api::core::v1::ConfigMap;
+use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use kubectl::client_config::CliSession;
 use kubectl::error::{Error, Result, message};
 use kubectl::printers::print_line;
@@ -20,11 +20,12 @@ use kubectl::report;
 use tokio::time::Instant;
 
 use super::enable::EnableArgs;
+use super::on_server;
 use super::settings::{ACTIVE, StoredSettings};
 use super::source::read_recovery_file;
-use super::{Description, on_server};
 use crate::node::restored::{self, HostsArgs, Installed, Source};
-use crate::{local_error, restored_cluster, why};
+use crate::restored_cluster::{self, Description, RestoreModeArgs};
+use crate::{local_error, why};
 
 /// Kinds that must work. Routes are not among them, because they may wait for the DNS records.
 const WORKLOADS: [&str; 7] =
@@ -55,21 +56,6 @@ pub struct RestoreClusterArgs {
     hosts: HostsArgs,
 }
 
-/// Flags that say what a restored cluster may do.
-#[derive(Args, Clone, Debug)]
-pub struct RestoreModeArgs {
-    /// Take over the surviving nodes of the original, which must be lost. They never go back
-    #[arg(long, conflicts_with = "test")]
-    pub take_over_nodes: bool,
-    /// Make a copy that cannot affect the original: it takes over no nodes, sends no alerts, backups or ACME orders,
-    /// and suspends CronJobs and Jobs. Its pods cannot connect to anything outside the cluster
-    #[arg(long)]
-    test: bool,
-    /// Let the pods of a test connect to the outside, use hostNetwork, and mount NFS volumes
-    #[arg(long, requires = "test")]
-    allow_egress: bool,
-}
-
 /// Runs `orlop backup restore-cluster`.
 pub(super) async fn run(arguments: &RestoreClusterArgs) -> Result<()> {
     let mut target = read_recovery_file(&arguments.recovery_file).map_err(local_error)?;
@@ -92,7 +78,7 @@ pub(super) async fn run(arguments: &RestoreClusterArgs) -> Result<()> {
 
     report!("waiting until the applications are ready");
     let mut errors =
-        Vec::from_iter(wait_for_workloads(&session.client, arguments.hosts.deadline()).await.err());
+        Vec::from_iter(wait_for_workloads(&session.client, &backup, arguments.hosts.deadline()).await.err());
     let (_, settings) = StoredSettings::read(&session.client).await.map_err(local_error)?;
     if !arguments.mode.test && settings.is_some_and(|it| !it.is_disabled) {
         report!("creating the first backup of the restored cluster");
@@ -137,8 +123,15 @@ async fn restore_data(
     Ok(session.client.delete::<ConfigMap>(Some(NAMESPACE), UNFINISHED, &DeleteOptions::default()).await?)
 }
 
-/// Waits until `orlop why` has nothing to say against any workload.
-async fn wait_for_workloads(client: &Client, deadline: Instant) -> Result<()> {
+/// Waits until `orlop why` has nothing to say against any workload. Does not wait for a host that the cluster lacks.
+async fn wait_for_workloads(client: &Client, backup: &Description, deadline: Instant) -> Result<()> {
+    let mut missing = None;
+    for host in &backup.required_hosts {
+        if client.get_opt::<Node>(None, host).await?.is_none() {
+            missing = Some(host);
+        }
+    }
+
     let question = Question { with_summary: true, without_logs: true, ..Question::default() };
     loop {
         // The status of a workload follows the deletion of its pods with a delay.
@@ -149,6 +142,11 @@ async fn wait_for_workloads(client: &Client, deadline: Instant) -> Result<()> {
             findings.find(|it| it.verdict != Verdict::Notice && WORKLOADS.contains(&it.object.kind.as_str()));
 
         let Some(finding) = waiting else { return Ok(()) };
+        if let Some(host) = missing {
+            return message(format!(
+                "the data is restored, but pods need a host named {host}; add one or change their workloads, which `orlop why` names, and repeat the command"
+            ));
+        }
         if Instant::now() >= deadline {
             let object = &finding.object;
             return message(format!(
@@ -157,29 +155,5 @@ async fn wait_for_workloads(client: &Client, deadline: Instant) -> Result<()> {
                 object.arguments()
             ));
         }
-    }
-}
-
-// === impl RestoreModeArgs ===
-
-impl RestoreModeArgs {
-    /// Returns the mode that the flags select.
-    pub fn mode(&self) -> RestoreMode {
-        match (self.test, self.allow_egress) {
-            (true, true) => RestoreMode::TestWithEgress,
-            (true, false) => RestoreMode::Test,
-            (false, _) if self.take_over_nodes => RestoreMode::TakeOver,
-            (false, _) => RestoreMode::Separate,
-        }
-    }
-
-    /// Returns the flags, for another command.
-    pub(crate) fn flags(&self) -> Vec<String> {
-        let all = [
-            ("--take-over-nodes", self.take_over_nodes),
-            ("--test", self.test),
-            ("--allow-egress", self.allow_egress),
-        ];
-        all.into_iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag.to_owned()).collect()
     }
 }

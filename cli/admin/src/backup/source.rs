@@ -8,10 +8,8 @@ use clap::Args;
 use explain_types::shell::quote;
 
 use super::contents::{self, BackupContents};
-use crate::backup_key;
+use crate::backup_key::{self, TARGET_VARIABLE};
 
-/// Environment variable in which a server passes the text of a recovery file to the command that it runs.
-pub const TARGET_VARIABLE: &str = "ORLOP_INTERNAL_BACKUP_TARGET";
 /// Environment variable by which the server of a test restore makes the repository read-only for its commands.
 pub const READ_ONLY_VARIABLE: &str = "ORLOP_INTERNAL_BACKUP_READ_ONLY";
 

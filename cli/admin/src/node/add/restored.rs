@@ -16,7 +16,7 @@ use kubectl::report;
 use tokio::time::Instant;
 
 use super::{Addition, GET_CA, NodeAddArgs, existing_cluster, log_in};
-use crate::backup::{Description, RestoreModeArgs, TARGET_VARIABLE};
+use crate::backup_key::TARGET_VARIABLE;
 use crate::local_error;
 use crate::node::add_plan::{self, Plan, Request};
 use crate::node::cluster::{Cluster, ClusterArgs};
@@ -25,6 +25,7 @@ use crate::node::host::{EXECUTABLE, HostFacts, Role};
 use crate::node::probe::POLL_INTERVAL;
 use crate::node::ssh::SshArgs;
 use crate::node::{host_config, kubeconfig};
+use crate::restored_cluster::{Description, RestoreModeArgs};
 
 /// Default context of a test. Its hosts may have the names of the original's, whose context must stay.
 const TEST_CONTEXT: &str = "orlop-restore-test";
