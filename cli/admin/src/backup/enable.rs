@@ -371,11 +371,12 @@ mod tests {
     }
 
     #[test]
-    fn stored_credentials_stay() {
-        let mut present = target("sftp://127.0.0.1:1//a", "present");
+    fn credentials_stay_unless_new_ones_are_asked_for() {
+        let mut present = target("/a", "present");
         present.credentials.insert("ssh-key".to_owned(), "secret".to_owned());
 
         assert!(parse("").unwrap().target(Some(&present), None).unwrap() == present);
+        assert!(parse("--new-ssh-key").unwrap().target(Some(&present), None).unwrap().credentials.is_empty());
     }
 
     #[test]
