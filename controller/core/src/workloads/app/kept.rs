@@ -73,14 +73,28 @@ fn record_superseded(view: &View, status: &mut AppStatus, plan: &mut Plan) {
     }
 }
 
+/// Returns whether a workload is built in the cluster and depends on a database, perhaps through its migration. That is
+/// the application, also if a proxy has the route.
+fn is_own_client(workload: &Workload, all: &[Workload]) -> bool {
+    let is_own = |image: &&str| image.split('/').next() == Some(oci::name::HOST);
+    let dependencies =
+        |it: &Workload| Vec::from_iter(it.dependencies.iter().filter_map(|it| all.get(it.position)));
+    let leads_to_database =
+        |it: &Workload| it.is_database() || dependencies(it).into_iter().any(Workload::is_database);
+    workload.images().iter().any(is_own) && dependencies(workload).into_iter().any(leads_to_database)
+}
+
 /// Lets the services return that have failed the last revision, for this reason.
 pub(super) fn exclude_cause(app: &App, status: &mut AppStatus, reason: &str) {
-    let workloads = app.spec.unordered_workloads();
+    // Error ignored: a revision with invalid dependencies has not been applied.
+    let workloads = app.spec.workloads().unwrap_or_else(|_| app.spec.unordered_workloads());
+    let answers_requests = |it: &Workload| it.has_route || is_own_client(it, &workloads);
     let has_failed = |service: &str| {
         status.workloads.iter().any(|it| it.service == service && it.state == WorkloadState::Failed)
     };
-    let causes =
-        workloads.iter().filter(|it| has_failed(it.service) || it.has_route && reason == GATEWAY_ERRORS);
+    let causes = workloads
+        .iter()
+        .filter(|it| has_failed(it.service) || reason == GATEWAY_ERRORS && answers_requests(it));
 
     for cause in causes.collect::<Vec<_>>() {
         // The answers of a superseded revision were not observed to the end.
