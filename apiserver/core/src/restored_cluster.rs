@@ -104,6 +104,7 @@ fn apply(snapshot: &Snapshot, ops: Vec<Op>) -> Snapshot {
 
 /// Returns an ID that begins with the time. It is greater than that of `source`, also if the clock is wrong.
 fn new_id(source: Option<&RestoredCluster>, now: Timestamp, uid: &str) -> String {
+    // Error ignored: a source ID that does not begin with a time sets no lower bound.
     let earlier = source.and_then(|it| i64::from_str_radix(it.id.get(..ORDER_DIGITS)?, 16).ok());
     let order = now.as_second().max(earlier.map_or(0, |order| order + 1)).min(u32::MAX.into());
     format!("{order:0ORDER_DIGITS$x}{}", &uid[ORDER_DIGITS..])

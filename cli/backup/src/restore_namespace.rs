@@ -259,7 +259,7 @@ fn plan<'a>(
             continue;
         }
         let (outcome, reason) = object.compare(created.get(object)?.as_ref());
-        // Whoever asks only for data must not be advised to delete a claim.
+        // The usual reason advises deleting the object. A restore of only data leaves that out, because it keeps claims.
         let reason = if outcome == Outcome::Kept && !selection.is_whole { "it exists" } else { reason };
         report.set(object.subject(), outcome, reason);
         if object.is_claim() {

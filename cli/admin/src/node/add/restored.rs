@@ -51,7 +51,7 @@ pub struct HostsArgs {
     cluster: ClusterArgs,
 }
 
-/// What is restored.
+/// Backup to restore, with its repository and the mode of the restored cluster.
 pub struct Source<'a> {
     /// Repository, as the hosts see it.
     pub target: &'a Target,
