@@ -229,8 +229,14 @@ fn deletions(phases: &Phases, status: &AppStatus, plan: &mut Plan) -> (Vec<Plann
     // Objects that the revision no longer has are deleted only after the rollout, unless they must be replaced.
     let may_prune = Stage::of(status) != Stage::Progressing;
     let mut deletions = jobs::clean_up(view, status, &rollout.replaced, may_prune);
+
+    // Workloads stay for a running migration, and so do their Services: it may not have connected yet.
+    let has_workload =
+        |name: &str| removed.iter().any(|(id, _)| id.workload_kind().is_some() && id.name == name);
+    let may_serve_job =
+        |id: &ObjectId| id.workload_kind().is_some() || id.is("", "Service") && has_workload(&id.name);
     let mut is_unused = |id: &ObjectId| {
-        (rollout.protected.is_empty() || id.workload_kind().is_none())
+        (rollout.protected.is_empty() || !may_serve_job(id))
             && !phases.is_needed_in_rollback(id, status, plan)
     };
     let is_due = |(id, _): &&(ObjectId, _)| may_prune && is_unused(id) || rollout.replaced.contains(id);
