@@ -164,10 +164,13 @@ impl Programs {
         self.processes.iter().filter(move |(_, it)| it.is_endpoint && selected == Some(&it.program.service))
     }
 
-    /// Returns whether a migration hangs, or waits for a database that does.
+    /// Returns whether a migration hangs, or waits for a database that does. A process that is already stopping does
+    /// not count while another migration works: `--stop-jobs` would stop that one too.
     pub fn has_stuck_migration(&self) -> bool {
+        let is_migrating = self.processes.values().any(|it| matches!(it.state, State::Migrating(_)));
         let has = |role, state: State| {
-            self.processes.values().any(|it| it.program.role == role && it.state == state)
+            let mut relevant = self.processes.values().filter(|it| it.stops_at.is_none() || !is_migrating);
+            relevant.any(|it| it.program.role == role && it.state == state)
         };
         has(Role::Migration, State::Hanging)
             || has(Role::Migration, State::Connecting) && has(Role::Database, State::Hanging)
