@@ -171,7 +171,7 @@ fn finish_http1(response: &mut Response<Source>, body: RequestBody, must_close: 
 }
 
 /// Holds a request for a service that can be scaled to zero or whose pod is replaced, for at most `limit`. Returns the
-/// snapshot that has its endpoints; `None` for any other service.
+/// snapshot that has its endpoints; `None` if the request is not held.
 async fn hold(
     client: &Client,
     snapshot: &Snapshot,
@@ -180,11 +180,13 @@ async fn hold(
     exchange: &mut Exchange,
 ) -> Result<Option<Arc<Snapshot>>, Failure> {
     let state = &client.guard.state;
-    let earlier = std::mem::replace(&mut exchange.activity, state.gates.begin(snapshot, service));
-    let Some(activity) = &exchange.activity else { return Ok(None) };
+    let earlier = exchange.activity.take();
+    let was_held = earlier.is_some();
 
-    // Requests that were held for another service all arrive at once.
-    if earlier.is_some() {
+    // Requests that were held for another service all arrive at once. If this one has no hold, the earlier one paces them.
+    exchange.activity = state.gates.begin(snapshot, service).or(earlier);
+    let Some(activity) = &exchange.activity else { return Ok(None) };
+    if was_held {
         activity.begin_attempt();
     }
     state.snapshot_for(service, Some(activity), limit).await.map(Some)
