@@ -43,6 +43,8 @@ struct Comparison<'a> {
     /// Workloads that run, and those of `next`.
     old: Vec<Workload<'a>>,
     new: Vec<Workload<'a>>,
+    /// Workloads that a rollout has not created yet. Their predecessors can be gone, and have left them their files.
+    pending: Vec<Workload<'a>>,
 }
 
 /// Returns the plan for a change of the App `name`, without the steps for images. `app` is the App in the cluster.
@@ -72,8 +74,20 @@ pub fn plan(namespace: &str, name: &str, app: Option<&App>, current: &Current, c
     });
     let changed = rolling_out.iter().flat_map(|it| &it.workloads).filter(|it| it.earlier_restarts.is_none());
     let unconfirmed = changed.map(|workload| workload.service.as_str()).collect();
-    let comparison =
-        Comparison { namespace, current, runs, unconfirmed, running: &running, next: &next, old, new };
+    let intended = rolling_out.and(app).into_iter().flat_map(|app| app.spec.unordered_workloads());
+    let pending =
+        intended.filter(|it| it.kind != WorkloadKind::Job && running.entry(&it.id).is_none()).collect();
+    let comparison = Comparison {
+        namespace,
+        current,
+        runs,
+        unconfirmed,
+        running: &running,
+        next: &next,
+        old,
+        new,
+        pending,
+    };
 
     comparison.add_objects(&mut plan);
     comparison.add_running_jobs(&mut plan);

@@ -19,11 +19,14 @@ pub(super) fn add_losses(comparison: &Comparison, plan: &mut Plan) {
         })
     };
     let mut add = |object: Object, reason: String| plan.data_loss.push(Impact::new(&object, &reason));
+    let successor = |old: &Workload| comparison.new.iter().find(|new| new.service == old.service);
+    let is_missing = |it: &Location| matches!(it, Location::Claim(name) if comparison.is_missing(name));
 
-    for old in &comparison.old {
+    // A claim that is missing for a pending workload has not been created yet.
+    let pending = comparison.pending.iter().filter(|it| !it.locations.iter().any(is_missing));
+    for old in comparison.old.iter().chain(pending) {
         let service = old.service;
-        let new = comparison.new.iter().find(|new| new.service == service);
-        let mounts = new.map(|new| written_mounts(new.entry)).unwrap_or_default();
+        let mounts = successor(old).map(|new| written_mounts(new.entry)).unwrap_or_default();
 
         for (path, (location, part)) in written_mounts(old.entry) {
             let object = match &location {
@@ -31,8 +34,7 @@ pub(super) fn add_losses(comparison: &Comparison, plan: &mut Plan) {
                 Location::Host(_) | Location::Nfs(_) => comparison.object(&old.id),
             };
             // The claims of a StatefulSet are created with its pods.
-            let is_deleted = old.kind != WorkloadKind::StatefulSet
-                && matches!(&location, Location::Claim(name) if comparison.is_missing(name));
+            let is_deleted = old.kind != WorkloadKind::StatefulSet && is_missing(&location);
             match mounts.get(path) {
                 Some((next, its)) if *next == location && *its != part => {
                     add(object, format!("{service} gets another directory of {location} at {path}"));
@@ -54,8 +56,10 @@ pub(super) fn add_losses(comparison: &Comparison, plan: &mut Plan) {
                 _ => {}
             }
         }
+    }
 
-        for path in lost_directories(old, new) {
+    for old in &comparison.old {
+        for path in lost_directories(old, successor(old)) {
             add(
                 comparison.object(&old.id),
                 format!("the files in its anonymous volume {path} are deleted with its pods"),
