@@ -62,7 +62,12 @@ impl Ended<'_> {
         let must_serve = self.is_sound || self.is_rolled_back;
         // Only the user may stop a database under a migration, which the rollback of its rename would have to do.
         let needs_user = self.advises_stop_jobs && self.cluster.programs.has_stuck_migration();
-        let outage = self.client.outage.filter(|role| *role != Role::Database || !needs_user);
+        // A web service that starts while its database is gone does not get ready either.
+        let mut deleted =
+            self.plans.iter().flat_map(|plan| &plan.steps).filter(|it| it.action == Action::Delete);
+        let is_database_deleted = deleted.any(|it| Role::of(&it.object.name) == Some(Role::Database));
+        let is_excused = |role: &Role| needs_user && (*role == Role::Database || is_database_deleted);
+        let outage = self.client.outage.filter(|role| !is_excused(role));
         if let Some(role) = outage.filter(|_| self.client.was_served && must_serve) {
             violations.push(Promise::Uptime.violated(format!("{role} stays down after the rollout")));
         }
