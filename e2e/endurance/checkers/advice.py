@@ -1,8 +1,8 @@
 """Advice: a command in a message works as printed. Steps that follow advice also check that it helps."""
 import re
 
-# A command in backquotes, or at the end of a line that has nothing else but a label.
-COMMAND = re.compile(r'`((?:sudo )?orlop [^`]+)`|^\s*(?:\w+: )?((?:sudo )?orlop .+)$', re.M)
+# A command in backquotes, or at the end of a line that has nothing else but a label. `Cluster: orlop (URL)` names a context.
+COMMAND = re.compile(r'`((?:sudo )?orlop [^`]+)`|^\s*(?:\w+: )?((?:sudo )?orlop [^(].*)$', re.M)
 # Words that the reader has to replace, such as NODE or <name>.
 PLACEHOLDER = re.compile(r'(?<![\w"/.-])[A-Z]{2,}(?![\w"])|<\w+>|…|\.\.\.')
 # These commands change nothing, so they are run whenever a message advises them.
