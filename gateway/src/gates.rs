@@ -203,11 +203,10 @@ impl Activity {
         self.is_repeated.send_replace(true)
     }
 
-    /// Returns the delay before the next attempt, if the program of the pod may not listen yet.
+    /// Returns the delay before the next attempt, if the pod has not accepted the connection. Its program may not listen
+    /// yet, or be busy with the other held requests.
     pub(crate) fn retry_delay(&self, outcome: Outcome) -> Option<Duration> {
-        let may_be_starting =
-            self.gate.is_some() || self.hold.as_ref().is_some_and(|hold| Instant::now() < hold.until());
-        connect_delay(self.started.elapsed()).filter(|_| may_be_starting && outcome == Outcome::NotProcessed)
+        connect_delay(self.started.elapsed()).filter(|_| outcome == Outcome::NotProcessed)
     }
 }
 

@@ -69,6 +69,7 @@ fn main() -> ExitCode {
         idle::request_is_held_no_longer_than_the_timeout_of_its_route,
         idle::release_probes_start_a_pod_and_do_not_fail_at_zero,
         replacement::held_requests_reach_the_next_pod_once,
+        replacement::held_request_waits_for_a_pod_that_accepts_it_late,
         replacement::held_request_follows_a_renamed_service,
         replacement::held_requests_are_paced_for_a_renamed_service_that_is_already_running,
         replacement::held_request_fails_when_no_pod_is_expected_any_more,

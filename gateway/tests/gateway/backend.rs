@@ -33,7 +33,10 @@ impl Backend {
     }
 
     pub async fn with_tls(tls: Option<TlsAcceptor>) -> Backend {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        Backend::on(TcpListener::bind("127.0.0.1:0").await.unwrap(), tls)
+    }
+
+    pub fn on(listener: TcpListener, tls: Option<TlsAcceptor>) -> Backend {
         let address = listener.local_addr().unwrap();
         let log = Log::default();
         let shared = log.clone();

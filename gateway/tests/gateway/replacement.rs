@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use gateway_core::model::{Config, Protocol, Service};
+use tokio::net::TcpSocket;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
@@ -34,6 +35,18 @@ pub async fn held_requests_reach_the_next_pod_once() {
         assert_eq!(request.await.unwrap().0, 200);
     }
     assert_eq!(backend.requests().len(), 20);
+}
+
+pub async fn held_request_waits_for_a_pod_that_accepts_it_late() {
+    let (gateway, mut requests) = held_requests(1, "/order").await;
+    let pod = TcpSocket::new_v4().unwrap();
+    pod.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    gateway.configure(http_config(route("web"), &[pod.local_addr().unwrap()]));
+
+    // New requests are held only in the first ten seconds of the pod.
+    sleep(Duration::from_secs(11)).await;
+    let _backend = Backend::on(pod.listen(8).unwrap(), None);
+    assert_eq!(requests.remove(0).await.unwrap().0, 200);
 }
 
 pub async fn held_request_follows_a_renamed_service() {
