@@ -135,11 +135,8 @@ impl NodeGateway {
         let (failures, current_failures) = watch::channel(None);
         let report = |error: ListenError| {
             for source in sources.borrow().get(&error.address).into_iter().flatten() {
-                events.record(proxy::warning_event(
-                    source,
-                    "FailedListen",
-                    format!("node {node_name} {error}"),
-                ));
+                let message = format!("node {node_name} {error}");
+                events.record(proxy::warning_event(source, "FailedListen", message));
             }
         };
         let (configured, revisions) = watch::channel(*synced_revision.borrow());

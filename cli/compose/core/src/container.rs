@@ -40,10 +40,8 @@ pub(crate) fn add(
     let is_alone = workload.members.len() == 1 && service.pre_start.is_empty();
     for (index, hook) in service.pre_start.iter().enumerate() {
         if !hook.per_replica && service.replicas() > 1 {
-            cx.warn(
-                &key.at("pre_start").at(index),
-                "runs in each replica; for a single run, use a service and depends_on",
-            );
+            let message = "runs in each replica; for a single run, use a service and depends_on";
+            cx.warn(&key.at("pre_start").at(index), message);
         }
         let mut mounts = mounts.clone();
         let mut image = member.image.clone();

@@ -88,10 +88,8 @@ fn pull_policy(cx: &mut Context<'_>, service: &Service) -> PullPolicy {
         _ => return PullPolicy::Missing,
     };
     parse_compose_duration(period).map(PullPolicy::After).unwrap_or_else(|| {
-        cx.refuse(
-            &Key::of(service).at(name),
-            format!("{period:?} is not a period; write it like 12h or 1w3d"),
-        );
+        let message = format!("{period:?} is not a period; write it like 12h or 1w3d");
+        cx.refuse(&Key::of(service).at(name), message);
         PullPolicy::Missing
     })
 }
@@ -104,10 +102,8 @@ fn add_build(cx: &mut Context<'_>, service: &Service, depth: usize) {
         return;
     }
     if depth > cx.project.services.len() {
-        cx.refuse(
-            &key.at("additional_contexts"),
-            "builds use each other's images; remove one of the contexts",
-        );
+        let message = "builds use each other's images; remove one of the contexts";
+        cx.refuse(&key.at("additional_contexts"), message);
         return;
     }
     match build.network.as_deref() {
@@ -172,10 +168,8 @@ fn build_platform(cx: &mut Context<'_>, build: &compose_model::Build, key: &Key<
         return Some(platform.clone());
     }
     if !build.platforms.is_empty() {
-        cx.warn(
-            &key.at("platforms"),
-            "only the platform of most nodes is built; choose another with platform",
-        );
+        let message = "only the platform of most nodes is built; choose another with platform";
+        cx.warn(&key.at("platforms"), message);
     }
     None
 }

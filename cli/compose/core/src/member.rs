@@ -58,10 +58,8 @@ pub(crate) fn members<'a>(
         if member.hosts.is_empty() {
             member.http_port = None;
             if member.idle.take().is_some() {
-                cx.refuse(
-                    &key.at("idle"),
-                    "only requests at the gateway start a service; add x-orlop.host or --host",
-                );
+                let message = "only requests at the gateway start a service; add x-orlop.host or --host";
+                cx.refuse(&key.at("idle"), message);
             }
             member.ports.unpublished.iter().for_each(|(key, reason)| cx.warn(key, reason));
         } else {
@@ -136,10 +134,8 @@ fn http_port(cx: &mut Context<'_>, member: &Member<'_>, extension: &Key<'_>) -> 
             format!("one of the ports {found:?} must get the requests; {remedy}"),
         ),
         None if member.image.config.is_some() => {
-            cx.refuse(
-                &extension.at("port"),
-                format!("neither the service nor its image has a port; {remedy}"),
-            );
+            let message = format!("neither the service nor its image has a port; {remedy}");
+            cx.refuse(&extension.at("port"), message);
         }
         None => cx.warn(
             &extension.at("port"),

@@ -177,11 +177,9 @@ fn add_own(cx: &mut Context<'_>, storage: &Storage<'_>, service: &Service, mount
         let key = Key::of(service).at("volumes").at(index);
         let path = normalized(&mount.target);
         if is_engine_socket(mount) {
-            cx.refuse(
-                &key,
-                "the cluster has no Docker socket; remove the mount, or the service if it needs Docker. For routing, \
-                 use x-orlop.host",
-            );
+            let message = "the cluster has no Docker socket; remove the mount, or the service if it needs Docker. For routing, \
+                 use x-orlop.host";
+            cx.refuse(&key, message);
         } else if !mount.target.starts_with('/') || path == "/" {
             cx.refuse(&key, "the path in the container must be absolute, and not /; correct it");
         } else if let Some(mut mounted) = mounted(cx, storage, service, mount, &key) {
@@ -271,10 +269,8 @@ fn from_source(service: &Service, mount: &Mount, name: &str, source: &Source) ->
 
 fn host_path(cx: &mut Context<'_>, mount: &Mount, source: &str, key: &Key<'_>) -> Mounted {
     if !source.starts_with('/') {
-        cx.refuse(
-            key,
-            "an absolute path is one of a Linux node; write a path that is relative to the project",
-        );
+        let message = "an absolute path is one of a Linux node; write a path that is relative to the project";
+        cx.refuse(key, message);
     }
     let propagation = match mount.bind.propagation.as_deref() {
         Some("shared" | "rshared") => Some("Bidirectional"),
@@ -283,10 +279,8 @@ fn host_path(cx: &mut Context<'_>, mount: &Mount, source: &str, key: &Key<'_>) -
     };
     let recursive = mount.bind.recursive.as_deref();
     if recursive == Some("disabled") {
-        cx.refuse(
-            &key.at("bind").at("recursive"),
-            "the mounts below a path are always included; remove the key",
-        );
+        let message = "the mounts below a path are always included; remove the key";
+        cx.refuse(&key.at("bind").at("recursive"), message);
     }
     if mount.bind.create_host_path == Some(false) {
         cx.warn(&key.at("bind").at("create_host_path"), "is ignored: the node creates a missing directory");

@@ -189,10 +189,8 @@ fn add_sysctls(cx: &mut Context<'_>, service: &Service, on_host: bool, template:
         if safe_sysctl_path(name, on_host).is_some() {
             template.push(&["securityContext", "sysctls"], json!({"name": name, "value": value}));
         } else {
-            cx.refuse(
-                &Key::of(service).at("sysctls").at(name),
-                "pods may not set this sysctl; remove it, or set it in a pre_start step with privileged: true",
-            );
+            let message = "pods may not set this sysctl; remove it, or set it in a pre_start step with privileged: true";
+            cx.refuse(&Key::of(service).at("sysctls").at(name), message);
         }
     }
 }

@@ -224,10 +224,8 @@ fn add_workload<'a>(cx: &mut Context<'a>, workload: &Workload<'_, 'a>, template:
 /// Returns the `spec` of a StatefulSet, without its pod template.
 fn stateful_set(cx: &mut Context<'_>, workload: &Workload<'_, '_>, template: &Template) -> Value {
     if workload.update_order() == Some("start-first") {
-        cx.warn(
-            &workload.key().at("deploy").at("update_config").at("order"),
-            "is ignored: each replica stops before its successor gets its anonymous volumes, while the others serve",
-        );
+        let message = "is ignored: each replica stops before its successor gets its anonymous volumes, while the others serve";
+        cx.warn(&workload.key().at("deploy").at("update_config").at("order"), message);
     }
     let parallelism = update_config(workload).and_then(|config| config.parallelism);
     json!({
@@ -302,10 +300,8 @@ fn strategy(cx: &mut Context<'_>, workload: &Workload<'_, '_>, template: &Templa
     // A rolling update starts the new pod while the old one is still stopping.
     if !starts_first && template.is_exclusive && workload.kind == Kind::Deployment {
         if config.parallelism.is_some_and(|count| count > 0) && workload.main.service.replicas() > 1 {
-            cx.warn(
-                &key.at("parallelism"),
-                "is ignored: all pods are stopped first; or set order: start-first",
-            );
+            let message = "is ignored: all pods are stopped first; or set order: start-first";
+            cx.warn(&key.at("parallelism"), message);
         }
         return json!({"type": "Recreate"});
     }

@@ -140,10 +140,8 @@ fn aliases<'a>(
         owner == main
     });
     if names.len() > MAX_ALIASES {
-        cx.refuse(
-            &key,
-            format!("has {} further names; remove aliases until it has {MAX_ALIASES}", names.len()),
-        );
+        let message = format!("has {} further names; remove aliases until it has {MAX_ALIASES}", names.len());
+        cx.refuse(&key, message);
     }
     names.into_iter().collect()
 }

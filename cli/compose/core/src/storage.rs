@@ -116,10 +116,8 @@ fn named_volume<'a>(cx: &mut Context<'a>, name: &str, volume: &'a Volume) -> Sou
     let key = Key::new(&volume.source, format!("volumes.{name}"));
     let extension = extension::of_volume(cx, &key);
     if volume.driver.as_deref().is_some_and(|driver| driver != "local") {
-        cx.refuse(
-            &key.at("driver"),
-            "there are no volume drivers; remove the key, and set x-orlop.storageClass",
-        );
+        let message = "there are no volume drivers; remove the key, and set x-orlop.storageClass";
+        cx.refuse(&key.at("driver"), message);
     }
     if (volume.external || !volume.driver_opts.is_empty()) && key.at(EXTENSION).is_set() {
         cx.warn(&key.at(EXTENSION), "is ignored with external or driver_opts");
@@ -198,30 +196,24 @@ fn mounted_volume(cx: &mut Context<'_>, name: &str, volume: &Volume, key: &Key<'
             let uses =
                 |mount: &Mount| mount.kind == MountKind::Volume && mount.source.as_deref() == Some(name);
             if cx.project.services.values().filter(|it| it.volumes.iter().any(uses)).count() > 1 {
-                cx.refuse(
-                    key,
-                    "services cannot share a volume in memory; remove the key to get one on a disk",
-                );
+                let message = "services cannot share a volume in memory; remove the key to get one on a disk";
+                cx.refuse(key, message);
             }
             let size = options.get("size").and_then(|size| parse_bytes(size));
             options.retain(|name, _| *name != "size" || size.is_none());
             in_memory(size)
         }
         _ => {
-            cx.refuse(
-                key,
-                "must have the type tmpfs, or nfs with a device such as :/export; remove the key, mount a path of \
-                 the node, or create a claim and use external",
-            );
+            let message = "must have the type tmpfs, or nfs with a device such as :/export; remove the key, mount a path of \
+                 the node, or create a claim and use external";
+            cx.refuse(key, message);
             return in_memory(None);
         }
     };
     if !options.is_empty() {
         let names = options.into_keys().collect::<Vec<_>>().join(", ");
-        cx.warn(
-            &key.at("o"),
-            format!("these options are ignored: {names}; a PersistentVolume can have mountOptions"),
-        );
+        let message = format!("these options are ignored: {names}; a PersistentVolume can have mountOptions");
+        cx.warn(&key.at("o"), message);
     }
     source
 }
@@ -290,22 +282,18 @@ fn relative_path<'a>(cx: &mut Context<'a>, uses: &Uses<'a>) -> Source {
     let local = inputs.paths.get(uses.path);
     let packed = |cx: &mut Context<'_>, image: &Option<String>| {
         if image.is_none() && cx.options.plain {
-            cx.warn(
-                &key,
-                format!("{name} is not included; push an image {unpacked} that has only its files"),
-            );
+            let message = format!("{name} is not included; push an image {unpacked} that has only its files");
+            cx.warn(&key, message);
         }
         image.clone().unwrap_or_else(|| unpacked.clone())
     };
     match local {
         Some(LocalPath::File(image)) => {
             for key in writers {
-                cx.warn(
-                    key,
-                    format!(
-                        "the file {name} is mounted read-only; add :ro, or mount a directory to write to it"
-                    ),
+                let message = format!(
+                    "the file {name} is mounted read-only; add :ro, or mount a directory to write to it"
                 );
+                cx.warn(key, message);
             }
             match inputs.files.get(uses.path).filter(|_| image.is_none()) {
                 Some(Ok(content)) => {
@@ -326,12 +314,10 @@ fn relative_path<'a>(cx: &mut Context<'a>, uses: &Uses<'a>) -> Source {
         Some(LocalPath::Directory(image)) if is_data => {
             if uses.policy.is_none() {
                 let choice = uses.choice();
-                cx.warn(
-                    &key,
-                    format!(
-                        "{name} is copied into a claim once, and a later change of it is refused; {choice}"
-                    ),
+                let message = format!(
+                    "{name} is copied into a claim once, and a later change of it is refused; {choice}"
                 );
+                cx.warn(&key, message);
             }
             let reference = packed(cx, image);
             data(cx, uses, claim, image.as_deref(), Some(reference))
@@ -375,10 +361,8 @@ fn data<'a>(
         Some(first) if current.is_some_and(|current| digest(current) != digest(first)) => {
             let name = &uses.name;
             let choice = uses.choice();
-            cx.refuse(
-                &uses.key(),
-                format!("{name} has changed since it was copied into the claim {claim}; {choice}"),
-            );
+            let message = format!("{name} has changed since it was copied into the claim {claim}; {choice}");
+            cx.refuse(&uses.key(), message);
             image
         }
         _ => image,

@@ -69,10 +69,8 @@ pub(crate) fn run(project: &Project, options: &Options, inputs: &Inputs) -> Outc
     let mut context = Context::new(project, options, inputs);
     let cx = &mut context;
     if project.services.is_empty() {
-        cx.refuse(
-            &Key::new(&project.source, ""),
-            "the project has no active service; add one, or use --profile",
-        );
+        let message = "the project has no active service; add one, or use --profile";
+        cx.refuse(&Key::new(&project.source, ""), message);
     }
     keys::check(cx);
     let extension = extension::of_project(cx);

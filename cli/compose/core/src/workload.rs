@@ -107,10 +107,8 @@ fn owner<'a>(cx: &mut Context<'a>, service: &'a Service) -> &'a str {
     let chain = std::iter::successors(Some(service), |it| services.get(joined_service(it)?));
     let main = chain.take(services.len()).find(|it| joined_service(it).is_none());
     if main.is_none() {
-        cx.refuse(
-            &Key::of(service).at("network_mode"),
-            "names no active service with a network; name another one",
-        );
+        let message = "names no active service with a network; name another one";
+        cx.refuse(&Key::of(service).at("network_mode"), message);
     }
     &main.unwrap_or(service).name
 }
@@ -119,15 +117,11 @@ fn owner<'a>(cx: &mut Context<'a>, service: &'a Service) -> &'a str {
 fn check_joining(cx: &mut Context<'_>, service: &Service) {
     let key = Key::of(service);
     if is_awaited(cx, service) {
-        cx.refuse(
-            &key.at("network_mode"),
-            "a service that must complete needs a pod of its own; remove the key",
-        );
+        let message = "a service that must complete needs a pod of its own; remove the key";
+        cx.refuse(&key.at("network_mode"), message);
     } else if restart(cx, service) != Restart::Always {
-        cx.warn(
-            &key.at("restart"),
-            "the container is always restarted, because it shares the pod of another service",
-        );
+        let message = "the container is always restarted, because it shares the pod of another service";
+        cx.warn(&key.at("restart"), message);
     }
     let deploy = ["endpoint_mode", "labels", "mode", "replicas", "update_config"]
         .map(|name| key.at("deploy").at(name));
@@ -194,10 +188,8 @@ fn kind(cx: &mut Context<'_>, member: &Member<'_>, is_shared: bool) -> Kind {
         cx.refuse(&key, "must complete, so it can neither have a host nor share its network; use another service for that");
     }
     if is_job && key.at("deploy").at("update_config").is_set() {
-        cx.warn(
-            &key.at("deploy").at("update_config"),
-            "does not apply to a Job; for a server, set restart: always",
-        );
+        let message = "does not apply to a Job; for a server, set restart: always";
+        cx.warn(&key.at("deploy").at("update_config"), message);
     }
     let restart_key =
         [key.at("deploy").at("restart_policy"), key.at("restart")].into_iter().find(Key::is_set);

@@ -60,10 +60,8 @@ pub(crate) fn check_definitions(root: &mut Node) -> Result<()> {
     for (name, volume) in entries(root, "volumes").filter(|(_, volume)| volume.is_true("external")) {
         let is_allowed = |key: &str| matches!(key, "name" | "external") || key.starts_with("x-");
         if let Some((key, node)) = volume.entries().find(|(key, _)| !is_allowed(key)) {
-            return Err(Diagnostic::at(
-                node,
-                format!("volumes.{name}: an external volume cannot have `{key}`; remove it"),
-            ));
+            let message = format!("volumes.{name}: an external volume cannot have `{key}`; remove it");
+            return Err(Diagnostic::at(node, message));
         }
     }
     for (section, keys) in
@@ -80,10 +78,8 @@ pub(crate) fn check_definitions(root: &mut Node) -> Result<()> {
     for pattern in DEVICE_REQUESTS {
         for request in root.select(&format!("services.*.{pattern}")) {
             if request.get("count").is_some() && request.get("device_ids").is_some() {
-                return Err(Diagnostic::at(
-                    request,
-                    "`count` and `device_ids` exclude each other; remove one",
-                ));
+                let message = "`count` and `device_ids` exclude each other; remove one";
+                return Err(Diagnostic::at(request, message));
             }
         }
     }
@@ -125,10 +121,8 @@ fn check_references(root: &Node, service: &Node, disabled: &BTreeSet<String>) ->
                 .ok_or_else(|| undefined("services", "service", name, dependency))?;
         } else if dependency.is_true("required") {
             let remedy = "activate one of its profiles with --profile, or set `required: false`";
-            return Err(Diagnostic::at(
-                dependency,
-                format!("depends on {name:?}, which is not active; {remedy}"),
-            ));
+            let message = format!("depends on {name:?}, which is not active; {remedy}");
+            return Err(Diagnostic::at(dependency, message));
         }
     }
     Ok(())
@@ -148,10 +142,8 @@ fn check_build(root: &Node, service: &Node) -> Result<()> {
         if let Some(name) = context.as_str().and_then(|text| text.strip_prefix("service:"))
             && root.find(&["services", name, "build"]).is_none()
         {
-            return Err(Diagnostic::at(
-                context,
-                format!("{name:?} is not an active service with `build`; name one"),
-            ));
+            let message = format!("{name:?} is not an active service with `build`; name one");
+            return Err(Diagnostic::at(context, message));
         }
     }
     match (service.get("platform"), items(build, &["platforms"])) {
@@ -184,10 +176,8 @@ fn check_keys(service: &Node) -> Result<()> {
             && service.find(&path[..path.len() - 1]).is_some()
             && service.find(path) != Some(node)
         {
-            return Err(Diagnostic::at(
-                node,
-                format!("`{key}` differs from `{}`; set only that", path.join(".")),
-            ));
+            let message = format!("`{key}` differs from `{}`; set only that", path.join("."));
+            return Err(Diagnostic::at(node, message));
         }
     }
     let replicas = service.get("scale").or(service.find(&["deploy", "replicas"]));
@@ -198,10 +188,8 @@ fn check_keys(service: &Node) -> Result<()> {
     }
     for watch in items(service, &["develop", "watch"]) {
         if watch.get("target").is_none() && watch.text("action").starts_with("sync") {
-            return Err(Diagnostic::at(
-                watch,
-                "an item of `develop.watch` that syncs needs a `target`; add it",
-            ));
+            let message = "an item of `develop.watch` that syncs needs a `target`; add it";
+            return Err(Diagnostic::at(watch, message));
         }
     }
     Ok(())
@@ -213,10 +201,8 @@ fn check_mounts(service: &Node) -> Result<()> {
     let mut targets = BTreeMap::new();
     for (target, node) in tmpfs.chain(items(service, &["volumes"]).iter().map(|it| (it.text("target"), it))) {
         if let Some(other) = targets.insert(target, &node.location) {
-            return Err(Diagnostic::at(
-                node,
-                format!("{target} is already mounted at {other}; remove one mount"),
-            ));
+            let message = format!("{target} is already mounted at {other}; remove one mount");
+            return Err(Diagnostic::at(node, message));
         }
     }
     Ok(())

@@ -82,10 +82,8 @@ impl<'a> Context<'a> {
     pub fn read(&mut self, path: &Path, named_at: &Location) -> Result<Arc<str>> {
         self.read_optional(path, named_at)?.ok_or_else(|| {
             let file = self.location(path);
-            Diagnostic::new(
-                named_at,
-                format!("cannot read {file}: no such file; create it, or correct the path"),
-            )
+            let message = format!("cannot read {file}: no such file; create it, or correct the path");
+            Diagnostic::new(named_at, message)
         })
     }
 

@@ -123,10 +123,8 @@ impl Discovered {
             }
         };
         Some(normalize(&name)).filter(|name| !name.is_empty()).ok_or_else(|| {
-            Diagnostic::new(
-                &location,
-                format!("cannot make a project name from {name:?}; set one with --project-name"),
-            )
+            let message = format!("cannot make a project name from {name:?}; set one with --project-name");
+            Diagnostic::new(&location, message)
         })
     }
 }

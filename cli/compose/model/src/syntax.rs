@@ -111,10 +111,8 @@ pub(crate) fn dependencies(_: &mut Origin<'_, '_>, node: &mut Node) -> Result<()
 pub(crate) fn command(origin: &mut Origin<'_, '_>, node: &mut Node) -> Result<()> {
     let Some(text) = node.as_str() else { return Ok(()) };
     let (words, operator) = split_until_operator(text).ok_or_else(|| {
-        Diagnostic::at(
-            node,
-            "a quote is not closed, or a parenthesis is not in quotes; correct it, or use a list",
-        )
+        let message = "a quote is not closed, or a parenthesis is not in quotes; correct it, or use a list";
+        Diagnostic::at(node, message)
     })?;
     if let Some(operator) = operator {
         let remedy = "for a shell, write sh -c '…'";
@@ -263,10 +261,8 @@ pub(crate) fn build_context(origin: &mut Origin<'_, '_>, node: &mut Node) -> Res
 /// Like [`path`], for a Compose file.
 pub(crate) fn compose_file(origin: &mut Origin<'_, '_>, node: &mut Node) -> Result<()> {
     if node.as_str().is_some_and(is_remote) {
-        return Err(Diagnostic::at(
-            node,
-            "remote Compose files are not supported; download the file, and use its path",
-        ));
+        let message = "remote Compose files are not supported; download the file, and use its path";
+        return Err(Diagnostic::at(node, message));
     }
     path(origin, node)
 }

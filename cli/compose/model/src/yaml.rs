@@ -47,10 +47,8 @@ pub(crate) fn read(cx: &mut Context<'_>, path: &Path, named_at: &Location) -> Re
         }
         let Parsed { node, resets, .. } = reader.value(event, location, 0)?;
         if node.as_map().is_none() {
-            return Err(Diagnostic::at(
-                &node,
-                "the top level must be a mapping, with a key such as `services`",
-            ));
+            let message = "the top level must be a mapping, with a key such as `services`";
+            return Err(Diagnostic::at(&node, message));
         }
         documents.push(Document { root: node, resets });
     }
@@ -171,10 +169,8 @@ fn add_missing(entries: &mut Map, merged: Node) -> Result<()> {
     let sources = if let Value::List(items) = merged.value { items } else { vec![merged] };
     for source in sources {
         let Value::Map(source) = source.value else {
-            return Err(Diagnostic::new(
-                &location,
-                "the value of `<<` must be a mapping or a list of mappings",
-            ));
+            let message = "the value of `<<` must be a mapping or a list of mappings";
+            return Err(Diagnostic::new(&location, message));
         };
         for (key, node) in source {
             entries.entry(key).or_insert(node);

@@ -31,24 +31,16 @@ pub fn explain(cx: &Context<'_>, app: &App) -> ExplainResult {
             main = main.because(causes);
         } else if !causes.is_empty() {
             // The objects are those of the earlier revision again, so their state does not explain the failure.
-            findings.push(effect(
-                "NotReady",
-                id.clone(),
-                format!("is not ready in revision {target}"),
-                causes,
-            ));
+            let message = format!("is not ready in revision {target}");
+            findings.push(effect("NotReady", id.clone(), message, causes));
         }
         if let Some(last) = status.revisions.last() {
             failed_revision::add_of_app(cx, status, last, &mut main);
         }
     } else if !causes.is_empty() {
         if main.reason == SUCCEEDED || main.reason == "NotReady" {
-            main = effect(
-                "NotReady",
-                id.clone(),
-                format!("has revision {target}, but not all of it works"),
-                causes,
-            );
+            let message = format!("has revision {target}, but not all of it works");
+            main = effect("NotReady", id.clone(), message, causes);
         } else {
             main.verdict = main.verdict.max(Verdict::of(&causes));
             main = main.because(causes);
@@ -100,16 +92,13 @@ fn unused_claims(cx: &Context<'_>, app: &App) -> Vec<Finding> {
     let notices = unused.map(|claim| {
         let id = ObjectId::of::<PersistentVolumeClaim>(claim);
         let delete = Fix::guess("if the data is not needed, delete it").write(Write::delete(id.clone()));
-        Finding::notice(
-            "ClaimUnused",
-            id,
-            "has data of an earlier revision, but no service mounts it any more",
-        )
-        .field("metadata.name")
-        .fix(Fix::guess(
-            "if the volume was renamed, give it its previous name: the new one has started empty",
-        ))
-        .fix(delete.risk(Risk::DeletesData))
+        let message = "has data of an earlier revision, but no service mounts it any more";
+        Finding::notice("ClaimUnused", id, message)
+            .field("metadata.name")
+            .fix(Fix::guess(
+                "if the volume was renamed, give it its previous name: the new one has started empty",
+            ))
+            .fix(delete.risk(Risk::DeletesData))
     });
     notices.collect()
 }
@@ -148,18 +137,12 @@ pub(super) fn service_without_pods(cx: &Context<'_>, service: &Service) -> Optio
     let label = service.label(SERVICE_LABEL);
     match status.state_without_pods(label) {
         Some(WorkloadState::Completed) => {
-            return Some(Finding::healthy(
-                "JobCompleted",
-                id,
-                "has no endpoints, because its Job has completed",
-            ));
+            let message = "has no endpoints, because its Job has completed";
+            return Some(Finding::healthy("JobCompleted", id, message));
         }
         Some(_) => {
-            return Some(Finding::starting(
-                "NoEndpoints",
-                id,
-                "has no endpoints until its App starts its workload",
-            ));
+            let message = "has no endpoints until its App starts its workload";
+            return Some(Finding::starting("NoEndpoints", id, message));
         }
         None => {}
     }

@@ -36,11 +36,8 @@ pub fn explain(cx: &Context<'_>, autoscaler: &HorizontalPodAutoscaler) -> Explai
     }
     let reason = failure.and_then(|failure| failure.reason.as_deref()).unwrap_or_default();
     if reason == "ScalingDisabled" {
-        return Ok(vec![Finding::notice(
-            "Disabled",
-            id,
-            format!("does nothing while {target_id} has 0 replicas"),
-        )]);
+        let message = format!("does nothing while {target_id} has 0 replicas");
+        return Ok(vec![Finding::notice("Disabled", id, message)]);
     }
     let selector = LabelSelector::from_object(&target["spec"]["selector"]).ok();
     let selector =

@@ -89,12 +89,8 @@ fn check(cx: &Context<'_>, backend: &Backend<'_>) -> Result<Option<Finding>, Unr
         causes.extend(flow::check(cx, &connection)?);
     }
     if !causes.is_empty() {
-        return Ok(Some(effect(
-            "BackendFails",
-            owner.clone(),
-            format!("cannot send requests to {id}"),
-            causes,
-        )));
+        let message = format!("cannot send requests to {id}");
+        return Ok(Some(effect("BackendFails", owner.clone(), message, causes)));
     }
 
     // A setting that fails requests says more than their number, and that says more than one error without a cause.

@@ -89,11 +89,8 @@ pub fn explain(cx: &Context<'_>, from: &ObjectId, to: &Destination) -> ExplainRe
     } else if !causes.is_empty() {
         effect("ConnectionFails", from.clone(), format!("cannot reach {to}"), causes)
     } else if traffic.is_observed {
-        Finding::healthy(
-            "Reachable",
-            from.clone(),
-            format!("can reach {to}{way}: no policy drops the connection, and the port is open"),
-        )
+        let message = format!("can reach {to}{way}: no policy drops the connection, and the port is open");
+        Finding::healthy("Reachable", from.clone(), message)
     } else {
         let message = format!(
             "has a way to {to}{way} that no policy blocks, but whether the port is open is not known"

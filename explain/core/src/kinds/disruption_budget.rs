@@ -36,11 +36,8 @@ pub fn explain(cx: &Context<'_>, budget: &PodDisruptionBudget) -> ExplainResult 
         return Ok(vec![Finding::broken("SyncFailed", id, message)]);
     }
     if status.observed_generation < budget.metadata.generation {
-        return Ok(vec![Finding::starting(
-            "NotObserved",
-            id,
-            "allows no eviction until its pods are counted",
-        )]);
+        let message = "allows no eviction until its pods are counted";
+        return Ok(vec![Finding::starting("NotObserved", id, message)]);
     }
 
     let healthy = status.current_healthy.unwrap_or(0);
@@ -48,11 +45,8 @@ pub fn explain(cx: &Context<'_>, budget: &PodDisruptionBudget) -> ExplainResult 
     let counts =
         format!("it has {} and requires {desired}", workload::counted(workload::count(healthy), "ready pod"));
     let allows = status.disruptions_allowed.filter(|allowed| *allowed > 0).map(|allowed| {
-        vec![Finding::healthy(
-            "AllowsDisruption",
-            id.clone(),
-            format!("allows {}: {counts}", workload::counted(workload::count(allowed), "eviction")),
-        )]
+        let message = format!("allows {}: {counts}", workload::counted(workload::count(allowed), "eviction"));
+        vec![Finding::healthy("AllowsDisruption", id.clone(), message)]
     });
 
     let rivals = may_overlap(cx, budget);

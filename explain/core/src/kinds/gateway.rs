@@ -65,12 +65,8 @@ pub fn problems(cx: &Context<'_>, gateway: &Gateway, listeners: &[usize]) -> Vec
         match failed_condition(status, gateway.metadata.generation, &["Accepted", "Programmed"]) {
             Some(condition) => vec![of_condition(cx, gateway, id, "is not served", condition)],
             None if conditions(status).next().is_none() => {
-                vec![Finding::new(
-                    without_status(cx, gateway),
-                    "NoStatus",
-                    id,
-                    "has no status from the controller of its class",
-                )]
+                let message = "has no status from the controller of its class";
+                vec![Finding::new(without_status(cx, gateway), "NoStatus", id, message)]
             }
             // With an address of its own, it does not depend on the ports of all nodes.
             None if gateway.spec.addresses.is_empty()

@@ -151,13 +151,10 @@ fn readiness(cx: &Context<'_>, node: &Node) -> Option<Finding> {
             let silence =
                 ready.transition_time().map(|time| SignedDuration::from_secs(cx.age(time).as_secs()));
             let since = silence.map(|silence| format!(" for {silence:#}")).unwrap_or_default();
-            Finding::broken(
-                "Unreachable",
-                id,
-                format!("has been unreachable{since}: its heartbeats have stopped"),
-            )
-            .evidence("the status of its pods is the last one that it has reported")
-            .fix(check_agent)
+            let message = format!("has been unreachable{since}: its heartbeats have stopped");
+            Finding::broken("Unreachable", id, message)
+                .evidence("the status of its pods is the last one that it has reported")
+                .fix(check_agent)
         }
         _ if is_new => Finding::starting("Joining", id, "has just joined, and is not ready yet"),
         Some(_) => Finding::broken("NotReady", id, "is not ready")

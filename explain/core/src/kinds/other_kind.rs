@@ -21,11 +21,8 @@ pub fn explain(cx: &Context<'_>, id: &ObjectId, object: &Value) -> ExplainResult
     if findings.is_empty() {
         let has_status = cx.resource(&id.group, &id.kind).is_some_and(|resource| resource.has_status());
         findings.push(if has_status {
-            Finding::unknown(
-                "NoConditions",
-                id.clone(),
-                "exists, but has no condition that says whether it works",
-            )
+            let message = "exists, but has no condition that says whether it works";
+            Finding::unknown("NoConditions", id.clone(), message)
         } else {
             Finding::healthy("Exists", id.clone(), "exists; objects of its kind have no status")
         });
@@ -37,11 +34,8 @@ fn of_condition(id: &ObjectId, object: &Value, condition: &Value) -> Finding {
     let text = |field: &str| condition[field].as_str().unwrap_or_default();
     let generations = condition["observedGeneration"].as_i64().zip(object["metadata"]["generation"].as_i64());
     if generations.is_some_and(|(observed, current)| observed < current) {
-        return Finding::unknown(
-            "NotObserved",
-            id.clone(),
-            "has a change that its controller has not processed",
-        );
+        let message = "has a change that its controller has not processed";
+        return Finding::unknown("NotObserved", id.clone(), message);
     }
     let (verdict, reason) = match text("status") {
         "True" => (Verdict::Healthy, "ConditionTrue"),

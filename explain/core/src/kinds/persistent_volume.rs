@@ -18,11 +18,8 @@ pub fn explain(cx: &Context<'_>, volume: &PersistentVolume) -> ExplainResult {
                 .map(|key| ObjectId::named::<PersistentVolumeClaim>(&key.namespace, &key.name));
             let advice =
                 key.map(|key| Fix::guess(format!("delete {}, if its data is not needed", key.arguments())));
-            let finding = Finding::broken(
-                "InUse",
-                id,
-                format!("stays Terminating while it is bound to the claim {claim}"),
-            );
+            let message = format!("stays Terminating while it is bound to the claim {claim}");
+            let finding = Finding::broken("InUse", id, message);
             advice.into_iter().fold(finding.field("spec.claimRef"), Finding::fix)
         }
         "Bound" => Finding::healthy("Bound", id, format!("is bound to the claim {claim}")),

@@ -110,11 +110,8 @@ fn in_use(cx: &Context<'_>, claim: &PersistentVolumeClaim) -> ExplainResult {
     let mut pods = users(cx, claim)?;
     pods.retain(|pod| claim.has_finalizer(PVC_PROTECTION) && blocks_deletion(pod, claim));
     if pods.is_empty() {
-        return Ok(vec![Finding::starting(
-            "Deleting",
-            ObjectId::of(claim),
-            "is being deleted, and no pod uses it",
-        )]);
+        let message = "is being deleted, and no pod uses it";
+        return Ok(vec![Finding::starting("Deleting", ObjectId::of(claim), message)]);
     }
     let causes: Vec<Finding> = pods.iter().map(|pod| user(cx, claim, pod)).collect();
     let message = "stays Terminating while it is in use";

@@ -150,11 +150,8 @@ impl Refusal<'_> {
         } else if let Some(name) = self.between("serviceaccount \"", "\" not found") {
             Some(self.service_account(cx, name))
         } else if let Some(violation) = self.after("violates PodSecurity ") {
-            let finding = Finding::broken(
-                "PodSecurity",
-                namespace,
-                format!("enforces the Pod Security level {violation}"),
-            );
+            let message = format!("enforces the Pod Security level {violation}");
+            let finding = Finding::broken("PodSecurity", namespace, message);
             let summary = "change these fields of the template, or use a namespace whose level allows them";
             Some(
                 finding.field("metadata.labels[pod-security.kubernetes.io/enforce]").fix(Fix::guess(summary)),

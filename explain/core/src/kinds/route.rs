@@ -154,12 +154,8 @@ impl<'a> Route<'a> {
             return Ok(Some(attachment::not_named(&self.id, &id, all, parent, field)));
         };
         let not_allowed = |cause: Finding| {
-            Some(effect(
-                "NotAttached",
-                self.id.clone(),
-                "is not accepted (NotAllowedByListeners)",
-                vec![cause],
-            ))
+            let message = "is not accepted (NotAllowedByListeners)";
+            Some(effect("NotAttached", self.id.clone(), message, vec![cause]))
         };
         listeners.retain(|(_, it)| attachment::takes_kind(it, &self.id.kind));
         let Some(&first) = listeners.first() else {

@@ -179,11 +179,8 @@ fn reported(cx: &Context<'_>, pod: &Pod, claims: Vec<Finding>) -> Finding {
 fn fits(cx: &Context<'_>, cluster: &Cluster, pod: &Pod, node: &str) -> Finding {
     let id = ObjectId::of(pod);
     if cluster.has_stopping_pods && last_attempt(pod).is_some() {
-        return Finding::starting(
-            "Scheduling",
-            id,
-            format!("fits on {node} when the deleted pods have stopped"),
-        );
+        let message = format!("fits on {node} when the deleted pods have stopped");
+        return Finding::starting("Scheduling", id, message);
     }
     if cx.age(pod.creation_timestamp()) < BINDING {
         return Finding::starting("Scheduling", id, format!("fits on {node}, and waits for the scheduler"));

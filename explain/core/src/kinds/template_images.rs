@@ -98,12 +98,8 @@ fn images(template: &PodTemplateSpec) -> BTreeSet<String> {
 
 fn check(cx: &Context<'_>, id: &ObjectId, text: &str) -> Option<Finding> {
     let finding = |verdict, what: &str| {
-        Finding::new(
-            verdict,
-            "TemplateImage",
-            id.clone(),
-            format!("has the image {text} in its template, {what}"),
-        )
+        let message = format!("has the image {text} in its template, {what}");
+        Finding::new(verdict, "TemplateImage", id.clone(), message)
     };
     let broken = || {
         finding(Verdict::Broken, "which cannot be pulled: new pods will not start unless their node has it")

@@ -90,12 +90,8 @@ pub(super) fn unmounted(cx: &Context<'_>, pod: &Pod) -> Option<Finding> {
         return None;
     }
 
-    let finding = Finding::new(
-        Verdict::of(&causes),
-        "VolumesNotMounted",
-        ObjectId::of(pod),
-        "cannot mount its volumes",
-    );
+    let message = "cannot mount its volumes";
+    let finding = Finding::new(Verdict::of(&causes), "VolumesNotMounted", ObjectId::of(pod), message);
     Some(finding.because(causes))
 }
 
@@ -225,11 +221,8 @@ fn unusable(
 ) -> Option<Finding> {
     let id = ObjectId::of(claim);
     if used.is_ephemeral && !claim.is_controlled_by(pod.uid()) {
-        let finding = Finding::broken(
-            "ForeignClaim",
-            id,
-            "has the name for the pod's ephemeral volume, but another owner",
-        );
+        let message = "has the name for the pod's ephemeral volume, but another owner";
+        let finding = Finding::broken("ForeignClaim", id, message);
         return Some(
             finding.field("metadata.ownerReferences").fix(Fix::guess("rename the pod or its volume")),
         );

@@ -69,10 +69,8 @@ fn gpu(cx: &mut Context<'_>, request: &DeviceRequest, key: &Key<'_>) -> Option<(
         }
     };
     if request.capabilities.iter().any(|capability| capability != "gpu") {
-        cx.warn(
-            &key.at("capabilities"),
-            "are ignored: the container gets a GPU as its device plugin configures it",
-        );
+        let message = "are ignored: the container gets a GPU as its device plugin configures it";
+        cx.warn(&key.at("capabilities"), message);
     }
     if request.count < 1 {
         cx.warn(key, "the container gets one GPU, not all; set count");

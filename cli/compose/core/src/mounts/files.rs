@@ -69,10 +69,8 @@ fn content(cx: &mut Context<'_>, key: &Key<'_>, object: &FileObject) -> Vec<u8> 
             None => {}
         }
     } else if let (None, Some(variable)) = (&object.content, &object.environment) {
-        cx.refuse(
-            &key.at("environment"),
-            format!("the variable {variable} is not set; set it, or add it to .env"),
-        );
+        let message = format!("the variable {variable} is not set; set it, or add it to .env");
+        cx.refuse(&key.at("environment"), message);
     }
     object.content.clone().unwrap_or_default().into_bytes()
 }
@@ -112,13 +110,11 @@ fn external(
     let keys = existing.get(&name);
     let entry = keys.and_then(|keys| keys.get(wanted).or(keys.first().filter(|_| keys.len() == 1)));
     if entry.is_none() {
-        cx.refuse(
-            &key.at("external"),
-            format!(
-                "there is no {kind} {name} with the key {wanted}, or with only one key; run: orlop create {command} \
+        let message = format!(
+            "there is no {kind} {name} with the key {wanted}, or with only one key; run: orlop create {command} \
                  {name} -n {namespace} --from-file={wanted}=FILE"
-            ),
         );
+        cx.refuse(&key.at("external"), message);
     }
     (source, entry.unwrap_or(wanted).clone())
 }

@@ -8,10 +8,8 @@ use crate::node::{Map, Node, Value};
 pub(crate) fn mount(origin: &mut Origin<'_, '_>, node: &mut Node) -> Result<()> {
     if let Some(text) = node.as_str() {
         *node = parse(text, node).map_err(|reason| {
-            Diagnostic::at(
-                node,
-                format!("invalid volume {text:?}: {reason}; write [SOURCE:]TARGET[:OPTIONS]"),
-            )
+            let message = format!("invalid volume {text:?}: {reason}; write [SOURCE:]TARGET[:OPTIONS]");
+            Diagnostic::at(node, message)
         })?;
     }
     if let Some(Node { value: Value::String(target), .. }) = node.get_mut("target") {
@@ -39,10 +37,8 @@ pub(crate) fn device(_: &mut Origin<'_, '_>, node: &mut Node) -> Result<()> {
         [source, target] => (source, target, "rwm"),
         [source, target, permissions] => (source, target, permissions),
         _ => {
-            return Err(Diagnostic::at(
-                node,
-                format!("{text:?} has too many colons; use `source` and `target`"),
-            ));
+            let message = format!("{text:?} has too many colons; use `source` and `target`");
+            return Err(Diagnostic::at(node, message));
         }
     };
     node.value = Value::Null;

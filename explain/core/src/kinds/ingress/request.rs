@@ -261,13 +261,8 @@ fn no_rule(ingress: &Ingress, host: &str, request: &str) -> Finding {
 
     let listed: Vec<String> =
         of_host.iter().map(|path| format!("{} ({})", path_text(path.spec), path.spec.path_type)).collect();
-    Finding::broken(
-        "NoRuleForPath",
-        id,
-        format!("has no path that matches {request}, so the response is 404"),
-    )
-    .field("spec.rules")
-    .evidence(format!(
+    let message = format!("has no path that matches {request}, so the response is 404");
+    Finding::broken("NoRuleForPath", id, message).field("spec.rules").evidence(format!(
         "its paths are {}; a Prefix matches whole segments, and is no pattern",
         listed.join(", ")
     ))

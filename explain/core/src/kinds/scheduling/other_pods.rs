@@ -142,11 +142,8 @@ impl Unschedulable<'_> {
                     .fix(Fix::guess("stop the other pod, or give each pod a claim of its own"));
             }
         }
-        self.about_template(
-            "ClaimInUse",
-            "spec.volumes",
-            "has a ReadWriteOncePod claim that is reserved for another pod",
-        )
+        let message = "has a ReadWriteOncePod claim that is reserved for another pod";
+        self.about_template("ClaimInUse", "spec.volumes", message)
     }
 
     /// Adds the fix to run only as many replicas as are placed, if these are what the pod conflicts with.

@@ -34,11 +34,8 @@ pub(super) const REQUEST: &str = "spec.resources.requests.storage";
 pub(super) fn explain(cx: &Context<'_>, claim: &PersistentVolumeClaim, name: &str) -> ExplainResult {
     let id = ObjectId::of(claim);
     if claim_phase(claim) == "Lost" {
-        let finding = Finding::broken(
-            "Lost",
-            id,
-            format!("has lost its volume {name}, which was deleted or given to another claim"),
-        );
+        let message = format!("has lost its volume {name}, which was deleted or given to another claim");
+        let finding = Finding::broken("Lost", id, message);
         return Ok(vec![
             finding.field("spec.volumeName").fix(Fix::guess("restore the volume from a backup")),
         ]);

@@ -336,13 +336,10 @@ fn moving(claim: &PersistentVolumeClaim, from: &str, to: &str, is_running: bool)
         return Finding::starting(MOVING, id, format!("is being moved from {from} to {to}"));
     }
 
-    Finding::broken(
-        MOVE_UNFINISHED,
-        id,
-        format!("waits for its data: its move from {from} to {to} was interrupted"),
-    )
-    .fix(Fix::observed("finish the move").command(move_command(claim, to)))
-    .fix(Fix::observed("cancel the move").command(move_command(claim, from)))
+    let message = format!("waits for its data: its move from {from} to {to} was interrupted");
+    Finding::broken(MOVE_UNFINISHED, id, message)
+        .fix(Fix::observed("finish the move").command(move_command(claim, to)))
+        .fix(Fix::observed("cancel the move").command(move_command(claim, from)))
 }
 
 fn move_command(claim: &PersistentVolumeClaim, node: &str) -> String {

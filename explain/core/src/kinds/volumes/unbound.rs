@@ -109,11 +109,8 @@ impl Unbound<'_> {
     }
 
     fn requested_volume(&self, name: &str) -> Finding {
-        let finding = self.broken(
-            "VolumeNotUsable",
-            "spec.volumeName",
-            format!("cannot be bound to the volume {name}"),
-        );
+        let message = format!("cannot be bound to the volume {name}");
+        let finding = self.broken("VolumeNotUsable", "spec.volumeName", message);
         let Some(volume) = self.volumes.iter().find(|volume| volume.name() == name) else {
             return finding.because([self.cx.not_found(&ObjectId::named::<PersistentVolume>("", name))]);
         };
@@ -262,18 +259,12 @@ impl Unbound<'_> {
             return finding.fix(Fix::guess(format!("install {provisioner}")));
         }
         if age < PROVISIONING {
-            return Finding::starting(
-                "Provisioning",
-                id,
-                format!("waits for {provisioner} to create its volume"),
-            );
+            let message = format!("waits for {provisioner} to create its volume");
+            return Finding::starting("Provisioning", id, message);
         }
-        Finding::unknown(
-            "NotProvisioned",
-            id,
-            format!("has no volume yet, and {provisioner} has reported no error"),
-        )
-        .fix(Fix::guess(format!("check that {provisioner} runs, and read its log")))
+        let message = format!("has no volume yet, and {provisioner} has reported no error");
+        Finding::unknown("NotProvisioned", id, message)
+            .fix(Fix::guess(format!("check that {provisioner} runs, and read its log")))
     }
 
     /// Whether there is a sign of a provisioner. If that cannot be checked, it counts as installed.
@@ -297,13 +288,10 @@ impl Unbound<'_> {
             let field = template.field("spec.nodeSelector[kubernetes.io/hostname]");
             fix = fix.write(Write::set(template.object.clone(), field, node));
         }
-        let cause = Finding::broken(
-            "SchedulerBypassed",
-            template.object.clone(),
-            "names its node, so the scheduler never sees the pod",
-        )
-        .field(template.field("spec.nodeName"))
-        .fix(fix);
+        let message = "names its node, so the scheduler never sees the pod";
+        let cause = Finding::broken("SchedulerBypassed", template.object.clone(), message)
+            .field(template.field("spec.nodeName"))
+            .fix(fix);
         Some(
             self.broken(
                 "NoNodeSelected",
@@ -396,11 +384,8 @@ impl Unbound<'_> {
     }
 
     fn binding(&self, volume: &PersistentVolume) -> Finding {
-        Finding::starting(
-            "Binding",
-            ObjectId::of(self.claim),
-            format!("is being bound to the volume {}", volume.name()),
-        )
+        let message = format!("is being bound to the volume {}", volume.name());
+        Finding::starting("Binding", ObjectId::of(self.claim), message)
     }
 
     fn default_class(&self) -> Option<&StorageClass> {
