@@ -179,11 +179,8 @@ async fn candidates(line: &CommandLine) -> Result<Vec<String>> {
             let session = CliSession::open(&connection, "kubectl").await?;
             let api = session.find(kind).await?;
             let mut names = Vec::new();
-            visit_list(&session, &api, session.scope(false), ListParams::all(), |object| {
-                names.push(text_at(&object, "/metadata/name").to_owned());
-                Ok(())
-            })
-            .await?;
+            let add = |object: serde_json::Value| names.push(text_at(&object, "/metadata/name").to_owned());
+            visit_list(&session, &api.resource, session.scope(false), ListParams::all(), add).await?;
             names
         }
         Expected::Containers(pod) => {

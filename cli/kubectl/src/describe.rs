@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::client_config::{CliSession, GlobalArgs, text_at};
 use super::error::{Error, Result, message};
-use super::resource_builder::{self, PAGE_SIZE, ParsedResources, ResourceArgs, ResourceInfo};
+use super::resource_builder::{self, PAGE_SIZE, ParsedResources, ResourceArgs, ResourceInfo, visit_list};
 use super::{flag_help, pod_lookup, tabwriter};
 use crate::help::examples;
 
@@ -109,25 +109,15 @@ async fn find(
     if !selection.names.files.is_empty() {
         return selection.find(session).await.map_err(|error| session.connection_error(error));
     }
-    let words = resource_builder::parse_resources(
-        session.discovery().await.map_err(|error| session.connection_error(error))?,
-        &selection.names.words,
-    )?;
+    let words = resource_builder::parse_resources(session.discovery().await?, &selection.names.words)?;
     let scope = session.scope(selection.selectors.all_namespaces).map(str::to_owned);
     let params = arguments.list_params();
     let mut found = Vec::new();
     match words {
         ParsedResources::Types(types) => {
             for api in types {
-                resource_builder::visit_list(session, &api, scope.as_deref(), params.clone(), |value| {
-                    found.push(ResourceInfo {
-                        target: resource_builder::target_of(&api, &value),
-                        api: api.clone(),
-                        value,
-                    });
-                    Ok(())
-                })
-                .await?;
+                let add = |value: Value| found.push(ResourceInfo::new(&api, value));
+                visit_list(session, &api.resource, scope.as_deref(), params.clone(), add).await?;
             }
             if found.is_empty() {
                 match &scope {
@@ -143,23 +133,12 @@ async fn find(
                     Ok(value) => found.push(ResourceInfo { api, target, value }),
                     Err(error) if error.is_not_found() => {
                         let before = found.len();
-                        resource_builder::visit_list(
-                            session,
-                            &api,
-                            scope.as_deref(),
-                            params.clone(),
-                            |value| {
-                                if text_at(&value, "/metadata/name").starts_with(&name) {
-                                    found.push(ResourceInfo {
-                                        target: resource_builder::target_of(&api, &value),
-                                        api: api.clone(),
-                                        value,
-                                    });
-                                }
-                                Ok(())
-                            },
-                        )
-                        .await?;
+                        let add = |value: Value| {
+                            if text_at(&value, "/metadata/name").starts_with(&name) {
+                                found.push(ResourceInfo::new(&api, value));
+                            }
+                        };
+                        visit_list(session, &api.resource, scope.as_deref(), params.clone(), add).await?;
                         if found.len() == before {
                             errors.push(error.into());
                         }

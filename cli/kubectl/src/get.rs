@@ -16,7 +16,7 @@ use super::error::{Error, Result, message};
 use super::jsonpath::Template;
 use super::print_flags::PrintArgs;
 use super::printers::{OutputFormat, in_columns, list_of, without_managed_fields, write_json};
-use super::resource_builder::{self, PAGE_SIZE, ParsedResources, ResourceArgs};
+use super::resource_builder::{self, PAGE_SIZE, ParsedResources, ResourceArgs, visit_list};
 use super::table::{self, PrintOptions, Table, TablePrinter};
 use super::terminal_text::StreamFilter;
 use super::{flag_help, manifest, yaml};
@@ -349,32 +349,16 @@ impl GetOperation<'_> {
     }
 
     async fn fetch_objects(&self, target: &GetTarget, items: &mut Vec<Value>) -> Result<()> {
-        let client = &self.session.client;
-        match &target.name {
-            Some(name) => {
-                let path = target.api.resource.object_path(
-                    target.namespace.as_deref(),
-                    name,
-                    self.arguments.subresource.as_deref(),
-                );
-                items.push(client.get_path(&path).await?);
-                Ok(())
-            }
-            None => {
-                let params = self.list_params(target);
-                resource_builder::visit_list(
-                    self.session,
-                    &target.api,
-                    target.namespace.as_deref(),
-                    params,
-                    |item| {
-                        items.push(item);
-                        Ok(())
-                    },
-                )
-                .await
-            }
+        let resource = &target.api.resource;
+        let namespace = target.namespace.as_deref();
+        if let Some(name) = &target.name {
+            let path = resource.object_path(namespace, name, self.arguments.subresource.as_deref());
+            items.push(self.session.client.get_path(&path).await?);
+        } else {
+            let params = self.list_params(target);
+            visit_list(self.session, resource, namespace, params, |item| items.push(item)).await?;
         }
+        Ok(())
     }
 
     /// Prints the list, then its changes until interrupted.

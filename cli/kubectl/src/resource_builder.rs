@@ -1,5 +1,6 @@
 //! Selects the resources of a command: `TYPE NAME`, `TYPE/NAME`, manifests, and label or field selectors.
 
+use api_typed::object::ObjectKey;
 use clap::Args;
 use client::core::object::{ObjectRef, RestMapping};
 use client::core::writes::PatchType;
@@ -165,15 +166,8 @@ impl ResourceArgs {
                 })
                 .collect()),
             ParsedResources::Types(types) => {
-                self.require_selection()?;
                 let mut targets = Vec::new();
-                for api in types {
-                    self.visit(session, &api, |target, _| {
-                        targets.push((api.clone(), target));
-                        Ok(())
-                    })
-                    .await?;
-                }
+                self.visit(session, &types, |found| targets.push((found.api, found.target))).await?;
                 Ok(targets)
             }
         }
@@ -188,15 +182,8 @@ impl ResourceArgs {
             && let ParsedResources::Types(types) =
                 parse_resources(session.discovery().await?, &self.names.words)?
         {
-            self.require_selection()?;
             let mut found = Vec::new();
-            for api in types {
-                self.visit(session, &api, |target, value| {
-                    found.push(ResourceInfo { api: api.clone(), target, value });
-                    Ok(())
-                })
-                .await?;
-            }
+            self.visit(session, &types, |info| found.push(info)).await?;
             return Ok(found);
         }
         let mut found = Vec::new();
@@ -228,7 +215,7 @@ impl ResourceArgs {
                 verbs: Vec::new(),
                 preferred: true,
             };
-            ResourceInfo { target: target_of(&api, &value), api, value }
+            ResourceInfo::new(&api, value)
         };
         Ok(self.names.files.read()?.into_iter().map(info).collect())
     }
@@ -241,32 +228,21 @@ impl ResourceArgs {
         message("resource(s) were provided, but no name was specified")
     }
 
-    /// Calls `callback` for each selected object of a type.
+    /// Calls `callback` for each selected object of the types.
     async fn visit(
         &self,
         session: &CliSession,
-        api: &ApiResource,
-        mut callback: impl FnMut(ObjectRef, Value) -> Result<()>,
+        types: &[ApiResource],
+        mut callback: impl FnMut(ResourceInfo),
     ) -> Result<()> {
+        self.require_selection()?;
         let namespace = session.scope(self.selectors.all_namespaces);
-        visit_list(session, api, namespace, self.selectors.list_params(), |value| {
-            let target = target_of(api, &value);
-            callback(target, value)
-        })
-        .await
+        for api in types {
+            let add = |value: Value| callback(ResourceInfo::new(api, value));
+            visit_list(session, &api.resource, namespace, self.selectors.list_params(), add).await?;
+        }
+        Ok(())
     }
-}
-
-/// Lists objects page by page, and calls `callback` for each. Adds `apiVersion` and `kind`, which list items do not
-/// have.
-pub async fn visit_list(
-    session: &CliSession,
-    api: &ApiResource,
-    namespace: Option<&str>,
-    params: ListParams,
-    callback: impl FnMut(Value) -> Result<()>,
-) -> Result<()> {
-    visit_pages(session, &api.resource, namespace, params, callback).await.map(drop)
 }
 
 /// Returns all objects and the resource version of their list. A `chunk_size` of 0 disables paging.
@@ -279,20 +255,18 @@ pub async fn list_in_chunks(
 ) -> Result<(Vec<Value>, String)> {
     let params = ListParams { limit: (chunk_size > 0).then_some(chunk_size), ..params };
     let mut items = Vec::new();
-    let add = |item: Value| {
-        items.push(item);
-        Ok(())
-    };
-    let version = visit_pages(session, resource, namespace, params, add).await;
+    let version = visit_list(session, resource, namespace, params, |item| items.push(item)).await;
     Ok((items, version.map_err(|error| session.connection_error(error))?))
 }
 
-async fn visit_pages(
+/// Lists objects page by page, calls `callback` for each, and returns the resource version of the list. Adds
+/// `apiVersion` and `kind`, which list items do not have.
+pub async fn visit_list(
     session: &CliSession,
     resource: &RestMapping,
     namespace: Option<&str>,
     mut params: ListParams,
-    mut callback: impl FnMut(Value) -> Result<()>,
+    mut callback: impl FnMut(Value),
 ) -> Result<String> {
     loop {
         let mut page = session.client.list_page(resource, namespace, &params).await?;
@@ -303,7 +277,7 @@ async fn visit_pages(
                     map.entry("apiVersion").or_insert_with(|| Value::String(resource.api_version()));
                     map.entry("kind").or_insert_with(|| Value::String(resource.kind.to_string()));
                 }
-                callback(item)?;
+                callback(item);
             }
         }
         if token.is_empty() {
@@ -311,13 +285,6 @@ async fn visit_pages(
         }
         params.continue_token = Some(token);
     }
-}
-
-/// Returns the reference to an object from the server.
-pub fn target_of(api: &ApiResource, value: &Value) -> ObjectRef {
-    use api_typed::object::ObjectKey;
-    let key = ObjectKey::new(text_at(value, "/metadata/namespace"), text_at(value, "/metadata/name"));
-    ObjectRef { resource: api.resource.clone(), key }
 }
 
 /// Values of `--dry-run`.
@@ -358,6 +325,12 @@ impl DryRun {
 // === impl ResourceInfo ===
 
 impl ResourceInfo {
+    /// Returns an object of the type `api`, with the reference that its metadata give.
+    pub fn new(api: &ApiResource, value: Value) -> Self {
+        let key = ObjectKey::new(text_at(&value, "/metadata/namespace"), text_at(&value, "/metadata/name"));
+        Self { api: api.clone(), target: ObjectRef { resource: api.resource.clone(), key }, value }
+    }
+
     /// Patches the object and returns the result. With `--local` and `--dry-run=client`, only a copy is patched.
     pub async fn patch(&self, session: &CliSession, patch: &Patch, dry_run: DryRun) -> Result<Value> {
         if session.is_local && dry_run == DryRun::Server {

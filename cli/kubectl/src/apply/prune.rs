@@ -12,7 +12,7 @@ use crate::client_config::{CliSession, text_at};
 use crate::discovery::{ApiResource, Discovery};
 use crate::error::{Result, message};
 use crate::manifest::ManifestObject;
-use crate::resource_builder::{DryRun, PAGE_SIZE, ResourceInfo, target_of, visit_list};
+use crate::resource_builder::{DryRun, PAGE_SIZE, ResourceInfo, visit_list};
 
 /// Kinds that are pruned without `--prune-allowlist`. Namespaces and PersistentVolumes must be named explicitly.
 const DEFAULT_KINDS: [&str; 14] = [
@@ -74,16 +74,15 @@ impl PruneArgs {
                 vec![None]
             };
             for namespace in scopes {
-                visit_list(session, api, namespace, params.clone(), |value| {
-                    let target = target_of(api, &value);
+                visit_list(session, &api.resource, namespace, params.clone(), |value| {
+                    let live = ResourceInfo::new(api, value);
                     // Versions and groups are not compared: a server can have one object in several of them.
                     let is_applied = applied.iter().any(|object| {
-                        object.target.key == target.key && object.api.resource.kind == api.resource.kind
+                        object.target.key == live.target.key && object.api.resource.kind == api.resource.kind
                     });
-                    if !is_applied && value["metadata"]["annotations"][LAST_APPLIED].is_string() {
-                        found.push(ResourceInfo { api: api.clone(), target, value });
+                    if !is_applied && live.value["metadata"]["annotations"][LAST_APPLIED].is_string() {
+                        found.push(live);
                     }
-                    Ok(())
                 })
                 .await?;
             }

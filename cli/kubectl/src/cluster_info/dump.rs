@@ -93,14 +93,9 @@ impl Dump<'_> {
         let api = self.session.find(resource).await?;
         let mut objects = Vec::new();
         let params = ListParams { limit: Some(PAGE_SIZE), ..ListParams::default() };
-        visit_list(self.session, &api, namespace, params, |object| {
-            objects.push(object);
-            Ok(())
-        })
-        .await?;
-        Ok(
-            json!({"apiVersion": api.resource.api_version(), "kind": format!("{}List", api.resource.kind), "items": objects}),
-        )
+        visit_list(self.session, &api.resource, namespace, params, |object| objects.push(object)).await?;
+        let kind = format!("{}List", api.resource.kind);
+        Ok(json!({"apiVersion": api.resource.api_version(), "kind": kind, "items": objects}))
     }
 
     fn write_list(&self, path: &[&str], mut list: Value) -> Result<()> {

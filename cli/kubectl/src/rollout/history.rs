@@ -238,24 +238,15 @@ async fn list_revisions(session: &CliSession, found: &ResourceInfo) -> Result<Ve
     };
     let uid = text_at(&found.value, "/metadata/uid");
     let selector = selector_of(&found.value);
-    let api = super::super::discovery::ApiResource {
-        resource: kind,
-        singular: String::new(),
-        short_names: Vec::new(),
-        categories: Vec::new(),
-        verbs: Vec::new(),
-        preferred: true,
-    };
     let mut revisions = Vec::new();
     let params = ListParams { label_selector: selector, ..ListParams::all() };
-    visit_list(session, &api, found.target.key.namespace_opt(), params, |object| {
+    visit_list(session, &kind, found.target.key.namespace_opt(), params, |object| {
         let owners = object.pointer("/metadata/ownerReferences").and_then(Value::as_array);
         if owners.into_iter().flatten().any(|owner| text_at(owner, "/uid") == uid) {
             let number =
                 object.get("revision").and_then(Value::as_i64).unwrap_or_else(|| revision_of(&object));
             revisions.push(Revision { number, object });
         }
-        Ok(())
     })
     .await?;
     revisions.retain(|revision| revision.number > 0);
