@@ -3,7 +3,7 @@
 use api::json::fields::{items, number_at};
 use serde_json::Value;
 
-use super::text::{PrefixWriter, plain, plain_or};
+use super::text::{CONDITIONS, PrefixWriter, plain, plain_or};
 use crate::client_config::text_at;
 
 /// Fields of a metric, one for each type.
@@ -50,10 +50,7 @@ pub fn write(text: &mut PrefixWriter, object: &Value) {
     let current = number_at(object, "/status/currentReplicas");
     let desired = number_at(object, "/status/desiredReplicas");
     text.field(0, &format!("{kind} pods"), format!("{current} current / {desired} desired"));
-    text.conditions(
-        object,
-        &[("Type", "/type"), ("Status", "/status"), ("Reason", "/reason"), ("Message", "/message")],
-    );
+    text.conditions(object, CONDITIONS);
 }
 
 fn title(field: &str, source: &Value) -> String {

@@ -18,8 +18,7 @@ pub fn job(text: &mut PrefixWriter, object: &Value) {
     let status = &object["status"];
     text.metadata(object);
     text.field(0, "Selector", selector_of(object).unwrap_or_default());
-    text.pairs(0, "Labels", object.pointer("/metadata/labels"));
-    text.annotations(0, object.pointer("/metadata/annotations"));
+    text.labels_and_annotations(object);
     controlled_by(text, object);
     text.optional(0, "Parallelism", spec.get("parallelism").map(plain));
     field_or_unset(text, "Completions", spec.get("completions").map(plain));
@@ -54,9 +53,7 @@ pub fn job(text: &mut PrefixWriter, object: &Value) {
 pub fn cron_job(text: &mut PrefixWriter, object: &Value) {
     let spec = &object["spec"];
     let status = &object["status"];
-    text.metadata(object);
-    text.pairs(0, "Labels", object.pointer("/metadata/labels"));
-    text.annotations(0, object.pointer("/metadata/annotations"));
+    text.header(object);
     text.field(0, "Schedule", text_at(spec, "/schedule"));
     text.field(0, "Concurrency Policy", text_at(spec, "/concurrencyPolicy"));
     text.field(0, "Suspend", if spec["suspend"] == true { "True" } else { "False" });

@@ -68,9 +68,7 @@ fn image_and_ports(text: &mut PrefixWriter, container: &Value, status: Option<&V
         if ports.len() > 1 { ("Ports", "Host Ports") } else { ("Port", "Host Port") };
     text.field_or_none(level, port_title, &with_names.join(", "));
     text.field_or_none(level, host_port_title, &list("hostPort"));
-    if let profile @ [_, ..] = text_at(container, "/securityContext/seccompProfile/type").as_bytes() {
-        text.field(level, "SeccompProfile", String::from_utf8_lossy(profile));
-    }
+    text.unless_empty(level, "SeccompProfile", text_at(container, "/securityContext/seccompProfile/type"));
 }
 
 fn command(text: &mut PrefixWriter, container: &Value, level: usize) {
@@ -100,21 +98,16 @@ fn states(text: &mut PrefixWriter, status: &Value, level: usize) {
 
 fn state(text: &mut PrefixWriter, title: &str, state: Option<&Value>, level: usize) {
     let state = state.unwrap_or(&Value::Null);
-    let optional = |text: &mut PrefixWriter, title: &str, value: &str| {
-        if !value.is_empty() {
-            text.field(level + 1, title, value);
-        }
-    };
     if let Some(running) = state.get("running") {
         text.field(level, title, "Running");
         text.field(level + 1, "Started", long_time(text_at(running, "/startedAt")));
     } else if let Some(waiting) = state.get("waiting") {
         text.field(level, title, "Waiting");
-        optional(text, "Reason", text_at(waiting, "/reason"));
+        text.unless_empty(level + 1, "Reason", text_at(waiting, "/reason"));
     } else if let Some(terminated) = state.get("terminated") {
         text.field(level, title, "Terminated");
-        optional(text, "Reason", text_at(terminated, "/reason"));
-        optional(text, "Message", text_at(terminated, "/message").trim_end());
+        text.unless_empty(level + 1, "Reason", text_at(terminated, "/reason"));
+        text.unless_empty(level + 1, "Message", text_at(terminated, "/message").trim_end());
         text.field(level + 1, "Exit Code", number_at(terminated, "/exitCode"));
         if let signal @ 1.. = number_at(terminated, "/signal") {
             text.field(level + 1, "Signal", signal);

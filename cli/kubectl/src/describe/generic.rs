@@ -2,15 +2,14 @@
 
 use serde_json::{Map, Value};
 
-use super::text::{PrefixWriter, plain};
+use super::text::{CONDITIONS, PrefixWriter, plain};
 use crate::client_config::text_at;
 
 /// Writes any object.
 pub fn write(text: &mut PrefixWriter, object: &Value) {
     text.field(0, "Name", text_at(object, "/metadata/name"));
     text.field(0, "Namespace", text_at(object, "/metadata/namespace"));
-    text.pairs(0, "Labels", object.pointer("/metadata/labels"));
-    text.annotations(0, object.pointer("/metadata/annotations"));
+    text.labels_and_annotations(object);
     let Some(map) = object.as_object() else { return };
     let mut rest = map.clone();
     if let Some(Value::Object(metadata)) = rest.get_mut("metadata") {
@@ -81,9 +80,7 @@ fn title(name: &str) -> String {
 
 /// Writes a ConfigMap.
 pub fn config_map(text: &mut PrefixWriter, object: &Value) {
-    text.metadata(object);
-    text.pairs(0, "Labels", object.pointer("/metadata/labels"));
-    text.annotations(0, object.pointer("/metadata/annotations"));
+    text.header(object);
     text.line(0, "\nData\n====");
     for (name, value) in object.get("data").and_then(Value::as_object).into_iter().flatten() {
         text.line(0, format!("{name}:\n----\n{}\n\n", plain(value)));
@@ -96,9 +93,7 @@ pub fn config_map(text: &mut PrefixWriter, object: &Value) {
 
 /// Writes a ServiceAccount.
 pub fn service_account(text: &mut PrefixWriter, object: &Value) {
-    text.metadata(object);
-    text.pairs(0, "Labels", object.pointer("/metadata/labels"));
-    text.annotations(0, object.pointer("/metadata/annotations"));
+    text.header(object);
     let names = |list: &str| -> Vec<String> {
         let all = object.get(list).and_then(Value::as_array);
         all.into_iter().flatten().map(|one| text_at(one, "/name").to_owned()).collect()
@@ -111,8 +106,7 @@ pub fn service_account(text: &mut PrefixWriter, object: &Value) {
 /// Writes a Role or ClusterRole.
 pub fn role(text: &mut PrefixWriter, object: &Value) {
     text.field(0, "Name", text_at(object, "/metadata/name"));
-    text.pairs(0, "Labels", object.pointer("/metadata/labels"));
-    text.annotations(0, object.pointer("/metadata/annotations"));
+    text.labels_and_annotations(object);
     text.line(0, "PolicyRule:");
     text.line(1, "Resources\tNon-Resource URLs\tResource Names\tVerbs");
     text.line(1, "---------\t-----------------\t--------------\t-----");
@@ -137,8 +131,7 @@ pub fn role(text: &mut PrefixWriter, object: &Value) {
 /// Writes a RoleBinding or ClusterRoleBinding.
 pub fn binding(text: &mut PrefixWriter, object: &Value) {
     text.field(0, "Name", text_at(object, "/metadata/name"));
-    text.pairs(0, "Labels", object.pointer("/metadata/labels"));
-    text.annotations(0, object.pointer("/metadata/annotations"));
+    text.labels_and_annotations(object);
     text.line(0, "Role:");
     text.field(1, "Kind", text_at(object, "/roleRef/kind"));
     text.field(1, "Name", text_at(object, "/roleRef/name"));
@@ -154,9 +147,7 @@ pub fn binding(text: &mut PrefixWriter, object: &Value) {
 
 /// Writes a Secret, with the sizes of its values instead of the values.
 pub fn secret(text: &mut PrefixWriter, object: &Value) {
-    text.metadata(object);
-    text.pairs(0, "Labels", object.pointer("/metadata/labels"));
-    text.annotations(0, object.pointer("/metadata/annotations"));
+    text.header(object);
     text.line(0, format!("\nType:\t{}", text_at(object, "/type")));
     text.line(0, "\nData\n====");
     for (name, value) in object.get("data").and_then(Value::as_object).into_iter().flatten() {
@@ -172,13 +163,9 @@ fn decoded_length(value: &Value) -> usize {
 /// Writes a Namespace.
 pub fn namespace(text: &mut PrefixWriter, object: &Value) {
     text.field(0, "Name", text_at(object, "/metadata/name"));
-    text.pairs(0, "Labels", object.pointer("/metadata/labels"));
-    text.annotations(0, object.pointer("/metadata/annotations"));
+    text.labels_and_annotations(object);
     text.field(0, "Status", text_at(object, "/status/phase"));
-    text.conditions(
-        object,
-        &[("Type", "/type"), ("Status", "/status"), ("Reason", "/reason"), ("Message", "/message")],
-    );
+    text.conditions(object, CONDITIONS);
 }
 
 #[cfg(test)]

@@ -23,8 +23,7 @@ pub struct ResourceTotals {
 pub(super) fn write(text: &mut PrefixWriter, node: &Value, related: &RelatedObjects, now: Timestamp) {
     text.field(0, "Name", text_at(node, "/metadata/name"));
     text.field_or_none(0, "Roles", &roles(node).join(","));
-    text.pairs(0, "Labels", node.pointer("/metadata/labels"));
-    text.annotations(0, node.pointer("/metadata/annotations"));
+    text.labels_and_annotations(node);
     text.field(0, "CreationTimestamp", long_time(text_at(node, "/metadata/creationTimestamp")));
     let taints = node.pointer("/spec/taints").and_then(Value::as_array);
     let taints: Vec<String> = taints.into_iter().flatten().map(taint_text).collect();
@@ -65,9 +64,7 @@ pub(super) fn write(text: &mut PrefixWriter, node: &Value, related: &RelatedObje
     }
     system_info(text, node);
     for (title, pointer) in [("PodCIDR", "/spec/podCIDR"), ("ProviderID", "/spec/providerID")] {
-        if let value @ [_, ..] = text_at(node, pointer).as_bytes() {
-            text.field(0, title, String::from_utf8_lossy(value));
-        }
+        text.unless_empty(0, title, text_at(node, pointer));
     }
     if let Some(cidrs) = node.pointer("/spec/podCIDRs").and_then(Value::as_array) {
         let cidrs: Vec<&str> = cidrs.iter().filter_map(Value::as_str).collect();

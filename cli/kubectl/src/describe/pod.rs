@@ -13,8 +13,8 @@ use crate::client_config::text_at;
 pub fn write(text: &mut PrefixWriter, pod: &Value) {
     text.metadata(pod);
     text.field(0, "Priority", number_at(pod, "/spec/priority"));
-    optional_field(text, "Priority Class Name", pod, "/spec/priorityClassName");
-    optional_field(text, "Service Account", pod, "/spec/serviceAccountName");
+    text.unless_empty(0, "Priority Class Name", text_at(pod, "/spec/priorityClassName"));
+    text.unless_empty(0, "Service Account", text_at(pod, "/spec/serviceAccountName"));
     match (text_at(pod, "/spec/nodeName"), text_at(pod, "/status/hostIP")) {
         ("", _) => text.field(0, "Node", "<none>"),
         (node, ip) => text.field(0, "Node", format!("{node}/{ip}")),
@@ -23,10 +23,9 @@ pub fn write(text: &mut PrefixWriter, pod: &Value) {
         "" => {}
         start => text.field(0, "Start Time", long_time(start)),
     }
-    text.pairs(0, "Labels", pod.pointer("/metadata/labels"));
-    text.annotations(0, pod.pointer("/metadata/annotations"));
+    text.labels_and_annotations(pod);
     phase(text, pod);
-    optional_field(text, "SeccompProfile", pod, "/spec/securityContext/seccompProfile/type");
+    text.unless_empty(0, "SeccompProfile", text_at(pod, "/spec/securityContext/seccompProfile/type"));
     addresses(text, pod);
     controlled_by(text, pod);
     for (title, spec, status) in [
@@ -41,14 +40,6 @@ pub fn write(text: &mut PrefixWriter, pod: &Value) {
     scheduling(text, pod.get("spec"), 0);
 }
 
-/// Writes a field if the pod has it.
-fn optional_field(text: &mut PrefixWriter, title: &str, pod: &Value, pointer: &str) {
-    match text_at(pod, pointer) {
-        "" => {}
-        value => text.field(0, title, value),
-    }
-}
-
 /// Writes the phase of the pod, or since when it is terminating, with reason and message.
 fn phase(text: &mut PrefixWriter, pod: &Value) {
     match text_at(pod, "/metadata/deletionTimestamp") {
@@ -60,8 +51,8 @@ fn phase(text: &mut PrefixWriter, pod: &Value) {
             text.field(0, "Termination Grace Period", format!("{grace}s"));
         }
     }
-    optional_field(text, "Reason", pod, "/status/reason");
-    optional_field(text, "Message", pod, "/status/message");
+    text.unless_empty(0, "Reason", text_at(pod, "/status/reason"));
+    text.unless_empty(0, "Message", text_at(pod, "/status/message"));
 }
 
 fn addresses(text: &mut PrefixWriter, pod: &Value) {
@@ -136,15 +127,11 @@ fn template_body(text: &mut PrefixWriter, template: &Value) {
     {
         text.annotations(1, template.pointer("/metadata/annotations"));
     }
-    if let name @ [_, ..] = text_at(template, "/spec/serviceAccountName").as_bytes() {
-        text.field(1, "Service Account", String::from_utf8_lossy(name));
-    }
+    text.unless_empty(1, "Service Account", text_at(template, "/spec/serviceAccountName"));
     container::write_all(text, "Init Containers", template.pointer("/spec/initContainers"), None, 1);
     container::write_all(text, "Containers", template.pointer("/spec/containers"), None, 1);
     volume::write_all(text, template.pointer("/spec/volumes"), 1);
-    if let name @ [_, ..] = text_at(template, "/spec/priorityClassName").as_bytes() {
-        text.field(1, "Priority Class Name", String::from_utf8_lossy(name));
-    }
+    text.unless_empty(1, "Priority Class Name", text_at(template, "/spec/priorityClassName"));
     scheduling(text, template.get("spec"), 1);
 }
 

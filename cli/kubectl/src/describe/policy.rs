@@ -5,13 +5,11 @@ use std::collections::BTreeSet;
 use api::json::fields::{items, number_at};
 use serde_json::Value;
 
-use super::text::{PrefixWriter, joined, long_time, plain, plain_or, selector_text};
+use super::text::{CONDITIONS, PrefixWriter, joined, long_time, plain, plain_or, selector_text};
 use crate::client_config::text_at;
 
 /// Fields of a limit, in the order of the columns.
 const LIMIT_FIELDS: [&str; 5] = ["min", "max", "defaultRequest", "default", "maxLimitRequestRatio"];
-const CONDITIONS: &[(&str, &str)] =
-    &[("Type", "/type"), ("Status", "/status"), ("Reason", "/reason"), ("Message", "/message")];
 
 /// Writes the quotas and limit ranges of a namespace.
 pub fn of_namespace(text: &mut PrefixWriter, objects: &[Value]) {

@@ -11,9 +11,7 @@ const MAX_ENDPOINTS: usize = 3;
 
 /// Writes a service. `slices` are its EndpointSlices.
 pub fn write(text: &mut PrefixWriter, service: &Value, slices: &[Value]) {
-    text.metadata(service);
-    text.pairs(0, "Labels", service.pointer("/metadata/labels"));
-    text.annotations(0, service.pointer("/metadata/annotations"));
+    text.header(service);
     text.field_or_none(0, "Selector", &pairs(service.pointer("/spec/selector"), "=").join(","));
     text.field(0, "Type", text_at(service, "/spec/type"));
     let words = |pointer: &str| {
@@ -21,28 +19,24 @@ pub fn write(text: &mut PrefixWriter, service: &Value, slices: &[Value]) {
         let words: Vec<String> = list.into_iter().flatten().map(plain).collect();
         words.join(",")
     };
-    let field = |pointer: &str| service.pointer(pointer).map(plain).and_then(non_empty);
-    text.optional(0, "IP Family Policy", field("/spec/ipFamilyPolicy"));
+    let field = |pointer: &str| service.pointer(pointer).map(plain).unwrap_or_default();
+    text.unless_empty(0, "IP Family Policy", &field("/spec/ipFamilyPolicy"));
     text.field_or_none(0, "IP Families", &words("/spec/ipFamilies"));
     text.field(0, "IP", text_at(service, "/spec/clusterIP"));
     text.field_or_none(0, "IPs", &words("/spec/clusterIPs"));
-    text.optional(0, "External IPs", non_empty(words("/spec/externalIPs")));
-    text.optional(0, "Desired LoadBalancer IP", field("/spec/loadBalancerIP"));
-    text.optional(0, "External Name", field("/spec/externalName"));
-    text.optional(0, "LoadBalancer Ingress", non_empty(load_balancer_addresses(service)));
+    text.unless_empty(0, "External IPs", &words("/spec/externalIPs"));
+    text.unless_empty(0, "Desired LoadBalancer IP", &field("/spec/loadBalancerIP"));
+    text.unless_empty(0, "External Name", &field("/spec/externalName"));
+    text.unless_empty(0, "LoadBalancer Ingress", &load_balancer_addresses(service));
     for port in service.pointer("/spec/ports").and_then(Value::as_array).into_iter().flatten() {
         port_lines(text, port, slices);
     }
     text.field(0, "Session Affinity", text_at(service, "/spec/sessionAffinity"));
-    text.optional(0, "External Traffic Policy", field("/spec/externalTrafficPolicy"));
-    text.optional(0, "Internal Traffic Policy", field("/spec/internalTrafficPolicy"));
-    text.optional(0, "HealthCheck NodePort", field("/spec/healthCheckNodePort"));
-    text.optional(0, "LoadBalancer Source Ranges", non_empty(words("/spec/loadBalancerSourceRanges")));
-    text.optional(0, "Traffic Distribution", field("/spec/trafficDistribution"));
-}
-
-fn non_empty(text: String) -> Option<String> {
-    Some(text).filter(|text| !text.is_empty())
+    text.unless_empty(0, "External Traffic Policy", &field("/spec/externalTrafficPolicy"));
+    text.unless_empty(0, "Internal Traffic Policy", &field("/spec/internalTrafficPolicy"));
+    text.unless_empty(0, "HealthCheck NodePort", &field("/spec/healthCheckNodePort"));
+    text.unless_empty(0, "LoadBalancer Source Ranges", &words("/spec/loadBalancerSourceRanges"));
+    text.unless_empty(0, "Traffic Distribution", &field("/spec/trafficDistribution"));
 }
 
 /// Returns the addresses of a service or an Ingress.

@@ -91,8 +91,7 @@ pub fn class(text: &mut PrefixWriter, class: &Value) {
 }
 
 fn labels_and_finalizers(text: &mut PrefixWriter, object: &Value) {
-    text.pairs(0, "Labels", object.pointer("/metadata/labels"));
-    text.annotations(0, object.pointer("/metadata/annotations"));
+    text.labels_and_annotations(object);
     text.field(0, "Finalizers", bracketed(&object["metadata"]["finalizers"], " "));
 }
 

@@ -10,6 +10,9 @@ use crate::client_config::text_at;
 const ANNOTATION_WIDTH: usize = 140;
 /// Annotation that is not shown.
 const HIDDEN_ANNOTATION: &str = "kubectl.kubernetes.io/last-applied-configuration";
+/// Titles and JSON pointers of the usual columns of conditions.
+pub const CONDITIONS: &[(&str, &str)] =
+    &[("Type", "/type"), ("Status", "/status"), ("Reason", "/reason"), ("Message", "/message")];
 
 /// Text of a description. Cells are separated by tabs, and aligned later.
 #[derive(Debug, Default)]
@@ -33,6 +36,13 @@ impl PrefixWriter {
     /// Writes a title and a value, or `<none>` if the value is empty.
     pub fn field_or_none(&mut self, level: usize, title: &str, value: &str) {
         self.field(level, title, if value.is_empty() { "<none>" } else { value });
+    }
+
+    /// Writes a field, unless its value is empty.
+    pub fn unless_empty(&mut self, level: usize, title: &str, value: &str) {
+        if !value.is_empty() {
+            self.field(level, title, value);
+        }
     }
 
     /// Writes a title and a value, if there is one.
@@ -84,14 +94,17 @@ impl PrefixWriter {
     /// Writes name and namespace.
     pub fn metadata(&mut self, object: &Value) {
         self.field(0, "Name", text_at(object, "/metadata/name"));
-        if let namespace @ [_, ..] = text_at(object, "/metadata/namespace").as_bytes() {
-            self.field(0, "Namespace", String::from_utf8_lossy(namespace));
-        }
+        self.unless_empty(0, "Namespace", text_at(object, "/metadata/namespace"));
     }
 
     /// Writes name, namespace, labels and annotations.
     pub fn header(&mut self, object: &Value) {
         self.metadata(object);
+        self.labels_and_annotations(object);
+    }
+
+    /// Writes the labels and the annotations of an object.
+    pub fn labels_and_annotations(&mut self, object: &Value) {
         self.pairs(0, "Labels", object.pointer("/metadata/labels"));
         self.annotations(0, object.pointer("/metadata/annotations"));
     }

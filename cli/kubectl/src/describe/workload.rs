@@ -15,8 +15,7 @@ const CONDITIONS: &[(&str, &str)] = &[("Type", "/type"), ("Status", "/status"), 
 pub fn deployment(text: &mut PrefixWriter, object: &Value, replica_sets: &[Value]) {
     text.metadata(object);
     text.field(0, "CreationTimestamp", long_time(text_at(object, "/metadata/creationTimestamp")));
-    text.pairs(0, "Labels", object.pointer("/metadata/labels"));
-    text.annotations(0, object.pointer("/metadata/annotations"));
+    text.labels_and_annotations(object);
     text.field(0, "Selector", selector_of(object).unwrap_or_default());
     text.field(
         0,
@@ -69,8 +68,7 @@ const REVISION: &str = "/metadata/annotations/deployment.kubernetes.io~1revision
 pub fn replica_set(text: &mut PrefixWriter, object: &Value, pods: &[Value]) {
     text.metadata(object);
     text.field(0, "Selector", selector_of(object).unwrap_or_default());
-    text.pairs(0, "Labels", object.pointer("/metadata/labels"));
-    text.annotations(0, object.pointer("/metadata/annotations"));
+    text.labels_and_annotations(object);
     controlled_by(text, object);
     text.field(
         0,
@@ -92,8 +90,7 @@ pub fn daemon_set(text: &mut PrefixWriter, object: &Value, pods: &[Value]) {
     text.field(0, "Selector", selector_of(object).unwrap_or_default());
     let selector = super::text::pairs(object.pointer("/spec/template/spec/nodeSelector"), "=");
     text.field_or_none(0, "Node-Selector", &selector.join(","));
-    text.pairs(0, "Labels", object.pointer("/metadata/labels"));
-    text.annotations(0, object.pointer("/metadata/annotations"));
+    text.labels_and_annotations(object);
     for (title, pointer) in [
         ("Desired Number of Nodes Scheduled", "/status/desiredNumberScheduled"),
         ("Current Number of Nodes Scheduled", "/status/currentNumberScheduled"),
@@ -112,8 +109,7 @@ pub fn stateful_set(text: &mut PrefixWriter, object: &Value, pods: &[Value]) {
     text.metadata(object);
     text.field(0, "CreationTimestamp", long_time(text_at(object, "/metadata/creationTimestamp")));
     text.field(0, "Selector", selector_of(object).unwrap_or_default());
-    text.pairs(0, "Labels", object.pointer("/metadata/labels"));
-    text.annotations(0, object.pointer("/metadata/annotations"));
+    text.labels_and_annotations(object);
     let spec = &object["spec"];
     text.optional(0, "Service Name", spec.get("serviceName").map(plain).filter(|name| !name.is_empty()));
     text.optional(0, "Pod Management Policy", spec.get("podManagementPolicy").map(plain));
