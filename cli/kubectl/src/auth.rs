@@ -1,5 +1,6 @@
 //! `auth`: shows permissions and identity of the user, and reconciles RBAC objects.
 
+use api::json::fields::items;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
@@ -88,13 +89,8 @@ pub async fn run(arguments: &AuthArgs) -> Result<()> {
             if !output.is_table() {
                 return output.print(response);
             }
-            let groups: Vec<&str> = response
-                .pointer("/status/userInfo/groups")
-                .and_then(Value::as_array)
-                .into_iter()
-                .flatten()
-                .filter_map(Value::as_str)
-                .collect();
+            let groups: Vec<&str> =
+                items(&response["status"]["userInfo"]["groups"]).iter().filter_map(Value::as_str).collect();
             let text = format!(
                 "ATTRIBUTE\tVALUE\nUsername\t{}\nGroups\t[{}]\n",
                 text_at(&response, "/status/userInfo/username"),
@@ -157,12 +153,11 @@ async fn list_permissions(session: &CliSession, no_headers: bool) -> Result<()> 
         review(session, "authorization.k8s.io/v1", "SelfSubjectRulesReview", "selfsubjectrulesreviews", spec)
             .await?;
     let words = |rule: &Value, name: &str| {
-        let list = rule.get(name).and_then(Value::as_array);
-        list.into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect::<Vec<_>>()
+        items(&rule[name]).iter().filter_map(Value::as_str).map(str::to_owned).collect::<Vec<_>>()
     };
     let mut text =
         String::from(if no_headers { "" } else { "Resources\tNon-Resource URLs\tResource Names\tVerbs\n" });
-    for rule in response.pointer("/status/resourceRules").and_then(Value::as_array).into_iter().flatten() {
+    for rule in items(&response["status"]["resourceRules"]) {
         let groups = words(rule, "apiGroups");
         for resource in words(rule, "resources") {
             for group in &groups {
@@ -175,7 +170,7 @@ async fn list_permissions(session: &CliSession, no_headers: bool) -> Result<()> 
             }
         }
     }
-    for rule in response.pointer("/status/nonResourceRules").and_then(Value::as_array).into_iter().flatten() {
+    for rule in items(&response["status"]["nonResourceRules"]) {
         for url in words(rule, "nonResourceURLs") {
             text.push_str(&format!("\t[{url}]\t[]\t[{}]\n", words(rule, "verbs").join(" ")));
         }

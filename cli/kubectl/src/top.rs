@@ -4,6 +4,7 @@ mod history;
 
 use std::io::Write as _;
 
+use api::json::fields::items;
 use api::quantity::Quantity;
 use api::url_encoding;
 use clap::{Args, Subcommand, ValueEnum};
@@ -131,8 +132,7 @@ async fn nodes(session: &CliSession, arguments: &TopNodeArgs) -> Result<()> {
     let nodes = session.client.list_page(&node_resource(), None, &ListParams::all()).await;
     let nodes = nodes.map_err(|error| session.connection_error(error.into()))?;
     let capacity = |name: &str| {
-        let nodes = nodes.get("items").and_then(Value::as_array);
-        let node = nodes.into_iter().flatten().find(|node| text_at(node, "/metadata/name") == name);
+        let node = items(&nodes["items"]).iter().find(|node| text_at(node, "/metadata/name") == name);
         node.and_then(|node| node_capacity(node, arguments))
     };
     let mut rows: Vec<(Usage, Vec<String>)> = metrics
@@ -214,10 +214,8 @@ fn pod_rows(pod: &Value, with_namespace: bool, per_container: bool) -> Vec<(Usag
     if with_namespace {
         pod_cells.insert(0, text_at(pod, "/metadata/namespace").to_owned());
     }
-    let containers = pod.get("containers").and_then(Value::as_array);
-    let usages: Vec<(&str, Usage)> = containers
-        .into_iter()
-        .flatten()
+    let usages: Vec<(&str, Usage)> = items(&pod["containers"])
+        .iter()
         .map(|container| {
             (text_at(container, "/name"), container.get("usage").map(Usage::parse).unwrap_or_default())
         })

@@ -1,6 +1,6 @@
 //! Describes containers: their spec, and their state if there is a status.
 
-use api::json::fields::number_at;
+use api::json::fields::{items, number_at};
 use serde_json::Value;
 
 use super::text::{PrefixWriter, long_time, pairs, plain};
@@ -18,13 +18,10 @@ pub fn write_all(
     text.line(level, format!("{title}:"));
     // As in kubectl, names in a pod template are indented by one more blank, but their fields are not.
     let indent = if level > 0 { " " } else { "" };
+    let statuses = statuses.map(items).unwrap_or_default();
     for container in containers {
         let name = text_at(container, "/name");
-        let status = statuses
-            .and_then(Value::as_array)
-            .into_iter()
-            .flatten()
-            .find(|status| text_at(status, "/name") == name);
+        let status = statuses.iter().find(|status| text_at(status, "/name") == name);
         text.line(1, format!("{indent}{name}:"));
         image_and_ports(text, container, status, 2);
         command(text, container, 2);
@@ -46,14 +43,13 @@ fn image_and_ports(text: &mut PrefixWriter, container: &Value, status: Option<&V
     if let Some(status) = status {
         text.field(level, "Image ID", text_at(status, "/imageID"));
     }
-    let ports: Vec<&Value> = container.get("ports").and_then(Value::as_array).into_iter().flatten().collect();
+    let ports = items(&container["ports"]);
     let protocol = |port: &Value| match text_at(port, "/protocol") {
         "" => "TCP".to_owned(),
         protocol => protocol.to_owned(),
     };
     let list = |name: &str| {
-        let port_text =
-            |port: &&Value| format!("{}/{}", number_at(port, &format!("/{name}")), protocol(port));
+        let port_text = |port: &Value| format!("{}/{}", number_at(port, &format!("/{name}")), protocol(port));
         let all: Vec<String> = ports.iter().map(port_text).collect();
         all.join(", ")
     };
@@ -73,8 +69,7 @@ fn image_and_ports(text: &mut PrefixWriter, container: &Value, status: Option<&V
 
 fn command(text: &mut PrefixWriter, container: &Value, level: usize) {
     for (title, name) in [("Command", "command"), ("Args", "args")] {
-        let words: Vec<&Value> =
-            container.get(name).and_then(Value::as_array).into_iter().flatten().collect();
+        let words = items(&container[name]);
         if !words.is_empty() {
             text.line(level, format!("{title}:"));
             for word in words {
@@ -151,8 +146,7 @@ fn probe_text(probe: &Value) -> String {
         number_or("/failureThreshold", 3)
     );
     let action = if let Some(exec) = probe.get("exec") {
-        let words: Vec<String> =
-            exec.get("command").and_then(Value::as_array).into_iter().flatten().map(plain).collect();
+        let words: Vec<String> = items(&exec["command"]).iter().map(plain).collect();
         format!("exec [{}]", words.join(" "))
     } else if let Some(get) = probe.get("httpGet") {
         let scheme = match text_at(get, "/scheme") {
@@ -176,8 +170,7 @@ fn probe_text(probe: &Value) -> String {
 }
 
 fn environment(text: &mut PrefixWriter, container: &Value, level: usize) {
-    let sources: Vec<&Value> =
-        container.get("envFrom").and_then(Value::as_array).into_iter().flatten().collect();
+    let sources = items(&container["envFrom"]);
     if !sources.is_empty() {
         text.line(level, "Environment Variables from:");
         for source in sources {
@@ -196,8 +189,7 @@ fn environment(text: &mut PrefixWriter, container: &Value, level: usize) {
             );
         }
     }
-    let variables: Vec<&Value> =
-        container.get("env").and_then(Value::as_array).into_iter().flatten().collect();
+    let variables = items(&container["env"]);
     if variables.is_empty() {
         return text.field(level, "Environment", "<none>");
     }
@@ -240,8 +232,7 @@ fn variable_text(variable: &Value) -> String {
 }
 
 fn mounts(text: &mut PrefixWriter, container: &Value, level: usize) {
-    let mut mounts: Vec<&Value> =
-        container.get("volumeMounts").and_then(Value::as_array).into_iter().flatten().collect();
+    let mut mounts: Vec<&Value> = items(&container["volumeMounts"]).iter().collect();
     if mounts.is_empty() {
         return text.field(level, "Mounts", "<none>");
     }

@@ -1,5 +1,6 @@
 //! Describes small kinds, and all kinds without their own layout as a list of nested fields.
 
+use api::json::fields::items;
 use serde_json::{Map, Value};
 
 use super::text::{CONDITIONS, PrefixWriter, plain};
@@ -95,8 +96,7 @@ pub fn config_map(text: &mut PrefixWriter, object: &Value) {
 pub fn service_account(text: &mut PrefixWriter, object: &Value) {
     text.header(object);
     let names = |list: &str| -> Vec<String> {
-        let all = object.get(list).and_then(Value::as_array);
-        all.into_iter().flatten().map(|one| text_at(one, "/name").to_owned()).collect()
+        items(&object[list]).iter().map(|one| text_at(one, "/name").to_owned()).collect()
     };
     text.lines(0, "Image pull secrets", &names("imagePullSecrets"));
     text.lines(0, "Mountable secrets", &names("secrets"));
@@ -110,10 +110,8 @@ pub fn role(text: &mut PrefixWriter, object: &Value) {
     text.line(0, "PolicyRule:");
     text.line(1, "Resources\tNon-Resource URLs\tResource Names\tVerbs");
     text.line(1, "---------\t-----------------\t--------------\t-----");
-    let words = |rule: &Value, name: &str| -> Vec<String> {
-        rule.get(name).and_then(Value::as_array).into_iter().flatten().map(plain).collect()
-    };
-    for rule in object.get("rules").and_then(Value::as_array).into_iter().flatten() {
+    let words = |rule: &Value, name: &str| -> Vec<String> { items(&rule[name]).iter().map(plain).collect() };
+    for rule in items(&object["rules"]) {
         let verbs = words(rule, "verbs").join(" ");
         let names = words(rule, "resourceNames").join(" ");
         for resource in words(rule, "resources") {
@@ -138,7 +136,7 @@ pub fn binding(text: &mut PrefixWriter, object: &Value) {
     text.line(0, "Subjects:");
     text.line(1, "Kind\tName\tNamespace");
     text.line(1, "----\t----\t---------");
-    for subject in object.get("subjects").and_then(Value::as_array).into_iter().flatten() {
+    for subject in items(&object["subjects"]) {
         let kind = text_at(subject, "/kind");
         let name = text_at(subject, "/name");
         text.line(1, format!("{kind}\t{name}\t{}", text_at(subject, "/namespace")));

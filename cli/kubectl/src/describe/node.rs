@@ -2,6 +2,7 @@
 
 use api::component::json::pod_resources;
 use api::component::resources::ResourceKind;
+use api::json::fields::items;
 use api::quantity::Quantity;
 use jiff::Timestamp;
 use serde_json::Value;
@@ -25,14 +26,9 @@ pub(super) fn write(text: &mut PrefixWriter, node: &Value, related: &RelatedObje
     text.field_or_none(0, "Roles", &roles(node).join(","));
     text.labels_and_annotations(node);
     text.field(0, "CreationTimestamp", long_time(text_at(node, "/metadata/creationTimestamp")));
-    let taints = node.pointer("/spec/taints").and_then(Value::as_array);
-    let taints: Vec<String> = taints.into_iter().flatten().map(taint_text).collect();
+    let taints: Vec<String> = items(&node["spec"]["taints"]).iter().map(taint_text).collect();
     text.lines(0, "Taints", &taints);
-    text.field(
-        0,
-        "Unschedulable",
-        node.pointer("/spec/unschedulable").and_then(Value::as_bool).unwrap_or(false),
-    );
+    text.field(0, "Unschedulable", node["spec"]["unschedulable"] == true);
     lease(text, related.lease.as_ref());
     let conditions = node.pointer("/status/conditions").and_then(Value::as_array);
     if let Some(conditions) = conditions.filter(|conditions| !conditions.is_empty()) {
@@ -55,7 +51,7 @@ pub(super) fn write(text: &mut PrefixWriter, node: &Value, related: &RelatedObje
         }
     }
     text.line(0, "Addresses:");
-    for address in node.pointer("/status/addresses").and_then(Value::as_array).into_iter().flatten() {
+    for address in items(&node["status"]["addresses"]) {
         text.field(1, text_at(address, "/type"), text_at(address, "/address"));
     }
     for (title, pointer) in [("Capacity", "/status/capacity"), ("Allocatable", "/status/allocatable")] {

@@ -1,6 +1,6 @@
 //! Describes a pod or a pod template.
 
-use api::json::fields::number_at;
+use api::json::fields::{items, number_at};
 use serde_json::Value;
 
 use super::container;
@@ -70,12 +70,10 @@ fn addresses(text: &mut PrefixWriter, pod: &Value) {
 fn scheduling(text: &mut PrefixWriter, spec: Option<&Value>, level: usize) {
     let spec = spec.unwrap_or(&Value::Null);
     text.lines(level, "Node-Selectors", &pairs(spec.get("nodeSelector"), "="));
-    let tolerations = spec.get("tolerations").and_then(Value::as_array);
-    let mut lines: Vec<String> = tolerations.into_iter().flatten().map(toleration).collect();
+    let mut lines: Vec<String> = items(&spec["tolerations"]).iter().map(toleration).collect();
     lines.sort();
     text.lines(level, "Tolerations", &lines);
-    let spread = spec.get("topologySpreadConstraints").and_then(Value::as_array);
-    let lines: Vec<String> = spread.into_iter().flatten().map(spread_text).collect();
+    let lines: Vec<String> = items(&spec["topologySpreadConstraints"]).iter().map(spread_text).collect();
     if !lines.is_empty() {
         text.lines(level, "Topology Spread Constraints", &lines);
     }

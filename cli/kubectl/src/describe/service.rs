@@ -1,6 +1,6 @@
 //! Describes a service with its endpoints.
 
-use api::json::fields::number_at;
+use api::json::fields::{items, number_at};
 use serde_json::Value;
 
 use super::text::{PrefixWriter, pairs, plain};
@@ -28,7 +28,7 @@ pub fn write(text: &mut PrefixWriter, service: &Value, slices: &[Value]) {
     text.unless_empty(0, "Desired LoadBalancer IP", &field("/spec/loadBalancerIP"));
     text.unless_empty(0, "External Name", &field("/spec/externalName"));
     text.unless_empty(0, "LoadBalancer Ingress", &load_balancer_addresses(service));
-    for port in service.pointer("/spec/ports").and_then(Value::as_array).into_iter().flatten() {
+    for port in items(&service["spec"]["ports"]) {
         port_lines(text, port, slices);
     }
     text.field(0, "Session Affinity", text_at(service, "/spec/sessionAffinity"));
@@ -71,15 +71,15 @@ fn port_lines(text: &mut PrefixWriter, port: &Value, slices: &[Value]) {
 pub fn endpoints(port_name: &str, slices: &[Value]) -> String {
     let mut found = Vec::new();
     for slice in slices {
-        let ports = slice.get("ports").and_then(Value::as_array).into_iter().flatten();
+        let ports = items(&slice["ports"]).iter();
         let Some(port) =
             ports.filter(|port| text_at(port, "/name") == port_name).find_map(|port| port.get("port"))
         else {
             continue;
         };
-        for endpoint in slice.get("endpoints").and_then(Value::as_array).into_iter().flatten() {
+        for endpoint in items(&slice["endpoints"]) {
             let ready = endpoint.pointer("/conditions/ready").and_then(Value::as_bool).unwrap_or(true);
-            for address in endpoint.get("addresses").and_then(Value::as_array).into_iter().flatten() {
+            for address in items(&endpoint["addresses"]) {
                 if ready {
                     let ip = plain(address);
                     let host = if ip.contains(':') { format!("[{ip}]") } else { ip };

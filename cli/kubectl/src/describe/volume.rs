@@ -1,6 +1,6 @@
 //! Describes the volumes of a pod, and the sources of PersistentVolumes.
 
-use api::json::fields::number_at;
+use api::json::fields::{items, number_at};
 use serde_json::Value;
 
 use super::text::{PrefixWriter, pairs, plain};
@@ -68,7 +68,7 @@ fn write(text: &mut PrefixWriter, volume: &Value, level: usize) {
     } else if let Some(source) = volume.get("downwardAPI") {
         text.field(level, "Type", "DownwardAPI (a volume populated by information about the pod)");
         text.line(level, "Items:");
-        for item in source.get("items").and_then(Value::as_array).into_iter().flatten() {
+        for item in items(&source["items"]) {
             text.line(
                 level + 1,
                 format!("{} -> {}", text_at(item, "/fieldRef/fieldPath"), text_at(item, "/path")),
@@ -84,7 +84,7 @@ fn write(text: &mut PrefixWriter, volume: &Value, level: usize) {
         text.field(level, "ReadOnly", source.get("readOnly").and_then(Value::as_bool).unwrap_or(false));
     } else if let Some(source) = volume.get("projected") {
         text.field(level, "Type", "Projected (a volume that contains injected data from multiple sources)");
-        for source in source.get("sources").and_then(Value::as_array).into_iter().flatten() {
+        for source in items(&source["sources"]) {
             if let Some(source) = source.get("serviceAccountToken") {
                 text.field(level, "TokenExpirationSeconds", number_at(source, "/expirationSeconds"));
             } else if let Some(source) = source.get("configMap") {
