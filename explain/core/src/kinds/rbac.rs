@@ -3,13 +3,13 @@
 use api::json::fields::text;
 use api_typed::object::Object as _;
 use apiserver_core::User;
-use apiserver_core::authz::{self, AuthzAttributes};
 use explain_types::fix::{Fix, Risk, Write};
 use explain_types::{Finding, ObjectId, Permission};
 use k8s_openapi::api::core::v1::ServiceAccount;
 use serde_json::Value;
 
 use crate::context::{Context, ExplainResult};
+use crate::denials::Denials;
 use crate::near_match;
 use crate::observation::DeniedRequest;
 
@@ -115,18 +115,7 @@ fn is_allowed(cx: &Context<'_>, account: &ObjectId, request: &DeniedRequest) -> 
         list("clusterrolebindings", ""),
     ];
     let Ok(state) = cx.unrestricted(&reads) else { return false };
-    let (resource, subresource) = request.resource.split_once('/').unwrap_or((request.resource.as_str(), ""));
-    let attributes = AuthzAttributes {
-        verb: &request.verb,
-        is_resource: true,
-        group: &request.group,
-        resource,
-        subresource,
-        namespace,
-        name: &request.name,
-        ..AuthzAttributes::default()
-    };
-    authz::authorize(&state, &User::service_account(&account.namespace, &account.name), &attributes).allowed()
+    !Denials::is_still_denied(&state, &User::service_account(&account.namespace, &account.name), request)
 }
 
 fn describe(request: &DeniedRequest) -> String {
