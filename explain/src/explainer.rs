@@ -111,17 +111,15 @@ impl Explainer {
                 let (Cluster { snapshot, indexes, config }, user, question, observations) = owned;
                 let state = ClusterState { snapshot: &snapshot, derived: &indexes, config: &config };
                 let can_observe = round < MAX_ROUNDS;
-                answer::answer(
-                    Input {
-                        state,
-                        user: &user,
-                        now,
-                        observations: &observations,
-                        can_observe,
-                        cache: &cache,
-                    },
-                    &question,
-                )
+                let input = Input {
+                    state,
+                    user: &user,
+                    now,
+                    observations: &observations,
+                    can_observe,
+                    cache: &cache,
+                };
+                answer::answer(input, &question)
             });
             let requests = match source.compute(job).await.ok_or(ExplainError::Aborted)?? {
                 Step::Done(answer) => return Ok(*answer),

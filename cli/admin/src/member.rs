@@ -102,12 +102,8 @@ async fn change(arguments: &MemberIdArgs, method: Method, action: &str, done: &s
         let problem = if matching.is_empty() { "there is no server" } else { "several servers are named" };
         return Err(Error::Message(format!("{problem} {:?}; see `orlop member list`", arguments.member)));
     };
-    let request = Client::new_request_with_body(
-        method,
-        &format!("{MEMBERS}/{}{action}", member.id),
-        "application/json",
-        "",
-    )?;
+    let path = format!("{MEMBERS}/{}{action}", member.id);
+    let request = Client::new_request_with_body(method, &path, "application/json", "")?;
     let _: Value = session.client.request(request).await?;
     kubectl::report!("server {} (id {}) {done}", member.name, member.id);
     Ok(())

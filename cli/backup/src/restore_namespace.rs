@@ -194,11 +194,8 @@ fn replaced_revisions(
                     ReplicaSet::URL_PATH_SEGMENT,
                 ];
                 let is_history = history.contains(&owned.resource.as_str());
-                entries.push((
-                    owned.subject(),
-                    if is_history { Outcome::LeftOut } else { Outcome::Failed },
-                    reason,
-                ));
+                let outcome = if is_history { Outcome::LeftOut } else { Outcome::Failed };
+                entries.push((owned.subject(), outcome, reason));
             }
         }
     }
@@ -269,11 +266,8 @@ fn plan<'a>(
                         restore.backup.manifest.volumes.contains_key(object.text("/spec/volumeName"));
                     let is_unused = has_data && plan.outcome == Outcome::Kept && !restore.choice.overwrite;
                     let advice = if is_unused { "; --overwrite gives it the data of the backup" } else { "" };
-                    report.set(
-                        claims::data_subject(object),
-                        plan.outcome,
-                        format!("{}{advice}", plan.reason),
-                    );
+                    let reason = format!("{}{advice}", plan.reason);
+                    report.set(claims::data_subject(object), plan.outcome, reason);
                     plans.push(plan);
                 }
                 Err(error) => report.set(claims::data_subject(object), Outcome::Failed, format!("{error:#}")),

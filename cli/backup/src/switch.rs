@@ -175,11 +175,8 @@ fn unready_workload(cluster: &Cluster, namespace: &str, claims: &[&str]) -> Resu
             let ready =
                 pods.iter().filter(|pod| pod.is_controlled_by(text(&workload["metadata"]["uid"]))).count();
             if wanted.is_some_and(|wanted| wanted > ready as u64) {
-                return Ok(Some(format!(
-                    "{} {} is not ready",
-                    resource.kind,
-                    text(&workload["metadata"]["name"])
-                )));
+                let name = text(&workload["metadata"]["name"]);
+                return Ok(Some(format!("{} {name} is not ready", resource.kind)));
             }
         }
     }

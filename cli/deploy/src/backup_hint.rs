@@ -17,11 +17,9 @@ pub async fn print(client: &Client, previous: Option<&App>, written: &App, flags
 
     // A user who may not read the record could not turn backups on either.
     if matches!(admin::backup::is_enabled(client).await, Ok(false)) {
-        progress(
-            flags,
-            "This cluster has no scheduled backups, and a volume is on only one disk. Turn them on with:\n  \
-             orlop backup enable --repository LOCATION",
-        );
+        let hint = "This cluster has no scheduled backups, and a volume is on only one disk. Turn them on with:\n  \
+             orlop backup enable --repository LOCATION";
+        progress(flags, hint);
     }
 }
 

@@ -91,11 +91,8 @@ pub async fn run(arguments: &AuthArgs) -> Result<()> {
             }
             let groups: Vec<&str> =
                 items(&response["status"]["userInfo"]["groups"]).iter().filter_map(Value::as_str).collect();
-            let text = format!(
-                "ATTRIBUTE\tVALUE\nUsername\t{}\nGroups\t[{}]\n",
-                text_at(&response, "/status/userInfo/username"),
-                groups.join(" ")
-            );
+            let user = text_at(&response, "/status/userInfo/username");
+            let text = format!("ATTRIBUTE\tVALUE\nUsername\t{user}\nGroups\t[{}]\n", groups.join(" "));
             print_line(tabwriter::align(&text, tabwriter::TABLE).trim_end())
         }
     }
@@ -162,11 +159,8 @@ async fn list_permissions(session: &CliSession, no_headers: bool) -> Result<()> 
         for resource in words(rule, "resources") {
             for group in &groups {
                 let name = super::discovery::qualified(&resource, group);
-                text.push_str(&format!(
-                    "{name}\t[]\t[{}]\t[{}]\n",
-                    words(rule, "resourceNames").join(" "),
-                    words(rule, "verbs").join(" ")
-                ));
+                let names = words(rule, "resourceNames").join(" ");
+                text.push_str(&format!("{name}\t[]\t[{names}]\t[{}]\n", words(rule, "verbs").join(" ")));
             }
         }
     }

@@ -250,11 +250,7 @@ impl DeleteArgs {
             return print_line(&format!("{}/{}", api.qualified_kind(), target.key.name));
         }
         let action = if self.force { "force deleted" } else { "deleted" };
-        print_line(&format!(
-            "{} \"{}\" {action}{}",
-            api.qualified_kind(),
-            target.key.name,
-            self.dry_run.suffix()
-        ))
+        let suffix = self.dry_run.suffix();
+        print_line(&format!("{} \"{}\" {action}{suffix}", api.qualified_kind(), target.key.name))
     }
 }

@@ -96,11 +96,9 @@ impl Discovery {
                 for entry in items(&version["resources"]) {
                     let kind = entry.get("responseKind").map(|kind| text(&kind["kind"])).unwrap_or_default();
                     let namespaced = text(&entry["scope"]) == "Namespaced";
-                    self.add(
-                        RestMapping::new(name, version_name, kind, text(&entry["resource"]), namespaced),
-                        entry,
-                        "singularResource",
-                    );
+                    let resource =
+                        RestMapping::new(name, version_name, kind, text(&entry["resource"]), namespaced);
+                    self.add(resource, entry, "singularResource");
                 }
             }
         }
@@ -129,17 +127,14 @@ impl Discovery {
                 items(&resources["resources"]).iter().filter(|entry| !text(&entry["name"]).contains('/'))
             {
                 let namespaced = entry.get("namespaced").and_then(Value::as_bool).unwrap_or(false);
-                self.add(
-                    RestMapping::new(
-                        &*group,
-                        &*version,
-                        text(&entry["kind"]),
-                        text(&entry["name"]),
-                        namespaced,
-                    ),
-                    entry,
-                    "singularName",
+                let resource = RestMapping::new(
+                    &*group,
+                    &*version,
+                    text(&entry["kind"]),
+                    text(&entry["name"]),
+                    namespaced,
                 );
+                self.add(resource, entry, "singularName");
             }
         }
         Ok(())

@@ -93,12 +93,8 @@ pub async fn run(arguments: &ExecArgs) -> Result<()> {
             let objects = super::manifest::resolve(&session, files.read()?).await?;
             match objects.as_slice() {
                 [one] => {
-                    pod_lookup::one_within(
-                        &session,
-                        &format!("{}/{}", one.api.qualified_plural(), one.target.key.name),
-                        arguments.pod_running_timeout,
-                    )
-                    .await?
+                    let name = format!("{}/{}", one.api.qualified_plural(), one.target.key.name);
+                    pod_lookup::one_within(&session, &name, arguments.pod_running_timeout).await?
                 }
                 _ => return message("the file must contain exactly one object"),
             }

@@ -45,10 +45,8 @@ async fn watch_start(
             return Ok(Some(false));
         }
         if api::component::json::is_terminal(pod) {
-            return message(format!(
-                "the pod failed before its container started: {}",
-                text_at(pod, "/status/message")
-            ));
+            let cause = text_at(pod, "/status/message");
+            return message(format!("the pod failed before its container started: {cause}"));
         }
         let conditions = pod["status"]["conditions"].as_array().into_iter().flatten();
         let mut sources = [&status["state"]["waiting"]].into_iter().chain(conditions);

@@ -151,12 +151,8 @@ pub async fn run(arguments: &PatchArgs) -> Result<()> {
                     == text_at(value, "/metadata/resourceVersion");
                 let unchanged = same_version && !arguments.local && arguments.dry_run == DryRun::None;
                 let result = if unchanged { "patched (no change)" } else { "patched" };
-                print_line(&format!(
-                    "{}/{} {result}{}",
-                    api.qualified_kind(),
-                    target.key.name,
-                    arguments.dry_run.suffix()
-                ))?;
+                let suffix = arguments.dry_run.suffix();
+                print_line(&format!("{}/{} {result}{suffix}", api.qualified_kind(), target.key.name))?;
             }
             Ok(object) => patched.push(object),
             Err(error) => errors.push(session.connection_error(error)),
@@ -200,12 +196,9 @@ pub async fn replace(arguments: &ReplaceArgs) -> Result<()> {
                     .create_object(&manifest.api.resource, namespace, &manifest.value, &params)
                     .await?);
             }
-            let request = session.client.replace_object(
-                &manifest.target,
-                arguments.subresource.as_deref(),
-                &manifest.value,
-                &params,
-            );
+            let subresource = arguments.subresource.as_deref();
+            let request =
+                session.client.replace_object(&manifest.target, subresource, &manifest.value, &params);
             request.await.map_err(|source| Error::Sourced {
                 action: "replacing",
                 source_name: manifest.source.clone(),

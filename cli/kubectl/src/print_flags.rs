@@ -53,11 +53,8 @@ impl PrintArgs {
     /// Returns the printer. Commands call it first, so that an invalid format changes nothing.
     pub fn printer(&self) -> Result<ObjectPrinter> {
         let allow_missing_keys = self.allow_missing_template_keys.unwrap_or(true);
-        let format = OutputFormat::with_template(
-            self.output.as_deref(),
-            self.template.as_deref(),
-            allow_missing_keys,
-        )?;
+        let template = self.template.as_deref();
+        let format = OutputFormat::with_template(self.output.as_deref(), template, allow_missing_keys)?;
         Ok(ObjectPrinter { format, show_managed_fields: self.show_managed_fields })
     }
 }

@@ -70,12 +70,8 @@ pub async fn run(arguments: &ScaleArgs) -> Result<()> {
                 output.print(object)?;
             }
             Ok(()) => {
-                print_line(&format!(
-                    "{}/{} scaled{}",
-                    api.qualified_kind(),
-                    target.key.name,
-                    arguments.dry_run.suffix()
-                ))?;
+                let suffix = arguments.dry_run.suffix();
+                print_line(&format!("{}/{} scaled{suffix}", api.qualified_kind(), target.key.name))?;
             }
             Err(error) => errors.push(session.connection_error(error)),
         }

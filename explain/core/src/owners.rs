@@ -10,12 +10,8 @@ use crate::write_request::without_indexes;
 pub(crate) fn controller(metadata: &Value) -> Option<ObjectId> {
     let owner = metadata["ownerReferences"].as_array()?.iter().find(|owner| owner["controller"] == true)?;
     let (group, _) = api::registry::split_api_version(owner["apiVersion"].as_str()?);
-    Some(ObjectId::new(
-        group,
-        owner["kind"].as_str()?,
-        metadata["namespace"].as_str()?,
-        owner["name"].as_str()?,
-    ))
+    let namespace = metadata["namespace"].as_str()?;
+    Some(ObjectId::new(group, owner["kind"].as_str()?, namespace, owner["name"].as_str()?))
 }
 
 /// Whether somebody other than the App controller has set a field with this name in the spec of an App's object.

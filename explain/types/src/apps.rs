@@ -99,11 +99,8 @@ pub fn failed(id: ObjectId, status: &AppStatus, revision: &Revision) -> Finding 
     };
 
     let cause = revision.reason.as_ref().map(|reason| format!(" ({reason})")).unwrap_or_default();
-    let finding = Finding::broken(
-        REVISION_FAILED,
-        id,
-        format!("has failed in revision {number}{cause}, and {outcome}"),
-    );
+    let message = format!("has failed in revision {number}{cause}, and {outcome}");
+    let finding = Finding::broken(REVISION_FAILED, id, message);
     let change = revision.change_cause.as_ref().map(|cause| format!("the change was: {cause}"));
     let kept = status.kept_services().filter(|_| status.revisions.last() == Some(revision));
     revision.message.clone().into_iter().chain(kept).chain(change).fold(finding, Finding::evidence)

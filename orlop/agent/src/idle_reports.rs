@@ -35,10 +35,8 @@ pub async fn publish(
         let is_needed = current.values().any(|report| report.usage == Usage::Needed);
         if is_needed || published.as_ref() != Some(&current) {
             let value = (!current.is_empty()).then(|| json!(current).to_string());
-            let patch = Patch::new(
-                PatchType::Merge,
-                json!({"metadata": {"annotations": {REPORTS_ANNOTATION: value}}}),
-            );
+            let body = json!({"metadata": {"annotations": {REPORTS_ANNOTATION: value}}});
+            let patch = Patch::new(PatchType::Merge, body);
             let result = client.patch::<Lease>(Some(LEASE_NAMESPACE), node_name, &patch).await;
             let result =
                 result.inspect_err(|error| debug!(%error, "cannot report idle Services, will retry"));

@@ -38,11 +38,8 @@ impl NodeImageServices {
         let dir = std::path::absolute(state_dir.join(BUILDS_DIR))?;
         let config = BuilderConfig { dir, images: Arc::clone(runtime.images()), blobs: Arc::clone(&blobs) };
         let builder = Builder::open(config).await.context("cannot open the build cache")?;
-        let api = ContainerApi::new(
-            Arc::new(RuntimeContainers(Arc::clone(runtime))),
-            blobs,
-            Some(Arc::clone(&builder)),
-        );
+        let containers = Arc::new(RuntimeContainers(Arc::clone(runtime)));
+        let api = ContainerApi::new(containers, blobs, Some(Arc::clone(&builder)));
         Ok(NodeImageServices { api, builder, images: Arc::clone(runtime.images()) })
     }
 }

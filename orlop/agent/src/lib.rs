@@ -371,10 +371,8 @@ impl NodeProcess {
         self.spawn("pod network", pod_routes::follow(network, informers.clone(), runtime.clone(), applied));
         let name = name.to_owned();
         let informers = informers.clone();
-        self.spawn(
-            "node probes",
-            pod_probes::PodProbes { name, informers, runtime, plan, unreachable }.run(),
-        );
+        let probes = pod_probes::PodProbes { name, informers, runtime, plan, unreachable }.run();
+        self.spawn("node probes", probes);
         receiver
     }
 

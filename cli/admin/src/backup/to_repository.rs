@@ -69,11 +69,8 @@ pub(super) async fn create(session: &CliSession, arguments: &BackupCreateArgs) -
         } else {
             format!("{} images, ", backup.manifest.images.len())
         };
-        kubectl::report!(
-            "backup {}: {} volumes, {images}{summary}",
-            backup.id,
-            backup.manifest.volumes.len()
-        );
+        let volumes = backup.manifest.volumes.len();
+        kubectl::report!("backup {}: {volumes} volumes, {images}{summary}", backup.id);
         let retained = options.keep.map_or(Ok(()), |keep| repository.apply_retention(&identity, keep));
         let retained = retained.with_context(|| format!("cannot apply --keep after backup {}", backup.id));
         match (require_complete(&backup), retained) {

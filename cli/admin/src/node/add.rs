@@ -273,12 +273,8 @@ impl Addition<'_> {
             let ttl = self.arguments.timeout.saturating_add(TOKEN_MARGIN);
             // It is recorded first, so that it is also revoked if the response is lost.
             let token = self.token.insert(generate_token(client).await?);
-            store_token(
-                client,
-                token,
-                TokenOptions { for_server: role == Role::Server, is_single_use: true, ttl },
-            )
-            .await?;
+            let options = TokenOptions { for_server: role == Role::Server, is_single_use: true, ttl };
+            store_token(client, token, options).await?;
         }
         let token = self.token.as_ref().map(JoinToken::to_string).unwrap_or_default();
         match cluster {

@@ -147,10 +147,8 @@ async fn wait(
             _ => None,
         };
         if let Some(reason) = reason {
-            return message(format!(
-                "cannot test the pods of node {}: {reason}",
-                text_at(pod, "/spec/nodeName")
-            ));
+            let node = text_at(pod, "/spec/nodeName");
+            return message(format!("cannot test the pods of node {node}: {reason}"));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

@@ -180,10 +180,8 @@ async fn list_and_watch(
             Ok(Err(error)) => error.to_string(),
             Err(_) => "the server has stopped responding".to_owned(),
         };
-        return Err(ReadFailure::new(
-            Cause::ReadFailed,
-            format!("the watch of {} is broken: {why}", source.name),
-        ));
+        let reason = format!("the watch of {} is broken: {why}", source.name);
+        return Err(ReadFailure::new(Cause::ReadFailed, reason));
     }
 }
 

@@ -117,11 +117,8 @@ pub fn next_step(state: MoveState) -> Result<Step, MoveRefusal> {
 pub fn add_to_plan(plan: &mut Plan, claim: &str, to: &str, start: Option<Start>) {
     let object = Object::with_key("PersistentVolumeClaim", claim);
     let Some(start) = start else {
-        return plan.steps.push(command_plan::Step::new(
-            Action::Keep,
-            object,
-            format!("keep {claim} on node {to}"),
-        ));
+        let summary = format!("keep {claim} on node {to}");
+        return plan.steps.push(command_plan::Step::new(Action::Keep, object, summary));
     };
 
     plan.interruptions

@@ -38,10 +38,8 @@ pub(crate) fn members<'a>(
         let ports = ports::of(cx, service, &image);
         let extension::ServiceExtension { hosts, port, idle, renews_volumes } =
             extension::of_service(cx, service);
-        members.insert(
-            name.as_str(),
-            Member { service, image, ports, hosts, http_port: port, idle, renews_volumes },
-        );
+        let member = Member { service, image, ports, hosts, http_port: port, idle, renews_volumes };
+        members.insert(name.as_str(), member);
     }
     apply_options(cx, &mut members);
     let mut owners = BTreeMap::new();

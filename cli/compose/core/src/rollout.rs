@@ -212,12 +212,8 @@ fn add_workload<'a>(cx: &mut Context<'a>, workload: &Workload<'_, 'a>, template:
     if !is_replaced {
         spec["template"] = previous.clone();
     }
-    cx.add(
-        &key,
-        kind,
-        &workload.name,
-        json!({"metadata": {"labels": selector, "annotations": annotations}, "spec": spec}),
-    );
+    let object = json!({"metadata": {"labels": selector, "annotations": annotations}, "spec": spec});
+    cx.add(&key, kind, &workload.name, object);
     is_replaced
 }
 

@@ -75,17 +75,15 @@ pub(crate) fn plan<'m, 'a>(
         let members: Vec<_> = [main].into_iter().chain(others.map(|(_, member)| member)).collect();
         let kind = kind(cx, main, members.len() > 1);
         let may_complete = kind == Kind::Deployment && members.len() == 1 && may_complete(cx, main);
-        workloads.insert(
-            *name,
-            Workload {
-                name: object_name(name),
-                kind,
-                may_complete,
-                main,
-                members,
-                dependencies: BTreeMap::new(),
-            },
-        );
+        let workload = Workload {
+            name: object_name(name),
+            kind,
+            may_complete,
+            main,
+            members,
+            dependencies: BTreeMap::new(),
+        };
+        workloads.insert(*name, workload);
     }
     // The dependencies of main services come first, because those that would close a cycle are left out.
     let mut dependents: Vec<&Service> = members.values().map(|member| member.service).collect();

@@ -103,11 +103,8 @@ impl NewImage {
         self.config["history"] = history.into();
         self.config["rootfs"] = json!({"type": "layers", "diff_ids": diff_ids});
         let mut blobs = LocalBlobs(BTreeMap::from([(layer.descriptor.digest.clone(), layer.content)]));
-        let config = blobs.add(
-            &mut Slice::temporary()?,
-            media_type::OCI_CONFIG,
-            &serde_json::to_vec(&self.config)?,
-        )?;
+        let content = serde_json::to_vec(&self.config)?;
+        let config = blobs.add(&mut Slice::temporary()?, media_type::OCI_CONFIG, &content)?;
         for layer in self.layers.iter_mut().filter(|layer| layer.media_type == media_type::DOCKER_LAYER_GZIP)
         {
             media_type::OCI_LAYER_GZIP.clone_into(&mut layer.media_type);

@@ -35,11 +35,8 @@ pub fn write(text: &mut PrefixWriter, object: &Value) {
     for (title, field) in [("Scale Up:", "scaleUp"), ("Scale Down:", "scaleDown")] {
         let Some(rules) = spec["behavior"].get(field) else { continue };
         text.line(0, title);
-        text.optional(
-            1,
-            "Stabilization Window",
-            rules.get("stabilizationWindowSeconds").map(|seconds| format!("{seconds} seconds")),
-        );
+        let window = rules.get("stabilizationWindowSeconds").map(|seconds| format!("{seconds} seconds"));
+        text.optional(1, "Stabilization Window", window);
         text.optional(1, "Select Policy", rules.get("selectPolicy").map(plain));
         for policy in items(&rules["policies"]) {
             let value = &policy["value"];

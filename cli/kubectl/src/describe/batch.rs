@@ -35,11 +35,8 @@ pub fn job(text: &mut PrefixWriter, object: &Value) {
     let [active, succeeded, failed] =
         ["/active", "/succeeded", "/failed"].map(|field| number_at(status, field));
     let ready = status.get("ready").map(|ready| format!(" ({ready} Ready)")).unwrap_or_default();
-    text.field(
-        0,
-        "Pods Statuses",
-        format!("{active} Active{ready} / {succeeded} Succeeded / {failed} Failed"),
-    );
+    let statuses = format!("{active} Active{ready} / {succeeded} Succeeded / {failed} Failed");
+    text.field(0, "Pods Statuses", statuses);
     if spec["completionMode"] == "Indexed" {
         let indexes = text_at(status, "/completedIndexes");
         let cut = indexes.match_indices(',').find(|(at, _)| *at >= MAX_INDEXES_LENGTH);

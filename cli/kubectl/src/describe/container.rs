@@ -156,11 +156,8 @@ fn probe_text(probe: &Value) -> String {
         let port = get.get("port").map(plain).unwrap_or_default();
         format!("http-get {scheme}://{}:{port}{}", text_at(get, "/host"), text_at(get, "/path"))
     } else if let Some(socket) = probe.get("tcpSocket") {
-        format!(
-            "tcp-socket {}:{}",
-            text_at(socket, "/host"),
-            socket.get("port").map(plain).unwrap_or_default()
-        )
+        let port = socket.get("port").map(plain).unwrap_or_default();
+        format!("tcp-socket {}:{port}", text_at(socket, "/host"))
     } else if let Some(grpc) = probe.get("grpc") {
         format!("grpc <pod>:{} {}", number_at(grpc, "/port"), text_at(grpc, "/service"))
     } else {
@@ -183,10 +180,8 @@ fn environment(text: &mut PrefixWriter, container: &Value, level: usize) {
                 "" => String::new(),
                 prefix => format!(" with prefix '{prefix}'"),
             };
-            text.line(
-                level + 1,
-                format!("{}\t{kind}{prefix}\tOptional: {optional}", text_at(reference, "/name")),
-            );
+            let row = format!("{}\t{kind}{prefix}\tOptional: {optional}", text_at(reference, "/name"));
+            text.line(level + 1, row);
         }
     }
     let variables = items(&container["env"]);
@@ -244,14 +239,12 @@ fn mounts(text: &mut PrefixWriter, container: &Value, level: usize) {
         if let path @ [_, ..] = text_at(mount, "/subPath").as_bytes() {
             flags.push(format!("path=\"{}\"", String::from_utf8_lossy(path)));
         }
-        text.line(
-            level + 1,
-            format!(
-                "{} from {} ({})",
-                text_at(mount, "/mountPath"),
-                text_at(mount, "/name"),
-                flags.join(",")
-            ),
+        let row = format!(
+            "{} from {} ({})",
+            text_at(mount, "/mountPath"),
+            text_at(mount, "/name"),
+            flags.join(",")
         );
+        text.line(level + 1, row);
     }
 }

@@ -83,15 +83,13 @@ pub fn write(text: &mut PrefixWriter, events: &[Value], now: Timestamp) {
     text.line(1, "----\t------\t----\t----\t-------");
     for event in events {
         let message = text_at(event, "/message").trim().replace('\n', " ");
-        text.line(
-            1,
-            format!(
-                "{}\t{}\t{}\t{}\t{message}",
-                text_at(event, "/type"),
-                text_at(event, "/reason"),
-                age(event, now),
-                source(event)
-            ),
+        let row = format!(
+            "{}\t{}\t{}\t{}\t{message}",
+            text_at(event, "/type"),
+            text_at(event, "/reason"),
+            age(event, now),
+            source(event)
         );
+        text.line(1, row);
     }
 }

@@ -13,31 +13,25 @@ pub fn ingress(text: &mut PrefixWriter, object: &Value, related: &[Value]) {
     text.header(object);
     text.field(0, "Address", service::load_balancer_addresses(object));
     text.field_or_none(0, "Ingress Class", text_at(spec, "/ingressClassName"));
-    text.field(
-        0,
-        "Default backend",
-        spec.get("defaultBackend").map_or_else(|| "<default>".to_owned(), |value| backend(value, related)),
-    );
+    let default_backend =
+        spec.get("defaultBackend").map_or_else(|| "<default>".to_owned(), |value| backend(value, related));
+    text.field(0, "Default backend", default_backend);
     for tls in items(&spec["tls"]) {
-        text.field(
-            0,
-            "TLS",
-            format!("{} terminates {}", plain_or(&tls["secretName"], "<default>"), joined(&tls["hosts"])),
-        );
+        let termination =
+            format!("{} terminates {}", plain_or(&tls["secretName"], "<default>"), joined(&tls["hosts"]));
+        text.field(0, "TLS", termination);
     }
     text.line(0, "Rules:");
     text.titles(1, &["Host", "Path", "Backends"]);
     for rule in items(&spec["rules"]) {
         for path in items(&rule["http"]["paths"]) {
-            text.line(
-                1,
-                format!(
-                    "{}\t{}\t{}",
-                    plain_or(&rule["host"], "*"),
-                    text_at(path, "/path"),
-                    backend(&path["backend"], related)
-                ),
+            let row = format!(
+                "{}\t{}\t{}",
+                plain_or(&rule["host"], "*"),
+                text_at(path, "/path"),
+                backend(&path["backend"], related)
             );
+            text.line(1, row);
         }
     }
 }
@@ -146,9 +140,7 @@ fn ports(text: &mut PrefixWriter, level: usize, owner: &Value) {
     text.line(level, "Ports:");
     text.titles(level + 1, &["Name", "Port", "Protocol"]);
     for port in items(&owner["ports"]) {
-        text.line(
-            level + 1,
-            ["name", "port", "protocol"].map(|field| plain_or(&port[field], "<unset>")).join("\t"),
-        );
+        let row = ["name", "port", "protocol"].map(|field| plain_or(&port[field], "<unset>")).join("\t");
+        text.line(level + 1, row);
     }
 }

@@ -36,18 +36,16 @@ pub(super) fn write(text: &mut PrefixWriter, node: &Value, related: &RelatedObje
         text.line(1, "Type\tStatus\tLastHeartbeatTime\tLastTransitionTime\tReason\tMessage");
         text.line(1, "----\t------\t-----------------\t------------------\t------\t-------");
         for condition in conditions {
-            text.line(
-                1,
-                format!(
-                    "{} \t{} \t{} \t{} \t{} \t{}",
-                    text_at(condition, "/type"),
-                    text_at(condition, "/status"),
-                    long_time(text_at(condition, "/lastHeartbeatTime")),
-                    long_time(text_at(condition, "/lastTransitionTime")),
-                    text_at(condition, "/reason"),
-                    text_at(condition, "/message")
-                ),
+            let row = format!(
+                "{} \t{} \t{} \t{} \t{} \t{}",
+                text_at(condition, "/type"),
+                text_at(condition, "/status"),
+                long_time(text_at(condition, "/lastHeartbeatTime")),
+                long_time(text_at(condition, "/lastTransitionTime")),
+                text_at(condition, "/reason"),
+                text_at(condition, "/message")
             );
+            text.line(1, row);
         }
     }
     text.line(0, "Addresses:");
@@ -135,19 +133,17 @@ fn pods(text: &mut PrefixWriter, node: &Value, pods: &[Value], now: Timestamp) {
     for pod in pods {
         let cpu = pod_totals(pod, "cpu");
         let memory = pod_totals(pod, "memory");
-        text.line(
-            1,
-            format!(
-                "{}\t{}\t\t{}\t{}\t{}\t{}\t{}",
-                text_at(pod, "/metadata/namespace"),
-                text_at(pod, "/metadata/name"),
-                with_percentage(cpu.requests, "cpu"),
-                with_percentage(cpu.limits, "cpu"),
-                with_percentage(memory.requests, "memory"),
-                with_percentage(memory.limits, "memory"),
-                age_of(text_at(pod, "/metadata/creationTimestamp"), now)
-            ),
+        let row = format!(
+            "{}\t{}\t\t{}\t{}\t{}\t{}\t{}",
+            text_at(pod, "/metadata/namespace"),
+            text_at(pod, "/metadata/name"),
+            with_percentage(cpu.requests, "cpu"),
+            with_percentage(cpu.limits, "cpu"),
+            with_percentage(memory.requests, "memory"),
+            with_percentage(memory.limits, "memory"),
+            age_of(text_at(pod, "/metadata/creationTimestamp"), now)
         );
+        text.line(1, row);
     }
     text.line(0, "Allocated resources:");
     text.line(1, "(Total limits may be over 100 percent, i.e., overcommitted.)");
@@ -159,14 +155,12 @@ fn pods(text: &mut PrefixWriter, node: &Value, pods: &[Value], now: Timestamp) {
     let others = others.filter(|name| *name != "pods" && !FIRST.contains(name));
     for resource in FIRST.into_iter().chain(others) {
         let total = sum(pods.iter().map(|pod| pod_totals(pod, resource)));
-        text.line(
-            1,
-            format!(
-                "{resource}\t{}\t{}",
-                with_percentage(total.requests, resource),
-                with_percentage(total.limits, resource)
-            ),
+        let row = format!(
+            "{resource}\t{}\t{}",
+            with_percentage(total.requests, resource),
+            with_percentage(total.limits, resource)
         );
+        text.line(1, row);
     }
 }
 

@@ -36,16 +36,13 @@ fn usage(text: &mut PrefixWriter, level: usize, quota: &Value) {
     let spec = &quota["spec"];
     text.optional(level, "Scopes", spec.get("scopes").map(joined));
     for scope in items(&spec["scopeSelector"]["matchExpressions"]) {
-        text.field(
-            level,
-            "Scope",
-            format!(
-                "{} {} {}",
-                text_at(scope, "/scopeName"),
-                text_at(scope, "/operator"),
-                joined(&scope["values"])
-            ),
+        let requirement = format!(
+            "{} {} {}",
+            text_at(scope, "/scopeName"),
+            text_at(scope, "/operator"),
+            joined(&scope["values"])
         );
+        text.field(level, "Scope", requirement);
     }
     text.titles(level, &["Resource", "Used", "Hard"]);
     for (name, hard) in spec["hard"].as_object().into_iter().flatten() {
@@ -114,11 +111,8 @@ pub fn signing_request(text: &mut PrefixWriter, object: &Value) {
     text.field_or_none(0, "Requesting Groups", &joined(&spec["groups"]));
     text.field(0, "Signer", text_at(spec, "/signerName"));
     text.field(0, "Usages", joined(&spec["usages"]));
-    text.optional(
-        0,
-        "Requested Duration",
-        spec.get("expirationSeconds").map(|seconds| format!("{seconds}s")),
-    );
+    let duration = spec.get("expirationSeconds").map(|seconds| format!("{seconds}s"));
+    text.optional(0, "Requested Duration", duration);
     let mut status: Vec<&str> =
         items(&object["status"]["conditions"]).iter().map(|condition| text_at(condition, "/type")).collect();
     if status.is_empty() {

@@ -75,11 +75,8 @@ pub fn class(text: &mut PrefixWriter, class: &Value) {
     text.field(0, "Provisioner", text_at(class, "/provisioner"));
     text.field_or_none(0, "Parameters", &pairs(class.get("parameters"), "=").join(","));
     let expansion = class["allowVolumeExpansion"].as_bool();
-    text.field(
-        0,
-        "AllowVolumeExpansion",
-        expansion.map_or("<unset>", |it| if it { "True" } else { "False" }),
-    );
+    let allows_expansion = expansion.map_or("<unset>", |it| if it { "True" } else { "False" });
+    text.field(0, "AllowVolumeExpansion", allows_expansion);
     text.line(0, if class["mountOptions"][0].is_null() { "MountOptions:\t<none>" } else { "MountOptions:" });
     items(&class["mountOptions"]).iter().for_each(|option| text.line(1, plain(option)));
     text.optional(0, "ReclaimPolicy", class.get("reclaimPolicy").map(plain));
@@ -110,11 +107,8 @@ fn write_terms(text: &mut PrefixWriter, level: usize, terms: &Value, field: &str
         format!("{} {operator}{}", plain(&requirement["key"]), values.unwrap_or_default())
     };
     for (index, term) in items(terms).iter().enumerate() {
-        text.lines(
-            level,
-            &format!("Term {index}"),
-            &items(&term[field]).iter().map(show).collect::<Vec<_>>(),
-        );
+        let requirements = items(&term[field]).iter().map(show).collect::<Vec<_>>();
+        text.lines(level, &format!("Term {index}"), &requirements);
     }
 }
 

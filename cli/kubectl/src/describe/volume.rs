@@ -69,17 +69,13 @@ fn write(text: &mut PrefixWriter, volume: &Value, level: usize) {
         text.field(level, "Type", "DownwardAPI (a volume populated by information about the pod)");
         text.line(level, "Items:");
         for item in items(&source["items"]) {
-            text.line(
-                level + 1,
-                format!("{} -> {}", text_at(item, "/fieldRef/fieldPath"), text_at(item, "/path")),
-            );
+            let row = format!("{} -> {}", text_at(item, "/fieldRef/fieldPath"), text_at(item, "/path"));
+            text.line(level + 1, row);
         }
     } else if let Some(source) = volume.get("persistentVolumeClaim") {
-        text.field(
-            level,
-            "Type",
-            "PersistentVolumeClaim (a reference to a PersistentVolumeClaim in the same namespace)",
-        );
+        let description =
+            "PersistentVolumeClaim (a reference to a PersistentVolumeClaim in the same namespace)";
+        text.field(level, "Type", description);
         text.field(level, "ClaimName", text_at(source, "/claimName"));
         text.field(level, "ReadOnly", source.get("readOnly").and_then(Value::as_bool).unwrap_or(false));
     } else if let Some(source) = volume.get("projected") {

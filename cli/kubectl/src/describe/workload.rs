@@ -17,27 +17,21 @@ pub fn deployment(text: &mut PrefixWriter, object: &Value, replica_sets: &[Value
     text.field(0, "CreationTimestamp", long_time(text_at(object, "/metadata/creationTimestamp")));
     text.labels_and_annotations(object);
     text.field(0, "Selector", selector_of(object).unwrap_or_default());
-    text.field(
-        0,
-        "Replicas",
-        format!(
-            "{} desired | {} updated | {} total | {} available | {} unavailable",
-            object.pointer("/spec/replicas").and_then(Value::as_i64).unwrap_or(1),
-            number_at(object, "/status/updatedReplicas"),
-            number_at(object, "/status/replicas"),
-            number_at(object, "/status/availableReplicas"),
-            number_at(object, "/status/unavailableReplicas")
-        ),
+    let replicas = format!(
+        "{} desired | {} updated | {} total | {} available | {} unavailable",
+        object.pointer("/spec/replicas").and_then(Value::as_i64).unwrap_or(1),
+        number_at(object, "/status/updatedReplicas"),
+        number_at(object, "/status/replicas"),
+        number_at(object, "/status/availableReplicas"),
+        number_at(object, "/status/unavailableReplicas")
     );
+    text.field(0, "Replicas", replicas);
     text.field(0, "StrategyType", text_at(object, "/spec/strategy/type"));
     text.field(0, "MinReadySeconds", number_at(object, "/spec/minReadySeconds"));
     if let Some(rolling) = object.pointer("/spec/strategy/rollingUpdate") {
         let limit = |name: &str| rolling.get(name).map(plain).unwrap_or_default();
-        text.field(
-            0,
-            "RollingUpdateStrategy",
-            format!("{} max unavailable, {} max surge", limit("maxUnavailable"), limit("maxSurge")),
-        );
+        let limits = format!("{} max unavailable, {} max surge", limit("maxUnavailable"), limit("maxSurge"));
+        text.field(0, "RollingUpdateStrategy", limits);
     }
     write_template(text, object.pointer("/spec/template"));
     text.conditions(object, CONDITIONS);
@@ -70,15 +64,12 @@ pub fn replica_set(text: &mut PrefixWriter, object: &Value, pods: &[Value]) {
     text.field(0, "Selector", selector_of(object).unwrap_or_default());
     text.labels_and_annotations(object);
     controlled_by(text, object);
-    text.field(
-        0,
-        "Replicas",
-        format!(
-            "{} current / {} desired",
-            number_at(object, "/status/replicas"),
-            object.pointer("/spec/replicas").and_then(Value::as_i64).unwrap_or(1)
-        ),
+    let replicas = format!(
+        "{} current / {} desired",
+        number_at(object, "/status/replicas"),
+        object.pointer("/spec/replicas").and_then(Value::as_i64).unwrap_or(1)
     );
+    text.field(0, "Replicas", replicas);
     pods_status(text, pods);
     write_template(text, object.pointer("/spec/template"));
     text.conditions(object, CONDITIONS);
@@ -153,15 +144,12 @@ pub fn controlled_by(text: &mut PrefixWriter, object: &Value) {
 
 fn pods_status(text: &mut PrefixWriter, pods: &[Value]) {
     let count = |phase: &str| pods.iter().filter(|pod| text_at(pod, "/status/phase") == phase).count();
-    text.field(
-        0,
-        "Pods Status",
-        format!(
-            "{} Running / {} Waiting / {} Succeeded / {} Failed",
-            count("Running"),
-            count("Pending"),
-            count("Succeeded"),
-            count("Failed")
-        ),
+    let counts = format!(
+        "{} Running / {} Waiting / {} Succeeded / {} Failed",
+        count("Running"),
+        count("Pending"),
+        count("Succeeded"),
+        count("Failed")
     );
+    text.field(0, "Pods Status", counts);
 }

@@ -27,10 +27,8 @@ pub async fn namespaces(stream: &Stream) -> Result<()> {
         let resource = RestMapping::of::<Namespace>();
         let params = ListParams::all();
         let list = stream.session.client.list_page(&resource, None, &params).await?;
-        Ok((
-            items(&list["items"]).iter().map(name).collect(),
-            Refresh::with_list(resource, "", params, &list),
-        ))
+        let names = items(&list["items"]).iter().map(name).collect();
+        Ok((names, Refresh::with_list(resource, "", params, &list)))
     };
     stream.follow(read).await
 }

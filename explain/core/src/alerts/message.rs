@@ -87,10 +87,8 @@ fn title(config: &Config, alert: &Alert) -> String {
     let cluster = &config.cluster_name;
     let status = status(alert).to_uppercase();
     let site = alert.sites.first().map(|site| format!("{site}: ")).unwrap_or_default();
-    explain_types::render::printable(
-        &format!("[{cluster}] {status}: {site}{} {}", alert.reason, alert.source),
-        200,
-    )
+    let title = format!("[{cluster}] {status}: {site}{} {}", alert.reason, alert.source);
+    explain_types::render::printable(&title, 200)
 }
 
 fn summary(alert: &Alert) -> &str {

@@ -327,11 +327,8 @@ fn no_port(cx: &Context<'_>, found: &Service, to: &Destination) -> Result<Findin
     if found.spec.as_ref().and_then(|spec| spec.type_.as_deref()).is_none_or(|kind| kind == "ClusterIP") {
         let mut fix = Fix::simulated(format!("add port {number} to the Service"));
         if port.name.as_deref().is_none_or(str::is_empty) {
-            fix.writes.push(Write::set(
-                id.clone(),
-                format!("spec.ports[{index}].name"),
-                format!("port-{}", port.port),
-            ));
+            let name_field = format!("spec.ports[{index}].name");
+            fix.writes.push(Write::set(id.clone(), name_field, format!("port-{}", port.port)));
         }
         let added = json!({"name": format!("port-{number}"), "port": number, "targetPort": number, "protocol": protocol});
         finding.fixes.push(fix.write(Write::set(id, "spec.ports[-]", added)));

@@ -48,11 +48,8 @@ pub fn explain(cx: &Context<'_>, set: &DaemonSet) -> ExplainResult {
         spec.update_strategy.as_ref().and_then(|strategy| strategy.type_.as_deref()) == Some("OnDelete");
     let mut causes = workload::pod_findings(cx, &pods);
     let count = wanted.saturating_sub(pods.len());
-    causes.extend(refusal::of_pods(
-        cx,
-        set,
-        &MissingPods::new("daemon-set-controller", &spec.template, count),
-    ));
+    let missing_pods = MissingPods::new("daemon-set-controller", &spec.template, count);
+    causes.extend(refusal::of_pods(cx, set, &missing_pods));
     let replicas = Replicas {
         id: id.clone(),
         workload: set,

@@ -129,13 +129,10 @@ fn add_failed_rollout(cx: &Context<'_>, deployment: &Deployment, findings: &mut 
     let condition = deployment.condition(auto_rollback::CONDITION);
     let Some(failure) = condition.filter(|it| it.status.as_deref() == Some("False")) else { return };
 
-    let mut finding = Finding::broken(
-        failed_revision::ROLLOUT_FAILED,
-        ObjectId::of(deployment),
-        "has failed in its last rollout",
-    )
-    .evidence(failure.message.clone().unwrap_or_default())
-    .fix(Fix::guess("remove the cause, and roll out again"));
+    let message = "has failed in its last rollout";
+    let mut finding = Finding::broken(failed_revision::ROLLOUT_FAILED, ObjectId::of(deployment), message)
+        .evidence(failure.message.clone().unwrap_or_default())
+        .fix(Fix::guess("remove the cause, and roll out again"));
     failed_revision::add_of_last_rollout(cx, deployment, &mut finding);
 
     findings.retain(|other| other.verdict != Verdict::Healthy);

@@ -117,13 +117,8 @@ impl<'a> Route<'a> {
             );
         };
         let condition = failed_condition(entry, self.object.metadata().generation, &["Accepted"])?;
-        let mut finding = of_condition(
-            cx,
-            self.object,
-            self.id.clone(),
-            &format!("is not accepted by {}", parent.name),
-            condition,
-        );
+        let message = format!("is not accepted by {}", parent.name);
+        let mut finding = of_condition(cx, self.object, self.id.clone(), &message, condition);
         if is_allowed && condition["reason"] == "NotAllowedByListeners" {
             finding.verdict = Verdict::Unknown;
             finding.evidence.push(
@@ -278,10 +273,8 @@ impl<'a> Route<'a> {
         let ObjectId { kind, namespace, name, .. } = &self.id;
         let from = json!({"group": GROUP, "kind": kind, "namespace": namespace});
         let spec = json!({"from": [from], "to": [{"group": "", "kind": "Service", "name": service.name}]});
-        let grant = ObjectId::named::<ReferenceGrant>(
-            &service.namespace,
-            &format!("{namespace}-{name}-{}", service.name),
-        );
+        let grant_name = format!("{namespace}-{name}-{}", service.name);
+        let grant = ObjectId::named::<ReferenceGrant>(&service.namespace, &grant_name);
         let message =
             format!("may not use {service}: namespace {} has no ReferenceGrant for it", service.namespace);
         let fix =

@@ -202,12 +202,8 @@ fn missing(cx: &Context<'_>, pod: &Pod, used: &PodClaim<'_>, id: ObjectId) -> Fi
     finding.evidence.extend(alternatives::of(cx, &id));
     if let Some(meant) = cx.similar_name(&id) {
         let field = format!("{}.persistentVolumeClaim.claimName", volume_path(pod, used.volume));
-        finding = finding.fix(change(
-            &cx.pod_template(pod),
-            &format!("use the claim {meant}"),
-            &field,
-            Some(meant.as_str().into()),
-        ));
+        let summary = format!("use the claim {meant}");
+        finding = finding.fix(change(&cx.pod_template(pod), &summary, &field, Some(meant.as_str().into())));
     }
     finding.fix(Fix::guess(format!("create the claim {} in the namespace {}", id.name, id.namespace)))
 }

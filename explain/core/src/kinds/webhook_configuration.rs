@@ -56,12 +56,8 @@ pub fn refusal(cx: &Context<'_>, name: &str, message: &str) -> Option<Finding> {
             else {
                 continue;
             };
-            let id = ObjectId::new(
-                GROUP,
-                kind,
-                "",
-                configuration["metadata"]["name"].as_str().unwrap_or_default(),
-            );
+            let name = configuration["metadata"]["name"].as_str().unwrap_or_default();
+            let id = ObjectId::new(GROUP, kind, "", name);
             if is_denial {
                 let finding =
                     Finding::broken("WebhookDenies", id, format!("has denied the last attempt: {message}"));
@@ -161,12 +157,8 @@ fn wrong_port(cx: &Context<'_>, owner: &ObjectId, field: &str, found: &Service, 
 }
 
 fn backend(cx: &Context<'_>, id: &ObjectId, index: usize, hook: &Value) -> Vec<Finding> {
-    service_problems(
-        cx,
-        id,
-        &format!("webhooks[{index}].clientConfig.service"),
-        &hook["clientConfig"]["service"],
-    )
+    let field = format!("webhooks[{index}].clientConfig.service");
+    service_problems(cx, id, &field, &hook["clientConfig"]["service"])
 }
 
 fn scaled_to_zero(cx: &Context<'_>, service: &ObjectId) -> Option<Finding> {

@@ -104,11 +104,8 @@ impl ServerSupervisor {
         ));
         supervisors.spawn(reload_keys(ca.clone(), stopping.clone()));
         let addresses = servers.iter().map(|server| server.address).collect();
-        supervisors.spawn(load_balancer::serve(
-            load_balancer::listen(port).await?,
-            addresses,
-            stopping.clone(),
-        ));
+        let listener = load_balancer::listen(port).await?;
+        supervisors.spawn(load_balancer::serve(listener, addresses, stopping.clone()));
         guard.disarm();
         Ok(ServerSupervisor { servers, ca, supervisors, stopping })
     }

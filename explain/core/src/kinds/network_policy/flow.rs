@@ -163,10 +163,8 @@ pub fn check(cx: &Context<'_>, connection: &Connection<'_>) -> Result<Option<Fin
     let rule = json!({side: [peer], "ports": [{"port": port, "protocol": protocol}]});
     let spec =
         json!({"podSelector": {"matchLabels": stable_labels(pod)}, "policyTypes": [kind], name: [rule]});
-    let created = ObjectId::named::<NetworkPolicy>(
-        pod.namespace(),
-        &format!("allow-{}-{side}-{peer_name}-{port}", own.name),
-    );
+    let policy_name = format!("allow-{}-{side}-{peer_name}-{port}", own.name);
+    let created = ObjectId::named::<NetworkPolicy>(pod.namespace(), &policy_name);
     let allow = Fix::simulated(format!("allow connections {what}"))
         .write(Write::create(created, json!({"spec": spec})));
     let mut finding = near_miss::find(connection, &dropped, &format!("drops connections {what}"))

@@ -43,11 +43,8 @@ pub fn explain(subject: &Subject<'_>, container: &PodContainer<'_>, text: &str, 
             let holders = image::lost_holders(cx, blobs);
             if !holders.is_empty() {
                 // The conditions of the Image follow the nodes with a delay.
-                finding.because([image::unavailable(
-                    image::id(&name),
-                    "has no copy on a ready node",
-                    holders,
-                )])
+                let message = "has no copy on a ready node";
+                finding.because([image::unavailable(image::id(&name), message, holders)])
             } else if matches!(Health::of(status), Health::Unavailable(_) | Health::Unknown) {
                 finding.because(cx.causes(&image::id(&name)))
             } else if container.spec.image_pull_policy.as_deref() == Some("Never") {

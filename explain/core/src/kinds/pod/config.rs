@@ -297,20 +297,13 @@ impl<'a> Reference<'a> {
     }
 
     fn id(&self, subject: &Subject<'_>) -> ObjectId {
-        ObjectId::new(
-            "",
-            if self.is_secret { "Secret" } else { "ConfigMap" },
-            subject.pod.namespace(),
-            self.name,
-        )
+        let kind = if self.is_secret { "Secret" } else { "ConfigMap" };
+        ObjectId::new("", kind, subject.pod.namespace(), self.name)
     }
 
     fn is_readable(&self, subject: &Subject<'_>) -> bool {
-        subject.may_get(
-            if self.is_secret { "secrets" } else { "configmaps" },
-            subject.pod.namespace(),
-            self.name,
-        )
+        let resource = if self.is_secret { "secrets" } else { "configmaps" };
+        subject.may_get(resource, subject.pod.namespace(), self.name)
     }
 
     fn read(&self, subject: &Subject<'_>) -> Result<Option<Source>, Unreadable> {

@@ -107,12 +107,8 @@ fn add_of_container(subject: &Subject<'_>, container: &PodContainer<'_>, finding
         });
     let state = if has_ended { "has succeeded" } else { "is ready" };
     let message = format!("{state}, but its {container} has logged errors, last {} ago", duration(age));
-    let mut finding = Finding::new(
-        if is_broken { Verdict::Broken } else { Verdict::Notice },
-        "LogsErrors",
-        subject.id(),
-        message,
-    );
+    let verdict = if is_broken { Verdict::Broken } else { Verdict::Notice };
+    let mut finding = Finding::new(verdict, "LogsErrors", subject.id(), message);
     finding.evidence = log::evidence(&lines);
     finding.fixes.extend(hints::advice(&lines.iter().rev().map(String::as_str).collect::<Vec<_>>()));
     let strict = "if the task has failed, let its script exit with an error: set -e -o pipefail";

@@ -115,12 +115,8 @@ pub fn at_limit(
     let mut is_default = notes.any(|note| note.ends_with(&suffix) && note.contains(resource));
     let namespace = subject.pod.namespace();
     for range in subject.cx.list_json("", "LimitRange", namespace).unwrap_or_default() {
-        let id = ObjectId::new(
-            "",
-            "LimitRange",
-            namespace,
-            range["metadata"]["name"].as_str().unwrap_or_default(),
-        );
+        let name = range["metadata"]["name"].as_str().unwrap_or_default();
+        let id = ObjectId::new("", "LimitRange", namespace, name);
         let items = range["spec"]["limits"].as_array().into_iter().flatten().enumerate();
         for (index, item) in items.filter(|(_, item)| item["type"] == "Container") {
             if let Some(max) = quantity(&item["max"][resource]).filter(|max| *max < raised) {

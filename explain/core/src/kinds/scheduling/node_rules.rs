@@ -192,12 +192,8 @@ impl Unschedulable<'_> {
                     let field = format!(
                         "{NODE_AFFINITY}.nodeSelectorTerms[{term_index}].matchExpressions[{index}].values"
                     );
-                    finding = finding.fix(change(
-                        self.template,
-                        &format!("require {}={meant}", wanted.key),
-                        &field,
-                        Some(json!([meant])),
-                    ));
+                    let summary = format!("require {}={meant}", wanted.key);
+                    finding = finding.fix(change(self.template, &summary, &field, Some(json!([meant]))));
                 }
             }
         }

@@ -58,11 +58,8 @@ impl Unschedulable<'_> {
         } else {
             format!("must run in the same {topology} as {}, but fits on no node there", self.names(&wanted))
         };
-        let mut finding = self.about_template(
-            "PodAffinityNotMet",
-            &format!("spec.affinity.podAffinity.{REQUIRED}"),
-            message,
-        );
+        let field = format!("spec.affinity.podAffinity.{REQUIRED}");
+        let mut finding = self.about_template("PodAffinityNotMet", &field, message);
         let affinity = self.pod.spec.as_ref().and_then(|spec| spec.affinity.as_ref()?.pod_affinity.as_ref());
         for term in affinity
             .iter()
@@ -104,12 +101,8 @@ impl Unschedulable<'_> {
             ));
         }
         let field = format!("{path}.whenUnsatisfiable");
-        finding.fix(change(
-            self.template,
-            "make the constraint a preference",
-            &field,
-            Some("ScheduleAnyway".into()),
-        ))
+        let summary = "make the constraint a preference";
+        finding.fix(change(self.template, summary, &field, Some("ScheduleAnyway".into())))
     }
 
     pub(super) fn host_port(&self, port: &str) -> Finding {

@@ -18,10 +18,8 @@ use crate::{Context, Unreadable};
 const SERVICE_LABEL: &str = "kubernetes.io/service-name";
 
 pub fn slices(cx: &Context<'_>, service: &Service) -> Result<Vec<Arc<EndpointSlice>>, Unreadable> {
-    cx.select::<EndpointSlice>(
-        service.namespace(),
-        &LabelSelector::from_map([(SERVICE_LABEL, service.name())]),
-    )
+    let selector = LabelSelector::from_map([(SERVICE_LABEL, service.name())]);
+    cx.select::<EndpointSlice>(service.namespace(), &selector)
 }
 
 /// Returns address and port of one endpoint of a family for a port of the Service.

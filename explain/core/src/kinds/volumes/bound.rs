@@ -139,11 +139,8 @@ fn space(cx: &Context<'_>, claim: &PersistentVolumeClaim, is_local: bool) -> Opt
     };
     let usable = usage.used_bytes.saturating_add(usage.available_bytes);
     let percent = usage.used_bytes.saturating_mul(100).checked_div(usable)?;
-    let amounts = format!(
-        "{percent}% of {} is used, and {} is free",
-        human_size(usable),
-        human_size(usage.available_bytes)
-    );
+    let free = human_size(usage.available_bytes);
+    let amounts = format!("{percent}% of {} is used, and {free} is free", human_size(usable));
     // A large volume with a few percent free still has room, and a program that is ready still works.
     let is_full = percent >= FULL && (usage.available_bytes < 1 << 20 || !is_ready(pod));
     let finding = if usage.free_inodes == Some(0) {
