@@ -20,15 +20,15 @@ use nodeagent_core::devices::{
     self, Allocation, Candidates, DeviceCount, NodeFile, NotEnoughDevices, PodDevices,
 };
 use nodeagent_core::dra;
-use proto::device_plugin::device_plugin_client::DevicePluginClient;
 use proto::device_plugin::{
-    AllocateRequest, ContainerAllocateRequest, ContainerPreferredAllocationRequest, DevicePluginOptions,
-    PreStartContainerRequest, PreferredAllocationRequest,
+    ALLOCATE, AllocateRequest, ContainerAllocateRequest, ContainerPreferredAllocationRequest,
+    DevicePluginOptions, GET_PREFERRED_ALLOCATION, PRE_START_CONTAINER, PreStartContainerRequest,
+    PreferredAllocationRequest,
 };
+use proto::{Message, Method};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{Mutex, watch};
-use tonic::transport::Channel;
 
 use crate::unix_grpc;
 
@@ -165,9 +165,7 @@ impl DeviceManager {
         };
         if plugin.options.pre_start_required {
             let message = PreStartContainerRequest { devices_ids: allocation.ids.clone() };
-            plugin
-                .call(message, |mut client, request| async move { client.pre_start_container(request).await })
-                .await?;
+            plugin.call(PRE_START_CONTAINER, message).await?;
         }
         Ok(allocation)
     }
@@ -213,8 +211,7 @@ impl Plugin {
         let message = AllocateRequest {
             container_requests: vec![ContainerAllocateRequest { devices_ids: ids.clone() }],
         };
-        let response =
-            self.call(message, |mut client, request| async move { client.allocate(request).await });
+        let response = self.call(ALLOCATE, message);
         let response = response.await?.container_responses.into_iter().next();
         let response = response.ok_or_else(|| tonic::Status::internal("Allocate returned no container"))?;
         let named = response.cdi_devices.into_iter().map(|it| it.name);
@@ -251,22 +248,16 @@ impl Plugin {
             allocation_size: i32::try_from(candidates.count).unwrap_or(i32::MAX),
         };
         let message = PreferredAllocationRequest { container_requests: vec![container] };
-        let response = self.call(message, |mut client, request| async move {
-            client.get_preferred_allocation(request).await
-        });
+        let response = self.call(GET_PREFERRED_ALLOCATION, message);
         Ok(response.await?.container_responses.into_iter().next().unwrap_or_default().device_i_ds)
     }
 
-    async fn call<Q, R, F>(
+    async fn call<Q: Message + 'static, R: Message + Default + 'static>(
         &self,
+        method: Method<Q, R>,
         message: Q,
-        method: impl FnOnce(DevicePluginClient<Channel>, tonic::Request<Q>) -> F,
-    ) -> Result<R, tonic::Status>
-    where
-        F: Future<Output = Result<tonic::Response<R>, tonic::Status>>,
-    {
-        let method = |channel, request| method(DevicePluginClient::new(channel), request);
-        unix_grpc::call(&self.socket, message, CALL_TIMEOUT, method).await
+    ) -> Result<R, tonic::Status> {
+        unix_grpc::call(&self.socket, method, message, CALL_TIMEOUT).await
     }
 }
 

@@ -13,6 +13,8 @@ mod dra_manager;
 mod endpoint_drain;
 mod eviction;
 mod executor;
+#[cfg(test)]
+mod fake_grpc;
 mod heartbeat;
 mod history;
 pub mod hollow;

@@ -6,12 +6,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
+use proto::{Message, Method};
 use rustix::fs::{Mode, OFlags};
 use tokio::net::UnixStream;
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Request, Response, Status};
+use tonic::{Request, Status};
 
-/// Returns a connection for a generated client. It does not reconnect.
+/// Returns a connection to a plugin. It does not reconnect.
 pub(crate) async fn connect(socket: &Path) -> Result<Channel, Status> {
     let unavailable = |error| Status::unavailable(format!("cannot connect to {}: {error}", socket.display()));
     let mut stream = Some(TokioIo::new(dial(socket).await.map_err(unavailable)?));
@@ -36,20 +37,17 @@ async fn dial(socket: &Path) -> io::Result<UnixStream> {
     UnixStream::connect(format!("/proc/self/fd/{}", file.as_raw_fd())).await
 }
 
-/// Sends a message with `method`, a unary method of a generated client, on a connection of its own.
-pub(crate) async fn call<Q, R, F>(
+/// Calls a unary method, on a connection of its own.
+pub(crate) async fn call<Q: Message + 'static, R: Message + Default + 'static>(
     socket: &Path,
+    method: Method<Q, R>,
     message: Q,
     timeout: Duration,
-    method: impl FnOnce(Channel, Request<Q>) -> F,
-) -> Result<R, Status>
-where
-    F: Future<Output = Result<Response<R>, Status>>,
-{
+) -> Result<R, Status> {
     let exchange = async {
         let mut request = Request::new(message);
         request.set_timeout(timeout);
-        method(connect(socket).await?, request).await
+        method.call(connect(socket).await?, request).await
     };
     match tokio::time::timeout(timeout, exchange).await {
         Ok(Ok(response)) => Ok(response.into_inner()),
@@ -69,7 +67,7 @@ pub(crate) fn describe(status: &Status) -> String {
 
 #[cfg(test)]
 mod tests {
-    use proto::health::{HealthCheckRequest, health_client::HealthClient};
+    use proto::health::{CHECK, HealthCheckRequest};
     use tonic::Code;
 
     use super::*;
@@ -82,8 +80,7 @@ mod tests {
         let _listener = tokio::net::UnixListener::bind(&short).unwrap();
         std::fs::rename(short, &long).unwrap();
         connect(&long).await.unwrap();
-        let check = |channel, request| async { HealthClient::new(channel).check(request).await };
-        let outcome = call(&long, HealthCheckRequest::default(), Duration::from_millis(20), check).await;
+        let outcome = call(&long, CHECK, HealthCheckRequest::default(), Duration::from_millis(20)).await;
         assert!(matches!(
             outcome.err().map(|it| it.code()),
             Some(Code::DeadlineExceeded | Code::Unavailable)

@@ -1,5 +1,10 @@
 //! Protobuf definitions and generated code.
 
+mod method;
+
+pub use method::Method;
+pub use prost::Message;
+
 /// Tunnel between agents and servers.
 #[allow(missing_docs, clippy::all, clippy::pedantic)]
 #[rustfmt::skip]

@@ -12,9 +12,10 @@ use std::time::Duration;
 use hyper::server::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::service::TowerToHyperService;
-use proto::device_plugin::device_plugin_client::DevicePluginClient;
 use proto::device_plugin::registration_server::{Registration, RegistrationServer};
-use proto::device_plugin::{Empty, ListAndWatchResponse, RegisterRequest};
+use proto::device_plugin::{
+    Empty, GET_DEVICE_PLUGIN_OPTIONS, LIST_AND_WATCH, ListAndWatchResponse, RegisterRequest,
+};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -130,8 +131,8 @@ async fn follow(manager: Arc<DeviceManager>, resource: String, socket: PathBuf) 
     };
     manager.connect(&resource, plugin.clone());
     let watch = async {
-        let mut client = DevicePluginClient::new(unix_grpc::connect(&plugin.socket).await?);
-        let mut lists = client.list_and_watch(Empty {}).await?.into_inner();
+        let channel = unix_grpc::connect(&plugin.socket).await?;
+        let mut lists = LIST_AND_WATCH.stream(channel.clone(), Request::new(Empty {})).await?.into_inner();
         while let Some(ListAndWatchResponse { devices }) = lists.message().await? {
             let (healthy, unhealthy) =
                 devices.into_iter().partition::<Vec<_>, _>(|it| it.health == "Healthy");
@@ -150,10 +151,7 @@ async fn follow(manager: Arc<DeviceManager>, resource: String, socket: PathBuf) 
 async fn connect(socket: PathBuf) -> Result<Plugin, Status> {
     let mut attempts = 1;
     loop {
-        let method = |channel, request| async {
-            DevicePluginClient::new(channel).get_device_plugin_options(request).await
-        };
-        match unix_grpc::call(&socket, Empty {}, CALL_TIMEOUT, method).await {
+        match unix_grpc::call(&socket, GET_DEVICE_PLUGIN_OPTIONS, Empty {}, CALL_TIMEOUT).await {
             Ok(options) => return Ok(Plugin { socket, options }),
             Err(status) if status.code() == tonic::Code::Unavailable && attempts < CONNECT_ATTEMPTS => {
                 attempts += 1
