@@ -5,8 +5,8 @@ pub(crate) mod cell;
 use jiff::Timestamp;
 use serde_json::Value;
 
-/// Column of a table.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// Column of a table, with the cell of one object.
+#[derive(Clone, Debug)]
 pub struct Column {
     /// Title.
     pub name: &'static str,
@@ -14,52 +14,44 @@ pub struct Column {
     pub kind: &'static str,
     /// 0: always shown. 1: only shown by `-o wide`.
     pub priority: i32,
+    /// Value in the row of the object.
+    pub cell: Value,
 }
-
-/// Columns and cells of a kind.
-#[derive(Clone, Copy, Debug)]
-pub struct Columns {
-    /// All columns, including name and age.
-    pub definitions: &'static [Column],
-    /// Returns one cell for each column. The time is used to calculate ages.
-    pub cells: fn(&Value, Timestamp) -> Vec<Value>,
-}
-
-pub(crate) const NAME: Column = Column::text("Name");
-pub(crate) const AGE: Column = Column::text("Age");
-
-// === impl Column ===
 
 impl Column {
-    pub(crate) const fn text(name: &'static str) -> Column {
-        Column { name, kind: "string", priority: 0 }
+    pub(crate) fn text(name: &'static str, cell: Value) -> Column {
+        Column { name, kind: "string", priority: 0, cell }
     }
 
-    pub(crate) const fn number(name: &'static str) -> Column {
-        Column { name, kind: "integer", priority: 0 }
+    pub(crate) fn number(name: &'static str, cell: Value) -> Column {
+        Column { name, kind: "integer", priority: 0, cell }
     }
 
-    pub(crate) const fn flag(name: &'static str) -> Column {
-        Column { name, kind: "boolean", priority: 0 }
+    pub(crate) fn flag(name: &'static str, cell: Value) -> Column {
+        Column { name, kind: "boolean", priority: 0, cell }
     }
 
     /// Text that only `-o wide` shows.
-    pub(crate) const fn wide(name: &'static str) -> Column {
-        Column { name, kind: "string", priority: 1 }
+    pub(crate) fn wide(name: &'static str, cell: Value) -> Column {
+        Column { name, kind: "string", priority: 1, cell }
     }
-}
 
-// === impl Columns ===
+    pub(crate) fn name(object: &Value) -> Column {
+        Column::text("Name", cell::name(object))
+    }
 
-impl Columns {
+    /// Time since an object was created.
+    pub(crate) fn age(object: &Value, now: Timestamp) -> Column {
+        Column::text("Age", cell::age(object, now))
+    }
+
     /// Columns of kinds that Kubernetes has no columns for.
-    pub(crate) const NAME_AND_CREATION: Columns = Columns {
-        definitions: &[NAME, Column { name: "Created At", kind: "date", priority: 0 }],
-        cells: |object, _| vec![cell::name(object), object["metadata"]["creationTimestamp"].clone()],
-    };
+    pub(crate) fn name_and_creation(object: &Value, _: Timestamp) -> Vec<Column> {
+        let cell = object["metadata"]["creationTimestamp"].clone();
+        vec![Column::name(object), Column { name: "Created At", kind: "date", priority: 0, cell }]
+    }
 
-    pub(crate) const NAME_AND_AGE: Columns = Columns {
-        definitions: &[NAME, AGE],
-        cells: |object, now| vec![cell::name(object), cell::age(object, now)],
-    };
+    pub(crate) fn name_and_age(object: &Value, now: Timestamp) -> Vec<Column> {
+        vec![Column::name(object), Column::age(object, now)]
+    }
 }

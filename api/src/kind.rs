@@ -2,10 +2,11 @@
 //!
 //! The constants are in [`crate::kinds`]. What a constant does not set behaves as for a plain object with a spec.
 
+use jiff::Timestamp;
 use serde_json::Value;
 
 use crate::checks::ErrorList;
-use crate::columns::Columns;
+use crate::columns::Column;
 use crate::json::JsonObject;
 use crate::names;
 use crate::quota_usage::QuotaUsage;
@@ -86,8 +87,8 @@ pub struct Kind {
     /// Warning for a deletion without a propagation policy.
     pub propagation_warning: Option<&'static str>,
 
-    /// What `kubectl get` prints.
-    pub columns: Columns,
+    /// Returns what `kubectl get` prints of an object at a time. All objects, including `null`, have the same columns.
+    pub columns: fn(&Value, Timestamp) -> Vec<Column>,
     /// Conditions of a table row, by which clients can hide it.
     pub row_conditions: fn(&Value) -> Vec<Value>,
     /// How ResourceQuotas count objects.
@@ -235,7 +236,7 @@ impl Kind {
         returns_deleted: false,
         orphans_dependents: false,
         propagation_warning: None,
-        columns: Columns::NAME_AND_CREATION,
+        columns: Column::name_and_creation,
         row_conditions: |_| Vec::new(),
         quota: QuotaUsage::Count,
         selectable_fields: &[],

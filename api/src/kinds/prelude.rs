@@ -7,7 +7,7 @@ pub(crate) use crate::checks::immutable::{check_same, forbid_changes};
 pub(crate) use crate::checks::{
     ErrorList, FieldPath, NOT_A_CIDR, endpoints, labels, pod_spec, pod_warnings, scheduling,
 };
-pub(crate) use crate::columns::{AGE, Column, Columns, NAME, cell};
+pub(crate) use crate::columns::{Column, cell};
 pub(crate) use crate::field_error::{ErrorKind, FieldError};
 pub(crate) use crate::json::JsonObject;
 pub(crate) use crate::json::fields::{

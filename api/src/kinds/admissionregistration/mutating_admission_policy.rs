@@ -17,15 +17,12 @@ pub const KIND: Kind = Kind {
     requires_resource_version: true,
     set_defaults: policies::set_policy_defaults,
     validate,
-    columns: COLUMNS,
+    columns,
     ..Kind::CLUSTER
 };
 
-const COLUMNS: Columns =
-    Columns { definitions: &[NAME, Column::number("Mutations"), Column::text("ParamKind"), AGE], cells };
-
-fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
-    policies::policy_cells(object, "mutations", now)
+fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
+    policies::policy_columns(object, "Mutations", "mutations", now)
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {

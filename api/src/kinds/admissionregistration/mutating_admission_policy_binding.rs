@@ -16,6 +16,6 @@ pub const KIND: Kind = Kind {
     requires_resource_version: true,
     set_defaults: policies::set_binding_defaults,
     validate: |object, errors| policies::check_policy_binding(object, false, errors),
-    columns: policies::BINDING_COLUMNS,
+    columns: policies::binding_columns,
     ..Kind::CLUSTER
 };

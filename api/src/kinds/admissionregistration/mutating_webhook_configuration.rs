@@ -16,6 +16,6 @@ pub const KIND: Kind = Kind {
     requires_resource_version: true,
     set_defaults: |object| webhooks::set_defaults(object, true),
     validate: webhooks::validate,
-    columns: webhooks::COLUMNS,
+    columns: webhooks::columns,
     ..Kind::CLUSTER
 };

@@ -3,11 +3,6 @@
 use super::match_rules;
 use crate::kinds::prelude::*;
 
-pub const BINDING_COLUMNS: Columns = Columns {
-    definitions: &[NAME, Column::text("PolicyName"), Column::text("ParamRef"), AGE],
-    cells: binding_cells,
-};
-
 pub fn set_policy_defaults(map: &mut JsonObject) {
     let Some(spec) = child(map, "spec") else { return };
     set_default(spec, "failurePolicy", "Fail");
@@ -24,16 +19,21 @@ pub fn set_binding_defaults(map: &mut JsonObject) {
     }
 }
 
-pub fn policy_cells(object: &Value, field: &str, now: Timestamp) -> Vec<Value> {
+pub fn policy_columns(object: &Value, title: &'static str, field: &str, now: Timestamp) -> Vec<Column> {
     let spec = &object["spec"];
     let kind = match &spec["paramKind"] {
         Value::Null => cell::UNSET.to_owned(),
         kind => format!("{}/{}", text(&kind["apiVersion"]), text(&kind["kind"])),
     };
-    vec![cell::name(object), items(&spec[field]).len().into(), kind.into(), cell::age(object, now)]
+    vec![
+        Column::name(object),
+        Column::number(title, items(&spec[field]).len().into()),
+        Column::text("ParamKind", kind.into()),
+        Column::age(object, now),
+    ]
 }
 
-fn binding_cells(object: &Value, now: Timestamp) -> Vec<Value> {
+pub fn binding_columns(object: &Value, now: Timestamp) -> Vec<Column> {
     let spec = &object["spec"];
     let parameters = match &spec["paramRef"] {
         Value::Null => cell::UNSET.to_owned(),
@@ -43,7 +43,12 @@ fn binding_cells(object: &Value, now: Timestamp) -> Vec<Value> {
             (namespace, name) => format!("{namespace}/{name}"),
         },
     };
-    vec![cell::name(object), text(&spec["policyName"]).into(), parameters.into(), cell::age(object, now)]
+    vec![
+        Column::name(object),
+        Column::text("PolicyName", text(&spec["policyName"]).into()),
+        Column::text("ParamRef", parameters.into()),
+        Column::age(object, now),
+    ]
 }
 
 pub fn check_policy(spec: &Value, root: &FieldPath<'_>, errors: &mut ErrorList) {

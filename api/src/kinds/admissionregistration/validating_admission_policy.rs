@@ -18,15 +18,12 @@ pub const KIND: Kind = Kind {
     subresources: &[STATUS_ONLY],
     set_defaults: policies::set_policy_defaults,
     validate,
-    columns: COLUMNS,
+    columns,
     ..Kind::CLUSTER
 };
 
-const COLUMNS: Columns =
-    Columns { definitions: &[NAME, Column::number("Validations"), Column::text("ParamKind"), AGE], cells };
-
-fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
-    policies::policy_cells(object, "validations", now)
+fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
+    policies::policy_columns(object, "Validations", "validations", now)
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {

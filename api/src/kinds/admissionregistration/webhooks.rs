@@ -5,8 +5,6 @@ use std::collections::BTreeSet;
 use super::match_rules;
 use crate::kinds::prelude::*;
 
-pub const COLUMNS: Columns = Columns { definitions: &[NAME, Column::number("Webhooks"), AGE], cells };
-
 const MAX_TIMEOUT_SECONDS: i64 = 30;
 
 pub fn set_defaults(map: &mut JsonObject, mutating: bool) {
@@ -21,8 +19,12 @@ pub fn set_defaults(map: &mut JsonObject, mutating: bool) {
     });
 }
 
-fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
-    vec![cell::name(object), items(&object["webhooks"]).len().into(), cell::age(object, now)]
+pub fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
+    vec![
+        Column::name(object),
+        Column::number("Webhooks", items(&object["webhooks"]).len().into()),
+        Column::age(object, now),
+    ]
 }
 
 pub fn validate(object: &Value, errors: &mut ErrorList) {

@@ -20,7 +20,7 @@ pub const KIND: Kind = Kind {
     check_name: names::path_segment,
     validate,
     generation: Generation::Absent,
-    columns: COLUMNS,
+    columns,
     ..Kind::CLUSTER
 };
 
@@ -29,16 +29,13 @@ fn prepare_for_create(service: &mut JsonObject, context: &CreateContext<'_>) {
     service.insert("status".to_owned(), status);
 }
 
-const COLUMNS: Columns =
-    Columns { definitions: &[NAME, Column::text("Service"), Column::text("Available"), AGE], cells };
-
 fn set_defaults(map: &mut JsonObject) {
     if let Some(service) = existing_child(map, "spec").and_then(|spec| existing_child(spec, "service")) {
         set_default(service, "port", 443);
     }
 }
 
-fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
+fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
     let service = match &object["spec"]["service"] {
         Value::Null => "Local".to_owned(),
         reference => format!("{}/{}", text(&reference["namespace"]), text(&reference["name"])),
@@ -51,7 +48,12 @@ fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
         Some(("True", _)) => "True".to_owned(),
         Some((status, reason)) => format!("{status} ({reason})"),
     };
-    vec![cell::name(object), service.into(), available.into(), cell::age(object, now)]
+    vec![
+        Column::name(object),
+        Column::text("Service", service.into()),
+        Column::text("Available", available.into()),
+        Column::age(object, now),
+    ]
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {

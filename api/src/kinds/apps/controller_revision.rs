@@ -16,24 +16,21 @@ pub const KIND: Kind = Kind {
         check_same(new, old, &["data"], errors);
     },
     generation: Generation::Absent,
-    columns: COLUMNS,
+    columns,
     access: Access::VIEW,
     ..Kind::NAMESPACED
 };
 
-const COLUMNS: Columns =
-    Columns { definitions: &[NAME, Column::text("Controller"), Column::number("Revision"), AGE], cells };
-
-fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
+fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
     let owner = component::json::controller_of(object).map(|owner| {
         let version = text(&owner["apiVersion"]);
         let group = version.split_once('/').map(|(group, _)| format!(".{group}")).unwrap_or_default();
         format!("{}{group}/{}", text(&owner["kind"]).to_lowercase(), text(&owner["name"]))
     });
     vec![
-        cell::name(object),
-        cell::or_none(&owner.unwrap_or_default()),
-        cell::count(&object["revision"]),
-        cell::age(object, now),
+        Column::name(object),
+        Column::text("Controller", cell::or_none(&owner.unwrap_or_default())),
+        Column::number("Revision", cell::count(&object["revision"])),
+        Column::age(object, now),
     ]
 }

@@ -1,6 +1,6 @@
 //! DaemonSet: runs one pod on each node.
 
-use super::workload::{check_rolling, check_selector, check_template, template};
+use super::workload::{check_rolling, check_selector, check_template};
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
@@ -20,7 +20,7 @@ pub const KIND: Kind = Kind {
     validate_update: |new, old, errors| {
         check_same(new, old, &["spec", "selector"], errors);
     },
-    columns: COLUMNS,
+    columns,
     pod_template: &["spec", "template"],
     access: Access::EDIT,
     ..Kind::NAMESPACED
@@ -47,23 +47,6 @@ fn prepare_for_update(daemon_set: &mut JsonObject, before: &JsonObject) {
     annotations.insert(TEMPLATE_GENERATION.to_owned(), new.to_string().into());
 }
 
-const COLUMNS: Columns = Columns {
-    definitions: &[
-        NAME,
-        Column::number("Desired"),
-        Column::number("Current"),
-        Column::number("Ready"),
-        Column::number("Up-to-date"),
-        Column::number("Available"),
-        Column::text("Node Selector"),
-        AGE,
-        Column::wide("Containers"),
-        Column::wide("Images"),
-        Column::wide("Selector"),
-    ],
-    cells,
-};
-
 fn set_defaults(map: &mut JsonObject) {
     let Some(spec) = child(map, "spec") else { return };
     set_default(spec, "revisionHistoryLimit", 10);
@@ -79,20 +62,22 @@ fn set_defaults(map: &mut JsonObject) {
     pod_defaults::template(spec);
 }
 
-fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
+fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
     let status = &object["status"];
-    let mut cells = vec![
-        cell::name(object),
-        cell::count(&status["desiredNumberScheduled"]),
-        cell::count(&status["currentNumberScheduled"]),
-        cell::count(&status["numberReady"]),
-        cell::count(&status["updatedNumberScheduled"]),
-        cell::count(&status["numberAvailable"]),
-        cell::pairs(&object["spec"]["template"]["spec"]["nodeSelector"]),
-        cell::age(object, now),
-    ];
-    cells.extend(template(object));
-    cells
+    let [names, images] = cell::containers(&object["spec"]["template"]["spec"]);
+    vec![
+        Column::name(object),
+        Column::number("Desired", cell::count(&status["desiredNumberScheduled"])),
+        Column::number("Current", cell::count(&status["currentNumberScheduled"])),
+        Column::number("Ready", cell::count(&status["numberReady"])),
+        Column::number("Up-to-date", cell::count(&status["updatedNumberScheduled"])),
+        Column::number("Available", cell::count(&status["numberAvailable"])),
+        Column::text("Node Selector", cell::pairs(&object["spec"]["template"]["spec"]["nodeSelector"])),
+        Column::age(object, now),
+        Column::wide("Containers", names),
+        Column::wide("Images", images),
+        Column::wide("Selector", cell::selector(&object["spec"]["selector"])),
+    ]
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {

@@ -1,6 +1,6 @@
 //! Deployment: updates the pods of an application without interruption.
 
-use super::workload::{check_rolling, check_selector, check_template, template};
+use super::workload::{check_rolling, check_selector, check_template};
 use crate::component::idle::{SCALED_TO_ZERO, ScaledToZero};
 use crate::kinds::prelude::*;
 
@@ -21,25 +21,11 @@ pub const KIND: Kind = Kind {
         check_same(new, old, &["spec", "selector"], errors);
     },
     generation: Generation::ContentAndAnnotations,
-    columns: COLUMNS,
+    columns,
     pod_template: &["spec", "template"],
     access: Access::EDIT,
     warnings_on_create: pod_warnings::of_workload_name,
     ..Kind::NAMESPACED
-};
-
-const COLUMNS: Columns = Columns {
-    definitions: &[
-        NAME,
-        Column::text("Ready"),
-        Column::number("Up-to-date"),
-        Column::number("Available"),
-        AGE,
-        Column::wide("Containers"),
-        Column::wide("Images"),
-        Column::wide("Selector"),
-    ],
-    cells,
 };
 
 fn set_defaults(map: &mut JsonObject) {
@@ -78,19 +64,21 @@ fn scale_up_for_rollout(new: &mut JsonObject, old: &JsonObject) {
     }
 }
 
-fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
+fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
     let spec = &object["spec"];
     let status = &object["status"];
     let ready = status["readyReplicas"].as_i64().unwrap_or(0);
-    let mut cells = vec![
-        cell::name(object),
-        format!("{ready}/{}", spec["replicas"].as_i64().unwrap_or(0)).into(),
-        cell::count(&status["updatedReplicas"]),
-        cell::count(&status["availableReplicas"]),
-        cell::age(object, now),
-    ];
-    cells.extend(template(object));
-    cells
+    let [names, images] = cell::containers(&object["spec"]["template"]["spec"]);
+    vec![
+        Column::name(object),
+        Column::text("Ready", format!("{ready}/{}", spec["replicas"].as_i64().unwrap_or(0)).into()),
+        Column::number("Up-to-date", cell::count(&status["updatedReplicas"])),
+        Column::number("Available", cell::count(&status["availableReplicas"])),
+        Column::age(object, now),
+        Column::wide("Containers", names),
+        Column::wide("Images", images),
+        Column::wide("Selector", cell::selector(&object["spec"]["selector"])),
+    ]
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {

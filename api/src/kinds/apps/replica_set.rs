@@ -1,6 +1,6 @@
 //! ReplicaSet: keeps a number of pods running.
 
-use super::workload::{check_selector, check_template, template};
+use super::workload::{check_selector, check_template};
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
@@ -18,25 +18,11 @@ pub const KIND: Kind = Kind {
     validate_update: |new, old, errors| {
         check_same(new, old, &["spec", "selector"], errors);
     },
-    columns: COLUMNS,
+    columns,
     pod_template: &["spec", "template"],
     access: Access::EDIT,
     warnings_on_create: pod_warnings::of_workload_name,
     ..Kind::NAMESPACED
-};
-
-const COLUMNS: Columns = Columns {
-    definitions: &[
-        NAME,
-        Column::number("Desired"),
-        Column::number("Current"),
-        Column::number("Ready"),
-        AGE,
-        Column::wide("Containers"),
-        Column::wide("Images"),
-        Column::wide("Selector"),
-    ],
-    cells,
 };
 
 fn set_defaults(map: &mut JsonObject) {
@@ -45,17 +31,19 @@ fn set_defaults(map: &mut JsonObject) {
     pod_defaults::template(spec);
 }
 
-fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
+fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
     let status = &object["status"];
-    let mut cells = vec![
-        cell::name(object),
-        cell::count(&object["spec"]["replicas"]),
-        cell::count(&status["replicas"]),
-        cell::count(&status["readyReplicas"]),
-        cell::age(object, now),
-    ];
-    cells.extend(template(object));
-    cells
+    let [names, images] = cell::containers(&object["spec"]["template"]["spec"]);
+    vec![
+        Column::name(object),
+        Column::number("Desired", cell::count(&object["spec"]["replicas"])),
+        Column::number("Current", cell::count(&status["replicas"])),
+        Column::number("Ready", cell::count(&status["readyReplicas"])),
+        Column::age(object, now),
+        Column::wide("Containers", names),
+        Column::wide("Images", images),
+        Column::wide("Selector", cell::selector(&object["spec"]["selector"])),
+    ]
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {

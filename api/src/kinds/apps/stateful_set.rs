@@ -17,15 +17,10 @@ pub const KIND: Kind = Kind {
     set_defaults,
     validate,
     validate_update,
-    columns: COLUMNS,
+    columns,
     pod_template: &["spec", "template"],
     access: Access::EDIT,
     ..Kind::NAMESPACED
-};
-
-const COLUMNS: Columns = Columns {
-    definitions: &[NAME, Column::text("Ready"), AGE, Column::wide("Containers"), Column::wide("Images")],
-    cells,
 };
 
 fn set_defaults(map: &mut JsonObject) {
@@ -58,11 +53,17 @@ fn set_defaults(map: &mut JsonObject) {
     pod_defaults::template(spec);
 }
 
-fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
+fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
     let ready = object["status"]["readyReplicas"].as_i64().unwrap_or(0);
     let desired = object["spec"]["replicas"].as_i64().unwrap_or(0);
     let [names, images] = cell::containers(&object["spec"]["template"]["spec"]);
-    vec![cell::name(object), format!("{ready}/{desired}").into(), cell::age(object, now), names, images]
+    vec![
+        Column::name(object),
+        Column::text("Ready", format!("{ready}/{desired}").into()),
+        Column::age(object, now),
+        Column::wide("Containers", names),
+        Column::wide("Images", images),
+    ]
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {

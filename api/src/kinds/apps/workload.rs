@@ -2,11 +2,6 @@
 
 use crate::kinds::prelude::*;
 
-pub fn template(object: &Value) -> [Value; 3] {
-    let [names, images] = cell::containers(&object["spec"]["template"]["spec"]);
-    [names, images, cell::selector(&object["spec"]["selector"])]
-}
-
 pub fn check_selector(spec: &Value, path: &FieldPath<'_>, kind: &str, errors: &mut ErrorList) {
     let field_path = path.field("selector");
     let selector = &spec["selector"];

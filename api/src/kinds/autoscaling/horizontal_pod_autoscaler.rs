@@ -19,7 +19,7 @@ pub const KIND: Kind = Kind {
     validate,
     validate_create: |object, errors| check_api_versions(object, &Value::Null, errors),
     validate_update: check_api_versions,
-    columns: COLUMNS,
+    columns,
     access: Access::EDIT,
     ..Kind::NAMESPACED
 };
@@ -27,19 +27,6 @@ pub const KIND: Kind = Kind {
 /// `autoscaling/v1`.
 const V1: ServedVersion =
     ServedVersion { group: "autoscaling", version: "v1", to_stored: v1::to_v2, from_stored: v1::to_v1 };
-
-const COLUMNS: Columns = Columns {
-    definitions: &[
-        NAME,
-        Column::text("Reference"),
-        Column::text("Targets"),
-        Column::text("MinPods"),
-        Column::text("MaxPods"),
-        Column::text("Replicas"),
-        AGE,
-    ],
-    cells,
-};
 
 /// Maximum number of metrics to show for a HorizontalPodAutoscaler.
 const MAX_TARGETS: usize = 2;
@@ -66,7 +53,7 @@ fn set_defaults(map: &mut JsonObject) {
     }
 }
 
-fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
+fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
     let spec = &object["spec"];
     let status = &object["status"];
     let target = &spec["scaleTargetRef"];
@@ -75,13 +62,13 @@ fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
         None => "<unset>".to_owned(),
     };
     vec![
-        cell::name(object),
-        format!("{}/{}", text(&target["kind"]), text(&target["name"])).into(),
-        targets(&spec["metrics"], &status["currentMetrics"]).into(),
-        minimum.into(),
-        cell::count(&spec["maxReplicas"]),
-        cell::count(&status["currentReplicas"]),
-        cell::age(object, now),
+        Column::name(object),
+        Column::text("Reference", format!("{}/{}", text(&target["kind"]), text(&target["name"])).into()),
+        Column::text("Targets", targets(&spec["metrics"], &status["currentMetrics"]).into()),
+        Column::text("MinPods", minimum.into()),
+        Column::text("MaxPods", cell::count(&spec["maxReplicas"])),
+        Column::text("Replicas", cell::count(&status["currentReplicas"])),
+        Column::age(object, now),
     ]
 }
 

@@ -17,27 +17,11 @@ pub const KIND: Kind = Kind {
     set_defaults,
     set_timestamps,
     validate,
-    columns: COLUMNS,
+    columns,
     pod_template: &["spec", "jobTemplate", "spec", "template"],
     access: Access::EDIT,
     warnings_on_create: pod_warnings::of_workload_name,
     ..Kind::NAMESPACED
-};
-
-const COLUMNS: Columns = Columns {
-    definitions: &[
-        NAME,
-        Column::text("Schedule"),
-        Column::text("Timezone"),
-        Column::flag("Suspend"),
-        Column::number("Active"),
-        Column::text("Last Schedule"),
-        AGE,
-        Column::wide("Containers"),
-        Column::wide("Images"),
-        Column::wide("Selector"),
-    ],
-    cells,
 };
 
 /// Maximum length of a CronJob name. The names of its Jobs have a suffix of 11 characters.
@@ -66,7 +50,7 @@ fn set_timestamps(cron_job: &mut JsonObject, old: &Value, time: &str) {
     }
 }
 
-fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
+fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
     let spec = &object["spec"];
     let status = &object["status"];
     let last = match &status["lastScheduleTime"] {
@@ -80,16 +64,16 @@ fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
     };
     let [names, images] = cell::containers(&spec["jobTemplate"]["spec"]["template"]["spec"]);
     vec![
-        cell::name(object),
-        text(&spec["schedule"]).into(),
-        cell::or_none(text(&spec["timeZone"])),
-        suspended.into(),
-        items(&status["active"]).len().into(),
-        last,
-        cell::age(object, now),
-        names,
-        images,
-        cell::selector(&spec["jobTemplate"]["spec"]["selector"]),
+        Column::name(object),
+        Column::text("Schedule", text(&spec["schedule"]).into()),
+        Column::text("Timezone", cell::or_none(text(&spec["timeZone"]))),
+        Column::flag("Suspend", suspended.into()),
+        Column::number("Active", items(&status["active"]).len().into()),
+        Column::text("Last Schedule", last),
+        Column::age(object, now),
+        Column::wide("Containers", names),
+        Column::wide("Images", images),
+        Column::wide("Selector", cell::selector(&spec["jobTemplate"]["spec"]["selector"])),
     ]
 }
 

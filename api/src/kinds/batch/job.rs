@@ -23,7 +23,7 @@ pub const KIND: Kind = Kind {
     prepare_for_create: |job, context| add_job_selector(job, context.uid),
     validate,
     validate_update,
-    columns: COLUMNS,
+    columns,
     selectable_fields: &[SelectableField {
         name: "status.successful",
         default: "0",
@@ -33,20 +33,6 @@ pub const KIND: Kind = Kind {
     access: Access::EDIT,
     warnings_on_create: pod_warnings::of_workload_name,
     ..Kind::NAMESPACED
-};
-
-const COLUMNS: Columns = Columns {
-    definitions: &[
-        NAME,
-        Column::text("Status"),
-        Column::text("Completions"),
-        Column::text("Duration"),
-        AGE,
-        Column::wide("Containers"),
-        Column::wide("Images"),
-        Column::wide("Selector"),
-    ],
-    cells,
 };
 
 /// Labels that a Job sets on its pods, with their legacy names.
@@ -84,7 +70,7 @@ fn has_condition(object: &Value, name: &str) -> bool {
     conditions.iter().any(|condition| condition["type"] == name && condition["status"] == "True")
 }
 
-fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
+fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
     let spec = &object["spec"];
     let status = &object["status"];
     let deleting = object["metadata"]["deletionTimestamp"].is_string();
@@ -104,14 +90,14 @@ fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
     };
     let [names, images] = cell::containers(&spec["template"]["spec"]);
     vec![
-        cell::name(object),
-        state.unwrap_or("Running").into(),
-        completions.into(),
-        duration.into(),
-        cell::age(object, now),
-        names,
-        images,
-        cell::selector(&spec["selector"]),
+        Column::name(object),
+        Column::text("Status", state.unwrap_or("Running").into()),
+        Column::text("Completions", completions.into()),
+        Column::text("Duration", duration.into()),
+        Column::age(object, now),
+        Column::wide("Containers", names),
+        Column::wide("Images", images),
+        Column::wide("Selector", cell::selector(&spec["selector"])),
     ]
 }
 

@@ -20,7 +20,7 @@ pub const KIND: Kind = Kind {
     validate,
     validate_update,
     generation: Generation::Absent,
-    columns: COLUMNS,
+    columns,
     selectable_fields: &[SelectableField::new("spec.signerName")],
     ..Kind::CLUSTER
 };
@@ -37,18 +37,6 @@ const APPROVAL: Subresource = Subresource {
 };
 
 const CSR_STATUS: Subresource = Subresource { prepare_for_update: preserve_approvals, ..STATUS };
-
-const COLUMNS: Columns = Columns {
-    definitions: &[
-        NAME,
-        AGE,
-        Column::text("SignerName"),
-        Column::text("Requestor"),
-        Column::text("RequestedDuration"),
-        Column::text("Condition"),
-    ],
-    cells,
-};
 
 const USAGES: &[&str] = &[
     "any",
@@ -80,7 +68,7 @@ const MIN_EXPIRATION_SECONDS: i64 = 600;
 
 const APPROVALS: [&str; 2] = ["Approved", "Denied"];
 
-fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
+fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
     let spec = &object["spec"];
     let status = &object["status"];
     let has = |name: &str| items(&status["conditions"]).iter().any(|condition| condition["type"] == name);
@@ -103,12 +91,12 @@ fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
         None => cell::NONE.to_owned(),
     };
     vec![
-        cell::name(object),
-        cell::age(object, now),
-        cell::or_none(text(&spec["signerName"])),
-        text(&spec["username"]).into(),
-        duration.into(),
-        state.into(),
+        Column::name(object),
+        Column::age(object, now),
+        Column::text("SignerName", cell::or_none(text(&spec["signerName"]))),
+        Column::text("Requestor", text(&spec["username"]).into()),
+        Column::text("RequestedDuration", duration.into()),
+        Column::text("Condition", state.into()),
     ]
 }
 

@@ -25,17 +25,15 @@ pub const KIND: Kind = Kind {
         }
     },
     generation: Generation::Absent,
-    columns: COLUMNS,
+    columns,
     selectable_fields: &[SelectableField::new("spec.signerName")],
     ..Kind::CLUSTER
 };
 
 const MAX_BUNDLE_BYTES: usize = 1 << 20;
 
-const COLUMNS: Columns = Columns { definitions: &[NAME, Column::text("SignerName")], cells };
-
-fn cells(object: &Value, _: Timestamp) -> Vec<Value> {
-    vec![cell::name(object), cell::or_none(text(&object["spec"]["signerName"]))]
+fn columns(object: &Value, _: Timestamp) -> Vec<Column> {
+    vec![Column::name(object), Column::text("SignerName", cell::or_none(text(&object["spec"]["signerName"])))]
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {

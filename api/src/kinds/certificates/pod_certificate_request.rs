@@ -26,7 +26,7 @@ pub const KIND: Kind = Kind {
         check_same(new, old, &["spec"], errors);
     },
     generation: Generation::Absent,
-    columns: COLUMNS,
+    columns,
     selectable_fields: &[
         SelectableField::new("spec.signerName"),
         SelectableField::new("spec.podName"),
@@ -35,33 +35,22 @@ pub const KIND: Kind = Kind {
     ..Kind::NAMESPACED
 };
 
-const COLUMNS: Columns = Columns {
-    definitions: &[
-        NAME,
-        Column::text("PodName"),
-        Column::text("ServiceAccountName"),
-        Column::text("NodeName"),
-        Column::text("SignerName"),
-        Column::text("State"),
-        Column::wide("UnverifiedUserAnnotations"),
-    ],
-    cells,
-};
-
 const HOUR: i64 = 3600;
 const MAX_UID_BYTES: usize = 128;
 const MAX_REQUEST_BYTES: usize = 10 * 1024;
 const REQUEST_PATH: &str = "spec.stubPKCS10Request";
 
-fn cells(object: &Value, _: Timestamp) -> Vec<Value> {
+fn columns(object: &Value, _: Timestamp) -> Vec<Column> {
     let spec = &object["spec"];
-    let mut cells = vec![cell::name(object)];
-    cells.extend(
-        ["podName", "serviceAccountName", "nodeName", "signerName"].map(|it| Value::from(text(&spec[it]))),
-    );
-    cells.push(status::outcome(object).unwrap_or("Pending").into());
-    cells.push(cell::pairs(&spec["unverifiedUserAnnotations"]));
-    cells
+    vec![
+        Column::name(object),
+        Column::text("PodName", text(&spec["podName"]).into()),
+        Column::text("ServiceAccountName", text(&spec["serviceAccountName"]).into()),
+        Column::text("NodeName", text(&spec["nodeName"]).into()),
+        Column::text("SignerName", text(&spec["signerName"]).into()),
+        Column::text("State", status::outcome(object).unwrap_or("Pending").into()),
+        Column::wide("UnverifiedUserAnnotations", cell::pairs(&spec["unverifiedUserAnnotations"])),
+    ]
 }
 
 fn validate_create(object: &Value, errors: &mut ErrorList) {

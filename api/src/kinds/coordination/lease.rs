@@ -16,15 +16,17 @@ pub const KIND: Kind = Kind {
     generation: Generation::Absent,
     create_on_update: true,
     requires_resource_version: true,
-    columns: COLUMNS,
+    columns,
     access: Access::SENSITIVE,
     ..Kind::NAMESPACED
 };
 
-const COLUMNS: Columns = Columns { definitions: &[NAME, Column::text("Holder"), AGE], cells };
-
-fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
-    vec![cell::name(object), text(&object["spec"]["holderIdentity"]).into(), cell::age(object, now)]
+fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
+    vec![
+        Column::name(object),
+        Column::text("Holder", text(&object["spec"]["holderIdentity"]).into()),
+        Column::age(object, now),
+    ]
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {

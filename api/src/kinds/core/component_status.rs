@@ -14,16 +14,11 @@ pub const KIND: Kind = Kind {
     verbs: &[ResourceVerb::Get, ResourceVerb::List],
     computed_by: Some(Action::ComponentStatus),
     deprecation: Some("v1 ComponentStatus is deprecated in v1.19+"),
-    columns: COLUMNS,
+    columns,
     ..Kind::COMPUTED
 };
 
-const COLUMNS: Columns = Columns {
-    definitions: &[NAME, Column::text("Status"), Column::text("Message"), Column::text("Error")],
-    cells,
-};
-
-fn cells(object: &Value, _: Timestamp) -> Vec<Value> {
+fn columns(object: &Value, _: Timestamp) -> Vec<Column> {
     let healthy = items(&object["conditions"]).iter().find(|condition| condition["type"] == "Healthy");
     let healthy = healthy.unwrap_or(&Value::Null);
     let state = match text(&healthy["status"]) {
@@ -31,5 +26,10 @@ fn cells(object: &Value, _: Timestamp) -> Vec<Value> {
         "False" => "Unhealthy",
         _ => "Unknown",
     };
-    vec![cell::name(object), state.into(), text(&healthy["message"]).into(), text(&healthy["error"]).into()]
+    vec![
+        Column::name(object),
+        Column::text("Status", state.into()),
+        Column::text("Message", text(&healthy["message"]).into()),
+        Column::text("Error", text(&healthy["error"]).into()),
+    ]
 }

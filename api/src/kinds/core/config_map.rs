@@ -15,17 +15,15 @@ pub const KIND: Kind = Kind {
     validate,
     validate_update: |new, old, errors| check_immutable_flag(new, old, &["data", "binaryData"], errors),
     generation: Generation::Absent,
-    columns: COLUMNS,
+    columns,
     quota: QuotaUsage::Name,
     access: Access::EDIT,
     ..Kind::NAMESPACED
 };
 
-const COLUMNS: Columns = Columns { definitions: &[NAME, Column::number("Data"), AGE], cells };
-
-fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
+fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
     let count = key_count(&object["data"]) + key_count(&object["binaryData"]);
-    vec![cell::name(object), count.into(), cell::age(object, now)]
+    vec![Column::name(object), Column::number("Data", count.into()), Column::age(object, now)]
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {

@@ -16,18 +16,16 @@ pub const KIND: Kind = Kind {
     validate,
     generation: Generation::Absent,
     create_on_update: true,
-    columns: COLUMNS,
+    columns,
     access: Access::VIEW,
     ..Kind::NAMESPACED
 };
-
-const COLUMNS: Columns = Columns { definitions: &[NAME, Column::text("Endpoints"), AGE], cells };
 
 fn set_defaults(map: &mut JsonObject) {
     each(map, "subsets", |subset| each(subset, "ports", |port| set_default(port, "protocol", "TCP")));
 }
 
-fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
+fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
     let mut all = Vec::new();
     for subset in items(&object["subsets"]) {
         let addresses = items(&subset["addresses"]).iter().map(|address| text(&address["ip"]));
@@ -40,7 +38,11 @@ fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
             all.extend(ports.iter().map(|port| format!("{host}:{}", port["port"])));
         }
     }
-    vec![cell::name(object), cell::shortened(&all, "<none>"), cell::age(object, now)]
+    vec![
+        Column::name(object),
+        Column::text("Endpoints", cell::shortened(&all, "<none>")),
+        Column::age(object, now),
+    ]
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {

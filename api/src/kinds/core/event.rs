@@ -17,7 +17,7 @@ pub const KIND: Kind = Kind {
     generation: Generation::Absent,
     create_on_update: true,
     expires: true,
-    columns: COLUMNS,
+    columns,
     quota: QuotaUsage::Uncounted,
     selectable_fields: SELECTABLE_FIELDS,
     access: Access::EDIT,
@@ -83,23 +83,7 @@ fn rename_fields<'a>(event: &mut JsonObject, names: impl Iterator<Item = (&'a st
     event.extend(renamed);
 }
 
-const COLUMNS: Columns = Columns {
-    definitions: &[
-        Column::text("Last Seen"),
-        Column::text("Type"),
-        Column::text("Reason"),
-        Column::text("Object"),
-        Column::wide("Subobject"),
-        Column::wide("Source"),
-        Column::text("Message"),
-        Column::wide("First Seen"),
-        Column::wide("Count"),
-        Column { name: "Name", kind: "string", priority: 1 },
-    ],
-    cells,
-};
-
-fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
+fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
     let mut object = object.clone();
     object.as_object_mut().into_iter().for_each(to_stored);
     let object = &object;
@@ -129,18 +113,21 @@ fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
     let count = count.iter().find_map(|value| value.as_i64().filter(|count| *count > 0)).unwrap_or(1);
     let message = text(&object["message"]).trim();
     vec![
-        last.into(),
-        text(&object["type"]).into(),
-        text(&object["reason"]).into(),
-        format!("{}/{}", text(&involved_object["kind"]).to_lowercase(), text(&involved_object["name"]))
-            .trim_end_matches('/')
-            .into(),
-        text(&involved_object["fieldPath"]).into(),
-        source.into(),
-        message.into(),
-        first.into(),
-        count.to_string().into(),
-        cell::name(object),
+        Column::text("Last Seen", last.into()),
+        Column::text("Type", text(&object["type"]).into()),
+        Column::text("Reason", text(&object["reason"]).into()),
+        Column::text(
+            "Object",
+            format!("{}/{}", text(&involved_object["kind"]).to_lowercase(), text(&involved_object["name"]))
+                .trim_end_matches('/')
+                .into(),
+        ),
+        Column::wide("Subobject", text(&involved_object["fieldPath"]).into()),
+        Column::wide("Source", source.into()),
+        Column::text("Message", message.into()),
+        Column::wide("First Seen", first.into()),
+        Column::wide("Count", count.to_string().into()),
+        Column::wide("Name", cell::name(object)),
     ]
 }
 

@@ -26,7 +26,7 @@ pub const KIND: Kind = Kind {
     prepare_for_update,
     check_name: names::dns1123_label,
     generation: Generation::Absent,
-    columns: COLUMNS,
+    columns,
     selectable_fields: &[SelectableField::new("status.phase")],
     access: Access::VIEW,
     deletion: Deletion::NamespaceContent,
@@ -77,8 +77,6 @@ fn restore_except_finalizers(new: &mut Value, old: &Value, _: &str) {
     *new = updated;
 }
 
-const COLUMNS: Columns = Columns { definitions: &[NAME, Column::text("Status"), AGE], cells };
-
 fn set_defaults(map: &mut JsonObject) {
     let Some(metadata) = child(map, "metadata") else { return };
     let name = text_in(metadata, "name").to_owned();
@@ -90,8 +88,12 @@ fn set_defaults(map: &mut JsonObject) {
     }
 }
 
-fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
-    vec![cell::name(object), text(&object["status"]["phase"]).into(), cell::age(object, now)]
+fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
+    vec![
+        Column::name(object),
+        Column::text("Status", text(&object["status"]["phase"]).into()),
+        Column::age(object, now),
+    ]
 }
 
 #[cfg(test)]

@@ -13,26 +13,10 @@ pub const KIND: Kind = Kind {
     validate_update,
     keeps_status: true,
     generation: Generation::Absent,
-    columns: COLUMNS,
+    columns,
     selectable_fields: &[SelectableField { default: "false", ..SelectableField::new("spec.unschedulable") }],
     allocation: Some(Allocation::NodeName),
     ..Kind::CLUSTER
-};
-
-const COLUMNS: Columns = Columns {
-    definitions: &[
-        NAME,
-        Column::text("Status"),
-        Column::text("Roles"),
-        AGE,
-        Column::text("Version"),
-        Column::wide("Internal-IP"),
-        Column::wide("External-IP"),
-        Column::wide("OS-Image"),
-        Column::wide("Kernel-Version"),
-        Column::wide("Container-Runtime"),
-    ],
-    cells,
 };
 
 const ROLE_LABEL: &str = "node-role.kubernetes.io/";
@@ -45,7 +29,7 @@ fn set_defaults(map: &mut JsonObject) {
     }
 }
 
-fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
+fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
     let spec = &object["spec"];
     let status = &object["status"];
     let ready = items(&status["conditions"]).iter().find(|condition| text(&condition["type"]) == "Ready");
@@ -74,16 +58,16 @@ fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
         if text.is_empty() { "<unknown>".into() } else { text.into() }
     };
     vec![
-        cell::name(object),
-        state.into(),
-        cell::or_none(&roles),
-        cell::age(object, now),
-        text(&status["nodeInfo"]["kubeletVersion"]).into(),
-        address("InternalIP"),
-        address("ExternalIP"),
-        info("osImage"),
-        info("kernelVersion"),
-        info("containerRuntimeVersion"),
+        Column::name(object),
+        Column::text("Status", state.into()),
+        Column::text("Roles", cell::or_none(&roles)),
+        Column::age(object, now),
+        Column::text("Version", text(&status["nodeInfo"]["kubeletVersion"]).into()),
+        Column::wide("Internal-IP", address("InternalIP")),
+        Column::wide("External-IP", address("ExternalIP")),
+        Column::wide("OS-Image", info("osImage")),
+        Column::wide("Kernel-Version", info("kernelVersion")),
+        Column::wide("Container-Runtime", info("containerRuntimeVersion")),
     ]
 }
 

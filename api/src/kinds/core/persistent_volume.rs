@@ -22,7 +22,7 @@ pub const KIND: Kind = Kind {
     validate,
     validate_update,
     generation: Generation::Absent,
-    columns: COLUMNS,
+    columns,
     returns_deleted: true,
     ..Kind::CLUSTER
 };
@@ -46,23 +46,6 @@ fn set_phase_transition_time(new: &mut Value, old: &Value, time: &str) {
         status[FIELD] = before[FIELD].clone();
     }
 }
-
-const COLUMNS: Columns = Columns {
-    definitions: &[
-        NAME,
-        Column::text("Capacity"),
-        Column::text("Access Modes"),
-        Column::text("Reclaim Policy"),
-        Column::text("Status"),
-        Column::text("Claim"),
-        Column::text("StorageClass"),
-        Column::text("VolumeAttributesClass"),
-        Column::text("Reason"),
-        AGE,
-        Column::wide("VolumeMode"),
-    ],
-    cells,
-};
 
 /// Volume types: fields of a PersistentVolume's spec, of which exactly one is set.
 const VOLUME_SOURCES: &[&str] = &[
@@ -125,24 +108,24 @@ fn set_defaults(map: &mut JsonObject) {
     }
 }
 
-fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
+fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
     let spec = &object["spec"];
     let claim = match &spec["claimRef"] {
         Value::Null => String::new(),
         claim => format!("{}/{}", text(&claim["namespace"]), text(&claim["name"])),
     };
     vec![
-        cell::name(object),
-        text(&spec["capacity"]["storage"]).into(),
-        modes(&spec["accessModes"]),
-        text(&spec["persistentVolumeReclaimPolicy"]).into(),
-        phase(object),
-        claim.into(),
-        class(object).into(),
-        cell::or_unset(text(&spec["volumeAttributesClassName"])),
-        text(&object["status"]["reason"]).into(),
-        cell::age(object, now),
-        cell::or_unset(text(&spec["volumeMode"])),
+        Column::name(object),
+        Column::text("Capacity", text(&spec["capacity"]["storage"]).into()),
+        Column::text("Access Modes", modes(&spec["accessModes"])),
+        Column::text("Reclaim Policy", text(&spec["persistentVolumeReclaimPolicy"]).into()),
+        Column::text("Status", phase(object)),
+        Column::text("Claim", claim.into()),
+        Column::text("StorageClass", class(object).into()),
+        Column::text("VolumeAttributesClass", cell::or_unset(text(&spec["volumeAttributesClassName"]))),
+        Column::text("Reason", text(&object["status"]["reason"]).into()),
+        Column::age(object, now),
+        Column::wide("VolumeMode", cell::or_unset(text(&spec["volumeMode"]))),
     ]
 }
 

@@ -24,26 +24,11 @@ pub const KIND: Kind = Kind {
     validate,
     validate_update,
     generation: Generation::Absent,
-    columns: COLUMNS,
+    columns,
     quota: QuotaUsage::Measured(QUOTA_USAGE),
     access: Access::EDIT,
     returns_deleted: true,
     ..Kind::NAMESPACED
-};
-
-const COLUMNS: Columns = Columns {
-    definitions: &[
-        NAME,
-        Column::text("Status"),
-        Column::text("Volume"),
-        Column::text("Capacity"),
-        Column::text("Access Modes"),
-        Column::text("StorageClass"),
-        Column::text("VolumeAttributesClass"),
-        AGE,
-        Column::wide("VolumeMode"),
-    ],
-    cells,
 };
 
 pub fn set_defaults(map: &mut JsonObject) {
@@ -73,20 +58,20 @@ fn normalize_data_sources(spec: &mut JsonObject) {
     }
 }
 
-fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
+fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
     let spec = &object["spec"];
     let status = &object["status"];
     let bound = !text(&spec["volumeName"]).is_empty();
     vec![
-        cell::name(object),
-        phase(object),
-        text(&spec["volumeName"]).into(),
-        if bound { text(&status["capacity"]["storage"]).into() } else { "".into() },
-        if bound { modes(&status["accessModes"]) } else { "".into() },
-        class(object).into(),
-        cell::or_unset(text(&spec["volumeAttributesClassName"])),
-        cell::age(object, now),
-        cell::or_unset(text(&spec["volumeMode"])),
+        Column::name(object),
+        Column::text("Status", phase(object)),
+        Column::text("Volume", text(&spec["volumeName"]).into()),
+        Column::text("Capacity", if bound { text(&status["capacity"]["storage"]).into() } else { "".into() }),
+        Column::text("Access Modes", if bound { modes(&status["accessModes"]) } else { "".into() }),
+        Column::text("StorageClass", class(object).into()),
+        Column::text("VolumeAttributesClass", cell::or_unset(text(&spec["volumeAttributesClassName"]))),
+        Column::age(object, now),
+        Column::wide("VolumeMode", cell::or_unset(text(&spec["volumeMode"]))),
     ]
 }
 

@@ -30,7 +30,7 @@ pub const KIND: Kind = Kind {
     validate_update,
     accepts_unchanged_spec: true,
     returns_deleted: true,
-    columns: columns::COLUMNS,
+    columns: columns::columns,
     quota: QuotaUsage::Measured(crate::quota_usage::pod::USAGE),
     row_conditions: columns::conditions,
     selectable_fields: &[

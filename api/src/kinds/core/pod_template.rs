@@ -13,15 +13,10 @@ pub const KIND: Kind = Kind {
     },
     set_defaults,
     validate,
-    columns: COLUMNS,
+    columns,
     pod_template: &["template"],
     returns_deleted: true,
     ..Kind::NAMESPACED
-};
-
-const COLUMNS: Columns = Columns {
-    definitions: &[NAME, Column::text("Containers"), Column::text("Images"), Column::text("Pod Labels")],
-    cells,
 };
 
 fn set_defaults(map: &mut JsonObject) {
@@ -30,9 +25,14 @@ fn set_defaults(map: &mut JsonObject) {
     }
 }
 
-fn cells(object: &Value, _: Timestamp) -> Vec<Value> {
+fn columns(object: &Value, _: Timestamp) -> Vec<Column> {
     let [names, images] = cell::containers(&object["template"]["spec"]);
-    vec![cell::name(object), names, images, cell::pairs(&object["template"]["metadata"]["labels"])]
+    vec![
+        Column::name(object),
+        Column::text("Containers", names),
+        Column::text("Images", images),
+        Column::text("Pod Labels", cell::pairs(&object["template"]["metadata"]["labels"])),
+    ]
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {

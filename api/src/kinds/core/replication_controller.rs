@@ -16,27 +16,13 @@ pub const KIND: Kind = Kind {
     orphans_dependents: true,
     set_defaults,
     validate,
-    columns: COLUMNS,
+    columns,
     quota: QuotaUsage::Name,
     selectable_fields: &[SelectableField { default: "0", ..SelectableField::new("status.replicas") }],
     pod_template: &["spec", "template"],
     access: Access::EDIT,
     warnings_on_create: pod_warnings::of_workload_name,
     ..Kind::NAMESPACED
-};
-
-const COLUMNS: Columns = Columns {
-    definitions: &[
-        NAME,
-        Column::number("Desired"),
-        Column::number("Current"),
-        Column::number("Ready"),
-        AGE,
-        Column::wide("Containers"),
-        Column::wide("Images"),
-        Column::wide("Selector"),
-    ],
-    cells,
 };
 
 fn set_defaults(map: &mut JsonObject) {
@@ -51,19 +37,19 @@ fn set_defaults(map: &mut JsonObject) {
     }
 }
 
-fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
+fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
     let spec = &object["spec"];
     let status = &object["status"];
     let [names, images] = cell::containers(&spec["template"]["spec"]);
     vec![
-        cell::name(object),
-        cell::count(&spec["replicas"]),
-        cell::count(&status["replicas"]),
-        cell::count(&status["readyReplicas"]),
-        cell::age(object, now),
-        names,
-        images,
-        cell::pairs(&spec["selector"]),
+        Column::name(object),
+        Column::number("Desired", cell::count(&spec["replicas"])),
+        Column::number("Current", cell::count(&status["replicas"])),
+        Column::number("Ready", cell::count(&status["readyReplicas"])),
+        Column::age(object, now),
+        Column::wide("Containers", names),
+        Column::wide("Images", images),
+        Column::wide("Selector", cell::pairs(&spec["selector"])),
     ]
 }
 

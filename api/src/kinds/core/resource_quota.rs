@@ -17,15 +17,12 @@ pub const KIND: Kind = Kind {
     validate,
     validate_update,
     generation: Generation::Absent,
-    columns: COLUMNS,
+    columns,
     quota: QuotaUsage::Name,
     access: Access::VIEW,
     returns_deleted: true,
     ..Kind::NAMESPACED
 };
-
-const COLUMNS: Columns =
-    Columns { definitions: &[NAME, Column::text("Request"), Column::text("Limit"), AGE], cells };
 
 const SCOPES: &[&str] = &[
     "BestEffort",
@@ -37,7 +34,7 @@ const SCOPES: &[&str] = &[
     "VolumeAttributesClass",
 ];
 
-fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
+fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
     let mut requests = Vec::new();
     let mut limits = Vec::new();
     for (name, hard) in object["status"]["hard"].as_object().into_iter().flatten() {
@@ -45,7 +42,12 @@ fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
         let shown = format!("{name}: {used}/{}", text(hard));
         if name.starts_with("limits.") { limits.push(shown) } else { requests.push(shown) }
     }
-    vec![cell::name(object), requests.join(", ").into(), limits.join(", ").into(), cell::age(object, now)]
+    vec![
+        Column::name(object),
+        Column::text("Request", requests.join(", ").into()),
+        Column::text("Limit", limits.join(", ").into()),
+        Column::age(object, now),
+    ]
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {

@@ -12,7 +12,7 @@ pub const KIND: Kind = Kind {
     validate,
     validate_update,
     generation: Generation::Absent,
-    columns: COLUMNS,
+    columns,
     quota: QuotaUsage::Name,
     selectable_fields: &[SelectableField::new("type")],
     access: Access::SENSITIVE,
@@ -23,9 +23,6 @@ fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
     check_immutable_flag(new, old, &["data"], errors);
     check_same(new, old, &["type"], errors);
 }
-
-const COLUMNS: Columns =
-    Columns { definitions: &[NAME, Column::text("Type"), Column::number("Data"), AGE], cells };
 
 fn set_defaults(map: &mut JsonObject) {
     set_default(map, "type", "Opaque");
@@ -38,9 +35,14 @@ fn set_defaults(map: &mut JsonObject) {
     }
 }
 
-fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
+fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
     let count = key_count(&object["data"]);
-    vec![cell::name(object), text(&object["type"]).into(), count.into(), cell::age(object, now)]
+    vec![
+        Column::name(object),
+        Column::text("Type", text(&object["type"]).into()),
+        Column::number("Data", count.into()),
+        Column::age(object, now),
+    ]
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {

@@ -32,25 +32,12 @@ pub const KIND: Kind = Kind {
     generation: Generation::Absent,
     create_on_update: true,
     returns_deleted: true,
-    columns: COLUMNS,
+    columns,
     quota: QuotaUsage::Measured(QUOTA_USAGE),
     selectable_fields: &[SelectableField::new("spec.clusterIP"), SelectableField::new("spec.type")],
     access: Access::EDIT,
     allocation: Some(Allocation::ServiceAddresses),
     ..Kind::NAMESPACED
-};
-
-const COLUMNS: Columns = Columns {
-    definitions: &[
-        NAME,
-        Column::text("Type"),
-        Column::text("Cluster-IP"),
-        Column::text("External-IP"),
-        Column::text("Port(s)"),
-        AGE,
-        Column::wide("Selector"),
-    ],
-    cells,
 };
 
 const TYPES: [&str; 4] = ["ClusterIP", "ExternalName", "LoadBalancer", "NodePort"];
@@ -93,17 +80,17 @@ fn set_defaults(map: &mut JsonObject) {
     }
 }
 
-fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
+fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
     let spec = &object["spec"];
     let cluster_ip = items(&spec["clusterIPs"]).first().map_or(text(&spec["clusterIP"]), text);
     vec![
-        cell::name(object),
-        text(&spec["type"]).into(),
-        cell::or_none(cluster_ip),
-        external_ip(object).into(),
-        service_ports(&spec["ports"]).into(),
-        cell::age(object, now),
-        cell::pairs(&spec["selector"]),
+        Column::name(object),
+        Column::text("Type", text(&spec["type"]).into()),
+        Column::text("Cluster-IP", cell::or_none(cluster_ip)),
+        Column::text("External-IP", external_ip(object).into()),
+        Column::text("Port(s)", service_ports(&spec["ports"]).into()),
+        Column::age(object, now),
+        Column::wide("Selector", cell::pairs(&spec["selector"])),
     ]
 }
 

@@ -19,7 +19,7 @@ pub const KIND: Kind = Kind {
     )],
     generation: Generation::Absent,
     returns_deleted: true,
-    columns: Columns::NAME_AND_AGE,
+    columns: Column::name_and_age,
     access: Access::EDIT,
     ..Kind::NAMESPACED
 };

@@ -18,15 +18,10 @@ pub const KIND: Kind = Kind {
     validate_update: |new, old, errors| {
         check_same(new, old, &["addressType"], errors);
     },
-    columns: COLUMNS,
+    columns,
     access: Access::VIEW,
     generation: Generation::ContentAndLabels,
     ..Kind::NAMESPACED
-};
-
-const COLUMNS: Columns = Columns {
-    definitions: &[NAME, Column::text("AddressType"), Column::text("Ports"), Column::text("Endpoints"), AGE],
-    cells,
 };
 
 const MAX_ENDPOINTS: usize = 1000;
@@ -40,16 +35,16 @@ fn set_defaults(map: &mut JsonObject) {
     });
 }
 
-fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
+fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
     let ports: Vec<String> = items(&object["ports"]).iter().map(|port| port["port"].to_string()).collect();
     let addresses = items(&object["endpoints"]).iter().flat_map(|endpoint| items(&endpoint["addresses"]));
     let addresses: Vec<String> = addresses.map(|address| text(address).to_owned()).collect();
     vec![
-        cell::name(object),
-        text(&object["addressType"]).into(),
-        cell::shortened(&ports, "<unset>"),
-        cell::shortened(&addresses, "<unset>"),
-        cell::age(object, now),
+        Column::name(object),
+        Column::text("AddressType", text(&object["addressType"]).into()),
+        Column::text("Ports", cell::shortened(&ports, "<unset>")),
+        Column::text("Endpoints", cell::shortened(&addresses, "<unset>")),
+        Column::age(object, now),
     ]
 }
 

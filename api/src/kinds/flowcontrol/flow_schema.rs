@@ -16,20 +16,8 @@ pub const KIND: Kind = Kind {
     validate,
     validate_create: |object, errors| check_first_precedence(object, &Value::Null, errors),
     validate_update: check_first_precedence,
-    columns: COLUMNS,
+    columns,
     ..Kind::CLUSTER
-};
-
-const COLUMNS: Columns = Columns {
-    definitions: &[
-        NAME,
-        Column::text("PriorityLevel"),
-        Column::number("MatchingPrecedence"),
-        Column::text("DistinguisherMethod"),
-        AGE,
-        Column::text("MissingPL"),
-    ],
-    cells,
 };
 
 fn set_defaults(map: &mut JsonObject) {
@@ -38,18 +26,18 @@ fn set_defaults(map: &mut JsonObject) {
     }
 }
 
-fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
+fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
     let spec = &object["spec"];
     let dangling =
         items(&object["status"]["conditions"]).iter().find(|condition| condition["type"] == "Dangling");
     let missing = dangling.map(|condition| text(&condition["status"])).filter(|status| *status != "Unknown");
     vec![
-        cell::name(object),
-        cell::or_none(text(&spec["priorityLevelConfiguration"]["name"])),
-        cell::count(&spec["matchingPrecedence"]),
-        cell::or_none(text(&spec["distinguisherMethod"]["type"])),
-        cell::age(object, now),
-        missing.unwrap_or("?").into(),
+        Column::name(object),
+        Column::text("PriorityLevel", cell::or_none(text(&spec["priorityLevelConfiguration"]["name"]))),
+        Column::number("MatchingPrecedence", cell::count(&spec["matchingPrecedence"])),
+        Column::text("DistinguisherMethod", cell::or_none(text(&spec["distinguisherMethod"]["type"]))),
+        Column::age(object, now),
+        Column::text("MissingPL", missing.unwrap_or("?").into()),
     ]
 }
 

@@ -14,21 +14,8 @@ pub const KIND: Kind = Kind {
     subresources: &[STATUS_ONLY],
     set_defaults,
     validate,
-    columns: COLUMNS,
+    columns,
     ..Kind::CLUSTER
-};
-
-const COLUMNS: Columns = Columns {
-    definitions: &[
-        NAME,
-        Column::text("Type"),
-        Column::text("NominalConcurrencyShares"),
-        Column::text("Queues"),
-        Column::text("HandSize"),
-        Column::text("QueueLengthLimit"),
-        AGE,
-    ],
-    cells,
 };
 
 fn set_defaults(map: &mut JsonObject) {
@@ -56,7 +43,7 @@ fn set_defaults(map: &mut JsonObject) {
     }
 }
 
-fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
+fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
     let spec = &object["spec"];
     let number = |value: &Value| match value.as_i64() {
         Some(number) => number.to_string().into(),
@@ -68,13 +55,13 @@ fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
     };
     let queuing = &spec["limited"]["limitResponse"]["queuing"];
     vec![
-        cell::name(object),
-        text(&spec["type"]).into(),
-        number(shares),
-        number(&queuing["queues"]),
-        number(&queuing["handSize"]),
-        number(&queuing["queueLengthLimit"]),
-        cell::age(object, now),
+        Column::name(object),
+        Column::text("Type", text(&spec["type"]).into()),
+        Column::text("NominalConcurrencyShares", number(shares)),
+        Column::text("Queues", number(&queuing["queues"])),
+        Column::text("HandSize", number(&queuing["handSize"])),
+        Column::text("QueueLengthLimit", number(&queuing["queueLengthLimit"])),
+        Column::age(object, now),
     ]
 }
 

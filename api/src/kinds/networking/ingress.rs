@@ -15,27 +15,15 @@ pub const KIND: Kind = Kind {
     },
     subresources: &[STATUS],
     validate,
-    columns: COLUMNS,
+    columns,
     access: Access::EDIT,
     ..Kind::NAMESPACED
-};
-
-const COLUMNS: Columns = Columns {
-    definitions: &[
-        NAME,
-        Column::text("Class"),
-        Column::text("Hosts"),
-        Column::text("Address"),
-        Column::text("Ports"),
-        AGE,
-    ],
-    cells,
 };
 
 /// Maximum number of hosts to show for an Ingress.
 const MAX_HOSTS: usize = 3;
 
-fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
+fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
     let spec = &object["spec"];
     let rules = items(&spec["rules"]);
     let hosts: Vec<&str> =
@@ -54,12 +42,12 @@ fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
     addresses.sort_unstable();
     addresses.dedup();
     vec![
-        cell::name(object),
-        cell::or_none(text(&spec["ingressClassName"])),
-        hosts.into(),
-        cell::joined(addresses.into_iter()).into(),
-        if items(&spec["tls"]).is_empty() { "80".into() } else { "80, 443".into() },
-        cell::age(object, now),
+        Column::name(object),
+        Column::text("Class", cell::or_none(text(&spec["ingressClassName"]))),
+        Column::text("Hosts", hosts.into()),
+        Column::text("Address", cell::joined(addresses.into_iter()).into()),
+        Column::text("Ports", if items(&spec["tls"]).is_empty() { "80".into() } else { "80, 443".into() }),
+        Column::age(object, now),
     ]
 }
 

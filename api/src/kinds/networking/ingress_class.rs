@@ -16,12 +16,9 @@ pub const KIND: Kind = Kind {
     validate_update: |new, old, errors| {
         check_same(new, old, &["spec", "controller"], errors);
     },
-    columns: COLUMNS,
+    columns,
     ..Kind::CLUSTER
 };
-
-const COLUMNS: Columns =
-    Columns { definitions: &[NAME, Column::text("Controller"), Column::text("Parameters"), AGE], cells };
 
 fn set_defaults(map: &mut JsonObject) {
     if let Some(parameters) = existing_child(map, "spec").and_then(|spec| existing_child(spec, "parameters"))
@@ -30,7 +27,7 @@ fn set_defaults(map: &mut JsonObject) {
     }
 }
 
-fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
+fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
     let spec = &object["spec"];
     let parameters = match &spec["parameters"] {
         Value::Null => cell::NONE.to_owned(),
@@ -40,7 +37,12 @@ fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
             format!("{}{group}/{}", text(&reference["kind"]), text(&reference["name"]))
         }
     };
-    vec![cell::name(object), text(&spec["controller"]).into(), parameters.into(), cell::age(object, now)]
+    vec![
+        Column::name(object),
+        Column::text("Controller", text(&spec["controller"]).into()),
+        Column::text("Parameters", parameters.into()),
+        Column::age(object, now),
+    ]
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {

@@ -20,13 +20,11 @@ pub const KIND: Kind = Kind {
         check_same(new, old, &["spec", "parentRef"], errors);
     },
     generation: Generation::Absent,
-    columns: COLUMNS,
+    columns,
     ..Kind::CLUSTER
 };
 
-const COLUMNS: Columns = Columns { definitions: &[NAME, Column::text("ParentRef")], cells };
-
-fn cells(object: &Value, _: Timestamp) -> Vec<Value> {
+fn columns(object: &Value, _: Timestamp) -> Vec<Column> {
     let parent = match &object["spec"]["parentRef"] {
         Value::Null => cell::NONE.to_owned(),
         parent => {
@@ -39,7 +37,7 @@ fn cells(object: &Value, _: Timestamp) -> Vec<Value> {
             format!("{}/{namespace}{slash}{name}", format!("{resource}{dot}{group}").to_lowercase())
         }
     };
-    vec![cell::name(object), parent.into()]
+    vec![Column::name(object), Column::text("ParentRef", parent.into())]
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {

@@ -13,12 +13,10 @@ pub const KIND: Kind = Kind {
     },
     set_defaults,
     validate,
-    columns: COLUMNS,
+    columns,
     access: Access::EDIT,
     ..Kind::NAMESPACED
 };
-
-const COLUMNS: Columns = Columns { definitions: &[NAME, Column::text("Pod-Selector"), AGE], cells };
 
 fn set_defaults(map: &mut JsonObject) {
     let Some(spec) = child(map, "spec") else { return };
@@ -34,8 +32,12 @@ fn set_defaults(map: &mut JsonObject) {
     }
 }
 
-fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
-    vec![cell::name(object), cell::selector(&object["spec"]["podSelector"]), cell::age(object, now)]
+fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
+    vec![
+        Column::name(object),
+        Column::text("Pod-Selector", cell::selector(&object["spec"]["podSelector"])),
+        Column::age(object, now),
+    ]
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {

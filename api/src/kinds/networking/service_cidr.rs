@@ -18,15 +18,13 @@ pub const KIND: Kind = Kind {
         check_same(new, old, &["spec", "cidrs"], errors);
     },
     generation: Generation::Absent,
-    columns: COLUMNS,
+    columns,
     ..Kind::CLUSTER
 };
 
-const COLUMNS: Columns = Columns { definitions: &[NAME, Column::text("CIDRs"), AGE], cells };
-
-fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
+fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
     let cidrs = cell::joined(items(&object["spec"]["cidrs"]).iter().map(text));
-    vec![cell::name(object), cidrs.into(), cell::age(object, now)]
+    vec![Column::name(object), Column::text("CIDRs", cidrs.into()), Column::age(object, now)]
 }
 
 /// Requires the canonical form (KEP-4858). Stored ranges are immutable, and need not have it.

@@ -19,14 +19,16 @@ pub const KIND: Kind = Kind {
         check_same(new, old, &["handler"], errors);
     },
     generation: Generation::Absent,
-    columns: COLUMNS,
+    columns,
     ..Kind::CLUSTER
 };
 
-const COLUMNS: Columns = Columns { definitions: &[NAME, Column::text("Handler"), AGE], cells };
-
-fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
-    vec![cell::name(object), text(&object["handler"]).into(), cell::age(object, now)]
+fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
+    vec![
+        Column::name(object),
+        Column::text("Handler", text(&object["handler"]).into()),
+        Column::age(object, now),
+    ]
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {

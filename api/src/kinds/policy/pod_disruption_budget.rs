@@ -16,34 +16,23 @@ pub const KIND: Kind = Kind {
     requires_resource_version: true,
     subresources: &[STATUS],
     validate,
-    columns: COLUMNS,
+    columns,
     access: Access::EDIT,
     ..Kind::NAMESPACED
 };
 
-const COLUMNS: Columns = Columns {
-    definitions: &[
-        NAME,
-        Column::text("Min Available"),
-        Column::text("Max Unavailable"),
-        Column::number("Allowed Disruptions"),
-        AGE,
-    ],
-    cells,
-};
-
-fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
+fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
     let bound = |name: &str| match &object["spec"][name] {
         Value::Null => "N/A".into(),
         Value::String(text) => text.as_str().into(),
         number => Value::from(number.to_string()),
     };
     vec![
-        cell::name(object),
-        bound("minAvailable"),
-        bound("maxUnavailable"),
-        cell::count(&object["status"]["disruptionsAllowed"]),
-        cell::age(object, now),
+        Column::name(object),
+        Column::text("Min Available", bound("minAvailable")),
+        Column::text("Max Unavailable", bound("maxUnavailable")),
+        Column::number("Allowed Disruptions", cell::count(&object["status"]["disruptionsAllowed"])),
+        Column::age(object, now),
     ]
 }
 

@@ -2,18 +2,6 @@
 
 use crate::kinds::prelude::*;
 
-pub const COLUMNS: Columns = Columns {
-    definitions: &[
-        NAME,
-        Column::text("Role"),
-        AGE,
-        Column::wide("Users"),
-        Column::wide("Groups"),
-        Column::wide("ServiceAccounts"),
-    ],
-    cells,
-};
-
 const GROUP: &str = "rbac.authorization.k8s.io";
 
 pub fn set_defaults(map: &mut JsonObject) {
@@ -27,7 +15,7 @@ pub fn set_defaults(map: &mut JsonObject) {
     });
 }
 
-fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
+pub fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
     let role = &object["roleRef"];
     let subjects = |kind: &'static str| {
         items(&object["subjects"]).iter().filter(move |subject| text(&subject["kind"]) == kind)
@@ -38,12 +26,12 @@ fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
         .map(|subject| format!("{}/{}", text(&subject["namespace"]), text(&subject["name"])))
         .collect();
     vec![
-        cell::name(object),
-        format!("{}/{}", text(&role["kind"]), text(&role["name"])).into(),
-        cell::age(object, now),
-        subject_names("User").into(),
-        subject_names("Group").into(),
-        accounts.join(", ").into(),
+        Column::name(object),
+        Column::text("Role", format!("{}/{}", text(&role["kind"]), text(&role["name"])).into()),
+        Column::age(object, now),
+        Column::wide("Users", subject_names("User").into()),
+        Column::wide("Groups", subject_names("Group").into()),
+        Column::wide("ServiceAccounts", accounts.join(", ").into()),
     ]
 }
 

@@ -18,6 +18,6 @@ pub const KIND: Kind = Kind {
     validate_update: bindings::validate_update,
     generation: Generation::Absent,
     create_on_update: true,
-    columns: bindings::COLUMNS,
+    columns: bindings::columns,
     ..Kind::CLUSTER
 };

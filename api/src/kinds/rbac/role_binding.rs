@@ -18,7 +18,7 @@ pub const KIND: Kind = Kind {
     validate_update: bindings::validate_update,
     generation: Generation::Absent,
     create_on_update: true,
-    columns: bindings::COLUMNS,
+    columns: bindings::columns,
     access: Access::ADMIN,
     ..Kind::NAMESPACED
 };

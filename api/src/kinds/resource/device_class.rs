@@ -14,7 +14,7 @@ pub const KIND: Kind = Kind {
         categories: &[],
     },
     validate,
-    columns: Columns::NAME_AND_AGE,
+    columns: Column::name_and_age,
     returns_deleted: true,
     ..Kind::CLUSTER
 };

@@ -16,33 +16,21 @@ pub const KIND: Kind = Kind {
     requires_resource_version: true,
     subresources: &[STATUS_ONLY],
     validate,
-    columns: COLUMNS,
+    columns,
     set_timestamps,
     ..Kind::CLUSTER
 };
 
-const COLUMNS: Columns = Columns {
-    definitions: &[
-        NAME,
-        Column::text("Key"),
-        Column::text("Value"),
-        Column::text("Effect"),
-        Column::text("TimeAdded"),
-        AGE,
-    ],
-    cells,
-};
-
-fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
+fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
     let taint = &object["spec"]["taint"];
     let [key, value, effect] = ["key", "value", "effect"].map(|field| text(&taint[field]).into());
     vec![
-        cell::name(object),
-        key,
-        value,
-        effect,
-        cell::since(&taint["timeAdded"], now).into(),
-        cell::age(object, now),
+        Column::name(object),
+        Column::text("Key", key),
+        Column::text("Value", value),
+        Column::text("Effect", effect),
+        Column::text("TimeAdded", cell::since(&taint["timeAdded"], now).into()),
+        Column::age(object, now),
     ]
 }
 

@@ -38,16 +38,14 @@ pub const KIND: Kind = Kind {
         check_same(new, old, &["spec"], errors);
     },
     generation: Generation::Absent,
-    columns: COLUMNS,
+    columns,
     quota: QuotaUsage::Measured(MeasuredUsage { counts_as, add: add_usage, is_in_scope: |_, _| false }),
     access: Access::EDIT,
     returns_deleted: true,
     ..Kind::NAMESPACED
 };
 
-const COLUMNS: Columns = Columns { definitions: &[NAME, Column::text("State"), AGE], cells };
-
-fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
+fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
     let status = &object["status"];
     let mut states = Vec::new();
     if object["metadata"]["deletionTimestamp"].is_string() {
@@ -62,7 +60,11 @@ fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
         let reserved = !items(&status["reservedFor"]).is_empty();
         states.extend(reserved.then_some("reserved"));
     }
-    vec![cell::name(object), cell::joined(states.into_iter()).into(), cell::age(object, now)]
+    vec![
+        Column::name(object),
+        Column::text("State", cell::joined(states.into_iter()).into()),
+        Column::age(object, now),
+    ]
 }
 
 /// Adds the most devices of each class that the claim can get.

@@ -23,7 +23,7 @@ pub const KIND: Kind = Kind {
         check_same(new, old, &["spec"], errors);
     },
     generation: Generation::Absent,
-    columns: Columns::NAME_AND_AGE,
+    columns: Column::name_and_age,
     access: Access::EDIT,
     returns_deleted: true,
     ..Kind::NAMESPACED

@@ -37,26 +37,21 @@ pub const KIND: Kind = Kind {
         check_same(new, old, &["spec", "allNodes"], errors);
         check_same(new, old, &["spec", "pool", "name"], errors);
     },
-    columns: COLUMNS,
+    columns,
     selectable_fields: &[SelectableField::new("spec.nodeName"), SelectableField::new("spec.driver")],
     returns_deleted: true,
     set_timestamps,
     ..Kind::CLUSTER
 };
 
-const COLUMNS: Columns = Columns {
-    definitions: &[NAME, Column::text("Node"), Column::text("Driver"), Column::text("Pool"), AGE],
-    cells,
-};
-
-fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
+fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
     let spec = &object["spec"];
     vec![
-        cell::name(object),
-        cell::or_unset(text(&spec["nodeName"])),
-        text(&spec["driver"]).into(),
-        text(&spec["pool"]["name"]).into(),
-        cell::age(object, now),
+        Column::name(object),
+        Column::text("Node", cell::or_unset(text(&spec["nodeName"]))),
+        Column::text("Driver", text(&spec["driver"]).into()),
+        Column::text("Pool", text(&spec["pool"]["name"]).into()),
+        Column::age(object, now),
     ]
 }
 

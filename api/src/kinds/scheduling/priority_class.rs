@@ -14,7 +14,7 @@ pub const KIND: Kind = Kind {
     set_defaults: |class| set_default(class, "preemptionPolicy", "PreemptLowerPriority"),
     validate,
     validate_update,
-    columns: COLUMNS,
+    columns,
     generation: Generation::Constant,
     ..Kind::CLUSTER
 };
@@ -27,27 +27,16 @@ fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
     }
 }
 
-const COLUMNS: Columns = Columns {
-    definitions: &[
-        NAME,
-        Column::number("Value"),
-        Column::flag("Global-Default"),
-        AGE,
-        Column::text("PreemptionPolicy"),
-    ],
-    cells,
-};
-
 /// Maximum value of user-defined PriorityClasses. Only system classes have greater values.
 const MAX_USER_PRIORITY: i64 = 1_000_000_000;
 
-fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
+fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
     vec![
-        cell::name(object),
-        cell::count(&object["value"]),
-        (object["globalDefault"] == true).into(),
-        cell::age(object, now),
-        text(&object["preemptionPolicy"]).into(),
+        Column::name(object),
+        Column::number("Value", cell::count(&object["value"])),
+        Column::flag("Global-Default", (object["globalDefault"] == true).into()),
+        Column::age(object, now),
+        Column::text("PreemptionPolicy", text(&object["preemptionPolicy"]).into()),
     ]
 }
 

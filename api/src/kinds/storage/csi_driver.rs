@@ -18,24 +18,10 @@ pub const KIND: Kind = Kind {
         check_same(new, old, &["spec", "attachRequired"], errors);
         check_same(new, old, &["spec", "volumeLifecycleModes"], errors);
     },
-    columns: COLUMNS,
+    columns,
     returns_deleted: true,
     generation: Generation::ContentFromZero,
     ..Kind::CLUSTER
-};
-
-const COLUMNS: Columns = Columns {
-    definitions: &[
-        NAME,
-        Column::flag("AttachRequired"),
-        Column::flag("PodInfoOnMount"),
-        Column::flag("StorageCapacity"),
-        Column::text("TokenRequests"),
-        Column::flag("RequiresRepublish"),
-        Column::text("Modes"),
-        AGE,
-    ],
-    cells,
 };
 
 fn set_defaults(map: &mut JsonObject) {
@@ -54,7 +40,7 @@ fn set_defaults(map: &mut JsonObject) {
     set_default(spec, "volumeLifecycleModes", json!(["Persistent"]));
 }
 
-fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
+fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
     let spec = &object["spec"];
     let audiences = items(&spec["tokenRequests"]).iter().map(|token| text(&token["audience"]));
     let tokens = match items(&spec["tokenRequests"]) {
@@ -62,14 +48,17 @@ fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
         _ => cell::joined(audiences),
     };
     vec![
-        cell::name(object),
-        spec["attachRequired"].as_bool().unwrap_or(true).into(),
-        (spec["podInfoOnMount"] == true).into(),
-        (spec["storageCapacity"] == true).into(),
-        tokens.into(),
-        (spec["requiresRepublish"] == true).into(),
-        cell::or_none(&cell::joined(items(&spec["volumeLifecycleModes"]).iter().map(text))),
-        cell::age(object, now),
+        Column::name(object),
+        Column::flag("AttachRequired", spec["attachRequired"].as_bool().unwrap_or(true).into()),
+        Column::flag("PodInfoOnMount", (spec["podInfoOnMount"] == true).into()),
+        Column::flag("StorageCapacity", (spec["storageCapacity"] == true).into()),
+        Column::text("TokenRequests", tokens.into()),
+        Column::flag("RequiresRepublish", (spec["requiresRepublish"] == true).into()),
+        Column::text(
+            "Modes",
+            cell::or_none(&cell::joined(items(&spec["volumeLifecycleModes"]).iter().map(text))),
+        ),
+        Column::age(object, now),
     ]
 }
 

@@ -18,16 +18,18 @@ pub const KIND: Kind = Kind {
     validate,
     validate_update,
     generation: Generation::Absent,
-    columns: COLUMNS,
+    columns,
     returns_deleted: true,
     subresources: &[STATUS_ONLY],
     ..Kind::CLUSTER
 };
 
-const COLUMNS: Columns = Columns { definitions: &[NAME, Column::number("Drivers"), AGE], cells };
-
-fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
-    vec![cell::name(object), items(&object["spec"]["drivers"]).len().into(), cell::age(object, now)]
+fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
+    vec![
+        Column::name(object),
+        Column::number("Drivers", items(&object["spec"]["drivers"]).len().into()),
+        Column::age(object, now),
+    ]
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {

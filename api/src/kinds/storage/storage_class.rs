@@ -19,21 +19,9 @@ pub const KIND: Kind = Kind {
     validate,
     validate_update,
     generation: Generation::Absent,
-    columns: COLUMNS,
+    columns,
     returns_deleted: true,
     ..Kind::CLUSTER
-};
-
-const COLUMNS: Columns = Columns {
-    definitions: &[
-        NAME,
-        Column::text("Provisioner"),
-        Column::text("ReclaimPolicy"),
-        Column::text("VolumeBindingMode"),
-        Column::flag("AllowVolumeExpansion"),
-        AGE,
-    ],
-    cells,
 };
 
 fn set_defaults(map: &mut JsonObject) {
@@ -41,17 +29,17 @@ fn set_defaults(map: &mut JsonObject) {
     set_default(map, "volumeBindingMode", "Immediate");
 }
 
-fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
+fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
     let annotations = &object["metadata"]["annotations"];
     let default = IS_DEFAULT_CLASS.iter().any(|key| annotations[*key] == "true");
     let name = text(&object["metadata"]["name"]);
     vec![
-        if default { format!("{name} (default)").into() } else { name.into() },
-        text(&object["provisioner"]).into(),
-        object["reclaimPolicy"].as_str().unwrap_or("Delete").into(),
-        object["volumeBindingMode"].as_str().unwrap_or("Immediate").into(),
-        (object["allowVolumeExpansion"] == true).into(),
-        cell::age(object, now),
+        Column::text("Name", if default { format!("{name} (default)").into() } else { name.into() }),
+        Column::text("Provisioner", text(&object["provisioner"]).into()),
+        Column::text("ReclaimPolicy", object["reclaimPolicy"].as_str().unwrap_or("Delete").into()),
+        Column::text("VolumeBindingMode", object["volumeBindingMode"].as_str().unwrap_or("Immediate").into()),
+        Column::flag("AllowVolumeExpansion", (object["allowVolumeExpansion"] == true).into()),
+        Column::age(object, now),
     ]
 }
 

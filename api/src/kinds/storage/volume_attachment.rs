@@ -18,32 +18,20 @@ pub const KIND: Kind = Kind {
         check_same(new, old, &["spec"], errors);
     },
     generation: Generation::Absent,
-    columns: COLUMNS,
+    columns,
     returns_deleted: true,
     ..Kind::CLUSTER
 };
 
-const COLUMNS: Columns = Columns {
-    definitions: &[
-        NAME,
-        Column::text("Attacher"),
-        Column::text("PV"),
-        Column::text("Node"),
-        Column::flag("Attached"),
-        AGE,
-    ],
-    cells,
-};
-
-fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
+fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
     let spec = &object["spec"];
     vec![
-        cell::name(object),
-        text(&spec["attacher"]).into(),
-        text(&spec["source"]["persistentVolumeName"]).into(),
-        text(&spec["nodeName"]).into(),
-        (object["status"]["attached"] == true).into(),
-        cell::age(object, now),
+        Column::name(object),
+        Column::text("Attacher", text(&spec["attacher"]).into()),
+        Column::text("PV", text(&spec["source"]["persistentVolumeName"]).into()),
+        Column::text("Node", text(&spec["nodeName"]).into()),
+        Column::flag("Attached", (object["status"]["attached"] == true).into()),
+        Column::age(object, now),
     ]
 }
 

@@ -14,15 +14,17 @@ pub const KIND: Kind = Kind {
     validate,
     validate_update: |new, old, errors| forbid_changes(new, old, &["driverName", "parameters"], errors),
     generation: Generation::Absent,
-    columns: COLUMNS,
+    columns,
     returns_deleted: true,
     ..Kind::CLUSTER
 };
 
-const COLUMNS: Columns = Columns { definitions: &[NAME, Column::text("DriverName"), AGE], cells };
-
-fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
-    vec![cell::name(object), text(&object["driverName"]).into(), cell::age(object, now)]
+fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
+    vec![
+        Column::name(object),
+        Column::text("DriverName", text(&object["driverName"]).into()),
+        Column::age(object, now),
+    ]
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {

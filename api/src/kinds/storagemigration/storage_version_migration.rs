@@ -15,11 +15,11 @@ pub const KIND: Kind = Kind {
     subresources: &[STATUS_ONLY],
     no_controller: true,
     generation: Generation::Absent,
-    columns: Columns { definitions: &[NAME, Column::text("Resource"), Column::text("Status")], cells },
+    columns,
     ..Kind::CLUSTER
 };
 
-fn cells(object: &Value, _: Timestamp) -> Vec<Value> {
+fn columns(object: &Value, _: Timestamp) -> Vec<Column> {
     let resource = &object["spec"]["resource"];
     let resource = format!("{}.{}", text(&resource["resource"]), text(&resource["group"]));
     let reached =
@@ -27,7 +27,11 @@ fn cells(object: &Value, _: Timestamp) -> Vec<Value> {
     let state = reached
         .map(|condition| text(&condition["type"]))
         .rfind(|state| matches!(*state, "Running" | "Failed" | "Succeeded"));
-    vec![cell::name(object), resource.trim_end_matches('.').into(), state.unwrap_or("Unknown").into()]
+    vec![
+        Column::name(object),
+        Column::text("Resource", resource.trim_end_matches('.').into()),
+        Column::text("Status", state.unwrap_or("Unknown").into()),
+    ]
 }
 
 #[cfg(test)]

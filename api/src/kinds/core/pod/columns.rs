@@ -3,21 +3,6 @@
 use crate::component;
 use crate::kinds::prelude::*;
 
-pub const COLUMNS: Columns = Columns {
-    definitions: &[
-        NAME,
-        Column::text("Ready"),
-        Column::text("Status"),
-        Column::text("Restarts"),
-        AGE,
-        Column::wide("IP"),
-        Column::wide("Node"),
-        Column::wide("Nominated Node"),
-        Column { name: "Readiness Gates", kind: "string", priority: 1 },
-    ],
-    cells,
-};
-
 /// Returns the row condition `Completed` of finished pods. Clients can hide these rows.
 pub fn conditions(pod: &Value) -> Vec<Value> {
     match text(&pod["status"]["phase"]) {
@@ -40,7 +25,7 @@ struct ContainerSummary {
     restarted_at: Option<Timestamp>,
 }
 
-fn cells(pod: &Value, now: Timestamp) -> Vec<Value> {
+pub fn columns(pod: &Value, now: Timestamp) -> Vec<Column> {
     let summary = summarize(pod);
     let spec = &pod["spec"];
     let status = &pod["status"];
@@ -53,15 +38,15 @@ fn cells(pod: &Value, now: Timestamp) -> Vec<Value> {
     };
     let ip = items(&status["podIPs"]).first().map_or(text(&status["podIP"]), |ip| text(&ip["ip"]));
     vec![
-        cell::name(pod),
-        format!("{}/{total}", summary.ready).into(),
-        summary.reason.into(),
-        restarts.into(),
-        cell::age(pod, now),
-        cell::or_none(ip),
-        cell::or_none(text(&spec["nodeName"])),
-        cell::or_none(text(&status["nominatedNodeName"])),
-        readiness_gates(pod),
+        Column::name(pod),
+        Column::text("Ready", format!("{}/{total}", summary.ready).into()),
+        Column::text("Status", summary.reason.into()),
+        Column::text("Restarts", restarts.into()),
+        Column::age(pod, now),
+        Column::wide("IP", cell::or_none(ip)),
+        Column::wide("Node", cell::or_none(text(&spec["nodeName"]))),
+        Column::wide("Nominated Node", cell::or_none(text(&status["nominatedNodeName"]))),
+        Column::wide("Readiness Gates", readiness_gates(pod)),
     ]
 }
 
@@ -205,8 +190,8 @@ mod tests {
         );
         let mut value: Value = serde_json::from_str(&object).unwrap();
         value["metadata"]["name"] = "it".into();
-        let cells = cells(&value, "2026-01-01T01:00:00Z".parse().unwrap());
-        assert_eq!(cells[1..4].iter().map(text).collect::<Vec<_>>().join(" "), expected);
+        let columns = columns(&value, "2026-01-01T01:00:00Z".parse().unwrap());
+        assert_eq!(columns[1..4].iter().map(|it| text(&it.cell)).collect::<Vec<_>>().join(" "), expected);
     }
 
     #[test]
