@@ -102,11 +102,6 @@ impl Environment {
         self
     }
 
-    /// Returns the index of a variable, as [`Activation::get`] expects it.
-    pub fn variable_index(&self, name: &str) -> Option<usize> {
-        self.variables.iter().position(|(known, _)| **known == *name)
-    }
-
     /// Parses and checks an expression.
     ///
     /// # Errors

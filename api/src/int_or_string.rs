@@ -52,11 +52,6 @@ impl IntOrString {
             }
         }
     }
-
-    /// Whether the value is a percentage.
-    pub fn is_percent(&self) -> bool {
-        matches!(self, Self::String(text) if text.ends_with('%'))
-    }
 }
 
 impl From<IntOrString> for Value {

@@ -264,13 +264,6 @@ impl Status {
         Self::new(405, "MethodNotAllowed", message)
     }
 
-    /// 406: the server supports none of the media types in `Accept`.
-    pub fn not_acceptable(offered: &[&str]) -> Self {
-        let offered = offered.join(", ");
-        let message = format!("only the following media types are accepted: {offered}");
-        Self::new(406, "NotAcceptable", message)
-    }
-
     /// 415: the server does not support the media type of the body.
     pub fn unsupported_media_type(accepted: &[&str]) -> Self {
         let accepted = accepted.join(", ");

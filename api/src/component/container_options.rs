@@ -299,11 +299,6 @@ impl Seed {
     pub fn from_container_image() -> Seed {
         Seed::default()
     }
-
-    /// Returns the seed with a directory of an image volume. An empty `path` means its root.
-    pub fn from_image_volume(volume: impl Into<String>, path: &str) -> Seed {
-        Seed { volume: Some(volume.into()), path: (!path.is_empty()).then(|| path.to_owned()) }
-    }
 }
 
 #[cfg(test)]

@@ -192,19 +192,6 @@ impl Action {
         matches!(self, Action::Exec | Action::Attach | Action::PortForward) || self.is_proxy()
     }
 
-    /// Whether the response says who a user is, or what a user may do.
-    pub fn is_review(self) -> bool {
-        matches!(
-            self,
-            Action::SelfSubjectReview
-                | Action::TokenReview
-                | Action::SelfSubjectRulesReview
-                | Action::SelfSubjectAccessReview
-                | Action::LocalSubjectAccessReview
-                | Action::SubjectAccessReview
-        )
-    }
-
     /// Whether the request is forwarded to another HTTP server.
     pub fn is_proxy(self) -> bool {
         matches!(self, Action::PodProxy | Action::ServiceProxy | Action::NodeProxy)

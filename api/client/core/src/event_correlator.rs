@@ -149,13 +149,6 @@ impl EventInfo {
             message: message.into(),
         }
     }
-
-    /// Sets the action that was taken or tried.
-    #[must_use]
-    pub fn with_action(mut self, action: impl Into<String>) -> Self {
-        self.action = action.into();
-        self
-    }
 }
 
 /// Returns a reference to an object.

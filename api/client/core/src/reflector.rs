@@ -129,7 +129,6 @@ pub struct Reflector {
     synced: bool,
     /// Whether the objects come from [`Reflector::restore`], and no list has been completed since.
     restored: bool,
-    relists: u64,
 }
 
 // === impl WatchEvent ===
@@ -163,7 +162,6 @@ impl Reflector {
             backoff,
             synced: false,
             restored: false,
-            relists: 0,
         }
     }
 
@@ -208,11 +206,6 @@ impl Reflector {
                 self.apply(object);
             }
         }
-    }
-
-    /// Returns how often the collection was listed again because its version had expired (410 Gone).
-    pub fn relists(&self) -> u64 {
-        self.relists
     }
 
     /// Processes an input.
@@ -390,7 +383,6 @@ impl Reflector {
     ) {
         match error {
             ReflectorError::Expired => {
-                self.relists += 1;
                 self.state = if self.backoff.failures() == 0 {
                     self.backoff.next_delay(rng);
                     ReflectorState::NeedPage { continue_token: None }

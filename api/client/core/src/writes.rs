@@ -103,40 +103,6 @@ pub enum Propagation {
 // === impl ApiWrite ===
 
 impl ApiWrite {
-    /// Returns the write that creates `object`.
-    ///
-    /// # Errors
-    /// If the object cannot be serialized.
-    pub fn create<K: TypedObject>(object: &K) -> Result<Self, serde_json::Error> {
-        Ok(Self::Create {
-            resource: RestMapping::of::<K>(),
-            namespace: api_typed::object::Object::namespace(object).to_owned(),
-            object: api_typed::json::to_value(object)?,
-        })
-    }
-
-    /// Returns a strategic merge patch of an object's status, if it is still the same object.
-    pub fn patch_status<K: TypedObject>(object: &K, status: Value) -> Self {
-        Self::Patch {
-            target: ObjectRef::to(object),
-            subresource: Some("status"),
-            precondition: Precondition::same_uid(object),
-            kind: PatchType::Strategic,
-            body: json!({ "status": status }),
-        }
-    }
-
-    /// Returns a merge patch of an object, if it is still the same object.
-    pub fn patch_merge<K: TypedObject>(object: &K, body: Value) -> Self {
-        Self::Patch {
-            target: ObjectRef::to(object),
-            subresource: None,
-            precondition: Precondition::same_uid(object),
-            kind: PatchType::Merge,
-            body,
-        }
-    }
-
     /// Returns the deletion of an object with default options, if it is still the same object.
     pub fn delete<K: TypedObject>(object: &K) -> Self {
         Self::Delete {
