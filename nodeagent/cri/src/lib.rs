@@ -26,6 +26,9 @@ pub use cdi::{CdiDevices, host_path};
 pub use exec_options::ExecOptions;
 pub use options::{ProcessOptions, Rlimit, VolumeSeed, fs_group_mode};
 
+/// Result of an asynchronous method of a [`ContainerRuntime`].
+pub type RuntimeFuture<'a, T> = BoxFuture<'a, Result<T, RuntimeError>>;
+
 /// Configuration of a pod's sandbox: its namespaces and its cgroup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SandboxConfig {
@@ -542,124 +545,95 @@ pub trait ContainerRuntime: Send + Sync {
     /// Returns name and version, for `status.nodeInfo.containerRuntimeVersion`.
     fn version(&self) -> String;
     /// Returns why the pod network is not ready, or `None` if it is.
-    fn network_not_ready(&self) -> BoxFuture<'_, Option<String>> {
-        Box::pin(std::future::ready(None))
-    }
+    fn network_not_ready(&self) -> BoxFuture<'_, Option<String>>;
     /// Creates a sandbox and sets up its network.
-    fn run_sandbox(&self, config: SandboxConfig) -> BoxFuture<'_, Result<SandboxStatus, RuntimeError>>;
+    fn run_sandbox(&self, config: SandboxConfig) -> RuntimeFuture<'_, SandboxStatus>;
     /// Kills the remaining processes of the sandbox and tears down its network.
-    fn stop_sandbox<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<(), RuntimeError>>;
+    fn stop_sandbox<'a>(&'a self, id: &'a SandboxId) -> RuntimeFuture<'a, ()>;
     /// Removes the sandbox and its containers.
-    fn remove_sandbox<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<(), RuntimeError>>;
+    fn remove_sandbox<'a>(&'a self, id: &'a SandboxId) -> RuntimeFuture<'a, ()>;
     /// Lists all sandboxes, including those of previous agent processes.
-    fn list_sandboxes(&self) -> BoxFuture<'_, Result<Vec<SandboxStatus>, RuntimeError>>;
+    fn list_sandboxes(&self) -> RuntimeFuture<'_, Vec<SandboxStatus>>;
     /// Returns the path of the sandbox's network namespace, or `None` if it is the agent's own.
-    fn network_namespace<'a>(
-        &'a self,
-        id: &'a SandboxId,
-    ) -> BoxFuture<'a, Result<Option<PathBuf>, RuntimeError>>;
+    fn network_namespace<'a>(&'a self, id: &'a SandboxId) -> RuntimeFuture<'a, Option<PathBuf>>;
     /// Creates a container without starting it.
     fn create_container<'a>(
         &'a self,
         sandbox: &'a SandboxId,
         config: ContainerConfig,
-    ) -> BoxFuture<'a, Result<ContainerId, RuntimeError>>;
+    ) -> RuntimeFuture<'a, ContainerId>;
     /// Fills a volume, unless it has data or was filled before. Returns whether it has got files.
-    fn seed_volume(&self, seed: VolumeSeed) -> BoxFuture<'_, Result<bool, RuntimeError>>;
+    fn seed_volume(&self, seed: VolumeSeed) -> RuntimeFuture<'_, bool>;
     /// Returns the highest value that a container can get for a resource limit such as `nofile`. `None` if unknown.
     fn hard_rlimit(&self, name: &str) -> Option<u64>;
     /// Starts a created container.
-    fn start_container<'a>(&'a self, id: &'a ContainerId) -> BoxFuture<'a, Result<(), RuntimeError>>;
+    fn start_container<'a>(&'a self, id: &'a ContainerId) -> RuntimeFuture<'a, ()>;
     /// Sends the stop signal, waits up to `grace`, then kills the container.
-    fn stop_container<'a>(
-        &'a self,
-        id: &'a ContainerId,
-        grace: Duration,
-    ) -> BoxFuture<'a, Result<(), RuntimeError>>;
+    fn stop_container<'a>(&'a self, id: &'a ContainerId, grace: Duration) -> RuntimeFuture<'a, ()>;
     /// Changes the limits of a pod, and those of its container unless that has exited.
     fn resize_container<'a>(
         &'a self,
         id: &'a ContainerId,
         container: CgroupResources,
         pod: CgroupResources,
-    ) -> BoxFuture<'a, Result<(), RuntimeError>>;
+    ) -> RuntimeFuture<'a, ()>;
     /// Removes a stopped container, but not its log.
-    fn remove_container<'a>(&'a self, id: &'a ContainerId) -> BoxFuture<'a, Result<(), RuntimeError>>;
+    fn remove_container<'a>(&'a self, id: &'a ContainerId) -> RuntimeFuture<'a, ()>;
     /// Lists all containers, including those of previous agent processes.
-    fn list_containers(&self) -> BoxFuture<'_, Result<Vec<ContainerStatus>, RuntimeError>>;
+    fn list_containers(&self) -> RuntimeFuture<'_, Vec<ContainerStatus>>;
     /// Starts a new log file after rotation.
-    fn reopen_log<'a>(&'a self, id: &'a ContainerId) -> BoxFuture<'a, Result<(), RuntimeError>>;
+    fn reopen_log<'a>(&'a self, id: &'a ContainerId) -> RuntimeFuture<'a, ()>;
     /// Runs a command and waits until it exits.
     fn exec_sync<'a>(
         &'a self,
         id: &'a ContainerId,
         command: Vec<String>,
         timeout: Duration,
-    ) -> BoxFuture<'a, Result<ExecSyncResponse, RuntimeError>>;
+    ) -> RuntimeFuture<'a, ExecSyncResponse>;
     /// Starts a command with interactive streams.
-    fn exec<'a>(
-        &'a self,
-        id: &'a ContainerId,
-        config: ExecRequest,
-    ) -> BoxFuture<'a, Result<StreamSession, RuntimeError>>;
+    fn exec<'a>(&'a self, id: &'a ContainerId, config: ExecRequest) -> RuntimeFuture<'a, StreamSession>;
     /// Connects to the streams of the container's main process.
-    fn attach<'a>(&'a self, id: &'a ContainerId) -> BoxFuture<'a, Result<StreamSession, RuntimeError>>;
+    fn attach<'a>(&'a self, id: &'a ContainerId) -> RuntimeFuture<'a, StreamSession>;
     /// Runs a command of a build: see [`build::BuildPod::run`]. `files` are the pod's `/etc/hosts` and the like. Its
     /// container is in no list of this trait.
     fn run_build_step<'a>(
         &'a self,
-        _sandbox: &'a SandboxId,
-        _step: build::StepConfig,
-        _files: Vec<Mount>,
-        _output: futures::channel::mpsc::Sender<Bytes>,
-    ) -> BoxFuture<'a, Result<build::StepExit, RuntimeError>> {
-        Box::pin(std::future::ready(Err(RuntimeError::InvalidConfig(
-            "this node cannot build images".to_owned(),
-        ))))
-    }
+        sandbox: &'a SandboxId,
+        step: build::StepConfig,
+        files: Vec<Mount>,
+        output: futures::channel::mpsc::Sender<Bytes>,
+    ) -> RuntimeFuture<'a, build::StepExit>;
     /// Returns the ids of a sandbox's user namespace. `None` if it has those of the host.
-    fn id_mapping(&self, _sandbox: &SandboxId) -> Option<IdMapping> {
-        None
-    }
+    fn id_mapping(&self, sandbox: &SandboxId) -> Option<IdMapping>;
     /// Returns the resource usage of all running containers.
-    fn stats(&self) -> BoxFuture<'_, Result<Vec<ContainerStats>, RuntimeError>>;
+    fn stats(&self) -> RuntimeFuture<'_, Vec<ContainerStats>>;
     /// Returns the directory on the node with all files that a container has written outside of its mounts.
-    fn container_dir(&self, _id: &ContainerId) -> Option<PathBuf> {
-        None
-    }
+    fn container_dir(&self, id: &ContainerId) -> Option<PathBuf>;
     /// Returns the detailed metrics of one container. `None` if it does not run. Blocks.
-    fn container_metrics(&self, _id: &ContainerId) -> Option<metrics::CgroupMetrics> {
-        None
-    }
+    fn container_metrics(&self, id: &ContainerId) -> Option<metrics::CgroupMetrics>;
     /// Returns the user of a container that was started. `None` if it is unknown.
-    fn container_user(&self, _id: &ContainerId) -> Option<ContainerUser> {
-        None
-    }
+    fn container_user(&self, id: &ContainerId) -> Option<ContainerUser>;
     /// Returns the resource usage of the whole node.
-    fn node_stats(&self) -> BoxFuture<'_, Result<NodeStats, RuntimeError>>;
+    fn node_stats(&self) -> RuntimeFuture<'_, NodeStats>;
     /// Returns the limits of the node, as they were when the runtime started.
     fn node_limits(&self) -> NodeLimits;
     /// Sets the limits of all pods together, and removes those that `resources` does not have.
-    fn limit_pods(&self, resources: CgroupResources) -> BoxFuture<'_, Result<(), RuntimeError>>;
+    fn limit_pods(&self, resources: CgroupResources) -> RuntimeFuture<'_, ()>;
     /// Limits all builds together to the memory that they use and `spare` more bytes, and gives them the lowest CPU
     /// weight. Returns the memory limit. The pod of a build must be running.
-    fn limit_builds(&self, spare: u64) -> BoxFuture<'_, Result<u64, RuntimeError>>;
+    fn limit_builds(&self, spare: u64) -> RuntimeFuture<'_, u64>;
     /// Returns the bytes that are left below the memory limit of the node and that of its pods. `None` without limits.
     fn available_memory(&self) -> Option<u64>;
     /// Returns detailed metrics of the node, and of its ready sandboxes and running containers.
-    fn metrics(&self) -> BoxFuture<'_, Result<Vec<metrics::CgroupMetrics>, RuntimeError>>;
+    fn metrics(&self) -> RuntimeFuture<'_, Vec<metrics::CgroupMetrics>>;
     /// Returns a stream of changes. Events can be lost if the receiver is slow; then it must relist all pods.
     fn events(&self) -> BoxStream<'static, RuntimeEvent>;
     /// Returns the image with this name, if the node has it.
-    fn image_status<'a>(&'a self, reference: &'a str) -> BoxFuture<'a, Result<Option<Image>, RuntimeError>>;
+    fn image_status<'a>(&'a self, reference: &'a str) -> RuntimeFuture<'a, Option<Image>>;
     /// Pulls an image. Returns the same as [`ContainerRuntime::image_status`].
-    fn pull_image<'a>(
-        &'a self,
-        reference: &'a str,
-        auth: Option<AuthConfig>,
-    ) -> BoxFuture<'a, Result<Image, RuntimeError>>;
+    fn pull_image<'a>(&'a self, reference: &'a str, auth: Option<AuthConfig>) -> RuntimeFuture<'a, Image>;
     /// Lists all images on the node.
-    fn list_images(&self) -> BoxFuture<'_, Result<Vec<Image>, RuntimeError>>;
+    fn list_images(&self) -> RuntimeFuture<'_, Vec<Image>>;
     /// Removes an image that no container uses.
-    fn remove_image<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<(), RuntimeError>>;
+    fn remove_image<'a>(&'a self, id: &'a str) -> RuntimeFuture<'a, ()>;
 }

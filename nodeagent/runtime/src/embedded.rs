@@ -34,7 +34,7 @@ use cri::build::{PAUSE_IMAGE, StepConfig, StepExit};
 use cri::{
     AuthConfig, CgroupResources, ContainerConfig, ContainerId, ContainerRuntime, ContainerStats,
     ContainerStatus, ExecRequest, ExecSyncResponse, Image, NodeLimits, NodeStats, RuntimeError, RuntimeEvent,
-    SandboxConfig, SandboxId, SandboxStatus, StreamSession, VolumeSeed,
+    RuntimeFuture, SandboxConfig, SandboxId, SandboxStatus, StreamSession, VolumeSeed,
 };
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
@@ -326,27 +326,24 @@ impl ContainerRuntime for EmbeddedRuntime {
         .boxed()
     }
 
-    fn run_sandbox(&self, config: SandboxConfig) -> BoxFuture<'_, Result<SandboxStatus, RuntimeError>> {
+    fn run_sandbox(&self, config: SandboxConfig) -> RuntimeFuture<'_, SandboxStatus> {
         self.run_sandbox_inner(config).boxed()
     }
 
-    fn stop_sandbox<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<(), RuntimeError>> {
+    fn stop_sandbox<'a>(&'a self, id: &'a SandboxId) -> RuntimeFuture<'a, ()> {
         self.stop_sandbox_inner(&id.0).boxed()
     }
 
-    fn remove_sandbox<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<(), RuntimeError>> {
+    fn remove_sandbox<'a>(&'a self, id: &'a SandboxId) -> RuntimeFuture<'a, ()> {
         self.remove_sandbox_inner(&id.0).boxed()
     }
 
-    fn list_sandboxes(&self) -> BoxFuture<'_, Result<Vec<SandboxStatus>, RuntimeError>> {
+    fn list_sandboxes(&self) -> RuntimeFuture<'_, Vec<SandboxStatus>> {
         let list = self.lock().sandboxes.values().map(SandboxStatus::from).collect();
         futures::future::ready(Ok(list)).boxed()
     }
 
-    fn network_namespace<'a>(
-        &'a self,
-        id: &'a SandboxId,
-    ) -> BoxFuture<'a, Result<Option<PathBuf>, RuntimeError>> {
+    fn network_namespace<'a>(&'a self, id: &'a SandboxId) -> RuntimeFuture<'a, Option<PathBuf>> {
         let found = match self.lock().sandboxes.get(&id.0) {
             Some(sandbox) if sandbox.host_network => Ok(sandbox.netns.clone()),
             Some(sandbox) => Ok(Some(self.paths.sandbox(&sandbox.id).join("ns/net"))),
@@ -359,11 +356,11 @@ impl ContainerRuntime for EmbeddedRuntime {
         &'a self,
         sandbox: &'a SandboxId,
         config: ContainerConfig,
-    ) -> BoxFuture<'a, Result<ContainerId, RuntimeError>> {
+    ) -> RuntimeFuture<'a, ContainerId> {
         self.create_container_inner(&sandbox.0, config).boxed()
     }
 
-    fn seed_volume(&self, seed: VolumeSeed) -> BoxFuture<'_, Result<bool, RuntimeError>> {
+    fn seed_volume(&self, seed: VolumeSeed) -> RuntimeFuture<'_, bool> {
         self.seed_volume_inner(seed).boxed()
     }
 
@@ -372,15 +369,11 @@ impl ContainerRuntime for EmbeddedRuntime {
         crate::shim::rlimits::hard_limit(name).ok()
     }
 
-    fn start_container<'a>(&'a self, id: &'a ContainerId) -> BoxFuture<'a, Result<(), RuntimeError>> {
+    fn start_container<'a>(&'a self, id: &'a ContainerId) -> RuntimeFuture<'a, ()> {
         self.start_container_inner(&id.0).boxed()
     }
 
-    fn stop_container<'a>(
-        &'a self,
-        id: &'a ContainerId,
-        grace: Duration,
-    ) -> BoxFuture<'a, Result<(), RuntimeError>> {
+    fn stop_container<'a>(&'a self, id: &'a ContainerId, grace: Duration) -> RuntimeFuture<'a, ()> {
         self.stop_container_inner(&id.0, grace).boxed()
     }
 
@@ -389,22 +382,22 @@ impl ContainerRuntime for EmbeddedRuntime {
         id: &'a ContainerId,
         container: CgroupResources,
         pod: CgroupResources,
-    ) -> BoxFuture<'a, Result<(), RuntimeError>> {
+    ) -> RuntimeFuture<'a, ()> {
         self.resize_container_inner(&id.0, container, pod).boxed()
     }
 
-    fn remove_container<'a>(&'a self, id: &'a ContainerId) -> BoxFuture<'a, Result<(), RuntimeError>> {
+    fn remove_container<'a>(&'a self, id: &'a ContainerId) -> RuntimeFuture<'a, ()> {
         self.remove_container_inner(&id.0).boxed()
     }
 
-    fn list_containers(&self) -> BoxFuture<'_, Result<Vec<ContainerStatus>, RuntimeError>> {
+    fn list_containers(&self) -> RuntimeFuture<'_, Vec<ContainerStatus>> {
         let state = self.lock();
         let containers = state.containers.values().filter(|it| !it.record.is_build_step);
         let list = containers.map(container::status).collect();
         futures::future::ready(Ok(list)).boxed()
     }
 
-    fn reopen_log<'a>(&'a self, id: &'a ContainerId) -> BoxFuture<'a, Result<(), RuntimeError>> {
+    fn reopen_log<'a>(&'a self, id: &'a ContainerId) -> RuntimeFuture<'a, ()> {
         self.reopen_log_inner(&id.0).boxed()
     }
 
@@ -413,32 +406,16 @@ impl ContainerRuntime for EmbeddedRuntime {
         id: &'a ContainerId,
         command: Vec<String>,
         timeout: Duration,
-    ) -> BoxFuture<'a, Result<ExecSyncResponse, RuntimeError>> {
-        async move {
-            let dir = self.running_dir(&id.0)?;
-            streaming::exec_sync(&dir, command, timeout).await
-        }
-        .boxed()
+    ) -> RuntimeFuture<'a, ExecSyncResponse> {
+        async move { streaming::exec_sync(&self.running_dir(&id.0)?, command, timeout).await }.boxed()
     }
 
-    fn exec<'a>(
-        &'a self,
-        id: &'a ContainerId,
-        config: ExecRequest,
-    ) -> BoxFuture<'a, Result<StreamSession, RuntimeError>> {
-        async move {
-            let dir = self.running_dir(&id.0)?;
-            streaming::exec(&dir, config).await
-        }
-        .boxed()
+    fn exec<'a>(&'a self, id: &'a ContainerId, config: ExecRequest) -> RuntimeFuture<'a, StreamSession> {
+        async move { streaming::exec(&self.running_dir(&id.0)?, config).await }.boxed()
     }
 
-    fn attach<'a>(&'a self, id: &'a ContainerId) -> BoxFuture<'a, Result<StreamSession, RuntimeError>> {
-        async move {
-            let dir = self.running_dir(&id.0)?;
-            streaming::attach(&dir).await
-        }
-        .boxed()
+    fn attach<'a>(&'a self, id: &'a ContainerId) -> RuntimeFuture<'a, StreamSession> {
+        async move { streaming::attach(&self.running_dir(&id.0)?).await }.boxed()
     }
 
     fn run_build_step<'a>(
@@ -447,7 +424,7 @@ impl ContainerRuntime for EmbeddedRuntime {
         step: StepConfig,
         files: Vec<cri::Mount>,
         output: futures::channel::mpsc::Sender<bytes::Bytes>,
-    ) -> BoxFuture<'a, Result<StepExit, RuntimeError>> {
+    ) -> RuntimeFuture<'a, StepExit> {
         self.run_build_step_inner(&sandbox.0, step, files, output).boxed()
     }
 
@@ -455,7 +432,7 @@ impl ContainerRuntime for EmbeddedRuntime {
         self.lock().sandboxes.get(&sandbox.0)?.user_namespace
     }
 
-    fn stats(&self) -> BoxFuture<'_, Result<Vec<ContainerStats>, RuntimeError>> {
+    fn stats(&self) -> RuntimeFuture<'_, Vec<ContainerStats>> {
         let running: Vec<(String, String)> = self
             .lock()
             .containers
@@ -485,7 +462,7 @@ impl ContainerRuntime for EmbeddedRuntime {
         .boxed()
     }
 
-    fn metrics(&self) -> BoxFuture<'_, Result<Vec<cri::metrics::CgroupMetrics>, RuntimeError>> {
+    fn metrics(&self) -> RuntimeFuture<'_, Vec<cri::metrics::CgroupMetrics>> {
         self.read_metrics().boxed()
     }
 
@@ -508,7 +485,7 @@ impl ContainerRuntime for EmbeddedRuntime {
         self.lock().containers.contains_key(&id.0).then(|| self.paths.container(&id.0))
     }
 
-    fn node_stats(&self) -> BoxFuture<'_, Result<NodeStats, RuntimeError>> {
+    fn node_stats(&self) -> RuntimeFuture<'_, NodeStats> {
         let resources = Arc::clone(&self.resources);
         blocking(move || Ok(resources.usage())).boxed()
     }
@@ -521,11 +498,11 @@ impl ContainerRuntime for EmbeddedRuntime {
         }
     }
 
-    fn limit_pods(&self, resources: CgroupResources) -> BoxFuture<'_, Result<(), RuntimeError>> {
+    fn limit_pods(&self, resources: CgroupResources) -> RuntimeFuture<'_, ()> {
         self.limit_pods_inner(resources).boxed()
     }
 
-    fn limit_builds(&self, spare: u64) -> BoxFuture<'_, Result<u64, RuntimeError>> {
+    fn limit_builds(&self, spare: u64) -> RuntimeFuture<'_, u64> {
         self.limit_builds_inner(spare).boxed()
     }
 
@@ -546,7 +523,7 @@ impl ContainerRuntime for EmbeddedRuntime {
         .boxed()
     }
 
-    fn image_status<'a>(&'a self, reference: &'a str) -> BoxFuture<'a, Result<Option<Image>, RuntimeError>> {
+    fn image_status<'a>(&'a self, reference: &'a str) -> RuntimeFuture<'a, Option<Image>> {
         async move {
             if reference == PAUSE_IMAGE {
                 return Ok(Some(root_fs::pause_image()));
@@ -559,11 +536,7 @@ impl ContainerRuntime for EmbeddedRuntime {
         .boxed()
     }
 
-    fn pull_image<'a>(
-        &'a self,
-        reference: &'a str,
-        auth: Option<AuthConfig>,
-    ) -> BoxFuture<'a, Result<Image, RuntimeError>> {
+    fn pull_image<'a>(&'a self, reference: &'a str, auth: Option<AuthConfig>) -> RuntimeFuture<'a, Image> {
         async move {
             if reference == PAUSE_IMAGE {
                 return Ok(root_fs::pause_image());
@@ -574,14 +547,14 @@ impl ContainerRuntime for EmbeddedRuntime {
         .boxed()
     }
 
-    fn list_images(&self) -> BoxFuture<'_, Result<Vec<Image>, RuntimeError>> {
+    fn list_images(&self) -> RuntimeFuture<'_, Vec<Image>> {
         // The index of the images can be locked by a thread that waits for the disk.
         let records = hostfs::blocking::run(|| self.config.images.list());
         let list = records.iter().map(|record| Image::from(record.as_ref())).collect();
         futures::future::ready(Ok(list)).boxed()
     }
 
-    fn remove_image<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<(), RuntimeError>> {
+    fn remove_image<'a>(&'a self, id: &'a str) -> RuntimeFuture<'a, ()> {
         async move {
             let found = self.config.images.find(id).map_err(|error| error.into_runtime(id))?;
             let Some(record) = found else { return Ok(()) };
