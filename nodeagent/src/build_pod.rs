@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use api_typed::object::Object as _;
 use bytes::Bytes;
 use cri::build::{BuildPod, PAUSE_IMAGE, StepConfig, StepExit};
-use cri::{AuthConfig, IdMapping, Mount, MountPropagation, RuntimeError, SandboxId};
+use cri::{AuthConfig, IdMapping, Mount, RuntimeError, SandboxId};
 use futures::channel::mpsc;
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::Pod;
@@ -100,14 +100,7 @@ impl BuildPod for RunningBuildPod {
         output: mpsc::Sender<Bytes>,
     ) -> BoxFuture<'_, Result<StepExit, RuntimeError>> {
         let dir = self.node.pod_dir(self.pod.uid());
-        let files = NETWORK_FILES.map(|(name, path)| Mount {
-            host_path: dir.join(name),
-            image: None,
-            container_path: path.into(),
-            read_only: true,
-            options: Vec::new(),
-            propagation: MountPropagation::None,
-        });
+        let files = NETWORK_FILES.map(|(name, path)| Mount::bind(dir.join(name), path.into(), true));
         Box::pin(async move {
             if let Err(error) = self.limit_builds().await {
                 tracing::warn!(%error, "cannot limit the memory of builds; they are still evicted first");

@@ -14,7 +14,7 @@ use api_typed::object::Object as _;
 use client::ListScope;
 use client::core::event_correlator::{EventInfo, EventType};
 use client::event_recorder::EventRecorder;
-use cri::{ContainerId, Image, Mount, MountPropagation, RuntimeError, SandboxStatus};
+use cri::{ContainerId, Image, Mount, RuntimeError, SandboxStatus};
 use futures::future::BoxFuture;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod, Service};
@@ -222,14 +222,7 @@ impl KubeletContext {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 written => written?,
             }
-            mounts.push(Mount {
-                host_path,
-                image: None,
-                container_path: container_path.into(),
-                read_only: false,
-                options: Vec::new(),
-                propagation: MountPropagation::None,
-            });
+            mounts.push(Mount::bind(host_path, container_path.into(), false));
         }
 
         // The container's user must be able to write the termination message.

@@ -263,16 +263,7 @@ impl HollowExecutor {
 
     fn image(&self, pod: &Pod, container: &str) -> Image {
         let name = pod::find_container(pod, container).and_then(|it| it.image.clone()).unwrap_or_default();
-        Image {
-            id: format!("hollow:{name}"),
-            tags: vec![name],
-            digests: Vec::new(),
-            size_bytes: 0,
-            user: String::new(),
-            imported: false,
-            pinned: false,
-            last_used_at: None,
-        }
+        Image { id: format!("hollow:{name}"), tags: vec![name], ..Image::default() }
     }
 }
 

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use cri::{ContainerConfig, Device, Mount, MountPropagation};
+use cri::{ContainerConfig, Device, Mount};
 use k8s_openapi::api::core::v1::{Container, Pod};
 use serde::{Deserialize, Serialize};
 
@@ -146,16 +146,7 @@ impl Allocation {
         }
         for NodeFile { host_path, container_path, read_only } in self.mounts {
             if config.mounts.iter().all(|it| it.container_path != container_path) {
-                let options = Vec::new();
-                let propagation = MountPropagation::None;
-                config.mounts.push(Mount {
-                    host_path,
-                    image: None,
-                    container_path,
-                    read_only,
-                    options,
-                    propagation,
-                });
+                config.mounts.push(Mount::bind(host_path, container_path, read_only));
             }
         }
         for NodeFile { host_path, container_path, read_only } in self.devices {

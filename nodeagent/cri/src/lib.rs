@@ -215,6 +215,14 @@ pub struct Mount {
     pub propagation: MountPropagation,
 }
 
+impl Mount {
+    /// Returns a bind mount of a path of the node, without propagation and further options.
+    pub fn bind(host_path: PathBuf, container_path: PathBuf, read_only: bool) -> Mount {
+        let propagation = MountPropagation::None;
+        Mount { host_path, image: None, container_path, read_only, options: Vec::new(), propagation }
+    }
+}
+
 /// Block or character device of the node in a container.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Device {
@@ -421,7 +429,7 @@ pub struct StreamSession {
 }
 
 /// Image on the node.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Image {
     /// Digest of its configuration, `sha256:…`.
     pub id: String,

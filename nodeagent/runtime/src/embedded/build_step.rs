@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cri::build::{StepConfig, StepExit, StepMount, StepMountSource};
-use cri::{CgroupResources, ContainerConfig, IdMapping, ImageMount, Mount, MountPropagation, RuntimeError};
+use cri::{CgroupResources, ContainerConfig, IdMapping, ImageMount, Mount, RuntimeError};
 use futures::SinkExt;
 use futures::channel::mpsc;
 use image::{EMPTY_LAYER, ImageConfig};
@@ -206,14 +206,7 @@ fn prepare_mount(
     path: PathBuf,
     ids: Option<IdMapping>,
 ) -> io::Result<Mount> {
-    let mut mount = Mount {
-        host_path: path.clone(),
-        image: None,
-        container_path: target,
-        read_only: true,
-        options: Vec::new(),
-        propagation: MountPropagation::None,
-    };
+    let mut mount = Mount::bind(path.clone(), target, true);
     match source {
         StepMountSource::Path { path, read_only } => (mount.host_path, mount.read_only) = (path, read_only),
         StepMountSource::Layers { sub_path, .. } => {

@@ -60,11 +60,8 @@ pub(super) fn pause_image() -> cri::Image {
     cri::Image {
         id: PAUSE_IMAGE.to_owned(),
         tags: vec![PAUSE_IMAGE.to_owned()],
-        digests: Vec::new(),
-        size_bytes: 0,
-        user: String::new(),
         imported: true,
         pinned: true,
-        last_used_at: None,
+        ..cri::Image::default()
     }
 }

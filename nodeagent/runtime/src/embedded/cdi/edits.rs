@@ -137,14 +137,8 @@ impl Mount {
     }
 
     fn as_bind_mount(&self, node_dirs: &[(PathBuf, PathBuf)]) -> cri::Mount {
-        let mut mount = cri::Mount {
-            host_path: cri::host_path(node_dirs, &self.host_path).components().collect(),
-            image: None,
-            container_path: self.container_path.clone(),
-            read_only: false,
-            options: Vec::new(),
-            propagation: MountPropagation::None,
-        };
+        let host_path = cri::host_path(node_dirs, &self.host_path).components().collect();
+        let mut mount = cri::Mount::bind(host_path, self.container_path.clone(), false);
         for option in &self.options {
             match option.as_str() {
                 "bind" | "rbind" => {}
