@@ -115,24 +115,7 @@ fn append_entry(out: &mut Vec<u8>, time: &str, stream: Stream, tag: u8, head: &[
 
 /// Formats a Unix time in nanoseconds as RFC 3339 in UTC.
 fn timestamp(now: i64) -> String {
-    let seconds = now.div_euclid(1_000_000_000);
-    let nanos = now.rem_euclid(1_000_000_000);
-    let days = seconds.div_euclid(86_400);
-    let second_of_day = seconds.rem_euclid(86_400);
-    // Days since 0000-03-01, so that the leap day is the last of its year.
-    let shifted = days + 719_468;
-    let era = shifted.div_euclid(146_097);
-    let day_of_era = shifted.rem_euclid(146_097);
-    let year_of_era = (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let march_month = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * march_month + 2) / 5 + 1;
-    let month = if march_month < 10 { march_month + 3 } else { march_month - 9 };
-    let year = year_of_era + era * 400 + i64::from(month <= 2);
-    let hour = second_of_day / 3600;
-    let minute = second_of_day / 60 % 60;
-    let second = second_of_day % 60;
-    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{nanos:09}Z")
+    format!("{:.9}", jiff::Timestamp::UNIX_EPOCH + jiff::SignedDuration::from_nanos(now))
 }
 
 #[cfg(test)]

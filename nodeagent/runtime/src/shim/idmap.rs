@@ -2,13 +2,13 @@
 //!
 //! Based on open_tree(2), mount_setattr(2) and move_mount(2).
 
-use std::ffi::CString;
 use std::fs::File;
 use std::io;
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
-use std::os::unix::ffi::OsStrExt;
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
+
+use rustix::mount::{OpenTreeFlags, open_tree};
 
 use super::mounts;
 
@@ -21,18 +21,9 @@ pub struct DetachedMount(OwnedFd);
 impl DetachedMount {
     /// Copies the file or directory `source`. With `recursive`, the copy includes the mounts below it.
     pub fn copy_of(source: &Path, recursive: bool) -> io::Result<DetachedMount> {
-        let path = c_path(source)?;
-        let mut flags = libc::OPEN_TREE_CLONE | libc::OPEN_TREE_CLOEXEC;
-        if recursive {
-            flags |= libc::AT_RECURSIVE as libc::c_uint;
-        }
-        // SAFETY: the path is a valid C string; the call returns a new descriptor.
-        let fd = unsafe { libc::syscall(libc::SYS_open_tree, libc::AT_FDCWD, path.as_ptr(), flags) };
-        if fd < 0 {
-            return Err(io::Error::last_os_error());
-        }
-        // SAFETY: the kernel has just created this descriptor, and nothing else owns it.
-        Ok(DetachedMount(unsafe { OwnedFd::from_raw_fd(fd as libc::c_int) }))
+        let mut flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
+        flags.set(OpenTreeFlags::AT_RECURSIVE, recursive);
+        Ok(DetachedMount(open_tree(rustix::fs::CWD, source, flags)?))
     }
 
     /// Maps the owners of the files into a user namespace: id N on disk is id N in the namespace.
@@ -76,8 +67,4 @@ impl DetachedMount {
         let target = File::options().read(true).custom_flags(libc::O_PATH | libc::O_CLOEXEC).open(target)?;
         mounts::attach_mount(&self.0, &target.into())
     }
-}
-
-fn c_path(path: &Path) -> io::Result<CString> {
-    CString::new(path.as_os_str().as_bytes()).map_err(|_| io::ErrorKind::InvalidInput.into())
 }

@@ -5,6 +5,9 @@ use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use std::path::Path;
 use std::time::Instant;
 
+use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
+use rustix::io::{Errno, retry_on_intr};
+
 /// Converts the return value of a system call to a result.
 pub fn check(value: libc::c_int) -> io::Result<libc::c_int> {
     if value < 0 { Err(io::Error::last_os_error()) } else { Ok(value) }
@@ -17,46 +20,24 @@ pub fn pipe() -> io::Result<(OwnedFd, OwnedFd)> {
 
 /// Makes a descriptor non-blocking.
 pub fn set_nonblocking(fd: &OwnedFd) -> io::Result<()> {
-    // SAFETY: fcntl on an owned descriptor with integer arguments.
-    let flags = check(unsafe { libc::fcntl(fd.as_raw_fd(), libc::F_GETFL) })?;
-    // SAFETY: as above.
-    check(unsafe { libc::fcntl(fd.as_raw_fd(), libc::F_SETFL, flags | libc::O_NONBLOCK) })?;
-    Ok(())
+    Ok(fcntl_setfl(fd, fcntl_getfl(fd)? | OFlags::NONBLOCK)?)
 }
 
 /// Reads once. `None` if no data is available; 0 at the end of the stream.
 pub fn read_some(fd: &OwnedFd, buffer: &mut [u8]) -> io::Result<Option<usize>> {
-    loop {
-        // SAFETY: the buffer is valid for its length.
-        let n = unsafe { libc::read(fd.as_raw_fd(), buffer.as_mut_ptr().cast(), buffer.len()) };
-        if n >= 0 {
-            return Ok(Some(n as usize));
-        }
-        let error = io::Error::last_os_error();
-        match error.raw_os_error() {
-            Some(libc::EINTR) => continue,
-            Some(libc::EAGAIN) => return Ok(None),
-            // A PTY master whose slave side is closed.
-            Some(libc::EIO) => return Ok(Some(0)),
-            _ => return Err(error),
-        }
+    match retry_on_intr(|| rustix::io::read(fd, &mut *buffer)) {
+        Err(Errno::AGAIN) => Ok(None),
+        // A PTY master whose slave side is closed.
+        Err(Errno::IO) => Ok(Some(0)),
+        length => Ok(Some(length?)),
     }
 }
 
 /// Writes once. `None` if the buffer is full.
 pub fn write_some(fd: &OwnedFd, bytes: &[u8]) -> io::Result<Option<usize>> {
-    loop {
-        // SAFETY: the buffer is valid for its length.
-        let n = unsafe { libc::write(fd.as_raw_fd(), bytes.as_ptr().cast(), bytes.len()) };
-        if n >= 0 {
-            return Ok(Some(n as usize));
-        }
-        let error = io::Error::last_os_error();
-        match error.raw_os_error() {
-            Some(libc::EINTR) => continue,
-            Some(libc::EAGAIN) => return Ok(None),
-            _ => return Err(error),
-        }
+    match retry_on_intr(|| rustix::io::write(fd, bytes)) {
+        Err(Errno::AGAIN) => Ok(None),
+        length => Ok(Some(length?)),
     }
 }
 
