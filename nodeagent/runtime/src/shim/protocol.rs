@@ -29,8 +29,6 @@ pub enum FrameType {
     ReopenLog = 5,
     /// Request: send `Exit` when the init process has exited.
     Wait = 6,
-    /// Request: exit, if the container was not started.
-    Quit = 7,
     /// Response: success.
     Ok = 32,
     /// Response: failure; the payload is the error message.
@@ -54,8 +52,8 @@ impl FrameType {
     pub fn from_byte(byte: u8) -> Option<FrameType> {
         use FrameType::*;
         [
-            Start, Signal, Exec, Attach, ReopenLog, Wait, Quit, Ok, Error, Exit, Stdin, CloseStdin, Resize,
-            Stdout, Stderr,
+            Start, Signal, Exec, Attach, ReopenLog, Wait, Ok, Error, Exit, Stdin, CloseStdin, Resize, Stdout,
+            Stderr,
         ]
         .into_iter()
         .find(|kind| *kind as u8 == byte)

@@ -1,7 +1,6 @@
 //! Requests from the agent to the shim.
 
 use std::os::fd::AsRawFd;
-use std::time::Instant;
 
 use hostfile::{Access, Durability};
 
@@ -9,7 +8,7 @@ use super::super::bundle::{self, ExecSpec, ExitRecord, PidNamespace, StartRecord
 use super::super::protocol::{self, FrameType};
 use super::super::start::{ContainerIo, StartError};
 use super::super::{exec, start, syscalls};
-use super::{ConnectionState, START_TIMEOUT, ShimProcess, ShimServer, flush};
+use super::{ConnectionState, ShimProcess, ShimServer, flush};
 
 impl ShimServer {
     pub(super) fn handle_request(&mut self, index: usize, kind: FrameType, payload: &[u8]) {
@@ -52,10 +51,6 @@ impl ShimServer {
                 self.respond(index, FrameType::Error, b"container is not running", ConnectionState::Done)
             }
             FrameType::Exec => self.exec(index, body),
-            FrameType::Quit => {
-                self.created_at = Instant::now().checked_sub(START_TIMEOUT).unwrap_or(self.created_at);
-                self.respond(index, FrameType::Ok, b"", ConnectionState::Done);
-            }
             _ => self.respond(index, FrameType::Error, b"invalid request type", ConnectionState::Done),
         }
     }
