@@ -7,11 +7,11 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use cri::{CgroupParent, IdMapping, SandboxConfig};
-use hostfile::{Access, Durability};
 use jiff::Timestamp;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use crate::shim::bundle::write;
 use crate::shim::{bundle, sys_start_time};
 
 /// Sandbox record on disk.
@@ -194,12 +194,6 @@ pub fn boot_id() -> io::Result<String> {
 /// Generates a random id.
 pub fn new_id() -> String {
     hex::encode(rand::random::<[u8; 16]>())
-}
-
-/// Writes a record atomically.
-pub fn write<T: Serialize>(path: &Path, record: &T) -> io::Result<()> {
-    let bytes = serde_json::to_vec(record).map_err(io::Error::other)?;
-    hostfile::write(path, &bytes, Access::Umask, Durability::Unsynced)
 }
 
 /// Reads a record. `None` if it is missing, invalid or unreadable; the last two are logged.

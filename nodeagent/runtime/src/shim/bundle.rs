@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::io;
+use std::path::{Path, PathBuf};
 
+use hostfile::{Access, Durability};
 use serde::{Deserialize, Serialize};
 
 use super::user_namespace::UserNamespace;
@@ -237,4 +239,10 @@ pub struct ExitRecord {
     /// Whether the exit code is unknown because the shim was killed.
     #[serde(default)]
     pub lost: bool,
+}
+
+/// Writes a record atomically.
+pub(crate) fn write<T: Serialize>(path: &Path, record: &T) -> io::Result<()> {
+    let bytes = serde_json::to_vec(record).map_err(io::Error::other)?;
+    hostfile::write(path, &bytes, Access::Umask, Durability::Unsynced)
 }

@@ -9,8 +9,6 @@ use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use hostfile::{Access, Durability};
-
 use super::bundle::{self, ExitRecord, PidNamespace, ShimConfig};
 use super::cri_log::{CriLogWriter, Stream};
 use super::protocol::{self, FrameType, ParseResult};
@@ -418,15 +416,8 @@ impl ShimServer {
 
     /// Writes the exit record and sends the exit code to the clients.
     fn record_exit(&mut self, exited: &ExitRecord) {
-        if let Ok(bytes) = serde_json::to_vec(exited) {
-            // If this fails, only clients that connect before the shim exits get the exit code.
-            let _ = hostfile::write(
-                &self.dir.join(bundle::EXITED_FILE),
-                &bytes,
-                Access::Umask,
-                Durability::Unsynced,
-            );
-        }
+        // If this fails, only clients that connect before the shim exits get the exit code.
+        let _ = bundle::write(&self.dir.join(bundle::EXITED_FILE), exited);
 
         self.exit_code = Some(exited.code);
         self.exit_recorded_at = Some(Instant::now());

@@ -2,8 +2,6 @@
 
 use std::os::fd::AsRawFd;
 
-use hostfile::{Access, Durability};
-
 use super::super::bundle::{self, ExecSpec, ExitRecord, PidNamespace, StartRecord};
 use super::super::protocol::{self, FrameType};
 use super::super::start::{ContainerIo, StartError};
@@ -13,7 +11,7 @@ use super::{ConnectionState, ShimProcess, ShimServer, flush};
 impl ShimServer {
     pub(super) fn handle_request(&mut self, index: usize, kind: FrameType, payload: &[u8]) {
         let Some((&protocol::VERSION, body)) = payload.split_first() else {
-            return self.respond(index, FrameType::Error, b"unknown protocol version", ConnectionState::Done);
+            return self.refuse(index, "unknown protocol version");
         };
         match kind {
             FrameType::Start => match self.start() {
@@ -22,9 +20,7 @@ impl ShimServer {
                     let state = if is_attached { ConnectionState::Attached } else { ConnectionState::Done };
                     self.respond(index, FrameType::Ok, pid.to_string().as_bytes(), state)
                 }
-                Err(error) => {
-                    self.respond(index, FrameType::Error, error.to_string().as_bytes(), ConnectionState::Done)
-                }
+                Err(error) => self.refuse(index, &error.to_string()),
             },
             FrameType::Signal => {
                 let signal = body.first().copied().unwrap_or(libc::SIGKILL as u8);
@@ -34,24 +30,20 @@ impl ShimServer {
             }
             FrameType::ReopenLog => match self.log.reopen() {
                 Ok(()) => self.respond(index, FrameType::Ok, b"", ConnectionState::Done),
-                Err(error) => {
-                    self.respond(index, FrameType::Error, error.to_string().as_bytes(), ConnectionState::Done)
-                }
+                Err(error) => self.refuse(index, &error.to_string()),
             },
             FrameType::Wait => self.respond(index, FrameType::Ok, b"", ConnectionState::Wait),
             FrameType::Attach if self.has_missed_attach => {
-                let message = b"no client has attached in time, so the output is incomplete";
-                self.respond(index, FrameType::Error, message, ConnectionState::Done)
+                let message = "no client has attached in time, so the output is incomplete";
+                self.refuse(index, message)
             }
             FrameType::Attach if self.init_process().is_some() || self.awaits_attach => {
                 self.awaits_attach = false;
                 self.respond(index, FrameType::Ok, b"", ConnectionState::Attached)
             }
-            FrameType::Attach => {
-                self.respond(index, FrameType::Error, b"container is not running", ConnectionState::Done)
-            }
+            FrameType::Attach => self.refuse(index, "container is not running"),
             FrameType::Exec => self.exec(index, body),
-            _ => self.respond(index, FrameType::Error, b"invalid request type", ConnectionState::Done),
+            _ => self.refuse(index, "invalid request type"),
         }
     }
 
@@ -62,6 +54,11 @@ impl ShimServer {
         if flush(client).is_err() {
             self.on_disconnect(index);
         }
+    }
+
+    /// Responds with an error, and closes the connection.
+    fn refuse(&mut self, index: usize, message: &str) {
+        self.respond(index, FrameType::Error, message.as_bytes(), ConnectionState::Done);
     }
 
     pub(super) fn init_process(&self) -> Option<&ShimProcess> {
@@ -130,15 +127,8 @@ impl ShimServer {
             at: syscalls::now_ns(),
             boot_id: self.config.boot_id.clone(),
         };
-        if let Ok(bytes) = serde_json::to_vec(&started) {
-            // If this fails, a restarted agent sends the start request again and gets the same response.
-            let _ = hostfile::write(
-                &self.dir.join(bundle::STARTED_FILE),
-                &bytes,
-                Access::Umask,
-                Durability::Unsynced,
-            );
-        }
+        // If this fails, a restarted agent sends the start request again and gets the same response.
+        let _ = bundle::write(&self.dir.join(bundle::STARTED_FILE), &started);
         self.add_process(0, pid, streams, self.config.process.tty);
         Ok(pid)
     }
@@ -160,16 +150,11 @@ impl ShimServer {
         let request: ExecSpec = match serde_json::from_slice(body) {
             Ok(request) => request,
             Err(error) => {
-                return self.respond(
-                    index,
-                    FrameType::Error,
-                    error.to_string().as_bytes(),
-                    ConnectionState::Done,
-                );
+                return self.refuse(index, &error.to_string());
             }
         };
         let Some(init) = self.init_process().map(|init| init.pid) else {
-            return self.respond(index, FrameType::Error, b"container is not running", ConnectionState::Done);
+            return self.refuse(index, "container is not running");
         };
         let Some(client) = self.clients.get(index).map(|client| client.fd.as_raw_fd()) else { return };
         let tty = request.tty;
@@ -186,9 +171,7 @@ impl ShimServer {
                 // The process may have exited before it was added to the list.
                 self.reap();
             }
-            Err(error) => {
-                self.respond(index, FrameType::Error, error.to_string().as_bytes(), ConnectionState::Done)
-            }
+            Err(error) => self.refuse(index, &error.to_string()),
         }
     }
 }
