@@ -102,10 +102,7 @@ pub fn combine(errors: &[ImageError]) -> ImageError {
 pub async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, ImageError> + Send + 'static,
 ) -> Result<T, ImageError> {
-    match tokio::task::spawn_blocking(work).await {
-        Ok(outcome) => outcome,
-        Err(error) => Err(ImageError::Registry(error.to_string())),
-    }
+    tokio::task::spawn_blocking(work).await.map_err(|error| ImageError::Registry(error.to_string()))?
 }
 
 // === impl Repository ===

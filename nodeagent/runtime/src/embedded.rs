@@ -133,10 +133,7 @@ fn network_error(error: NetworkError) -> RuntimeError {
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, RuntimeError> + Send + 'static,
 ) -> Result<T, RuntimeError> {
-    match tokio::task::spawn_blocking(work).await {
-        Ok(outcome) => outcome,
-        Err(error) => Err(RuntimeError::Internal(error.to_string())),
-    }
+    tokio::task::spawn_blocking(work).await.map_err(|error| RuntimeError::Internal(error.to_string()))?
 }
 
 // === impl EmbeddedRuntime ===

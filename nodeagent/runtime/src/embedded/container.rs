@@ -513,12 +513,6 @@ impl EmbeddedRuntime {
     }
 }
 
-/// Checks at compile time that tasks can share the runtime.
-const _: fn() = || {
-    fn assert_send_sync<T: Send + Sync>() {}
-    assert_send_sync::<Arc<EmbeddedRuntime>>();
-};
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -93,9 +93,7 @@ impl EmbeddedRuntime {
         mut record: SandboxRecord,
         options: SandboxOptions,
     ) -> Result<SandboxRecord, RuntimeError> {
-        let Some(this) = self.weak_self.upgrade() else {
-            return Err(RuntimeError::Internal("the container runtime is shutting down".to_owned()));
-        };
+        let this = self.shared()?;
         let runtime = tokio::runtime::Handle::current();
         let prepared = record.clone();
         let (socket, pause) = blocking(move || this.create_namespaces(&prepared, &options, &runtime)).await?;

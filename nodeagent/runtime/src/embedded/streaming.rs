@@ -117,21 +117,13 @@ fn session(connection: ShimConnection) -> StreamSession {
             let item = match next_frame(&mut reader, &mut rest).await {
                 Ok(Some((FrameType::Stdout, bytes))) => Ok(StreamOutput::Stdout(Bytes::from(bytes))),
                 Ok(Some((FrameType::Stderr, bytes))) => Ok(StreamOutput::Stderr(Bytes::from(bytes))),
-                Ok(Some((FrameType::Exit, code))) => {
-                    return Some((Ok(StreamOutput::Exit(exit_code(&code))), (reader, rest, true)));
-                }
+                Ok(Some((FrameType::Exit, code))) => Ok(StreamOutput::Exit(exit_code(&code))),
                 Ok(Some(_)) => continue,
-                Ok(None) => {
-                    let error = RuntimeError::Internal(
-                        "the container's shim closed the connection unexpectedly".to_owned(),
-                    );
-                    return Some((Err(error), (reader, rest, true)));
-                }
-                Err(error) => {
-                    return Some((Err(RuntimeError::Internal(error.to_string())), (reader, rest, true)));
-                }
+                Ok(None) => Err("the container's shim closed the connection unexpectedly".to_owned()),
+                Err(error) => Err(error.to_string()),
             };
-            return Some((item, (reader, rest, false)));
+            let is_last = matches!(item, Ok(StreamOutput::Exit(_)) | Err(_));
+            return Some((item.map_err(RuntimeError::Internal), (reader, rest, is_last)));
         }
     });
     StreamSession { input: Box::pin(input), output: output.boxed() }

@@ -4,11 +4,11 @@ use std::io;
 
 /// `AUDIT_ARCH_…` of this program.
 #[cfg(target_arch = "x86_64")]
-const ARCHITECTURE: u32 = 0xc000_003e;
+pub(crate) const ARCHITECTURE: u32 = 0xc000_003e;
 #[cfg(target_arch = "aarch64")]
-const ARCHITECTURE: u32 = 0xc000_00b7;
+pub(crate) const ARCHITECTURE: u32 = 0xc000_00b7;
 #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
-const ARCHITECTURE: u32 = 0xc000_00f3;
+pub(crate) const ARCHITECTURE: u32 = 0xc000_00f3;
 
 /// System call as filters see it (`struct seccomp_data`).
 #[derive(Clone, Copy, Debug)]

@@ -7,13 +7,7 @@ use parking_lot::Mutex;
 use seccompiler::{BpfProgram, SeccompAction, SeccompCondition, SeccompFilter, SeccompRule, TargetArch};
 use serde_json::json;
 
-/// `AUDIT_ARCH_…` of the host's programs.
-#[cfg(target_arch = "x86_64")]
-const NATIVE: u32 = 0xc000_003e;
-#[cfg(target_arch = "aarch64")]
-const NATIVE: u32 = 0xc000_00b7;
-#[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
-const NATIVE: u32 = 0xc000_00f3;
+use crate::shim::seccomp::ARCHITECTURE as NATIVE;
 
 /// Name in OCI profiles, `AUDIT_ARCH_…` and system calls of 32-bit programs.
 #[cfg(target_arch = "x86_64")]
