@@ -189,12 +189,6 @@ impl Netlink {
         })
     }
 
-    /// Sets the MTU of a link, in bytes.
-    pub async fn set_mtu(&self, index: u32, mtu: u32) -> Result<(), NetError> {
-        let request = self.handle.link().set(LinkUnspec::new_with_index(index).mtu(mtu).build());
-        request.execute().await.map_err(NetError::of(format!("set the MTU of a network device to {mtu}")))
-    }
-
     /// Sets a link down.
     pub async fn down(&self, index: u32) -> Result<(), NetError> {
         let message = LinkUnspec::new_with_index(index).down().build();

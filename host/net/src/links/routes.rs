@@ -2,7 +2,6 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use futures::TryStreamExt;
 use futures::future::BoxFuture;
 use rtnetlink::RouteMessageBuilder;
 use rtnetlink::packet_route::AddressFamily;
@@ -133,20 +132,6 @@ impl Netlink {
                 routes.iter().filter(|message| message.header.protocol == RouteProtocol::from(protocol));
             Ok(own.filter_map(route).collect())
         })
-    }
-
-    /// Returns the route that the kernel chooses for another host. `None` if it has none, or if the address is not
-    /// that of a single other host.
-    pub async fn route_to(&self, host: impl Into<IpAddr>) -> Result<Option<Route>, NetError> {
-        let host = host.into();
-        match self.handle.route().get(builder(host.into()).build()).execute().try_next().await {
-            Ok(found) => {
-                Ok(found.filter(|message| message.header.kind == RouteType::Unicast).as_ref().and_then(route))
-            }
-            // The code depends on why there is no route: none at all, `unreachable`, `blackhole` or `prohibit`.
-            Err(rtnetlink::Error::NetlinkError(_)) => Ok(None),
-            Err(error) => Err(NetError::of(format!("find the route to {host}"))(error)),
-        }
     }
 
     /// Returns the destinations in all routing tables, without default routes.
