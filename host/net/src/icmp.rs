@@ -117,10 +117,10 @@ fn request(protocol: &Protocol, token: u32, sequence: u16) -> Vec<u8> {
 
 /// Lets the kernel drop all packets but the replies with `token`. Otherwise, other ICMP traffic could fill the receive
 /// buffer and displace them.
-fn attach_filter(socket: &OwnedFd, protocol: &Protocol, token: u32) -> Result<(), Errno> {
+fn attach_filter(socket: &OwnedFd, protocol: &Protocol, token: u32) -> io::Result<()> {
     use libc::{BPF_ABS, BPF_B, BPF_JEQ, BPF_JMP, BPF_K, BPF_LD, BPF_RET, BPF_W};
-    let instruction = |code: u32, k, jf| libc::sock_filter { code: code as u16, jt: 0, jf, k };
-    let mut instructions = [
+    let instruction = |code: u32, k, jf| socket2::SockFilter::new(code as u16, 0, jf, k);
+    let instructions = [
         instruction(BPF_LD | BPF_B | BPF_ABS, protocol.offset, 0),
         instruction(BPF_JMP | BPF_JEQ | BPF_K, protocol.reply, 3),
         instruction(BPF_LD | BPF_W | BPF_ABS, protocol.offset + DATA, 0),
@@ -128,14 +128,7 @@ fn attach_filter(socket: &OwnedFd, protocol: &Protocol, token: u32) -> Result<()
         instruction(BPF_RET | BPF_K, u32::MAX, 0),
         instruction(BPF_RET | BPF_K, 0, 0),
     ];
-    let program = libc::sock_fprog { len: instructions.len() as u16, filter: instructions.as_mut_ptr() };
-    let value = (&raw const program).cast();
-    let length = size_of_val(&program) as libc::socklen_t;
-    // SAFETY: `value` points to `length` bytes of a program whose instructions outlive the call, which copies them.
-    let result = unsafe {
-        libc::setsockopt(socket.as_raw_fd(), libc::SOL_SOCKET, libc::SO_ATTACH_FILTER, value, length)
-    };
-    Errno::result(result).map(drop)
+    socket2::SockRef::from(socket).attach_filter(&instructions)
 }
 
 #[cfg(test)]

@@ -76,7 +76,7 @@ fn link_address(index: u32, protocol: u16, [a, b, c, d, e, f]: Mac) -> io::Resul
 
 /// Lets the kernel discard other packets, with a classic BPF program.
 fn attach_filter(socket: &OwnedFd, required: &[(u32, u8)]) -> io::Result<()> {
-    let instruction = |code: u32, jt, k| libc::sock_filter { code: code as u16, jt, jf: 0, k };
+    let instruction = |code: u32, jt, k| socket2::SockFilter::new(code as u16, jt, 0, k);
     let mut program = Vec::new();
     for &(offset, byte) in required {
         program.extend([
@@ -86,12 +86,5 @@ fn attach_filter(socket: &OwnedFd, required: &[(u32, u8)]) -> io::Result<()> {
         ]);
     }
     program.push(instruction(libc::BPF_RET, 0, u32::MAX));
-    let filter = libc::sock_fprog { len: program.len() as u16, filter: program.as_mut_ptr() };
-    let value = (&raw const filter).cast();
-    let length = size_of_val(&filter) as libc::socklen_t;
-    // SAFETY: `value` refers to `length` bytes, and these to the program. The kernel copies both during the call.
-    let result = unsafe {
-        libc::setsockopt(socket.as_raw_fd(), libc::SOL_SOCKET, libc::SO_ATTACH_FILTER, value, length)
-    };
-    Ok(nix::errno::Errno::result(result).map(drop)?)
+    socket2::SockRef::from(socket).attach_filter(&program)
 }
