@@ -33,23 +33,26 @@ impl NetError {
     /// Returns a function that wraps an error. `what` is the operation that failed, beginning with a verb.
     pub fn of<E: std::error::Error>(what: impl Into<String>) -> impl FnOnce(E) -> NetError {
         let what = what.into();
-        move |error| {
-            let mut detail = error.to_string();
-            let mut source = error.source();
-            while let Some(cause) = source {
-                let cause_text = cause.to_string();
-                // Some errors repeat their cause.
-                if !detail.contains(&cause_text) {
-                    detail = format!("{detail}: {cause_text}");
-                }
-                source = cause.source();
-            }
-            NetError { what, detail }
-        }
+        move |error| NetError { what, detail: error_chain(&error) }
     }
 
     /// Creates an error without a cause of its own type.
     pub fn new(what: impl Into<String>, detail: impl Into<String>) -> NetError {
         NetError { what: what.into(), detail: detail.into() }
     }
+}
+
+/// Formats an error with its causes.
+pub fn error_chain(error: &dyn std::error::Error) -> String {
+    let mut text = error.to_string();
+    let mut source = error.source();
+    while let Some(cause) = source {
+        let cause_text = cause.to_string();
+        // Some errors repeat their cause.
+        if !text.contains(&cause_text) {
+            text = format!("{text}: {cause_text}");
+        }
+        source = cause.source();
+    }
+    text
 }

@@ -5,7 +5,6 @@
 
 pub mod cgroup;
 mod embedded;
-mod error_chain;
 pub mod shim;
 
 pub use embedded::{

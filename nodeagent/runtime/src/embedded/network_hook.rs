@@ -6,10 +6,10 @@ use std::net::IpAddr;
 
 use cri::{RuntimeError, SandboxStatus};
 use futures::future::BoxFuture;
+use hostnet::error_chain;
 
 use super::metadata::SandboxRecord;
 use super::{EmbeddedRuntime, network_error};
-use crate::error_chain::error_chain;
 
 /// Error of a [`NetworkHook`], with the type that its implementation has for it.
 #[derive(Debug, thiserror::Error)]

@@ -3,9 +3,9 @@
 use std::io;
 use std::path::PathBuf;
 
+use hostnet::error_chain;
 use libcontainer::error::LibcontainerError;
 
-use crate::error_chain::error_chain;
 use crate::shim::mount_points::MountPointError;
 
 /// Error of starting a container, or a further process in it. It reaches the agent as text, so each message includes
