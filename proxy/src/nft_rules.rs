@@ -147,10 +147,7 @@ fn recreate_table(transaction: &mut NftTransaction, cidrs: &ClusterCidrs, additi
 /// Removes the table of the service rules.
 pub fn remove(socket: &Socket, family: IpFamily) -> Result<(), NetlinkError> {
     // The kernel may not support the family.
-    if !nftables::has_table(socket, table_family(family), TABLE)? {
-        return Ok(());
-    }
-    nftables::remove_table(socket, table_family(family), TABLE)
+    nftables::remove_table_if_present(socket, table_family(family), TABLE)
 }
 
 /// Creates or replaces the table `table`, which only masquerades traffic from `cidr` that leaves `bridge`. With the

@@ -384,6 +384,11 @@ pub fn remove_table(socket: &Socket, family: u8, table: &str) -> Result<(), Netl
     transaction.commit_removal(socket)
 }
 
+/// Like [`remove_table`], but sends no transaction if there is no such table.
+pub fn remove_table_if_present(socket: &Socket, family: u8, table: &str) -> Result<(), NetlinkError> {
+    if has_table(socket, family, table)? { remove_table(socket, family, table) } else { Ok(()) }
+}
+
 /// Returns the base chains of all tables of a family.
 pub fn base_chains(socket: &Socket, family: u8) -> Result<Vec<BaseChain>, NetlinkError> {
     let mut request = NlBatch::default();

@@ -314,9 +314,7 @@ impl ClusterFilter {
         self.blocking(|socket| {
             for family in IpFamily::ALL.map(table_family) {
                 // The kernel may lack IPv6.
-                if nftables::has_table(socket, family, TABLE)? {
-                    nftables::remove_table(socket, family, TABLE)?;
-                }
+                nftables::remove_table_if_present(socket, family, TABLE)?;
             }
             Ok(())
         })

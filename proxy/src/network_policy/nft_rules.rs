@@ -65,7 +65,7 @@ pub fn replace(socket: &Socket, family: IpFamily, ruleset: &PolicyRuleset) -> Re
         write(STANDBY_TABLE)?;
     }
     write(TABLE)?;
-    remove_table(socket, family, STANDBY_TABLE)
+    nftables::remove_table_if_present(socket, table_family(family), STANDBY_TABLE)
 }
 
 /// Changes the table from the rules `installed` to the rules `wanted`, in one transaction.
@@ -82,8 +82,8 @@ pub fn update(
 
 /// Removes all rules. Succeeds if there are none.
 pub fn remove(socket: &Socket, family: IpFamily) -> Result<(), NetlinkError> {
-    remove_table(socket, family, STANDBY_TABLE)?;
-    remove_table(socket, family, TABLE)
+    nftables::remove_table_if_present(socket, table_family(family), STANDBY_TABLE)?;
+    nftables::remove_table_if_present(socket, table_family(family), TABLE)
 }
 
 /// Returns the fingerprint of the table, if it exists.
@@ -121,14 +121,6 @@ fn parse_drop(direction: Direction, key: &[u8], time_left: Duration) -> Option<P
         port: u16::from_be_bytes([high, low]),
         age_seconds: Duration::from_secs(DROP_SECONDS.into()).saturating_sub(time_left).as_secs(),
     })
-}
-
-/// Asks first, because a transaction takes milliseconds and wakes everything that follows the ruleset.
-fn remove_table(socket: &Socket, family: IpFamily, table: &str) -> Result<(), NetlinkError> {
-    match nftables::has_table(socket, table_family(family), table)? {
-        true => nftables::remove_table(socket, table_family(family), table),
-        false => Ok(()),
-    }
 }
 
 fn add_base_chains(transaction: &mut NftTransaction, family: IpFamily) {
