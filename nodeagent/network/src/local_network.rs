@@ -106,20 +106,6 @@ pub enum LocalNetworkError {
     /// A network request failed.
     #[error(transparent)]
     Network(#[from] NetError),
-    /// A file operation failed.
-    #[error("cannot {what}: {detail}")]
-    Io {
-        /// Operation that failed, beginning with a verb.
-        what: String,
-        /// Cause.
-        detail: String,
-    },
-}
-
-/// Returns a function that wraps an I/O error. `what` is the operation that failed, beginning with a verb.
-fn io_error(what: impl Into<String>) -> impl FnOnce(io::Error) -> LocalNetworkError {
-    let what = what.into();
-    move |error| LocalNetworkError::Io { what, detail: error.to_string() }
 }
 
 /// Creates the bridge and the nodes' network namespaces. On failure, removes everything again.
@@ -144,7 +130,7 @@ async fn create_network(config: &LocalNetworkConfig) -> Result<LocalNetwork, Loc
 
     let created = match bridge {
         Ok(bridge) => create(&host, &network, bridge, config.service_cidr).await,
-        Err(error) => Err(error.into()),
+        Err(error) => Err(error),
     };
     match created {
         Ok(()) => Ok(network),
@@ -152,7 +138,7 @@ async fn create_network(config: &LocalNetworkConfig) -> Result<LocalNetwork, Loc
             if let Err(second) = down(&network).await {
                 tracing::warn!(error = %second, "cannot clean up after the failed creation of the local network");
             }
-            Err(error)
+            Err(error.into())
         }
     }
 }
@@ -165,24 +151,24 @@ pub fn down(network: &LocalNetwork) -> BoxFuture<'_, Result<(), LocalNetworkErro
 async fn remove_network(network: &LocalNetwork) -> Result<(), LocalNetworkError> {
     let host = Netlink::open(None)?;
     let mut outcome = Ok(());
-    let mut keep_first_error = |result: Result<(), LocalNetworkError>| {
+    let mut keep_first_error = |result: Result<(), NetError>| {
         if outcome.is_ok() {
             outcome = result;
         }
     };
 
     for node in &network.nodes {
-        keep_first_error(host.delete_link(&node.link).await.map_err(Into::into));
+        keep_first_error(host.delete_link(&node.link).await);
         keep_first_error(
             netns::remove_pin(&node.netns)
-                .map_err(io_error(format!("remove the network namespace of node {}", node.name))),
+                .map_err(NetError::of(format!("remove the network namespace of node {}", node.name))),
         );
     }
 
-    keep_first_error(host.delete_link(&network.bridge).await.map_err(Into::into));
+    keep_first_error(host.delete_link(&network.bridge).await);
     let exceptions = FirewallExceptions::new(None, &network.bridge, Vec::new());
     let removed = tokio::task::spawn_blocking(move || exceptions.remove()).await;
-    keep_first_error(removed.map_err(NetError::of("remove accept rules")).flatten().map_err(Into::into));
+    keep_first_error(removed.map_err(NetError::of("remove accept rules")).flatten());
     keep_first_error(host_settings::remove_cluster(&host, &network.cluster).await);
 
     for dir in [run_dir(&network.cluster).join("netns"), run_dir(&network.cluster), PathBuf::from(RUN_DIR)] {
@@ -193,7 +179,7 @@ async fn remove_network(network: &LocalNetwork) -> Result<(), LocalNetworkError>
     if outcome.is_ok() {
         let _ = fs::remove_file(network.state_dir.join(STATE_FILE));
     }
-    outcome
+    Ok(outcome?)
 }
 
 /// Returns the accept rules that other firewalls of the host need for a local network: its traffic is forwarded, and
@@ -232,12 +218,12 @@ pub async fn cleanup_leftovers(state_dir: &Path) -> Result<(), LocalNetworkError
     let bytes = match fs::read(&path) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        Err(error) => return Err(io_error(format!("read {}", path.display()))(error)),
+        Err(error) => return Err(NetError::of(format!("read {}", path.display()))(error).into()),
     };
     match serde_json::from_slice::<LocalNetwork>(&bytes) {
         Ok(network) => down(&network).await,
         // The file is written atomically, so an invalid one is not ours.
-        Err(_) => fs::remove_file(&path).map_err(io_error(format!("remove {}", path.display()))),
+        Err(_) => Ok(fs::remove_file(&path).map_err(NetError::of(format!("remove {}", path.display())))?),
     }
 }
 
@@ -300,12 +286,12 @@ fn plan(
     })
 }
 
-fn save(network: &LocalNetwork) -> Result<(), LocalNetworkError> {
+fn save(network: &LocalNetwork) -> Result<(), NetError> {
     let failed = || "save the state of the local network".to_owned();
-    fs::create_dir_all(&network.state_dir).map_err(io_error(failed()))?;
+    fs::create_dir_all(&network.state_dir).map_err(NetError::of(failed()))?;
     let path = network.state_dir.join(STATE_FILE);
-    let bytes = serde_json::to_vec(network).map_err(|error| io_error(failed())(io::Error::other(error)))?;
-    hostfile::write(&path, &bytes, Access::Umask, Durability::Unsynced).map_err(io_error(failed()))
+    let bytes = serde_json::to_vec(network).map_err(NetError::of(failed()))?;
+    hostfile::write(&path, &bytes, Access::Umask, Durability::Unsynced).map_err(NetError::of(failed()))
 }
 
 /// Creates the bridge with its address. Returns its index.
@@ -316,29 +302,24 @@ async fn create_bridge(host: &Netlink, network: &LocalNetwork) -> Result<u32, Ne
     Ok(bridge)
 }
 
-async fn create(
-    host: &Netlink,
-    network: &LocalNetwork,
-    bridge: u32,
-    service: IpNet,
-) -> Result<(), LocalNetworkError> {
+async fn create(host: &Netlink, network: &LocalNetwork, bridge: u32, service: IpNet) -> Result<(), NetError> {
     host_settings::add_cluster(host, &network.cluster, service).await?;
     let dir = run_dir(&network.cluster).join("netns");
-    fs::create_dir_all(&dir).map_err(io_error(format!("create {}", dir.display())))?;
+    fs::create_dir_all(&dir).map_err(NetError::of(format!("create {}", dir.display())))?;
     let runtime = tokio::runtime::Handle::current();
 
     for node in &network.nodes {
         netns::remove_pin(&node.netns)
-            .map_err(io_error(format!("remove the old network namespace of node {}", node.name)))?;
+            .map_err(NetError::of(format!("remove the old network namespace of node {}", node.name)))?;
         let inside = netns::create(&[(CloneFlags::CLONE_NEWNET, &node.netns)], || {
             // Nodes forward packets between their pods and the other nodes.
             fs::write(IP_FORWARD, "1")?;
             Netlink::in_current_namespace(&runtime)
         })
-        .map_err(io_error(format!("create the network namespace of node {}", node.name)))?;
+        .map_err(NetError::of(format!("create the network namespace of node {}", node.name)))?;
 
         let file = File::open(&node.netns)
-            .map_err(io_error(format!("open the network namespace of node {}", node.name)))?;
+            .map_err(NetError::of(format!("open the network namespace of node {}", node.name)))?;
         let link = VethEnd { name: &node.link, mac: None };
         host.add_veth(link, Some(bridge), VethEnd { name: "eth0", mac: None }, file.as_raw_fd()).await?;
 

@@ -8,13 +8,14 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use hostfile::{Access, Durability};
+use hostnet::NetError;
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 
 use hostnet::IpNet;
 use hostnet::links::Netlink;
 
-use super::{IP_FORWARD, LocalNetworkError, RUN_DIR, UNREACHABLE_METRIC, io_error};
+use super::{IP_FORWARD, RUN_DIR, UNREACHABLE_METRIC};
 
 /// Routes added by orlop, and the clusters that need them. There is one file per network namespace. A reboot deletes
 /// the file and the routes.
@@ -34,11 +35,7 @@ struct HostSettingsLock {
 }
 
 /// Enables IP forwarding and adds an unreachable route for the service CIDR, if missing.
-pub(super) async fn add_cluster(
-    host: &Netlink,
-    cluster: &str,
-    service: IpNet,
-) -> Result<(), LocalNetworkError> {
+pub(super) async fn add_cluster(host: &Netlink, cluster: &str, service: IpNet) -> Result<(), NetError> {
     let mut locked = HostSettingsLock::open().await?;
     let settings = &mut locked.settings;
     let routes = host.route_destinations().await?;
@@ -52,7 +49,7 @@ pub(super) async fn add_cluster(
     // Save first, so that the changes can be reverted after a crash.
     locked.save()?;
     if fs::read_to_string(IP_FORWARD).is_ok_and(|text| text.trim() == "0") {
-        fs::write(IP_FORWARD, "1").map_err(io_error(format!("write {IP_FORWARD}")))?;
+        fs::write(IP_FORWARD, "1").map_err(NetError::of(format!("write {IP_FORWARD}")))?;
     }
     if needs_route {
         host.add_unreachable_route(service, UNREACHABLE_METRIC).await?;
@@ -61,7 +58,7 @@ pub(super) async fn add_cluster(
 }
 
 /// Removes the routes that no other cluster needs.
-pub(super) async fn remove_cluster(host: &Netlink, cluster: &str) -> Result<(), LocalNetworkError> {
+pub(super) async fn remove_cluster(host: &Netlink, cluster: &str) -> Result<(), NetError> {
     let mut locked = HostSettingsLock::open().await?;
     let settings = &mut locked.settings;
     settings.users.remove(cluster);
@@ -78,7 +75,7 @@ pub(super) async fn remove_cluster(host: &Netlink, cluster: &str) -> Result<(), 
 }
 
 /// Waits for the lock that all local clusters share, and takes it until the file is closed.
-pub(super) async fn lock() -> Result<File, LocalNetworkError> {
+pub(super) async fn lock() -> Result<File, NetError> {
     // The thread of a runtime must not wait: another task on it may have the lock.
     let locked = tokio::task::spawn_blocking(|| {
         loop {
@@ -92,39 +89,39 @@ pub(super) async fn lock() -> Result<File, LocalNetworkError> {
             }
         }
     });
-    locked.await.map_err(io::Error::other).flatten().map_err(io_error(format!("lock {RUN_DIR}")))
+    locked.await.map_err(io::Error::other).flatten().map_err(NetError::of(format!("lock {RUN_DIR}")))
 }
 
 // === impl HostSettingsLock ===
 
 impl HostSettingsLock {
     /// Locks and reads the file.
-    async fn open() -> Result<HostSettingsLock, LocalNetworkError> {
+    async fn open() -> Result<HostSettingsLock, NetError> {
         let lock = lock().await?;
         let dir = Path::new(RUN_DIR);
         let namespace =
-            fs::metadata("/proc/thread-self/ns/net").map_err(io_error("read the network namespace"))?;
+            fs::metadata("/proc/thread-self/ns/net").map_err(NetError::of("read the network namespace"))?;
         let path = dir.join(format!("host-{}.json", namespace.ino()));
         let settings = match fs::read(&path) {
             // Error ignored: the file is written atomically, so an invalid one is not ours.
             Ok(bytes) => serde_json::from_slice(&bytes).unwrap_or_default(),
             Err(error) if error.kind() == io::ErrorKind::NotFound => HostSettings::default(),
-            Err(error) => return Err(io_error(format!("read {}", path.display()))(error)),
+            Err(error) => return Err(NetError::of(format!("read {}", path.display()))(error)),
         };
         Ok(HostSettingsLock { settings, path, _lock: lock })
     }
 
     /// Saves the settings. Deletes the file if no cluster is left.
-    fn save(&self) -> Result<(), LocalNetworkError> {
+    fn save(&self) -> Result<(), NetError> {
         let failed = || self.path.display().to_string();
         if self.settings.users.is_empty() {
             return match fs::remove_file(&self.path) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => Err(io_error(failed())(error)),
+                Err(error) if error.kind() != io::ErrorKind::NotFound => Err(NetError::of(failed())(error)),
                 _ => Ok(()),
             };
         }
-        let bytes = serde_json::to_vec(&self.settings)
-            .map_err(|error| io_error(failed())(io::Error::other(error)))?;
-        hostfile::write(&self.path, &bytes, Access::Umask, Durability::Unsynced).map_err(io_error(failed()))
+        let bytes = serde_json::to_vec(&self.settings).map_err(NetError::of(failed()))?;
+        hostfile::write(&self.path, &bytes, Access::Umask, Durability::Unsynced)
+            .map_err(NetError::of(failed()))
     }
 }
