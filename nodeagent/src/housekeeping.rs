@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use cri::ContainerState;
 use jiff::Timestamp;
-use nodeagent_core::image_gc::{self, ImageGcPolicy};
+use nodeagent_core::image_gc;
 use nodeagent_core::lifecycle::PodEvent;
 use nodeagent_core::pod;
 use nodeagent_core::stats::StatsSample;
@@ -133,7 +133,7 @@ pub(crate) async fn collect_images(pods: &PodManager) {
         })
         .map(|image| image.id.clone())
         .collect();
-    for id in image_gc::plan(ImageGcPolicy::default(), disk, &images, &in_use, Timestamp::now()) {
+    for id in image_gc::plan(disk, &images, &in_use, Timestamp::now()) {
         match runtime.remove_image(&id).await {
             Ok(()) => tracing::info!(id, "removed an unused image to free disk space"),
             Err(error) => tracing::warn!(id, %error, "cannot remove an unused image"),

@@ -12,49 +12,24 @@ use crate::saturating_time;
 
 /// Number of unused images that a node keeps of each repository of the cluster, which can send the others again.
 const KEPT_RELEASES: usize = 3;
-
-/// Thresholds of image garbage collection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ImageGcPolicy {
-    /// Disk usage in percent at which garbage collection starts.
-    pub high_percent: u64,
-    /// Disk usage in percent that garbage collection tries to reach.
-    pub low_percent: u64,
-    /// Minimum time since the last use of an image.
-    pub min_age: Duration,
-}
-
-impl Default for ImageGcPolicy {
-    fn default() -> Self {
-        Self {
-            high_percent: IMAGE_GC_HIGH_PERCENT,
-            low_percent: IMAGE_GC_LOW_PERCENT,
-            min_age: Duration::from_secs(120),
-        }
-    }
-}
+/// Minimum time since the last use of an image.
+const MIN_AGE: Duration = Duration::from_secs(120);
 
 /// Returns the ids of the images to remove, least recently used first. `in_use` contains image ids.
-pub fn plan(
-    policy: ImageGcPolicy,
-    disk: Observation,
-    images: &[Image],
-    in_use: &BTreeSet<String>,
-    now: Timestamp,
-) -> Vec<String> {
+pub fn plan(disk: Observation, images: &[Image], in_use: &BTreeSet<String>, now: Timestamp) -> Vec<String> {
     if disk.capacity == 0 {
         return Vec::new();
     }
     let used = disk.capacity.saturating_sub(disk.available);
-    let is_full = used * 100 / disk.capacity >= policy.high_percent;
-    let target = disk.capacity / 100 * policy.low_percent;
+    let is_full = used * 100 / disk.capacity >= IMAGE_GC_HIGH_PERCENT;
+    let target = disk.capacity / 100 * IMAGE_GC_LOW_PERCENT;
     let mut bytes_to_free = if is_full { used.saturating_sub(target) } else { 0 };
     let mut unused: Vec<_> = images
         .iter()
         .filter(|image| !image.pinned && !in_use.contains(&image.id))
         .filter(|image| {
             // An image has a time in the future only if the clock was set back.
-            let is_old = |at| saturating_time::saturating_since(at, now) >= policy.min_age;
+            let is_old = |at| saturating_time::saturating_since(at, now) >= MIN_AGE;
             image.last_used_at.is_none_or(|at| is_old(at) || at > now)
         })
         .collect();
@@ -110,7 +85,7 @@ mod tests {
             Image { pinned: true, ..image("future", 9999) },
             Image { pinned: true, ..image("old", -999_999) },
         ];
-        assert_eq!(plan(ImageGcPolicy::default(), full, &images, &BTreeSet::new(), now), ["pulled"]);
+        assert_eq!(plan(full, &images, &BTreeSet::new(), now), ["pulled"]);
     }
 
     #[test]
@@ -125,7 +100,7 @@ mod tests {
         let in_use = BTreeSet::from(["cluster.local/a/web:0".to_owned()]);
         let empty = Observation { capacity: 200, available: 200 };
         let now = Timestamp::from_second(1000).expect("in range");
-        assert_eq!(plan(ImageGcPolicy::default(), empty, &images, &in_use, now), ["cluster.local/a/web:1"]);
+        assert_eq!(plan(empty, &images, &in_use, now), ["cluster.local/a/web:1"]);
     }
 
     #[test]
@@ -135,7 +110,7 @@ mod tests {
         let check = |available: u64, expected: &[&str]| {
             let disk = Observation { capacity: 200, available };
             let now = Timestamp::from_second(1000).expect("in range");
-            assert_eq!(plan(ImageGcPolicy::default(), disk, &images, &in_use, now), expected);
+            assert_eq!(plan(disk, &images, &in_use, now), expected);
         };
         check(31, &[]);
         check(25, &["a", "b"]);
