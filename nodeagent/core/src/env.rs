@@ -122,30 +122,15 @@ fn from_objects(container: &Container, sources: &EnvSources) -> Result<Vec<(Stri
     for from in container.env_from.iter().flatten() {
         let prefix = from.prefix.as_deref().unwrap_or_default();
         if let Some(reference) = &from.config_map_ref {
-            match sources.config_maps.get(&reference.name).and_then(Option::as_ref) {
-                Some(map) => {
-                    all.extend(
-                        map.data
-                            .iter()
-                            .flatten()
-                            .map(|(key, value)| (format!("{prefix}{key}"), value.into())),
-                    );
-                }
-                None if reference.optional == Some(true) => {}
-                None => return Err(EnvError::NotFound { kind: "configmap", name: reference.name.clone() }),
+            let map = find_object(&sources.config_maps, "configmap", &reference.name, reference.optional)?;
+            for (key, value) in map.and_then(|it| it.data.as_ref()).into_iter().flatten() {
+                all.push((format!("{prefix}{key}"), OsString::from(value)));
             }
         }
         if let Some(reference) = &from.secret_ref {
-            match sources.secrets.get(&reference.name).and_then(Option::as_ref) {
-                Some(secret) => {
-                    all.extend(
-                        secret.data.iter().flatten().map(|(key, value)| {
-                            (format!("{prefix}{key}"), OsString::from_vec(value.0.clone()))
-                        }),
-                    )
-                }
-                None if reference.optional == Some(true) => {}
-                None => return Err(EnvError::NotFound { kind: "secret", name: reference.name.clone() }),
+            let secret = find_object(&sources.secrets, "secret", &reference.name, reference.optional)?;
+            for (key, value) in secret.and_then(|it| it.data.as_ref()).into_iter().flatten() {
+                all.push((format!("{prefix}{key}"), OsString::from_vec(value.0.clone())));
             }
         }
     }
@@ -167,42 +152,43 @@ fn value_from(
     if let Some(reference) = &source.file_key_ref {
         return value_from_file(reference, sources);
     }
-    let namespace = || context.pod.namespace().to_owned();
+
+    let no_key = |kind: &'static str, name: &str, key: &str| {
+        let namespace = context.pod.namespace().to_owned();
+        EnvError::NoKey { key: key.to_owned(), kind, namespace, name: name.to_owned() }
+    };
     if let Some(reference) = &source.config_map_key_ref {
-        let optional = reference.optional == Some(true);
-        let name = reference.name.clone();
-        let Some(map) = sources.config_maps.get(&name).and_then(Option::as_ref) else {
-            return if optional { Ok(None) } else { Err(EnvError::NotFound { kind: "configmap", name }) };
-        };
-        let value = map.data.as_ref().and_then(|data| data.get(&reference.key)).map(OsString::from);
-        return match value {
-            None if !optional => Err(EnvError::NoKey {
-                key: reference.key.clone(),
-                kind: "ConfigMap",
-                namespace: namespace(),
-                name,
-            }),
-            value => Ok(value),
+        let map = find_object(&sources.config_maps, "configmap", &reference.name, reference.optional)?;
+        return match map.and_then(|it| it.data.as_ref()?.get(&reference.key)) {
+            None if reference.optional != Some(true) => {
+                Err(no_key("ConfigMap", &reference.name, &reference.key))
+            }
+            value => Ok(value.map(OsString::from)),
         };
     }
     if let Some(reference) = &source.secret_key_ref {
-        let optional = reference.optional == Some(true);
-        let name = reference.name.clone();
-        let Some(secret) = sources.secrets.get(&name).and_then(Option::as_ref) else {
-            return if optional { Ok(None) } else { Err(EnvError::NotFound { kind: "secret", name }) };
-        };
-        let value = secret.data.as_ref().and_then(|data| data.get(&reference.key));
-        return match value {
-            None if !optional => Err(EnvError::NoKey {
-                key: reference.key.clone(),
-                kind: "Secret",
-                namespace: namespace(),
-                name,
-            }),
+        let secret = find_object(&sources.secrets, "secret", &reference.name, reference.optional)?;
+        return match secret.and_then(|it| it.data.as_ref()?.get(&reference.key)) {
+            None if reference.optional != Some(true) => {
+                Err(no_key("Secret", &reference.name, &reference.key))
+            }
             value => Ok(value.map(|value| OsString::from_vec(value.0.clone()))),
         };
     }
     Ok(Some(OsString::new()))
+}
+
+/// Returns a ConfigMap or a Secret. `None` if it is optional and does not exist.
+fn find_object<'a, T>(
+    objects: &'a BTreeMap<String, Option<std::sync::Arc<T>>>,
+    kind: &'static str,
+    name: &str,
+    optional: Option<bool>,
+) -> Result<Option<&'a T>, EnvError> {
+    match objects.get(name).and_then(Option::as_deref) {
+        None if optional != Some(true) => Err(EnvError::NotFound { kind, name: name.to_owned() }),
+        found => Ok(found),
+    }
 }
 
 fn value_from_file(reference: &FileKeySelector, sources: &EnvSources) -> Result<Option<OsString>, EnvError> {
