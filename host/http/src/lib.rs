@@ -2,6 +2,8 @@
 
 mod client;
 mod connection;
+mod tls;
 
 pub use client::{build_with_optional_roots, builder};
 pub use connection::{BoxBody, Connection, Stream, box_body, connect, serve, settings_with_timer};
+pub use tls::unauthenticated_tls;

@@ -4,29 +4,18 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use gateway_core::model::{ACME_PROTOCOL, Certificate};
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::ring::default_provider;
 use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
+use rustls::pki_types::{CertificateDer, ServerName};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
-
-/// Accepts only this certificate. Signatures are not verified: the connection carries no data, and rustls cannot parse
-/// a certificate with the critical extension of the challenge.
-#[derive(Debug)]
-struct Expected(CertificateDer<'static>);
 
 /// Returns `None` unless a handshake for the challenge of `hostname` gets `certificate`.
 pub(super) async fn probe(address: SocketAddr, hostname: &str, certificate: &Certificate) -> Option<()> {
     // Error ignored: a failure is the result of this probe.
     let expected = CertificateDer::from_pem_slice(certificate.chain_pem.as_bytes()).ok()?;
-    let mut config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
-        .with_safe_default_protocol_versions()
-        .ok()?
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Expected(expected)))
-        .with_no_client_auth();
+    // Signatures are not verified: the connection carries no data, and rustls cannot parse a certificate with the
+    // critical extension of the challenge.
+    let mut config = hosthttp::unauthenticated_tls(Some(expected), &[]).ok()?;
     config.alpn_protocols = vec![ACME_PROTOCOL.to_vec()];
     let name = ServerName::try_from(hostname.to_owned()).ok()?;
     // Error ignored: a failure is the result of this probe.
@@ -35,50 +24,11 @@ pub(super) async fn probe(address: SocketAddr, hostname: &str, certificate: &Cer
     TlsConnector::from(Arc::new(config)).connect(name, stream).await.ok().map(drop)
 }
 
-// === impl Expected ===
-
-impl ServerCertVerifier for Expected {
-    fn verify_server_cert(
-        &self,
-        certificate: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        match *certificate == self.0 {
-            true => Ok(ServerCertVerified::assertion()),
-            false => Err(CertificateError::ApplicationVerificationFailure.into()),
-        }
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        _: &[u8],
-        _: &CertificateDer<'_>,
-        _: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        Ok(HandshakeSignatureValid::assertion())
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        _: &[u8],
-        _: &CertificateDer<'_>,
-        _: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        Ok(HandshakeSignatureValid::assertion())
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        default_provider().signature_verification_algorithms.supported_schemes()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use rcgen::{CertificateParams, CustomExtension, KeyPair};
     use rustls::ServerConfig;
+    use rustls::crypto::ring::default_provider;
     use rustls::pki_types::PrivateKeyDer;
     use rustls::sign::{CertifiedKey, SingleCertAndKey};
     use tokio::net::TcpListener;
