@@ -50,13 +50,7 @@ fn log_files(path: &Path) -> Vec<PathBuf> {
 
 /// Removes a log and its rotated files.
 pub(crate) fn remove(path: &Path) -> io::Result<()> {
-    for file in log_files(path) {
-        match fs::remove_file(file) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
-    }
-    Ok(())
+    log_files(path).into_iter().try_for_each(|file| hostfile::ignore_not_found(fs::remove_file(file)))
 }
 
 /// Finds the start of the last `lines` lines, which may be in several files. Returns the file's index and the offset.

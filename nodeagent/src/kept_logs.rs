@@ -10,7 +10,7 @@ use api_typed::object::Object as _;
 use api_typed::observation::ContainerRun;
 use api_typed::pod::container_statuses;
 use api_typed::pod_failure::exits;
-use hostfile::{Access, Durability};
+use hostfile::{Access, Durability, ignore_not_found};
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
@@ -18,7 +18,7 @@ use nodeagent_core::logs::last_lines;
 use serde_json::json;
 
 use crate::container_log::read_tail;
-use crate::pod_logs::{KEPT_LOGS_DIR, PodLogs, ignore_not_found};
+use crate::pod_logs::{KEPT_LOGS_DIR, PodLogs};
 
 /// Maximum number of lines of a run.
 const MAX_LINES: u64 = 20;

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use api_typed::object::Object as _;
 use cri::ContainerId;
+use hostfile::ignore_not_found;
 use k8s_openapi::api::core::v1::Pod;
 
 use crate::config::{KubeletConfig, VAR_LOG};
@@ -97,10 +98,6 @@ fn shortened(name: &str, suffix: &str) -> String {
 
 fn entries(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path())
-}
-
-pub(crate) fn ignore_not_found(outcome: io::Result<()>) -> io::Result<()> {
-    outcome.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }
 
 #[cfg(test)]

@@ -67,6 +67,14 @@ pub fn sync_dir(dir: &Path) -> io::Result<()> {
     if cfg!(unix) { File::open(dir)?.sync_all() } else { Ok(()) }
 }
 
+/// Takes the removal of a file or directory that does not exist for a success.
+///
+/// # Errors
+/// Any other error of `outcome`.
+pub fn ignore_not_found(outcome: io::Result<()>) -> io::Result<()> {
+    outcome.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+}
+
 // === impl AtomicFile ===
 
 impl AtomicFile {

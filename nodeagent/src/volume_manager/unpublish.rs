@@ -5,6 +5,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use hostfile::ignore_not_found;
 use nodeagent_core::lifecycle::ReleaseVolumesError;
 use nodeagent_core::volume::mount_table::{MountTable, Phase, Record};
 use nodeagent_core::volume::spec;
@@ -13,7 +14,6 @@ use super::driver::blocking;
 use super::{MountError, TABLE_FILE, VolumeManager, load_table, with_timeout};
 use crate::config::KubeletConfig;
 use crate::kubelet_dir::KubeletDir;
-use crate::pod_logs::ignore_not_found;
 
 impl VolumeManager {
     /// Unpublishes all volumes of a pod whose containers have stopped. Needs only the drivers, not the API.

@@ -115,10 +115,7 @@ impl HostSettingsLock {
     fn save(&self) -> Result<(), NetError> {
         let failed = || self.path.display().to_string();
         if self.settings.users.is_empty() {
-            return match fs::remove_file(&self.path) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => Err(NetError::of(failed())(error)),
-                _ => Ok(()),
-            };
+            return hostfile::ignore_not_found(fs::remove_file(&self.path)).map_err(NetError::of(failed()));
         }
         let bytes = serde_json::to_vec(&self.settings).map_err(NetError::of(failed()))?;
         hostfile::write(&self.path, &bytes, Access::Umask, Durability::Unsynced)

@@ -50,10 +50,9 @@ pub(crate) struct SavedPeers {
 /// # Errors
 /// If a file cannot be deleted.
 pub fn delete_state(dir: &Path) -> io::Result<()> {
-    [KEYS_FILE, PEERS_FILE].into_iter().try_for_each(|file| match std::fs::remove_file(dir.join(file)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        outcome => outcome,
-    })
+    [KEYS_FILE, PEERS_FILE]
+        .into_iter()
+        .try_for_each(|file| hostfile::ignore_not_found(std::fs::remove_file(dir.join(file))))
 }
 
 /// Returns whether the directory of a process has keys. If not, a running process belongs to an earlier join.

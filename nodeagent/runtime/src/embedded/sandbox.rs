@@ -244,12 +244,8 @@ impl EmbeddedRuntime {
             if !shared {
                 cgroups.remove(&record.cgroup_path).map_err(internal("cannot remove the pod's cgroup"))?;
             }
-            match fs::remove_dir_all(&dir) {
-                Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                    Err(internal("cannot remove the sandbox directory")(error))
-                }
-                _ => Ok(()),
-            }
+            hostfile::ignore_not_found(fs::remove_dir_all(&dir))
+                .map_err(internal("cannot remove the sandbox directory"))
         })
         .await?;
         self.lock().sandboxes.remove(id);
