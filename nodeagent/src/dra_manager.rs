@@ -5,7 +5,7 @@ mod plugins;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::{fs, io};
 
@@ -17,6 +17,7 @@ use k8s_openapi::api::resource::v1::ResourceClaim;
 use nodeagent_core::dra::claim_table::{ClaimRecord, ClaimTable};
 use nodeagent_core::dra::{self, ClaimError};
 use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
 use tokio::sync::OwnedMutexGuard;
 
 use self::plugins::{DraPlugins, DriverError};
@@ -165,7 +166,9 @@ impl DraManager {
         let mut guard = self.table.lock();
         let saved = match guard.take() {
             Some(table) => table,
-            None => self.read().map_err(|cause| DraError::Read { path: self.file.clone(), cause })?,
+            None => {
+                read_json(&self.file).map_err(|cause| DraError::Read { path: self.file.clone(), cause })?
+            }
         };
         let saved = guard.insert(saved);
         let mut table = saved.clone();
@@ -177,14 +180,15 @@ impl DraManager {
         Ok(result)
     }
 
-    fn read(&self) -> io::Result<ClaimTable> {
-        match fs::read(&self.file) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(ClaimTable::default()),
-            content => Ok(serde_json::from_slice(&content?)?),
-        }
-    }
-
     fn write(&self, table: &ClaimTable) -> io::Result<()> {
         hostfile::write(&self.file, &serde_json::to_vec(table)?, Access::Owner, Durability::Synced)
+    }
+}
+
+/// Reads a JSON file. Returns an empty value if the file does not exist.
+fn read_json<T: DeserializeOwned + Default>(file: &Path) -> io::Result<T> {
+    match fs::read(file) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(T::default()),
+        content => Ok(serde_json::from_slice(&content?)?),
     }
 }

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use api_typed::awaited_ports::AwaitedPorts;
 use api_typed::object::Object as _;
 use api_typed::observation::ListeningSocket;
-use client::core::event_correlator::{EventInfo, EventType};
+use client::core::event_correlator::EventType;
 use cri::{ContainerId, RuntimeError};
 use k8s_openapi::api::core::v1::{Container, HTTPGetAction, LifecycleHandler, Pod, Probe};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
@@ -189,12 +189,7 @@ pub(crate) async fn run_hook(
                 .map_err(|error| HookError::Http(Arc::new(error)))?;
             let outcome = request.call_hook(Dialer { node: &node.config, timeout }).await;
             if let Some(warning) = outcome.map_err(|error| HookError::Http(Arc::new(error)))? {
-                node.recorder.record(EventInfo::new_for(
-                    pod,
-                    EventType::Warning,
-                    "LifecycleHTTPFallback",
-                    warning,
-                ));
+                node.recorder.event(pod, EventType::Warning, "LifecycleHTTPFallback", warning);
             }
             return Ok(());
         }

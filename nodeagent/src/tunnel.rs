@@ -14,7 +14,6 @@ use proto::tunnel::{
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, watch};
-use tokio_stream_of::receiver;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Request;
@@ -41,15 +40,10 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 type Frames = mpsc::Sender<Frame>;
 
 /// Converts a channel receiver to a stream.
-mod tokio_stream_of {
-    use futures::Stream;
-    use tokio::sync::mpsc;
-
-    pub(super) fn receiver<T: Send + 'static>(receiver: mpsc::Receiver<T>) -> impl Stream<Item = T> + Send {
-        futures::stream::unfold(receiver, |mut receiver| async {
-            receiver.recv().await.map(|item| (item, receiver))
-        })
-    }
+fn into_stream(receiver: mpsc::Receiver<Frame>) -> impl futures::Stream<Item = Frame> + Send {
+    futures::stream::unfold(receiver, |mut receiver| async {
+        receiver.recv().await.map(|item| (item, receiver))
+    })
 }
 
 /// Error of a session: HTTP status code and message.
@@ -125,7 +119,7 @@ async fn serve_session(
     pods: Arc<PodManager>,
 ) -> Result<(), tonic::Status> {
     let (frames, out) = mpsc::channel(16);
-    let mut request = Request::new(receiver(out));
+    let mut request = Request::new(into_stream(out));
     request.metadata_mut().insert("orlop-session", session_request.session.into());
     let mut incoming = client.session(request).await?.into_inner();
 

@@ -1,9 +1,9 @@
 //! Plugins of DRA drivers: their registration, the calls to them, and the ResourceSlices of those that are gone.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use std::{fs, io};
 
 use client::core::object::RestMapping;
 use client::params::{DeleteOptions, ListParams};
@@ -167,7 +167,7 @@ impl DraPlugins {
     /// It has no timer while there is no driver.
     pub(crate) async fn wipe_slices_of_missing_drivers(&self) {
         let file = self.config.data_dir.join(DRIVERS_FILE);
-        let mut saved = read_drivers(&file).unwrap_or_else(|error| {
+        let mut saved: BTreeSet<String> = super::read_json(&file).unwrap_or_else(|error| {
             tracing::warn!(?file, %error, "cannot read which DRA drivers this node has had");
             BTreeSet::new()
         });
@@ -256,13 +256,6 @@ fn check_result<T>(
         Err(status) => unix_grpc::describe(&status),
     };
     Err(DriverError::Call { method, driver: driver.to_owned(), claim: claim.name.clone(), message })
-}
-
-fn read_drivers(file: &Path) -> io::Result<BTreeSet<String>> {
-    match fs::read(file) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(BTreeSet::new()),
-        content => Ok(serde_json::from_slice(&content?)?),
-    }
 }
 
 fn write_drivers(file: &Path, names: &BTreeSet<String>) -> io::Result<()> {

@@ -9,10 +9,10 @@ use cri::SandboxStatus;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::node::v1::RuntimeClass;
 use nodeagent_core::container_options::docker_dns;
-use nodeagent_core::lifecycle::{PodEventInfo, RunSandboxError};
+use nodeagent_core::lifecycle::RunSandboxError;
 use nodeagent_core::{cri_config, network_files, pod, pod_fields};
 
-use super::{NodePods, has_selinux, record_event};
+use super::{NodePods, has_selinux};
 use crate::context::KubeletContext;
 use crate::userns_manager;
 
@@ -98,13 +98,8 @@ async fn wait_for_network(
 
         if !reported && started_at.elapsed() >= NETWORK_READY_TIMEOUT {
             reported = true;
-            let event_info = PodEventInfo {
-                warning: true,
-                reason: "NetworkNotReady".into(),
-                message: format!("network is not ready: {problem}"),
-                field_path: String::new(),
-            };
-            record_event(&node.recorder, pod, event_info);
+            let message = format!("network is not ready: {problem}");
+            node.recorder.event(pod, EventType::Warning, "NetworkNotReady", message);
         }
 
         tokio::time::sleep(poll_interval).await;

@@ -22,7 +22,9 @@ pub(crate) type DriverFuture<'a, T> = BoxFuture<'a, Result<T, DriverError>>;
 /// is dropped, so blocking work belongs in [`blocking`].
 pub(crate) trait NodeDriver: Send + Sync {
     /// Returns the optional operations that the driver has.
-    fn capabilities(&self) -> Capabilities;
+    fn capabilities(&self) -> Capabilities {
+        Capabilities::default()
+    }
 
     /// Returns how the node treats the driver's volumes. `None`: as its CSIDriver object says.
     fn policy(&self) -> Option<DriverPolicy> {

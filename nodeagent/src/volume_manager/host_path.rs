@@ -8,17 +8,13 @@ use futures::FutureExt;
 use nodeagent_core::volume::policy::{DriverPolicy, FsGroupPolicy};
 use nodeagent_core::volume::usage::VolumeUsage;
 
-use super::driver::{Capabilities, DriverError, DriverFuture, NodeDriver, Request, blocking};
+use super::driver::{DriverError, DriverFuture, NodeDriver, Request, blocking};
 use crate::config::KubeletConfig;
 use crate::host_path;
 
 pub(super) struct HostPathDriver(pub(super) KubeletConfig);
 
 impl NodeDriver for HostPathDriver {
-    fn capabilities(&self) -> Capabilities {
-        Capabilities::default()
-    }
-
     fn policy(&self) -> Option<DriverPolicy> {
         Some(DriverPolicy { fs_group: FsGroupPolicy::None, ..DriverPolicy::BUILT_IN })
     }

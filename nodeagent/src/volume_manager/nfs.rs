@@ -8,7 +8,7 @@ use std::process::Command;
 use nix::sched::{CloneFlags, setns};
 use nodeagent_core::volume::policy::{DriverPolicy, FsGroupPolicy};
 
-use super::driver::{Capabilities, DriverError, DriverFuture, NodeDriver, Request, blocking};
+use super::driver::{DriverError, DriverFuture, NodeDriver, Request, blocking};
 use super::mount;
 
 pub(super) struct NfsDriver {
@@ -19,10 +19,6 @@ pub(super) struct NfsDriver {
 }
 
 impl NodeDriver for NfsDriver {
-    fn capabilities(&self) -> Capabilities {
-        Capabilities::default()
-    }
-
     fn policy(&self) -> Option<DriverPolicy> {
         Some(DriverPolicy { inline: true, fs_group: FsGroupPolicy::None, ..DriverPolicy::BUILT_IN })
     }
