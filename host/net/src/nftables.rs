@@ -384,7 +384,8 @@ pub fn remove_table(socket: &Socket, family: u8, table: &str) -> Result<(), Netl
     transaction.commit_removal(socket)
 }
 
-/// Like [`remove_table`], but sends no transaction if there is no such table.
+/// Like [`remove_table`], but asks first, because a transaction takes milliseconds and wakes everything that follows
+/// the ruleset.
 pub fn remove_table_if_present(socket: &Socket, family: u8, table: &str) -> Result<(), NetlinkError> {
     if has_table(socket, family, table)? { remove_table(socket, family, table) } else { Ok(()) }
 }
