@@ -1,5 +1,6 @@
 //! `auth`: shows permissions and identity of the user, and reconciles RBAC objects.
 
+use api::json::fields::items;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
@@ -88,18 +89,10 @@ pub async fn run(arguments: &AuthArgs) -> Result<()> {
             if !output.is_table() {
                 return output.print(response);
             }
-            let groups: Vec<&str> = response
-                .pointer("/status/userInfo/groups")
-                .and_then(Value::as_array)
-                .into_iter()
-                .flatten()
-                .filter_map(Value::as_str)
-                .collect();
-            let text = format!(
-                "ATTRIBUTE\tVALUE\nUsername\t{}\nGroups\t[{}]\n",
-                text_at(&response, "/status/userInfo/username"),
-                groups.join(" ")
-            );
+            let groups: Vec<&str> =
+                items(&response["status"]["userInfo"]["groups"]).iter().filter_map(Value::as_str).collect();
+            let user = text_at(&response, "/status/userInfo/username");
+            let text = format!("ATTRIBUTE\tVALUE\nUsername\t{user}\nGroups\t[{}]\n", groups.join(" "));
             print_line(tabwriter::align(&text, tabwriter::TABLE).trim_end())
         }
     }
@@ -157,25 +150,21 @@ async fn list_permissions(session: &CliSession, no_headers: bool) -> Result<()> 
         review(session, "authorization.k8s.io/v1", "SelfSubjectRulesReview", "selfsubjectrulesreviews", spec)
             .await?;
     let words = |rule: &Value, name: &str| {
-        let list = rule.get(name).and_then(Value::as_array);
-        list.into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect::<Vec<_>>()
+        items(&rule[name]).iter().filter_map(Value::as_str).map(str::to_owned).collect::<Vec<_>>()
     };
     let mut text =
         String::from(if no_headers { "" } else { "Resources\tNon-Resource URLs\tResource Names\tVerbs\n" });
-    for rule in response.pointer("/status/resourceRules").and_then(Value::as_array).into_iter().flatten() {
+    for rule in items(&response["status"]["resourceRules"]) {
         let groups = words(rule, "apiGroups");
         for resource in words(rule, "resources") {
             for group in &groups {
                 let name = super::discovery::qualified(&resource, group);
-                text.push_str(&format!(
-                    "{name}\t[]\t[{}]\t[{}]\n",
-                    words(rule, "resourceNames").join(" "),
-                    words(rule, "verbs").join(" ")
-                ));
+                let names = words(rule, "resourceNames").join(" ");
+                text.push_str(&format!("{name}\t[]\t[{names}]\t[{}]\n", words(rule, "verbs").join(" ")));
             }
         }
     }
-    for rule in response.pointer("/status/nonResourceRules").and_then(Value::as_array).into_iter().flatten() {
+    for rule in items(&response["status"]["nonResourceRules"]) {
         for url in words(rule, "nonResourceURLs") {
             text.push_str(&format!("\t[{url}]\t[]\t[{}]\n", words(rule, "verbs").join(" ")));
         }

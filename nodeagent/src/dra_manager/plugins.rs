@@ -1,9 +1,9 @@
 //! Plugins of DRA drivers: their registration, the calls to them, and the ResourceSlices of those that are gone.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use std::{fs, io};
 
 use client::core::object::RestMapping;
 use client::params::{DeleteOptions, ListParams};
@@ -146,8 +146,7 @@ impl DraPlugins {
     ) -> Result<Vec<PreparedDevice>, DriverError> {
         let Plugin { endpoint, service, .. } = self.select(driver).await?;
         let message = NodePrepareResourcesRequest { claims: vec![to_message(claim)] };
-        let method = move |channel, request| service.prepare(channel, request);
-        let response = unix_grpc::call(&endpoint, message, CALL_TIMEOUT, method).await;
+        let response = unix_grpc::call(&endpoint, service.prepare(), message, CALL_TIMEOUT).await;
         let result = response.map(|mut all| all.claims.remove(&claim.uid).map(|it| (it.devices, it.error)));
         let devices = check_result("NodePrepareResources", driver, claim, result)?.into_iter();
         Ok(devices
@@ -159,8 +158,7 @@ impl DraPlugins {
     pub(super) async fn unprepare(&self, driver: &str, claim: &ClaimRecord) -> Result<(), DriverError> {
         let Plugin { endpoint, service, .. } = self.select(driver).await?;
         let message = NodeUnprepareResourcesRequest { claims: vec![to_message(claim)] };
-        let method = move |channel, request| service.unprepare(channel, request);
-        let response = unix_grpc::call(&endpoint, message, CALL_TIMEOUT, method).await;
+        let response = unix_grpc::call(&endpoint, service.unprepare(), message, CALL_TIMEOUT).await;
         let result = response.map(|mut all| all.claims.remove(&claim.uid).map(|it| ((), it.error)));
         check_result("NodeUnprepareResources", driver, claim, result)
     }
@@ -169,7 +167,7 @@ impl DraPlugins {
     /// It has no timer while there is no driver.
     pub(crate) async fn wipe_slices_of_missing_drivers(&self) {
         let file = self.config.data_dir.join(DRIVERS_FILE);
-        let mut saved = read_drivers(&file).unwrap_or_else(|error| {
+        let mut saved: BTreeSet<String> = super::read_json(&file).unwrap_or_else(|error| {
             tracing::warn!(?file, %error, "cannot read which DRA drivers this node has had");
             BTreeSet::new()
         });
@@ -258,13 +256,6 @@ fn check_result<T>(
         Err(status) => unix_grpc::describe(&status),
     };
     Err(DriverError::Call { method, driver: driver.to_owned(), claim: claim.name.clone(), message })
-}
-
-fn read_drivers(file: &Path) -> io::Result<BTreeSet<String>> {
-    match fs::read(file) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(BTreeSet::new()),
-        content => Ok(serde_json::from_slice(&content?)?),
-    }
 }
 
 fn write_drivers(file: &Path, names: &BTreeSet<String>) -> io::Result<()> {

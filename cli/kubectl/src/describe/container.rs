@@ -1,6 +1,6 @@
 //! Describes containers: their spec, and their state if there is a status.
 
-use api::json::fields::number_at;
+use api::json::fields::{items, number_at};
 use serde_json::Value;
 
 use super::text::{PrefixWriter, long_time, pairs, plain};
@@ -18,13 +18,10 @@ pub fn write_all(
     text.line(level, format!("{title}:"));
     // As in kubectl, names in a pod template are indented by one more blank, but their fields are not.
     let indent = if level > 0 { " " } else { "" };
+    let statuses = statuses.map(items).unwrap_or_default();
     for container in containers {
         let name = text_at(container, "/name");
-        let status = statuses
-            .and_then(Value::as_array)
-            .into_iter()
-            .flatten()
-            .find(|status| text_at(status, "/name") == name);
+        let status = statuses.iter().find(|status| text_at(status, "/name") == name);
         text.line(1, format!("{indent}{name}:"));
         image_and_ports(text, container, status, 2);
         command(text, container, 2);
@@ -46,14 +43,13 @@ fn image_and_ports(text: &mut PrefixWriter, container: &Value, status: Option<&V
     if let Some(status) = status {
         text.field(level, "Image ID", text_at(status, "/imageID"));
     }
-    let ports: Vec<&Value> = container.get("ports").and_then(Value::as_array).into_iter().flatten().collect();
+    let ports = items(&container["ports"]);
     let protocol = |port: &Value| match text_at(port, "/protocol") {
         "" => "TCP".to_owned(),
         protocol => protocol.to_owned(),
     };
     let list = |name: &str| {
-        let port_text =
-            |port: &&Value| format!("{}/{}", number_at(port, &format!("/{name}")), protocol(port));
+        let port_text = |port: &Value| format!("{}/{}", number_at(port, &format!("/{name}")), protocol(port));
         let all: Vec<String> = ports.iter().map(port_text).collect();
         all.join(", ")
     };
@@ -68,15 +64,12 @@ fn image_and_ports(text: &mut PrefixWriter, container: &Value, status: Option<&V
         if ports.len() > 1 { ("Ports", "Host Ports") } else { ("Port", "Host Port") };
     text.field_or_none(level, port_title, &with_names.join(", "));
     text.field_or_none(level, host_port_title, &list("hostPort"));
-    if let profile @ [_, ..] = text_at(container, "/securityContext/seccompProfile/type").as_bytes() {
-        text.field(level, "SeccompProfile", String::from_utf8_lossy(profile));
-    }
+    text.unless_empty(level, "SeccompProfile", text_at(container, "/securityContext/seccompProfile/type"));
 }
 
 fn command(text: &mut PrefixWriter, container: &Value, level: usize) {
     for (title, name) in [("Command", "command"), ("Args", "args")] {
-        let words: Vec<&Value> =
-            container.get(name).and_then(Value::as_array).into_iter().flatten().collect();
+        let words = items(&container[name]);
         if !words.is_empty() {
             text.line(level, format!("{title}:"));
             for word in words {
@@ -100,21 +93,16 @@ fn states(text: &mut PrefixWriter, status: &Value, level: usize) {
 
 fn state(text: &mut PrefixWriter, title: &str, state: Option<&Value>, level: usize) {
     let state = state.unwrap_or(&Value::Null);
-    let optional = |text: &mut PrefixWriter, title: &str, value: &str| {
-        if !value.is_empty() {
-            text.field(level + 1, title, value);
-        }
-    };
     if let Some(running) = state.get("running") {
         text.field(level, title, "Running");
         text.field(level + 1, "Started", long_time(text_at(running, "/startedAt")));
     } else if let Some(waiting) = state.get("waiting") {
         text.field(level, title, "Waiting");
-        optional(text, "Reason", text_at(waiting, "/reason"));
+        text.unless_empty(level + 1, "Reason", text_at(waiting, "/reason"));
     } else if let Some(terminated) = state.get("terminated") {
         text.field(level, title, "Terminated");
-        optional(text, "Reason", text_at(terminated, "/reason"));
-        optional(text, "Message", text_at(terminated, "/message").trim_end());
+        text.unless_empty(level + 1, "Reason", text_at(terminated, "/reason"));
+        text.unless_empty(level + 1, "Message", text_at(terminated, "/message").trim_end());
         text.field(level + 1, "Exit Code", number_at(terminated, "/exitCode"));
         if let signal @ 1.. = number_at(terminated, "/signal") {
             text.field(level + 1, "Signal", signal);
@@ -158,8 +146,7 @@ fn probe_text(probe: &Value) -> String {
         number_or("/failureThreshold", 3)
     );
     let action = if let Some(exec) = probe.get("exec") {
-        let words: Vec<String> =
-            exec.get("command").and_then(Value::as_array).into_iter().flatten().map(plain).collect();
+        let words: Vec<String> = items(&exec["command"]).iter().map(plain).collect();
         format!("exec [{}]", words.join(" "))
     } else if let Some(get) = probe.get("httpGet") {
         let scheme = match text_at(get, "/scheme") {
@@ -169,11 +156,8 @@ fn probe_text(probe: &Value) -> String {
         let port = get.get("port").map(plain).unwrap_or_default();
         format!("http-get {scheme}://{}:{port}{}", text_at(get, "/host"), text_at(get, "/path"))
     } else if let Some(socket) = probe.get("tcpSocket") {
-        format!(
-            "tcp-socket {}:{}",
-            text_at(socket, "/host"),
-            socket.get("port").map(plain).unwrap_or_default()
-        )
+        let port = socket.get("port").map(plain).unwrap_or_default();
+        format!("tcp-socket {}:{port}", text_at(socket, "/host"))
     } else if let Some(grpc) = probe.get("grpc") {
         format!("grpc <pod>:{} {}", number_at(grpc, "/port"), text_at(grpc, "/service"))
     } else {
@@ -183,8 +167,7 @@ fn probe_text(probe: &Value) -> String {
 }
 
 fn environment(text: &mut PrefixWriter, container: &Value, level: usize) {
-    let sources: Vec<&Value> =
-        container.get("envFrom").and_then(Value::as_array).into_iter().flatten().collect();
+    let sources = items(&container["envFrom"]);
     if !sources.is_empty() {
         text.line(level, "Environment Variables from:");
         for source in sources {
@@ -197,14 +180,11 @@ fn environment(text: &mut PrefixWriter, container: &Value, level: usize) {
                 "" => String::new(),
                 prefix => format!(" with prefix '{prefix}'"),
             };
-            text.line(
-                level + 1,
-                format!("{}\t{kind}{prefix}\tOptional: {optional}", text_at(reference, "/name")),
-            );
+            let row = format!("{}\t{kind}{prefix}\tOptional: {optional}", text_at(reference, "/name"));
+            text.line(level + 1, row);
         }
     }
-    let variables: Vec<&Value> =
-        container.get("env").and_then(Value::as_array).into_iter().flatten().collect();
+    let variables = items(&container["env"]);
     if variables.is_empty() {
         return text.field(level, "Environment", "<none>");
     }
@@ -247,8 +227,7 @@ fn variable_text(variable: &Value) -> String {
 }
 
 fn mounts(text: &mut PrefixWriter, container: &Value, level: usize) {
-    let mut mounts: Vec<&Value> =
-        container.get("volumeMounts").and_then(Value::as_array).into_iter().flatten().collect();
+    let mut mounts: Vec<&Value> = items(&container["volumeMounts"]).iter().collect();
     if mounts.is_empty() {
         return text.field(level, "Mounts", "<none>");
     }
@@ -260,14 +239,12 @@ fn mounts(text: &mut PrefixWriter, container: &Value, level: usize) {
         if let path @ [_, ..] = text_at(mount, "/subPath").as_bytes() {
             flags.push(format!("path=\"{}\"", String::from_utf8_lossy(path)));
         }
-        text.line(
-            level + 1,
-            format!(
-                "{} from {} ({})",
-                text_at(mount, "/mountPath"),
-                text_at(mount, "/name"),
-                flags.join(",")
-            ),
+        let row = format!(
+            "{} from {} ({})",
+            text_at(mount, "/mountPath"),
+            text_at(mount, "/name"),
+            flags.join(",")
         );
+        text.line(level + 1, row);
     }
 }

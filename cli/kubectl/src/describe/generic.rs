@@ -1,16 +1,16 @@
 //! Describes small kinds, and all kinds without their own layout as a list of nested fields.
 
+use api::json::fields::items;
 use serde_json::{Map, Value};
 
-use super::text::{PrefixWriter, plain};
+use super::text::{CONDITIONS, PrefixWriter, plain};
 use crate::client_config::text_at;
 
 /// Writes any object.
 pub fn write(text: &mut PrefixWriter, object: &Value) {
     text.field(0, "Name", text_at(object, "/metadata/name"));
     text.field(0, "Namespace", text_at(object, "/metadata/namespace"));
-    text.pairs(0, "Labels", object.pointer("/metadata/labels"));
-    text.annotations(0, object.pointer("/metadata/annotations"));
+    text.labels_and_annotations(object);
     let Some(map) = object.as_object() else { return };
     let mut rest = map.clone();
     if let Some(Value::Object(metadata)) = rest.get_mut("metadata") {
@@ -81,9 +81,7 @@ fn title(name: &str) -> String {
 
 /// Writes a ConfigMap.
 pub fn config_map(text: &mut PrefixWriter, object: &Value) {
-    text.metadata(object);
-    text.pairs(0, "Labels", object.pointer("/metadata/labels"));
-    text.annotations(0, object.pointer("/metadata/annotations"));
+    text.header(object);
     text.line(0, "\nData\n====");
     for (name, value) in object.get("data").and_then(Value::as_object).into_iter().flatten() {
         text.line(0, format!("{name}:\n----\n{}\n\n", plain(value)));
@@ -96,12 +94,9 @@ pub fn config_map(text: &mut PrefixWriter, object: &Value) {
 
 /// Writes a ServiceAccount.
 pub fn service_account(text: &mut PrefixWriter, object: &Value) {
-    text.metadata(object);
-    text.pairs(0, "Labels", object.pointer("/metadata/labels"));
-    text.annotations(0, object.pointer("/metadata/annotations"));
+    text.header(object);
     let names = |list: &str| -> Vec<String> {
-        let all = object.get(list).and_then(Value::as_array);
-        all.into_iter().flatten().map(|one| text_at(one, "/name").to_owned()).collect()
+        items(&object[list]).iter().map(|one| text_at(one, "/name").to_owned()).collect()
     };
     text.lines(0, "Image pull secrets", &names("imagePullSecrets"));
     text.lines(0, "Mountable secrets", &names("secrets"));
@@ -111,15 +106,12 @@ pub fn service_account(text: &mut PrefixWriter, object: &Value) {
 /// Writes a Role or ClusterRole.
 pub fn role(text: &mut PrefixWriter, object: &Value) {
     text.field(0, "Name", text_at(object, "/metadata/name"));
-    text.pairs(0, "Labels", object.pointer("/metadata/labels"));
-    text.annotations(0, object.pointer("/metadata/annotations"));
+    text.labels_and_annotations(object);
     text.line(0, "PolicyRule:");
     text.line(1, "Resources\tNon-Resource URLs\tResource Names\tVerbs");
     text.line(1, "---------\t-----------------\t--------------\t-----");
-    let words = |rule: &Value, name: &str| -> Vec<String> {
-        rule.get(name).and_then(Value::as_array).into_iter().flatten().map(plain).collect()
-    };
-    for rule in object.get("rules").and_then(Value::as_array).into_iter().flatten() {
+    let words = |rule: &Value, name: &str| -> Vec<String> { items(&rule[name]).iter().map(plain).collect() };
+    for rule in items(&object["rules"]) {
         let verbs = words(rule, "verbs").join(" ");
         let names = words(rule, "resourceNames").join(" ");
         for resource in words(rule, "resources") {
@@ -137,15 +129,14 @@ pub fn role(text: &mut PrefixWriter, object: &Value) {
 /// Writes a RoleBinding or ClusterRoleBinding.
 pub fn binding(text: &mut PrefixWriter, object: &Value) {
     text.field(0, "Name", text_at(object, "/metadata/name"));
-    text.pairs(0, "Labels", object.pointer("/metadata/labels"));
-    text.annotations(0, object.pointer("/metadata/annotations"));
+    text.labels_and_annotations(object);
     text.line(0, "Role:");
     text.field(1, "Kind", text_at(object, "/roleRef/kind"));
     text.field(1, "Name", text_at(object, "/roleRef/name"));
     text.line(0, "Subjects:");
     text.line(1, "Kind\tName\tNamespace");
     text.line(1, "----\t----\t---------");
-    for subject in object.get("subjects").and_then(Value::as_array).into_iter().flatten() {
+    for subject in items(&object["subjects"]) {
         let kind = text_at(subject, "/kind");
         let name = text_at(subject, "/name");
         text.line(1, format!("{kind}\t{name}\t{}", text_at(subject, "/namespace")));
@@ -154,9 +145,7 @@ pub fn binding(text: &mut PrefixWriter, object: &Value) {
 
 /// Writes a Secret, with the sizes of its values instead of the values.
 pub fn secret(text: &mut PrefixWriter, object: &Value) {
-    text.metadata(object);
-    text.pairs(0, "Labels", object.pointer("/metadata/labels"));
-    text.annotations(0, object.pointer("/metadata/annotations"));
+    text.header(object);
     text.line(0, format!("\nType:\t{}", text_at(object, "/type")));
     text.line(0, "\nData\n====");
     for (name, value) in object.get("data").and_then(Value::as_object).into_iter().flatten() {
@@ -172,13 +161,9 @@ fn decoded_length(value: &Value) -> usize {
 /// Writes a Namespace.
 pub fn namespace(text: &mut PrefixWriter, object: &Value) {
     text.field(0, "Name", text_at(object, "/metadata/name"));
-    text.pairs(0, "Labels", object.pointer("/metadata/labels"));
-    text.annotations(0, object.pointer("/metadata/annotations"));
+    text.labels_and_annotations(object);
     text.field(0, "Status", text_at(object, "/status/phase"));
-    text.conditions(
-        object,
-        &[("Type", "/type"), ("Status", "/status"), ("Reason", "/reason"), ("Message", "/message")],
-    );
+    text.conditions(object, CONDITIONS);
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 use api::component::json::pod_resources;
 use api::component::resources::ResourceKind;
+use api::json::fields::items;
 use api::quantity::Quantity;
 use jiff::Timestamp;
 use serde_json::Value;
@@ -23,17 +24,11 @@ pub struct ResourceTotals {
 pub(super) fn write(text: &mut PrefixWriter, node: &Value, related: &RelatedObjects, now: Timestamp) {
     text.field(0, "Name", text_at(node, "/metadata/name"));
     text.field_or_none(0, "Roles", &roles(node).join(","));
-    text.pairs(0, "Labels", node.pointer("/metadata/labels"));
-    text.annotations(0, node.pointer("/metadata/annotations"));
+    text.labels_and_annotations(node);
     text.field(0, "CreationTimestamp", long_time(text_at(node, "/metadata/creationTimestamp")));
-    let taints = node.pointer("/spec/taints").and_then(Value::as_array);
-    let taints: Vec<String> = taints.into_iter().flatten().map(taint_text).collect();
+    let taints: Vec<String> = items(&node["spec"]["taints"]).iter().map(taint_text).collect();
     text.lines(0, "Taints", &taints);
-    text.field(
-        0,
-        "Unschedulable",
-        node.pointer("/spec/unschedulable").and_then(Value::as_bool).unwrap_or(false),
-    );
+    text.field(0, "Unschedulable", node["spec"]["unschedulable"] == true);
     lease(text, related.lease.as_ref());
     let conditions = node.pointer("/status/conditions").and_then(Value::as_array);
     if let Some(conditions) = conditions.filter(|conditions| !conditions.is_empty()) {
@@ -41,22 +36,20 @@ pub(super) fn write(text: &mut PrefixWriter, node: &Value, related: &RelatedObje
         text.line(1, "Type\tStatus\tLastHeartbeatTime\tLastTransitionTime\tReason\tMessage");
         text.line(1, "----\t------\t-----------------\t------------------\t------\t-------");
         for condition in conditions {
-            text.line(
-                1,
-                format!(
-                    "{} \t{} \t{} \t{} \t{} \t{}",
-                    text_at(condition, "/type"),
-                    text_at(condition, "/status"),
-                    long_time(text_at(condition, "/lastHeartbeatTime")),
-                    long_time(text_at(condition, "/lastTransitionTime")),
-                    text_at(condition, "/reason"),
-                    text_at(condition, "/message")
-                ),
+            let row = format!(
+                "{} \t{} \t{} \t{} \t{} \t{}",
+                text_at(condition, "/type"),
+                text_at(condition, "/status"),
+                long_time(text_at(condition, "/lastHeartbeatTime")),
+                long_time(text_at(condition, "/lastTransitionTime")),
+                text_at(condition, "/reason"),
+                text_at(condition, "/message")
             );
+            text.line(1, row);
         }
     }
     text.line(0, "Addresses:");
-    for address in node.pointer("/status/addresses").and_then(Value::as_array).into_iter().flatten() {
+    for address in items(&node["status"]["addresses"]) {
         text.field(1, text_at(address, "/type"), text_at(address, "/address"));
     }
     for (title, pointer) in [("Capacity", "/status/capacity"), ("Allocatable", "/status/allocatable")] {
@@ -65,9 +58,7 @@ pub(super) fn write(text: &mut PrefixWriter, node: &Value, related: &RelatedObje
     }
     system_info(text, node);
     for (title, pointer) in [("PodCIDR", "/spec/podCIDR"), ("ProviderID", "/spec/providerID")] {
-        if let value @ [_, ..] = text_at(node, pointer).as_bytes() {
-            text.field(0, title, String::from_utf8_lossy(value));
-        }
+        text.unless_empty(0, title, text_at(node, pointer));
     }
     if let Some(cidrs) = node.pointer("/spec/podCIDRs").and_then(Value::as_array) {
         let cidrs: Vec<&str> = cidrs.iter().filter_map(Value::as_str).collect();
@@ -142,19 +133,17 @@ fn pods(text: &mut PrefixWriter, node: &Value, pods: &[Value], now: Timestamp) {
     for pod in pods {
         let cpu = pod_totals(pod, "cpu");
         let memory = pod_totals(pod, "memory");
-        text.line(
-            1,
-            format!(
-                "{}\t{}\t\t{}\t{}\t{}\t{}\t{}",
-                text_at(pod, "/metadata/namespace"),
-                text_at(pod, "/metadata/name"),
-                with_percentage(cpu.requests, "cpu"),
-                with_percentage(cpu.limits, "cpu"),
-                with_percentage(memory.requests, "memory"),
-                with_percentage(memory.limits, "memory"),
-                age_of(text_at(pod, "/metadata/creationTimestamp"), now)
-            ),
+        let row = format!(
+            "{}\t{}\t\t{}\t{}\t{}\t{}\t{}",
+            text_at(pod, "/metadata/namespace"),
+            text_at(pod, "/metadata/name"),
+            with_percentage(cpu.requests, "cpu"),
+            with_percentage(cpu.limits, "cpu"),
+            with_percentage(memory.requests, "memory"),
+            with_percentage(memory.limits, "memory"),
+            age_of(text_at(pod, "/metadata/creationTimestamp"), now)
         );
+        text.line(1, row);
     }
     text.line(0, "Allocated resources:");
     text.line(1, "(Total limits may be over 100 percent, i.e., overcommitted.)");
@@ -166,14 +155,12 @@ fn pods(text: &mut PrefixWriter, node: &Value, pods: &[Value], now: Timestamp) {
     let others = others.filter(|name| *name != "pods" && !FIRST.contains(name));
     for resource in FIRST.into_iter().chain(others) {
         let total = sum(pods.iter().map(|pod| pod_totals(pod, resource)));
-        text.line(
-            1,
-            format!(
-                "{resource}\t{}\t{}",
-                with_percentage(total.requests, resource),
-                with_percentage(total.limits, resource)
-            ),
+        let row = format!(
+            "{resource}\t{}\t{}",
+            with_percentage(total.requests, resource),
+            with_percentage(total.limits, resource)
         );
+        text.line(1, row);
     }
 }
 

@@ -5,13 +5,11 @@ use std::collections::BTreeSet;
 use api::json::fields::{items, number_at};
 use serde_json::Value;
 
-use super::text::{PrefixWriter, joined, long_time, plain, plain_or, selector_text};
+use super::text::{CONDITIONS, PrefixWriter, joined, long_time, plain, plain_or, selector_text};
 use crate::client_config::text_at;
 
 /// Fields of a limit, in the order of the columns.
 const LIMIT_FIELDS: [&str; 5] = ["min", "max", "defaultRequest", "default", "maxLimitRequestRatio"];
-const CONDITIONS: &[(&str, &str)] =
-    &[("Type", "/type"), ("Status", "/status"), ("Reason", "/reason"), ("Message", "/message")];
 
 /// Writes the quotas and limit ranges of a namespace.
 pub fn of_namespace(text: &mut PrefixWriter, objects: &[Value]) {
@@ -38,16 +36,13 @@ fn usage(text: &mut PrefixWriter, level: usize, quota: &Value) {
     let spec = &quota["spec"];
     text.optional(level, "Scopes", spec.get("scopes").map(joined));
     for scope in items(&spec["scopeSelector"]["matchExpressions"]) {
-        text.field(
-            level,
-            "Scope",
-            format!(
-                "{} {} {}",
-                text_at(scope, "/scopeName"),
-                text_at(scope, "/operator"),
-                joined(&scope["values"])
-            ),
+        let requirement = format!(
+            "{} {} {}",
+            text_at(scope, "/scopeName"),
+            text_at(scope, "/operator"),
+            joined(&scope["values"])
         );
+        text.field(level, "Scope", requirement);
     }
     text.titles(level, &["Resource", "Used", "Hard"]);
     for (name, hard) in spec["hard"].as_object().into_iter().flatten() {
@@ -116,11 +111,8 @@ pub fn signing_request(text: &mut PrefixWriter, object: &Value) {
     text.field_or_none(0, "Requesting Groups", &joined(&spec["groups"]));
     text.field(0, "Signer", text_at(spec, "/signerName"));
     text.field(0, "Usages", joined(&spec["usages"]));
-    text.optional(
-        0,
-        "Requested Duration",
-        spec.get("expirationSeconds").map(|seconds| format!("{seconds}s")),
-    );
+    let duration = spec.get("expirationSeconds").map(|seconds| format!("{seconds}s"));
+    text.optional(0, "Requested Duration", duration);
     let mut status: Vec<&str> =
         items(&object["status"]["conditions"]).iter().map(|condition| text_at(condition, "/type")).collect();
     if status.is_empty() {

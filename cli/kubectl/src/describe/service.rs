@@ -1,6 +1,6 @@
 //! Describes a service with its endpoints.
 
-use api::json::fields::number_at;
+use api::json::fields::{items, number_at};
 use serde_json::Value;
 
 use super::text::{PrefixWriter, pairs, plain};
@@ -11,9 +11,7 @@ const MAX_ENDPOINTS: usize = 3;
 
 /// Writes a service. `slices` are its EndpointSlices.
 pub fn write(text: &mut PrefixWriter, service: &Value, slices: &[Value]) {
-    text.metadata(service);
-    text.pairs(0, "Labels", service.pointer("/metadata/labels"));
-    text.annotations(0, service.pointer("/metadata/annotations"));
+    text.header(service);
     text.field_or_none(0, "Selector", &pairs(service.pointer("/spec/selector"), "=").join(","));
     text.field(0, "Type", text_at(service, "/spec/type"));
     let words = |pointer: &str| {
@@ -21,28 +19,24 @@ pub fn write(text: &mut PrefixWriter, service: &Value, slices: &[Value]) {
         let words: Vec<String> = list.into_iter().flatten().map(plain).collect();
         words.join(",")
     };
-    let field = |pointer: &str| service.pointer(pointer).map(plain).and_then(non_empty);
-    text.optional(0, "IP Family Policy", field("/spec/ipFamilyPolicy"));
+    let field = |pointer: &str| service.pointer(pointer).map(plain).unwrap_or_default();
+    text.unless_empty(0, "IP Family Policy", &field("/spec/ipFamilyPolicy"));
     text.field_or_none(0, "IP Families", &words("/spec/ipFamilies"));
     text.field(0, "IP", text_at(service, "/spec/clusterIP"));
     text.field_or_none(0, "IPs", &words("/spec/clusterIPs"));
-    text.optional(0, "External IPs", non_empty(words("/spec/externalIPs")));
-    text.optional(0, "Desired LoadBalancer IP", field("/spec/loadBalancerIP"));
-    text.optional(0, "External Name", field("/spec/externalName"));
-    text.optional(0, "LoadBalancer Ingress", non_empty(load_balancer_addresses(service)));
-    for port in service.pointer("/spec/ports").and_then(Value::as_array).into_iter().flatten() {
+    text.unless_empty(0, "External IPs", &words("/spec/externalIPs"));
+    text.unless_empty(0, "Desired LoadBalancer IP", &field("/spec/loadBalancerIP"));
+    text.unless_empty(0, "External Name", &field("/spec/externalName"));
+    text.unless_empty(0, "LoadBalancer Ingress", &load_balancer_addresses(service));
+    for port in items(&service["spec"]["ports"]) {
         port_lines(text, port, slices);
     }
     text.field(0, "Session Affinity", text_at(service, "/spec/sessionAffinity"));
-    text.optional(0, "External Traffic Policy", field("/spec/externalTrafficPolicy"));
-    text.optional(0, "Internal Traffic Policy", field("/spec/internalTrafficPolicy"));
-    text.optional(0, "HealthCheck NodePort", field("/spec/healthCheckNodePort"));
-    text.optional(0, "LoadBalancer Source Ranges", non_empty(words("/spec/loadBalancerSourceRanges")));
-    text.optional(0, "Traffic Distribution", field("/spec/trafficDistribution"));
-}
-
-fn non_empty(text: String) -> Option<String> {
-    Some(text).filter(|text| !text.is_empty())
+    text.unless_empty(0, "External Traffic Policy", &field("/spec/externalTrafficPolicy"));
+    text.unless_empty(0, "Internal Traffic Policy", &field("/spec/internalTrafficPolicy"));
+    text.unless_empty(0, "HealthCheck NodePort", &field("/spec/healthCheckNodePort"));
+    text.unless_empty(0, "LoadBalancer Source Ranges", &words("/spec/loadBalancerSourceRanges"));
+    text.unless_empty(0, "Traffic Distribution", &field("/spec/trafficDistribution"));
 }
 
 /// Returns the addresses of a service or an Ingress.
@@ -77,15 +71,15 @@ fn port_lines(text: &mut PrefixWriter, port: &Value, slices: &[Value]) {
 pub fn endpoints(port_name: &str, slices: &[Value]) -> String {
     let mut found = Vec::new();
     for slice in slices {
-        let ports = slice.get("ports").and_then(Value::as_array).into_iter().flatten();
+        let ports = items(&slice["ports"]).iter();
         let Some(port) =
             ports.filter(|port| text_at(port, "/name") == port_name).find_map(|port| port.get("port"))
         else {
             continue;
         };
-        for endpoint in slice.get("endpoints").and_then(Value::as_array).into_iter().flatten() {
+        for endpoint in items(&slice["endpoints"]) {
             let ready = endpoint.pointer("/conditions/ready").and_then(Value::as_bool).unwrap_or(true);
-            for address in endpoint.get("addresses").and_then(Value::as_array).into_iter().flatten() {
+            for address in items(&endpoint["addresses"]) {
                 if ready {
                     let ip = plain(address);
                     let host = if ip.contains(':') { format!("[{ip}]") } else { ip };

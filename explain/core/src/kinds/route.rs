@@ -117,13 +117,8 @@ impl<'a> Route<'a> {
             );
         };
         let condition = failed_condition(entry, self.object.metadata().generation, &["Accepted"])?;
-        let mut finding = of_condition(
-            cx,
-            self.object,
-            self.id.clone(),
-            &format!("is not accepted by {}", parent.name),
-            condition,
-        );
+        let message = format!("is not accepted by {}", parent.name);
+        let mut finding = of_condition(cx, self.object, self.id.clone(), &message, condition);
         if is_allowed && condition["reason"] == "NotAllowedByListeners" {
             finding.verdict = Verdict::Unknown;
             finding.evidence.push(
@@ -154,12 +149,8 @@ impl<'a> Route<'a> {
             return Ok(Some(attachment::not_named(&self.id, &id, all, parent, field)));
         };
         let not_allowed = |cause: Finding| {
-            Some(effect(
-                "NotAttached",
-                self.id.clone(),
-                "is not accepted (NotAllowedByListeners)",
-                vec![cause],
-            ))
+            let message = "is not accepted (NotAllowedByListeners)";
+            Some(effect("NotAttached", self.id.clone(), message, vec![cause]))
         };
         listeners.retain(|(_, it)| attachment::takes_kind(it, &self.id.kind));
         let Some(&first) = listeners.first() else {
@@ -282,10 +273,8 @@ impl<'a> Route<'a> {
         let ObjectId { kind, namespace, name, .. } = &self.id;
         let from = json!({"group": GROUP, "kind": kind, "namespace": namespace});
         let spec = json!({"from": [from], "to": [{"group": "", "kind": "Service", "name": service.name}]});
-        let grant = ObjectId::named::<ReferenceGrant>(
-            &service.namespace,
-            &format!("{namespace}-{name}-{}", service.name),
-        );
+        let grant_name = format!("{namespace}-{name}-{}", service.name);
+        let grant = ObjectId::named::<ReferenceGrant>(&service.namespace, &grant_name);
         let message =
             format!("may not use {service}: namespace {} has no ReferenceGrant for it", service.namespace);
         let fix =

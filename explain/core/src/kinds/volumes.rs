@@ -90,12 +90,8 @@ pub(super) fn unmounted(cx: &Context<'_>, pod: &Pod) -> Option<Finding> {
         return None;
     }
 
-    let finding = Finding::new(
-        Verdict::of(&causes),
-        "VolumesNotMounted",
-        ObjectId::of(pod),
-        "cannot mount its volumes",
-    );
+    let message = "cannot mount its volumes";
+    let finding = Finding::new(Verdict::of(&causes), "VolumesNotMounted", ObjectId::of(pod), message);
     Some(finding.because(causes))
 }
 
@@ -206,12 +202,8 @@ fn missing(cx: &Context<'_>, pod: &Pod, used: &PodClaim<'_>, id: ObjectId) -> Fi
     finding.evidence.extend(alternatives::of(cx, &id));
     if let Some(meant) = cx.similar_name(&id) {
         let field = format!("{}.persistentVolumeClaim.claimName", volume_path(pod, used.volume));
-        finding = finding.fix(change(
-            &cx.pod_template(pod),
-            &format!("use the claim {meant}"),
-            &field,
-            Some(meant.as_str().into()),
-        ));
+        let summary = format!("use the claim {meant}");
+        finding = finding.fix(change(&cx.pod_template(pod), &summary, &field, Some(meant.as_str().into())));
     }
     finding.fix(Fix::guess(format!("create the claim {} in the namespace {}", id.name, id.namespace)))
 }
@@ -225,11 +217,8 @@ fn unusable(
 ) -> Option<Finding> {
     let id = ObjectId::of(claim);
     if used.is_ephemeral && !claim.is_controlled_by(pod.uid()) {
-        let finding = Finding::broken(
-            "ForeignClaim",
-            id,
-            "has the name for the pod's ephemeral volume, but another owner",
-        );
+        let message = "has the name for the pod's ephemeral volume, but another owner";
+        let finding = Finding::broken("ForeignClaim", id, message);
         return Some(
             finding.field("metadata.ownerReferences").fix(Fix::guess("rename the pod or its volume")),
         );

@@ -93,9 +93,7 @@ impl EmbeddedRuntime {
         mut record: SandboxRecord,
         options: SandboxOptions,
     ) -> Result<SandboxRecord, RuntimeError> {
-        let Some(this) = self.weak_self.upgrade() else {
-            return Err(RuntimeError::Internal("the container runtime is shutting down".to_owned()));
-        };
+        let this = self.shared()?;
         let runtime = tokio::runtime::Handle::current();
         let prepared = record.clone();
         let (socket, pause) = blocking(move || this.create_namespaces(&prepared, &options, &runtime)).await?;
@@ -246,12 +244,8 @@ impl EmbeddedRuntime {
             if !shared {
                 cgroups.remove(&record.cgroup_path).map_err(internal("cannot remove the pod's cgroup"))?;
             }
-            match fs::remove_dir_all(&dir) {
-                Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                    Err(internal("cannot remove the sandbox directory")(error))
-                }
-                _ => Ok(()),
-            }
+            hostfile::ignore_not_found(fs::remove_dir_all(&dir))
+                .map_err(internal("cannot remove the sandbox directory"))
         })
         .await?;
         self.lock().sandboxes.remove(id);

@@ -58,11 +58,8 @@ impl Unschedulable<'_> {
         } else {
             format!("must run in the same {topology} as {}, but fits on no node there", self.names(&wanted))
         };
-        let mut finding = self.about_template(
-            "PodAffinityNotMet",
-            &format!("spec.affinity.podAffinity.{REQUIRED}"),
-            message,
-        );
+        let field = format!("spec.affinity.podAffinity.{REQUIRED}");
+        let mut finding = self.about_template("PodAffinityNotMet", &field, message);
         let affinity = self.pod.spec.as_ref().and_then(|spec| spec.affinity.as_ref()?.pod_affinity.as_ref());
         for term in affinity
             .iter()
@@ -104,12 +101,8 @@ impl Unschedulable<'_> {
             ));
         }
         let field = format!("{path}.whenUnsatisfiable");
-        finding.fix(change(
-            self.template,
-            "make the constraint a preference",
-            &field,
-            Some("ScheduleAnyway".into()),
-        ))
+        let summary = "make the constraint a preference";
+        finding.fix(change(self.template, summary, &field, Some("ScheduleAnyway".into())))
     }
 
     pub(super) fn host_port(&self, port: &str) -> Finding {
@@ -142,11 +135,8 @@ impl Unschedulable<'_> {
                     .fix(Fix::guess("stop the other pod, or give each pod a claim of its own"));
             }
         }
-        self.about_template(
-            "ClaimInUse",
-            "spec.volumes",
-            "has a ReadWriteOncePod claim that is reserved for another pod",
-        )
+        let message = "has a ReadWriteOncePod claim that is reserved for another pod";
+        self.about_template("ClaimInUse", "spec.volumes", message)
     }
 
     /// Adds the fix to run only as many replicas as are placed, if these are what the pod conflicts with.
