@@ -98,10 +98,9 @@ fn describe(observation: &Observation, marks: &Marks<'_>, pod: &Value) -> Pod {
 
 /// Returns the word that `get pods` shows, such as `CrashLoopBackOff`.
 fn status_column(observation: &Observation, pod: &Value) -> String {
-    let columns = api::kinds::POD.columns;
-    let cells = columns.definitions.iter().zip((columns.cells)(pod, observation.server.now));
-    let mut status = cells.filter(|(column, _)| column.name == "Status");
-    status.find_map(|(_, cell)| cell.as_str().map(str::to_owned)).unwrap_or_default()
+    let columns = (api::kinds::POD.columns)(pod, observation.server.now);
+    let status = columns.iter().find(|column| column.name == "Status");
+    status.and_then(|column| column.cell.as_str()).unwrap_or_default().to_owned()
 }
 
 fn controller_of(namespace: &str, object: &Value) -> Option<ObjectId> {
