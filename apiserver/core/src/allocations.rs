@@ -65,6 +65,13 @@ pub(crate) fn check_release(call: &RequestContext<'_>, old: &Value) -> Result<()
     call.protected_nodes.get(name).filter(|_| is_node).map_or(Ok(()), |why| Err(call.forbidden(name, why)))
 }
 
+/// Releases the values that do not wait for the finalizers of a terminating object: the host of a Node loses its access.
+pub(crate) fn begin_release(call: &RequestContext<'_>, old: &Value, txn: &mut Txn) {
+    if call.resource.behavior.allocation == Some(Allocation::NodeName) {
+        release(call, old, txn);
+    }
+}
+
 /// Releases the values of a deleted object. `last` is its last state.
 pub(crate) fn release(call: &RequestContext<'_>, last: &Value, txn: &mut Txn) {
     match call.resource.behavior.allocation {

@@ -1,7 +1,7 @@
 //! Claims on node names: the host that may run as a node.
 //!
-//! A host that joins gets a UID in its certificate, and claims its node name with it. The claim is deleted with the
-//! Node. So a host cannot register or renew its certificate after its Node was deleted: it has to join again with a
+//! A host that joins gets a UID in its certificate, and claims its node name with it. The claim is deleted as soon as
+//! the deletion of the Node is requested. The certificate is then revoked, and the host has to join again with a
 //! token. Agents of local clusters do not join, and have certificates without UID.
 
 use api::names;
@@ -91,8 +91,7 @@ pub fn claim(snapshot: &Snapshot, name: &str, uid: &str) -> Result<Txn, ApiError
 /// If the Node was deleted, or another host has joined under its name.
 pub fn check_renewal(snapshot: &Snapshot, name: &str, uid: &str) -> Result<NodeRenewal, ApiError> {
     let node = node_key(name);
-    let entry = snapshot.get(&node).ok_or_else(|| must_join(name))?;
-    let node_uid = json_scan::text(&entry.value(), &["metadata", "uid"]).unwrap_or_default().into_owned();
+    let node_uid = active_node_uid(snapshot, name).ok_or_else(|| must_join(name))?;
     let claimed = claimed_by(snapshot, name);
     // Certificates of the nodes of a local cluster have no UID: the first renewal adds that of the Node.
     let uid = if uid.is_empty() { &node_uid } else { uid };
@@ -155,12 +154,20 @@ fn node_key(name: &str) -> Bytes {
     storage_keys::object("", "nodes", "", name)
 }
 
+/// Returns the UID of a Node, unless its deletion was requested.
+pub(crate) fn active_node_uid(snapshot: &Snapshot, name: &str) -> Option<String> {
+    let node = snapshot.get(&node_key(name))?.value();
+    let is_active = json_scan::text(&node, &["metadata", "deletionTimestamp"]).is_none();
+    is_active.then(|| json_scan::text(&node, &["metadata", "uid"]).unwrap_or_default().into_owned())
+}
+
 /// Returns the UID of the host that has claimed a node name.
 pub(crate) fn claimed_by(snapshot: &Snapshot, name: &str) -> Option<String> {
     String::from_utf8(snapshot.get(&storage_keys::node_name(name))?.value().to_vec()).ok()
 }
 
-fn must_join(name: &str) -> ApiError {
+/// Returns the response to a host whose Node was deleted.
+pub(crate) fn must_join(name: &str) -> ApiError {
     let why = "the Node of this host was deleted; restart the agent with --join and a new --token, or restart the server that runs it";
     Status::forbidden(GroupResource { group: "", resource: "nodes" }, name, why).into()
 }

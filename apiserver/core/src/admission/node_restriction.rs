@@ -144,6 +144,7 @@ fn create_node(call: &RequestContext<'_>, new: &Value, txn: &mut Txn) -> Result<
         return Err(call.forbidden(name, format!("node {own:?} is not allowed to modify node {name:?}")));
     }
     check_subnet(call, own, new, &Value::Null)?;
+    check_finalizers(call, own, new, &Value::Null)?;
     check_labels(call, own, new, &Value::Null)?;
     txn.compares.extend(node_names::check_registration(call.state.snapshot, call.user, own)?);
     Ok(())
@@ -165,7 +166,7 @@ fn check_subnet(call: &RequestContext<'_>, own: &str, new: &Value, old: &Value) 
     Ok(())
 }
 
-/// A node may not change its taints, its subnet, its owner references or restricted labels.
+/// A node may not change its taints, its subnet, its owner references, its finalizers or restricted labels.
 fn update_node(call: &RequestContext<'_>, new: &Value, old: &Value) -> Result<(), ApiError> {
     let Some(own) = call.user.node() else { return Ok(()) };
     let name = meta(old, "name");
@@ -183,7 +184,16 @@ fn update_node(call: &RequestContext<'_>, new: &Value, old: &Value) -> Result<()
     if writes_spec {
         check_subnet(call, own, new, old)?;
     }
+    check_finalizers(call, own, new, old)?;
     check_labels(call, own, new, old)
+}
+
+/// With a finalizer, a node could keep its Node from being deleted.
+fn check_finalizers(call: &RequestContext<'_>, own: &str, new: &Value, old: &Value) -> Result<(), ApiError> {
+    if items(&new["metadata"]["finalizers"]) == items(&old["metadata"]["finalizers"]) {
+        return Ok(());
+    }
+    Err(call.forbidden(own, format!("node {own:?} is not allowed to modify finalizers")))
 }
 
 fn check_labels(call: &RequestContext<'_>, own: &str, new: &Value, old: &Value) -> Result<(), ApiError> {

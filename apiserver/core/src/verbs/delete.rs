@@ -99,6 +99,7 @@ pub(crate) fn delete_stored(
         DeletionStep::Mark(mut marked) => {
             let value = object::encode(&mut marked);
             txn.ops.push(Op::Put { key, value: value.clone(), expires_at_ms: create::expiry(call) });
+            allocations::begin_release(call, &old, &mut txn);
             let reply = create::stored(call, 0, value, StatusCode::OK, Vec::new())?;
             Ok(RequestPlan::Commit(CommitPlan { txn, reply }))
         }
