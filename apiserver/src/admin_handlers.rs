@@ -32,7 +32,7 @@ use crate::planned_writes::commit_until_done;
 use crate::response_body::{BodyError, ServerBody};
 use crate::server_state::{AuthenticatedUser, ServerState};
 
-pub(crate) use api_admin::{CA, CERTIFICATE};
+pub(crate) use api_admin::CA;
 
 /// Lifetime of node certificates. Agents renew them daily, and also after they have expired.
 const NODE_LIFETIME: Duration = Duration::from_secs(30 * 24 * 3600);

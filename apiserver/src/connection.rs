@@ -8,10 +8,11 @@ use std::{
 };
 
 use apiserver_core::node_keys::{self, NodeAccess};
-use apiserver_core::node_names;
 use apiserver_core::restored_cluster::Origin;
+use apiserver_core::revocation::Revocation;
 use bytes::Bytes;
 use futures::TryFutureExt as _;
+use futures::future::BoxFuture;
 use http::{Method, Request, Response, Version, header};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
@@ -31,7 +32,9 @@ use crate::audit_log::PeerAddress;
 use crate::client_certificate::certified_key;
 use crate::handler::ConnectionIdentity;
 use crate::response_body::{BodyError, ServerBody};
-use crate::server_state::{ConnectionLimits, ServerState};
+use crate::server_state::{AuthenticatedUser, ConnectionLimits, ServerState};
+use crate::sessions::{self, CredentialKind, Session};
+use crate::tls::ClientChain;
 use crate::tunnel::{self, NodeName};
 use crate::unauthenticated::{UnauthenticatedConnection, UnauthenticatedConnections};
 use crate::{other_clusters, peer_tls, relay, tls};
@@ -53,6 +56,8 @@ const PING_TIMEOUT: Duration = Duration::from_secs(20);
 /// (rapid reset attack).
 const MAX_PENDING_RESETS: usize = 32;
 const MAX_ERROR_RESETS: usize = 256;
+/// Time that a connection has after its certificate was revoked, to send responses and to tell the client.
+const REVOKED_TIMEOUT: Duration = Duration::from_secs(1);
 /// Minimum time between two warnings about the limit of connections.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -180,6 +185,7 @@ impl ConnectionAcceptor {
         let _ = stream.set_nodelay(true);
         // One timeout for the handshake, the request and the response, so that together they cannot delay the shutdown.
         let mut drain_timeout = std::pin::pin!(self.state.drain_timeout());
+        let generation = self.tls.generation();
         // The task has the size of its largest state for as long as the connection lasts, so the large ones are boxed.
         let handshake = Box::pin(self.tls.acceptor().accept(stream).map_ok(Box::new));
         let handshake = tokio::time::timeout(self.state.limits.handshake, handshake);
@@ -202,33 +208,45 @@ impl ConnectionAcceptor {
         self.state.metrics.connections.inc();
         let evicted = unauthenticated.evicted();
         tokio::select! {
-            () = self.serve_http(stream, unauthenticated, drain_timeout) => {}
+            () = self.serve_tls(stream, generation, unauthenticated, drain_timeout) => {}
             () = evicted => tracing::debug!("closed the oldest unauthenticated connection (limit reached)"),
         }
         self.state.metrics.connections.dec();
     }
 
-    /// Returns the user of a connection with this verified certificate; `None` if the connection must be closed.
+    /// Returns the user of a connection with these verified certificates; `None` if the connection must be closed.
+    /// `generation` is that of the TLS configuration before the handshake.
     ///
     /// Dropping `unauthenticated` marks the connection as authenticated.
     fn identify(
         &self,
-        certificate: Option<&CertificateDer<'_>>,
+        certificates: &[CertificateDer<'_>],
+        generation: u64,
         unauthenticated: UnauthenticatedConnection,
     ) -> Option<ConnectionIdentity> {
-        let parsed = certificate.and_then(|it| Some((tls::certificate_subject(it)?, certified_key(it)?)));
+        let parsed =
+            certificates.first().and_then(|it| Some((tls::certificate_subject(it)?, certified_key(it)?)));
         let Some((subject, key)) = parsed else { return Some(ConnectionIdentity::Unknown(unauthenticated)) };
-        let mut caller = self.state.caller(subject.into_user());
+        let user = subject.into_user();
+        // The handshake of a resumed session does not verify the certificate.
+        if !tls::has_joined(&user) && !key.is_valid_at(Timestamp::now()) {
+            return None;
+        }
+
         let key = Arc::new(key);
+        let chain = ClientChain::new(certificates, generation);
+        let kind = CredentialKind::Certificate { chain, key: key.clone(), member: peer_tls::member(&user) };
+        let mut caller = self.state.caller(user).with_credential(kind);
         caller.node_certificate = caller.user.node().map(|_| key.clone());
-        if !tls::has_joined(&caller.user) {
-            // The handshake of a resumed session does not verify the certificate.
-            return key.is_valid_at(Timestamp::now()).then_some(ConnectionIdentity::Known(caller));
+
+        // A revoked client may connect: each request tells it the reason, and this server may lag behind.
+        if let Err(revocation) = self.state.check_request(&caller) {
+            caller.tolerated = Some(revocation);
+            let identity = ConnectionIdentity::Restricted(caller, unauthenticated);
+            return (revocation != Revocation::Invalid).then_some(identity);
         }
+
         let snapshot = self.state.store.snapshot();
-        if node_keys::access(&snapshot, &caller.user, &key, Timestamp::now()) != NodeAccess::Full {
-            return Some(ConnectionIdentity::OutOfDateNode(caller, unauthenticated));
-        }
         if let Some(txn) = node_keys::record_use(&snapshot, &caller.user, &key.key) {
             let store = self.state.store.clone();
             // The connection must also work without a quorum. After a failure, the node's next connection tries again.
@@ -241,19 +259,15 @@ impl ConnectionAcceptor {
     async fn serve_relay(&self, stream: TlsStream<TcpStream>, peer: ConnectionIdentity) {
         let user = match peer {
             ConnectionIdentity::Known(caller) => caller.user,
-            // Renewing an expired certificate needs a quorum, and the quorum may need the relay.
-            ConnectionIdentity::OutOfDateNode(caller, unauthenticated) => {
-                let snapshot = self.state.store.snapshot();
-                let now = Timestamp::now();
-                let access =
-                    caller.node_certificate.map(|it| node_keys::access(&snapshot, &caller.user, &it, now));
-                if access != Some(NodeAccess::Renewal) {
-                    return;
-                }
+            // Renewing an expired certificate needs a quorum, and the quorum may need the relay. The relay itself
+            // refuses a node without a claim, and tells it.
+            ConnectionIdentity::Restricted(caller, unauthenticated)
+                if caller.tolerated != Some(Revocation::NodeOutOfDate(NodeAccess::Denied)) =>
+            {
                 drop(unauthenticated);
                 caller.user
             }
-            ConnectionIdentity::Unknown(_) => return,
+            ConnectionIdentity::Restricted(..) | ConnectionIdentity::Unknown(_) => return,
         };
         let serving = relay::serve(&self.state.relay, &user, stream);
         if let Some(Err(error)) = self.state.stop.run_until_cancelled(serving).await {
@@ -261,38 +275,65 @@ impl ConnectionAcceptor {
         }
     }
 
-    /// Serves HTTP, or passes the stream to the store or the relay. A stopping server closes the
-    /// connection when `drain_timeout` completes.
-    async fn serve_http(
+    /// Serves HTTP, or passes the stream to the store or the relay, until the client certificate is revoked.
+    async fn serve_tls(
         &self,
         stream: Box<TlsStream<TcpStream>>,
+        generation: u64,
         unauthenticated: UnauthenticatedConnection,
-        drain_timeout: Pin<&mut impl Future<Output = ()>>,
+        drain_timeout: Pin<&mut (impl Future<Output = ()> + Send)>,
     ) {
-        let (socket, session) = stream.get_ref();
-        let address = self.state.audit_log.as_ref().and_then(|_| socket.peer_addr().ok());
-        let is_http2 = session.alpn_protocol() == Some(b"h2");
-        let is_peer_stream = session.alpn_protocol() == Some(PEER_PROTOCOL);
-        let is_relay = session.alpn_protocol() == Some(overlay::protocol::ALPN);
-        let certificate = session.peer_certificates().and_then(|chain| chain.first());
-        let origin = certificate.map_or(Origin::Own, |it| other_clusters::origin(&self.state.ca, it));
+        let (_, tls) = stream.get_ref();
+        let is_peer_stream = tls.alpn_protocol() == Some(PEER_PROTOCOL);
+        let is_relay = tls.alpn_protocol() == Some(overlay::protocol::ALPN);
+        let certificates = tls.peer_certificates().unwrap_or_default();
+        let origin =
+            certificates.first().map_or(Origin::Own, |it| other_clusters::origin(&self.state.ca, it));
         if origin != Origin::Own && (is_relay || is_peer_stream) {
             return tracing::debug!("closed the connection of a host of another cluster with the same CA");
         }
-        let Some(peer) = self.identify(certificate, unauthenticated) else {
-            return tracing::debug!("closed a resumed TLS session: the client certificate has expired");
+        let Some(peer) = self.identify(certificates, generation, unauthenticated) else {
+            return tracing::debug!("closed a TLS session: the client certificate is no longer valid");
         };
-        if is_relay {
-            return Box::pin(self.serve_relay(*stream, peer)).await;
-        }
-        let cert_identity = CertIdentity::of(&peer);
+
+        let session = peer.caller().and_then(|caller| self.state.open_session(caller, None));
+        let revoked = sessions::revoked(session.clone());
+        let timed_out = Box::pin(async move {
+            revoked.await;
+            tokio::time::sleep(REVOKED_TIMEOUT).await;
+        });
         if is_peer_stream {
-            match cert_identity.member {
-                Some(member) => self.state.store.accept_peer(member, (*stream).into()),
+            match CertIdentity::of(&peer).member {
+                Some(member) => self.state.store.accept_peer(member, (*stream).into(), timed_out),
                 None => tracing::debug!("rejected peer stream: the client is not a member"),
             }
             return;
         }
+
+        let serving: BoxFuture<'_, ()> = if is_relay {
+            Box::pin(self.serve_relay(*stream, peer))
+        } else {
+            Box::pin(self.serve_http(stream, peer, origin, session, drain_timeout))
+        };
+        tokio::select! {
+            () = serving => {}
+            () = timed_out => tracing::debug!("closed connection: the client certificate was revoked"),
+        }
+    }
+
+    /// Serves HTTP. A stopping server closes the connection when `drain_timeout` completes.
+    async fn serve_http(
+        &self,
+        stream: Box<TlsStream<TcpStream>>,
+        peer: ConnectionIdentity,
+        origin: Origin,
+        session: Option<Session>,
+        drain_timeout: Pin<&mut impl Future<Output = ()>>,
+    ) {
+        let (socket, tls) = stream.get_ref();
+        let address = self.state.audit_log.as_ref().and_then(|_| socket.peer_addr().ok());
+        let is_http2 = tls.alpn_protocol() == Some(b"h2");
+        let cert_identity = CertIdentity::of(&peer);
         let state = self.state.clone();
         let peer = Arc::new(peer);
         let http2 = self.protocols.http2(&cert_identity);
@@ -314,6 +355,13 @@ impl ConnectionAcceptor {
         let io = TokioIo::new(stream);
         // A client that connects during the shutdown is about to send a request: serve one request before closing.
         let is_stopping = self.state.stop.is_cancelled();
+        // A client whose certificate was revoked must connect again, to present its next one.
+        let closing = async {
+            tokio::select! {
+                () = self.state.shutdown_delay_over() => {}
+                () = sessions::revoked(session) => {}
+            }
+        };
         // `biased`: read data that has already arrived before closing the connection. Otherwise the client could not
         // tell whether its request had an effect.
         let ended = if is_http2 {
@@ -321,7 +369,7 @@ impl ConnectionAcceptor {
             tokio::select! {
                 biased;
                 ended = connection.as_mut() => ended,
-                () = self.state.shutdown_delay_over() => {
+                () = closing => {
                     connection.as_mut().graceful_shutdown();
                     serve_or_time_out(drain_timeout, connection).await
                 }
@@ -333,7 +381,7 @@ impl ConnectionAcceptor {
             tokio::select! {
                 biased;
                 ended = connection.as_mut() => ended,
-                () = self.state.shutdown_delay_over() => {
+                () = closing => {
                     if !is_stopping {
                         connection.as_mut().graceful_shutdown();
                     }
@@ -372,7 +420,7 @@ struct CertIdentity {
 
 impl CertIdentity {
     fn of(peer: &ConnectionIdentity) -> CertIdentity {
-        let ConnectionIdentity::Known(caller) = peer else { return CertIdentity::default() };
+        let Some(caller) = peer.caller() else { return CertIdentity::default() };
         let user = &caller.user;
         CertIdentity { node: user.node().map(|node| NodeName(node.into())), member: peer_tls::member(user) }
     }
@@ -398,15 +446,20 @@ async fn route(
     if !is_grpc {
         return state.handle(request, peer).await;
     }
+
+    let access = peer.caller().map(|caller| state.check_request(caller));
+    let mut session = None;
     let result = if request.uri().path().starts_with(PEER_PATH) {
-        if let Some(member) = cert_identity.member {
+        // The store refuses a removed member itself, with the error by which that member learns of its removal.
+        if let (Some(member), Some(Ok(()) | Err(Revocation::ServerRemoved))) = (cert_identity.member, access)
+        {
             request.extensions_mut().insert(member);
         }
         state.store.peer_service().call(request).await
     } else {
-        if let (Some(node), ConnectionIdentity::Known(caller)) = (cert_identity.node, peer)
-            && !node_names::is_replaced(&state.store.snapshot(), &caller.user)
-        {
+        // If this server does not know a fresh claim yet, the agent tries again.
+        if let (Some(node), Some(caller), Some(Ok(()))) = (cert_identity.node, peer.caller(), access) {
+            session = state.open_session(&AuthenticatedUser { tolerated: None, ..caller.clone() }, None);
             request.extensions_mut().insert(node);
             request.extensions_mut().insert(caller.user.clone());
         }
@@ -415,7 +468,9 @@ async fn route(
         TunnelServer::new(service).call(request).await
     };
     match result {
-        Ok(response) => response.map(|body| ServerBody::stream(body.map_err(BodyError::from))),
+        Ok(response) => response.map(|body| {
+            sessions::end_with(session, ServerBody::stream(body.map_err(BodyError::from)), false)
+        }),
         Err(never) => match never {},
     }
 }

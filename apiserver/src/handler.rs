@@ -11,8 +11,9 @@ use apiserver_core::authn::{self, TokenError, impersonation};
 use apiserver_core::authz::{AuthzAttributes, check_audited};
 use apiserver_core::errors::{self, ApiError};
 use apiserver_core::heartbeats;
-use apiserver_core::node_keys::{self, NodeAccess};
+use apiserver_core::node_keys::NodeAccess;
 use apiserver_core::request::RequestVerb;
+use apiserver_core::revocation::{Revocation, Token};
 use apiserver_core::{ClusterState, ParsedRequest, RequestInfo, Response as CoreResponse, User};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header, request::Parts};
@@ -28,11 +29,13 @@ use crate::http_response::IntoHttp as _;
 use crate::request_body::{BodyReadError, collect};
 use crate::response_body::{BodyError, ServerBody};
 use crate::server_state::{AuthenticatedUser, ServerState};
+use crate::sessions::{self, CredentialKind};
 use crate::unauthenticated::UnauthenticatedConnection;
 
 mod audit;
 mod distribution;
 mod execute;
+mod revocation;
 mod watch_conversion;
 
 /// How long a stopping server still accepts connections and requests. This serves requests that are already on their
@@ -40,6 +43,8 @@ mod watch_conversion;
 const SHUTDOWN_DELAY: Duration = Duration::from_millis(250);
 /// Time that remains after [`SHUTDOWN_DELAY`] for handshakes, first requests of new connections, and responses.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// Delay after which the credential of a request is checked again. A client can send its body as late as it likes.
+const RECHECK_DELAY: Duration = Duration::from_secs(1);
 /// How long a health check waits for the store.
 const HEALTH_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -47,8 +52,8 @@ const HEALTH_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) enum ConnectionIdentity {
     /// The connection has a verified client certificate, or is in-process.
     Known(AuthenticatedUser),
-    /// The connection has a certificate of a node that was not valid when it was opened. Each request checks it again.
-    OutOfDateNode(AuthenticatedUser, UnauthenticatedConnection),
+    /// The connection has a certificate that was revoked or out of date when it was opened, as far as this server knew.
+    Restricted(AuthenticatedUser, UnauthenticatedConnection),
     /// Each request must authenticate itself.
     Unknown(UnauthenticatedConnection),
 }
@@ -61,6 +66,18 @@ enum AuthFailure {
     RetryAfterKeyRefresh,
     /// A retry cannot help.
     Final,
+}
+
+// === impl ConnectionIdentity ===
+
+impl ConnectionIdentity {
+    /// Returns the user that the connection identifies. Its access must still be checked.
+    pub(crate) fn caller(&self) -> Option<&AuthenticatedUser> {
+        match self {
+            ConnectionIdentity::Known(caller) | ConnectionIdentity::Restricted(caller, _) => Some(caller),
+            ConnectionIdentity::Unknown(_) => None,
+        }
+    }
 }
 
 // === impl ServerState ===
@@ -156,12 +173,22 @@ impl ServerState {
         inflight.inc();
         let _inflight = GaugeGuard(inflight);
 
+        let session = is_long_running(&info, &parts.headers)
+            .then(|| self.open_session(&caller, Some((&info, &parts.headers))))
+            .flatten();
+        if let Some(session) = &session {
+            parts.extensions.insert(session.clone());
+        }
+
         let headers = std::mem::take(&mut parts.headers);
         let mut request = ParsedRequest { info, headers, body: Bytes::new() };
         let mut response = if request.info.subresource == "proxy" {
             // The backend receives the body. Its size and duration are not limited here.
             let body = ServerBody::stream(body.map_err(Into::into));
-            Box::pin(self.execute(&mut request, parts, body, &caller)).await
+            tokio::select! {
+                response = Box::pin(self.execute(&mut request, parts, body, &caller)) => response,
+                () = sessions::revoked(session.clone()) => ApiError::from(Status::unauthorized()).into_http(),
+            }
         } else {
             let limit = self.config.load().max_body;
             let result = tokio::time::timeout(self.limits.request, async {
@@ -177,6 +204,11 @@ impl ServerState {
                     Ok(seat) => seat,
                     Err(error) => return error.into_http(),
                 };
+                if start.elapsed() > RECHECK_DELAY
+                    && let Err(error) = self.check_again(&caller)
+                {
+                    return error.into_http();
+                }
                 self.execute(&mut request, parts, ServerBody::empty(), &caller).await
             })
             .await;
@@ -189,7 +221,8 @@ impl ServerState {
         }
         class.add_headers(response.headers_mut());
         self.metrics.record(&request.info, response.status().as_u16(), start.elapsed());
-        response.map(|body| body.with_permit(permit))
+        let is_watch = request.info.verb == RequestVerb::Watch;
+        response.map(|body| sessions::end_with(session, body, is_watch).with_permit(permit))
     }
 
     /// Returns the response for a user whose requests have waited too long for each other.
@@ -224,10 +257,6 @@ impl ServerState {
         parts: &Parts,
         peer: &ConnectionIdentity,
     ) -> Result<AuthenticatedUser, ApiError> {
-        if let ConnectionIdentity::OutOfDateNode(caller, unauthenticated) = peer {
-            self.check_out_of_date_node(parts, caller, unauthenticated)?;
-        }
-
         let result = match self.authenticate(parts, peer) {
             Err(AuthFailure::RetryAfterKeyRefresh) => {
                 // Fetch the issuer's latest keys before rejecting the token.
@@ -244,35 +273,18 @@ impl ServerState {
             result => result,
         };
 
-        result.map_err(|_| Status::unauthorized().into())
-    }
+        let mut caller = result.map_err(|_| Status::unauthorized())?;
 
-    /// Allows a node whose certificate has expired only to renew it, and to read the CA, which is public.
-    fn check_out_of_date_node(
-        &self,
-        parts: &Parts,
-        caller: &AuthenticatedUser,
-        unauthenticated: &UnauthenticatedConnection,
-    ) -> Result<(), ApiError> {
-        let (Some(node), Some(certificate)) = (caller.user.node(), &caller.node_certificate) else {
-            return Err(Status::unauthorized().into());
+        caller.tolerated = match self.check_request(&caller) {
+            Ok(()) => None,
+            Err(revocation) => Box::pin(self.confirm_revocation(parts, &caller, revocation)).await?,
         };
-
-        let now = Timestamp::now();
-        let access = node_keys::access(&self.store.snapshot(), &caller.user, certificate, now);
-        if access != NodeAccess::Denied {
+        if let ConnectionIdentity::Restricted(_, unauthenticated) = peer
+            && matches!(caller.tolerated, None | Some(Revocation::NodeOutOfDate(NodeAccess::Renewal)))
+        {
             unauthenticated.mark_authenticated();
         }
-
-        match (access, parts.uri.path()) {
-            (NodeAccess::Full, _) => Ok(()),
-            (NodeAccess::Renewal, admin_handlers::CERTIFICATE) | (_, admin_handlers::CA)
-                if !impersonation::is_requested(&parts.headers) =>
-            {
-                Ok(())
-            }
-            _ => Err(certificate.rejection(node, access, now)),
-        }
+        Ok(caller)
     }
 
     /// Authenticates by the client certificate or the bearer token. Without either, only paths that identify the
@@ -283,7 +295,7 @@ impl ServerState {
         peer: &ConnectionIdentity,
     ) -> Result<AuthenticatedUser, AuthFailure> {
         let unauthenticated = match peer {
-            ConnectionIdentity::Known(caller) | ConnectionIdentity::OutOfDateNode(caller, _) => {
+            ConnectionIdentity::Known(caller) | ConnectionIdentity::Restricted(caller, _) => {
                 return Ok(caller.clone());
             }
             ConnectionIdentity::Unknown(unauthenticated) => unauthenticated,
@@ -302,7 +314,7 @@ impl ServerState {
         match self.oidc.authenticate(token, Timestamp::now()) {
             Some(Ok(user)) => {
                 unauthenticated.mark_authenticated();
-                return Ok(self.caller(user));
+                return Ok(self.caller(user).with_credential(CredentialKind::IdToken(token.to_owned())));
             }
             Some(Err(error)) => {
                 tracing::debug!(%error, "OIDC token rejected");
@@ -314,7 +326,7 @@ impl ServerState {
         match authn::authenticate(&self.store.snapshot(), &self.config.load(), token, Timestamp::now()) {
             Ok(user) => {
                 unauthenticated.mark_authenticated();
-                Ok(self.caller(user))
+                Ok(self.caller(user).with_credential(CredentialKind::Token(Token::new(token))))
             }
             Err(error) => {
                 tracing::debug!(%error, "bearer token rejected");
@@ -428,6 +440,14 @@ impl ServerState {
         let response = response.unwrap_or_else(|error| *errors::internal(&error.to_string())).into_http();
         response.map(|body| body.with_expensive_permit(Some(Arc::new(permit))))
     }
+}
+
+/// Whether the response or the connection of a request can outlast the request timeout.
+fn is_long_running(info: &RequestInfo, headers: &HeaderMap) -> bool {
+    info.verb == RequestVerb::Watch
+        || matches!(info.subresource.as_str(), "log" | "proxy")
+        || info.path == api_admin::BACKUP
+        || headers.contains_key(header::UPGRADE)
 }
 
 fn timed_out() -> CoreResponse {

@@ -42,6 +42,7 @@ mod rollout_cache;
 mod route_errors;
 mod server;
 mod server_state;
+mod sessions;
 mod stats_client;
 mod streams;
 mod tls;

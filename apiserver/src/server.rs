@@ -45,6 +45,7 @@ use crate::pki::CertificateAuthority;
 use crate::planned_writes::{PlannedWriteError, commit_until_done};
 use crate::relay::{self, Relay};
 use crate::server_state::{ConnectionLimits, ServerState};
+use crate::sessions::Sessions;
 use crate::stats_client::StatsCache;
 use crate::tls::{TlsConfig, TlsError};
 use crate::tunnel::TunnelRegistry;
@@ -195,6 +196,7 @@ impl Server {
             registry,
             tunnels: Arc::new(TunnelRegistry::new(stop.clone())),
             relay: Relay::new(overlay, store.clone()),
+            sessions: Sessions::new(&store),
             heartbeats: NodeHeartbeats::new(&store, needs_node_leases),
             stats: StatsCache::default(),
             explainer: explain::Explainer::default(),
@@ -244,6 +246,7 @@ impl Server {
         let shared = self.state.clone();
         let updates = async move { relay::run(&shared.relay, &shared.tls).await };
         tasks.spawn(stop.clone().run_until_cancelled_owned(updates));
+        tasks.spawn(stop.clone().run_until_cancelled_owned(self.state.clone().end_revoked_sessions()));
         let acceptor = Arc::new(ConnectionAcceptor {
             state: self.state.clone(),
             tls: tls.clone(),

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use apiserver_core::audit::AuditAnnotations;
 use apiserver_core::node_keys::CertifiedKey;
+use apiserver_core::revocation::Revocation;
 use apiserver_core::{ApiServerConfig, StateIndexes, User};
 use arc_swap::ArcSwap;
 use registry::{Builds, Registry};
@@ -29,6 +30,7 @@ use crate::openapi::OpenApiCache;
 use crate::pki::CertificateAuthority;
 use crate::relay::Relay;
 use crate::rollout_cache::RolloutCache;
+use crate::sessions::{Credential, CredentialKind, Sessions};
 use crate::stats_client::StatsCache;
 use crate::tls::TlsConfig;
 use crate::tunnel::TunnelRegistry;
@@ -68,6 +70,7 @@ pub(crate) struct ServerState {
     pub(crate) registry: Arc<Registry>,
     pub(crate) builds: Builds,
     pub(crate) relay: Relay,
+    pub(crate) sessions: Sessions,
     pub(crate) heartbeats: Arc<NodeHeartbeats>,
     pub(crate) stats: StatsCache,
     pub(crate) explainer: explain::Explainer,
@@ -108,11 +111,21 @@ pub(crate) struct AuthenticatedUser {
     pub(crate) audit: Option<Arc<RequestAudit>>,
     /// Client certificate, if the user is a node.
     pub(crate) node_certificate: Option<Arc<CertifiedKey>>,
+    /// What the client has authenticated with, before impersonation. `None` in this process, and for anonymous requests.
+    pub(crate) credential: Option<Arc<Credential>>,
+    /// Revocation in spite of which the connection or request is allowed.
+    pub(crate) tolerated: Option<Revocation>,
 }
 
 // === impl AuthenticatedUser ===
 
 impl AuthenticatedUser {
+    /// Records what the user has authenticated with.
+    pub(crate) fn with_credential(self, kind: CredentialKind) -> AuthenticatedUser {
+        let credential = Credential { user: self.user.clone(), kind };
+        AuthenticatedUser { credential: Some(Arc::new(credential)), ..self }
+    }
+
     /// Returns the annotations of the current request's audit event.
     pub(crate) fn audit_annotations(&self) -> AuditAnnotations {
         self.audit.as_ref().map(|audit| audit.event().annotations()).unwrap_or_default()
@@ -161,6 +174,8 @@ impl ServerState {
             user: Arc::new(user),
             audit: None,
             node_certificate: None,
+            credential: None,
+            tolerated: None,
         }
     }
 }

@@ -12,6 +12,7 @@ use crate::http_response::failure;
 use crate::metrics::LongRunningGuard;
 use crate::response_body::ServerBody;
 use crate::server_state::ServerState;
+use crate::sessions;
 use crate::tunnel::SessionOpenError;
 
 pub(crate) mod aggregated;
@@ -73,7 +74,7 @@ pub(crate) async fn serve_stream(
     }
 }
 
-/// Waits for the client's protocol upgrade, then calls `run`. Stops when the server stops.
+/// Waits for the client's protocol upgrade, then calls `run`. Stops when the server stops, or the access is revoked.
 fn upgrade<F>(
     state: &ServerState,
     parts: Parts,
@@ -82,6 +83,7 @@ fn upgrade<F>(
 ) where
     F: Future<Output = ()> + Send,
 {
+    let revoked = sessions::request_revoked(&parts.extensions);
     let upgrade = hyper::upgrade::on(http::Request::from_parts(parts, ()));
     let stop = state.stop.clone();
     state.tasks.spawn(async move {
@@ -97,6 +99,7 @@ fn upgrade<F>(
         tokio::select! {
             () = stream => {}
             () = stop.cancelled() => {}
+            () = revoked => {}
         }
     });
 }

@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
 use apiserver_core::User;
@@ -9,8 +10,9 @@ use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use rustls::ServerConfig;
 use rustls::crypto::ring;
-use rustls::pki_types::CertificateDer;
+use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
+use rustls::server::danger::ClientCertVerifier;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use x509_parser::der_parser::{Oid, oid};
@@ -38,11 +40,22 @@ pub(crate) struct TlsConfig {
     /// Overlay addresses of the server's node, which are in the certificate too. Locked during a renewal.
     overlay_addresses: Mutex<Vec<IpAddr>>,
     current: ArcSwap<ActiveTls>,
+    /// Number of renewals. It is incremented after `current` was replaced.
+    generation: AtomicU64,
+}
+
+/// Certificates that a client has presented in a successful handshake, its own first.
+pub(crate) struct ClientChain {
+    certificates: Vec<CertificateDer<'static>>,
+    presented_at: UnixTime,
+    /// Generation of the configuration that has last verified them.
+    verified_by: AtomicU64,
 }
 
 /// Configuration for new connections.
 struct ActiveTls {
     config: Arc<ServerConfig>,
+    verifier: Arc<dyn ClientCertVerifier>,
     certificate: CertInfo,
 }
 
@@ -104,18 +117,55 @@ impl CertSubject {
     }
 }
 
+// === impl ClientChain ===
+
+impl ClientChain {
+    /// Wraps the certificates of a handshake that has begun at this generation of the configuration.
+    pub(crate) fn new(certificates: &[CertificateDer<'_>], generation: u64) -> ClientChain {
+        let certificates = certificates.iter().map(|certificate| certificate.clone().into_owned()).collect();
+        ClientChain { certificates, presented_at: UnixTime::now(), verified_by: AtomicU64::new(generation) }
+    }
+}
+
 // === impl TlsConfig ===
 
 impl TlsConfig {
     /// Creates the configuration of a server with these IP addresses and DNS names.
     pub(crate) fn new(ca: Arc<CertificateAuthority>, names: Vec<String>) -> Result<TlsConfig, TlsError> {
         let current = ArcSwap::from_pointee(ActiveTls::create(&ca, &names)?);
-        Ok(TlsConfig { ca, names, overlay_addresses: Mutex::default(), current })
+        Ok(TlsConfig {
+            ca,
+            names,
+            overlay_addresses: Mutex::default(),
+            current,
+            generation: AtomicU64::new(0),
+        })
     }
 
     /// Returns the acceptor for the next connection.
     pub(crate) fn acceptor(&self) -> TlsAcceptor {
         TlsAcceptor::from(self.current.load().config.clone())
+    }
+
+    /// Returns the generation of the configuration. An acceptor that is taken afterwards is at least as recent.
+    pub(crate) fn generation(&self) -> u64 {
+        self.generation.load(Ordering::Acquire)
+    }
+
+    /// Whether the CA of a client is still trusted. Signatures are verified only after the configuration has changed.
+    pub(crate) fn trusts(&self, chain: &ClientChain) -> bool {
+        let generation = self.generation();
+        if chain.verified_by.load(Ordering::Relaxed) == generation {
+            return true;
+        }
+
+        let Some((own, intermediates)) = chain.certificates.split_first() else { return false };
+        let is_trusted =
+            self.current.load().verifier.verify_client_cert(own, intermediates, chain.presented_at).is_ok();
+        if is_trusted {
+            chain.verified_by.store(generation, Ordering::Relaxed);
+        }
+        is_trusted
     }
 
     /// Returns information about the certificate for the next connection.
@@ -129,6 +179,7 @@ impl TlsConfig {
         let names: Vec<String> =
             self.names.iter().cloned().chain(addresses.iter().map(IpAddr::to_string)).collect();
         self.current.store(Arc::new(ActiveTls::create(&self.ca, &names)?));
+        self.generation.fetch_add(1, Ordering::Release);
         tracing::info!("renewed the server certificate");
         Ok(())
     }
@@ -170,17 +221,18 @@ impl ActiveTls {
         let is_renewable: fn(&CertificateDer<'_>) -> bool = |certificate| {
             certificate_subject(certificate).is_some_and(|subject| has_joined(&subject.into_user()))
         };
-        let verifier = Arc::new(RenewableCertVerifier { inner: verifier, is_renewable });
+        let verifier: Arc<dyn ClientCertVerifier> =
+            Arc::new(RenewableCertVerifier { inner: verifier, is_renewable });
         let issued = ca.issue_server(names)?;
         let mut config = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()?
-            .with_client_cert_verifier(verifier)
+            .with_client_cert_verifier(verifier.clone())
             .with_single_cert(issued.chain(), issued.key_der())?;
         config.alpn_protocols = [b"h2", &b"http/1.1"[..], store::PEER_PROTOCOL, overlay::protocol::ALPN]
             .map(<[u8]>::to_vec)
             .into();
         let certificate = CertInfo { not_after: issued.not_after, issuer: issued.issuer };
-        Ok(ActiveTls { config: Arc::new(config), certificate })
+        Ok(ActiveTls { config: Arc::new(config), verifier, certificate })
     }
 }
 

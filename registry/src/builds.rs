@@ -65,7 +65,8 @@ impl Builds {
         path.starts_with(PATH)
     }
 
-    /// Upgrades the connection, and runs the build in the background.
+    /// Upgrades the connection, and runs the build in the background. The build fails when the request's extension
+    /// `Arc<CancellationToken>` is cancelled, with which the server revokes the access.
     pub fn handle(&self, request: Request<Body>, caller: Caller) -> BoxFuture<'_, Response<Body>> {
         Box::pin(async move { self.start(request, caller).await.unwrap_or_else(Error::into_response) })
     }
@@ -90,15 +91,26 @@ impl Builds {
         }
         self.authorize(&caller, &namespace).await?;
         let permit = self.acquire(&namespace, &caller.name)?;
+        let revoked = parts.extensions.get::<Arc<CancellationToken>>().cloned().unwrap_or_default();
         let upgrade = hyper::upgrade::on(Request::from_parts(parts, ()));
         let span = tracing::error_span!(parent: None, "build", namespace, user = caller.name);
         let registry = self.registry.clone();
-        let stop = self.stop.clone();
+        let stop = self.stop.child_token();
+        let abort = stop.clone();
+        // The session must still run, to clean up.
+        let abort_when_revoked = async move {
+            revoked.cancelled().await;
+            abort.cancel();
+            std::future::pending::<()>().await;
+        };
         let session = BuildSession { images: registry.clone(), registry, caller, namespace, stop };
         let run = async move {
             let _permit = permit;
             match upgrade.await {
-                Ok(upgraded) => session.run(TokioIo::new(upgraded)).await,
+                Ok(upgraded) => tokio::select! {
+                    () = session.run(TokioIo::new(upgraded)) => {}
+                    () = abort_when_revoked => {}
+                },
                 Err(error) => {
                     tracing::debug!(%error, "client disconnected before the protocol upgrade completed")
                 }

@@ -91,14 +91,25 @@ pub fn verify(
     audiences: &[String],
     now: Timestamp,
 ) -> Result<(User, Vec<String>), TokenError> {
-    let claims = jwt::verify(&config.signing_keys, token)?;
+    check_claims(snapshot, config, token, &jwt::verify(&config.signing_keys, token)?, audiences, now)
+}
+
+/// Like [`verify`], for a token with these claims whose signature is known to be valid.
+pub(crate) fn check_claims(
+    snapshot: &Snapshot,
+    config: &ApiServerConfig,
+    token: &str,
+    claims: &Value,
+    audiences: &[String],
+    now: Timestamp,
+) -> Result<(User, Vec<String>), TokenError> {
     if claims["iss"] == token_secret::ISSUER && claims["exp"].is_null() {
         // Such a token names no audience, and is for the API server.
         let shared = shared_audiences(&config.audiences.as_slice().into(), audiences);
         if shared.is_empty() {
             return Err(TokenError::Audience);
         }
-        return Ok((token_secret::user(snapshot, token, &claims, now)?, shared));
+        return Ok((token_secret::user(snapshot, token, claims, now)?, shared));
     }
     if claims["iss"].as_str() != Some(&config.issuer) {
         return Err(TokenError::Issuer);
@@ -113,7 +124,7 @@ pub fn verify(
     if shared.is_empty() {
         return Err(TokenError::Audience);
     }
-    Ok((bound_user(snapshot, &claims, now)?, shared))
+    Ok((bound_user(snapshot, claims, now)?, shared))
 }
 
 fn shared_audiences(claim: &Value, audiences: &[String]) -> Vec<String> {

@@ -42,6 +42,7 @@ mod request_context;
 mod resource_ops;
 pub mod response;
 pub mod restored_cluster;
+pub mod revocation;
 pub mod served_resource;
 pub mod server_nodes;
 mod service_allocator;

@@ -16,6 +16,7 @@ use registry::{Builds, Caller, Error};
 use super::{ConnectionIdentity, audit};
 use crate::response_body::{BodyError, ServerBody};
 use crate::server_state::{AuthenticatedUser, ServerState};
+use crate::sessions;
 
 /// Header by which clients recognize a registry.
 const API_VERSION: &str = "docker-distribution-api-version";
@@ -42,7 +43,16 @@ impl ServerState {
         let mut response = match self.identify(&parts, peer, audited).await {
             Ok(caller) => self.serve_caller(parts, body, caller).await,
             Err(error) if error.status == StatusCode::UNAUTHORIZED => unauthorized(),
-            Err(error) => failure(error.status, "DENIED", "the impersonation is invalid or not allowed"),
+            Err(error) if error.status.is_server_error() => failure(
+                error.status,
+                "UNAVAILABLE",
+                "cannot check the credential without a quorum, please try again later",
+            ),
+            Err(error) => failure(
+                error.status,
+                "DENIED",
+                "the Node of this host was deleted, or the impersonation is invalid or not allowed",
+            ),
         };
         response.headers_mut().insert(API_VERSION, HeaderValue::from_static("registry/2.0"));
         // All paths share their labels, since clients choose the names of repositories.
@@ -69,22 +79,33 @@ impl ServerState {
             return failure(StatusCode::TOO_MANY_REQUESTS, "TOOMANYREQUESTS", message);
         };
         parts.headers.remove(header::AUTHORIZATION);
+        let session = self.open_session(&user, None);
+        if let Some(session) = &session {
+            parts.extensions.insert(session.clone());
+        }
         let name = user.user.name.clone();
         let node = user.user.node().map(str::to_owned);
         // The audit event is complete, and the permit free, when the body is sent.
         let held = (permit, user.audit.clone());
         let caller = Caller { name, node, identity: Arc::new(user) };
         let request = Request::from_parts(parts, Body::new(body));
-        let response = if Builds::serves(request.uri().path()) {
-            self.builds.handle(request, caller).await
-        } else {
-            self.registry.handle(request, caller).await
+        let handle = async {
+            if Builds::serves(request.uri().path()) {
+                self.builds.handle(request, caller).await
+            } else {
+                self.registry.handle(request, caller).await
+            }
+        };
+        let response = tokio::select! {
+            response = handle => response,
+            () = sessions::revoked(session.clone()) => return unauthorized(),
         };
         response.map(|body| {
-            ServerBody::stream(body.map_err(move |error| {
+            let body = ServerBody::stream(body.map_err(move |error| {
                 let _held = &held;
                 BodyError::from(error)
-            }))
+            }));
+            sessions::end_with(session, body, false)
         })
     }
 }

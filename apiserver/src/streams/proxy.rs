@@ -21,6 +21,7 @@ use crate::http_response::IntoHttp as _;
 use crate::metrics::LongRunningGuard;
 use crate::response_body::{BodyError, ServerBody};
 use crate::server_state::ServerState;
+use crate::sessions::{self, Session};
 
 mod page;
 mod tls;
@@ -29,6 +30,7 @@ mod tls;
 pub(super) struct RequestedUpgrade {
     connection: OnUpgrade,
     protocol: HeaderValue,
+    session: Option<Session>,
 }
 
 /// Forwards the request and returns the backend's response.
@@ -62,7 +64,8 @@ pub(super) fn take_upgrade(parts: &mut Parts) -> Option<RequestedUpgrade> {
         parts.headers.remove(header::UPGRADE);
         return None;
     };
-    Some(RequestedUpgrade { connection, protocol: headers::upgrade(&parts.headers)?.clone() })
+    let session = parts.extensions.get::<Session>().cloned();
+    Some(RequestedUpgrade { connection, protocol: headers::upgrade(&parts.headers)?.clone(), session })
 }
 
 /// Passes a backend's response to the client, with these headers. The connections are joined only if both sides agree
@@ -90,7 +93,7 @@ pub(super) fn relay(
         return unreachable_backend("backend switched to a protocol that was not requested".into());
     };
     let backend = hyper::upgrade::on(&mut backend_response);
-    copy_upgraded(state, client.connection, backend, guards);
+    copy_upgraded(state, client, backend, guards);
     let mut response = Response::new(ServerBody::empty());
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     *response.headers_mut() = headers;
@@ -175,8 +178,9 @@ async fn send(
     Ok((sender.send_request(request.map(hosthttp::box_body)).await?, guard))
 }
 
-/// Copies data between two upgraded connections, until one of them ends or the server stops.
-fn copy_upgraded(state: &ServerState, client: OnUpgrade, backend: OnUpgrade, guards: Box<dyn Send>) {
+/// Copies data between two upgraded connections, until one of them ends, the server stops, or the access is revoked.
+fn copy_upgraded(state: &ServerState, client: RequestedUpgrade, backend: OnUpgrade, guards: Box<dyn Send>) {
+    let RequestedUpgrade { connection: client, session, .. } = client;
     let stop = state.stop.clone();
     state.tasks.spawn(async move {
         let _guards = guards;
@@ -194,6 +198,7 @@ fn copy_upgraded(state: &ServerState, client: OnUpgrade, backend: OnUpgrade, gua
         };
         tokio::select! {
             () = copy => {}
+            () = sessions::revoked(session) => {}
             () = stop.cancelled() => {}
         }
     });

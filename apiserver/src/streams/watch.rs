@@ -18,6 +18,7 @@ use crate::http_response::IntoHttp as _;
 use crate::inflight_limit::UserLimit;
 use crate::response_body::ServerBody;
 use crate::server_state::ServerState;
+use crate::sessions::{self, Session};
 
 /// Interval of pings. They keep proxies from closing an idle watch.
 const PING_INTERVAL: Duration = Duration::from_secs(30);
@@ -48,8 +49,9 @@ pub(crate) fn upgrade_if_requested(
         return ApiError::from(Status::too_many_requests(message, 1)).into_http();
     };
     let is_json = watch.headers().get(header::CONTENT_TYPE).is_some_and(|value| value == JSON);
+    let session = parts.extensions.get::<Session>().cloned();
     let upgrade = hyper::upgrade::on(http::Request::from_parts(parts, ()));
-    let events = watch.into_body();
+    let events = sessions::end_with(session, watch.into_body(), true);
     let server = state.clone();
     state.tasks.spawn(async move {
         let _permits = (permit, user_permit);

@@ -179,9 +179,9 @@ impl Store {
 
     /// Accepts a Raft message stream from another member: a connection with the ALPN protocol
     /// [`PEER_PROTOCOL`](crate::PEER_PROTOCOL). The caller must have identified the member by its client certificate,
-    /// and must not have read from the stream.
-    pub fn accept_peer(&self, peer: CallerId, stream: TlsStream<TcpStream>) {
-        self.inner.service.take_stream(peer, stream);
+    /// and must not have read from the stream. The stream is closed when `revoked` completes.
+    pub fn accept_peer(&self, peer: CallerId, stream: TlsStream<TcpStream>, revoked: BoxFuture<'static, ()>) {
+        self.inner.service.take_stream(peer, stream, revoked);
     }
 
     /// Returns the members in the newest applied state. Never waits.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use bytes::Bytes;
+use futures::future::{BoxFuture, select};
 use proto::peer::raft_peer_server::{RaftPeer, RaftPeerServer};
 use proto::peer::{
     InstallSnapshotResponse, Member as WireMember, SnapshotChunk, StatusRequest, StatusResponse,
@@ -131,8 +132,14 @@ impl PeerService {
     }
 
     /// Handles a message stream from another member on the store thread.
-    pub(crate) fn take_stream(&self, CallerId(caller): CallerId, stream: TlsStream<TcpStream>) {
-        self.inner.runtime.spawn(self.clone().receive(caller, stream));
+    pub(crate) fn take_stream(
+        &self,
+        CallerId(caller): CallerId,
+        stream: TlsStream<TcpStream>,
+        revoked: BoxFuture<'static, ()>,
+    ) {
+        let receive = Box::pin(self.clone().receive(caller, stream));
+        self.inner.runtime.spawn(async move { drop(select(receive, revoked).await) });
     }
 
     async fn receiver(&self, version: u32) -> Result<SnapshotReceiver, Status> {

@@ -50,7 +50,12 @@ impl Drop for Agent {
 /// Returns a channel that is authenticated with the node's certificate.
 pub async fn connect(cluster: &Cluster, node: &str) -> Client {
     let issued = cluster.ca.issue_node(node).expect("issued");
-    let stream = Mutex::new(Some(TokioIo::new(cluster.connect(Some(&issued), "h2").await)));
+    over(cluster.connect(Some(&issued), "h2").await).await
+}
+
+/// Returns a channel over a connection with the protocol `h2`.
+pub async fn over(stream: tokio_rustls::client::TlsStream<TcpStream>) -> Client {
+    let stream = Mutex::new(Some(TokioIo::new(stream)));
     let channel = Endpoint::from_static("http://kubernetes")
         .connect_with_connector(tower::service_fn(move |_| {
             let stream = stream.lock().take();

@@ -71,7 +71,10 @@ async fn host_joins_again_after_its_node_was_deleted() {
     assert_eq!(status, StatusCode::CONFLICT, "{response}");
 
     assert_eq!(admin.text(Method::DELETE, NODE, "").await.0, StatusCode::OK);
+    let mut host = cluster.reconnect(&host).await;
     let (status, response, _) = certificate(&cluster, &mut host, RENEW).await;
+    assert_must_join(status, &response);
+    let (status, response) = host.get("/api/v1/services").await;
     assert_must_join(status, &response);
     let (status, response) = register(&mut host).await;
     assert_must_join(status, &response);
@@ -85,6 +88,7 @@ async fn host_joins_again_after_its_node_was_deleted() {
     let mut other = other.expect("a certificate");
     let (status, node) = register(&mut other).await;
     assert_eq!(status, StatusCode::CREATED, "{node}");
+    let mut host = cluster.reconnect(&host).await;
     let (status, error) = host.get(NODE).await;
     assert_eq!(status, StatusCode::FORBIDDEN, "{error}");
     let message = error["message"].as_str().unwrap_or_default();
@@ -115,7 +119,7 @@ async fn certificate_without_uid_gets_one_when_it_is_renewed() {
     let mut renewed = renewed.expect("a certificate");
     assert_eq!(certificate(&cluster, &mut renewed, RENEW).await.0, StatusCode::OK);
     assert_eq!(admin.text(Method::DELETE, NODE, "").await.0, StatusCode::OK);
-    let (status, response) = register(&mut renewed).await;
+    let (status, response) = register(&mut cluster.reconnect(&renewed).await).await;
     assert_must_join(status, &response);
     cluster.stop().await;
 }
@@ -169,8 +173,12 @@ async fn expired_certificate_allows_only_the_renewal_and_only_with_the_current_k
     let second = certify(&mut expired, RENEW).await;
     let mut host = connect(&cluster, uid, &second, now).await;
     assert_eq!(host.get(NODE).await.0, StatusCode::OK);
-    until("the use of the key is recorded", async || expired.get(NODE).await.0 == StatusCode::FORBIDDEN)
-        .await;
+    until("the use of the key is recorded", async || {
+        let snapshot = cluster.store.snapshot();
+        let keys = snapshot.get(b"/claims/nodekey/n1").expect("the keys").value();
+        serde_json::from_slice::<Value>(&keys).expect("JSON")["next"].is_null()
+    })
+    .await;
     for (key, start) in [(&first, now - weeks), (&first, now + weeks), (&lost, now - weeks)] {
         let mut stale = connect(&cluster, uid, key, start).await;
         assert_eq!(certificate(&cluster, &mut stale, RENEW).await.0, StatusCode::FORBIDDEN);
@@ -195,6 +203,7 @@ async fn restored_server_takes_over_only_its_own_node() {
     assert_eq!(join_as("s2").await.0, StatusCode::CONFLICT);
     let mut restored = join_as("s1").await.2.expect("a certificate");
     assert_eq!(certificate(&cluster, &mut restored, RENEW).await.0, StatusCode::OK);
+    let mut before = cluster.reconnect(&before).await;
     assert!(
         certificate(&cluster, &mut before, RENEW).await.0.is_client_error(),
         "the previous host is rejected"

@@ -7,6 +7,7 @@ mod expensive_requests;
 mod floods;
 mod paths;
 mod raw_sockets;
+mod revocation;
 mod smuggling;
 mod tokens;
 mod upgrades;

@@ -34,6 +34,8 @@ pub struct Cluster {
 pub struct Client {
     sender: http1::SendRequest<Full<Bytes>>,
     token: Option<String>,
+    /// Certificate and key of [`Cluster::client_with_key`].
+    identity: Option<(String, String)>,
 }
 
 impl Cluster {
@@ -97,7 +99,14 @@ impl Cluster {
 
     /// Connects with a client certificate and its key, both PEM.
     pub async fn client_with_key(&self, certificate: &str, key: &str) -> Client {
-        Client::new(self.connect_with_key(certificate, key, "http/1.1").await).await
+        let client = Client::new(self.connect_with_key(certificate, key, "http/1.1").await).await;
+        Client { identity: Some((certificate.to_owned(), key.to_owned())), ..client }
+    }
+
+    /// Connects again as a client of [`Self::client_with_key`]. A revocation closes the previous connection.
+    pub async fn reconnect(&self, client: &Client) -> Client {
+        let (certificate, key) = client.identity.as_ref().expect("a certificate");
+        self.client_with_key(certificate, key).await
     }
 
     /// Opens a TLS connection with a client certificate and its key, both PEM.
@@ -170,7 +179,7 @@ impl Client {
     async fn new(session: TlsStream<TcpStream>) -> Client {
         let (sender, connection) = http1::handshake(TokioIo::new(session)).await.expect("HTTP");
         tokio::spawn(connection.with_upgrades());
-        Client { sender, token: None }
+        Client { sender, token: None, identity: None }
     }
 
     pub fn with_token(mut self, token: &str) -> Client {

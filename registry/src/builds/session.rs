@@ -159,7 +159,9 @@ impl BuildSession {
 
     async fn stopped(&self) -> Abort {
         self.stop.cancelled().await;
-        Abort::failed("the server that relays the build is shutting down; build again")
+        Abort::failed(
+            "the server that relays the build is shutting down, or your credential is no longer valid; build again",
+        )
     }
 
     /// Returns the names that the image gets, if the caller may push to all of them.

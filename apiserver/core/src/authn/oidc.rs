@@ -123,6 +123,12 @@ pub fn claimed_issuer(token: &str) -> Option<String> {
     parts(token)?.claims["iss"].as_str().map(str::to_owned)
 }
 
+/// Whether a token has expired, without verifying it.
+pub(crate) fn has_expired(token: &str, now: Timestamp) -> bool {
+    let expiry = parts(token).and_then(|parts| parts.claims["exp"].as_f64());
+    expiry.is_none_or(|seconds| now.as_second() >= seconds as i64)
+}
+
 // === impl OidcIssuer ===
 
 impl OidcIssuer {

@@ -228,7 +228,8 @@ fn names_node(state: &ClusterState<'_>, node: &str, attributes: &AuthzAttributes
     stored.is_some_and(|it| json_scan::text(&it.value(), &["spec", "nodeName"]).as_deref() == Some(node))
 }
 
-fn selects_node(selector: &str, node: &str) -> bool {
+/// Whether a field selector matches only the objects of `node`.
+pub(crate) fn selects_node(selector: &str, node: &str) -> bool {
     selector.split(',').any(|term| {
         let value = term.trim().strip_prefix("spec.nodeName=");
         value.map(|value| value.strip_prefix('=').unwrap_or(value)) == Some(node)

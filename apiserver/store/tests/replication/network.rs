@@ -152,7 +152,7 @@ async fn serve(listener: TcpListener, acceptor: TlsAcceptor, store: Store) {
             let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
             let peer = certificate.and_then(|certificate| member_id(certificate, 9)).map(CallerId);
             if let (Some(peer), Some(PEER_PROTOCOL)) = (peer, stream.get_ref().1.alpn_protocol()) {
-                return store.accept_peer(peer, stream.into());
+                return store.accept_peer(peer, stream.into(), Box::pin(std::future::pending::<()>()));
             }
             let service = store.peer_service();
             let service = service_fn(move |mut request: http::Request<hyper::body::Incoming>| {

@@ -105,7 +105,7 @@ async fn serve_peers(listener: TcpListener, tls: TlsAcceptor, store: Store) {
             let certificates = stream.get_ref().1.peer_certificates();
             let peer = certificates.and_then(|chain| member_of(chain.first()?));
             if let (Some(peer), Some(PEER_PROTOCOL)) = (peer, stream.get_ref().1.alpn_protocol()) {
-                return store.accept_peer(peer, stream.into());
+                return store.accept_peer(peer, stream.into(), Box::pin(std::future::pending::<()>()));
             }
             let service = store.peer_service();
             let service = service_fn(move |mut request: http::Request<hyper::body::Incoming>| {

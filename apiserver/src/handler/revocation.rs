@@ -1,0 +1,153 @@
+//! Applies the rules of [`apiserver_core::revocation`] to requests and to open sessions.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::status::Status;
+use apiserver_core::authn::impersonation;
+use apiserver_core::errors::ApiError;
+use apiserver_core::revocation::{self, Revocation};
+use apiserver_core::{ClusterState, RequestInfo};
+use http::{HeaderMap, request::Parts};
+use jiff::Timestamp;
+
+use crate::server_state::{AuthenticatedUser, ServerState};
+use crate::sessions::{Credential, CredentialKind, Session, SessionAccess};
+
+/// Interval between two checks of all sessions.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// Minimum time between two checks of all sessions, while many Nodes are deleted.
+const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+// === impl ServerState ===
+
+impl ServerState {
+    /// Checks a credential against the state of this server, which may lag behind.
+    pub(crate) fn check_credential(&self, credential: &Credential) -> Result<(), Revocation> {
+        let snapshot = self.store.snapshot();
+        let now = Timestamp::now();
+
+        match &credential.kind {
+            CredentialKind::Certificate { chain, key, member } => {
+                if !self.tls.trusts(chain) {
+                    return Err(Revocation::Invalid);
+                }
+                if member.as_ref().is_some_and(|member| self.store.membership().was_removed(member.0)) {
+                    return Err(Revocation::ServerRemoved);
+                }
+                revocation::check_certificate(&snapshot, &credential.user, key, now)
+            }
+            CredentialKind::Token(token) => {
+                token.check(&snapshot, &self.config.load(), now)?;
+                revocation::check_login(&snapshot, &credential.user)
+            }
+            CredentialKind::IdToken(token) => revocation::check_id_token(token, now),
+        }
+    }
+
+    /// Checks the credential that has just authenticated a request.
+    pub(crate) fn check_request(&self, caller: &AuthenticatedUser) -> Result<(), Revocation> {
+        let Some(credential) = &caller.credential else { return Ok(()) };
+
+        if matches!(credential.kind, CredentialKind::Certificate { .. }) {
+            self.check_credential(credential)
+        } else {
+            // Authentication has checked the token itself.
+            revocation::check_login(&self.store.snapshot(), &credential.user)
+        }
+    }
+
+    /// Decides about a request whose credential this server considers revoked. Returns the revocation if the request is
+    /// allowed in spite of it.
+    pub(super) async fn confirm_revocation(
+        &self,
+        parts: &Parts,
+        caller: &AuthenticatedUser,
+        mut revocation: Revocation,
+    ) -> Result<Option<Revocation>, ApiError> {
+        let info =
+            RequestInfo::parse(&parts.method, parts.uri.path(), parts.uri.query().unwrap_or_default())?;
+        let is_allowed = |revocation: Revocation| {
+            !impersonation::is_requested(&parts.headers) && revocation.allows(&caller.user, &info)
+        };
+
+        // This server may not know a fresh claim or login yet. Without a quorum, the response is 503: after a 403, an
+        // agent that has a token would join again.
+        if revocation.may_be_stale() && !is_allowed(revocation) {
+            self.latest().await?;
+            let Err(confirmed) = self.check_request(caller) else { return Ok(None) };
+            revocation = confirmed;
+        }
+
+        if is_allowed(revocation) {
+            return Ok(Some(revocation));
+        }
+        Err(revocation.rejection(&caller.user, caller.node_certificate.as_deref(), Timestamp::now()))
+    }
+
+    /// Checks the credential of a request again, after its client or a queue has delayed it.
+    pub(super) fn check_again(&self, caller: &AuthenticatedUser) -> Result<(), ApiError> {
+        match caller.credential.as_ref().map(|credential| self.check_credential(credential)) {
+            Some(Err(revocation)) if Some(revocation) != caller.tolerated => {
+                Err(Status::unauthorized().into())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Opens a session that ends with the credential of the caller, and when `request` is no longer authorized. Clients in
+    /// this process have no sessions.
+    pub(crate) fn open_session(
+        &self,
+        caller: &AuthenticatedUser,
+        request: Option<(&RequestInfo, &HeaderMap)>,
+    ) -> Option<Session> {
+        let credential = caller.credential.clone()?;
+        let request = request.map(|(info, headers)| {
+            let headers =
+                if impersonation::is_requested(headers) { headers.clone() } else { HeaderMap::new() };
+            Box::new((info.clone(), headers))
+        });
+
+        Some(self.sessions.open(SessionAccess { credential, tolerated: caller.tolerated, request }))
+    }
+
+    /// Ends the sessions whose access was revoked. Never returns.
+    pub(crate) async fn end_revoked_sessions(self: Arc<Self>) {
+        loop {
+            // A deleted node must not get the keys and images that are made right afterwards.
+            tokio::select! {
+                () = self.sessions.node_revoked.notified() => {}
+                () = tokio::time::sleep(CHECK_INTERVAL - MIN_CHECK_INTERVAL) => {}
+            }
+
+            // The lock is not held during the checks, so that they delay no request.
+            let entries = std::mem::take(&mut *self.sessions.entries.lock());
+            for (handle, access) in entries {
+                let Some(session) = handle.upgrade() else { continue };
+                if self.is_session_valid(&access) {
+                    self.sessions.entries.lock().push((handle, access));
+                } else {
+                    tracing::debug!(user = access.credential.user.name, "access revoked, ending a session");
+                    session.cancel();
+                }
+                tokio::task::coop::consume_budget().await;
+            }
+
+            tokio::time::sleep(MIN_CHECK_INTERVAL).await;
+        }
+    }
+
+    fn is_session_valid(&self, access: &SessionAccess) -> bool {
+        if self.check_credential(&access.credential).is_err_and(|it| Some(it) != access.tolerated) {
+            return false;
+        }
+        let Some((info, headers)) = access.request.as_deref() else { return true };
+
+        let snapshot = self.store.snapshot();
+        let derived = self.derived.load();
+        let config = self.config.load();
+        let cluster = ClusterState { snapshot: &snapshot, derived: &derived, config: &config };
+        revocation::is_authorized(&cluster, &access.credential.user, info, headers)
+    }
+}

@@ -1,0 +1,330 @@
+//! Revokes each kind of identity in each way, while it has each kind of stream open.
+
+use std::time::Duration;
+
+use api_admin::bootstrap_token;
+use apiserver::pki::{COMPONENT_LIFETIME, CertificateAuthority};
+use apiserver::storage_keys::KEYRING;
+use apiserver_core::jwt;
+use futures::future::{LocalBoxFuture, join_all};
+use futures::{FutureExt as _, StreamExt as _};
+use http::{HeaderValue, Method, StatusCode, header};
+use jiff::Timestamp;
+use preconditions::timeouts::scaled;
+use rcgen::{CertificateParams, KeyPair};
+use serde_json::{Value, json};
+use store::Txn;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio::time::{Instant, timeout_at};
+use tokio_rustls::client::TlsStream;
+use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
+
+use super::raw_sockets::{codes, read_to_end};
+use super::tokens::token;
+use crate::agent::{self, Agent};
+use crate::support::{Cluster, POD, cluster_with_pod};
+
+const BINDINGS: &str = "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings";
+const WATCH: &str = "/api/v1/services?watch=1";
+const NODE: &str = "/api/v1/nodes/n1";
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Identity {
+    User,
+    ExpiringUser,
+    Node,
+    NodeWithFinalizer,
+    Server,
+    Token,
+    ExpiringToken,
+    BoundToken,
+    JoinToken,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Way {
+    Expiry,
+    PruneCa,
+    PruneTokenKey,
+    Delete(&'static str),
+    Unbind,
+    ReplaceNode,
+    RemoveMember,
+}
+
+const ROWS: &[(Identity, Way)] = &[
+    (Identity::User, Way::PruneCa),
+    (Identity::User, Way::Unbind),
+    (Identity::ExpiringUser, Way::Expiry),
+    (Identity::Node, Way::PruneCa),
+    (Identity::Node, Way::Delete(NODE)),
+    (Identity::Node, Way::ReplaceNode),
+    (Identity::NodeWithFinalizer, Way::Delete(NODE)),
+    (Identity::Server, Way::PruneCa),
+    (Identity::Server, Way::RemoveMember),
+    (Identity::Token, Way::PruneTokenKey),
+    (Identity::Token, Way::Delete("/api/v1/namespaces/default/serviceaccounts/robot")),
+    (Identity::ExpiringToken, Way::Expiry),
+    (Identity::BoundToken, Way::Delete("/api/v1/namespaces/default/secrets/binding")),
+    (Identity::JoinToken, Way::Delete("/api/v1/namespaces/kube-system/secrets/bootstrap-token-aaaaaa")),
+];
+
+enum Credential {
+    /// Certificate and key, both PEM.
+    Certificate(String, String),
+    Token(String),
+}
+
+/// Name of an open stream, and a future that completes when it has ended.
+type Stream = (String, LocalBoxFuture<'static, ()>);
+
+impl Credential {
+    async fn connect(&self, cluster: &Cluster, protocol: &str) -> TlsStream<TcpStream> {
+        match self {
+            Credential::Certificate(certificate, key) => {
+                cluster.connect_with_key(certificate, key, protocol).await
+            }
+            Credential::Token(_) => cluster.connect(None, protocol).await,
+        }
+    }
+
+    fn authorization(&self) -> String {
+        match self {
+            Credential::Certificate(..) => "none".to_owned(),
+            Credential::Token(token) => format!("Bearer {token}"),
+        }
+    }
+
+    fn request(&self, path: &str) -> String {
+        let authorization = self.authorization();
+        format!(
+            "GET {path} HTTP/1.1\r\nhost: k\r\nconnection: close\r\nauthorization: {authorization}\r\n\r\n"
+        )
+    }
+
+    async fn open_response(&self, cluster: &Cluster, path: &str) -> Stream {
+        let mut stream = self.connect(cluster, "http/1.1").await;
+        stream.write_all(self.request(path).as_bytes()).await.expect("sent");
+        let mut status = [0; 12];
+        stream.read_exact(&mut status).await.expect("a response");
+        assert_eq!(String::from_utf8_lossy(&status), "HTTP/1.1 200", "{path}");
+
+        (path.to_owned(), read_to_end(stream).map(drop).boxed_local())
+    }
+
+    async fn open_websocket(&self, cluster: &Cluster, path: &str, protocol: Option<&'static str>) -> Stream {
+        let mut request = format!("wss://kubernetes{path}").into_client_request().expect("a request");
+        let headers = request.headers_mut();
+        headers.insert(header::AUTHORIZATION, self.authorization().parse().expect("a header"));
+        if let Some(protocol) = protocol {
+            headers.insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(protocol));
+        }
+        let stream = self.connect(cluster, "http/1.1").await;
+        let (mut socket, _) = tokio_tungstenite::client_async(request, stream).await.expect("a WebSocket");
+
+        let ended = async move {
+            while let Some(Ok(false)) = socket.next().await.map(|it| it.map(|it| it.is_close())) {}
+        };
+        (format!("WebSocket {path}"), ended.boxed_local())
+    }
+
+    /// Opens a connection that sends nothing.
+    async fn open_idle(&self, cluster: &Cluster, protocol: &str) -> Stream {
+        let stream = self.connect(cluster, protocol).await;
+        (format!("connection {protocol}"), read_to_end(stream).map(drop).boxed_local())
+    }
+
+    async fn open_tunnel(&self, cluster: &Cluster) -> Stream {
+        let client = agent::over(self.connect(cluster, "h2").await).await;
+        let (mut requests, heartbeats) = agent::register(client.clone(), "n1").await;
+
+        let ended = async move {
+            let _open = (client, heartbeats);
+            while let Ok(Some(_)) = requests.message().await {}
+        };
+        ("tunnel".to_owned(), ended.boxed_local())
+    }
+}
+
+async fn create(cluster: &Cluster, path: &str, object: &Value) -> Value {
+    let (status, response) = cluster.admin_client().await.post(path, object).await;
+    assert!(status.is_success(), "{path}: {response}");
+    response
+}
+
+fn certificate(cluster: &Cluster, user: &str, group: Option<&str>, lifetime: Duration) -> Credential {
+    let issued = cluster.ca.issue_client(user, group, lifetime).expect("issued");
+    Credential::Certificate(issued.cert_pem.clone(), issued.key_pem.as_str().to_owned())
+}
+
+/// Joins as `n1`, the node of a server: such a node can be replaced while its Node exists.
+async fn join(cluster: &Cluster) -> Credential {
+    let user = apiserver::node_names::server_node_user("s1");
+    let issued =
+        cluster.ca.issue_client(&user.name, Some("system:masters"), COMPONENT_LIFETIME).expect("issued");
+    let key = KeyPair::generate().expect("a key");
+    let csr = CertificateParams::default().serialize_request(&key).expect("a request").pem().expect("PEM");
+
+    let mut client = cluster.client(Some(&issued)).await;
+    let (_, response) = client.post(api_admin::JOIN_NODE, &json!({"name": "n1", "csr": csr})).await;
+    let certificate = response["certificate"].as_str().expect("a certificate");
+    Credential::Certificate(certificate.to_owned(), key.serialize_pem())
+}
+
+/// Returns the credential of an identity. If it expires, it does so after `lifetime`.
+async fn issue(cluster: &Cluster, identity: Identity, lifetime: Duration) -> Credential {
+    match identity {
+        Identity::User => certificate(cluster, "jane", None, COMPONENT_LIFETIME),
+        Identity::ExpiringUser => certificate(cluster, "jane", None, lifetime),
+        Identity::Node | Identity::NodeWithFinalizer => {
+            let credential = join(cluster).await;
+            let finalizers =
+                Vec::from_iter((identity == Identity::NodeWithFinalizer).then_some("example.com/stay"));
+            create(cluster, "/api/v1/nodes", &json!({"metadata": {"name": "n1", "finalizers": finalizers}}))
+                .await;
+            credential
+        }
+        Identity::Server => {
+            let member = cluster.store.add_member("s2", "127.0.0.1:1").await.expect("a learner");
+            let user = format!("system:orlop:server:{member}");
+            certificate(cluster, &user, Some("system:orlop:servers"), COMPONENT_LIFETIME)
+        }
+        Identity::Token => Credential::Token(token(cluster, "robot", &json!({})).await),
+        Identity::ExpiringToken => {
+            let keys = cluster.ca.signing_keys();
+            let mut claims = jwt::verify(&keys, &token(cluster, "robot", &json!({})).await).expect("valid");
+            claims["exp"] = (Timestamp::now() + lifetime).as_second().into();
+            Credential::Token(keys[0].sign(&claims).expect("signed"))
+        }
+        Identity::BoundToken => {
+            create(cluster, "/api/v1/namespaces/default/secrets", &json!({"metadata": {"name": "binding"}}))
+                .await;
+            let spec = json!({"boundObjectRef": {"kind": "Secret", "apiVersion": "v1", "name": "binding"}});
+            Credential::Token(token(cluster, "robot", &spec).await)
+        }
+        Identity::JoinToken => {
+            let data = json!({"token-id": "aaaaaa", "token-secret": "0123456789abcdef", "usage-bootstrap-authentication": "true"});
+            let secret = json!({"metadata": {"name": "bootstrap-token-aaaaaa"}, "type": bootstrap_token::SECRET_TYPE, "stringData": data});
+            create(cluster, "/api/v1/namespaces/kube-system/secrets", &secret).await;
+            Credential::Token("aaaaaa.0123456789abcdef".to_owned())
+        }
+    }
+}
+
+async fn open_streams(
+    cluster: &Cluster,
+    identity: Identity,
+    way: Way,
+    credential: &Credential,
+) -> Vec<Stream> {
+    let exec = format!("{POD}/exec?command=cat&stdin=true&stdout=true");
+    let attach = format!("{POD}/attach?container=main&stdin=true&stdout=true");
+    let forward = format!("{POD}/portforward?ports=80");
+    let channels = Some("v4.channel.k8s.io");
+    let mut streams = vec![
+        credential.open_response(cluster, WATCH).await,
+        credential.open_response(cluster, &format!("{POD}/log?follow=true")).await,
+        credential.open_websocket(cluster, WATCH, None).await,
+        credential.open_websocket(cluster, &exec, channels).await,
+        credential.open_websocket(cluster, &attach, channels).await,
+        credential.open_websocket(cluster, &forward, channels).await,
+    ];
+
+    if matches!(credential, Credential::Certificate(..)) && way != Way::Unbind {
+        streams.push(credential.open_idle(cluster, "http/1.1").await);
+        streams.push(credential.open_idle(cluster, "h2").await);
+    }
+    if matches!(identity, Identity::Node | Identity::NodeWithFinalizer) {
+        let relay = std::str::from_utf8(overlay::protocol::ALPN).expect("text");
+        streams.push(credential.open_idle(cluster, relay).await);
+        streams.push(credential.open_tunnel(cluster).await);
+    }
+    if identity == Identity::Server {
+        streams.push(
+            credential.open_idle(cluster, std::str::from_utf8(store::PEER_PROTOCOL).expect("text")).await,
+        );
+    }
+    streams
+}
+
+async fn revoke(cluster: &Cluster, way: Way, lifetime: Duration) {
+    let delete = async |path: &str| {
+        let (status, response) = cluster.admin_client().await.text(Method::DELETE, path, "").await;
+        assert!(status.is_success(), "{path}: {response}");
+    };
+
+    match way {
+        Way::Expiry => tokio::time::sleep(lifetime).await,
+        // The result of a rotation and a prune, without the time that they take.
+        Way::PruneCa | Way::PruneTokenKey => {
+            let other =
+                CertificateAuthority::load_or_create(&cluster.dir.path().join("other")).expect("a CA");
+            let mut keyring = cluster.ca.keyring();
+            if way == Way::PruneCa {
+                keyring.ca = other.keyring().ca;
+            } else {
+                keyring.token_key = other.keyring().token_key;
+            }
+            let txn = Txn::put(KEYRING, serde_json::to_vec(&keyring).expect("JSON"));
+            drop(cluster.store.commit(txn).await.expect("stored"));
+        }
+        Way::Delete(path) => delete(path).await,
+        Way::Unbind => delete(&format!("{BINDINGS}/everyone")).await,
+        Way::ReplaceNode => drop(join(cluster).await),
+        Way::RemoveMember => {
+            let member = cluster.store.membership().next_member_id() - 1;
+            cluster.store.remove_member(member).await.expect("removed");
+        }
+    }
+}
+
+async fn check(identity: Identity, way: Way) {
+    let cluster = cluster_with_pod().await;
+    let _agent = Agent::start(&cluster, "node-1").await;
+    let group = "rbac.authorization.k8s.io";
+    let binding = json!({"metadata": {"name": "everyone"},
+        "roleRef": {"apiGroup": group, "kind": "ClusterRole", "name": "cluster-admin"},
+        "subjects": [{"apiGroup": group, "kind": "Group", "name": "system:authenticated"}]});
+    create(&cluster, BINDINGS, &binding).await;
+
+    let lifetime = scaled(Duration::from_secs(5));
+    let credential = issue(&cluster, identity, lifetime).await;
+    let mut streams = open_streams(&cluster, identity, way, &credential).await;
+    for (name, ended) in &mut streams {
+        assert!(ended.now_or_never().is_none(), "{identity:?} {way:?}: {name} has ended by itself");
+    }
+
+    revoke(&cluster, way, lifetime).await;
+    let deadline = Instant::now() + scaled(Duration::from_secs(5));
+    for (name, ended) in streams {
+        assert!(timeout_at(deadline, ended).await.is_ok(), "{identity:?} {way:?}: {name} is still open");
+    }
+
+    // A new request fails in the handshake, or is refused.
+    let mut stream = credential.connect(&cluster, "http/1.1").await;
+    let _ = stream.write_all(credential.request("/api/v1/services").as_bytes()).await;
+    let response = read_to_end(stream).await;
+    assert!(matches!(codes(&response)[..], [] | [401 | 403]), "{identity:?} {way:?}: {response}");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn access_ends_when_it_is_revoked() {
+    join_all(ROWS.iter().map(|&(identity, way)| check(identity, way))).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_cannot_set_finalizers() {
+    let cluster = Cluster::start().await;
+    let mut host = cluster.client(Some(&cluster.ca.issue_node("n1").expect("issued"))).await;
+    let held = json!({"metadata": {"name": "n1", "finalizers": ["example.com/stay"]}});
+
+    assert_eq!(host.post("/api/v1/nodes", &held).await.0, StatusCode::FORBIDDEN);
+    let (status, mut node) = host.post("/api/v1/nodes", &json!({"metadata": {"name": "n1"}})).await;
+    assert_eq!(status, StatusCode::CREATED, "{node}");
+
+    node["metadata"]["finalizers"] = held["metadata"]["finalizers"].clone();
+    assert_eq!(host.json(Method::PUT, NODE, &node).await.0, StatusCode::FORBIDDEN);
+    cluster.stop().await;
+}
