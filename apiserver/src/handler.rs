@@ -43,8 +43,6 @@ mod watch_conversion;
 const SHUTDOWN_DELAY: Duration = Duration::from_millis(250);
 /// Time that remains after [`SHUTDOWN_DELAY`] for handshakes, first requests of new connections, and responses.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// Delay after which the credential of a request is checked again. A client can send its body as late as it likes.
-const RECHECK_DELAY: Duration = Duration::from_secs(1);
 /// How long a health check waits for the store.
 const HEALTH_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -145,8 +143,7 @@ impl ServerState {
         }
 
         // Find out who the caller is, and what the request is for.
-        let has_certificate = !matches!(peer, ConnectionIdentity::Unknown(_));
-        if let Err(error) = authn::websocket::prepare(&mut parts.headers, has_certificate) {
+        if let Err(error) = authn::websocket::prepare(&mut parts.headers, peer.caller().is_some()) {
             return error.into_http();
         }
         let caller = match self.identify(&parts, peer, audited).await {
@@ -173,22 +170,14 @@ impl ServerState {
         inflight.inc();
         let _inflight = GaugeGuard(inflight);
 
-        let session = is_long_running(&info, &parts.headers)
-            .then(|| self.open_session(&caller, Some((&info, &parts.headers))))
-            .flatten();
-        if let Some(session) = &session {
-            parts.extensions.insert(session.clone());
-        }
-
+        let session = self.open_request_session(&caller, &info, &mut parts);
         let headers = std::mem::take(&mut parts.headers);
         let mut request = ParsedRequest { info, headers, body: Bytes::new() };
         let mut response = if request.info.subresource == "proxy" {
             // The backend receives the body. Its size and duration are not limited here.
             let body = ServerBody::stream(body.map_err(Into::into));
-            tokio::select! {
-                response = Box::pin(self.execute(&mut request, parts, body, &caller)) => response,
-                () = sessions::revoked(session.clone()) => ApiError::from(Status::unauthorized()).into_http(),
-            }
+            sessions::respond(session.clone(), Box::pin(self.execute(&mut request, parts, body, &caller)))
+                .await
         } else {
             let limit = self.config.load().max_body;
             let result = tokio::time::timeout(self.limits.request, async {
@@ -200,15 +189,11 @@ impl ServerState {
                     Box::pin(self.audit_request(audited, &request)).await;
                 }
                 // The seat covers neither receiving the body nor sending the response, whose speed the client decides.
-                let _seat = match self.flow_control.acquire(&flows, &class, self.limits.queue_wait()).await {
+                let seat = self.flow_control.acquire(&flows, &class, self.limits.queue_wait()).await;
+                let _seat = match self.check_again(&caller, start).and(seat) {
                     Ok(seat) => seat,
                     Err(error) => return error.into_http(),
                 };
-                if start.elapsed() > RECHECK_DELAY
-                    && let Err(error) = self.check_again(&caller)
-                {
-                    return error.into_http();
-                }
                 self.execute(&mut request, parts, ServerBody::empty(), &caller).await
             })
             .await;
@@ -440,14 +425,6 @@ impl ServerState {
         let response = response.unwrap_or_else(|error| *errors::internal(&error.to_string())).into_http();
         response.map(|body| body.with_expensive_permit(Some(Arc::new(permit))))
     }
-}
-
-/// Whether the response or the connection of a request can outlast the request timeout.
-fn is_long_running(info: &RequestInfo, headers: &HeaderMap) -> bool {
-    info.verb == RequestVerb::Watch
-        || matches!(info.subresource.as_str(), "log" | "proxy")
-        || info.path == api_admin::BACKUP
-        || headers.contains_key(header::UPGRADE)
 }
 
 fn timed_out() -> CoreResponse {

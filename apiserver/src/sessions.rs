@@ -9,7 +9,7 @@ use apiserver_core::revocation::{Revocation, Token};
 use apiserver_core::{RequestInfo, User, storage_keys};
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use http::{Extensions, HeaderMap};
+use http::{HeaderMap, Response, StatusCode};
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use parking_lot::Mutex;
 use store::{CallerId, KvEvent, Observer, Snapshot, Store};
@@ -17,6 +17,7 @@ use store_core::KvChange;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
+use crate::http_response::failure;
 use crate::response_body::{BodyError, ServerBody};
 use crate::tls::ClientChain;
 
@@ -106,9 +107,15 @@ pub(crate) fn revoked(session: Option<Session>) -> BoxFuture<'static, ()> {
     })
 }
 
-/// Completes when the access of the request with these extensions is revoked.
-pub(crate) fn request_revoked(extensions: &Extensions) -> BoxFuture<'static, ()> {
-    revoked(extensions.get::<Session>().cloned())
+/// Returns the response, or 401 if the access is revoked before it begins.
+pub(crate) async fn respond(
+    session: Option<Session>,
+    response: impl Future<Output = Response<ServerBody>>,
+) -> Response<ServerBody> {
+    tokio::select! {
+        response = response => response,
+        () = revoked(session) => failure(StatusCode::UNAUTHORIZED, "Unauthorized", "the access was revoked"),
+    }
 }
 
 /// Ends a streamed body with its session. A watch ends as at its timeout, so that its client reconnects. Any other body

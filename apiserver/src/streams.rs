@@ -12,7 +12,7 @@ use crate::http_response::failure;
 use crate::metrics::LongRunningGuard;
 use crate::response_body::ServerBody;
 use crate::server_state::ServerState;
-use crate::sessions;
+use crate::sessions::{self, Session};
 use crate::tunnel::SessionOpenError;
 
 pub(crate) mod aggregated;
@@ -83,7 +83,7 @@ fn upgrade<F>(
 ) where
     F: Future<Output = ()> + Send,
 {
-    let revoked = sessions::request_revoked(&parts.extensions);
+    let revoked = sessions::revoked(parts.extensions.get::<Session>().cloned());
     let upgrade = hyper::upgrade::on(http::Request::from_parts(parts, ()));
     let stop = state.stop.clone();
     state.tasks.spawn(async move {

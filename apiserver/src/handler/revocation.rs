@@ -1,14 +1,15 @@
 //! Applies the rules of [`apiserver_core::revocation`] to requests and to open sessions.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use api::status::Status;
 use apiserver_core::authn::impersonation;
 use apiserver_core::errors::ApiError;
+use apiserver_core::request::RequestVerb;
 use apiserver_core::revocation::{self, Revocation};
 use apiserver_core::{ClusterState, RequestInfo};
-use http::{HeaderMap, request::Parts};
+use http::{HeaderMap, header, request::Parts};
 use jiff::Timestamp;
 
 use crate::server_state::{AuthenticatedUser, ServerState};
@@ -18,6 +19,9 @@ use crate::sessions::{Credential, CredentialKind, Session, SessionAccess};
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Minimum time between two checks of all sessions, while many Nodes are deleted.
 const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Delay after which the credential of a request is checked again. A client can send its body as late as it likes.
+const RECHECK_DELAY: Duration = Duration::from_secs(1);
 
 // === impl ServerState ===
 
@@ -85,14 +89,35 @@ impl ServerState {
         Err(revocation.rejection(&caller.user, caller.node_certificate.as_deref(), Timestamp::now()))
     }
 
-    /// Checks the credential of a request again, after its client or a queue has delayed it.
-    pub(super) fn check_again(&self, caller: &AuthenticatedUser) -> Result<(), ApiError> {
-        match caller.credential.as_ref().map(|credential| self.check_credential(credential)) {
+    /// Checks the credential of a request again, if its client or a queue has delayed it since `start`.
+    pub(super) fn check_again(&self, caller: &AuthenticatedUser, start: Instant) -> Result<(), ApiError> {
+        let credential = caller.credential.as_ref().filter(|_| start.elapsed() > RECHECK_DELAY);
+        match credential.map(|credential| self.check_credential(credential)) {
             Some(Err(revocation)) if Some(revocation) != caller.tolerated => {
                 Err(Status::unauthorized().into())
             }
             _ => Ok(()),
         }
+    }
+
+    /// Opens a session if the response or the connection of a request can outlast the request timeout.
+    pub(super) fn open_request_session(
+        &self,
+        caller: &AuthenticatedUser,
+        info: &RequestInfo,
+        parts: &mut Parts,
+    ) -> Option<Session> {
+        let is_long_running = info.verb == RequestVerb::Watch
+            || matches!(info.subresource.as_str(), "log" | "proxy")
+            || info.path == api_admin::BACKUP
+            || parts.headers.contains_key(header::UPGRADE);
+        if !is_long_running {
+            return None;
+        }
+
+        let session = self.open_session(caller, Some((info, &parts.headers)))?;
+        parts.extensions.insert(session.clone());
+        Some(session)
     }
 
     /// Opens a session that ends with the credential of the caller, and when `request` is no longer authorized. Clients in
