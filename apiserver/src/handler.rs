@@ -11,8 +11,9 @@ use apiserver_core::authn::{self, TokenError, impersonation};
 use apiserver_core::authz::{AuthzAttributes, check_audited};
 use apiserver_core::errors::{self, ApiError};
 use apiserver_core::heartbeats;
-use apiserver_core::node_keys::{self, NodeAccess};
+use apiserver_core::node_keys::NodeAccess;
 use apiserver_core::request::RequestVerb;
+use apiserver_core::revocation::{Revocation, Token};
 use apiserver_core::{ClusterState, ParsedRequest, RequestInfo, Response as CoreResponse, User};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header, request::Parts};
@@ -28,11 +29,13 @@ use crate::http_response::IntoHttp as _;
 use crate::request_body::{BodyReadError, collect};
 use crate::response_body::{BodyError, ServerBody};
 use crate::server_state::{AuthenticatedUser, ServerState};
+use crate::sessions::{self, CredentialKind};
 use crate::unauthenticated::UnauthenticatedConnection;
 
 mod audit;
 mod distribution;
 mod execute;
+mod revocation;
 mod watch_conversion;
 
 /// How long a stopping server still accepts connections and requests. This serves requests that are already on their
@@ -47,8 +50,8 @@ const HEALTH_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) enum ConnectionIdentity {
     /// The connection has a verified client certificate, or is in-process.
     Known(AuthenticatedUser),
-    /// The connection has a certificate of a node that was not valid when it was opened. Each request checks it again.
-    OutOfDateNode(AuthenticatedUser, UnauthenticatedConnection),
+    /// The connection has a certificate that was revoked or out of date when it was opened, as far as this server knew.
+    Restricted(AuthenticatedUser, UnauthenticatedConnection),
     /// Each request must authenticate itself.
     Unknown(UnauthenticatedConnection),
 }
@@ -61,6 +64,18 @@ enum AuthFailure {
     RetryAfterKeyRefresh,
     /// A retry cannot help.
     Final,
+}
+
+// === impl ConnectionIdentity ===
+
+impl ConnectionIdentity {
+    /// Returns the user that the connection identifies. Its access must still be checked.
+    pub(crate) fn caller(&self) -> Option<&AuthenticatedUser> {
+        match self {
+            ConnectionIdentity::Known(caller) | ConnectionIdentity::Restricted(caller, _) => Some(caller),
+            ConnectionIdentity::Unknown(_) => None,
+        }
+    }
 }
 
 // === impl ServerState ===
@@ -128,8 +143,7 @@ impl ServerState {
         }
 
         // Find out who the caller is, and what the request is for.
-        let has_certificate = !matches!(peer, ConnectionIdentity::Unknown(_));
-        if let Err(error) = authn::websocket::prepare(&mut parts.headers, has_certificate) {
+        if let Err(error) = authn::websocket::prepare(&mut parts.headers, peer.caller().is_some()) {
             return error.into_http();
         }
         let caller = match self.identify(&parts, peer, audited).await {
@@ -156,12 +170,14 @@ impl ServerState {
         inflight.inc();
         let _inflight = GaugeGuard(inflight);
 
+        let session = self.open_request_session(&caller, &info, &mut parts);
         let headers = std::mem::take(&mut parts.headers);
         let mut request = ParsedRequest { info, headers, body: Bytes::new() };
         let mut response = if request.info.subresource == "proxy" {
             // The backend receives the body. Its size and duration are not limited here.
             let body = ServerBody::stream(body.map_err(Into::into));
-            Box::pin(self.execute(&mut request, parts, body, &caller)).await
+            sessions::respond(session.clone(), Box::pin(self.execute(&mut request, parts, body, &caller)))
+                .await
         } else {
             let limit = self.config.load().max_body;
             let result = tokio::time::timeout(self.limits.request, async {
@@ -173,7 +189,8 @@ impl ServerState {
                     Box::pin(self.audit_request(audited, &request)).await;
                 }
                 // The seat covers neither receiving the body nor sending the response, whose speed the client decides.
-                let _seat = match self.flow_control.acquire(&flows, &class, self.limits.queue_wait()).await {
+                let seat = self.flow_control.acquire(&flows, &class, self.limits.queue_wait()).await;
+                let _seat = match self.check_again(&caller, start).and(seat) {
                     Ok(seat) => seat,
                     Err(error) => return error.into_http(),
                 };
@@ -189,7 +206,8 @@ impl ServerState {
         }
         class.add_headers(response.headers_mut());
         self.metrics.record(&request.info, response.status().as_u16(), start.elapsed());
-        response.map(|body| body.with_permit(permit))
+        let is_watch = request.info.verb == RequestVerb::Watch;
+        response.map(|body| sessions::end_with(session, body, is_watch).with_permit(permit))
     }
 
     /// Returns the response for a user whose requests have waited too long for each other.
@@ -224,10 +242,6 @@ impl ServerState {
         parts: &Parts,
         peer: &ConnectionIdentity,
     ) -> Result<AuthenticatedUser, ApiError> {
-        if let ConnectionIdentity::OutOfDateNode(caller, unauthenticated) = peer {
-            self.check_out_of_date_node(parts, caller, unauthenticated)?;
-        }
-
         let result = match self.authenticate(parts, peer) {
             Err(AuthFailure::RetryAfterKeyRefresh) => {
                 // Fetch the issuer's latest keys before rejecting the token.
@@ -244,35 +258,18 @@ impl ServerState {
             result => result,
         };
 
-        result.map_err(|_| Status::unauthorized().into())
-    }
+        let mut caller = result.map_err(|_| Status::unauthorized())?;
 
-    /// Allows a node whose certificate has expired only to renew it, and to read the CA, which is public.
-    fn check_out_of_date_node(
-        &self,
-        parts: &Parts,
-        caller: &AuthenticatedUser,
-        unauthenticated: &UnauthenticatedConnection,
-    ) -> Result<(), ApiError> {
-        let (Some(node), Some(certificate)) = (caller.user.node(), &caller.node_certificate) else {
-            return Err(Status::unauthorized().into());
+        caller.tolerated = match self.check_request(&caller) {
+            Ok(()) => None,
+            Err(revocation) => Box::pin(self.confirm_revocation(parts, &caller, revocation)).await?,
         };
-
-        let now = Timestamp::now();
-        let access = node_keys::access(&self.store.snapshot(), &caller.user, certificate, now);
-        if access != NodeAccess::Denied {
+        if let ConnectionIdentity::Restricted(_, unauthenticated) = peer
+            && matches!(caller.tolerated, None | Some(Revocation::NodeOutOfDate(NodeAccess::Renewal)))
+        {
             unauthenticated.mark_authenticated();
         }
-
-        match (access, parts.uri.path()) {
-            (NodeAccess::Full, _) => Ok(()),
-            (NodeAccess::Renewal, admin_handlers::CERTIFICATE) | (_, admin_handlers::CA)
-                if !impersonation::is_requested(&parts.headers) =>
-            {
-                Ok(())
-            }
-            _ => Err(certificate.rejection(node, access, now)),
-        }
+        Ok(caller)
     }
 
     /// Authenticates by the client certificate or the bearer token. Without either, only paths that identify the
@@ -283,7 +280,7 @@ impl ServerState {
         peer: &ConnectionIdentity,
     ) -> Result<AuthenticatedUser, AuthFailure> {
         let unauthenticated = match peer {
-            ConnectionIdentity::Known(caller) | ConnectionIdentity::OutOfDateNode(caller, _) => {
+            ConnectionIdentity::Known(caller) | ConnectionIdentity::Restricted(caller, _) => {
                 return Ok(caller.clone());
             }
             ConnectionIdentity::Unknown(unauthenticated) => unauthenticated,
@@ -302,7 +299,7 @@ impl ServerState {
         match self.oidc.authenticate(token, Timestamp::now()) {
             Some(Ok(user)) => {
                 unauthenticated.mark_authenticated();
-                return Ok(self.caller(user));
+                return Ok(self.caller(user).with_credential(CredentialKind::IdToken(token.to_owned())));
             }
             Some(Err(error)) => {
                 tracing::debug!(%error, "OIDC token rejected");
@@ -314,7 +311,7 @@ impl ServerState {
         match authn::authenticate(&self.store.snapshot(), &self.config.load(), token, Timestamp::now()) {
             Ok(user) => {
                 unauthenticated.mark_authenticated();
-                Ok(self.caller(user))
+                Ok(self.caller(user).with_credential(CredentialKind::Token(Token::new(token))))
             }
             Err(error) => {
                 tracing::debug!(%error, "bearer token rejected");
