@@ -231,10 +231,18 @@ impl ServerState {
         rollout.turn = Some(name.to_owned());
         let may_restart =
             cluster.may_restart(name) && self.try_commit(replace(&snapshot, ROLLOUT_KEY, &rollout)?).await?;
-        let sources = members.into_iter().map(|member| member.address).collect();
+        let sources = sources(members.iter().map(|member| self.store.addresses_of(member.id)));
         instruction.order = Some(Order { rollout: rollout.id, binary: rollout.binary, sources, may_restart });
         Ok(instruction)
     }
+}
+
+/// Merges the addresses of the servers. The best one of each comes first, because a host of the previous release tries
+/// them one after the other.
+fn sources(servers: impl Iterator<Item = Vec<String>>) -> Vec<String> {
+    let mut ranked = Vec::from_iter(servers.flat_map(|addresses| addresses.into_iter().enumerate()));
+    ranked.sort_by_key(|(rank, _)| *rank);
+    ranked.into_iter().map(|(_, address)| address).collect()
 }
 
 fn reports_of_removed_hosts(snapshot: &Snapshot, cluster: &Cluster) -> impl Iterator<Item = Bytes> {
@@ -258,6 +266,13 @@ mod tests {
     fn formats_of_the_store_belong_to_a_protocol_version() {
         let formats = (store_core::command::FORMAT, store_core::checkpoint::VERSION);
         assert_eq!((version::own().protocol, formats), (1, (2, 2)));
+    }
+
+    #[test]
+    fn best_address_of_each_server_comes_first() {
+        let servers = [["a-overlay", "a-private"], ["b-public", "b-overlay"]];
+        let merged = sources(servers.into_iter().map(|addresses| addresses.map(str::to_owned).to_vec()));
+        assert_eq!(merged, ["a-overlay", "b-public", "a-private", "b-overlay"]);
     }
 
     #[test]

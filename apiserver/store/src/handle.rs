@@ -246,6 +246,13 @@ impl Store {
         view.members.iter().map(status).collect()
     }
 
+    /// Returns the addresses (`HOST:PORT`) at which Raft tries to reach a member. The one that has last worked comes
+    /// first. Use these to connect to another server: the address that it advertises is private behind NAT.
+    pub fn addresses_of(&self, member: u64) -> Vec<String> {
+        let others = self.inner.connector.iter().flat_map(|connector| connector.other_addresses(member));
+        self.inner.addresses.candidates(member, others.collect())
+    }
+
     /// Uses `address` for the member that answers there, unless that member also answers at its known address. Does
     /// nothing if no member of this cluster answers.
     pub async fn suggest_peer_address(&self, address: String) {
