@@ -14,7 +14,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use store::{Condition, MemberStatus, Op, Snapshot, Txn, TxnOutcome};
 use upgrade_core::api::{
-    BINARIES, Binary, Cluster, Host, Instruction, Member, Order, PATH, Phase, REPORT, Report, Rollout,
+    API_VERSION, BINARIES, Cluster, Host, Instruction, Member, Order, PATH, Phase, REPORT, Report, Request,
+    Rollout,
 };
 
 use crate::admin_handlers::{json_response, parse_body};
@@ -93,7 +94,12 @@ pub(crate) fn cluster(snapshot: &Snapshot, members: &[MemberStatus]) -> Cluster 
             hosts.insert(name, Host { id: uid, member: None, report });
         }
     }
-    Cluster { version: cluster_version(snapshot), rollout: read(snapshot, ROLLOUT_KEY), hosts }
+    Cluster {
+        version: cluster_version(snapshot),
+        api_version: API_VERSION,
+        rollout: read(snapshot, ROLLOUT_KEY),
+        hosts,
+    }
 }
 
 // === impl ServerState ===
@@ -108,7 +114,14 @@ impl ServerState {
         let method = &request.info.method;
         let path = request.info.path.as_str();
         if let Some(chunk) = path.strip_prefix(BINARIES) {
-            return binaries::handle(self.binaries_dir()?, method, chunk, request.body.clone()).await;
+            return binaries::handle(
+                self.binaries_dir()?,
+                method,
+                chunk,
+                &request.headers,
+                request.body.clone(),
+            )
+            .await;
         }
         match (method, path) {
             (&Method::GET, PATH) => {
@@ -152,17 +165,20 @@ impl ServerState {
         Ok(matches!(outcome, TxnOutcome::Committed { .. }))
     }
 
-    async fn start_rollout(&self, binary: Binary) -> Result<Rollout, ApiError> {
-        binaries::complete(self.binaries_dir()?, binary.clone()).await?;
+    async fn start_rollout(&self, request: Request) -> Result<Rollout, ApiError> {
+        for binary in request.binaries() {
+            binaries::complete(self.binaries_dir()?, binary.clone()).await?;
+        }
+
         let members = self.store.members().await;
         let snapshot = self.latest().await?;
         let cluster = cluster(&snapshot, &members);
-        if let Some(obstacle) = cluster.obstacles(&binary).first() {
+        if let Some(obstacle) = cluster.obstacles(&request).first() {
             return Err(errors::conflict(&obstacle.to_string()));
         }
         let id = format!("{:016x}", rand::random::<u64>());
         let started = Some(jiff::Timestamp::now().as_second());
-        let rollout = Rollout { started, ..cluster.start(id, binary) };
+        let rollout = Rollout { started, ..cluster.start(id, &request) };
         let mut txn = if_unchanged(replace(&snapshot, ROLLOUT_KEY, &rollout)?, &snapshot, VERSION_KEY);
         txn.ops.extend(reports_of_removed_hosts(&snapshot, &cluster).map(|key| Op::Delete { key }));
         if !self.try_commit(txn).await? {
@@ -208,11 +224,11 @@ impl ServerState {
         if !has_order && !needs_quorum {
             return Ok(Instruction { cluster_version: version, order: None });
         }
-        self.instruct(&name).await
+        self.instruct(&name, &report.build.architecture).await
     }
 
     /// Raises the cluster version if it is time, and gives a host its turn if it may restart.
-    async fn instruct(&self, name: &str) -> Result<Instruction, ApiError> {
+    async fn instruct(&self, name: &str, architecture: &str) -> Result<Instruction, ApiError> {
         let members = self.store.members().await;
         let snapshot = self.latest().await?;
         let cluster = cluster(&snapshot, &members);
@@ -232,7 +248,7 @@ impl ServerState {
         let may_restart =
             cluster.may_restart(name) && self.try_commit(replace(&snapshot, ROLLOUT_KEY, &rollout)?).await?;
         let sources = sources(members.iter().map(|member| self.store.addresses_of(member.id)));
-        instruction.order = Some(Order { rollout: rollout.id, binary: rollout.binary, sources, may_restart });
+        instruction.order = Some(Order { sources, may_restart, ..rollout.order(architecture) });
         Ok(instruction)
     }
 }

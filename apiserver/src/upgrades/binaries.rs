@@ -8,18 +8,22 @@ use std::path::{Path, PathBuf};
 use apiserver_core::Response;
 use apiserver_core::errors::{self, ApiError};
 use bytes::Bytes;
-use http::{Method, StatusCode};
+use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use sha2::{Digest as _, Sha256};
 use upgrade_core::api::{Binary, CHUNK_BYTES, MAX_BINARY_BYTES, is_digest};
+use upgrade_core::gzip;
+
+use crate::response_body::compression::accepts_gzip;
 
 /// File of the upload. There is only one, so that abandoned uploads do not fill the disk.
 const UPLOAD: &str = "upload";
 
-/// Handles `GET` and `PUT` of `DIGEST/OFFSET`.
+/// Handles `GET`, `PUT` and `POST` of `DIGEST/OFFSET`.
 pub(super) async fn handle(
     dir: PathBuf,
     method: &Method,
     chunk: &str,
+    headers: &HeaderMap,
     body: Bytes,
 ) -> Result<Response, ApiError> {
     let parsed =
@@ -29,13 +33,32 @@ pub(super) async fn handle(
     else {
         return Err(errors::no_such_path());
     };
+
     let path = dir.join(digest);
+    let mut response_headers = Vec::new();
     let content = match *method {
+        Method::GET if accepts_gzip(headers) => {
+            response_headers.push((header::CONTENT_ENCODING, HeaderValue::from_static(gzip::ENCODING)));
+            blocking(move || gzip::compress(&read_chunk(&path, offset)?)).await?
+        }
         Method::GET => blocking(move || read_chunk(&path, offset)).await?,
-        Method::PUT => blocking(move || write_chunk(&dir, offset, &body).map(|()| Vec::new())).await?,
+        Method::PUT => {
+            let is_compressed = headers.contains_key(header::CONTENT_ENCODING);
+            let write = move || {
+                let chunk = if is_compressed { Bytes::from(gzip::decompress_chunk(&body)?) } else { body };
+                write_chunk(&dir, offset, &chunk).map(|()| Vec::new())
+            };
+            blocking(write).await?
+        }
+        Method::POST => {
+            complete(dir, Binary { digest: digest.to_owned(), size: offset, ..Binary::default() }).await?;
+            Vec::new()
+        }
         _ => return Err(api::status::Status::method_not_allowed_here().into()),
     };
-    Ok(Response { content_type: "application/octet-stream", ..Response::text(StatusCode::OK, content) })
+
+    let response = Response::text(StatusCode::OK, content);
+    Ok(Response { content_type: "application/octet-stream", headers: response_headers, ..response })
 }
 
 /// Makes the upload available under its digest, unless the binary is already there.
@@ -104,11 +127,31 @@ mod tests {
         let dir = || folder.path().to_owned();
         let binary = Binary { digest: format!("{:x}", Sha256::digest("new")), size: 3, ..Binary::default() };
         let chunk = format!("{}/0", binary.digest);
+        let plain = HeaderMap::new();
         for (content, is_valid) in [("bad", false), ("new", true)] {
-            assert!(handle(dir(), &Method::PUT, &chunk, content.into()).await.is_ok());
+            assert!(handle(dir(), &Method::PUT, &chunk, &plain, content.into()).await.is_ok());
             assert_eq!(complete(dir(), binary.clone()).await.is_ok(), is_valid);
-            assert_eq!(handle(dir(), &Method::GET, &chunk, Bytes::new()).await.is_ok(), is_valid);
+            assert_eq!(handle(dir(), &Method::GET, &chunk, &plain, Bytes::new()).await.is_ok(), is_valid);
         }
-        assert!(handle(dir(), &Method::GET, "upload/0", Bytes::new()).await.is_err());
+        assert!(handle(dir(), &Method::GET, "upload/0", &plain, Bytes::new()).await.is_err());
+    }
+
+    #[tokio::test]
+    async fn chunks_are_compressed_for_clients_that_can_read_it() {
+        let folder = tempfile::tempdir().unwrap();
+        let dir = || folder.path().to_owned();
+        let digest = format!("{:x}", Sha256::digest("new"));
+        let start = format!("{digest}/0");
+        let gzip_in = |name| HeaderMap::from_iter([(name, HeaderValue::from_static(gzip::ENCODING))]);
+        let plain = HeaderMap::new();
+
+        let body = Bytes::from(gzip::compress(b"new").unwrap());
+        assert!(handle(dir(), &Method::PUT, &start, &gzip_in(header::CONTENT_ENCODING), body).await.is_ok());
+        assert!(handle(dir(), &Method::POST, &format!("{digest}/3"), &plain, Bytes::new()).await.is_ok());
+
+        for (headers, is_compressed) in [(plain, false), (gzip_in(header::ACCEPT_ENCODING), true)] {
+            let response = handle(dir(), &Method::GET, &start, &headers, Bytes::new()).await;
+            assert!(response.is_ok_and(|it| it.headers.is_empty() != is_compressed));
+        }
     }
 }

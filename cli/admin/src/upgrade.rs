@@ -1,20 +1,23 @@
 //! `orlop upgrade`: brings all hosts of a cluster to another binary (ADR 050).
 
 use std::collections::BTreeMap;
+use std::mem::discriminant;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use api::flag_duration::parse_duration;
 use clap::Args;
 use client::Client;
-use http::Method;
+use http::{HeaderValue, Method, header};
 use kubectl::client_config::{CliSession, GlobalArgs};
 use kubectl::error::{Error, Result};
 use kubectl::{RunningCommand, report};
 use sha2::{Digest as _, Sha256};
 use upgrade_core::api::{
-    BINARIES, Binary, Build, CHUNK_BYTES, Cluster, PATH, Phase, Rollout, elf_architecture,
+    BINARIES, Binary, Build, CHUNK_BYTES, Cluster, PATH, Phase, Request, Rollout, elf_architecture,
 };
+use upgrade_core::gzip;
+use upgrade_core::rollout::STALL_TIME;
 
 use crate::{backup, local_error};
 
@@ -28,9 +31,15 @@ const SILENCE: Duration = Duration::from_secs(30);
 /// Upgrade all servers and nodes, without stopping their pods
 #[derive(Args, Debug)]
 pub struct UpgradeArgs {
-    /// Linux binary to install. Default: this one
+    /// Linux binary to install. Repeat it for each architecture of the hosts. Default: this one
     #[arg(long, value_name = "FILE")]
-    binary: Option<PathBuf>,
+    binary: Vec<PathBuf>,
+    /// Also replace binaries that are newer
+    #[arg(long)]
+    allow_downgrade: bool,
+    /// Node that keeps its binary, and is not checked. Can be repeated
+    #[arg(long, value_name = "NAME")]
+    skip_node: Vec<String>,
     /// Directory for the backup that is created first
     #[arg(long, value_name = "DIR", default_value = ".")]
     backup_dir: PathBuf,
@@ -50,19 +59,22 @@ pub fn run(arguments: &UpgradeArgs) -> RunningCommand<'_> {
 }
 
 async fn upgrade(arguments: &UpgradeArgs) -> Result<()> {
-    let path = arguments.binary.clone().map_or_else(std::env::current_exe, Ok)?;
-    let content = std::fs::read(&path)
-        .map_err(|error| Error::Message(format!("cannot read {}: {error}", path.display())))?;
-    let binary = describe(&path, &content)?;
+    let first = arguments.binary.first().cloned().map_or_else(std::env::current_exe, Ok)?;
+    let (binary, content) = read(&first)?;
+    let others = arguments.binary.iter().skip(1).map(|path| read(path)).collect::<Result<Vec<_>>>()?;
+    let request = Request {
+        binary,
+        others: others.iter().map(|(binary, _)| binary.clone()).collect(),
+        skipped: arguments.skip_node.iter().map(|name| format!("node/{name}")).collect(),
+        allow_downgrade: arguments.allow_downgrade,
+    };
+
     let session = CliSession::open(&arguments.connection, "orlop").await?;
     let client = &session.client;
     let cluster: Cluster =
         client.get_path(PATH).await.map_err(|error| session.connection_error(error.into()))?;
-    let obstacles: String =
-        cluster.obstacles(&binary).iter().map(|obstacle| format!("\n  {obstacle}")).collect();
-    if !obstacles.is_empty() {
-        return Err(Error::Message(format!("cannot upgrade; nothing was changed:{obstacles}")));
-    }
+    check(&cluster, &request)?;
+
     if cluster.hosts.values().filter(|host| host.member.is_some()).count() < 3 {
         report!(
             "with fewer than three servers, the API is unavailable while one restarts; pods keep running"
@@ -71,22 +83,70 @@ async fn upgrade(arguments: &UpgradeArgs) -> Result<()> {
     let name = format!("before-upgrade-{}.backup", jiff::Timestamp::now().strftime("%Y%m%dT%H%M%S%.3fZ"));
     backup::create_file(arguments.backup_dir.join(name), arguments.key_file.clone(), &arguments.connection)
         .await?;
-    report!(
-        "uploading {} (protocol version {}, sha256:{})",
-        binary.build.release,
-        binary.build.protocol,
-        binary.digest
-    );
+
+    // A server has room for one unfinished upload. The start of the rollout ends the last one.
+    for (binary, content) in others {
+        upload(client, &cluster, &binary, &content).await?;
+        client.request_text(Client::new_request(Method::POST, &end_path(&binary))?).await?;
+    }
+    upload(client, &cluster, &request.binary, &content).await?;
+    drop(content);
+
+    let rollout: Rollout = admin_client::post(client, PATH, &request).await?;
+    report!("the upgrade has started, and continues if this command is interrupted");
+    wait(client, &request, &rollout, arguments.timeout).await
+}
+
+/// Fails if the rollout must not start. Warns of the nodes that it leaves out.
+fn check(cluster: &Cluster, request: &Request) -> Result<()> {
+    let obstacles: String =
+        cluster.obstacles(request).iter().map(|obstacle| format!("\n  {obstacle}")).collect();
+    if !obstacles.is_empty() {
+        let can_skip = cluster.api_version > 0 && obstacles.contains("\n  node/");
+        let advice = if can_skip { "\nTo upgrade without a node, add --skip-node NAME" } else { "" };
+        return Err(Error::Message(format!("cannot upgrade; nothing was changed:{obstacles}{advice}")));
+    }
+
+    for reason in cluster.hosts.keys().filter_map(|name| cluster.left_out(name, request)) {
+        report!("warning: a node keeps its binary: {reason}");
+    }
+    Ok(())
+}
+
+/// Returns the path of the empty chunk at the end of a binary.
+fn end_path(binary: &Binary) -> String {
+    format!("{BINARIES}{}/{}", binary.digest, binary.size)
+}
+
+/// Sends a binary to the server, unless that has it from an earlier attempt. The other hosts fetch it from there.
+async fn upload(client: &Client, cluster: &Cluster, binary: &Binary, content: &[u8]) -> Result<()> {
+    match client.request_text(Client::new_request(Method::GET, &end_path(binary))?).await {
+        Ok(_) => return Ok(()),
+        Err(error) if error.is_not_found() => {}
+        Err(error) => return Err(error.into()),
+    }
+
+    let Build { release, protocol, architecture } = &binary.build;
+    report!("uploading {release} for {architecture} (protocol version {protocol}, sha256:{})", binary.digest);
+    let is_compressed = cluster.api_version > 0;
     for (index, chunk) in content.chunks(CHUNK_BYTES).enumerate() {
         let path = format!("{BINARIES}{}/{}", binary.digest, index * CHUNK_BYTES);
-        let request =
-            Client::new_request_with_body(Method::PUT, &path, "application/octet-stream", chunk.to_vec())?;
+        let body = if is_compressed { gzip::compress(chunk)? } else { chunk.to_vec() };
+        let mut request =
+            Client::new_request_with_body(Method::PUT, &path, "application/octet-stream", body)?;
+        if is_compressed {
+            request.headers_mut().insert(header::CONTENT_ENCODING, HeaderValue::from_static(gzip::ENCODING));
+        }
         client.request_text(request).await?;
     }
-    drop(content);
-    let rollout: Rollout = admin_client::post(client, PATH, &binary).await?;
-    report!("the upgrade has started, and continues if this command is interrupted");
-    wait(client, &rollout, arguments.timeout).await
+    Ok(())
+}
+
+/// Returns the description and the content of a binary.
+fn read(path: &Path) -> Result<(Binary, Vec<u8>)> {
+    let content = std::fs::read(path)
+        .map_err(|error| Error::Message(format!("cannot read {}: {error}", path.display())))?;
+    Ok((describe(path, &content)?, content))
 }
 
 fn describe(path: &Path, content: &[u8]) -> Result<Binary> {
@@ -100,8 +160,7 @@ fn describe(path: &Path, content: &[u8]) -> Result<Binary> {
         let path = path.display();
         return Err(Error::Message(format!("{path} is shorter than its header says; download it again")));
     }
-    let build =
-        Build { release: version.release, protocol: version.protocol, architecture: architecture.to_owned() };
+    let build = Build::new(version, architecture);
     Ok(Binary { digest: hex::encode(Sha256::digest(content)), size: content.len() as u64, build })
 }
 
@@ -123,10 +182,14 @@ pub(crate) fn state(phase: Option<&Phase>, has_stopped: bool) -> String {
     }
 }
 
+/// Whether a host has reached another phase. Another error of its download is no progress.
+fn is_progress(previous: Option<&Phase>, phase: &Phase) -> bool {
+    previous.map(discriminant) != Some(discriminant(phase))
+}
+
 /// Shows the progress until all hosts run the binary, one has failed, or nothing happens any more.
-async fn wait(client: &Client, rollout: &Rollout, timeout: Duration) -> Result<()> {
-    let mut shown: BTreeMap<String, String> =
-        rollout.hosts.iter().map(|name| (name.clone(), state(None, false))).collect();
+async fn wait(client: &Client, request: &Request, rollout: &Rollout, timeout: Duration) -> Result<()> {
+    let mut shown: BTreeMap<String, Phase> = BTreeMap::new();
     let mut changed_at = Instant::now();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -145,16 +208,21 @@ async fn wait(client: &Client, rollout: &Rollout, timeout: Duration) -> Result<(
             ));
         }
         for (name, host) in cluster.hosts.iter().filter(|(name, host)| rollout.includes(name, host)) {
-            let state = state(host.report.as_ref().and_then(|report| report.phase(rollout)), false);
-            if shown.insert(name.clone(), state.clone()).as_ref() != Some(&state) {
-                report!("{name}: {state}");
+            let Some(phase) = host.report.as_ref().and_then(|report| report.phase(rollout)) else { continue };
+            let previous = shown.insert(name.clone(), phase.clone());
+            if previous.as_ref() != Some(phase) {
+                report!("{name}: {phase}");
+            }
+            if is_progress(previous.as_ref(), phase) {
                 changed_at = Instant::now();
             }
         }
-        if let Some(result) = result(&cluster, rollout, changed_at.elapsed(), timeout) {
+        if let Some(result) = result(&cluster, request, rollout, changed_at.elapsed(), timeout) {
             result.map_err(Error::Message)?;
+            let hosts =
+                if request.skipped.is_empty() { "all hosts" } else { "all hosts that were not skipped" };
             report!(
-                "all hosts run {}; the cluster version is {}",
+                "{hosts} run {}; the cluster version is {}",
                 rollout.binary.build.release,
                 cluster.version
             );
@@ -166,30 +234,42 @@ async fn wait(client: &Client, rollout: &Rollout, timeout: Duration) -> Result<(
 /// Returns the result of the command, or `None` if it waits. `idle` is the time since the last progress.
 fn result(
     cluster: &Cluster,
+    request: &Request,
     rollout: &Rollout,
     idle: Duration,
     timeout: Duration,
 ) -> Option<Result<(), String>> {
     let pending = cluster.pending();
-    let joined = cluster.hosts.iter().filter(|(name, host)| !rollout.includes(name, host));
-    let joined =
-        joined.map(|(name, _)| format!("\n  {name}: has joined during the upgrade; repeat the command"));
+    let outside = cluster.hosts.iter().filter(|(name, host)| !rollout.includes(name, host));
+    let outside = outside.filter(|(name, _)| !request.skipped.contains(name)).map(|(name, _)| match cluster
+        .left_out(name, request)
+    {
+        Some(reason) => format!("\n  {reason}"),
+        None => format!("\n  {name}: is not part of this upgrade; repeat the command"),
+    });
     let hosts: String = pending
         .iter()
         .map(|(name, phase)| format!("\n  {name}: {}", state(*phase, cluster.has_failed())))
-        .chain(joined)
+        .chain(outside)
         .collect();
-    let are_off = pending.iter().all(|(name, phase)| name.starts_with("node/") && phase.is_none());
+    let running =
+        Vec::from_iter(pending.iter().filter(|(_, phase)| !matches!(phase, Some(Phase::Failed(_)))));
+    let are_off = running.iter().all(|(name, phase)| name.starts_with("node/") && phase.is_none());
+
     let summary = if hosts.is_empty() {
         if cluster.version >= rollout.binary.build.protocol {
             return Some(Ok(()));
         }
         let message = "all hosts run the new binary, but the cluster version has not been raised yet; see `orlop status`";
         return (idle >= timeout).then(|| Err(message.to_owned()));
-    } else if pending.is_empty() {
-        "not all hosts run the new binary"
     } else if cluster.has_failed() {
-        "the upgrade has stopped. Repeat it to try again, or upgrade to the previous binary to end it. Not upgraded"
+        "the upgrade has stopped. Repeat it to try again, or end it with the previous binary and --allow-downgrade. Not upgraded"
+    } else if running.is_empty() {
+        "not all hosts run the new binary"
+    } else if let Some(stall) = cluster.stall().filter(|_| idle >= timeout.min(STALL_TIME)) {
+        return Some(Err(format!(
+            "the upgrade cannot go on, because {stall}\nIt continues without this command when the cause is gone. Not upgraded:{hosts}"
+        )));
     } else if idle >= timeout || (are_off && idle >= SILENCE) {
         "not all hosts run the new binary yet. The upgrade continues without this command; see `orlop status`"
     } else {
@@ -219,15 +299,17 @@ mod tests {
             (Some(Phase::Failed("full".to_owned())), 0, Some(false)),
             (Some(Phase::Trying), 59, None),
             (Some(Phase::Trying), 60, Some(false)),
+            (Some(Phase::Downloading(Some("timeout".to_owned()))), 59, None),
+            (Some(Phase::Downloading(Some("timeout".to_owned()))), 60, Some(false)),
             (None, 29, None),
             (None, 30, Some(false)),
         ] {
             let progress = phase.map(|phase| Progress { rollout: String::new(), phase });
             let host = Host { report: Some(Report { progress, ..Report::default() }), ..Host::default() };
             let mut cluster = Cluster { hosts: [("node/a".to_owned(), host)].into(), ..Cluster::default() };
-            let rollout = cluster.start(String::new(), Binary::default());
+            let rollout = cluster.start(String::new(), &Request::default());
             cluster.rollout = Some(rollout.clone());
-            let result = result(&cluster, &rollout, Duration::from_secs(idle), timeout);
+            let result = result(&cluster, &Request::default(), &rollout, Duration::from_secs(idle), timeout);
             assert_eq!(result.as_ref().map(|it| it.is_ok()), expected, "{result:?}");
             assert!(result.and_then(|it| it.err()).is_none_or(|message| message.contains("node/a")));
         }
@@ -239,9 +321,23 @@ mod tests {
         rollout.binary.build.protocol = 2;
         for (version, idle, expected) in [(1, 0, None), (1, 60, Some(false)), (2, 0, Some(true))] {
             let cluster = Cluster { version, ..Cluster::default() };
-            let result = result(&cluster, &rollout, Duration::from_secs(idle), Duration::from_secs(60));
+            let result = result(
+                &cluster,
+                &Request::default(),
+                &rollout,
+                Duration::from_secs(idle),
+                Duration::from_secs(60),
+            );
             assert_eq!(result.map(|it| it.is_ok()), expected);
         }
+    }
+
+    #[test]
+    fn another_error_is_no_progress() {
+        let failing = |error: &str| Phase::Downloading(Some(error.to_owned()));
+        assert!(!is_progress(Some(&failing("timeout")), &failing("connection refused")));
+        assert!(is_progress(Some(&failing("timeout")), &Phase::Prepared));
+        assert!(is_progress(None, &failing("timeout")));
     }
 
     #[test]

@@ -11,7 +11,7 @@ use tracing::{debug, info, warn};
 use upgrade_core::api::{Build, Instruction, Order, Phase, Progress, REPORT, Report, is_digest};
 use upgrade_core::host::{self, Action, STABLE_TIME};
 
-use crate::download::{self, DownloadError};
+use crate::download::{self, DownloadError, Source};
 use crate::installation::{Installation, Marker, RUNNING, Role, has_digest};
 use crate::watcher::is_watched;
 
@@ -128,11 +128,12 @@ impl Follower {
     }
 
     async fn obey(&self, installation: &Installation, marker: Option<Marker>, order: &Order) -> Result<Next> {
-        ensure!(is_digest(&order.binary.digest), "the server has sent an invalid digest");
+        let are_digests = order.binaries().iter().all(|binary| is_digest(&binary.digest));
+        ensure!(are_digests, "the server has sent an invalid digest");
         let action = host::on_order(marker.as_ref().map(|marker| &marker.progress), order);
         let (phase, next) = match action {
             Action::Wait => return Ok(Next::Report(ACTIVE_INTERVAL)),
-            Action::Accept => (Phase::Downloading(None), Next::Report(Duration::ZERO)),
+            Action::Accept => (accept(installation, order).await, Next::Report(Duration::ZERO)),
             Action::Restart => (Phase::Restarting, Next::Restart),
             Action::Prepare => {
                 let phase = self.prepare(installation, order).await;
@@ -166,36 +167,62 @@ impl Follower {
         let is_installed = move |it: &Installation| {
             Ok([Path::new(RUNNING), it.installed.as_path()].iter().all(|path| has_digest(path, &digest)))
         };
-        if on_disk(installation, is_installed).await? {
-            return Ok(Phase::Done);
-        }
-        let others = order.sources.iter().filter_map(|address| (self.connect)(address).ok());
+        let is_installed = on_disk(installation, is_installed).await?;
+
+        // A node gets its binary from any server, so a server needs those of all architectures.
+        let is_server = self.role == Role::Server;
+        let mut wanted = if is_server { Vec::from_iter(&order.others) } else { Vec::new() };
+        wanted.extend((!is_installed).then_some(&order.binary));
+        let sources = self.sources(order);
         let dir = installation.binaries();
-        let mut errors = Vec::new();
-        for client in [self.client.clone()].into_iter().chain(others).collect::<Vec<_>>() {
-            let file = match download::fetch(&client, &order.binary, &dir).await {
-                Ok(file) => file,
+        for binary in wanted {
+            match download::fetch(&sources, binary, &dir).await {
+                Ok(()) => {}
+                Err(DownloadError::Server(error)) => return Ok(Phase::Downloading(Some(shorten(&error)))),
                 Err(DownloadError::Disk(error)) => {
                     // A partial file must not keep the disk full. If it stays, the next upgrade removes it.
-                    let _ = std::fs::remove_file(dir.join(format!("{}.partial", order.binary.digest)));
+                    let _ = std::fs::remove_file(dir.join(format!("{}.partial", binary.digest)));
                     return Err(error).with_context(|| format!("cannot write to {}", dir.display()));
                 }
-                Err(DownloadError::Server(error)) => {
-                    errors.push(error);
-                    continue;
-                }
-            };
-            let serves_it = self.role == Role::Server;
-            let stage = move |it: &Installation| {
-                it.stage(&file)?;
-                if serves_it { Ok(()) } else { Ok(std::fs::remove_file(file)?) }
-            };
-            on_disk(installation, stage).await?;
-            check_executable(&installation.candidate()).await.context("cannot execute the new binary")?;
-            return Ok(Phase::Prepared);
+            }
         }
-        errors.dedup();
-        Ok(Phase::Downloading(Some(shorten(&errors.join("; ")))))
+        if is_installed {
+            return Ok(Phase::Done);
+        }
+
+        let file = dir.join(&order.binary.digest);
+        let stage = move |it: &Installation| {
+            it.stage(&file)?;
+            if is_server { Ok(()) } else { Ok(std::fs::remove_file(file)?) }
+        };
+        on_disk(installation, stage).await?;
+        check_executable(&installation.candidate()).await.context("cannot execute the new binary")?;
+        Ok(Phase::Prepared)
+    }
+
+    /// Returns the server that gets the reports, and each address in the order.
+    fn sources(&self, order: &Order) -> Vec<Source> {
+        let mut sources = vec![Source { name: "its own server".to_owned(), client: self.client.clone() }];
+        for address in &order.sources {
+            match (self.connect)(address) {
+                Ok(client) => sources.push(Source { name: address.clone(), client }),
+                Err(error) => debug!("cannot download from {address}: {error:#}"),
+            }
+        }
+        sources
+    }
+}
+
+/// Makes room for the binaries of a new rollout. Returns the next phase.
+async fn accept(installation: &Installation, order: &Order) -> Phase {
+    let order = order.clone();
+    let remove = move |it: &Installation| {
+        download::remove_others(&it.binaries(), &order)
+            .context("cannot remove the binaries of earlier upgrades")
+    };
+    match on_disk(installation, remove).await {
+        Ok(()) => Phase::Downloading(None),
+        Err(error) => Phase::Failed(shorten(&format!("{error:#}"))),
     }
 }
 

@@ -2,12 +2,11 @@
 
 use explain_types::{Finding, Fix, ObjectId};
 use upgrade_core::api::{Cluster, Phase, Rollout};
+use upgrade_core::rollout::STALL_TIME;
 
 use super::scheduling::enumerate;
 use crate::context::Context;
 
-/// Seconds for which a download may fail: the server that has the binary can be restarting.
-const DOWNLOAD_RETRY_SECONDS: i64 = 120;
 /// Seconds in which each host is expected to fetch the binary, restart and try it.
 const SECONDS_PER_HOST: i64 = 600;
 
@@ -29,15 +28,16 @@ fn unfinished(cx: &Context<'_>, cluster: &Cluster, rollout: &Rollout) -> Option<
 
     for (host, phase) in &pending {
         if let Some(Phase::Failed(reason)) = phase {
-            let message = format!("has stopped, because {host} has kept its previous binary: {reason}");
+            let state = if cluster.has_failed() { "has stopped" } else { "is incomplete" };
+            let message = format!("{state}, because {host} has kept its previous binary: {reason}");
             return Some(Finding::broken("UpgradeFailed", id, message).fix(repeat));
         }
     }
-    for (host, phase) in pending.iter().filter(|_| age.is_none_or(|age| age > DOWNLOAD_RETRY_SECONDS)) {
-        if let Some(Phase::Downloading(Some(error))) = phase {
-            let message = format!("cannot go on, because {host} cannot download the binary: {error}");
-            return Some(Finding::broken("UpgradeStuck", id, message).fix(repeat));
-        }
+    // A start in the future comes from a wrong clock, and must not hide the stall.
+    let has_had_time = age.is_none_or(|age| age.unsigned_abs() > STALL_TIME.as_secs());
+    if let Some(stall) = cluster.stall().filter(|_| has_had_time) {
+        let message = format!("cannot go on, because {stall}");
+        return Some(Finding::broken("UpgradeStuck", id, message).fix(repeat));
     }
 
     pending.first()?;

@@ -5,11 +5,12 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// `GET` returns the [`Cluster`]. `POST` with a [`Binary`] starts a [`Rollout`], and returns it.
+/// `GET` returns the [`Cluster`]. `POST` with a [`Request`] starts a [`Rollout`], and returns it.
 pub const PATH: &str = "/orlop/v1/upgrade";
 /// `POST` with a [`Report`] returns an [`Instruction`].
 pub const REPORT: &str = "/orlop/v1/upgrade/report";
-/// Prefix of `DIGEST/OFFSET`: `PUT` appends a chunk to a binary, and `GET` returns one.
+/// Prefix of `DIGEST/OFFSET`: `PUT` appends a chunk to the upload, `POST` ends the upload at that offset, and `GET`
+/// returns a chunk. The chunk at the end of a binary is empty. Offsets count bytes before compression.
 pub const BINARIES: &str = "/orlop/v1/upgrade/binaries/";
 /// Prefix of the keys in the store with the last [`Report`] of each host.
 pub const REPORT_KEYS: &str = "/upgrade/reports/";
@@ -17,6 +18,8 @@ pub const REPORT_KEYS: &str = "/upgrade/reports/";
 pub const CHUNK_BYTES: usize = 2 << 20;
 /// Maximum size of a binary.
 pub const MAX_BINARY_BYTES: u64 = 2 << 30;
+/// Value of [`Cluster::api_version`] in this release.
+pub const API_VERSION: u32 = 1;
 
 /// Description of an executable.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,6 +43,24 @@ pub struct Build {
     pub architecture: String,
 }
 
+/// Request to start a [`Rollout`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Request {
+    /// Binary to install. It is the only part that the previous release sends and reads.
+    #[serde(flatten)]
+    pub binary: Binary,
+    /// The same version for other architectures.
+    #[serde(default)]
+    pub others: Vec<Binary>,
+    /// Nodes that keep their binary, as `node/NAME`.
+    #[serde(default)]
+    pub skipped: Vec<String>,
+    /// Whether the binary may replace a newer one.
+    #[serde(default)]
+    pub allow_downgrade: bool,
+}
+
 /// Desired binary of the hosts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rollout {
@@ -47,7 +68,10 @@ pub struct Rollout {
     pub id: String,
     /// Binary to install.
     pub binary: Binary,
-    /// Hosts that the cluster had at the start. One that joins later keeps its binary.
+    /// The same version for other architectures.
+    #[serde(default)]
+    pub others: Vec<Binary>,
+    /// Hosts that the cluster had at the start, except the nodes that were left out. One that joins later keeps its binary.
     pub hosts: Vec<String>,
     /// [`Host::id`] of these hosts. One that is removed and joins again has another one, and keeps its binary too.
     #[serde(default)]
@@ -123,7 +147,10 @@ pub struct Order {
     pub rollout: String,
     /// Binary to install.
     pub binary: Binary,
-    /// `HOST:PORT` of the servers, at least one of which has the binary.
+    /// Binaries for the other architectures, which a server keeps for other hosts.
+    #[serde(default)]
+    pub others: Vec<Binary>,
+    /// All `HOST:PORT` at which the servers may be reachable. At least one server has the binaries.
     pub sources: Vec<String>,
     /// Whether it is this host's turn.
     pub may_restart: bool,
@@ -158,6 +185,9 @@ pub struct Member {
 pub struct Cluster {
     /// Cluster version: the protocol version that all servers have installed. It never decreases.
     pub version: u32,
+    /// What the answering server can do. With 0, it takes one uncompressed binary, for all hosts or none.
+    #[serde(default, rename = "apiVersion")]
+    pub api_version: u32,
     /// Last rollout.
     pub rollout: Option<Rollout>,
     /// Hosts by their names: `server/NAME` or `node/NAME`.
@@ -176,6 +206,46 @@ pub fn elf_architecture(file: &[u8]) -> Option<&'static str> {
         [183, 0] => Some("aarch64"),
         [243, 0] => Some("riscv64"),
         _ => None,
+    }
+}
+
+/// Returns a key that sorts releases by their precedence (Semantic Versioning 2.0.0, item 11).
+fn precedence(release: &str) -> (Vec<Identifier<'_>>, bool, Vec<Identifier<'_>>) {
+    let release = release.split_once('+').map_or(release, |(release, _metadata)| release);
+    let (numbers, pre_release) = release.split_once('-').unwrap_or((release, ""));
+    (identifiers(numbers), pre_release.is_empty(), identifiers(pre_release))
+}
+
+/// Number or word in a release. Numbers sort before words.
+type Identifier<'a> = Result<u64, &'a str>;
+
+fn identifiers(text: &str) -> Vec<Identifier<'_>> {
+    text.split('.').map(|part| part.parse::<u64>().map_err(|_| part)).collect()
+}
+
+impl Build {
+    /// Returns the build of a version for an architecture.
+    pub fn new(version: version::Version, architecture: &str) -> Build {
+        Build { release: version.release, protocol: version.protocol, architecture: architecture.to_owned() }
+    }
+
+    /// Whether this has a lower protocol version than `other`, or the same one and an earlier release.
+    pub fn is_older_than(&self, other: &Build) -> bool {
+        (self.protocol, precedence(&self.release)) < (other.protocol, precedence(&other.release))
+    }
+}
+
+impl Request {
+    /// Returns the binaries for all architectures.
+    pub fn binaries(&self) -> Vec<&Binary> {
+        self.others.iter().chain([&self.binary]).collect()
+    }
+}
+
+impl Order {
+    /// Returns the binaries for all architectures.
+    pub fn binaries(&self) -> Vec<&Binary> {
+        self.others.iter().chain([&self.binary]).collect()
     }
 }
 

@@ -4,5 +4,6 @@
 //! return. [`rollout`] decides for the cluster, and [`host`] for one host.
 
 pub mod api;
+pub mod gzip;
 pub mod host;
 pub mod rollout;

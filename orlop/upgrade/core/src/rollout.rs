@@ -1,7 +1,12 @@
 //! Decisions for the cluster: whether a rollout may start, whose turn it is, and the cluster version.
 
-use crate::api::{Binary, Cluster, Host, Phase, Report, Rollout};
+use std::collections::BTreeSet;
+use std::time::Duration;
 
+use crate::api::{Cluster, Host, Order, Phase, Report, Request, Rollout};
+
+/// Time for which a [`Cluster::stall`] may last: the server that has the binary can be restarting.
+pub const STALL_TIME: Duration = Duration::from_secs(120);
 /// Copies of the binary for which a host needs space: one to serve, one to install, and one in reserve.
 const COPIES: u64 = 3;
 
@@ -19,9 +24,23 @@ pub enum Obstacle {
         "{0} has not reported its version. Wait until it has started, or upgrade by hand if it belongs to `orlop up`"
     )]
     Unknown(String),
-    /// A host has another architecture.
-    #[error("{0} has the architecture {1}, but the binary is for {2}")]
-    Architecture(String, String, String),
+    /// No binary is for the architecture of a host.
+    #[error("{0} reports the architecture {1}; name the binary for it with a further --binary")]
+    Architecture(String, String),
+    /// A host runs a newer binary.
+    #[error(
+        "{0} runs {1}, which is newer than {2}; name a newer binary with --binary, or add --allow-downgrade"
+    )]
+    Older(String, String, String),
+    /// The binaries do not belong together.
+    #[error("the binaries must have the same version, and different architectures")]
+    Mismatch,
+    /// A host that is to be skipped does not exist, or is a server.
+    #[error("cannot skip {0}: there is no such node, or it belongs to a server")]
+    NotSkippable(String),
+    /// The request needs a newer server.
+    #[error("the release of the servers can neither skip nodes nor take several binaries; upgrade by hand")]
+    Unsupported,
     /// A host is more than one protocol version away.
     #[error("{0} has protocol version {1} and the binary has {2}; upgrade one version at a time")]
     Skew(String, u32, u32),
@@ -36,10 +55,12 @@ pub enum Obstacle {
 }
 
 impl Host {
-    fn obstacle(&self, name: &str, binary: &Binary) -> Option<Obstacle> {
+    fn obstacle(&self, name: &str, request: &Request) -> Option<Obstacle> {
         let name = name.to_owned();
-        let wanted = &binary.build;
-        let needed = binary.size.saturating_mul(COPIES);
+        let binaries = request.binaries();
+        let wanted = &request.binary.build;
+        let for_others = request.others.iter().filter(|_| self.member.is_some()).map(|binary| binary.size);
+        let needed = for_others.fold(request.binary.size.saturating_mul(COPIES), u64::saturating_add);
         if self.member.is_some_and(|member| !member.is_reachable) {
             return Some(Obstacle::Unreachable(name));
         }
@@ -48,10 +69,12 @@ impl Host {
         };
         let build = &report.build;
         let space = [self.member.and_then(|member| member.available_bytes), report.available_bytes];
-        if build.architecture != wanted.architecture {
-            Some(Obstacle::Architecture(name, build.architecture.clone(), wanted.architecture.clone()))
-        } else if !version::are_compatible(build.protocol, wanted.protocol) {
+        if !version::are_compatible(build.protocol, wanted.protocol) {
             Some(Obstacle::Skew(name, build.protocol, wanted.protocol))
+        } else if binaries.iter().all(|binary| binary.build.architecture != build.architecture) {
+            Some(Obstacle::Architecture(name, build.architecture.clone()))
+        } else if wanted.is_older_than(build) && !request.allow_downgrade {
+            Some(Obstacle::Older(name, build.release.clone(), wanted.release.clone()))
         } else if space.into_iter().flatten().any(|bytes| bytes < needed) {
             Some(Obstacle::Disk(name, needed.div_ceil(1 << 20)))
         } else {
@@ -64,6 +87,16 @@ impl Rollout {
     /// Whether the rollout was started for this host, and not for an earlier one with the same name.
     pub fn includes(&self, name: &str, host: &Host) -> bool {
         self.hosts.iter().any(|it| it == name) && self.ids.get(name).is_none_or(|id| *id == host.id)
+    }
+
+    /// Returns the order for a host with this architecture, without sources.
+    pub fn order(&self, architecture: &str) -> Order {
+        let mut binary = self.binary.clone();
+        let mut others = self.others.clone();
+        if let Some(own) = others.iter_mut().find(|other| other.build.architecture == architecture) {
+            std::mem::swap(own, &mut binary);
+        }
+        Order { rollout: self.id.clone(), binary, others, ..Order::default() }
     }
 
     /// Records that a host is done, if its report says so. Returns whether the rollout has changed.
@@ -79,10 +112,42 @@ impl Cluster {
         self.hosts.iter().filter(|(_, host)| host.member.is_some())
     }
 
-    /// Returns all reasons why a binary must not be rolled out now.
-    pub fn obstacles(&self, binary: &Binary) -> Vec<Obstacle> {
-        let mut found: Vec<_> =
-            self.hosts.iter().filter_map(|(name, host)| host.obstacle(name, binary)).collect();
+    /// Returns why a node is left out although it is not skipped: there is no binary for it, or only an older one.
+    /// That is no obstacle for the other hosts, because a node can report anything.
+    pub fn left_out(&self, name: &str, request: &Request) -> Option<Obstacle> {
+        let node = self.hosts.get(name).filter(|host| host.member.is_none() && self.api_version > 0)?;
+        node.obstacle(name, request)
+            .filter(|it| matches!(it, Obstacle::Architecture(..) | Obstacle::Older(..)))
+    }
+
+    /// Returns the hosts that a request upgrades.
+    fn selected(&self, request: &Request) -> Vec<(&String, &Host)> {
+        let hosts = self.hosts.iter().filter(|(name, _)| !request.skipped.contains(name));
+        hosts.filter(|(name, _)| self.left_out(name, request).is_none()).collect()
+    }
+
+    /// Returns all reasons why a rollout must not start now.
+    pub fn obstacles(&self, request: &Request) -> Vec<Obstacle> {
+        let binary = &request.binary;
+        let hosts = self.selected(request).into_iter();
+        let mut found: Vec<_> = hosts.filter_map(|(name, host)| host.obstacle(name, request)).collect();
+
+        for name in &request.skipped {
+            if self.hosts.get(name).is_none_or(|host| host.member.is_some()) {
+                found.push(Obstacle::NotSkippable(name.clone()));
+            }
+        }
+        if self.api_version == 0 && !(request.others.is_empty() && request.skipped.is_empty()) {
+            found.push(Obstacle::Unsupported);
+        }
+
+        let builds = Vec::from_iter(request.binaries().into_iter().map(|binary| &binary.build));
+        let versions = BTreeSet::from_iter(builds.iter().map(|build| (build.protocol, &build.release)));
+        let architectures = BTreeSet::from_iter(builds.iter().map(|build| &build.architecture));
+        if versions.len() > 1 || architectures.len() < builds.len() {
+            found.push(Obstacle::Mismatch);
+        }
+
         if !self.hosts.values().any(|host| host.member.is_some_and(|member| member.is_leader)) {
             found.push(Obstacle::NoLeader);
         }
@@ -93,14 +158,16 @@ impl Cluster {
     }
 
     /// Returns the rollout that replaces the current one.
-    pub fn start(&self, id: String, binary: Binary) -> Rollout {
+    pub fn start(&self, id: String, request: &Request) -> Rollout {
         // A server that has its turn may still restart, so it keeps it. A node may be off, and must not block the others.
-        let turn = self.turn().filter(|name| self.servers().any(|(server, _)| server == name));
+        let turn = self.turn().filter(|name| self.is_server(name));
+        let hosts = self.selected(request);
         Rollout {
             id,
-            binary,
-            hosts: self.hosts.keys().cloned().collect(),
-            ids: self.hosts.iter().map(|(name, host)| (name.clone(), host.id.clone())).collect(),
+            binary: request.binary.clone(),
+            others: request.others.clone(),
+            hosts: hosts.iter().map(|&(name, _)| name.clone()).collect(),
+            ids: hosts.iter().map(|&(name, host)| (name.clone(), host.id.clone())).collect(),
             turn: turn.map(str::to_owned),
             ..Rollout::default()
         }
@@ -116,9 +183,31 @@ impl Cluster {
         phases.filter(|(_, phase)| *phase != Some(&Phase::Done)).collect()
     }
 
-    /// Whether a host has failed, which stops the rollout.
+    /// Whether a failure has stopped the rollout. That of a node before its turn does not: it has not tried the binary.
     pub fn has_failed(&self) -> bool {
-        self.pending().iter().any(|(_, phase)| matches!(phase, Some(Phase::Failed(_))))
+        let turn = self.rollout.as_ref().and_then(|rollout| rollout.turn.as_deref());
+        let stops = |name: &str| self.api_version == 0 || turn == Some(name) || self.is_server(name);
+        self.pending().iter().any(|(name, phase)| matches!(phase, Some(Phase::Failed(_))) && stops(name))
+    }
+
+    fn is_server(&self, name: &str) -> bool {
+        self.hosts.get(name).is_some_and(|host| host.member.is_some())
+    }
+
+    /// Returns what keeps the rollout from going on. It needs a person if it lasts longer than [`STALL_TIME`].
+    pub fn stall(&self) -> Option<String> {
+        let pending = self.pending();
+        for (name, phase) in &pending {
+            if let Some(Phase::Downloading(Some(error))) = phase {
+                return Some(format!("{name} cannot download the binary: {error}"));
+            }
+        }
+
+        // No server restarts while another one is unreachable. The one that has its turn is expected to be.
+        pending.iter().find(|(name, _)| self.is_server(name))?;
+        let mut others = self.servers().filter(|(name, _)| self.turn() != Some(name.as_str()));
+        let (name, _) = others.find(|(_, host)| host.member.is_some_and(|member| !member.is_reachable))?;
+        Some(format!("{name} is unreachable"))
     }
 
     /// Returns the host that has its turn, and no result yet.
@@ -165,22 +254,30 @@ impl Cluster {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::{Build, Member, Progress};
+    use crate::api::{API_VERSION, Binary, Build, Member, Progress};
 
     fn binary(protocol: u32) -> Binary {
         Binary { size: 1 << 20, build: Build { protocol, ..Build::default() }, ..Binary::default() }
     }
 
+    fn request(protocol: u32) -> Request {
+        Request { binary: binary(protocol), allow_downgrade: true, ..Request::default() }
+    }
+
+    fn build<'a>(cluster: &'a mut Cluster, name: &str) -> &'a mut Build {
+        &mut cluster.hosts.get_mut(name).unwrap().report.as_mut().unwrap().build
+    }
+
     /// Returns the leader `a`, the followers `b` and `c`, and the nodes `m` and `n`, prepared for version 2.
     fn cluster() -> Cluster {
-        let mut cluster = Cluster { version: 1, ..Cluster::default() };
+        let mut cluster = Cluster { version: 1, api_version: API_VERSION, ..Cluster::default() };
         for name in ["a", "b", "c", "m", "n"] {
             let member = Member { is_leader: name == "a", is_reachable: true, available_bytes: None };
             cluster
                 .hosts
                 .insert(name.to_owned(), Host { member: (name < "m").then_some(member), ..Host::default() });
         }
-        cluster.rollout = Some(cluster.start("1".to_owned(), binary(2)));
+        cluster.rollout = Some(cluster.start("1".to_owned(), &request(2)));
         for name in ["a", "b", "c", "m", "n"] {
             report(&mut cluster, name, 1, Phase::Prepared);
         }
@@ -222,7 +319,7 @@ mod tests {
     #[test]
     fn failure_or_missing_server_stops_the_rollout() {
         let changes: [fn(&mut Cluster); 3] = [
-            |cluster| report(cluster, "n", 1, Phase::Failed(String::new())),
+            |cluster| report(cluster, "c", 1, Phase::Failed(String::new())),
             |cluster| report(cluster, "a", 1, Phase::Downloading(None)),
             |cluster| member(cluster, "a").is_reachable = false,
         ];
@@ -238,7 +335,7 @@ mod tests {
         for (name, expected) in [("b", Some("b")), ("n", None)] {
             let mut cluster = cluster();
             cluster.rollout.as_mut().unwrap().turn = Some(name.to_owned());
-            assert_eq!(cluster.start("2".to_owned(), binary(2)).turn.as_deref(), expected);
+            assert_eq!(cluster.start("2".to_owned(), &request(2)).turn.as_deref(), expected);
         }
     }
 
@@ -246,27 +343,91 @@ mod tests {
     fn full_disk_of_a_node_is_an_obstacle() {
         let mut cluster = cluster();
         cluster.hosts.get_mut("n").unwrap().report.as_mut().unwrap().available_bytes = Some(0);
-        assert_eq!(cluster.obstacles(&binary(2)), [Obstacle::Disk("n".to_owned(), 3)]);
+        assert_eq!(cluster.obstacles(&request(2)), [Obstacle::Disk("n".to_owned(), 3)]);
+    }
+
+    #[test]
+    fn each_host_gets_the_binary_for_its_architecture() {
+        let mut cluster = cluster();
+        build(&mut cluster, "b").architecture = "arm".to_owned();
+        let mut arm = binary(2);
+        arm.build.architecture = "arm".to_owned();
+        let mut mixed = Request { others: vec![arm.clone()], ..request(2) };
+        assert_eq!(cluster.obstacles(&mixed), []);
+
+        let rollout = cluster.start("2".to_owned(), &mixed);
+        assert_eq!(rollout.order("arm").binaries(), [&binary(2), &arm]);
+        assert_eq!(rollout.order("").binaries(), [&arm, &binary(2)]);
+
+        mixed.others[0].build.release = "2.0.0".to_owned();
+        assert_eq!(cluster.obstacles(&mixed), [Obstacle::Mismatch]);
+        cluster.api_version = 0;
+        assert_eq!(cluster.obstacles(&mixed)[0], Obstacle::Unsupported);
+    }
+
+    #[test]
+    fn report_of_a_node_does_not_block_the_others() {
+        let mut cluster = cluster();
+        build(&mut cluster, "m").architecture = "invented".to_owned();
+        build(&mut cluster, "n").protocol = 99;
+        let skipping = |name: &str| Request { skipped: vec![name.to_owned()], ..request(2) };
+        assert_eq!(cluster.obstacles(&skipping("n")), []);
+        assert_eq!(cluster.start("2".to_owned(), &skipping("n")).hosts, ["a", "b", "c"]);
+        assert!(cluster.obstacles(&skipping("a")).contains(&Obstacle::NotSkippable("a".to_owned())));
+
+        report(&mut cluster, "n", 1, Phase::Failed("cannot execute the new binary".to_owned()));
+        assert_eq!(allowed(&cluster), "bc");
+        cluster.rollout.as_mut().unwrap().turn = Some("n".to_owned());
+        assert_eq!(allowed(&cluster), "");
+    }
+
+    #[test]
+    fn older_binary_is_installed_only_on_request() {
+        let releases = ["0.9.0", "0.10.0-rc.2", "0.10.0-rc.10", "0.10.0+build", "1.0.0"];
+        for pair in releases.windows(2) {
+            let mut cluster = cluster();
+            let mut older = request(1);
+            older.binary.build.release = pair[0].to_owned();
+            for name in ["a", "b", "c", "m", "n"] {
+                let release = if name == "a" || name == "n" { pair[1] } else { pair[0] };
+                build(&mut cluster, name).release = release.to_owned();
+            }
+            assert_eq!(cluster.obstacles(&older), []);
+
+            older.allow_downgrade = false;
+            let expected = Obstacle::Older("a".to_owned(), pair[1].to_owned(), pair[0].to_owned());
+            assert_eq!(cluster.obstacles(&older), [expected]);
+            assert!(cluster.left_out("n", &older).is_some());
+        }
+    }
+
+    #[test]
+    fn unreachable_server_stalls_the_rollout_unless_it_has_its_turn() {
+        let mut cluster = cluster();
+        member(&mut cluster, "b").is_reachable = false;
+        assert_eq!(cluster.stall().as_deref(), Some("b is unreachable"));
+        cluster.rollout.as_mut().unwrap().turn = Some("b".to_owned());
+        assert_eq!(cluster.stall(), None);
     }
 
     #[test]
     fn obstacles_are_found() {
         let mut cluster = cluster();
-        assert_eq!(cluster.obstacles(&binary(2)), []);
-        assert_eq!(cluster.obstacles(&binary(0)), [Obstacle::Downgrade(1, 0)]);
-        assert_eq!(cluster.obstacles(&binary(3))[0], Obstacle::Skew("a".to_owned(), 1, 3));
+        assert_eq!(cluster.obstacles(&request(2)), []);
+        assert_eq!(cluster.obstacles(&request(0)), [Obstacle::Downgrade(1, 0)]);
+        assert_eq!(cluster.obstacles(&request(3))[0], Obstacle::Skew("a".to_owned(), 1, 3));
         *member(&mut cluster, "a") = Member::default();
         member(&mut cluster, "b").available_bytes = Some(1 << 20);
         cluster.hosts.get_mut("m").unwrap().report = None;
-        cluster.hosts.get_mut("n").unwrap().report.as_mut().unwrap().build.architecture = "arm".to_owned();
+        build(&mut cluster, "c").architecture = "arm".to_owned();
         let expected = [
             Obstacle::Unreachable("a".to_owned()),
             Obstacle::Disk("b".to_owned(), 3),
+            Obstacle::Architecture("c".to_owned(), "arm".to_owned()),
             Obstacle::Unknown("m".to_owned()),
-            Obstacle::Architecture("n".to_owned(), "arm".to_owned(), String::new()),
             Obstacle::NoLeader,
         ];
-        assert_eq!(cluster.obstacles(&binary(2)), expected);
+        assert_eq!(cluster.obstacles(&request(2)), expected);
     }
 
     #[test]
