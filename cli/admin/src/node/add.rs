@@ -179,12 +179,13 @@ impl Addition<'_> {
         }
         let binary = Binary::read(self.arguments.binary.as_deref(), self.facts.get("machine"))?;
         let executable = if self.facts.get("digest") == binary.digest { EXECUTABLE } else { STAGED };
+        if self.arguments.binary.is_none() {
+            Binary::check_not_older(self.client.as_ref(), &mut self.shell).await?;
+        }
         if executable == STAGED {
             let size_mib = (binary.content.len() as u64).div_ceil(1 << 20);
             add_plan::check_space(&self.facts, "free-bin", "/usr/local/bin", size_mib)?;
-            report!("uploading orlop ({size_mib} MiB)");
-            let script = include_str!("scripts/stage.sh");
-            self.shell.upload("store orlop", script, &[STAGED, &binary.digest], &binary.content).await?;
+            binary.upload(&mut self.shell, STAGED).await?;
         }
         let config = self.check_with(executable, cluster).await;
         if config.is_err() {

@@ -2,8 +2,19 @@
 
 use std::path::Path;
 
+use client::Client;
 use kubectl::error::{Error, Result, message};
+use kubectl::report;
 use sha2::{Digest as _, Sha256};
+use upgrade_core::api::{Build, Cluster, PATH};
+use upgrade_core::gzip;
+
+use super::host::EXECUTABLE;
+use super::ssh::Shell;
+
+/// Script that prints the version marker of the file `$1`, if there is one. The brackets keep the script from being
+/// taken for a marker of this executable.
+const PRINT_MARKER: &str = r#"[ ! -f "$1" ] || grep -ao 'orlop-version-marke[r]:[0-9]*:[!-:<-~]*;' "$1""#;
 
 /// Content of an executable for Linux.
 pub struct Binary {
@@ -22,6 +33,17 @@ fn machine_of(content: &[u8]) -> Option<&'static str> {
     }
 }
 
+/// Fails if one of `installed`, which are names of hosts with their builds, is newer than `own`.
+fn check_newest(own: &Build, installed: &[(String, Build)]) -> Result<()> {
+    let Some((host, newer)) = installed.iter().find(|(_, build)| own.is_older_than(build)) else {
+        return Ok(());
+    };
+    message(format!(
+        "{host} has Orlop {}, which is newer than this executable ({}); use that release, or name the executable to install with --binary",
+        newer.release, own.release
+    ))
+}
+
 // === impl Binary ===
 
 impl Binary {
@@ -38,11 +60,51 @@ impl Binary {
         }
         Ok(Binary { digest: hex::encode(Sha256::digest(&content)), content })
     }
+
+    /// Fails if a server of the cluster, or the host itself, has a newer executable than the running one.
+    pub async fn check_not_older(client: Option<&Client>, shell: &mut Shell) -> Result<()> {
+        let mut installed = Vec::new();
+        if let Some(client) = client {
+            let cluster: Cluster = client.get_path(PATH).await?;
+            let servers = cluster.hosts.into_iter().filter(|(_, host)| host.member.is_some());
+            installed.extend(servers.filter_map(|(name, host)| Some((name, host.report?.build))));
+        }
+
+        let marker = shell.run(PRINT_MARKER, &[EXECUTABLE]).await?.text;
+        if let Some(version) = version::find(marker.as_bytes()) {
+            installed.push(("the host".to_owned(), Build::new(version, "")));
+        }
+
+        check_newest(&Build::new(version::own().clone(), ""), &installed)
+    }
+
+    /// Writes the executable to `path` on the host. It is sent compressed if the host has gzip.
+    pub async fn upload(&self, shell: &mut Shell, path: &str) -> Result<()> {
+        let has_gzip = shell.run("command -v gzip", &[]).await?.is_success;
+        let compressed = has_gzip.then(|| gzip::compress(&self.content)).transpose()?;
+        let data = compressed.as_ref().unwrap_or(&self.content);
+        let decoder = if has_gzip { "gzip -dc" } else { "cat" };
+
+        let form = if has_gzip { "compressed" } else { "not compressed, because the host has no gzip" };
+        report!("uploading orlop from this machine ({} MiB, {form})", data.len().div_ceil(1 << 20));
+        shell
+            .upload("store orlop", include_str!("scripts/stage.sh"), &[path, &self.digest, decoder], data)
+            .await
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn executable_that_is_older_than_a_server_is_refused() {
+        let build = |release: &str| Build { release: release.to_owned(), ..Build::default() };
+        let installed = [("server/a".to_owned(), build("0.10.0"))];
+        assert!(check_newest(&build("0.10.0"), &installed).is_ok());
+        let error = check_newest(&build("0.9.0"), &installed).unwrap_err().to_string();
+        assert!(error.contains("server/a has Orlop 0.10.0"), "{error}");
+    }
 
     #[test]
     fn architecture_comes_from_the_elf_header() {

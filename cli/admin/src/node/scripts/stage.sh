@@ -1,7 +1,7 @@
-# Writes stdin to the executable $1, if it has the SHA-256 $2.
+# Writes stdin to the executable $1, if it has the SHA-256 $2 after the command $3 has decoded it.
 rm -rf "${1%/*}"
 mkdir -p "${1%/*}"
-cat >"$1.partial" && [ "$(sha256sum <"$1.partial" | cut -c 1-64)" = "$2" ] || {
+$3 >"$1.partial" && [ "$(sha256sum <"$1.partial" | cut -c 1-64)" = "$2" ] || {
     rm -rf "${1%/*}"
     echo "the upload is incomplete"
     exit 1
