@@ -3,7 +3,7 @@
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use client::Client;
 use futures::StreamExt as _;
@@ -17,6 +17,8 @@ use crate::installation::has_digest;
 
 /// Time limit of one chunk.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time after which a download pauses, so that the host reports that it advances and not an earlier error.
+const ATTEMPT_TIME: Duration = Duration::from_secs(30);
 /// Time in which a server must say whether it has a binary.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -31,6 +33,8 @@ pub(crate) struct Source {
 /// Errors of a download.
 #[derive(Debug)]
 pub(crate) enum DownloadError {
+    /// The download has advanced, and the next attempt continues it.
+    Paused,
     /// Another attempt or another server may succeed.
     Server(String),
     /// The disk of this host has failed or is full.
@@ -65,7 +69,11 @@ async fn fetch_from(client: &Client, binary: &Binary, dir: &Path) -> Result<(), 
     let partial = dir.join(format!("{}.partial", binary.digest));
     let file = if target.exists() { target.clone() } else { partial };
     let mut offset = file.metadata().map_or(0, |metadata| metadata.len());
+    let started = Instant::now();
     while offset < binary.size {
+        if started.elapsed() > ATTEMPT_TIME {
+            return Err(DownloadError::Paused);
+        }
         let chunk = chunk(client, binary, offset, CHUNK_TIMEOUT).await?;
         if chunk.is_empty() {
             return Err(DownloadError::Server("the file of the server is too short".to_owned()));

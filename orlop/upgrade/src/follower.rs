@@ -178,6 +178,7 @@ impl Follower {
         for binary in wanted {
             match download::fetch(&sources, binary, &dir).await {
                 Ok(()) => {}
+                Err(DownloadError::Paused) => return Ok(Phase::Downloading(None)),
                 Err(DownloadError::Server(error)) => return Ok(Phase::Downloading(Some(shorten(&error)))),
                 Err(DownloadError::Disk(error)) => {
                     // A partial file must not keep the disk full. If it stays, the next upgrade removes it.
