@@ -240,13 +240,13 @@ fn result(
     timeout: Duration,
 ) -> Option<Result<(), String>> {
     let pending = cluster.pending();
-    let outside = cluster.hosts.iter().filter(|(name, host)| !rollout.includes(name, host));
-    let outside = outside.filter(|(name, _)| !request.skipped.contains(name)).map(|(name, _)| match cluster
-        .left_out(name, request)
-    {
+    let why_outside = |name: &str| match cluster.left_out(name, request) {
         Some(reason) => format!("\n  {reason}"),
         None => format!("\n  {name}: is not part of this upgrade; repeat the command"),
-    });
+    };
+    let wanted = cluster.hosts.iter().filter(|(name, _)| !request.skipped.contains(name));
+    let outside =
+        wanted.filter(|(name, host)| !rollout.includes(name, host)).map(|(name, _)| why_outside(name));
     let hosts: String = pending
         .iter()
         .map(|(name, phase)| format!("\n  {name}: {}", state(*phase, cluster.has_failed())))
