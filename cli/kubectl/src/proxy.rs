@@ -175,10 +175,12 @@ impl Proxy {
             return text(StatusCode::FORBIDDEN, "Forbidden");
         }
         // The origin is removed, because the API server would compare it with its own address.
-        if request.headers().contains_key(header::UPGRADE)
-            && let Some(origin) = request.headers_mut().remove(header::ORIGIN)
-            && !self.filter.accepts_origin(origin.as_bytes())
-        {
+        let origin = request.headers_mut().remove(header::ORIGIN);
+        let is_cross_site = request.headers().get("sec-fetch-site").is_some_and(|site| site == "cross-site");
+        // Browsers send no origin for links and images. It then counts as `null`.
+        let origin =
+            origin.as_ref().map(http::HeaderValue::as_bytes).or(is_cross_site.then_some("null".as_bytes()));
+        if origin.is_some_and(|origin| !self.filter.accepts_origin(origin)) {
             return text(StatusCode::FORBIDDEN, "Forbidden: the origin does not match --accept-hosts");
         }
         let target = uri.query().map_or_else(|| path.to_owned(), |query| format!("{path}?{query}"));

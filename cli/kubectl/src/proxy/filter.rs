@@ -6,7 +6,7 @@ use regex::Regex;
 /// Flags that restrict the requests. Each is a list of regular expressions, separated by commas.
 #[derive(Args, Clone, Debug)]
 pub struct FilterArgs {
-    /// Regular expressions for the hosts that requests may name, and whose web pages may open WebSockets
+    /// Regular expressions for the hosts that requests may name, and whose web pages may send requests
     #[arg(
         long,
         value_name = "REGEX",
@@ -50,8 +50,8 @@ impl FilterArgs {
             && !matches(&self.reject_methods, method)
     }
 
-    /// Whether a web page with this Origin header may open a WebSocket. Browsers let every page open one to a local
-    /// port and read from it, such as a watch of Secrets (RFC 6455, section 10.2).
+    /// Whether a web page with this Origin header may send a request. Browsers let every page send a POST to a local
+    /// port, and read from a WebSocket, such as a watch of Secrets (RFC 6455, section 10.2).
     pub fn accepts_origin(&self, origin: &[u8]) -> bool {
         let uri = http::Uri::try_from(origin).ok().filter(|uri| uri.scheme().is_some());
         let host = uri.as_ref().and_then(http::Uri::host);
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_of_other_hosts_cannot_open_websockets() {
+    fn pages_of_other_hosts_are_refused() {
         for (flags, origin, expected) in [
             ("", "http://localhost:3000", true),
             ("", "http://[::1]:8001", true),
