@@ -4,11 +4,13 @@
 //! may protect only some repositories, and tokens expire during long transfers.
 //!
 //! - Credentials go only to the registry, and to the token server that it names.
-//! - Every URL that a server sends is checked before it is requested (`referral.rs`).
+//! - Every URL that a server sends is checked before it is requested (`referral.rs`), and so is every address that a name
+//!   resolves to (`resolver.rs`).
 
 mod client;
 mod error;
 mod referral;
+mod resolver;
 #[cfg(test)]
 mod tests;
 mod token;

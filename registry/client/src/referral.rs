@@ -2,7 +2,7 @@
 //!
 //! A registry is not trusted, because any author of a pod can choose it. So it cannot direct a request to a service of
 //! this host or to a cloud's metadata service, and it can redirect from HTTPS to HTTP only the download of a blob. Host
-//! names other than `localhost` are not resolved for this check.
+//! names other than `localhost` are checked when they are resolved (`resolver.rs`).
 
 use std::net::IpAddr;
 
@@ -46,8 +46,7 @@ pub fn resolve(registry: &Url, sender: &Url, target: &str, tls: Tls) -> Result<U
 
     let host = url.host_str().unwrap_or_default();
     let ip = address(host).map(|ip| ip.to_canonical());
-    let is_this_host = host.trim_end_matches('.') == "localhost"
-        || ip.is_some_and(|ip| ip.is_loopback() || ip.is_unspecified());
+    let is_this_host = host.trim_end_matches('.') == "localhost" || ip.is_some_and(reaches_this_host);
     let is_local = if is_this_host {
         !is_loopback(registry.authority())
     } else {
@@ -71,6 +70,12 @@ pub fn redirect(registry: &Url, response: &Response, tls: Tls) -> Result<Option<
     location.map(|location| resolve(registry, response.url(), location, tls)).transpose()
 }
 
+/// Returns whether a connection to an address goes to the loopback interface.
+pub fn reaches_this_host(ip: IpAddr) -> bool {
+    let ip = ip.to_canonical();
+    ip.is_loopback() || ip.is_unspecified()
+}
+
 fn address(host: &str) -> Option<IpAddr> {
     host.trim_matches(['[', ']']).parse().ok()
 }
@@ -88,6 +93,7 @@ mod tests {
             ("http://a.example", "http://169.254.169.254", false),
             ("http://a.example", "//0xa9fea9fe/latest", false),
             ("http://a.example", "http://[fd00:ec2::254]", false),
+            ("http://a.example", "http://100.100.100.200", false),
             ("http://a.example", "http://LocalHost:10250", false),
             ("https://a.example", "https://[::ffff:127.0.0.1]", false),
             ("http://localhost:5000", "http://127.0.0.1:5001", true),

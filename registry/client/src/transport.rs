@@ -9,6 +9,7 @@ use serde::Deserialize;
 
 use crate::error::root_cause;
 use crate::referral::is_loopback;
+use crate::resolver::Resolver;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -63,6 +64,7 @@ pub fn http_client(
     let builder = || {
         let mut builder = reqwest::Client::builder()
             .user_agent(concat!("orlop/", env!("CARGO_PKG_VERSION")))
+            .dns_resolver(Resolver::new(registry))
             .resolve_to_addrs("localhost", &localhost)
             .connect_timeout(CONNECT_TIMEOUT)
             .redirect(reqwest::redirect::Policy::none())
