@@ -1,9 +1,10 @@
 //! Enforces the limits of [`registry_core::quota`] when blobs are linked.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use oci::ImageName;
-use registry_core::quota::{STORAGE, Usage};
+use registry_core::quota::{STORAGE, Usage, check_disk};
 use registry_core::repository::Replicas;
 use serde_json::Value;
 use tokio::sync::OwnedSemaphorePermit;
@@ -28,9 +29,17 @@ impl Registry {
             .objects
             .for_each(&path, |image: Value| usage.add(&image, image["metadata"]["name"] == target));
         let ((), quota) = tokio::try_join!(count, self.lowest_quota(&name.namespace))?;
-        let Err(refusal) = usage.admit(blobs, quota) else { return Ok(permit) };
+
+        let added: Vec<&Replicas> = blobs.iter().filter(|blob| !usage.contains(&blob.digest)).collect();
+        let checked = match (usage.admit(blobs, quota.clone()), quota) {
+            (Err(refusal), _) => Err(Error::denied(refusal.to_string())),
+            (Ok(()), Some((limit, quota))) => self.check_disks(&name.namespace, &added, limit, &quota).await,
+            (Ok(()), None) => Ok(()),
+        };
+        let Err(refusal) = checked else { return Ok(permit) };
+
         // A sweep would keep the files for a day, in which refused pushes could fill the disks.
-        for blob in blobs.iter().filter(|blob| !usage.contains(&blob.digest)) {
+        for blob in added {
             for node in &blob.holders {
                 if let Err(error) =
                     self.copies.nodes.delete(node, &name.namespace, &blob.digest, Duration::ZERO).await
@@ -39,7 +48,26 @@ impl Registry {
                 }
             }
         }
-        Err(Error::denied(refusal.to_string()))
+        Err(refusal)
+    }
+
+    /// Fails if the namespace takes too much of a node that holds one of these blobs.
+    async fn check_disks(
+        &self,
+        namespace: &str,
+        blobs: &[&Replicas],
+        limit: u64,
+        quota: &str,
+    ) -> Result<(), Error> {
+        let holders: BTreeSet<&String> = blobs.iter().flat_map(|blob| &blob.holders).collect();
+        for node in holders {
+            let inventory = self.copies.nodes.inventory(node).await;
+            let inventory =
+                inventory.map_err(|error| Error::unavailable(format!("cannot check the quota: {error}")))?;
+            check_disk(&inventory.blobs, namespace, limit, quota)
+                .map_err(|error| Error::denied(error.to_string()))?;
+        }
+        Ok(())
     }
 
     /// Returns the lowest limit of a namespace in bytes, and the name of its ResourceQuota.

@@ -6,6 +6,7 @@ use oci::Digest;
 use serde_json::Value;
 use units_core::format_size;
 
+use crate::node_api::StoredBlob;
 use crate::repository::Replicas;
 
 /// Key in `spec.hard` of a ResourceQuota that limits the size of the blobs of its namespace.
@@ -13,6 +14,10 @@ pub const STORAGE: &str = "orlop.dev/image-storage";
 
 /// Maximum number of blobs in all repositories of a namespace. It bounds the inventories of nodes.
 pub const MAX_BLOBS: usize = 50_000;
+
+/// Multiple of its quota that the files of a namespace may take on a node. The part above the quota is for pushes in
+/// progress, and for deleted images until the sweep.
+const DISK_FACTOR: u64 = 2;
 
 /// What a namespace holds.
 #[derive(Debug, Default)]
@@ -45,12 +50,26 @@ pub enum QuotaError {
         /// Bytes that it may hold.
         limit: u64,
     },
+    /// Files that no Image lists take too much of a node's disk.
+    #[error(
+        "exceeded quota: {0}: with the files of deleted images, the namespace would take more than {DISK_FACTOR} times its \
+         {STORAGE} on a node; `orlop image prune` deletes such files an hour after their last use, or ask an \
+         administrator to raise the ResourceQuota"
+    )]
+    Disk(String),
     /// [`MAX_BLOBS`] would be exceeded.
     #[error(
         "the repositories of a namespace can have at most {MAX_BLOBS} blobs in all; delete images with \
          `orlop image prune --all`, or push to another namespace"
     )]
     Blobs,
+}
+
+/// Fails if the files of a namespace take too much of a node. `files` are all of the node, with those of the push.
+pub fn check_disk(files: &[StoredBlob], namespace: &str, limit: u64, quota: &str) -> Result<(), QuotaError> {
+    let own = files.iter().filter(|file| file.namespace == namespace);
+    let bytes = own.fold(0, |sum: u64, file| sum.saturating_add(file.size));
+    if bytes > limit.saturating_mul(DISK_FACTOR) { Err(QuotaError::Disk(quota.to_owned())) } else { Ok(()) }
 }
 
 impl Usage {

@@ -132,3 +132,17 @@ fn concurrent_pushes_stay_within_the_quota_and_a_refused_blob_is_deleted() {
         client.upload("ci/a", &[3; 2000]).await.expect(201, "");
     });
 }
+
+#[test]
+fn files_that_no_image_lists_count_for_the_quota() {
+    simulate(async {
+        let client = Client::new(&["a", "b"]);
+        let quota = serde_json::json!({"spec": {"hard": {"orlop.dev/image-storage": "1k"}}});
+        client.cluster.insert("resourcequotas", "dev", "images", quota);
+        client.cluster.node("a").insert("dev", &[1; 1500]);
+        client.cluster.node("a").insert("ci", &[1; 5000]);
+
+        client.upload("dev/a", &[2; 600]).await.expect(403, "with the files of deleted images");
+        client.upload("dev/a", &[3; 400]).await.expect(201, "");
+    });
+}
