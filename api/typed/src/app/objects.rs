@@ -68,6 +68,11 @@ impl ObjectId {
         self.is("", "PersistentVolumeClaim")
     }
 
+    /// Returns whether it is a Role or a RoleBinding.
+    pub fn is_grant(&self) -> bool {
+        ["Role", "RoleBinding"].into_iter().any(|kind| self.is("rbac.authorization.k8s.io", kind))
+    }
+
     /// Returns whether it is a Job.
     pub fn is_job(&self) -> bool {
         self.workload_kind() == Some(WorkloadKind::Job)

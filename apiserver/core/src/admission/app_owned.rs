@@ -51,7 +51,9 @@ fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
 
     // `rollout restart` changes only the metadata of the template, which the App keeps.
     let spec = if old["spec"]["template"].is_object() { "/spec/template/spec" } else { "/spec" };
-    let warning = if is_deletion && !ObjectId::of(old).is_job() {
+    let warning = if is_deletion && ObjectId::of(old).is_grant() {
+        Some("gets it back with its next revision; to prevent that, take it out of the project".to_owned())
+    } else if is_deletion && !ObjectId::of(old).is_job() {
         Some(format!(
             "creates it again; to remove it, take it out of the project and run `orlop deploy`, or remove all with \
              `{compose} down`"

@@ -72,6 +72,22 @@ pub(super) fn update_inventory(view: &View, status: &mut AppStatus) {
     }
     status.objects = objects;
     status.pruned = pruned;
+
+    // Admission has checked that the author of a new revision may create what is missing. A rollback has no author.
+    if view.beginning().is_some() && !history::is_rolled_back(status) {
+        status.grants.clear();
+    }
+    let found = status.objects.iter().filter(|id| id.is_grant() && matches!(view.live(id), Live::Found(_)));
+    let grants: BTreeSet<ObjectId> = found.chain(&status.grants).cloned().collect();
+    // What the controller prunes itself is not revoked.
+    status.grants =
+        grants.into_iter().filter(|id| needed.contains(id) || view.stage == Stage::Progressing).collect();
+}
+
+/// Returns whether an entry is a Role or RoleBinding that someone has deleted.
+pub(super) fn is_revoked(view: &View, status: &AppStatus, entry: &Value) -> bool {
+    let id = ObjectId::of(entry);
+    status.grants.contains(&id) && view.live(&id) == Live::Absent
 }
 
 /// Returns what an entry of the target revision needs. Adds the live reads that the write depends on.

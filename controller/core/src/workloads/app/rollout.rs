@@ -68,6 +68,7 @@ impl<'a> Rollout<'a> {
         };
 
         let entries = view.spec.objects.iter().filter(|entry| ObjectId::of(entry).workload_kind().is_none());
+        let entries = entries.filter(|entry| !objects::is_revoked(view, status, entry));
         let mut changes: Vec<_> =
             view.spec.secrets.iter().map(|name| objects::adopt_secret(view, name)).collect();
         changes.extend(entries.map(|entry| objects::apply(view, entry, plan)));

@@ -41,6 +41,7 @@ impl Shop {
             RestMapping::of::<ConfigMap>(),
             RestMapping::of::<Deployment>(),
             RestMapping::of::<Ingress>(),
+            RestMapping::of::<k8s_openapi::api::rbac::v1::Role>(),
             RestMapping::of::<Job>(),
             RestMapping::of::<Node>(),
             RestMapping::of::<PersistentVolumeClaim>(),

@@ -164,3 +164,23 @@ fn bare_pod_gives_a_warning() {
     let shop = Shop::with(&[object("v1", "Pod", "p", json!({"containers": []}))]);
     assert!(shop.status().revisions[0].message.as_ref().unwrap().starts_with("Pod/p was not observed"));
 }
+
+#[test]
+fn deleted_grant_returns_only_with_a_new_revision() {
+    let role =
+        json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "Role", "metadata": {"name": "read"}});
+    let mut shop = Shop::with(&[role.clone(), web("v1")]);
+    shop.0.delete("roles", "read");
+    shop.wait(60);
+    assert_eq!(shop.0.names("roles"), "");
+
+    shop.deploy(&[role, web("unready")]);
+    shop.wait(10);
+    assert_eq!(shop.0.names("roles"), "read");
+
+    // Neither the rollout nor its rollback creates it again.
+    shop.0.delete("roles", "read");
+    shop.wait(400);
+    assert_eq!(shop.images(), "web:v1");
+    assert_eq!(shop.0.names("roles"), "");
+}
