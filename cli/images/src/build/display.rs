@@ -45,6 +45,14 @@ pub struct Display {
     pub has_triggers: bool,
 }
 
+/// Returns whether a file is named like one with the variables of an application, and not like a template for it.
+fn is_env_file(path: &str) -> bool {
+    let name = path.rsplit('/').next().unwrap_or(path);
+    let is_template =
+        [".example", ".sample", ".template", ".dist"].iter().any(|suffix| name.ends_with(suffix));
+    name == ".env" || (name.starts_with(".env.") && !is_template)
+}
+
 // === impl Display ===
 
 impl Display {
@@ -83,6 +91,15 @@ impl Display {
         for path in &context.skipped {
             self.event(Event::Warning(format!(
                 "{path} is left out of the context: it is a socket, pipe or device"
+            )));
+        }
+
+        let mut paths =
+            context.summaries.iter().filter(|it| !it.is_link && !it.content.is_empty()).map(|it| &it.path);
+        if let Some(path) = paths.find(|path| is_env_file(path)) {
+            self.event(Event::Warning(format!(
+                "the build reads {path}, and everyone who may view the namespace can pull the image; if the file is \
+                 confidential, add it to .dockerignore"
             )));
         }
     }
@@ -161,5 +178,16 @@ impl Display {
             Some((terminal, _)) => terminal.suspend(print),
             None => print(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn env_files_are_told_from_their_templates() {
+        let paths = [".env", "api/.env.production", ".env.example", ".envrc", "a.env/b"];
+        assert_eq!(paths.map(is_env_file), [true, true, false, false, false]);
     }
 }
