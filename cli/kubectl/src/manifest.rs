@@ -156,6 +156,11 @@ pub fn read_file(path: &Path) -> Result<Vec<Document>> {
 pub fn parse(bytes: &[u8], source: &str) -> Result<Vec<Document>> {
     let values =
         yaml::parse(bytes).map_err(|error| Error::Message(format!("error parsing {source}: {error}")))?;
+    documents_of(values, source)
+}
+
+/// Returns the objects in the parsed documents of a file.
+pub fn documents_of(values: Vec<Value>, source: &str) -> Result<Vec<Document>> {
     let mut documents = Vec::new();
     for value in values {
         flatten_list(value, source, &mut documents)?;

@@ -34,12 +34,17 @@ pub fn parse(bytes: &[u8]) -> Result<Vec<Value>, ParseError> {
     {
         return Ok(documents);
     }
+    parse_within(text, 2_000_000, MAX_BYTES)
+}
+
+/// Like [`parse`], with limits for the number of nodes and the size of all scalars, also of those that aliases repeat.
+pub fn parse_within(text: &str, max_nodes: usize, max_bytes: usize) -> Result<Vec<Value>, ParseError> {
     let budget = serde_saphyr::budget! {
-        max_nodes: 2_000_000,
-        max_events: 8_000_000,
+        max_nodes: max_nodes,
+        max_events: 4 * max_nodes,
         max_documents: 10_000,
         max_depth: 256,
-        max_total_scalar_bytes: MAX_BYTES,
+        max_total_scalar_bytes: max_bytes,
     };
     let options = serde_saphyr::options! {
         budget: budget,

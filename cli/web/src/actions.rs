@@ -41,6 +41,11 @@ pub const ACTIONS: &[Action] = &[
     scale::ACTION,
 ];
 
+/// Maximum number of YAML nodes in a text. It is parsed before the API server authorizes anything.
+const MAX_YAML_NODES: usize = 50_000;
+/// Maximum size of all its scalars in bytes.
+const MAX_YAML_BYTES: usize = 4 << 20;
+
 /// Change that the page offers.
 pub struct Action {
     pub name: &'static str,
@@ -119,6 +124,12 @@ pub async fn run(stream: &mut Stream) -> Result<()> {
     }
 }
 
+/// Parses the YAML documents that a user has sent.
+fn parse_yaml(text: &str) -> Result<Vec<Value>> {
+    kubectl::yaml::parse_within(text, MAX_YAML_NODES, MAX_YAML_BYTES)
+        .or_else(|error| message(format!("invalid YAML: {error}")))
+}
+
 fn id_of(found: &ResourceInfo) -> ObjectId {
     let resource = &found.target.resource;
     let key = &found.target.key;
@@ -146,4 +157,16 @@ fn retention_risk(found: &ResourceInfo, when: &str) -> Option<Risk> {
 /// Returns the permission for a verb if the action `applies` to the object.
 fn access_if(applies: bool, verb: &str, found: &ResourceInfo) -> Option<Vec<Access>> {
     (applies && found.api.supports(verb)).then(|| vec![Access::to(verb, &found.target, "")])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn yaml_and_json_with_too_many_nodes_are_refused() {
+        let list = |length: usize| json!({"a": vec![0; length]}).to_string();
+        assert!(parse_yaml(&list(100)).is_ok());
+        assert!(parse_yaml(&list(MAX_YAML_NODES)).is_err());
+    }
 }

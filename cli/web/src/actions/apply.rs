@@ -3,7 +3,7 @@
 use kubectl::error::{Result, message};
 use kubectl::manifest;
 
-use super::{Action, Prepared};
+use super::{Action, Prepared, parse_yaml};
 use crate::secrets::{check_values, is_secret};
 use crate::session::selected_namespace;
 use crate::stream::Stream;
@@ -15,7 +15,7 @@ async fn prepare(stream: &Stream) -> Result<Prepared> {
     let namespace = selected_namespace(stream.text("namespace"))?;
     let mut cli = stream.session.cli(namespace.unwrap_or(stream.session.client.default_namespace()));
     cli.namespace_given = namespace.is_some();
-    let documents = manifest::parse(stream.text("yaml").as_bytes(), "the manifest")?;
+    let documents = manifest::documents_of(parse_yaml(stream.text("yaml"))?, "the manifest")?;
     let mut writes = Vec::new();
     for object in manifest::resolve(&cli, documents).await? {
         if is_secret(&object.value) {

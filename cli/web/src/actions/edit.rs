@@ -7,7 +7,7 @@ use kubectl::patch::edit_patch;
 use serde_json::Value;
 
 use super::writes::desired_state;
-use super::{Action, Prepared, access_if, id_of, patch};
+use super::{Action, Prepared, access_if, id_of, parse_yaml, patch};
 use crate::secrets::{check_values, displayed, is_secret};
 use crate::stream::Stream;
 
@@ -45,9 +45,8 @@ async fn prepare(stream: &Stream) -> Result<Prepared> {
 }
 
 fn parse(text: &str) -> Result<Value> {
-    match kubectl::yaml::parse(text.as_bytes()).map(<[Value; 1]>::try_from) {
-        Ok(Ok([object])) if object.is_object() => Ok(object),
-        Ok(_) => message("the text must contain exactly one object"),
-        Err(error) => message(format!("invalid YAML: {error}")),
+    match <[Value; 1]>::try_from(parse_yaml(text)?) {
+        Ok([object]) if object.is_object() => Ok(object),
+        _ => message("the text must contain exactly one object"),
     }
 }
