@@ -162,7 +162,7 @@ pub struct AppStatus {
     /// Objects that were pruned. One returns to `objects` if it appears again, by a write whose response was lost.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub pruned: Vec<ObjectId>,
-    /// Roles and RoleBindings that have existed since the last revision began. A deleted one is not created again.
+    /// Roles and RoleBindings that have existed. Only a new revision that lists a deleted one creates it again.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub grants: Vec<ObjectId>,
     /// Runs of the Jobs.

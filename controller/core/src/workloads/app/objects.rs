@@ -72,16 +72,22 @@ pub(super) fn update_inventory(view: &View, status: &mut AppStatus) {
     }
     status.objects = objects;
     status.pruned = pruned;
+    update_grants(view, status, &needed);
+}
 
+/// Records the Roles and RoleBindings that exist, and remembers those that were deleted.
+fn update_grants(view: &View, status: &mut AppStatus, needed: &BTreeSet<ObjectId>) {
     // Admission has checked that the author of a new revision may create what is missing. A rollback has no author.
     if view.beginning().is_some() && !history::is_rolled_back(status) {
-        status.grants.clear();
+        status.grants.retain(|id| !needed.contains(id));
     }
-    let found = status.objects.iter().filter(|id| id.is_grant() && matches!(view.live(id), Live::Found(_)));
-    let grants: BTreeSet<ObjectId> = found.chain(&status.grants).cloned().collect();
-    // What the controller prunes itself is not revoked.
-    status.grants =
-        grants.into_iter().filter(|id| needed.contains(id) || view.stage == Stage::Progressing).collect();
+
+    let exists = |id: &ObjectId| matches!(view.live(id), Live::Found(_));
+    let found = needed.iter().filter(|id| id.is_grant() && exists(id));
+    let mut grants: BTreeSet<ObjectId> = found.chain(&status.grants).cloned().collect();
+    // What the controller is going to prune is not revoked. What was deleted before must stay so in a rollback.
+    grants.retain(|id| needed.contains(id) || (!exists(id) && view.stage != Stage::Settled));
+    status.grants = grants.into_iter().collect();
 }
 
 /// Returns whether an entry is a Role or RoleBinding that someone has deleted.
