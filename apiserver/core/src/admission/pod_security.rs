@@ -3,15 +3,12 @@
 //! Pods that violate the `enforce` level are rejected. Pods and workloads that violate the `warn` level cause a
 //! warning. Violations of the `audit` level are recorded in the audit log.
 
-use self::checks::{PodView, Violation};
-use self::policy::{LevelVersion, NamespacePolicy, SecurityLevel};
+use api::component::pod_security::policy::{self, LevelVersion, NamespacePolicy, SecurityLevel};
+use api::component::pod_security::{details, violations};
+
 use super::plugin::prelude::*;
 use crate::{json_scan, storage_keys};
 
-mod baseline;
-mod checks;
-mod policy;
-mod restricted;
 #[cfg(test)]
 mod tests;
 
@@ -100,22 +97,6 @@ fn warn(policy: &NamespacePolicy, pod: &Value, warnings: &mut Vec<String>) {
     if !found.is_empty() {
         warnings.push(format!("would violate PodSecurity \"{}\": {}", policy.warn, details(&found)));
     }
-}
-
-/// Returns the violations of a pod or pod template.
-fn violations(standard: LevelVersion, pod: &Value) -> Vec<Violation> {
-    checks::violations(
-        standard,
-        &PodView { annotations: &pod["metadata"]["annotations"], spec: &pod["spec"] },
-    )
-}
-
-fn details(violations: &[Violation]) -> String {
-    let words = violations.iter().map(|violation| match violation.detail.as_str() {
-        "" => violation.reason.to_owned(),
-        detail => format!("{} ({detail})", violation.reason),
-    });
-    words.collect::<Vec<_>>().join(", ")
 }
 
 /// Whether images, security annotations or the number of containers differ. Other relevant fields are immutable.

@@ -1,8 +1,8 @@
 //! Tests of the Pod Security checks.
 
+use api::component::pod_security::policy::{LevelVersion, NamespacePolicy, SecurityLevel, SecurityVersion};
 use serde_json::{Value, json};
 
-use super::policy::{LevelVersion, NamespacePolicy, SecurityLevel, SecurityVersion};
 use super::*;
 
 /// Checks a pod with this spec. `expected` has one text for each violation.

@@ -2,37 +2,44 @@
 
 use std::fmt;
 
-use api::field_error::FieldError;
+use crate::field_error::FieldError;
 use serde_json::Value;
 
 /// Prefix of all Pod Security labels.
-pub(super) const PREFIX: &str = "pod-security.kubernetes.io/";
+pub const PREFIX: &str = "pod-security.kubernetes.io/";
 
 /// Pod Security level, from lax to strict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum SecurityLevel {
+pub enum SecurityLevel {
+    /// Allows everything.
     Privileged,
+    /// Prevents known privilege escalations.
     Baseline,
+    /// Also requires a user other than root, and no capabilities.
     Restricted,
 }
 
 /// Version of a level: the latest, or that of Kubernetes 1.x.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum SecurityVersion {
+pub enum SecurityVersion {
+    /// The latest one.
     Latest,
+    /// That of a minor version.
     Minor(u32),
 }
 
 /// A level at a version, such as `baseline:v1.30`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct LevelVersion {
+pub struct LevelVersion {
+    /// The level.
     pub level: SecurityLevel,
+    /// Its version.
     pub version: SecurityVersion,
 }
 
 /// Levels that the labels of a namespace select.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct NamespacePolicy {
+pub struct NamespacePolicy {
     /// Pods that violate this level are rejected.
     pub enforce: LevelVersion,
     /// Pods and workloads that violate this level cause a warning.
@@ -42,7 +49,7 @@ pub(super) struct NamespacePolicy {
 }
 
 /// Default without labels: allows everything.
-pub(super) const PRIVILEGED_LATEST: LevelVersion =
+pub const PRIVILEGED_LATEST: LevelVersion =
     LevelVersion { level: SecurityLevel::Privileged, version: SecurityVersion::Latest };
 
 // === impl NamespacePolicy ===

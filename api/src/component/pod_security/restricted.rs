@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use api::json::fields::items;
+use crate::json::fields::items;
 use serde_json::Value;
 
 use super::baseline::unconfined;

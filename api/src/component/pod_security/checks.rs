@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use api::json::fields::items;
+use crate::json::fields::items;
 use serde_json::Value;
 
 use super::policy::{LevelVersion, SecurityLevel, SecurityVersion};
@@ -18,7 +18,7 @@ pub(super) struct PodView<'a> {
 
 /// Violation of a Pod Security level.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Violation {
+pub struct Violation {
     /// Short reason, such as `privileged`.
     pub reason: &'static str,
     /// Location of the violation, and the required value.
