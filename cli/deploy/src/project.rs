@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use clap::Args;
 use compose_core::object_name;
 use compose_model::{Diagnostic, Files, MAX_FILE_SIZE, Options, Project};
@@ -121,9 +121,20 @@ impl ProjectArgs {
         let name = self.app_name().map_err(command_error)?;
         let mut session = CliSession::open(connection, FIELD_MANAGER).await?;
         if !session.namespace_given {
+            self.check_namespace(&name).map_err(command_error)?;
             session.namespace.clone_from(&name);
         }
         Ok((session, name))
+    }
+
+    /// Fails if the project, and not the user, has chosen a namespace of the cluster's components.
+    pub fn check_namespace(&self, namespace: &str) -> Result<()> {
+        ensure!(
+            self.name.is_some() || !namespace.starts_with("kube-"),
+            "the project would use the namespace {namespace}, but names that begin with kube- are reserved for the \
+             cluster; choose another one with --namespace, or confirm this one with --namespace {namespace}"
+        );
+        Ok(())
     }
 
     fn app_name(&self) -> Result<String> {

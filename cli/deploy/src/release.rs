@@ -113,6 +113,9 @@ impl Command<'_> {
         let source = self.selection.load(&self.watcher)?;
         let session =
             self.session.get_or_try_init(|| CliSession::open(self.connection, FIELD_MANAGER)).await?;
+        if !session.namespace_given {
+            self.selection.project.check_namespace(&source.namespace)?;
+        }
         let namespace = if session.namespace_given { session.namespace.clone() } else { source.namespace };
         let target = Target { client: session.client.clone(), name: source.name, namespace };
 
