@@ -15,6 +15,8 @@ use kubectl::rollout::stored_revisions;
 pub use kubectl::rollout::unless_forbidden;
 use registry_core::Image;
 
+use crate::pod_security::{self, PodSecurity};
+
 /// Entry of the Secret with the key of the hashes in the names of Secrets.
 const KEY_ENTRY: &str = "key";
 
@@ -37,6 +39,8 @@ pub struct State {
     pub running: Option<AppSpec>,
     /// Whether the namespace exists. That is assumed if the user may not read it.
     pub has_namespace: bool,
+    /// Pod Security level that it has or gets.
+    pub pod_security: PodSecurity,
     /// Key of the hashes in the names of Secrets.
     pub hash_key: Vec<u8>,
     /// Whether the cluster has `hash_key`.
@@ -129,6 +133,11 @@ impl Target {
         Ok(State {
             app,
             running,
+            pod_security: match &namespace {
+                Some(Some(found)) => PodSecurity::of(found),
+                Some(None) => PodSecurity::NEW,
+                None => PodSecurity::UNKNOWN,
+            },
             has_namespace: namespace.is_none_or(|found| found.is_some()),
             has_hash_key: key.is_some(),
             hash_key: key.unwrap_or_else(|| rand::random::<[u8; 32]>().to_vec()),
@@ -136,19 +145,23 @@ impl Target {
         })
     }
 
-    /// Creates the namespace and the key of the hashes, if they are missing. Another deployment may do that first.
+    /// Creates the namespace and the key of the hashes, if they are missing. Another deployment may do that first. Sets the
+    /// Pod Security level that the user has confirmed.
     pub async fn prepare(&self, state: &mut State) -> Result<()> {
         let named = |name: &str| ObjectMeta { name: Some(name.to_owned()), ..ObjectMeta::default() };
         if !state.has_namespace {
-            match self
-                .client
-                .create(&Namespace { metadata: named(&self.namespace), ..Default::default() })
-                .await
-            {
+            let metadata = ObjectMeta {
+                name: Some(self.namespace.clone()),
+                ..pod_security::metadata(pod_security::BASELINE)
+            };
+            match self.client.create(&Namespace { metadata, ..Default::default() }).await {
                 Ok(_) => kubectl::report!("namespace/{} created", self.namespace),
                 Err(error) if error.is_already_exists() => {}
                 Err(error) => return Err(error).context("cannot create the namespace"),
             }
+        }
+        if state.pod_security.must_raise {
+            pod_security::raise(&self.client, &self.namespace).await?;
         }
         if state.has_hash_key {
             return Ok(());

@@ -5,14 +5,15 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
-use api_typed::app::APP_LABEL;
+use api::component::pod_security::policy::SecurityLevel;
+use api_typed::app::{APP_LABEL, SERVICE_LABEL};
 use api_typed::object::{Object as _, TypedObject};
 use build_protocol::{MAX_SECRET_BYTES, PodOptions, Secret};
 use builder_core::BuildOptions;
 use command_plan::{Action, Object, Step};
 use compose_core::{
     BuildSecret, Cluster, Inputs, LocalPath, MountSource, Options, PACKED_FILE, Refused, Requirements,
-    Selected, Translation, object_name,
+    Selected, Translation, object_name, service_label,
 };
 use compose_model::Project;
 use images::build::{BuildRequest, Contexts, Dockerfile};
@@ -29,9 +30,9 @@ use crate::cluster::{self, State, Target, unless_forbidden};
 use crate::draft::{Deployment, Draft, Images};
 use crate::output::progress;
 use crate::project::{Disk, print_warnings, read_limited};
-use crate::review;
 use crate::source::dockerfile::ServiceArgs;
 use crate::watch::{Root, Watcher};
+use crate::{access, review};
 
 /// Maximum size of the data of a Secret.
 const MAX_SECRET_SIZE: usize = 1 << 20;
@@ -97,12 +98,13 @@ pub async fn draft_for(
         if service.is_some() { Ok(draft) } else { draft.with_running(state, &selected, recreated.as_ref()) }
     };
     let predicted = draft(&translation, &deployment.state, pending)?;
+    review::before_changes(deployment, &predicted).await?;
+    confirm_access(deployment, project, &predicted, service).await?;
     if flags.dry_run {
         print_warnings(&translation.warnings);
         return Ok(predicted);
     }
 
-    review::before_changes(deployment, &predicted).await?;
     let stored = images.store(deployment).await?;
     for Upload { path, name, image } in uploads {
         progress(deployment.flags, &format!("Uploading {}", path.display()));
@@ -118,6 +120,20 @@ pub async fn draft_for(
     }
     print_warnings(&translation.warnings);
     draft(&translation, &deployment.state, Vec::new())
+}
+
+/// Gets the confirmation of [`access::confirm`] for a draft, or only for the pod of one service.
+async fn confirm_access(
+    deployment: &mut Deployment<'_>,
+    project: &Project,
+    draft: &Draft,
+    service: Option<&str>,
+) -> Result<()> {
+    let mut objects = draft.spec.objects.clone();
+    if let Some(label) = service.map(service_label) {
+        objects.retain(|object| object["spec"]["template"]["metadata"]["labels"][SERVICE_LABEL] == label);
+    }
+    access::confirm(deployment, &project.directory.display().to_string(), &objects).await
 }
 
 /// Returns a project with the replicas of `--scale`.
@@ -342,6 +358,7 @@ async fn read_cluster(deployment: &Deployment<'_>, required: &Requirements) -> R
             .app
             .as_ref()
             .map(|app| deployment.state.running.as_ref().unwrap_or(&app.spec).clone()),
+        is_restricted: deployment.state.pod_security.enforced.level == SecurityLevel::Restricted,
         claims,
         services,
         has_other_ingresses: !ingresses.iter().all(is_own),

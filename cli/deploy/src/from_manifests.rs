@@ -19,7 +19,7 @@ use self::objects::Objects;
 use crate::builds::Build;
 use crate::cluster::State;
 use crate::draft::{Deployment, Draft, Images};
-use crate::review;
+use crate::{access, review};
 
 /// Returns the revision for manifests. `context` is their directory, if it has a Dockerfile.
 pub async fn draft(
@@ -80,11 +80,13 @@ pub async fn draft(
     };
     let expected = images.expected(deployment).await;
     let predicted = draft_with(expected, &deployment.state, images.pending(&namespace))?;
+    review::before_changes(deployment, &predicted).await?;
+    let directory = deployment.review.as_ref().map(|review| review.directory.clone()).unwrap_or_default();
+    access::confirm(deployment, &directory, &predicted.spec.objects).await?;
     if deployment.flags.dry_run {
         return Ok(predicted);
     }
 
-    review::before_changes(deployment, &predicted).await?;
     let stored = images.store(deployment).await?;
     draft_with(stored, &deployment.state, Vec::new())
 }

@@ -5,6 +5,7 @@
 // These macros do not escape control characters. Use `print_line` and `report!`.
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
+mod access;
 mod backup_hint;
 mod builds;
 mod cluster;
@@ -19,6 +20,7 @@ mod origin;
 mod output;
 mod pins;
 mod plan;
+mod pod_security;
 mod project;
 mod record;
 mod release;

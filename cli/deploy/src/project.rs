@@ -103,6 +103,11 @@ impl ProjectArgs {
         })
     }
 
+    /// Returns the files that the flags name.
+    pub fn named_files(&self) -> impl Iterator<Item = &PathBuf> {
+        self.files.iter().chain(&self.env_files)
+    }
+
     /// Loads the project, and prints its warnings.
     pub fn load(&self) -> Result<Project> {
         self.load_services(&[])

@@ -42,6 +42,9 @@ pub struct Record {
     /// Images that `compose pull` has pinned for the next deployment, by their references.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub pulled: BTreeMap<String, String>,
+    /// Files from outside the project and privileges that a user has confirmed, as the lines of the question.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub allowed: BTreeSet<String>,
     /// Where the project was, and how it was loaded.
     pub origin: Option<Origin>,
 }

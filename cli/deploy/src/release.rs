@@ -43,6 +43,7 @@ pub async fn run(
     connection: &GlobalArgs,
 ) -> kubectl::error::Result<()> {
     let watcher = if flags.watch { Watcher::new() } else { Watcher::disabled() };
+    let watcher = watcher.with_named(selection.project.named_files());
     let command = Command {
         selection,
         flags,

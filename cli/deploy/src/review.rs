@@ -29,13 +29,14 @@ pub async fn compare(deployment: &Deployment<'_>, draft: &Draft) -> Result<(Chan
     if let Some(review) = &deployment.review {
         plan.cluster = Some(review.cluster.clone());
         plan.outside_files = watcher.used_outside(&review.directory);
+        plan.warnings.extend(state.pod_security.needs(&draft.spec.objects));
     }
     Ok((change, plan))
 }
 
 /// Names the cluster and the files from outside, and gets the confirmations that the predicted draft needs.
 pub async fn before_changes(deployment: &Deployment<'_>, draft: &Draft) -> Result<()> {
-    if deployment.review.is_none() {
+    if deployment.review.is_none() || deployment.flags.dry_run {
         return Ok(());
     }
 

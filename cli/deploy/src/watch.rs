@@ -57,6 +57,8 @@ pub struct Watcher {
     snapshots: RefCell<BTreeMap<Root, Snapshot>>,
     /// Paths that the current deployment has tracked, also without `--watch`.
     used: RefCell<BTreeSet<PathBuf>>,
+    /// Files and directories that the user has named in flags.
+    named: Vec<PathBuf>,
 }
 
 /// Source of hints that a directory has changed.
@@ -144,7 +146,20 @@ impl Watcher {
 
     /// Returns a watcher that ignores all changes.
     pub fn disabled() -> Self {
-        Self { notifier: None, snapshots: RefCell::default(), used: RefCell::default() }
+        Self { notifier: None, snapshots: RefCell::default(), used: RefCell::default(), named: Vec::new() }
+    }
+
+    /// Returns the watcher for a command whose flags name these paths.
+    pub fn with_named<'a>(mut self, paths: impl Iterator<Item = &'a PathBuf>) -> Self {
+        // The last component is not resolved: a link in the project must not stand for the user's word.
+        let resolved = paths.filter_map(|path| {
+            // Error ignored: a path that cannot be resolved needs a confirmation.
+            let path = std::path::absolute(path).ok()?;
+            // Error ignored: as above.
+            Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?))
+        });
+        self.named = resolved.collect();
+        self
     }
 
     /// Adds files. This must precede reading them, so that no change is lost.
@@ -176,6 +191,13 @@ impl Watcher {
         let mut paths: BTreeSet<PathBuf> = self.used.borrow().iter().filter_map(|path| real(path)).collect();
         paths.retain(|path| project.as_ref().is_none_or(|project| !path.starts_with(project)));
         paths.iter().map(|path| path.display().to_string()).collect()
+    }
+
+    /// Like [`Self::used_outside`], without what the user has named.
+    pub fn unnamed_outside(&self, directory: &str) -> Vec<String> {
+        let mut paths = self.used_outside(directory);
+        paths.retain(|path| !self.named.iter().any(|named| Path::new(path).starts_with(named)));
+        paths
     }
 
     /// Returns whether there are no files.

@@ -19,6 +19,10 @@ def check(t):
 
     plan = json.loads(a.deployed(t, '--dry-run', '-o', 'json', stderr=subprocess.DEVNULL).text)
     t.want(plan.get('outsideFiles') == outside and plan['cluster']['context'], plan)
-    for flag in '--dry-run', '--wait=none':
-        text = a.deployed(t, flag).text
+    refused = a.deploy(t, '--wait=none')
+    t.want(refused.code == 1 and '--yes' in refused.text, refused)
+
+    # The last deployment needs no flag, because the confirmation is remembered.
+    for flags in ['--dry-run'], ['--wait=none', '--yes'], ['--wait=none']:
+        text = a.deployed(t, *flags).text
         t.want(all(part in text for part in [*outside, plan['cluster']['server']]), text)

@@ -105,7 +105,8 @@ fn container(
 ) -> Value {
     let (command, args) = command(cx, service, image);
     let (env_from, env) = environment(cx, service, name);
-    let (security, mut options) = security::of(cx, service, is_alone, template);
+    let (mut security, mut options) = security::of(cx, service, is_alone, template);
+    security::restrict(cx, service, image, template, &mut security);
     options.seed = mounts.seeds.clone();
     template.options = std::mem::take(&mut template.options).with(name, options);
     json!({

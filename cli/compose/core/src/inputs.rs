@@ -85,6 +85,8 @@ pub enum LocalPath {
 pub struct Cluster {
     /// `spec` of the App.
     pub previous: Option<AppSpec>,
+    /// Whether the namespace enforces the Pod Security level `restricted`.
+    pub is_restricted: bool,
     /// Claims of the namespace.
     pub claims: Option<Vec<PersistentVolumeClaim>>,
     /// Services of all namespaces. Needed only if `Requirements::uses_node_ports`.

@@ -2,7 +2,7 @@
 //!
 //! A case is `=== TITLE`, a Compose file, `---`, and lines with inputs and expectations:
 //!
-//! - `image REFERENCE CONFIG`, `path PATH missing|file|directory [DIGEST]`, `file PATH [CONTENT]`, `host OPTION`, `plain`
+//! - `image REFERENCE CONFIG`, `path PATH missing|file|directory [DIGEST]`, `file PATH [CONTENT]`, `host OPTION`, `plain`, `restricted`
 //! - `claim JSON`, `service JSON`, `node JSON`, `previous JSON`: objects of the cluster; `previous` is one of the App
 //! - `local CLAIM NODE`: a claim with a local volume on this node
 //! - `refusal TEXT`, `warning TEXT`: the start of each diagnostic after the name of the file. No other may occur.
@@ -71,6 +71,7 @@ fn add_input(line: &str, options: &mut Options, inputs: &mut Inputs) -> bool {
                 .insert(path, if value.is_empty() { Err("not found".into()) } else { Ok(value.into()) });
         }
         "host" => options.hosts.push(rest.parse().unwrap()),
+        "restricted" => cluster.is_restricted = true,
         "plain" => options.plain = true,
         "claim" => cluster.claims.get_or_insert_default().push(serde_json::from_str(rest).unwrap()),
         "service" => cluster.services.push(serde_json::from_str(rest).unwrap()),

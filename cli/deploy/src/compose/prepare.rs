@@ -11,8 +11,8 @@ use crate::draft::{Deployment, Images};
 use crate::flags::{Pull, RolloutArgs};
 use crate::output::progress;
 use crate::project::ProjectArgs;
-use crate::watch::Watcher;
-use crate::{from_compose, revision};
+use crate::watch::{Root, Watcher};
+use crate::{access, from_compose, revision};
 
 /// Resolve the tags of the services' images again. The next `up` deploys these digests
 #[derive(Args, Debug)]
@@ -39,6 +39,9 @@ pub struct BuildArgs {
     no_cache: bool,
     #[command(flatten)]
     flags: BuildFlags,
+    /// Ask for no confirmation of files from outside the project
+    #[arg(short, long)]
+    yes: bool,
 }
 
 /// Runs `compose pull`, or with `build` the builds instead.
@@ -52,12 +55,14 @@ pub async fn run(
     flags.pull = build.is_none_or(|build| build.pull).then_some(Pull::Always);
     flags.no_cache = build.is_some_and(|build| build.no_cache);
     flags.builds = build.map(|build| build.flags.clone()).unwrap_or_default();
+    flags.consent.yes = build.is_some_and(|build| build.yes);
     if arguments.quiet {
         flags.progress = ProgressMode::Quiet;
     }
 
     let loaded = ProjectArgs { enabled: arguments.services.clone(), ..project.clone() }.load()?;
-    let watcher = Watcher::disabled();
+    let watcher = Watcher::disabled().with_named(project.named_files());
+    loaded.files_read.iter().for_each(|path| watcher.track(Root::File(path.clone())));
     let (session, name) = project.open(connection).await?;
     let mut deployment = Deployment::open(&session, name.clone(), &flags, &watcher).await?;
     let mut record = deployment.record.clone();
@@ -71,6 +76,9 @@ pub async fn run(
 
     let builds = required.builds.iter().map(|wanted| from_compose::build(&deployment, &loaded, wanted));
     let builds = try_join_all(builds).await?;
+    if build.is_some() {
+        access::confirm(&mut deployment, &loaded.directory.display().to_string(), &[]).await?;
+    }
     let images = Images::find(&deployment, builds, &required.images).await?;
     let stored = images.store(&mut deployment).await?;
     stored.values().for_each(|image| progress(&flags, &image.reference));

@@ -64,6 +64,9 @@ pub struct RunArgs {
     /// No effect: the image is always built if its files have changed
     #[arg(long)]
     build: bool,
+    /// Ask for no confirmation of files from outside the project, or of access to the node
+    #[arg(short, long)]
+    yes: bool,
     #[command(flatten)]
     terminal: TerminalArgs,
 }

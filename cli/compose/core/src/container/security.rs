@@ -1,11 +1,16 @@
 //! User, privileges and limits of a container's processes.
 
+use api::json::fields::items;
 use api_typed::container_options::{ContainerOptions, Ulimit};
 use compose_model::Service;
 use serde_json::{Value, json};
 
 use crate::context::{Context, Key};
+use crate::inputs::Image;
 use crate::template::Template;
+
+/// The only capability that the Pod Security level `restricted` allows.
+const BIND_CAPABILITY: &str = "NET_BIND_SERVICE";
 
 /// Returns `securityContext`, and the options that Kubernetes has no fields for.
 pub(super) fn of(
@@ -69,6 +74,62 @@ pub(super) fn of(
         options = ContainerOptions::default();
     }
     (context, options)
+}
+
+/// Adds what the Pod Security level `restricted` requires, if the namespace enforces it. A pod that has these fields keeps
+/// them as long as it can, because a change would replace it.
+pub(super) fn restrict(
+    cx: &mut Context<'_>,
+    service: &Service,
+    image: &Image,
+    template: &Template,
+    context: &mut Value,
+) {
+    let is_required = cx.inputs.cluster.is_restricted;
+    let previous = items(&template.previous(cx)["spec"]["template"]["spec"]["containers"]);
+    if !is_required && !previous.iter().any(|it| it["securityContext"]["runAsNonRoot"] == true) {
+        return;
+    }
+
+    if let Some((key, problem)) = obstacle(service, image, context) {
+        if is_required {
+            let message =
+                format!("the namespace enforces the Pod Security level restricted, which {problem}");
+            cx.refuse(&Key::of(service).at(key), message);
+        }
+        return;
+    }
+
+    // A program with this file capability cannot be executed without it.
+    let dropped = items(&context["capabilities"]["drop"]);
+    if !dropped.iter().any(|name| name == "ALL" || name == BIND_CAPABILITY) {
+        context["capabilities"]["add"] = json!([BIND_CAPABILITY]);
+    }
+    context["capabilities"]["drop"] = json!(["ALL"]);
+    context["allowPrivilegeEscalation"] = json!(false);
+    context["runAsNonRoot"] = json!(true);
+    context["seccompProfile"] = json!({"type": "RuntimeDefault"});
+}
+
+/// Returns the key that keeps a container from running under `restricted`, and the reason.
+fn obstacle(service: &Service, image: &Image, context: &Value) -> Option<(&'static str, &'static str)> {
+    // An image that is not stored yet is checked afterwards.
+    let of_image = image.config.as_ref().map(|config| config.user.as_str());
+    let user = service.user.as_deref().filter(|user| !user.is_empty()).or(of_image);
+    let is_unprivileged =
+        |user: &str| user.split(':').next().is_some_and(|id| id.parse::<u32>().is_ok_and(|id| id > 0));
+
+    if user.is_some_and(|user| !is_unprivileged(user)) {
+        Some(("user", "needs the number of a user other than root; set one, such as user: \"1000\""))
+    } else if service.privileged {
+        Some(("privileged", "forbids this; remove it"))
+    } else if items(&context["capabilities"]["add"]).iter().any(|name| name != BIND_CAPABILITY) {
+        Some(("cap_add", "allows only NET_BIND_SERVICE; remove the others"))
+    } else if context["seccompProfile"].is_object() {
+        Some(("security_opt", "forbids seccomp:unconfined; remove it"))
+    } else {
+        None
+    }
 }
 
 fn security_option(cx: &mut Context<'_>, option: &str, key: &Key<'_>, context: &mut Value) {

@@ -1,5 +1,6 @@
 //! The settings of the service of `compose run`: those in the project's files, or else those that are deployed.
 
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
@@ -21,7 +22,7 @@ use crate::flags::RolloutArgs;
 use crate::from_compose;
 use crate::project::{Disk, ProjectArgs, print_warnings};
 use crate::record::Record;
-use crate::watch::Watcher;
+use crate::watch::{Root, Watcher};
 
 /// Time to wait until a new namespace has its ServiceAccount.
 const ACCOUNT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -48,7 +49,8 @@ pub async fn read(arguments: &RunArgs, project: &ProjectArgs, connection: &Globa
     }
 
     let service = service_and_command(&arguments.words).0;
-    let loaded = load(options, service)?;
+    let watcher = Watcher::disabled().with_named(project.named_files());
+    let loaded = load(options, service, &watcher)?;
     let (session, name) = project.open(connection).await?;
     let target = Target { client: session.client.clone(), name, namespace: session.namespace.clone() };
     let mut state = target.state().await?;
@@ -57,9 +59,9 @@ pub async fn read(arguments: &RunArgs, project: &ProjectArgs, connection: &Globa
     // With a key of their own, the Secrets have names of their own, and can be deleted with the pod.
     state.hash_key = rand::random::<[u8; 32]>().to_vec();
     state.has_hash_key = true;
-    let flags = RolloutArgs::defaults()?;
+    let mut flags = RolloutArgs::defaults()?;
+    flags.consent.yes = arguments.yes;
     let record = Record::of(state.app.as_ref())?;
-    let watcher = Watcher::disabled();
     let mut deployment = Deployment { target, state, record, review: None, flags: &flags, watcher: &watcher };
     let draft = from_compose::draft_for(&mut deployment, &loaded, Some(service)).await?;
 
@@ -72,11 +74,12 @@ pub async fn read(arguments: &RunArgs, project: &ProjectArgs, connection: &Globa
 }
 
 /// Loads the active services, and `service` also if none of its profiles is active.
-fn load(options: Options, service: &str) -> Result<Project> {
-    let mut project = compose_model::load(&options, &Disk(&|_| ()))?;
+fn load(options: Options, service: &str, watcher: &Watcher) -> Result<Project> {
+    let track = |path: &Path| watcher.track(Root::File(path.to_owned()));
+    let mut project = compose_model::load(&options, &Disk(&track))?;
     if !project.services.contains_key(service) {
         let services = project.services.keys().cloned().chain([service.to_owned()]).collect();
-        project = compose_model::load(&Options { services, ..options }, &Disk(&|_| ()))?;
+        project = compose_model::load(&Options { services, ..options }, &Disk(&track))?;
     }
     print_warnings(&project.warnings);
     Ok(project)

@@ -1,0 +1,141 @@
+//! The Pod Security level of a project's namespace, and what the project needs beyond `baseline`.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Context as _, Result};
+use api::component::pod_security::policy::{LevelVersion, NamespacePolicy, PRIVILEGED_LATEST, SecurityLevel};
+use api::component::pod_security::{details, violations};
+use api::registry::ResourceRegistry;
+use api_typed::app::ObjectId;
+use api_typed::object::Object as _;
+use client::Client;
+use client::core::writes::PatchType;
+use client::params::Patch;
+use k8s_openapi::api::core::v1::Namespace;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kubectl::client_config::text_at;
+use serde_json::{Value, json};
+
+/// Level of a new namespace.
+pub const BASELINE: &str = "baseline";
+/// Label of a namespace with the level that it enforces.
+const ENFORCE: &str = "pod-security.kubernetes.io/enforce";
+/// Annotation of a namespace with the level that a deployment has set. Another level is an administrator's choice.
+const SET_LEVEL: &str = "app.orlop.dev/pod-security";
+
+/// Pod Security of a namespace.
+#[derive(Clone, Copy)]
+pub struct PodSecurity {
+    /// What it enforces.
+    pub enforced: LevelVersion,
+    /// Whether a deployment has set the level, and so may change it.
+    pub is_managed: bool,
+    /// Whether the user has confirmed that it gets the level `privileged`.
+    pub must_raise: bool,
+}
+
+/// Returns the metadata that gives a namespace a level.
+pub fn metadata(level: &str) -> ObjectMeta {
+    ObjectMeta {
+        labels: Some([(ENFORCE.to_owned(), level.to_owned())].into()),
+        annotations: Some([(SET_LEVEL.to_owned(), level.to_owned())].into()),
+        ..ObjectMeta::default()
+    }
+}
+
+/// Gives a namespace the level `privileged`.
+pub async fn raise(client: &Client, namespace: &str) -> Result<()> {
+    let patch = Patch::new(PatchType::Merge, json!({"metadata": metadata("privileged")}));
+    let patched = client.patch::<Namespace>(None, namespace, &patch).await;
+    patched.map(drop).with_context(|| format!("cannot change the Pod Security level; {}", advice(namespace)))
+}
+
+/// Says how a namespace gets the level `privileged`.
+pub fn advice(namespace: &str) -> String {
+    format!(
+        "an administrator can allow all pods with `orlop label --overwrite namespace {namespace} {ENFORCE}=privileged`"
+    )
+}
+
+/// Returns the pod template of a workload, or else the object itself, which may be a pod.
+fn pod_of(object: &Value) -> Option<&Value> {
+    let resource =
+        ResourceRegistry::builtin().by_type(text_at(object, "/apiVersion"), text_at(object, "/kind"))?;
+    let pod = resource.behavior.pod_template.iter().fold(object, |value, field| &value[*field]);
+    pod["spec"]["containers"].is_array().then_some(pod)
+}
+
+// === impl PodSecurity ===
+
+impl PodSecurity {
+    /// That of a namespace which the deployment creates.
+    pub const NEW: Self = Self {
+        enforced: LevelVersion { level: SecurityLevel::Baseline, ..PRIVILEGED_LATEST },
+        is_managed: true,
+        must_raise: false,
+    };
+    /// That of a namespace which the user may not read. Only the server checks its pods.
+    pub const UNKNOWN: Self = Self { enforced: PRIVILEGED_LATEST, is_managed: false, must_raise: false };
+
+    /// Returns that of an existing namespace.
+    pub fn of(namespace: &Namespace) -> Self {
+        let (policy, _) = NamespacePolicy::of(&json!(namespace));
+        let enforced = policy.enforce;
+        let is_own =
+            namespace.annotation(SET_LEVEL).is_some_and(|level| namespace.label(ENFORCE) == Some(level));
+        Self {
+            enforced,
+            is_managed: is_own && enforced.level != SecurityLevel::Restricted,
+            must_raise: false,
+        }
+    }
+
+    /// Returns a line for each violation of `baseline` in the objects. There are none for a namespace in which an
+    /// administrator allows all pods.
+    pub fn needs(&self, objects: &[Value]) -> BTreeSet<String> {
+        let mut lines = BTreeSet::new();
+        if !self.is_managed && self.enforced.level == SecurityLevel::Privileged {
+            return lines;
+        }
+
+        let baseline = LevelVersion { level: SecurityLevel::Baseline, ..self.enforced };
+        for object in objects {
+            for violation in pod_of(object).into_iter().flat_map(|pod| violations(baseline, pod)) {
+                let id = ObjectId::of(object);
+                lines.insert(format!(
+                    "{id} needs more than the Pod Security level baseline: {}",
+                    details(&[violation])
+                ));
+            }
+        }
+        lines
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_level_that_a_deployment_has_set_is_managed() {
+        let is_managed = |metadata| PodSecurity::of(&Namespace { metadata, ..Default::default() }).is_managed;
+
+        assert!(is_managed(metadata(BASELINE)));
+        assert!(!is_managed(ObjectMeta::default()));
+        assert!(!is_managed(ObjectMeta { labels: metadata(BASELINE).labels, ..metadata("privileged") }));
+    }
+
+    #[test]
+    fn needs_are_found_in_pods_and_templates() {
+        let spec = json!({"hostNetwork": true, "containers": [{"name": "a"}]});
+        let objects = [
+            json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "a"}, "spec": spec}),
+            json!({"apiVersion": "batch/v1", "kind": "CronJob", "metadata": {"name": "b"},
+                "spec": {"jobTemplate": {"spec": {"template": {"spec": spec}}}}}),
+            json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "c"}}),
+        ];
+
+        assert_eq!(PodSecurity::NEW.needs(&objects).len(), 2);
+        assert!(PodSecurity::UNKNOWN.needs(&objects).is_empty());
+    }
+}
