@@ -32,7 +32,8 @@ def command(project):
 
 def needs_confirmation(plan):
     """Checkouts have no Git repository, so many renamed services make the project look like another one."""
-    return bool(plan['dataLoss']) or any('another project' in warning for warning in plan['warnings'])
+    causes = 'another project', 'Pod Security level'
+    return bool(plan['dataLoss']) or any(cause in warning for cause in causes for warning in plan['warnings'])
 
 
 def start(team, edit):
