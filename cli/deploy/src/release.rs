@@ -43,6 +43,7 @@ pub async fn run(
     connection: &GlobalArgs,
 ) -> kubectl::error::Result<()> {
     let watcher = if flags.watch { Watcher::new() } else { Watcher::disabled() };
+    let watcher = watcher.with_named(selection.project.named_files());
     let command = Command {
         selection,
         flags,
@@ -113,6 +114,9 @@ impl Command<'_> {
         let source = self.selection.load(&self.watcher)?;
         let session =
             self.session.get_or_try_init(|| CliSession::open(self.connection, FIELD_MANAGER)).await?;
+        if !session.namespace_given {
+            self.selection.project.check_namespace(&source.namespace)?;
+        }
         let namespace = if session.namespace_given { session.namespace.clone() } else { source.namespace };
         let target = Target { client: session.client.clone(), name: source.name, namespace };
 
