@@ -6,7 +6,6 @@ mod add;
 mod add_plan;
 mod binary;
 mod cluster;
-mod destination;
 mod host;
 mod host_config;
 mod kubeconfig;
@@ -20,6 +19,7 @@ mod tests;
 use clap::{Args, Subcommand};
 use kubectl::RunningCommand;
 use kubectl::client_config::GlobalArgs;
+use kubectl::ssh_destination as destination;
 
 pub(crate) use self::add::restored;
 use crate::restored_cluster;

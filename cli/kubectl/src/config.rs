@@ -9,11 +9,10 @@ use super::client_config::{GlobalArgs, text_at};
 use super::error::{Error, Result, message};
 use super::print_flags::PrintArgs;
 use super::printers::{OutputFormat, print_line};
-use super::{flag_help, tabwriter};
+use super::{flag_help, kubeconfig_file as file, tabwriter};
 
 mod change;
 mod entries;
-pub mod file;
 mod property;
 
 /// Show and change the kubeconfig

@@ -14,7 +14,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::time::{Instant, timeout};
 
-use super::destination::Destination;
+use super::destination::{Destination, FIXED_OPTIONS};
 use crate::token::random_text;
 
 /// Maximum size of the output of one script.
@@ -25,8 +25,6 @@ const MAX_LOGIN_LINES: usize = 5;
 const STEP_TIMEOUT: Duration = Duration::from_secs(300);
 /// Time between two messages about a long upload.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
-/// Options that take precedence over the user's: the host gets no access to this machine, and only runs the shell.
-const FIXED_OPTIONS: [&str; 5] = ["-T", "-a", "-x", "-oClearAllForwardings=yes", "-oRemoteCommand=none"];
 /// Options that `--ssh-option` can override.
 const DEFAULT_OPTIONS: [&str; 2] = ["-oConnectTimeout=20", "-oServerAliveInterval=15"];
 /// Lock that the shell holds until it exits. The file has its process ID.

@@ -7,6 +7,9 @@ use std::str::FromStr;
 /// Annotation of a Node with the destination through which it was added.
 pub const ANNOTATION: &str = "orlop.dev/ssh-destination";
 
+/// Options that take precedence over the user's: the host gets no access to this machine, and runs no other command.
+pub const FIXED_OPTIONS: [&str; 5] = ["-T", "-a", "-x", "-oClearAllForwardings=yes", "-oRemoteCommand=none"];
+
 /// `[ssh://][USER@]HOST[:PORT]`. An IPv6 address needs brackets only before a port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Destination {
@@ -35,6 +38,11 @@ fn is_plain(name: &str, punctuation: &str) -> bool {
 // === impl Destination ===
 
 impl Destination {
+    /// Returns the name, alias or IP address of the host.
+    pub fn host(&self) -> &str {
+        &self.host
+    }
+
     /// Returns the last arguments of `ssh` before the command.
     pub fn arguments(&self) -> Vec<String> {
         let user = self.user.iter().flat_map(|user| ["-l".to_owned(), user.clone()]);
