@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::uri::Scheme;
-use http::{Request, header};
+use http::{Request, Uri, header};
 use http_body_util::BodyExt as _;
 use hyper_timeout::TimeoutConnector;
 use hyper_util::client::legacy::Client as Pool;
@@ -17,6 +17,7 @@ use tokio_rustls::TlsConnector;
 use tower::{BoxError, ServiceBuilder, ServiceExt as _};
 
 use crate::ConnectError;
+use crate::routes::Routes;
 use crate::watch_connection::{self, PING_INTERVAL, PING_TIMEOUT, Sender, SharedWatch, WatchConnections};
 
 /// Idle time before the first probe. A host that has restarted answers a probe by closing the connection.
@@ -39,16 +40,20 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 const HTTP2_PROTOCOL: &[u8] = b"h2";
 
 /// Returns a client for the server in the configuration. Must be called within a runtime.
-pub(crate) fn new_client(config: &kube::Config) -> Result<kube::Client, ConnectError> {
+pub(crate) fn new_client(
+    config: &kube::Config,
+    routes: Option<&Routes>,
+) -> Result<kube::Client, ConnectError> {
     if config.proxy_url.is_some() {
         // kube-client supports some proxies, and returns an error for others.
         return Ok(kube::Client::try_from(config.clone())?);
     }
-    let requests = connections(config, tcp(MAX_PROBES, Some(TCP_USER_TIMEOUT)), IDLE_TIMEOUT)?;
+    let requests =
+        connections(config, tcp(MAX_PROBES, Some(TCP_USER_TIMEOUT)), IDLE_TIMEOUT, routes.cloned())?;
     // Streams have no read and write timeouts, because programs in containers may be silent for hours.
     let mut stream_config = config.clone();
     (stream_config.read_timeout, stream_config.write_timeout) = (None, None);
-    let streams = connections(&stream_config, tcp(MAX_STREAM_PROBES, None), IDLE_TIMEOUT)?;
+    let streams = connections(&stream_config, tcp(MAX_STREAM_PROBES, None), IDLE_TIMEOUT, routes.cloned())?;
     let watch_config = Arc::new(config.clone());
     let watches = WatchConnections::new(move || connect_http2(watch_config.clone()));
     let pools = Arc::new((requests, streams, watches));
@@ -81,8 +86,19 @@ fn connections(
     config: &kube::Config,
     tcp: HttpConnector,
     idle_timeout: Duration,
+    routes: Option<Routes>,
 ) -> Result<Pool<impl Connect + Clone + Send + Sync + 'static + use<>, Body>, ConnectError> {
-    let mut connector = TimeoutConnector::new(config.rustls_https_connector_with_connector(tcp)?);
+    let https = config.rustls_https_connector_with_connector(tcp)?;
+    let routed = tower::service_fn(move |url: Uri| {
+        let https = https.clone();
+        let open = move |url: Uri| futures::FutureExt::boxed(https.clone().oneshot(url));
+        match &routes {
+            Some(routes) => crate::routes::connect(routes(), Arc::new(open)),
+            None => open(url),
+        }
+    });
+
+    let mut connector = TimeoutConnector::new(routed);
     connector.set_connect_timeout(config.connect_timeout);
     connector.set_read_timeout(config.read_timeout);
     connector.set_write_timeout(config.write_timeout);
@@ -130,7 +146,6 @@ fn tcp(probes: u32, user_timeout: Option<Duration>) -> HttpConnector {
 
 #[cfg(test)]
 mod tests {
-    use http::Uri;
     use preconditions::timeouts::default_timeout;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::{TcpListener, TcpSocket};
@@ -153,7 +168,8 @@ mod tests {
         let url = format!("http://{}", listener.local_addr().expect("address"));
         crate::credentials::install_crypto_provider();
         let config = kube::Config::new(url.parse().expect("a URL"));
-        let pool = connections(&config, tcp(MAX_PROBES, None), Duration::from_millis(10)).expect("a pool");
+        let pool =
+            connections(&config, tcp(MAX_PROBES, None), Duration::from_millis(10), None).expect("a pool");
         tokio::spawn(pool.request(Request::get(url).body(Body::empty()).expect("a request")));
         let (mut stream, _) = listener.accept().await.expect("a connection");
         stream.read_u8().await.expect("a request");
@@ -169,7 +185,7 @@ mod tests {
         let mut config = kube::Config::new(url.parse().expect("a URL"));
         config.read_timeout = Some(Duration::from_millis(50));
         crate::credentials::install_crypto_provider();
-        let client = new_client(&config).expect("a client");
+        let client = new_client(&config, None).expect("a client");
         let request = Request::get("/").body(Body::empty()).expect("a request");
         let response = tokio::time::timeout(default_timeout(), client.send(request)).await;
         assert!(response.expect("the request times out").is_err());

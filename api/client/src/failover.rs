@@ -14,6 +14,7 @@ use kube::config::AuthInfo;
 use parking_lot::Mutex;
 
 use crate::availability::Availability;
+use crate::routes::Routes;
 use crate::watch_connection::ConnectFailed;
 use crate::{ConnectError, request_metrics};
 
@@ -35,6 +36,7 @@ const PROBE_PATH: &str = "/api/v1/namespaces/default/services/kubernetes";
 pub(crate) struct ServerPool {
     /// Configuration of all clients, except for the URL. Locked while servers or the identity are replaced.
     config: Mutex<kube::Config>,
+    routes: Option<Routes>,
     servers: ArcSwap<Vec<(Uri, kube::Client)>>,
     /// Counter of server changes. Modulo the number of servers, it is the index of the current server.
     current: AtomicUsize,
@@ -57,9 +59,10 @@ struct RequestAttempt<'a> {
 
 impl ServerPool {
     /// Creates a pool with the server in the configuration.
-    pub(crate) fn new(config: kube::Config) -> Result<Self, ConnectError> {
-        let servers = connect(&config, std::slice::from_ref(&config.cluster_url))?;
+    pub(crate) fn new(config: kube::Config, routes: Option<Routes>) -> Result<Self, ConnectError> {
+        let servers = connect(&config, std::slice::from_ref(&config.cluster_url), routes.as_ref())?;
         Ok(Self {
+            routes,
             config: Mutex::new(config),
             servers: ArcSwap::from_pointee(servers),
             current: AtomicUsize::new(0),
@@ -79,6 +82,7 @@ impl ServerPool {
         let config = self.config.lock();
         let pool = |server: &(Uri, kube::Client)| Self {
             config: Mutex::new(config.clone()),
+            routes: self.routes.clone(),
             servers: ArcSwap::from_pointee(vec![server.clone()]),
             current: AtomicUsize::new(0),
             response_timeout: self.response_timeout,
@@ -92,10 +96,11 @@ impl ServerPool {
         let mut config = self.config.lock().clone();
         config.auth_info = identity;
         let urls: Vec<Uri> = self.servers.load().iter().map(|(url, _)| url.clone()).collect();
-        let servers = ArcSwap::from_pointee(connect(&config, &urls)?);
+        let servers = ArcSwap::from_pointee(connect(&config, &urls, self.routes.as_ref())?);
         let current = AtomicUsize::new(self.current.load(Ordering::Relaxed));
         Ok(Self {
             config: Mutex::new(config),
+            routes: self.routes.clone(),
             servers,
             current,
             response_timeout: self.response_timeout,
@@ -116,7 +121,7 @@ impl ServerPool {
             next.root_cert = ca_certificates;
         }
         let urls: Vec<Uri> = self.servers.load().iter().map(|(url, _)| url.clone()).collect();
-        self.servers.store(Arc::new(connect(&next, &urls)?));
+        self.servers.store(Arc::new(connect(&next, &urls, self.routes.as_ref())?));
         *config = next;
         Ok(())
     }
@@ -130,7 +135,7 @@ impl ServerPool {
         let config = self.config.lock();
         let (current_url, _) = self.current();
         let known = self.servers.load();
-        let mut next = connect(&config, &urls)?;
+        let mut next = connect(&config, &urls, self.routes.as_ref())?;
         // A single server has a longer connect timeout, so its client is different.
         if (known.len() > 1) == (next.len() > 1) {
             for (url, client) in &mut next {
@@ -251,7 +256,11 @@ async fn is_available(index: usize, client: kube::Client) -> Option<usize> {
     (!status.is_server_error() && status != StatusCode::UNAUTHORIZED).then_some(index)
 }
 
-fn connect(config: &kube::Config, urls: &[Uri]) -> Result<Vec<(Uri, kube::Client)>, ConnectError> {
+fn connect(
+    config: &kube::Config,
+    urls: &[Uri],
+    routes: Option<&Routes>,
+) -> Result<Vec<(Uri, kube::Client)>, ConnectError> {
     let client = |url: &Uri| {
         let mut config = config.clone();
         config.cluster_url = url.clone();
@@ -260,7 +269,7 @@ fn connect(config: &kube::Config, urls: &[Uri]) -> Result<Vec<(Uri, kube::Client
         if urls.len() > 1 {
             config.connect_timeout = Some(CONNECT_TIMEOUT);
         }
-        Ok((url.clone(), crate::connection_pool::new_client(&config)?))
+        Ok((url.clone(), crate::connection_pool::new_client(&config, routes)?))
     };
     urls.iter().map(client).collect()
 }
@@ -320,7 +329,7 @@ mod tests {
 
     async fn pool(urls: &[String]) -> ServerPool {
         crate::credentials::install_crypto_provider();
-        let pool = ServerPool::new(kube::Config::new(urls[0].parse().expect("a URL"))).expect("made");
+        let pool = ServerPool::new(kube::Config::new(urls[0].parse().expect("a URL")), None).expect("made");
         pool.set_servers(urls).expect("set");
         pool
     }

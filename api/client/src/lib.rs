@@ -11,6 +11,7 @@ mod dynamic;
 mod failover;
 mod heartbeats;
 mod request_metrics;
+mod routes;
 mod transport;
 mod typed;
 mod watch_connection;
@@ -32,4 +33,5 @@ pub use self::credentials::{ConnectError, parse_ca_certificates};
 pub use self::informer::{
     AnyChangeStream, AnyInformer, ChangeStream, InformerFactory, ListScope, SharedInformer,
 };
+pub use self::routes::{Route, Routes};
 pub use self::transport::{Client, ResponseBody};

@@ -21,6 +21,7 @@ use crate::ClientError;
 use crate::availability::{Availability, ServerReturns};
 use crate::failover::ServerPool;
 use crate::request_metrics;
+use crate::routes::Routes;
 
 /// Header with the leader term of an elected writer.
 const LEADER_TERM_HEADER: HeaderName = HeaderName::from_static("orlop-leader-term");
@@ -100,9 +101,21 @@ impl Client {
     /// # Errors
     /// If certificates or credentials in the configuration are invalid.
     pub fn from_config(config: kube::Config) -> Result<Self, crate::ConnectError> {
+        Self::with_routes(config, None)
+    }
+
+    /// Like [`Client::from_config`]. With `routes`, and without a proxy, connections use them instead of the URL in the
+    /// configuration, which must then have a TLS server name.
+    ///
+    /// # Errors
+    /// See [`Client::from_config`].
+    pub fn with_routes(config: kube::Config, routes: Option<Routes>) -> Result<Self, crate::ConnectError> {
         crate::credentials::install_crypto_provider();
         let namespace = config.default_namespace.clone();
-        Ok(Self::from_transport(ClientTransport::Network(Arc::new(ServerPool::new(config)?)), namespace))
+        Ok(Self::from_transport(
+            ClientTransport::Network(Arc::new(ServerPool::new(config, routes)?)),
+            namespace,
+        ))
     }
 
     fn from_transport(transport: ClientTransport, default_namespace: String) -> Self {
