@@ -4,17 +4,8 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
 use api_admin::MemberInfo;
-
+use kubectl::client_config::addresses_of;
 use overlay::status::NetworkStatus;
-
-/// Returns the known addresses of a server's API: the one that it advertises, then those of its node.
-pub(crate) fn addresses_of(member: &MemberInfo, network: &NetworkStatus) -> Vec<SocketAddr> {
-    let Ok(advertised) = member.address.parse::<SocketAddr>() else { return Vec::new() };
-    let hosts = network.hosts.iter().filter(|host| host.server.as_ref() == Some(&member.name));
-    let seen =
-        hosts.flat_map(|host| &host.endpoints).map(|endpoint| (endpoint.ip(), advertised.port()).into());
-    std::iter::once(advertised).chain(seen).collect()
-}
 
 /// Returns the addresses (`HOST:PORT`) for `--join`: that in `url`, which has worked for the caller, those that the
 /// servers advertise, and those of their nodes that are wanted. A server behind NAT does not know the first one.

@@ -1,5 +1,10 @@
 //! Global options, and the session that a command opens with them: client, namespace and API discovery.
 
+mod cluster_entry;
+mod known_servers;
+mod servers;
+mod ssh_tunnel;
+
 use std::path::{Path, PathBuf};
 
 use api::flag_duration::parse_duration;
@@ -15,6 +20,11 @@ use kube::config::{AuthInfo, KubeConfigOptions, Kubeconfig};
 use serde_json::Value;
 use tokio::sync::OnceCell;
 
+pub use self::cluster_entry::remember_ssh;
+pub use self::known_servers::addresses_of;
+pub(crate) use self::servers::finish_refresh;
+use self::servers::{Servers, followed_entry};
+pub use self::servers::{connect_without, refresh_servers, remember_server};
 use super::discovery::{ApiResource, Discovery};
 use super::error::{Error, Result, message};
 use crate::request_log;
@@ -364,8 +374,13 @@ impl CliSession {
             request_log::configure(connection.verbosity.unwrap_or(0), connection.warnings_as_errors);
             let kubeconfig = connection.read()?;
             let context = connection.context.clone().or_else(|| kubeconfig.as_ref()?.current_context.clone());
-            let mut client = Client::from_config(connection.config_from(kubeconfig).await?)?
-                .with_observer(request_log::observe);
+            let followed = followed_entry(connection, kubeconfig.as_ref());
+            let config = connection.config_from(kubeconfig).await?;
+            let client = match followed {
+                Some((entry, known)) => Servers::new(config, Some(entry), known).client()?,
+                None => Client::from_config(config)?,
+            };
+            let mut client = client.with_observer(request_log::observe);
             if !connection.request_timeout.is_zero() {
                 client = client.with_request_timeout(connection.request_timeout);
             }

@@ -150,6 +150,7 @@ pub fn block_on(command: RunningCommand<'_>) -> ExitCode {
     };
 
     let result = runtime.block_on(command).and_then(|()| request_log::check_warnings());
+    runtime.block_on(client_config::finish_refresh());
     // Do not wait for threads that still read the terminal.
     runtime.shutdown_background();
 

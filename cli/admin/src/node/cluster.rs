@@ -107,6 +107,6 @@ impl Cluster {
 
     /// Returns the known addresses of a server's API: the one that it advertises, then those that other hosts see.
     pub fn addresses_of(&self, member: &MemberInfo) -> Vec<std::net::SocketAddr> {
-        crate::server_addresses::addresses_of(member, &self.network)
+        kubectl::client_config::addresses_of(member, &self.network)
     }
 }
