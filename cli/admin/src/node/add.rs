@@ -14,7 +14,7 @@ use client::Client;
 use client::core::writes::PatchType;
 use client::params::Patch;
 use k8s_openapi::api::core::v1::Node;
-use kubectl::client_config::{CliSession, GlobalArgs};
+use kubectl::client_config::{CliSession, GlobalArgs, refresh_servers, remember_server, remember_ssh};
 use kubectl::error::{Error, Result, message};
 use kubectl::help::examples;
 use kubectl::printers::print_line;
@@ -347,6 +347,7 @@ impl Addition<'_> {
         let annotations = json!({destination::ANNOTATION: self.arguments.destination.to_string()});
         let patch = Patch::new(PatchType::Merge, json!({"metadata": {"annotations": annotations}}));
         client.patch::<Node>(None, &node, &patch).await?;
+        self.save_server(&cluster).await?;
         let reached = probe::run(&client, &cluster, &node, deadline).await?;
         let is_active = r#"systemctl is-active "orlop-$1.service""#;
         self.shell.check("keep the systemd unit running", is_active, &[role.name()]).await?;
@@ -355,6 +356,18 @@ impl Addition<'_> {
         }
         let kind = if role == Role::Server { "server" } else { "node" };
         Ok(format!("{kind} {node} is ready: {reached}"))
+    }
+
+    /// Adds the host to the servers in the kubeconfig, if it is one.
+    async fn save_server(&mut self, cluster: &Cluster) -> Result<()> {
+        let member = cluster.members.iter().find(|member| member.name == self.plan.node);
+        let Some(member) = member.filter(|_| self.plan.role == Role::Server) else { return Ok(()) };
+
+        let connection = self.arguments.cluster.global();
+        let address = with_port(&self.address, self.plan.port);
+        remember_server(&connection, member.id, &address, &self.arguments.destination)?;
+        refresh_servers(&connection).await;
+        Ok(())
     }
 
     /// Returns what is missing until the host is a ready node, and a voter if it is a server.
@@ -390,8 +403,9 @@ impl Addition<'_> {
         };
         let credentials = Credentials::parse(&text, &with_port(&self.address, self.plan.port))?;
         let connection = self.arguments.cluster.global();
-        let context = Some(credentials.save(&connection, &self.plan.node)?);
-        Ok(CliSession::open(&GlobalArgs { context, ..connection }, "orlop").await?.client)
+        let context = credentials.save(&connection, &self.plan.node)?;
+        remember_ssh(&connection, &context, &self.arguments.destination.to_string())?;
+        Ok(CliSession::open(&GlobalArgs { context: Some(context), ..connection }, "orlop").await?.client)
     }
 
     /// Revokes the token unless the join has used it up, and deletes the pods of the probe.

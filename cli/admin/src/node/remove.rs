@@ -13,7 +13,7 @@ use client::Client;
 use client::params::{DeleteOptions, ListParams};
 use http::Method;
 use k8s_openapi::api::core::v1::Node;
-use kubectl::client_config::CliSession;
+use kubectl::client_config::{CliSession, connect_without, refresh_servers};
 use kubectl::drain::DrainArgs;
 use kubectl::error::{Error, Result, message};
 use kubectl::help::examples;
@@ -132,8 +132,11 @@ pub async fn run(arguments: &NodeRemoveArgs) -> Result<()> {
             ))
         })?;
     }
+    let mut client = client.clone();
     if let Some(server) = &server {
-        remove_server(client, server).await?;
+        // The server that is removed stops, possibly before it has answered.
+        client = connect_without(&arguments.cluster.global(), server.id).await?.unwrap_or(client);
+        remove_server(&client, server).await?;
     }
     if let (Some(host), Some(installation)) = (&mut host, installation) {
         uninstall(host, &installation).await?;
@@ -141,6 +144,9 @@ pub async fn run(arguments: &NodeRemoveArgs) -> Result<()> {
     match client.delete::<Node>(None, name, &DeleteOptions::default()).await {
         Err(error) if !error.is_not_found() => return Err(error.into()),
         _ => {}
+    }
+    if server.is_some() {
+        refresh_servers(&arguments.cluster.global()).await;
     }
     if !abandoned.is_empty() {
         report!("warning: pods that use these claims cannot start any more: {}", abandoned.join(", "));
@@ -224,7 +230,9 @@ async fn check(
         if host.is_some() {
             remove_plan::check_relay(&cluster, server)?;
         }
-        if let (Some(host), Some((api, _))) = (host, cluster.api_address()) {
+        if let (Some(host), Some((api, _))) = (host, cluster.api_address())
+            && connect_without(&arguments.cluster.global(), server.id).await?.is_none()
+        {
             remove_plan::check_access(&cluster, server, &resolve(&api).await, &host.addresses)?;
         }
     }
