@@ -13,7 +13,7 @@ use client::Client;
 use http::Method;
 use serde_json::Value;
 
-use kubectl::client_config::{CliSession, GlobalArgs};
+use kubectl::client_config::{CliSession, GlobalArgs, refresh_servers};
 use kubectl::error::{Error, Result};
 use kubectl::{RunningCommand, tabwriter};
 
@@ -85,10 +85,25 @@ pub fn run(arguments: &KeyArgs) -> RunningCommand<'_> {
     Box::pin(async move {
         match &arguments.command {
             KeyCommand::List(arguments) => list(arguments).await,
-            KeyCommand::Rotate(arguments) => rotate(arguments).await,
-            KeyCommand::Prune(arguments) => prune(arguments).await,
+            KeyCommand::Rotate(arguments) => {
+                rotate(arguments).await?;
+                refresh_ca(arguments.key, &arguments.connection).await;
+                Ok(())
+            }
+            KeyCommand::Prune(arguments) => {
+                // Afterwards, a kubeconfig without the present CA could verify no server.
+                refresh_ca(arguments.key, &arguments.connection).await;
+                prune(arguments).await
+            }
         }
     })
+}
+
+/// Updates the CAs in the kubeconfig if the command is about them.
+async fn refresh_ca(key: KeyType, connection: &GlobalArgs) {
+    if key == KeyType::Ca {
+        refresh_servers(connection).await;
+    }
 }
 
 // === impl KeyType ===

@@ -201,7 +201,7 @@ async fn watch_uses_http1_without_http2() {
     let url = format!("http://{}", listener.local_addr().expect("address"));
     crate::credentials::install_crypto_provider();
     let config = kube::Config::new(url.parse().expect("a URL"));
-    let client = crate::connection_pool::new_client(&config).expect("a client");
+    let client = crate::connection_pool::new_client(&config, None).expect("a client");
     let shared = SharedWatch { last_return: None };
     let request = Request::get("/quiet").extension(shared).body(Body::empty()).expect("a request");
     tokio::spawn(async move { client.send(request).await.is_ok() });

@@ -97,19 +97,22 @@ impl ClusterEntry {
 
     /// Returns whether a refresh is due, and notes its start. The time is that of a file in kubectl's cache directory,
     /// so that the kubeconfig is not written for it.
-    pub fn start_refresh(&self, address: &str) -> bool {
+    pub fn start_refresh(&self, known: &KnownServers) -> bool {
         let Some(home) = std::env::home_dir() else { return true };
         let directory = home.join(".kube/cache/orlop");
         let key = Sha256::digest(format!("{:?} {}", self.files, self.name));
         let path = directory.join(URL_SAFE_NO_PAD.encode(key));
 
+        // An entry that was edited or written anew is refreshed at once.
+        let state = format!("{} {}", known.address, known.learnt.len());
+
         // Errors ignored: without the file, or with a time in the future, a refresh is due.
         let is_recent = |time: SystemTime| time.elapsed().is_ok_and(|age| age < REFRESH_INTERVAL);
-        let is_same_server = std::fs::read_to_string(&path).is_ok_and(|text| text == address);
-        if is_same_server && std::fs::metadata(&path).and_then(|it| it.modified()).is_ok_and(is_recent) {
+        let is_unchanged = std::fs::read_to_string(&path).is_ok_and(|text| text == state);
+        if is_unchanged && std::fs::metadata(&path).and_then(|it| it.modified()).is_ok_and(is_recent) {
             return false;
         }
-        let _ = std::fs::create_dir_all(&directory).and_then(|()| std::fs::write(&path, address));
+        let _ = std::fs::create_dir_all(&directory).and_then(|()| std::fs::write(&path, &state));
         true
     }
 }

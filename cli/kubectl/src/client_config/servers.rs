@@ -215,8 +215,8 @@ impl Servers {
         }
         *checked_at = Some(Instant::now());
 
-        let address = self.known.lock().address.clone();
-        if entry.start_refresh(&address) {
+        let known = self.known.lock().clone();
+        if entry.start_refresh(&known) {
             let refresh = self.clone().refresh();
             *REFRESH.lock() = Some(tokio::spawn(async move {
                 // The command does not depend on it, and not every user may list the servers.
