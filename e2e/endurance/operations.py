@@ -57,11 +57,9 @@ def move_volumes(team, name, target):
 
 
 def remove_host(team, name):
-    """Takes a running host out of the DNS and the kubeconfig, moves its volumes, and removes it."""
+    """Takes a running host out of the DNS, moves its volumes, and removes it."""
     cluster = team.cluster
     team.history.add_problem(f'{name} is being removed')
-    if name == cluster.entry:
-        use_server(team, other_server(team, name))
     cluster.update_dns(without=name)
 
     def remove():
@@ -73,6 +71,7 @@ def remove_host(team, name):
 
     result = team.insist(remove)
     cluster.hosts[name].role = None
+    note_entry(team)
     if processes := team.network.run(name, 'pgrep --list-full orlop').stdout:
         team.history.fail('Result', f'{name} still runs {processes.strip()}, although {result}')
 
@@ -85,17 +84,30 @@ def rotate_key(team, key):
 
 
 def use_server(team, name):
-    """Writes the address of a server into the laptop's kubeconfig."""
+    """Writes the address of a server into the laptop's kubeconfig, where the CLI cannot find one itself."""
     team.run('orlop config set-cluster "$(orlop config view --minify -o "jsonpath={.clusters[0].name}")" '
              f'--server https://{team.network.public[name]}:6443 --tls-server-name kubernetes')
     team.cluster.entry = name
+
+
+def note_entry(team):
+    """Notes the server to which the CLI has moved the laptop's kubeconfig."""
+    cluster = team.cluster
+    url = team.run('orlop config view --minify -o "jsonpath={.clusters[0].cluster.server}"').stdout
+    named = [name for name in cluster.running('server') if f'//{team.network.public[name]}:' in url]
+    cluster.entry = next(iter(named), None) or other_server(team) or cluster.entry
 
 
 def copy_kubeconfig(team):
     """Copies the administrator's kubeconfig from a server to the laptop."""
     server = team.cluster.entry
     team.run(f'{team.ssh(server)} cat /var/lib/orlop/kubeconfig >copy && mv copy {KUBECONFIG}')
+    team.run(f'{team.ssh(server)} cat /var/lib/orlop/pki/ca.crt >copy-ca')
+    # With such a name, the entry follows the servers, like one from `orlop node add`.
+    team.run('orlop config set-cluster orlop-copy --embed-certs --certificate-authority copy-ca')
+    team.run('orlop config set-context --current --cluster orlop-copy')
     use_server(team, server)
+    team.run('orlop get nodes')
 
 
 def other_server(team, name=None):

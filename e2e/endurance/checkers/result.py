@@ -17,6 +17,7 @@ def check(team):
         team.history.fail('Result', f'the laptop has lost the cluster, although {servers} have a quorum: {result}')
         return operations.use_server(team, operations.other_server(team))
 
+    operations.note_entry(team)
     nodes = sorted(name.removeprefix('node/') for name in result.stdout.split())
     if nodes != sorted(cluster.members()):
         team.history.fail('Result', f'the nodes are {nodes}, but the commands have made them {cluster.members()}')

@@ -1,4 +1,4 @@
-"""A host gets another public address. The team changes the DNS, and the kubeconfig if it has that address."""
+"""A host gets another public address. The team changes the DNS, and the kubeconfig if it knows no other server."""
 import faults
 import operations
 from cluster import BEHIND_NAT
@@ -33,5 +33,5 @@ def run(team, host):
     # Orlop restarts when it notices another address, so the host can seem to have recovered before that.
     wait_until(lambda: network.private[host] in addresses(cluster, host), 30)
     team.wait_until_alone()
-    if host == cluster.entry:
+    if host == cluster.entry and not operations.other_server(team, host):
         operations.use_server(team, host)
