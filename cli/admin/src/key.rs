@@ -87,23 +87,13 @@ pub fn run(arguments: &KeyArgs) -> RunningCommand<'_> {
             KeyCommand::List(arguments) => list(arguments).await,
             KeyCommand::Rotate(arguments) => {
                 rotate(arguments).await?;
-                refresh_ca(arguments.key, &arguments.connection).await;
+                // A prune can follow before the kubeconfig would learn the CA by itself.
+                refresh_servers(&arguments.connection, None).await;
                 Ok(())
             }
-            KeyCommand::Prune(arguments) => {
-                // Afterwards, a kubeconfig without the present CA could verify no server.
-                refresh_ca(arguments.key, &arguments.connection).await;
-                prune(arguments).await
-            }
+            KeyCommand::Prune(arguments) => prune(arguments).await,
         }
     })
-}
-
-/// Updates the CAs in the kubeconfig if the command is about them.
-async fn refresh_ca(key: KeyType, connection: &GlobalArgs) {
-    if key == KeyType::Ca {
-        refresh_servers(connection).await;
-    }
 }
 
 // === impl KeyType ===

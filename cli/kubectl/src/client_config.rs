@@ -6,6 +6,7 @@ mod servers;
 mod ssh_tunnel;
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use api::flag_duration::parse_duration;
 use api_admin::data_dir::{ADMIN_KUBECONFIG, DATA_DIR, DATA_DIR_VARIABLE};
@@ -22,9 +23,9 @@ use tokio::sync::OnceCell;
 
 pub use self::cluster_entry::remember_ssh;
 pub use self::known_servers::addresses_of;
+use self::servers::Servers;
 pub(crate) use self::servers::finish_refresh;
-use self::servers::{Servers, followed_entry};
-pub use self::servers::{connect_without, refresh_servers, remember_server};
+pub use self::servers::refresh_servers;
 use super::discovery::{ApiResource, Discovery};
 use super::error::{Error, Result, message};
 use crate::request_log;
@@ -131,6 +132,8 @@ pub struct CliSession {
     pub is_local: bool,
     /// Context of the kubeconfig; empty if none is used.
     context: String,
+    /// `None` unless the kubeconfig follows the servers of an Orlop cluster.
+    servers: Option<Arc<Servers>>,
     discovery: OnceCell<Discovery>,
 }
 
@@ -374,10 +377,10 @@ impl CliSession {
             request_log::configure(connection.verbosity.unwrap_or(0), connection.warnings_as_errors);
             let kubeconfig = connection.read()?;
             let context = connection.context.clone().or_else(|| kubeconfig.as_ref()?.current_context.clone());
-            let followed = followed_entry(connection, kubeconfig.as_ref());
-            let config = connection.config_from(kubeconfig).await?;
-            let client = match followed {
-                Some((entry, known)) => Servers::new(config, Some(entry), known).client()?,
+            let config = connection.config_from(kubeconfig.clone()).await?;
+            let servers = kubeconfig.and_then(|kubeconfig| Servers::new(connection, &kubeconfig, &config));
+            let client = match servers.clone() {
+                Some(servers) => servers.client()?,
                 None => Client::from_config(config)?,
             };
             let mut client = client.with_observer(request_log::observe);
@@ -390,6 +393,7 @@ impl CliSession {
                 client: client.with_field_manager(field_manager),
                 is_local: false,
                 context: context.unwrap_or_default(),
+                servers,
                 discovery: OnceCell::new(),
             })
         })
@@ -404,6 +408,7 @@ impl CliSession {
             namespace_given: false,
             is_local: false,
             context: String::new(),
+            servers: None,
             discovery: OnceCell::new(),
         }
     }
@@ -425,6 +430,7 @@ impl CliSession {
             namespace_given: connection.namespace.is_some(),
             is_local,
             context: String::new(),
+            servers: None,
             discovery: OnceCell::new(),
         })
     }

@@ -63,7 +63,7 @@ cli apply -f - <<END
 END
 cli wait pvc/data --for 'jsonpath={.status.phase}=Bound' --timeout 60s
 refuses 'default/data' node remove w
-refuses 'through a' node remove a
+cli node remove a --dry-run
 refuses 'still counts as running' node remove w --dead
 cli annotate node w --overwrite "orlop.dev/ssh-destination=root@${ip[b]}"
 refuses 'it is node b' node remove w

@@ -14,7 +14,7 @@ use client::Client;
 use client::core::writes::PatchType;
 use client::params::Patch;
 use k8s_openapi::api::core::v1::Node;
-use kubectl::client_config::{CliSession, GlobalArgs, refresh_servers, remember_server, remember_ssh};
+use kubectl::client_config::{CliSession, GlobalArgs, refresh_servers, remember_ssh};
 use kubectl::error::{Error, Result, message};
 use kubectl::help::examples;
 use kubectl::printers::print_line;
@@ -347,7 +347,11 @@ impl Addition<'_> {
         let annotations = json!({destination::ANNOTATION: self.arguments.destination.to_string()});
         let patch = Patch::new(PatchType::Merge, json!({"metadata": {"annotations": annotations}}));
         client.patch::<Node>(None, &node, &patch).await?;
-        self.save_server(&cluster).await?;
+        if role == Role::Server {
+            let address = with_port(&self.address, self.plan.port);
+            let added = (address.as_str(), &self.arguments.destination);
+            refresh_servers(&self.arguments.cluster.global(), Some(added)).await;
+        }
         let reached = probe::run(&client, &cluster, &node, deadline).await?;
         let is_active = r#"systemctl is-active "orlop-$1.service""#;
         self.shell.check("keep the systemd unit running", is_active, &[role.name()]).await?;
@@ -356,18 +360,6 @@ impl Addition<'_> {
         }
         let kind = if role == Role::Server { "server" } else { "node" };
         Ok(format!("{kind} {node} is ready: {reached}"))
-    }
-
-    /// Adds the host to the servers in the kubeconfig, if it is one.
-    async fn save_server(&mut self, cluster: &Cluster) -> Result<()> {
-        let member = cluster.members.iter().find(|member| member.name == self.plan.node);
-        let Some(member) = member.filter(|_| self.plan.role == Role::Server) else { return Ok(()) };
-
-        let connection = self.arguments.cluster.global();
-        let address = with_port(&self.address, self.plan.port);
-        remember_server(&connection, member.id, &address, &self.arguments.destination)?;
-        refresh_servers(&connection).await;
-        Ok(())
     }
 
     /// Returns what is missing until the host is a ready node, and a voter if it is a server.

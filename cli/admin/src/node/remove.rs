@@ -13,7 +13,7 @@ use client::Client;
 use client::params::{DeleteOptions, ListParams};
 use http::Method;
 use k8s_openapi::api::core::v1::Node;
-use kubectl::client_config::{CliSession, connect_without, refresh_servers};
+use kubectl::client_config::{CliSession, refresh_servers};
 use kubectl::drain::DrainArgs;
 use kubectl::error::{Error, Result, message};
 use kubectl::help::examples;
@@ -132,11 +132,8 @@ pub async fn run(arguments: &NodeRemoveArgs) -> Result<()> {
             ))
         })?;
     }
-    let mut client = client.clone();
     if let Some(server) = &server {
-        // The server that is removed stops, possibly before it has answered.
-        client = connect_without(&arguments.cluster.global(), server.id).await?.unwrap_or(client);
-        remove_server(&client, server).await?;
+        remove_server(client, server).await?;
     }
     if let (Some(host), Some(installation)) = (&mut host, installation) {
         uninstall(host, &installation).await?;
@@ -146,7 +143,7 @@ pub async fn run(arguments: &NodeRemoveArgs) -> Result<()> {
         _ => {}
     }
     if server.is_some() {
-        refresh_servers(&arguments.cluster.global()).await;
+        refresh_servers(&arguments.cluster.global(), None).await;
     }
     if !abandoned.is_empty() {
         report!("warning: pods that use these claims cannot start any more: {}", abandoned.join(", "));
@@ -231,7 +228,7 @@ async fn check(
             remove_plan::check_relay(&cluster, server)?;
         }
         if let (Some(host), Some((api, _))) = (host, cluster.api_address())
-            && connect_without(&arguments.cluster.global(), server.id).await?.is_none()
+            && !refresh_servers(&arguments.cluster.global(), None).await
         {
             remove_plan::check_access(&cluster, server, &resolve(&api).await, &host.addresses)?;
         }

@@ -1,6 +1,7 @@
 //! Finds and changes the entry of an Orlop cluster in the files of the kubeconfig.
 
 use std::path::PathBuf;
+use std::str::FromStr as _;
 use std::time::{Duration, SystemTime};
 
 use base64::Engine as _;
@@ -11,7 +12,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::GlobalArgs;
 use super::known_servers::{Endpoint, KnownServers, port_of};
-use crate::error::{Error, Result, message};
+use crate::error::{Result, message};
 use crate::kubeconfig_file as file;
 use crate::ssh_destination::Destination;
 
@@ -29,22 +30,18 @@ pub(super) struct ClusterEntry {
 /// Records the SSH destination of a server in the cluster entry of `context`, which the caller has just written. From
 /// then on, the entry follows the servers of the cluster.
 pub fn remember_ssh(connection: &GlobalArgs, context: &str, destination: &str) -> Result<()> {
-    let destination =
-        destination.parse::<Destination>().map_err(|error| Error::Message(error.to_string()))?;
-    let connection = GlobalArgs { context: Some(context.to_owned()), cluster: None, ..connection.clone() };
-    let Some(entry) = connection.read()?.and_then(|config| ClusterEntry::selected(&connection, &config))
-    else {
-        return message(format!("context \"{context}\" does not exist"));
-    };
+    let destination = Destination::from_str(destination).map_err(std::io::Error::other)?;
+    let selection = GlobalArgs { context: Some(context.to_owned()), cluster: None, ..connection.clone() };
+    let entry = connection.read()?.and_then(|config| ClusterEntry::selected(&selection, &config));
+    let Some(entry) = entry else { return message(format!("context \"{context}\" does not exist")) };
 
     ClusterEntry { is_own: true, ..entry }.update(&|known| {
         // A restored cluster has the CA and the entry of its original, whose servers must not take its requests.
-        if !known.has(&Endpoint::direct("", &known.address)) {
+        if !known.learnt.contains(&Endpoint::direct(&known.address)) {
             known.given.clear();
             known.learnt.clear();
         }
-        let port = port_of(&known.address);
-        known.give(Endpoint::through("", &destination, port));
+        known.give(Endpoint::through(&destination, port_of(&known.address)));
     })
 }
 
@@ -70,11 +67,9 @@ impl ClusterEntry {
     /// Applies a change to the entry as it is now. Its file is only locked and written if that makes a difference.
     pub fn update(&self, change: &dyn Fn(&mut KnownServers)) -> Result<()> {
         let path = file::choose(&self.files, |config| file::has_entry(config, "clusters", &self.name))?;
-        if self.apply(&mut file::read(path)?, change).is_none() {
-            return Ok(());
-        }
-        // Root could write it nevertheless.
-        if std::fs::metadata(path)?.permissions().readonly() {
+        // Root could write a read-only file.
+        let is_read_only = std::fs::metadata(path)?.permissions().readonly();
+        if is_read_only || self.apply(&mut file::read(path)?, change).is_none() {
             return Ok(());
         }
 

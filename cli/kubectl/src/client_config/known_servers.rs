@@ -1,5 +1,6 @@
 //! What a cluster entry of the kubeconfig knows about the servers of an Orlop cluster, and how that changes (ADR 075).
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use api_admin::{MemberInfo, SERVER_NAME};
@@ -28,7 +29,7 @@ pub(super) struct KnownServers {
     /// CA bundle (PEM in Base64).
     #[serde(skip)]
     pub ca: String,
-    /// Endpoints from the user. They stay until their server is removed.
+    /// Endpoints from the user. One stays until the cluster, having reported it, no longer does.
     pub given: Vec<Endpoint>,
     /// Endpoints from the cluster. Each refresh replaces them.
     pub learnt: Vec<Endpoint>,
@@ -38,12 +39,9 @@ pub(super) struct KnownServers {
 }
 
 /// Address of a server's API.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Endpoint {
-    /// ID of the server; empty if unknown. It is text, because other programs round large numbers.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub member: String,
     /// `HOST:PORT`.
     pub address: String,
     /// SSH destination from which `address` is reached. Empty for a direct connection.
@@ -72,54 +70,35 @@ pub(super) fn endpoints_of(
     network: &NetworkStatus,
     destination: Option<&Destination>,
 ) -> Vec<Endpoint> {
-    let id = member.id.to_string();
     let port = port_of(&member.address);
     let mut endpoints = Vec::new();
     if let Some(destination) = destination {
-        endpoints.push(Endpoint::direct(&id, &with_port(destination.host(), port)));
-        endpoints.push(Endpoint::through(&id, destination, port));
+        endpoints.push(Endpoint::direct(&with_port(destination.host(), port)));
+        endpoints.push(Endpoint::through(destination, port));
     }
+    endpoints.push(Endpoint::direct(&member.address));
 
     // A fixed order avoids writes. Public addresses come first, because they work from most places.
     let mut addresses = addresses_of(member, network);
     addresses.sort_by_key(|address| (!overlay::is_public(address.ip()), *address));
-    endpoints.extend(addresses.iter().map(|address| Endpoint::direct(&id, &address.to_string())));
-    if addresses.is_empty() && !member.address.is_empty() {
-        endpoints.push(Endpoint::direct(&id, &member.address));
-    }
-
-    let mut endpoints = without_repeats(endpoints);
-    endpoints.truncate(MAX_PER_SERVER);
-    endpoints
+    endpoints.extend(addresses.iter().map(|address| Endpoint::direct(&address.to_string())));
+    without_repeats(endpoints).take(MAX_PER_SERVER).collect()
 }
 
-fn without_repeats(endpoints: Vec<Endpoint>) -> Vec<Endpoint> {
-    let mut unique: Vec<Endpoint> = Vec::new();
-    for endpoint in endpoints {
-        if !unique.iter().any(|known| known.is_same_route(&endpoint)) {
-            unique.push(endpoint);
-        }
-    }
-    unique
+fn without_repeats(endpoints: Vec<Endpoint>) -> impl Iterator<Item = Endpoint> {
+    let mut seen = BTreeSet::new();
+    endpoints.into_iter().filter(move |endpoint| seen.insert(endpoint.clone()))
 }
 
 // === impl Endpoint ===
 
 impl Endpoint {
-    pub fn direct(member: &str, address: &str) -> Self {
-        Self { member: member.to_owned(), address: address.to_owned(), ssh: String::new() }
+    pub fn direct(address: &str) -> Self {
+        Self { address: address.to_owned(), ssh: String::new() }
     }
 
-    pub fn through(member: &str, destination: &Destination, port: u16) -> Self {
-        Self {
-            member: member.to_owned(),
-            address: with_port("127.0.0.1", port),
-            ssh: destination.to_string(),
-        }
-    }
-
-    pub fn is_same_route(&self, other: &Self) -> bool {
-        self.address == other.address && self.ssh == other.ssh
+    pub fn through(destination: &Destination, port: u16) -> Self {
+        Self { address: with_port("127.0.0.1", port), ssh: destination.to_string() }
     }
 }
 
@@ -160,20 +139,15 @@ impl KnownServers {
     /// Returns all endpoints in the order in which they are tried: that of `server`, other direct ones, the last tunnel,
     /// other tunnels.
     pub fn endpoints(&self) -> Vec<Endpoint> {
-        let mut all = vec![Endpoint::direct("", &self.address)];
+        let mut all = vec![Endpoint::direct(&self.address)];
         all.extend(self.given.iter().chain(&self.learnt).cloned());
         all.sort_by_key(|endpoint| (!endpoint.ssh.is_empty(), endpoint.ssh != self.tunnel));
-        without_repeats(all)
-    }
-
-    /// Whether an endpoint is among the given or learnt ones.
-    pub fn has(&self, endpoint: &Endpoint) -> bool {
-        self.given.iter().chain(&self.learnt).any(|known| known.is_same_route(endpoint))
+        without_repeats(all).collect()
     }
 
     /// Adds an endpoint from the user.
     pub fn give(&mut self, endpoint: Endpoint) {
-        self.given.retain(|known| !known.is_same_route(&endpoint));
+        self.given.retain(|known| *known != endpoint);
         self.given.insert(0, endpoint);
         self.given.truncate(MAX_GIVEN);
     }
@@ -181,44 +155,17 @@ impl KnownServers {
     /// Makes an endpoint that has answered the first one to try.
     pub fn prefer(&mut self, endpoint: &Endpoint) {
         self.tunnel.clone_from(&endpoint.ssh);
-        if !endpoint.ssh.is_empty() || endpoint.address == self.address {
-            return;
+        if endpoint.ssh.is_empty() && endpoint.address != self.address {
+            // The previous address can be one that only the user knows, such as that of a load balancer.
+            self.give(Endpoint::direct(&self.address));
+            self.address.clone_from(&endpoint.address);
         }
-
-        // The previous address can be one that only the user knows, such as that of a load balancer.
-        let previous = Endpoint::direct("", &self.address);
-        if !self.has(&previous) {
-            self.give(previous);
-        }
-        self.address.clone_from(&endpoint.address);
     }
 
-    /// Takes the endpoints of all present servers, and forgets the other servers.
+    /// Takes the endpoints of all present servers, and forgets those that the cluster no longer reports.
     pub fn learn(&mut self, learnt: &[Endpoint]) {
-        for given in &mut self.given {
-            let same = learnt.iter().find(|endpoint| endpoint.is_same_route(given));
-            if let Some(same) = same.filter(|_| given.member.is_empty()) {
-                given.member.clone_from(&same.member);
-            }
-        }
-        self.given
-            .retain(|given| given.member.is_empty() || learnt.iter().any(|it| it.member == given.member));
+        self.given.retain(|given| learnt.contains(given) || !self.learnt.contains(given));
         self.learnt = learnt.to_vec();
-    }
-
-    /// Returns only what certainly leads to other servers than this one, or `None` if nothing does.
-    pub fn without(&self, member: &str) -> Option<Self> {
-        let all = self.given.iter().chain(&self.learnt);
-        // Servers behind one NAT have the same public address.
-        let is_other = |endpoint: &&Endpoint| {
-            !endpoint.member.is_empty()
-                && !all.clone().any(|it| it.member == member && it.is_same_route(endpoint))
-        };
-        let given: Vec<Endpoint> = self.given.iter().filter(is_other).cloned().collect();
-        let learnt: Vec<Endpoint> = self.learnt.iter().filter(is_other).cloned().collect();
-
-        let address = given.iter().chain(&learnt).find(|endpoint| endpoint.ssh.is_empty())?.address.clone();
-        Some(Self { address, given, learnt, ..self.clone() })
     }
 }
 
@@ -270,15 +217,14 @@ mod tests {
     fn servers_are_followed() {
         let mut cluster = entry();
         let mut known = KnownServers::read(&cluster, true).unwrap();
-        known.give(Endpoint::direct("1", "given:6443"));
+        known.give(Endpoint::direct("s1:6443"));
         known.learn(&[server(1), server(2)].concat());
-        assert_eq!(order(&known), "lb.example given s1 203.0.113.1 10.0.0.1 s2 10.0.0.2 root@s1 root@s2");
-        assert_eq!(order(&known.without("1").unwrap()), "s2 10.0.0.2 root@s2");
+        assert_eq!(order(&known), "lb.example s1 10.0.0.1 203.0.113.1 s2 10.0.0.2 root@s1 root@s2");
 
         known.prefer(&server(2)[0]);
         known.learn(&[server(2), server(3)].concat());
         known.prefer(&server(3)[1]);
-        assert_eq!(order(&known), "s2 lb.example 203.0.113.1 10.0.0.2 s3 10.0.0.3 root@s3 root@s2");
+        assert_eq!(order(&known), "s2 lb.example 10.0.0.2 203.0.113.1 s3 10.0.0.3 root@s3 root@s2");
 
         known.write(&mut cluster);
         assert_eq!(cluster["server"], "https://s2:6443");

@@ -97,7 +97,7 @@ mod tests {
     #[test]
     fn kubeconfig_supplies_no_option_and_the_cluster_no_unknown_host() {
         let line = |ssh: &str, address: &str, is_given| {
-            let endpoint = Endpoint { ssh: ssh.to_owned(), ..Endpoint::direct("", address) };
+            let endpoint = Endpoint { ssh: ssh.to_owned(), ..Endpoint::direct(address) };
             arguments(&endpoint, is_given).map(|arguments| arguments.join(" "))
         };
 
