@@ -13,7 +13,7 @@ use client::Client;
 use http::Method;
 use serde_json::Value;
 
-use kubectl::client_config::{CliSession, GlobalArgs};
+use kubectl::client_config::{CliSession, GlobalArgs, refresh_servers};
 use kubectl::error::{Error, Result};
 use kubectl::{RunningCommand, tabwriter};
 
@@ -85,7 +85,12 @@ pub fn run(arguments: &KeyArgs) -> RunningCommand<'_> {
     Box::pin(async move {
         match &arguments.command {
             KeyCommand::List(arguments) => list(arguments).await,
-            KeyCommand::Rotate(arguments) => rotate(arguments).await,
+            KeyCommand::Rotate(arguments) => {
+                rotate(arguments).await?;
+                // A prune can follow before the kubeconfig would learn the CA by itself.
+                refresh_servers(&arguments.connection, None).await;
+                Ok(())
+            }
             KeyCommand::Prune(arguments) => prune(arguments).await,
         }
     })

@@ -1,6 +1,12 @@
 //! Global options, and the session that a command opens with them: client, namespace and API discovery.
 
+mod cluster_entry;
+mod known_servers;
+mod servers;
+mod ssh_tunnel;
+
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use api::flag_duration::parse_duration;
 use api_admin::data_dir::{ADMIN_KUBECONFIG, DATA_DIR, DATA_DIR_VARIABLE};
@@ -15,6 +21,11 @@ use kube::config::{AuthInfo, KubeConfigOptions, Kubeconfig};
 use serde_json::Value;
 use tokio::sync::OnceCell;
 
+pub use self::cluster_entry::remember_ssh;
+pub use self::known_servers::addresses_of;
+use self::servers::Servers;
+pub(crate) use self::servers::finish_refresh;
+pub use self::servers::refresh_servers;
 use super::discovery::{ApiResource, Discovery};
 use super::error::{Error, Result, message};
 use crate::request_log;
@@ -121,6 +132,8 @@ pub struct CliSession {
     pub is_local: bool,
     /// Context of the kubeconfig; empty if none is used.
     context: String,
+    /// `None` unless the kubeconfig follows the servers of an Orlop cluster.
+    servers: Option<Arc<Servers>>,
     discovery: OnceCell<Discovery>,
 }
 
@@ -364,8 +377,13 @@ impl CliSession {
             request_log::configure(connection.verbosity.unwrap_or(0), connection.warnings_as_errors);
             let kubeconfig = connection.read()?;
             let context = connection.context.clone().or_else(|| kubeconfig.as_ref()?.current_context.clone());
-            let mut client = Client::from_config(connection.config_from(kubeconfig).await?)?
-                .with_observer(request_log::observe);
+            let config = connection.config_from(kubeconfig.clone()).await?;
+            let servers = kubeconfig.and_then(|kubeconfig| Servers::new(connection, &kubeconfig, &config));
+            let client = match servers.clone() {
+                Some(servers) => servers.client()?,
+                None => Client::from_config(config)?,
+            };
+            let mut client = client.with_observer(request_log::observe);
             if !connection.request_timeout.is_zero() {
                 client = client.with_request_timeout(connection.request_timeout);
             }
@@ -375,6 +393,7 @@ impl CliSession {
                 client: client.with_field_manager(field_manager),
                 is_local: false,
                 context: context.unwrap_or_default(),
+                servers,
                 discovery: OnceCell::new(),
             })
         })
@@ -389,6 +408,7 @@ impl CliSession {
             namespace_given: false,
             is_local: false,
             context: String::new(),
+            servers: None,
             discovery: OnceCell::new(),
         }
     }
@@ -410,6 +430,7 @@ impl CliSession {
             namespace_given: connection.namespace.is_some(),
             is_local,
             context: String::new(),
+            servers: None,
             discovery: OnceCell::new(),
         })
     }

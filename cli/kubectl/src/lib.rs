@@ -45,6 +45,7 @@ mod get;
 mod go_template;
 pub mod help;
 mod jsonpath;
+pub mod kubeconfig_file;
 mod kustomize;
 mod label;
 pub mod logs;
@@ -66,6 +67,7 @@ mod run;
 mod scale;
 mod set;
 pub mod signals;
+pub mod ssh_destination;
 mod table;
 pub mod tabwriter;
 mod taint;
@@ -82,7 +84,6 @@ use std::ffi::OsString;
 use std::pin::Pin;
 use std::process::ExitCode;
 
-pub use config::file as kubeconfig_file;
 use error::Result;
 pub use exec::terminal::read_password;
 pub use rollout::status_viewer;
@@ -149,6 +150,7 @@ pub fn block_on(command: RunningCommand<'_>) -> ExitCode {
     };
 
     let result = runtime.block_on(command).and_then(|()| request_log::check_warnings());
+    runtime.block_on(client_config::finish_refresh());
     // Do not wait for threads that still read the terminal.
     runtime.shutdown_background();
 

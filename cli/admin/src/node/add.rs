@@ -14,7 +14,7 @@ use client::Client;
 use client::core::writes::PatchType;
 use client::params::Patch;
 use k8s_openapi::api::core::v1::Node;
-use kubectl::client_config::{CliSession, GlobalArgs};
+use kubectl::client_config::{CliSession, GlobalArgs, refresh_servers, remember_ssh};
 use kubectl::error::{Error, Result, message};
 use kubectl::help::examples;
 use kubectl::printers::print_line;
@@ -348,6 +348,11 @@ impl Addition<'_> {
         let annotations = json!({destination::ANNOTATION: self.arguments.destination.to_string()});
         let patch = Patch::new(PatchType::Merge, json!({"metadata": {"annotations": annotations}}));
         client.patch::<Node>(None, &node, &patch).await?;
+        if role == Role::Server {
+            let address = with_port(&self.address, self.plan.port);
+            let added = (address.as_str(), &self.arguments.destination);
+            refresh_servers(&self.arguments.cluster.global(), Some(added)).await;
+        }
         let reached = probe::run(&client, &cluster, &node, deadline).await?;
         let is_active = r#"systemctl is-active "orlop-$1.service""#;
         self.shell.check("keep the systemd unit running", is_active, &[role.name()]).await?;
@@ -391,8 +396,9 @@ impl Addition<'_> {
         };
         let credentials = Credentials::parse(&text, &with_port(&self.address, self.plan.port))?;
         let connection = self.arguments.cluster.global();
-        let context = Some(credentials.save(&connection, &self.plan.node)?);
-        Ok(CliSession::open(&GlobalArgs { context, ..connection }, "orlop").await?.client)
+        let context = credentials.save(&connection, &self.plan.node)?;
+        remember_ssh(&connection, &context, &self.arguments.destination.to_string())?;
+        Ok(CliSession::open(&GlobalArgs { context: Some(context), ..connection }, "orlop").await?.client)
     }
 
     /// Revokes the token unless the join has used it up, and deletes the pods of the probe.

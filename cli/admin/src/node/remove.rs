@@ -13,7 +13,7 @@ use client::Client;
 use client::params::{DeleteOptions, ListParams};
 use http::Method;
 use k8s_openapi::api::core::v1::Node;
-use kubectl::client_config::CliSession;
+use kubectl::client_config::{CliSession, refresh_servers};
 use kubectl::drain::DrainArgs;
 use kubectl::error::{Error, Result, message};
 use kubectl::help::examples;
@@ -142,6 +142,9 @@ pub async fn run(arguments: &NodeRemoveArgs) -> Result<()> {
         Err(error) if !error.is_not_found() => return Err(error.into()),
         _ => {}
     }
+    if server.is_some() {
+        refresh_servers(&arguments.cluster.global(), None).await;
+    }
     if !abandoned.is_empty() {
         report!("warning: pods that use these claims cannot start any more: {}", abandoned.join(", "));
     }
@@ -224,7 +227,9 @@ async fn check(
         if host.is_some() {
             remove_plan::check_relay(&cluster, server)?;
         }
-        if let (Some(host), Some((api, _))) = (host, cluster.api_address()) {
+        if let (Some(host), Some((api, _))) = (host, cluster.api_address())
+            && !refresh_servers(&arguments.cluster.global(), None).await
+        {
             remove_plan::check_access(&cluster, server, &resolve(&api).await, &host.addresses)?;
         }
     }
