@@ -11,6 +11,7 @@ pub mod certificates;
 pub mod data_dir;
 pub mod keys;
 pub mod leader_records;
+pub mod logins;
 pub mod restore;
 pub mod restored_cluster;
 

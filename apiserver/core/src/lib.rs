@@ -28,6 +28,7 @@ pub mod json_scan;
 mod json_write;
 pub mod jwt;
 pub mod keyring;
+pub mod logins;
 pub mod node_keys;
 pub mod node_names;
 pub mod node_peer;
