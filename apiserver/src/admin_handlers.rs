@@ -1,8 +1,9 @@
-//! Handlers of `/orlop/v1`: joining nodes and servers, certificate renewal, members, keys and backups.
+//! Handlers of `/orlop/v1`: joining nodes and servers, certificate renewal, logins, members, keys and backups.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use api_admin::logins::{self as login_api, Login, LoginRequest, LoginResponse, RenewalRequest};
 use api_admin::{
     BackupMetadata, BackupRequest, JoinNodeRequest, JoinNodeResponse, JoinServerRequest, MemberInfo,
     RotateKeyRequest,
@@ -11,7 +12,9 @@ use apiserver_core::authn::bootstrap;
 use apiserver_core::errors::{self, ApiError};
 use apiserver_core::keyring::JoinServerResponse;
 use apiserver_core::node_keys::{self, NodeAccess};
-use apiserver_core::{IdGenerator, ParsedRequest, Response as CoreResponse, node_names, overlay_hosts};
+use apiserver_core::{
+    IdGenerator, ParsedRequest, Response as CoreResponse, User, logins, node_names, overlay_hosts,
+};
 use bytes::Bytes;
 use http::{HeaderValue, Method, Response, StatusCode, header};
 use http_body_util::StreamBody;
@@ -124,6 +127,10 @@ impl ServerState {
                 self.join_server(parse_body(request)?, protocol_of(request), caller).await
             }
             (&Method::POST, api_admin::CERTIFICATE, _) => self.renew(&parse_body(request)?, caller).await,
+            (&Method::POST, login_api::CREATE, _) => {
+                self.create_login(&parse_body(request)?, &caller.user).await
+            }
+            (&Method::POST, login_api::RENEW, _) => self.renew_login(&parse_body(request)?, &caller.user),
             (&Method::GET, overlay::status::PATH, _) => Ok(json_response(&self.relay.status())),
             (&Method::POST, api_admin::ROTATE_WIREGUARD_KEYS, _) => self.rotate_wireguard_keys().await,
             (&Method::GET, _, Some("")) => Ok(json_response(
@@ -139,6 +146,8 @@ impl ServerState {
                 | api_admin::JOIN_NODE
                 | api_admin::JOIN_SERVER
                 | api_admin::CERTIFICATE
+                | login_api::CREATE
+                | login_api::RENEW
                 | api_admin::ROTATE_WIREGUARD_KEYS
                 | overlay::status::PATH
                 | api_admin::BACKUP,
@@ -185,6 +194,30 @@ impl ServerState {
         self.sign_node_cert(request, &renewal.uid, presented, renewal.claim.unwrap_or_default()).await
     }
 
+    /// Stores the record of a new login, and returns its certificate.
+    async fn create_login(&self, request: &LoginRequest, caller: &User) -> Result<CoreResponse, ApiError> {
+        let uid = IdGenerator::new(&mut rand::rng()).uid();
+        let (login, txn) = logins::create(request, caller, uid, jiff::Timestamp::now())?;
+        let response = self.certify_login(&request.csr, &login)?;
+
+        match self.store.commit(txn).await.map_err(|error| commit_failure(&error))? {
+            TxnOutcome::Committed { .. } => Ok(response),
+            TxnOutcome::Conflict { .. } => Err(errors::conflict("another login has the same ID; try again")),
+        }
+    }
+
+    /// Returns another certificate for the caller. This needs no quorum: a revocation that this server has not seen yet
+    /// applies to the new certificate, too.
+    fn renew_login(&self, request: &RenewalRequest, caller: &User) -> Result<CoreResponse, ApiError> {
+        let login = logins::renewable(&self.store.snapshot(), caller)?;
+        self.certify_login(&request.csr, &login)
+    }
+
+    fn certify_login(&self, csr: &str, login: &Login) -> Result<CoreResponse, ApiError> {
+        let certificate = self.ca.sign_login(csr, login).map_err(|error| signing_error(&error))?;
+        Ok(json_response(&LoginResponse { certificate, ca_bundle: self.ca.ca_pem() }))
+    }
+
     /// Returns a snapshot that contains everything that was acknowledged before.
     pub(crate) async fn latest(&self) -> Result<Arc<Snapshot>, ApiError> {
         let snapshot = self.store.linearizable_snapshot().await;
@@ -212,10 +245,7 @@ impl ServerState {
         let user = format!("system:node:{}", request.name);
         let subject = Subject { user: &user, uid: Some(uid), group: Some(apiserver_core::user::NODES) };
         let signed = self.ca.sign_client(&request.csr, &subject, NODE_LIFETIME);
-        let certificate = signed.map_err(|error| match &error {
-            PkiError::Request { source } => errors::bad_request(&format!("csr: {source}")),
-            other => errors::internal(&other.to_string()),
-        })?;
+        let certificate = signed.map_err(|error| signing_error(&error))?;
         // Error ignored: the request fails below.
         let der = CertificateDer::from_pem_slice(certificate.as_bytes()).ok();
         let certified = der.as_ref().and_then(certified_key);
@@ -407,6 +437,14 @@ pub(crate) fn json_response<T: serde::Serialize>(value: &T) -> CoreResponse {
     match serde_json::to_value(value) {
         Ok(value) => CoreResponse::document(StatusCode::OK, &value),
         Err(error) => *errors::internal(&error.to_string()),
+    }
+}
+
+/// Returns the response for a certificate signing request that was not signed.
+fn signing_error(error: &PkiError) -> ApiError {
+    match error {
+        PkiError::Request { source } => errors::bad_request(&format!("csr: {source}")),
+        other => errors::internal(&other.to_string()),
     }
 }
 

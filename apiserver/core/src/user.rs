@@ -62,9 +62,14 @@ impl User {
         )
     }
 
+    /// Whether the user is in `system:masters`, or has a personal login.
+    pub fn is_administrator(&self) -> bool {
+        self.in_group(MASTERS) || self.in_group(api_admin::logins::ADMINISTRATORS)
+    }
+
     /// Whether the load of other users must not delay this one: an administrator, or the sender of alerts.
     pub fn is_exempt_from_limits(&self) -> bool {
-        self.in_group(MASTERS) || self.name == ALERTS
+        self.is_administrator() || self.name == ALERTS
     }
 
     /// Whether the user belongs to `group`.

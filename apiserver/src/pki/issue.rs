@@ -4,6 +4,7 @@ use std::ops::RangeInclusive;
 use std::time::{Duration, SystemTime};
 
 use api_admin::keys::NO_EXPIRY;
+use api_admin::logins::Login;
 use api_admin::restored_cluster::server_name;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName, DnType,
@@ -97,10 +98,25 @@ impl CertificateAuthority {
         subject: &Subject<'_>,
         lifetime: Duration,
     ) -> Result<String, PkiError> {
+        self.sign(request_pem, subject, from_now(lifetime))
+    }
+
+    /// Like [`Self::sign_client`], for a login. The certificate stays valid when the clock is set back.
+    pub fn sign_login(&self, request_pem: &str, login: &Login) -> Result<String, PkiError> {
+        let subject = Subject { user: &login.user, uid: Some(&login.uid), group: Some(login.group()) };
+        self.sign(request_pem, &subject, SystemTime::UNIX_EPOCH..=SystemTime::now() + login.lifetime())
+    }
+
+    fn sign(
+        &self,
+        request_pem: &str,
+        subject: &Subject<'_>,
+        period: RangeInclusive<SystemTime>,
+    ) -> Result<String, PkiError> {
         let mut request = CertificateSigningRequestParams::from_pem(request_pem)
             .map_err(|source| PkiError::Request { source })?;
         let mut params = client_params();
-        set_common_params(&mut params, subject, from_now(lifetime));
+        set_common_params(&mut params, subject, period);
         self.add_cluster(&mut params);
         request.params = params;
         let certificate = request

@@ -185,6 +185,21 @@ mod tests {
     }
 
     #[test]
+    fn only_the_certificate_of_a_login_has_its_user() {
+        use api_admin::logins::Login;
+
+        let dir = tempfile::tempdir().unwrap();
+        let ca = CertificateAuthority::load_or_create(dir.path()).unwrap();
+        let login = Login { user: "system:orlop:login:ada".to_owned(), uid: "a-b".to_owned() };
+        let request = CertificateRequest { common_name: login.user.clone(), ..CertificateRequest::default() };
+        assert!(matches!(ca.issue_requested(&request, &[], any_time()), Err(PkiError::Reserved { .. })));
+
+        let csr = CertificateParams::default().serialize_request(&KeyPair::generate().unwrap()).unwrap();
+        let certificate = ca.sign_login(&csr.pem().unwrap(), &login).unwrap();
+        assert_eq!(Login::of_certificate(&certificate), Some(login));
+    }
+
+    #[test]
     fn identities_of_servers_are_not_issued() {
         let dir = tempfile::tempdir().unwrap();
         let ca = CertificateAuthority::load_or_create(dir.path()).unwrap();
@@ -192,6 +207,8 @@ mod tests {
             ("system:orlop:servers", "host"),
             ("system:bootstrappers:orlop:servers", "host"),
             ("system:masters", "host"),
+            (api_admin::logins::ADMINISTRATORS, "host"),
+            (api_admin::logins::CI, "host"),
             ("a", "Kubernetes"),
             ("a", "*.default.svc"),
         ] {

@@ -7,7 +7,7 @@ use api_typed::app::CONTROLLER;
 
 use super::plugin::prelude::*;
 use crate::cluster_state::orlop_registry::{APPS, GROUP};
-use crate::user::{MASTERS, User};
+use crate::user::User;
 
 pub const PLUGIN: Plugin = Plugin { handles, validate, ..Plugin::NO_OP };
 
@@ -17,7 +17,7 @@ fn handles(admission: &Admission<'_>) -> bool {
 
 fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
     let user = admission.call.user;
-    if user.name == User::service_account("kube-system", CONTROLLER).name || user.in_group(MASTERS) {
+    if user.name == User::service_account("kube-system", CONTROLLER).name || user.is_administrator() {
         return Ok(());
     }
     Err(admission.forbidden(new, "only the App controller writes the status; use `orlop rollout undo`"))

@@ -6,7 +6,7 @@
 
 use super::plugin::prelude::*;
 use crate::cluster_state::orlop_registry::{BUILDS, GROUP, IMAGES};
-use crate::user::{MASTERS, REGISTRY};
+use crate::user::REGISTRY;
 
 pub const PLUGIN: Plugin = Plugin { handles, validate, ..Plugin::NO_OP };
 
@@ -17,7 +17,7 @@ fn handles(admission: &Admission<'_>) -> bool {
 
 fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
     let user = admission.call.user;
-    if user.name == REGISTRY || user.in_group(MASTERS) {
+    if user.name == REGISTRY || user.is_administrator() {
         return Ok(());
     }
     Err(admission.forbidden(new, "only the registry writes the status; use `orlop image` or `orlop build`"))

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use api::kind::{Access, DefaultRole};
 use api::registry::{ResourceRegistry, ResourceVerb};
+use api_admin::logins;
 use serde_json::{Value, json};
 
 use crate::user;
@@ -287,6 +288,7 @@ fn system_roles() -> Vec<(&'static str, Vec<Value>, Value)> {
         ("system:kube-dns", rules_of(&[DNS]), json!({})),
         ("system:orlop:join-node", vec![posts(api_admin::JOIN_NODE)], json!({})),
         ("system:orlop:join-server", vec![posts(api_admin::JOIN_SERVER)], json!({})),
+        ("system:orlop:renew-login", vec![posts(logins::RENEW)], json!({})),
         ("system:orlop:renew-certificate", vec![posts(api_admin::CERTIFICATE)], json!({})),
         (
             "system:orlop:upgrade-node",
@@ -308,6 +310,8 @@ fn bindings() -> Vec<(&'static str, Value)> {
     let dns = json!([{"kind": "ServiceAccount", "name": "kube-dns", "namespace": "kube-system"}]);
     [
         ("cluster-admin", "cluster-admin", group("system:masters")),
+        (logins::ADMINISTRATORS, "cluster-admin", group(logins::ADMINISTRATORS)),
+        ("system:orlop:renew-login", "system:orlop:renew-login", group(logins::CI)),
         ("system:basic-user", "system:basic-user", group("system:authenticated")),
         ("system:orlop:explain", "system:orlop:explain", group("system:authenticated")),
         ("system:discovery", "system:discovery", group("system:authenticated")),
