@@ -369,6 +369,7 @@ impl CliSession {
             if !connection.request_timeout.is_zero() {
                 client = client.with_request_timeout(connection.request_timeout);
             }
+            crate::login_renewal::renew_if_due(connection, context.as_deref(), &client).await;
             Ok(Self {
                 namespace: client.default_namespace().to_owned(),
                 namespace_given: connection.namespace.is_some(),

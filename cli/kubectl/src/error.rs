@@ -105,7 +105,7 @@ impl Error {
             }
             Self::Server(error) | Self::Sourced { source: error, .. } => {
                 let cause = with_causes(error);
-                vec![format!("Unable to connect to the server: {cause}{}", clock_advice(&cause))]
+                vec![format!("Unable to connect to the server: {cause}{}", certificate_advice(&cause))]
             }
             Self::Stream(kube::Error::Api(status)) => {
                 let reason = if status.reason.is_empty() { "Unknown" } else { &status.reason };
@@ -190,12 +190,14 @@ fn invalid(status: &Status, text: &str) -> String {
     }
 }
 
-/// Returns advice for an error of rustls about the validity period of a certificate; otherwise nothing.
-fn clock_advice(cause: &str) -> &'static str {
+/// Returns advice for an error of rustls about the validity period or the issuer of a certificate; otherwise nothing.
+fn certificate_advice(cause: &str) -> &'static str {
     if cause.contains("alert: CertificateExpired") {
-        "; by the server's clock, the client certificate has expired or is not valid yet. Check that clock, or get a new kubeconfig"
+        "; by the server's clock, the client certificate has expired or is not valid yet. Check that clock, or get a new kubeconfig with `orlop login USER@SERVER`"
     } else if cause.contains("certificate expired") || cause.contains("certificate not valid yet") {
         "; check the clocks of this host and the server"
+    } else if cause.contains("UnknownIssuer") || cause.contains("alert: UnknownCA") {
+        "; the kubeconfig is for another CA. If the cluster's CA was rotated, get a new one with `orlop login USER@SERVER`"
     } else {
         ""
     }
@@ -218,6 +220,14 @@ mod tests {
         {
             let lines = Error::Server(client::ClientError::transport(cause)).lines();
             assert_eq!(lines[0].contains("clock"), names_clock, "{lines:?}");
+        }
+    }
+
+    #[test]
+    fn errors_about_a_pruned_ca_name_the_login_command() {
+        for cause in ["invalid peer certificate: UnknownIssuer", "received fatal alert: UnknownCA"] {
+            let lines = Error::Server(client::ClientError::transport(cause)).lines();
+            assert!(lines[0].contains("`orlop login "), "{lines:?}");
         }
     }
 

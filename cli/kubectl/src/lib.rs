@@ -47,6 +47,7 @@ pub mod help;
 mod jsonpath;
 mod kustomize;
 mod label;
+pub mod login_renewal;
 pub mod logs;
 pub mod manifest;
 mod new_kinds;
