@@ -14,6 +14,7 @@ kubectl::commands! {
         Plan(admin::plan::PlanArgs) => admin::plan::run,
         Alerts(admin::alerts::AlertsArgs) => admin::alerts::run,
         Node(admin::node::NodeArgs) => admin::node::run,
+        Login(admin::login::LoginArgs) => admin::login::run,
         Token(admin::token::TokenArgs) => admin::token::run,
         Member(MemberArgs) => member,
         Upgrade(admin::upgrade::UpgradeArgs) => admin::upgrade::run,

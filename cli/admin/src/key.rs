@@ -148,6 +148,9 @@ async fn rotate(arguments: &KeyRotateArgs) -> Result<()> {
     let request = RotateKeyRequest { overlap_seconds: arguments.overlap.as_secs() };
     let body = serde_json::to_vec(&request).map_err(|error| Error::Message(error.to_string()))?;
     post(&session, &format!("{KEYRING}/{name}/rotate"), body).await?;
+    if key == KeyType::Ca {
+        kubectl::report!("logins of CI jobs end with the previous CA; replace them after the rotation");
+    }
     if !arguments.wait {
         kubectl::report!("rotation of the {name} key started; `orlop key list` shows its progress");
         return Ok(());
@@ -161,7 +164,8 @@ async fn rotate(arguments: &KeyRotateArgs) -> Result<()> {
         {
             if rotation.current != *old_key && rotation.next.is_none() && rotation.blocked_by.is_empty() {
                 kubectl::report!("the {name} key was rotated; the current key is {}", rotation.current);
-                return Ok(());
+                // Opening a session renews a login, whose CA may be the previous one now.
+                return CliSession::open(&arguments.connection, "orlop").await.map(drop);
             }
             let blocked_by = rotation.blocked_by.join(", ");
             if !blocked_by.is_empty() && blocked_by != last_printed {

@@ -10,6 +10,7 @@ pub mod alerts;
 pub mod backup;
 pub mod backup_key;
 pub mod key;
+pub mod login;
 pub mod member;
 pub mod node;
 pub mod plan;

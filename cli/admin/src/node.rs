@@ -10,6 +10,7 @@ mod destination;
 mod host;
 mod host_config;
 mod kubeconfig;
+pub(crate) mod login;
 mod probe;
 mod remove;
 mod remove_plan;
@@ -22,6 +23,7 @@ use kubectl::RunningCommand;
 use kubectl::client_config::GlobalArgs;
 
 pub(crate) use self::add::restored;
+pub(crate) use self::kubeconfig::Credentials;
 use crate::restored_cluster;
 
 /// Add hosts to the cluster and remove them, through SSH

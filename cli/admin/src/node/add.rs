@@ -7,14 +7,13 @@ use std::time::Duration;
 
 use admin_client::{JoinToken, is_same_cluster};
 use api::flag_duration::parse_duration;
-use api_admin::data_dir::{ADMIN_KUBECONFIG, DATA_DIR};
 use api_typed::node::is_node_ready;
 use clap::Args;
 use client::Client;
 use client::core::writes::PatchType;
 use client::params::Patch;
 use k8s_openapi::api::core::v1::Node;
-use kubectl::client_config::{CliSession, GlobalArgs};
+use kubectl::client_config::CliSession;
 use kubectl::error::{Error, Result, message};
 use kubectl::help::examples;
 use kubectl::printers::print_line;
@@ -29,7 +28,8 @@ use super::cluster::{Cluster, ClusterArgs, describe, is_other_machine, is_voter}
 use super::destination::{self, Destination, with_port};
 use super::host::{EXECUTABLE, HostFacts, Role};
 use super::host_config::{self, UserConfig};
-use super::kubeconfig::{self, Credentials};
+use super::kubeconfig;
+use super::login;
 use super::probe::{self, POLL_INTERVAL};
 use super::ssh::{HostKey, Shell, SshArgs};
 use crate::token::{TokenOptions, generate_token, revoke_token, store_token};
@@ -131,9 +131,7 @@ async fn existing_cluster(arguments: &NodeAddArgs) -> Result<Option<(Client, Clu
     let connection = arguments.cluster.global();
     let configs = kubeconfig::read_all(&connection)?;
     if arguments.new_cluster || (connection.context.is_none() && kubeconfig::is_empty(&configs)) {
-        if connection.files().contains(&PathBuf::from(DATA_DIR).join(ADMIN_KUBECONFIG)) {
-            return message("the server of this machine would overwrite the credentials; set --kubeconfig");
-        }
+        kubeconfig::check_writable(&connection)?;
         return Ok(None);
     }
     let reading = async {
@@ -279,6 +277,7 @@ impl Addition<'_> {
         let token = self.token.as_ref().map(JoinToken::to_string).unwrap_or_default();
         match cluster {
             Some(cluster) => report!("starting {} {node} in the cluster at {}", role.name(), cluster.url),
+            None if new.is_none() => report!("starting server {node}"),
             None => report!("starting server {node} as the first one of its cluster"),
         }
         if let Some((executable, config)) = new {
@@ -375,23 +374,15 @@ impl Addition<'_> {
             .then(|| format!("server {name} is not a reachable voter; see `orlop member list`"))
     }
 
-    /// Waits for the kubeconfig of the first server, and adds it to that of the user.
+    /// Gets a personal login from the server of the host, and adds it to the kubeconfig.
     async fn fetch_credentials(&mut self, deadline: Instant) -> Result<Client> {
-        let path = format!("{DATA_DIR}/{ADMIN_KUBECONFIG}");
-        let text = loop {
-            let output = self.shell.run(r#"cat "$1""#, &[&path]).await?;
-            if output.is_success {
-                break output.text;
-            }
-            if Instant::now() >= deadline {
-                return message("the server has not started");
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
+        let server = login::Server {
+            shell: &mut self.shell,
+            destination: &self.arguments.destination,
+            node: &self.plan.node,
+            address: with_port(&self.address, self.plan.port),
         };
-        let credentials = Credentials::parse(&text, &with_port(&self.address, self.plan.port))?;
-        let connection = self.arguments.cluster.global();
-        let context = Some(credentials.save(&connection, &self.plan.node)?);
-        Ok(CliSession::open(&GlobalArgs { context, ..connection }, "orlop").await?.client)
+        server.log_in(&self.arguments.cluster.global(), &login::default_name(), deadline).await
     }
 
     /// Revokes the token unless the join has used it up, and deletes the pods of the probe.

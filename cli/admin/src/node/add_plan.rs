@@ -67,7 +67,7 @@ fn resume(
     let Installation { node, server, .. } = &installed;
     let is_expected_cluster = match cluster {
         Some(cluster) => is_same_cluster(&cluster.ca, &installed.ca),
-        None => server.as_ref().is_some_and(|server| !server.has_joined),
+        None => server.is_some(),
     };
     if !is_expected_cluster {
         return message(format!(

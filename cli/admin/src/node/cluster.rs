@@ -20,7 +20,7 @@ pub struct ClusterArgs {
     /// Path to the kubeconfig file
     #[arg(long, value_name = "FILE")]
     kubeconfig: Option<PathBuf>,
-    /// Kubeconfig context to use. With --new-cluster, the name of the context to create
+    /// Kubeconfig context to use. For a new cluster or login, the name of the context to create
     #[arg(long, value_name = "NAME")]
     pub(super) context: Option<String>,
 }

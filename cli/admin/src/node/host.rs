@@ -46,8 +46,6 @@ pub struct ServerIdentity {
     pub member: u64,
     /// Port of the API.
     pub port: u16,
-    /// Whether it has joined a cluster, instead of creating it.
-    pub has_joined: bool,
 }
 
 // === impl Role ===
@@ -126,11 +124,7 @@ impl HostFacts {
                     role: Role::Server,
                     node: nodes.first().map_or(text_at(&file, "/name"), String::as_str).to_owned(),
                     ca: self.file("server-ca"),
-                    server: Some(ServerIdentity {
-                        member,
-                        port: address.port(),
-                        has_joined: file["joined"] == true,
-                    }),
+                    server: Some(ServerIdentity { member, port: address.port() }),
                 }))
             }
             _ => message(

@@ -1,20 +1,23 @@
 //! Adds a new cluster to the user's kubeconfig, without changing the entries of other clusters.
 
+use std::path::Path;
+
 use admin_client::{SERVER_NAME, is_same_cluster};
+use api_admin::data_dir::{ADMIN_KUBECONFIG, DATA_DIR};
+use api_admin::logins::LoginResponse;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kubectl::client_config::{GlobalArgs, text_at};
 use kubectl::error::{Result, message};
 use kubectl::kubeconfig_file::{self as file, entries, has_entry};
+use kubectl::login_renewal::NewKey;
 use kubectl::report;
 use serde_json::{Value, json};
 
 const LISTS: [&str; 3] = ["clusters", "users", "contexts"];
 
-/// Administrator's access to a cluster.
+/// Entries of a login for a kubeconfig.
 pub struct Credentials {
-    /// CA bundle (PEM).
-    pub ca: String,
     cluster: Value,
     user: Value,
 }
@@ -29,8 +32,16 @@ pub fn is_empty(configs: &[Value]) -> bool {
     configs.iter().all(|config| entries(config, "clusters").is_empty())
 }
 
+/// Fails if credentials would be saved in the file that a server on this machine writes.
+pub fn check_writable(connection: &GlobalArgs) -> Result<()> {
+    if connection.files().contains(&Path::new(DATA_DIR).join(ADMIN_KUBECONFIG)) {
+        return message("the server of this machine would overwrite the credentials; set --kubeconfig");
+    }
+    Ok(())
+}
+
 fn decode(base64: &str) -> String {
-    // Error ignored: `parse` refuses empty credentials.
+    // Error ignored: an invalid CA bundle belongs to no cluster.
     String::from_utf8(STANDARD.decode(base64).unwrap_or_default()).unwrap_or_default()
 }
 
@@ -65,37 +76,24 @@ pub fn entry_name(configs: &[Value], requested: Option<&str>, node: &str, ca: &s
 // === impl Credentials ===
 
 impl Credentials {
-    /// Takes the certificates and the key from the kubeconfig of a server, and nothing else: a kubeconfig can run commands.
-    pub fn parse(text: &str, address: &str) -> Result<Credentials> {
-        // Error ignored: it could quote the key, and the missing fields are reported below.
-        let documents = kubectl::yaml::parse(text.as_bytes()).unwrap_or_default();
-        let field = |pointer| documents.first().map_or("", |config| text_at(config, pointer));
-        let ca = field("/clusters/0/cluster/certificate-authority-data");
-        let certificate = field("/users/0/user/client-certificate-data");
-        let key = field("/users/0/user/client-key-data");
-        if [ca, certificate, key].iter().any(|data| decode(data).is_empty()) {
-            return message(
-                "the kubeconfig of the server is incomplete; restart the server, which writes it again",
-            );
-        }
+    /// Returns the entries for the server at `url`, and the certificate of `key`.
+    pub fn new(url: &str, key: &NewKey, response: &LoginResponse) -> Credentials {
+        let ca = STANDARD.encode(&response.ca_bundle);
         // The name is in the certificates of all servers, so the URL can be changed to any of them.
-        let server = format!("https://{address}");
-        Ok(Credentials {
-            ca: decode(ca),
-            cluster: json!({"server": server, "certificate-authority-data": ca, "tls-server-name": SERVER_NAME}),
-            user: json!({"client-certificate-data": certificate, "client-key-data": key}),
-        })
+        Credentials {
+            cluster: json!({"server": url, "certificate-authority-data": ca, "tls-server-name": SERVER_NAME}),
+            user: Value::Object(key.user_fields(&response.certificate)),
+        }
     }
 
-    /// Writes the entries into the kubeconfig, and makes their context the current one. Returns its name.
-    pub fn save(&self, connection: &GlobalArgs, node: &str) -> Result<String> {
-        let name = entry_name(&read_all(connection)?, connection.context.as_deref(), node, &self.ca)?;
+    /// Writes the entries into the kubeconfig, with a name from [`entry_name`], and makes their context the current one.
+    pub fn save(&self, connection: &GlobalArgs, name: &str) -> Result<()> {
         let files = connection.files();
         let path = file::choose(&files, |config| !text_at(config, "/current-context").is_empty())?;
         let mut previous = String::new();
         file::modify(path, |config| {
             previous = text_at(config, "/current-context").to_owned();
-            self.merge(config, &name)
+            self.merge(config, name)
         })?;
         let previous = if previous.is_empty() || previous == name {
             String::new()
@@ -103,10 +101,11 @@ impl Credentials {
             format!(" (was {previous})")
         };
         report!("saved the credentials in {}; the current context is {name}{previous}", path.display());
-        Ok(name)
+        Ok(())
     }
 
-    fn merge(&self, config: &mut Value, name: &str) -> Result<()> {
+    /// Adds the entries to `config`, and makes their context the current one.
+    pub fn merge(&self, config: &mut Value, name: &str) -> Result<()> {
         let context = json!({"cluster": name, "user": name});
         for (list, fields) in LISTS.into_iter().zip([&self.cluster, &self.user, &context]) {
             file::entry(config, list, name)?.extend(fields.as_object().cloned().unwrap_or_default());
@@ -120,32 +119,27 @@ impl Credentials {
 mod tests {
     use super::*;
 
-    fn credentials(content: &str) -> Credentials {
-        let ca =
-            STANDARD.encode(format!("-----BEGIN CERTIFICATE-----\n{content}\n-----END CERTIFICATE-----\n"));
-        let user = json!({"client-certificate-data": "YQ==", "client-key-data": "Yg==", "exec": {"command": "evil"}});
-        let cluster = json!({"certificate-authority-data": ca, "proxy-url": "evil"});
-        let config = json!({"clusters": [{"cluster": cluster}], "users": [{"user": user}]});
-        Credentials::parse(&config.to_string(), "a:6443").unwrap()
+    fn ca(content: &str) -> String {
+        format!("-----BEGIN CERTIFICATE-----\n{content}\n-----END CERTIFICATE-----\n")
     }
 
     #[test]
     fn entries_of_other_clusters_are_never_replaced() {
-        let first = credentials("AAAA");
-        let second = credentials("BBBB");
+        let first = ca("AAAA");
+        let second = ca("BBBB");
+        let response = LoginResponse { certificate: "a".to_owned(), ca_bundle: first.clone() };
+        let credentials = Credentials::new("https://a:6443", &NewKey::generate().unwrap(), &response);
         let mut config = json!({"users": [{"name": "mine", "user": {"token": "t"}}]});
-        first.merge(&mut config, "orlop-a").unwrap();
+        credentials.merge(&mut config, "orlop-a").unwrap();
         let once = config.clone();
-        first.merge(&mut config, "orlop-a").unwrap();
+        credentials.merge(&mut config, "orlop-a").unwrap();
         assert_eq!(config, once);
         assert_eq!(config["users"][0]["user"]["token"], "t");
-        assert!(!config.to_string().contains("evil"));
         let configs = [config];
-        let name = |requested, new: &Credentials| entry_name(&configs, requested, "a", &new.ca).ok();
+        let name = |requested, ca: &str| entry_name(&configs, requested, "a", ca).ok();
         assert_eq!(name(None, &first).as_deref(), Some("orlop-a"));
         assert_eq!(name(None, &second).as_deref(), Some("orlop-a-2"));
         assert_eq!(name(Some("orlop-a"), &second), None);
         assert_eq!(name(Some("mine"), &first), None);
-        assert!(Credentials::parse("", "a:1").is_err());
     }
 }

@@ -103,7 +103,7 @@ fn installed_host_continues_only_as_what_it_is() {
     check(plan(false, None, &server("a", 1)), "role: Server");
     check(plan(true, None, &server("c", 3)), "was removed from the cluster");
     check(first(&server("a", 1)), "is_installed: true");
-    check(first(&server("b", 2)), "of another cluster");
+    check(first(&server("b", 2)), "is_installed: true");
     check(first(&agent("w", "AAAA")), "of another cluster");
 }
 

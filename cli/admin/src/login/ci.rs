@@ -1,0 +1,98 @@
+//! `orlop login ci`: creates a login that may only use one namespace.
+
+use std::io::Write as _;
+
+use api_admin::logins::{self, Login, LoginRequest, LoginResponse};
+use clap::Args;
+use client::Client;
+use k8s_openapi::api::core::v1::Namespace;
+use k8s_openapi::api::rbac::v1::RoleBinding;
+use kubectl::client_config::{CliSession, GlobalArgs};
+use kubectl::error::{Error, Result, message};
+use kubectl::login_renewal::NewKey;
+use kubectl::{kubeconfig_file, report, yaml};
+use serde_json::{from_value, json};
+
+use super::records;
+use crate::local_error;
+use crate::node::Credentials;
+
+/// Label of a namespace with the Pod Security Standard that it enforces.
+const ENFORCE: &str = "pod-security.kubernetes.io/enforce";
+
+/// Arguments of `orlop login ci`.
+#[derive(Args, Debug)]
+pub struct CiLoginArgs {
+    /// Name of the CI job in the audit log
+    name: String,
+    #[command(flatten)]
+    connection: GlobalArgs,
+}
+
+/// Runs `orlop login ci`.
+pub async fn run(arguments: &CiLoginArgs) -> Result<()> {
+    let Some(namespace) = arguments.connection.namespace.as_deref() else {
+        return message("name the namespace of the CI job with --namespace");
+    };
+    let session = CliSession::open(&arguments.connection, "orlop").await?;
+    let client = &session.client;
+
+    let key = NewKey::generate()?;
+    let request = LoginRequest {
+        name: arguments.name.clone(),
+        namespace: Some(namespace.to_owned()),
+        csr: key.csr.clone(),
+    };
+    let response: LoginResponse = admin_client::post(client, logins::CREATE, &request).await?;
+    let Some(login) = Login::of_certificate(&response.certificate) else {
+        return message("the server has returned an invalid certificate");
+    };
+
+    // A login whose kubeconfig nobody gets must not stay in the list.
+    let credentials = Credentials::new(&session.cluster().server, &key, &response);
+    let granted = grant(client, &login, namespace).await;
+    if let Err(error) = granted.and_then(|()| print_kubeconfig(arguments, &credentials, namespace)) {
+        let revoked = records::revoke(client, &login).await;
+        return Error::all(std::iter::once(error).chain(revoked.err()).collect());
+    }
+    report!(
+        "login {} created; to revoke it, run `orlop login revoke {}`",
+        login.name(),
+        logins::id(&login.uid)
+    );
+    Ok(())
+}
+
+/// Gives a login the role `edit` in a namespace, which is created if it is missing.
+async fn grant(client: &Client, login: &Login, namespace: &str) -> Result<()> {
+    if let Some(existing) = client.get_opt::<Namespace>(None, namespace).await? {
+        let level = existing.metadata.labels.as_ref().and_then(|labels| labels.get(ENFORCE));
+        if level.is_none_or(|level| level == "privileged") {
+            report!(
+                "warning: namespace {namespace} allows privileged pods, with which the job can become root on a node; to prevent that, run `orlop label namespace {namespace} {ENFORCE}=baseline --overwrite`"
+            );
+        }
+    } else {
+        let object = json!({"metadata": {"name": namespace, "labels": {ENFORCE: "baseline"}}});
+        client.create::<Namespace>(&from_value(object).map_err(local_error)?).await?;
+        report!("namespace {namespace} created, with the Pod Security Standard baseline");
+    }
+
+    let binding = json!({
+        "metadata": {"name": logins::object_name(&login.uid), "namespace": namespace},
+        "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "edit"},
+        "subjects": [{"apiGroup": "rbac.authorization.k8s.io", "kind": "User", "name": login.user}],
+    });
+    client.create::<RoleBinding>(&from_value(binding).map_err(local_error)?).await?;
+    Ok(())
+}
+
+fn print_kubeconfig(arguments: &CiLoginArgs, credentials: &Credentials, namespace: &str) -> Result<()> {
+    let context = format!("orlop-{namespace}-{}", arguments.name);
+    let mut config = json!({"apiVersion": "v1", "kind": "Config"});
+    credentials.merge(&mut config, &context)?;
+    kubeconfig_file::entry(&mut config, "contexts", &context)?
+        .insert("namespace".to_owned(), json!(namespace));
+
+    Ok(std::io::stdout().write_all(yaml::to_string(&config).as_bytes())?)
+}

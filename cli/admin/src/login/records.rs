@@ -1,0 +1,62 @@
+//! Reads and deletes the records of logins.
+
+use api_admin::logins::{CREATOR_KEY, Login, NAMESPACE, SECRET_TYPE, USER_KEY, object_name};
+use client::params::{DeleteOptions, ListParams};
+use client::{Client, ClientError};
+use k8s_openapi::api::core::v1::Secret;
+use k8s_openapi::api::rbac::v1::RoleBinding;
+use kubectl::error::Result;
+
+/// Record of a login that is not revoked.
+pub struct Record {
+    /// Identity of the login.
+    pub login: Login,
+    /// User who has created it.
+    pub creator: String,
+    /// Time of its creation, in RFC 3339 format.
+    pub created: String,
+}
+
+/// Returns all logins that are not revoked.
+pub async fn list(client: &Client) -> Result<Vec<Record>> {
+    let params = ListParams::all().fields(format!("type={SECRET_TYPE}"));
+    let secrets = client.list::<Secret>(Some(NAMESPACE), &params).await?.items;
+    Ok(secrets.iter().filter_map(Record::of).collect())
+}
+
+/// Revokes a login, unless it is revoked already, and deletes the RoleBinding of a CI job.
+pub async fn revoke(client: &Client, login: &Login) -> Result<()> {
+    let name = object_name(&login.uid);
+    let options = DeleteOptions::default();
+    unless_missing(client.delete::<Secret>(Some(NAMESPACE), &name, &options).await)?;
+
+    let Some(namespace) = login.namespace() else { return Ok(()) };
+    unless_missing(client.delete::<RoleBinding>(Some(namespace), &name, &options).await)
+}
+
+fn unless_missing(result: Result<(), ClientError>) -> Result<()> {
+    match result {
+        Err(error) if !error.is_not_found() => Err(error.into()),
+        _ => Ok(()),
+    }
+}
+
+// === impl Record ===
+
+impl Record {
+    /// Returns `None` for a Secret that makes no login valid: one that is being deleted, or a copy of a record.
+    fn of(secret: &Secret) -> Option<Record> {
+        let metadata = &secret.metadata;
+        let uid = metadata.uid.clone()?;
+        if metadata.deletion_timestamp.is_some() || metadata.name != Some(object_name(&uid)) {
+            return None;
+        }
+
+        let text = |key: &str| Some(String::from_utf8_lossy(&secret.data.as_ref()?.get(key)?.0).into_owned());
+        Some(Record {
+            login: Login { user: text(USER_KEY)?, uid },
+            creator: text(CREATOR_KEY)?,
+            created: metadata.creation_timestamp.as_ref()?.0.to_string(),
+        })
+    }
+}
