@@ -6,7 +6,6 @@ import releases
 from history import TIMEOUT_FACTOR, now
 from project import NAME, NEEDED_BY
 from provider import ALERTS, ISSUER
-from team import KUBECONFIG
 
 # An alert is sent when its cause has lasted for this many seconds.
 ALERT_DELAY = 20
@@ -78,10 +77,8 @@ def remove_host(team, name):
 
 
 def rotate_key(team, key):
-    """Rotates a key. After the CA, the guide has the administrator copy the kubeconfig again."""
+    """Rotates a key. After the CA, the command renews the laptop's login."""
     team.run(f'orlop key rotate {key} --wait')
-    if key == 'ca':
-        copy_kubeconfig(team)
 
 
 def use_server(team, name):
@@ -89,13 +86,6 @@ def use_server(team, name):
     team.run('orlop config set-cluster "$(orlop config view --minify -o "jsonpath={.clusters[0].name}")" '
              f'--server https://{team.network.public[name]}:6443 --tls-server-name kubernetes')
     team.cluster.entry = name
-
-
-def copy_kubeconfig(team):
-    """Copies the administrator's kubeconfig from a server to the laptop."""
-    server = team.cluster.entry
-    team.run(f'{team.ssh(server)} cat /var/lib/orlop/kubeconfig >copy && mv copy {KUBECONFIG}')
-    use_server(team, server)
 
 
 def other_server(team, name=None):

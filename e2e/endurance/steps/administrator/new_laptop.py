@@ -1,5 +1,4 @@
 """Goes on with a new laptop, which gets its kubeconfig from a server through SSH."""
-import operations
 from cluster import LAPTOPS
 
 EXCLUDES = ['everything']
@@ -16,8 +15,5 @@ def precondition(team, host):
 
 def run(team, host):
     team.laptop = LAPTOPS[1]
-    result = team.attempt(f'orlop node add root@{team.network.public[host]} --server')
+    team.run(f'orlop login root@{team.network.public[host]}')
     team.cluster.entry = host
-    if result.status != 0:
-        team.history.fail('Result', f'root of a server gets no kubeconfig on a new laptop: {result}')
-        operations.copy_kubeconfig(team)

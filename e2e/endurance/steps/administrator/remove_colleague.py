@@ -42,7 +42,23 @@ def with_admin_kubeconfig(team, name):
     identity.revoked(f'`{team.run("orlop key prune ca").command}`')
 
 
-WAYS = {'token': with_token, 'certificate': with_certificate, 'admin-kubeconfig': with_admin_kubeconfig}
+def with_login(team, name):
+    team.run(f'orlop login root@{team.network.public[team.cluster.entry]} --name {name} --kubeconfig {name}.kubeconfig')
+    kubeconfig = team.run(f'cat {name}.kubeconfig && rm {name}.kubeconfig').stdout
+    identity = Identity.of_kubeconfig(team, f'the login {name}', SECRETS, kubeconfig)
+
+    identity.revoked(f'`{team.run(f"orlop login revoke {name}").command}`')
+
+
+def with_ci_login(team, name):
+    kubeconfig = team.run(f'orlop login ci {name} -n {NAME}').stdout
+    identity = Identity.of_kubeconfig(team, f'the CI login {name}', SECRETS, kubeconfig)
+
+    identity.revoked(f'`{team.run(f"orlop login revoke {NAME}:{name}").command}`')
+
+
+WAYS = {'token': with_token, 'certificate': with_certificate, 'admin-kubeconfig': with_admin_kubeconfig,
+        'login': with_login, 'ci-login': with_ci_login}
 
 
 def run(team, credentials):
