@@ -6,7 +6,6 @@ import releases
 from history import TIMEOUT_FACTOR, now
 from project import NAME, NEEDED_BY
 from provider import ALERTS, ISSUER
-from team import KUBECONFIG
 
 # An alert is sent when its cause has lasted for this many seconds.
 ALERT_DELAY = 20
@@ -77,10 +76,8 @@ def remove_host(team, name):
 
 
 def rotate_key(team, key):
-    """Rotates a key. After the CA, the guide has the administrator copy the kubeconfig again."""
+    """Rotates a key. After the CA, the command renews the laptop's login."""
     team.run(f'orlop key rotate {key} --wait')
-    if key == 'ca':
-        copy_kubeconfig(team)
 
 
 def use_server(team, name):
@@ -96,18 +93,6 @@ def note_entry(team):
     url = team.run('orlop config view --minify -o "jsonpath={.clusters[0].cluster.server}"').stdout
     named = [name for name in cluster.running('server') if f'//{team.network.public[name]}:' in url]
     cluster.entry = next(iter(named), None) or other_server(team) or cluster.entry
-
-
-def copy_kubeconfig(team):
-    """Copies the administrator's kubeconfig from a server to the laptop."""
-    server = team.cluster.entry
-    team.run(f'{team.ssh(server)} cat /var/lib/orlop/kubeconfig >copy && mv copy {KUBECONFIG}')
-    team.run(f'{team.ssh(server)} cat /var/lib/orlop/pki/ca.crt >copy-ca')
-    # With such a name, the entry follows the servers, like one from `orlop node add`.
-    team.run('orlop config set-cluster orlop-copy --embed-certs --certificate-authority copy-ca')
-    team.run('orlop config set-context --current --cluster orlop-copy')
-    use_server(team, server)
-    team.run('orlop get nodes')
 
 
 def other_server(team, name=None):

@@ -9,6 +9,7 @@ mod cluster;
 mod host;
 mod host_config;
 mod kubeconfig;
+pub(crate) mod login;
 mod probe;
 mod remove;
 mod remove_plan;
@@ -22,6 +23,7 @@ use kubectl::client_config::GlobalArgs;
 use kubectl::ssh_destination as destination;
 
 pub(crate) use self::add::restored;
+pub(crate) use self::kubeconfig::Credentials;
 use crate::restored_cluster;
 
 /// Add hosts to the cluster and remove them, through SSH

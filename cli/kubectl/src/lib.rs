@@ -48,6 +48,7 @@ mod jsonpath;
 pub mod kubeconfig_file;
 mod kustomize;
 mod label;
+pub mod login_renewal;
 pub mod logs;
 pub mod manifest;
 mod new_kinds;
