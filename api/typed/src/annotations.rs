@@ -15,6 +15,8 @@ pub const AUTO_EXPAND: &str = "orlop.dev/auto-expand";
 /// PersistentVolumeClaim. Claims of its namespace, separated by commas. The scheduler chooses a node for its volume that
 /// can reach theirs.
 pub const SAME_NODE_AS: &str = "orlop.dev/same-node-as";
+/// Node. SSH destination through which its host was added. The node itself cannot write it.
+pub const SSH_DESTINATION: &str = "orlop.dev/ssh-destination";
 /// Pod. With `true`, the cluster's DNS also answers at Docker's address 127.0.0.11, with short names.
 pub const DOCKER_DNS: &str = "orlop.dev/docker-dns";
 /// Pod. Settings of its containers as JSON; see [`crate::container_options`].

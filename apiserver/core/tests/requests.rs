@@ -23,6 +23,8 @@
 mod harness;
 #[cfg(test)]
 mod history_leaks;
+#[cfg(test)]
+mod node_metadata;
 
 use harness::check;
 

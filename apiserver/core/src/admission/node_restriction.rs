@@ -2,6 +2,8 @@
 
 use api::component::certificate_request::{NODE_CLIENT_SIGNER, NODE_SERVING_SIGNER};
 use api::component::node_labels::node_may_set_label;
+use api::json::fields::entries;
+use api_typed::annotations::SSH_DESTINATION;
 use store_core::Txn;
 
 use super::plugin::certificates::parse_request;
@@ -54,7 +56,36 @@ fn mutate(admission: &mut Admission<'_>, new: &mut Value) -> PlanResult<()> {
         }
         _ => {}
     }
+
+    if matches!(admission.attributes.operation, Update) && !call.subresource().is_empty() {
+        check_subresource_metadata(call, new, old)?;
+    }
     Ok(())
+}
+
+/// A node may not change labels or annotations through a subresource of any kind: authorization, controllers and
+/// commands rely on them. Subresources ignore owner references and finalizers.
+fn check_subresource_metadata(call: &RequestContext<'_>, new: &Value, old: &Value) -> Result<(), ApiError> {
+    let Some(own) = call.user.node() else { return Ok(()) };
+    for field in ["labels", "annotations"] {
+        let after = &new["metadata"][field];
+        let before = &old["metadata"][field];
+        if entries(after).chain(entries(before)).any(|(key, _)| after[key] != before[key]) {
+            let kind = call.resource.kind.to_lowercase();
+            let why = format!("node {own:?} cannot update {field} through {kind} {}", call.subresource());
+            return Err(call.forbidden(meta(old, "name"), why));
+        }
+    }
+    Ok(())
+}
+
+/// A node may not choose the host to which `orlop node remove` logs in.
+fn check_destination(call: &RequestContext<'_>, own: &str, new: &Value, old: &Value) -> Result<(), ApiError> {
+    if new["metadata"]["annotations"][SSH_DESTINATION] == old["metadata"]["annotations"][SSH_DESTINATION] {
+        return Ok(());
+    }
+    Err(call
+        .forbidden(own, format!("node {own:?} is not allowed to modify the annotation {SSH_DESTINATION}")))
 }
 
 /// A node may request node certificates only for its own name.
@@ -145,6 +176,7 @@ fn create_node(call: &RequestContext<'_>, new: &Value, txn: &mut Txn) -> Result<
     }
     check_subnet(call, own, new, &Value::Null)?;
     check_labels(call, own, new, &Value::Null)?;
+    check_destination(call, own, new, &Value::Null)?;
     txn.compares.extend(node_names::check_registration(call.state.snapshot, call.user, own)?);
     Ok(())
 }
@@ -183,6 +215,7 @@ fn update_node(call: &RequestContext<'_>, new: &Value, old: &Value) -> Result<()
     if writes_spec {
         check_subnet(call, own, new, old)?;
     }
+    check_destination(call, own, new, old)?;
     check_labels(call, own, new, old)
 }
 
@@ -246,17 +279,13 @@ fn check_owner(call: &RequestContext<'_>, own: &str, pod: &Value) -> Result<(), 
     }
 }
 
-/// A node may update only pods that are bound to it, and not their labels.
+/// A node may update only pods that are bound to it.
 fn update_pod(call: &RequestContext<'_>, new: &Value, old: &Value) -> Result<(), ApiError> {
     let Some(own) = call.user.node() else { return Ok(()) };
     // Status updates do not parse the spec, so read the node name from the stored object.
     let stored = call.entry()?.value();
     let node = json_scan::text(&stored, &["spec", "nodeName"]);
     check_pod_access_by_node(call, node.as_deref(), meta(old, "name"), "update status for")?;
-    if call.subresource() == "status" && new["metadata"]["labels"] != old["metadata"]["labels"] {
-        return Err(call
-            .forbidden(meta(old, "name"), format!("node {own:?} cannot update labels through pod status")));
-    }
     // A node may read the claims that the status names.
     if call.subresource() == "status"
         && (items(&new["status"]["resourceClaimStatuses"]) != items(&old["status"]["resourceClaimStatuses"])

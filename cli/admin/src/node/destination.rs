@@ -1,11 +1,11 @@
-//! SSH destinations. They also come from annotations that nodes can write, so none can be read as an option or a command.
+//! SSH destinations. They also come from annotations of Nodes, so none can be read as an option or a command.
 
 use std::fmt;
 use std::net::Ipv6Addr;
 use std::str::FromStr;
 
 /// Annotation of a Node with the destination through which it was added.
-pub const ANNOTATION: &str = "orlop.dev/ssh-destination";
+pub const ANNOTATION: &str = api_typed::annotations::SSH_DESTINATION;
 
 /// `[ssh://][USER@]HOST[:PORT]`. An IPv6 address needs brackets only before a port.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,6 +1,6 @@
 //! Subresources of pods.
 
-use crate::checks::pod_annotations::MIRROR;
+use crate::checks::pod_annotations::{self, MIRROR};
 use crate::component::json;
 use crate::disabled_fields;
 use crate::kinds::prelude::*;
@@ -45,8 +45,10 @@ fn restore_qos_class(new: &mut Value, old: &Value, _: &str) {
     }
 }
 
-/// Checks the fields of the status that other components act on: the QoS class and the addresses.
+/// Checks what other components act on: the immutable annotations, the QoS class and the addresses.
 fn check_status(new: &Value, old: &Value, errors: &mut ErrorList) {
+    pod_annotations::check_update(&new["metadata"]["annotations"], &old["metadata"]["annotations"], errors);
+
     if old["status"].get("qosClass").is_some_and(|class| *class != new["status"]["qosClass"]) {
         check_same(new, old, &["status", "qosClass"], errors);
     }
