@@ -16,6 +16,7 @@ pub mod json;
 pub mod node_affinity;
 pub mod node_labels;
 pub mod platform;
+pub mod pod_references;
 pub mod pod_status;
 pub mod qos;
 pub mod resources;

@@ -36,7 +36,6 @@ pub mod overlay_hosts;
 mod plan;
 pub mod plan_types;
 pub mod pod_identity;
-mod pod_references;
 pub mod request;
 mod request_context;
 mod resource_ops;

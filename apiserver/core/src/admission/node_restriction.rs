@@ -2,6 +2,7 @@
 
 use api::component::certificate_request::{NODE_CLIENT_SIGNER, NODE_SERVING_SIGNER};
 use api::component::node_labels::node_may_set_label;
+use api::component::pod_references::{self, is_mirror};
 use api::json::fields::entries;
 use api_typed::annotations::SSH_DESTINATION;
 use store_core::Txn;
@@ -9,7 +10,6 @@ use store_core::Txn;
 use super::plugin::certificates::parse_request;
 use super::plugin::prelude::*;
 use crate::authz::{self, AuthzAttributes};
-use crate::pod_references::{self, is_mirror};
 use crate::{json_scan, node_names, storage_keys};
 
 pub const PLUGIN: Plugin =

@@ -1,7 +1,8 @@
 //! ServiceAccount: sets the service account of a new pod, mounts its token, and limits the Secrets of the pod.
 
+use api::component::pod_references::{self, is_mirror};
+
 use super::plugin::prelude::*;
-use crate::pod_references::{self, is_mirror};
 use crate::storage_keys;
 
 pub const PLUGIN: Plugin = Plugin {

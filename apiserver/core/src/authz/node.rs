@@ -1,10 +1,11 @@
 //! Node authorizer: an agent may read what the pods on its node need, and write the objects of its node.
 
+use api::component::pod_references;
 use serde_json::Value;
 
 use super::{AuthzAttributes, AuthzDecision};
 use crate::cluster_state::{ClusterState, orlop_registry};
-use crate::{json_scan, pod_identity, pod_references, storage_keys};
+use crate::{json_scan, pod_identity, storage_keys};
 
 mod volumes;
 

@@ -1,13 +1,14 @@
 //! What a node may access to mount persistent volumes: the claims of its pods, their volumes, the Secrets that these
 //! name for nodes, its VolumeAttachments and its CSINode.
 
+use api::component::pod_references;
 use serde_json::Value;
 
 use super::{allow, authorize_referenced, check_reference, no_opinion};
 use crate::authz::{AuthzAttributes, AuthzDecision};
 use crate::cluster_state::ClusterState;
 use crate::object::{self, meta};
-use crate::{json_scan, pod_references, storage_keys};
+use crate::{json_scan, storage_keys};
 
 const CLAIMS: &str = "persistentvolumeclaims";
 const VOLUMES: &str = "persistentvolumes";

@@ -3,15 +3,14 @@
 
 use std::borrow::Cow;
 
-use api::component::storage::ephemeral_claim_name;
-use api::json::fields::items;
 use serde_json::Value;
 
-use crate::object::meta;
+use crate::component::storage::ephemeral_claim_name;
+use crate::json::fields::{items, text};
 
 /// API object that a pod refers to. Namespaced objects are in the namespace of the pod.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct PodReference<'a> {
+pub struct PodReference<'a> {
     /// Plural name of the resource.
     pub resource: &'static str,
     /// Name of the object. Empty if the pod selects it by other means.
@@ -54,12 +53,12 @@ const ENV_REFERENCES: &[(&str, &str)] = &[
 ];
 
 /// Whether this is a mirror pod, which represents a static pod of its node.
-pub(crate) fn is_mirror(pod: &Value) -> bool {
+pub fn is_mirror(pod: &Value) -> bool {
     pod["metadata"]["annotations"].get("kubernetes.io/config.mirror").is_some()
 }
 
 /// Returns all API objects that a pod refers to.
-pub(crate) fn references(pod: &Value) -> Vec<PodReference<'_>> {
+pub fn references(pod: &Value) -> Vec<PodReference<'_>> {
     let spec = &pod["spec"];
     let mut found = Vec::new();
     for field in ["serviceAccountName", "serviceAccount"] {
@@ -100,7 +99,7 @@ fn add_volume<'a>(found: &mut Vec<PodReference<'a>>, pod: &'a Value, volume: &'a
         add(found, resource, path.iter().fold(&volume[*source], |value, field| &value[*field]));
     }
     if volume["ephemeral"].is_object() {
-        let name = ephemeral_claim_name(meta(pod, "name"), volume["name"].as_str().unwrap_or_default());
+        let name = ephemeral_claim_name(text(&pod["metadata"]["name"]), text(&volume["name"]));
         found.push(PodReference { resource: "persistentvolumeclaims", name: name.into() });
     }
     for source in items(&volume["projected"]["sources"]) {
@@ -125,10 +124,10 @@ fn resource_claim<'a>(pod: &'a Value, claim: &'a Value) -> &'a str {
 
 #[cfg(test)]
 mod tests {
-    use api::schema;
     use serde_json::json;
 
     use super::*;
+    use crate::schema;
 
     fn check(spec: Value, expected: &[(&str, &str)]) {
         let pod = json!({"metadata": {"name": "p"}, "spec": spec});
