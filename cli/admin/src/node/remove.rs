@@ -3,7 +3,7 @@
 //! The Node is deleted last: it has the SSH destination, with which an interrupted command continues.
 
 use std::net::IpAddr;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use api::flag_duration::parse_duration;
 use api_admin::{MEMBERS, MemberInfo};
@@ -32,12 +32,17 @@ use crate::plan_output::PlanOutputArgs;
 
 /// Time for the copies of images. The server gives up on a transfer that stalls.
 const COPY_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+/// Time to wait for a server that restarts. The last one does when its address changes with the removal of the others.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(90);
+/// Time between two attempts.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Arguments of `orlop node remove`.
 #[derive(Args, Debug)]
 #[command(after_help = examples(&[
     ("Remove a node that `orlop node add` has added", "orlop node remove host-2"),
     ("Remove a node whose host no longer exists", "orlop node remove host-2 --dead"),
+    ("Remove the last host, and the cluster with it", "orlop node remove host-1 --delete-cluster"),
 ]))]
 pub struct NodeRemoveArgs {
     /// Name of the node
@@ -49,6 +54,9 @@ pub struct NodeRemoveArgs {
     /// The host is permanently off: do not drain the node, and do not log in to it
     #[arg(long, conflicts_with = "destination")]
     dead: bool,
+    /// Remove the last host, and delete the cluster. The files of volumes and backups stay
+    #[arg(long, conflicts_with = "dead")]
+    delete_cluster: bool,
     /// Remove the node although claims have their volumes on it. Their files stay on the host
     #[arg(long)]
     abandon_volumes: bool,
@@ -91,6 +99,10 @@ pub async fn run(arguments: &NodeRemoveArgs) -> Result<()> {
     let mut host = if arguments.dead { None } else { Some(connect(arguments, &cluster).await?) };
     let (mut server, mut abandoned) = check(arguments, client, host.as_ref()).await?;
     let installation = host.as_ref().and_then(|host| host.installation.clone());
+    if let (true, Some(host), Some(installation)) = (arguments.delete_cluster, &mut host, &installation) {
+        return delete_cluster(arguments, &session, host, installation, &abandoned).await;
+    }
+
     let needs_drain = installation.is_some() && cluster.node(name).is_some();
     let drain = DrainArgs::ignoring_daemon_sets(arguments.force, arguments.delete_emptydir_data);
     let uncopied = if installation.is_some() { Vec::new() } else { list_images(client).await? };
@@ -138,10 +150,8 @@ pub async fn run(arguments: &NodeRemoveArgs) -> Result<()> {
     if let (Some(host), Some(installation)) = (&mut host, installation) {
         uninstall(host, &installation).await?;
     }
-    match client.delete::<Node>(None, name, &DeleteOptions::default()).await {
-        Err(error) if !error.is_not_found() => return Err(error.into()),
-        _ => {}
-    }
+    delete_node(client, name).await?;
+
     if !abandoned.is_empty() {
         report!("warning: pods that use these claims cannot start any more: {}", abandoned.join(", "));
     }
@@ -154,6 +164,28 @@ pub async fn run(arguments: &NodeRemoveArgs) -> Result<()> {
         report!("{}", remove_plan::uncleaned_host_warning(name, server.is_some()));
     }
     print_line(&format!("node {name} removed"))
+}
+
+/// Removes the last host. Its server stops with it, so nothing is changed through the API.
+async fn delete_cluster(
+    arguments: &NodeRemoveArgs,
+    session: &CliSession,
+    host: &mut Host,
+    installation: &Installation,
+    claims: &[String],
+) -> Result<()> {
+    let name = &arguments.name;
+    if arguments.dry_run {
+        return arguments.plan_output.print(&remove_plan::last_host_plan(name, claims));
+    }
+
+    uninstall(host, installation).await.map_err(|error| {
+        let advice = "Start the unit orlop-server on the host if it has stopped, and repeat the command";
+        Error::Message(format!("{}\n{advice}", describe(&error)))
+    })?;
+    let context = session.cluster().context;
+    report!("left in the kubeconfig: context {context}; the next `orlop node add` needs --new-cluster");
+    print_line(&format!("node {name} removed, and the cluster deleted"))
 }
 
 async fn uninstall(host: &mut Host, installation: &Installation) -> Result<()> {
@@ -199,7 +231,7 @@ async fn connect(arguments: &NodeRemoveArgs, cluster: &Cluster) -> Result<Host> 
 }
 
 /// Returns the IP addresses of a name. One that only a jump host can resolve has none.
-async fn resolve(host: &str) -> Vec<IpAddr> {
+pub(super) async fn resolve(host: &str) -> Vec<IpAddr> {
     tokio::net::lookup_host((host, 0)).await.into_iter().flatten().map(|address| address.ip()).collect()
 }
 
@@ -212,14 +244,15 @@ async fn check(
     let name = &arguments.name;
     let cluster = Cluster::read(client).await?;
     let server = match host.and_then(|host| host.installation.as_ref()) {
-        Some(installation) => installation.server.as_ref().and_then(|server| cluster.member(server.member)),
+        Some(installation) => remove_plan::server_to_remove(&cluster, name, installation)?,
         None => {
             let server = remove_plan::server_of(&cluster, name);
             remove_plan::check_dead(&cluster, name, server)?;
             server
         }
     };
-    if let Some(server) = server {
+    remove_plan::check_last_host(&cluster, name, server, arguments.delete_cluster)?;
+    if let Some(server) = server.filter(|_| !arguments.delete_cluster) {
         remove_plan::check_quorum(&cluster, server)?;
         if host.is_some() {
             remove_plan::check_relay(&cluster, server)?;
@@ -230,7 +263,7 @@ async fn check(
     }
     let claims =
         remove_plan::stranded_claims(&cluster, name, &client.list(None, &ListParams::all()).await?.items);
-    if !claims.is_empty() && !arguments.abandon_volumes {
+    if !claims.is_empty() && !arguments.abandon_volumes && !arguments.delete_cluster {
         return message(format!(
             "only node {name} has the volumes of these claims: {}; move them with `orlop volume move CLAIM --to-node NODE`, delete them, or use --abandon-volumes",
             claims.join(", ")
@@ -239,7 +272,7 @@ async fn check(
     Ok((server.cloned(), claims))
 }
 
-async fn list_images(client: &Client) -> Result<Vec<Image>> {
+pub(super) async fn list_images(client: &Client) -> Result<Vec<Image>> {
     images::list_images(client, None).await.map_err(images::command_error)
 }
 
@@ -258,19 +291,64 @@ async fn copy_images(client: &Client, name: &str, is_dry_run: bool) -> Result<Ve
     message(format!("cannot copy the images of node {name} to other nodes: {problem}"))
 }
 
-async fn remove_server(client: &Client, server: &MemberInfo) -> Result<()> {
+/// Removes a server from the cluster.
+pub(super) async fn remove_server(client: &Client, server: &MemberInfo) -> Result<()> {
+    let deadline = Instant::now() + RESTART_TIMEOUT;
+    while let Err(error) = try_remove_server(client, server).await {
+        wait_to_retry(error, deadline).await?;
+    }
+    report!("server {} removed", server.name);
+    Ok(())
+}
+
+async fn try_remove_server(client: &Client, server: &MemberInfo) -> Result<()> {
     let request = |method, path: String| Client::new_request_with_body(method, &path, "application/json", "");
     let cluster = Cluster::read(client).await?;
+    // The response to an earlier attempt can have been lost.
+    let Some(server) = cluster.member(server.id) else { return Ok(()) };
+
     let successor = remove_plan::check_quorum(&cluster, server)?;
-    if cluster.member(server.id).is_some_and(|server| server.leader) {
+    if server.leader {
         client
             .request_bytes(request(Method::POST, format!("{MEMBERS}/{}/transfer-leader", successor.id))?)
             .await?;
     }
     client.request_bytes(request(Method::DELETE, format!("{MEMBERS}/{}", server.id))?).await?;
-    report!("server {} removed", server.name);
     if let Some(warning) = remove_plan::two_servers_warning(&cluster, server) {
         report!("warning: {warning}");
     }
+    Ok(())
+}
+
+/// Deletes a Node, and waits until it is gone.
+pub(super) async fn delete_node(client: &Client, name: &str) -> Result<()> {
+    let deadline = Instant::now() + RESTART_TIMEOUT;
+    loop {
+        let remaining = match client.delete::<Node>(None, name, &DeleteOptions::default()).await {
+            Ok(()) => client.get::<Node>(None, name).await,
+            Err(error) => Err(error),
+        };
+        match remaining {
+            Err(error) if error.is_not_found() => return Ok(()),
+            Err(error) => wait_to_retry(error.into(), deadline).await?,
+            Ok(_) if Instant::now() < deadline => tokio::time::sleep(RETRY_INTERVAL).await,
+            Ok(_) => {
+                return message(format!(
+                    r#"Node {name} was deleted, but still exists; remove its finalizers with `orlop patch node {name} --type merge -p '{{"metadata":{{"finalizers":null}}}}'`"#
+                ));
+            }
+        }
+    }
+}
+
+/// Waits before the next attempt, if a restart of a server explains the error. Otherwise returns it.
+pub(super) async fn wait_to_retry(error: Error, deadline: Instant) -> Result<()> {
+    if !matches!(&error, Error::Server(cause) if cause.is_transient()) {
+        return Err(error);
+    }
+    if Instant::now() >= deadline {
+        return message(format!("{}\nRepeat the command when the cluster answers", describe(&error)));
+    }
+    tokio::time::sleep(RETRY_INTERVAL).await;
     Ok(())
 }

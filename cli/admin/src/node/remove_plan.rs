@@ -70,6 +70,48 @@ pub fn server_of<'a>(cluster: &'a Cluster, name: &str) -> Option<&'a MemberInfo>
     cluster.members.iter().find(|member| member.name == server)
 }
 
+/// Returns the server to remove with a host. Only the cluster's record selects it. Fails if the host disagrees.
+pub fn server_to_remove<'a>(
+    cluster: &'a Cluster,
+    name: &str,
+    installation: &Installation,
+) -> Result<Option<&'a MemberInfo>> {
+    let recorded = server_of(cluster, name);
+    let claimed = installation.server.as_ref().and_then(|server| cluster.member(server.member));
+    if recorded == claimed {
+        return Ok(recorded);
+    }
+
+    let describe = |server: Option<&MemberInfo>| {
+        server.map_or("no server".to_owned(), |it| format!("server {} (id {})", it.name, it.id))
+    };
+    message(format!(
+        "the host says that it runs {}, but the cluster has {} for node {name}; compare with `orlop member list`. If the host was broken into, run `orlop node exclude {name}`",
+        describe(claimed),
+        describe(recorded)
+    ))
+}
+
+/// Fails unless `--delete-cluster` is given if, and only if, the node `name` with `server` is the last host.
+pub fn check_last_host(
+    cluster: &Cluster,
+    name: &str,
+    server: Option<&MemberInfo>,
+    deletes_cluster: bool,
+) -> Result<()> {
+    let is_last =
+        server.is_some() && cluster.members.len() == 1 && cluster.nodes.iter().all(|it| it.name() == name);
+    match (is_last, deletes_cluster) {
+        (true, false) => message(format!(
+            "{name} is the last host, and the cluster would be lost with it; to delete the cluster with all its objects and images, add --delete-cluster"
+        )),
+        (false, true) => message(format!(
+            "--delete-cluster is only for the last host, and {name} is not; first remove the others, which `orlop get nodes` and `orlop member list` show"
+        )),
+        _ => Ok(()),
+    }
+}
+
 /// Fails if a host that is said to be gone still works.
 pub fn check_dead(cluster: &Cluster, name: &str, server: Option<&MemberInfo>) -> Result<()> {
     let has_key = cluster.network.hosts.iter().any(|host| host.name == name);
@@ -78,7 +120,7 @@ pub fn check_dead(cluster: &Cluster, name: &str, server: Option<&MemberInfo>) ->
     }
     if cluster.node(name).is_some_and(is_node_ready) || server.is_some_and(|it| it.applied_index.is_some()) {
         return message(format!(
-            "{name} still counts as running; remove it without --dead, or turn it off and wait until it is NotReady"
+            "{name} still counts as running; remove it without --dead, or turn it off and wait until it is NotReady. If it was broken into, run `orlop node exclude {name}`"
         ));
     }
     Ok(())
@@ -94,7 +136,7 @@ pub fn check_quorum<'a>(cluster: &'a Cluster, server: &MemberInfo) -> Result<&'a
     match reachable.iter().max_by_key(|member| member.applied_index) {
         Some(successor) if reachable.len() > others.len() / 2 => Ok(successor),
         _ if others.is_empty() => message(format!(
-            "{name} is the only server, and the cluster would be lost with it; add another one with `orlop node add --server` first"
+            "{name} is the only server, and the cluster would be lost with it; first add another one with `orlop node add --server`, or remove all other hosts"
         )),
         _ => message(format!(
             "without {name}, the cluster would lose its quorum, because these servers do not answer: {}; start them, or remove them first with --dead",
@@ -173,6 +215,20 @@ pub fn two_servers_warning(cluster: &Cluster, server: &MemberInfo) -> Option<&'s
 pub fn uncleaned_host_warning(name: &str, is_server: bool) -> String {
     let keys = if is_server { ". Its disk has the keys of the cluster: see `orlop key rotate`" } else { "" };
     format!("the host was not cleaned; if it returns, run `orlop node remove {name} --ssh DESTINATION`{keys}")
+}
+
+/// Returns the plan for the last host. `claims` have their volumes on it, as `NAMESPACE/NAME`.
+pub fn last_host_plan(name: &str, claims: &[String]) -> Plan {
+    let node = Object::new(Node::KIND, "", name);
+    let mut plan = Plan::default();
+    plan.interruptions.push(Impact::new(&node, "all pods stop"));
+    plan.data_loss.push(Impact::new(&node, "the cluster is deleted, with all its objects and images"));
+    for key in claims {
+        let claim = Object::with_key(PersistentVolumeClaim::KIND, key);
+        plan.data_loss.push(Impact::new(&claim, "the files of its volume stay on the host"));
+    }
+    plan.steps.push(Step::new(Action::Uninstall, node, "uninstall orlop from the host".to_owned()));
+    plan
 }
 
 // === impl Removal ===

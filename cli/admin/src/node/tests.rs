@@ -149,6 +149,36 @@ fn server_is_removed_only_if_the_others_have_a_quorum() {
 }
 
 #[test]
+fn host_does_not_select_the_server_that_is_removed() {
+    let cluster = cluster("+++");
+    let removed = |name, more: &str| {
+        let installation = facts(more).installation().unwrap().unwrap();
+        remove_plan::server_to_remove(&cluster, name, &installation).map(|server| server.map(|it| it.id))
+    };
+    check(removed("a", &server("a", 1)), "ok Some(1)");
+    check(removed("w", &agent("w", "AAAA")), "ok None");
+    check(removed("w", &server("w", 9)), "ok None");
+    check(removed("w", &server("w", 3)), "runs server c (id 3), but the cluster has no server");
+    check(removed("a", &server("a", 2)), "orlop node exclude a");
+    check(removed("a", &agent("a", "AAAA")), "runs no server");
+}
+
+#[test]
+fn only_the_last_host_deletes_the_cluster() {
+    for (servers, nodes, has_flag, expected) in [
+        ("+", 1, false, "add --delete-cluster"),
+        ("+", 1, true, "ok ()"),
+        ("+", 2, true, "only for the last host"),
+        ("+l", 1, true, "only for the last host"),
+        ("++", 1, false, "ok ()"),
+    ] {
+        let mut cluster = cluster(servers);
+        cluster.nodes.truncate(nodes);
+        check(remove_plan::check_last_host(&cluster, "a", cluster.members.first(), has_flag), expected);
+    }
+}
+
+#[test]
 fn running_host_is_not_dead() {
     let mut cluster = cluster("++-");
     cluster.network = from_value(json!({"hosts": [{"name": "unregistered"}]})).unwrap();
