@@ -1,5 +1,6 @@
 //! `orlop key`: lists and rotates the cluster's CA, token-signing, encryption and WireGuard keys.
 
+pub(crate) mod leaked;
 mod wireguard;
 
 use std::io::Write as _;
@@ -145,9 +146,7 @@ async fn rotate(arguments: &KeyRotateArgs) -> Result<()> {
     let Some(before) = key.rotation_status(&before) else {
         return wireguard::rotate(&session, arguments.wait).await;
     };
-    let request = RotateKeyRequest { overlap_seconds: arguments.overlap.as_secs() };
-    let body = serde_json::to_vec(&request).map_err(|error| Error::Message(error.to_string()))?;
-    post(&session, &format!("{KEYRING}/{name}/rotate"), body).await?;
+    start_rotation(&session, key, arguments.overlap).await?;
     if !arguments.wait {
         kubectl::report!("rotation of the {name} key started; `orlop key list` shows its progress");
         return Ok(());
@@ -171,6 +170,12 @@ async fn rotate(arguments: &KeyRotateArgs) -> Result<()> {
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+async fn start_rotation(session: &CliSession, key: KeyType, overlap: Duration) -> Result<()> {
+    let request = RotateKeyRequest { overlap_seconds: overlap.as_secs() };
+    let body = serde_json::to_vec(&request).map_err(|error| Error::Message(error.to_string()))?;
+    post(session, &format!("{KEYRING}/{}/rotate", key.name()), body).await
 }
 
 async fn prune(arguments: &KeyPruneArgs) -> Result<()> {

@@ -1,12 +1,15 @@
 //! `orlop node`: adds hosts to a cluster and removes them, through the system's `ssh` (ADR 049).
 //!
-//! `add` and `remove` have the steps. What they decide is in `add_plan`, `remove_plan`, `host_config` and `kubeconfig`.
+//! `add`, `remove` and `exclude` have the steps. What they decide is in `add_plan`, `remove_plan`, `exposure`,
+//! `host_config` and `kubeconfig`.
 
 mod add;
 mod add_plan;
 mod binary;
 mod cluster;
 mod destination;
+mod exclude;
+mod exposure;
 mod host;
 mod host_config;
 mod kubeconfig;
@@ -37,6 +40,8 @@ enum NodeCommand {
     Add(Box<add::NodeAddArgs>),
     /// Drain a node, remove it from the cluster, and uninstall Orlop from its host
     Remove(Box<remove::NodeRemoveArgs>),
+    /// End the access of a host that was broken into, replace the keys that it knew, and list the Secrets that it could read
+    Exclude(Box<exclude::NodeExcludeArgs>),
     /// Let a restored cluster take over the surviving nodes of its original. They never go back
     TakeOver {
         #[command(flatten)]
@@ -50,6 +55,7 @@ pub fn run(arguments: &NodeArgs) -> RunningCommand<'_> {
         match &arguments.command {
             NodeCommand::Add(arguments) => add::run(arguments).await,
             NodeCommand::Remove(arguments) => remove::run(arguments).await,
+            NodeCommand::Exclude(arguments) => exclude::run(arguments).await,
             NodeCommand::TakeOver { connection } => restored_cluster::take_over(connection).await,
         }
     })

@@ -342,7 +342,7 @@ pub(super) async fn delete_node(client: &Client, name: &str) -> Result<()> {
 }
 
 /// Waits before the next attempt, if a restart of a server explains the error. Otherwise returns it.
-pub(super) async fn wait_to_retry(error: Error, deadline: Instant) -> Result<()> {
+async fn wait_to_retry(error: Error, deadline: Instant) -> Result<()> {
     if !matches!(&error, Error::Server(cause) if cause.is_transient()) {
         return Err(error);
     }

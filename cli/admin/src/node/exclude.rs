@@ -1,0 +1,290 @@
+//! `orlop node exclude`: ends the access of a host that was broken into, without its help (docs/guides/break-in.md).
+//!
+//! What the host knew is stored in a ConfigMap before anything is deleted. An interrupted command continues with it.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use api::flag_duration::parse_duration;
+use api::json::fields::items;
+use api_admin::{MemberInfo, bootstrap_token};
+use clap::Args;
+use client::Client;
+use client::params::{DeleteOptions, ListParams, Patch, PatchType};
+use command_plan::{Action, Object, Plan, Step};
+use gateway_core::fragment;
+use k8s_openapi::api::core::v1::{ConfigMap, Node, PersistentVolume, Secret, ServiceAccount};
+use kubectl::client_config::{CliSession, text_at};
+use kubectl::error::{Error, Result, message};
+use kubectl::help::examples;
+use kubectl::printers::print_line;
+use kubectl::{pod_lookup, report};
+use serde_json::{Value, json};
+
+use super::cluster::{Cluster, ClusterArgs, describe};
+use super::exposure::{Exposure, key_of};
+use super::remove;
+use super::remove_plan::{self, Removal};
+use crate::key::leaked;
+use crate::plan_output::PlanOutputArgs;
+
+/// Namespace of the join tokens, and of the ConfigMap with the [`Exposure`].
+const NAMESPACE: &str = "kube-system";
+/// Key of the [`Exposure`] in its ConfigMap.
+const RECORD_KEY: &str = "exposure.json";
+
+/// What the exclusion of a server leaves to the user.
+const SERVER_WARNINGS: [&str; 3] = [
+    "all logins, kubeconfigs and tokens of service accounts end; log in again with `orlop login USER@HOST`, and restart pods that read their token only once",
+    "the host could change every object; check `orlop member list`, `orlop get nodes`, RBAC and all workloads",
+    "the host knew the key and the credentials of the backups; move them to a new repository with a new key, as docs/guides/break-in.md describes",
+];
+
+/// Arguments of `orlop node exclude`.
+#[derive(Args, Debug)]
+#[command(after_help = examples(&[
+    ("Show what the host could read, and what would be done", "orlop node exclude host-2 --dry-run"),
+    ("Exclude a host that was broken into", "orlop node exclude host-2"),
+]))]
+pub struct NodeExcludeArgs {
+    /// Name of the node, or of a server without a node
+    #[arg(value_name = "NODE")]
+    name: String,
+    /// Exclude the node although claims have their volumes on it. Their files stay on the host
+    #[arg(long)]
+    abandon_volumes: bool,
+    /// Time to wait until all servers and nodes use a new key
+    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = parse_duration)]
+    timeout: Duration,
+    /// Make all checks, and only show what would be done
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    plan_output: PlanOutputArgs,
+    #[command(flatten)]
+    cluster: ClusterArgs,
+}
+
+/// Runs `orlop node exclude`.
+pub async fn run(arguments: &NodeExcludeArgs) -> Result<()> {
+    let name = &arguments.name;
+    let session = CliSession::open(&arguments.cluster.global(), "orlop").await?;
+    let client = &session.client;
+    let cluster = Cluster::read(client).await.map_err(|error| session.connection_error(error))?;
+    let server = remove_plan::server_of(&cluster, name);
+
+    let mut exposure = read_record(client, &cluster, name).await?;
+    if let Some(server) = server {
+        check_server(&cluster, server).await?;
+        exposure.keys.extend(leaked::ids(&session).await?);
+    }
+    let volumes: Vec<PersistentVolume> = client.list(None, &ListParams::all()).await?.items;
+    let pods = collect(client, name, &volumes, &mut exposure).await?;
+    let mut plan = plan(arguments, client, &cluster, &volumes).await?;
+    add_steps(&mut plan, &pods, exposure.is_server());
+
+    if arguments.dry_run {
+        plan.warnings.extend(exposed_lines(client, &mut exposure).await?);
+        return arguments.plan_output.print(&plan);
+    }
+
+    // Tokens are first: with one, the host could join again.
+    write_record(client, name, &exposure).await?;
+    revoke_join_tokens(client, exposure.is_server()).await?;
+    if let Some(server) = server {
+        remove::remove_server(client, server).await?;
+    }
+    delete_node(client, name).await?;
+
+    // Pods can have been scheduled to the node meanwhile.
+    let pods = collect(client, name, &volumes, &mut exposure).await?;
+    write_record(client, name, &exposure).await?;
+    delete_pods(client, name, &pods).await?;
+
+    for line in exposed_lines(client, &mut exposure).await? {
+        print_line(&line)?;
+    }
+    for line in (Plan { steps: Vec::new(), ..plan }).lines() {
+        report!("{line}");
+    }
+    if exposure.is_server() {
+        leaked::replace(&session, &exposure.keys, arguments.timeout).await?;
+    }
+    print_line(&format!("node {name} excluded; replace the exposed Secrets"))
+}
+
+/// Fails unless the cluster, and this command, can go on without `server`.
+async fn check_server(cluster: &Cluster, server: &MemberInfo) -> Result<()> {
+    if cluster.members.len() == 1 {
+        return message(format!(
+            "{} is the only server, so nothing in the cluster can be trusted; restore an earlier backup on new hosts, as docs/guides/break-in.md describes",
+            server.name
+        ));
+    }
+    remove_plan::check_quorum(cluster, server)?;
+    if let Err(error) = remove_plan::check_relay(cluster, server) {
+        report!("warning: {}", describe(&error));
+    }
+
+    let Some((api, _)) = cluster.api_address() else { return Ok(()) };
+    remove_plan::check_access(cluster, server, &remove::resolve(&api).await, &[])
+}
+
+/// Returns the plan for the server and the Node. Fails if volumes would be lost without the flag.
+async fn plan(
+    arguments: &NodeExcludeArgs,
+    client: &Client,
+    cluster: &Cluster,
+    volumes: &[PersistentVolume],
+) -> Result<Plan> {
+    let name = &arguments.name;
+    let abandoned = remove_plan::stranded_claims(cluster, name, volumes);
+    if !abandoned.is_empty() && !arguments.abandon_volumes && cluster.node(name).is_some() {
+        return message(format!(
+            "only node {name} has the volumes of these claims: {}; add --abandon-volumes, and restore them from a backup afterwards",
+            abandoned.join(", ")
+        ));
+    }
+
+    let lost_images = remove_plan::lost_images(cluster, name, &remove::list_images(client).await?);
+    let removal = Removal {
+        name,
+        evicted: None,
+        images: &[],
+        server: remove_plan::server_of(cluster, name),
+        is_installed: false,
+        is_dead: false,
+        abandoned: &abandoned,
+        lost_images: &lost_images,
+    };
+    Ok(removal.plan(cluster))
+}
+
+/// Adds the steps that `node remove` does not have.
+fn add_steps(plan: &mut Plan, pods: &[Value], is_server: bool) {
+    let tokens = Object::new("JoinToken", "", "");
+    plan.steps.insert(0, Step::new(Action::Delete, tokens, "revoke the join tokens".to_owned()));
+    for pod in pods {
+        let namespace = text_at(pod, "/metadata/namespace");
+        let pod = Object::new("Pod", namespace, text_at(pod, "/metadata/name"));
+        let message = format!("delete {pod} in namespace {namespace}");
+        plan.steps.push(Step::new(Action::Delete, pod, message));
+    }
+
+    if is_server {
+        for key in leaked::names() {
+            let message = format!("replace the {key} key");
+            plan.steps.push(Step::new(Action::Update, Object::new("Key", "", key), message));
+        }
+        plan.warnings.extend(SERVER_WARNINGS.map(str::to_owned));
+    }
+}
+
+fn record_name(node: &str) -> String {
+    format!("orlop-excluded-{node}")
+}
+
+/// Returns what an earlier command has recorded about the same host, or an empty record. Fails if the name is unknown.
+async fn read_record(client: &Client, cluster: &Cluster, name: &str) -> Result<Exposure> {
+    let record = record_name(name);
+    let stored: Option<ConfigMap> = client.get_opt(Some(NAMESPACE), &record).await?;
+    let json = stored.and_then(|it| it.data?.remove(RECORD_KEY));
+    let stored = json.map(|json| serde_json::from_str::<Exposure>(&json)).transpose().map_err(|error| {
+        Error::Message(format!("cannot read the ConfigMap {NAMESPACE}/{record}: {error}; delete it"))
+    })?;
+
+    let node_uid = cluster.node(name).and_then(|node| node.metadata.uid.clone());
+    match stored {
+        Some(stored) if node_uid.is_none() || stored.node_uid == node_uid => Ok(stored),
+        None if node_uid.is_none() && remove_plan::server_of(cluster, name).is_none() => {
+            message(format!("there is no node or server named {name}; see `orlop get nodes`"))
+        }
+        _ => Ok(Exposure { node_uid, ..Exposure::default() }),
+    }
+}
+
+async fn write_record(client: &Client, name: &str, exposure: &Exposure) -> Result<()> {
+    let name = record_name(name);
+    let data = json!({RECORD_KEY: json!(exposure).to_string()});
+    let record = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": data});
+    let patch = Patch::new(PatchType::ForcedApply("orlop"), record);
+    client.patch::<ConfigMap>(Some(NAMESPACE), &name, &patch).await?;
+    Ok(())
+}
+
+fn pods_of(node: &str) -> ListParams {
+    ListParams::all().fields(format!("spec.nodeName={node}"))
+}
+
+async fn secrets_of_type(client: &Client, secret_type: &str) -> Result<Vec<Secret>> {
+    Ok(client.list(Some(NAMESPACE), &ListParams::all().fields(format!("type={secret_type}"))).await?.items)
+}
+
+/// Adds what the node can read to `exposure`. Returns its pods.
+async fn collect(
+    client: &Client,
+    name: &str,
+    volumes: &[PersistentVolume],
+    exposure: &mut Exposure,
+) -> Result<Vec<Value>> {
+    for secret in secrets_of_type(client, fragment::SECRET_TYPE).await? {
+        exposure.add_fragment(&secret)?;
+    }
+
+    let list = client.list_page(&pod_lookup::resource(), None, &pods_of(name)).await?;
+    let pods = items(&list["items"]).to_vec();
+    for pod in &pods {
+        exposure.add_pod(pod, volumes);
+    }
+    Ok(pods)
+}
+
+/// Returns the list for the user. For a server it has everything, which could be too much for the record.
+async fn exposed_lines(client: &Client, exposure: &mut Exposure) -> Result<Vec<String>> {
+    if exposure.is_server() {
+        let params = ListParams::all().fields(format!("type!={}", fragment::SECRET_TYPE));
+        for secret in client.list::<Secret>(None, &params).await?.items {
+            exposure.secrets.insert(key_of(&secret.metadata.namespace, &secret.metadata.name));
+        }
+        for account in client.list::<ServiceAccount>(None, &ListParams::all()).await?.items {
+            exposure.service_accounts.insert(key_of(&account.metadata.namespace, &account.metadata.name));
+        }
+    }
+    Ok(exposure.lines())
+}
+
+/// Revokes the join tokens that the host can have known. It is not recorded with which one a node has joined.
+async fn revoke_join_tokens(client: &Client, is_server: bool) -> Result<()> {
+    for token in secrets_of_type(client, bootstrap_token::SECRET_TYPE).await? {
+        let groups = token.data.as_ref().and_then(|data| data.get("auth-extra-groups"));
+        if !is_server && groups.is_some_and(|it| it.0 == api_admin::SERVER_BOOTSTRAPPERS.as_bytes()) {
+            continue;
+        }
+        let name = token.metadata.name.unwrap_or_default();
+        match client.delete::<Secret>(Some(NAMESPACE), &name, &DeleteOptions::default()).await {
+            Err(error) if !error.is_not_found() => return Err(error.into()),
+            _ => report!("{name} revoked"),
+        }
+    }
+    Ok(())
+}
+
+/// Deletes the Node without waiting for finalizers, which the host can have set.
+async fn delete_node(client: &Client, name: &str) -> Result<()> {
+    let patch = Patch::new(PatchType::Merge, json!({"metadata": {"finalizers": null}}));
+    match client.patch::<Node>(None, name, &patch).await {
+        // The deletion waits for a server that restarts, and fails if a finalizer is left.
+        Err(error) if !error.is_not_found() && !error.is_transient() => Err(error.into()),
+        _ => remove::delete_node(client, name).await,
+    }
+}
+
+/// Deletes the pods of the node at once, which makes their tokens invalid.
+async fn delete_pods(client: &Client, name: &str, pods: &[Value]) -> Result<()> {
+    let options = DeleteOptions { grace_period_seconds: Some(0), ..DeleteOptions::default() };
+    let namespaces: BTreeSet<&str> = pods.iter().map(|pod| text_at(pod, "/metadata/namespace")).collect();
+    for namespace in namespaces {
+        client.delete_collection(&pod_lookup::resource(), Some(namespace), &pods_of(name), &options).await?;
+    }
+    Ok(())
+}
