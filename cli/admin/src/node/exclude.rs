@@ -36,7 +36,7 @@ const RECORD_KEY: &str = "exposure.json";
 /// What the exclusion of a server leaves to the user.
 const SERVER_WARNINGS: [&str; 3] = [
     "all logins, kubeconfigs and tokens of service accounts end; log in again with `orlop login USER@HOST`, and restart pods that read their token only once",
-    "the host could change every object; check `orlop member list`, `orlop get nodes`, RBAC and all workloads",
+    "the host could change every object; check `orlop member list`, `orlop get nodes`, `orlop token list`, RBAC and all workloads",
     "the host knew the key and the credentials of the backups; move them to a new repository with a new key, as docs/guides/break-in.md describes",
 ];
 
