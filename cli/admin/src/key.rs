@@ -146,7 +146,9 @@ async fn rotate(arguments: &KeyRotateArgs) -> Result<()> {
     let Some(before) = key.rotation_status(&before) else {
         return wireguard::rotate(&session, arguments.wait).await;
     };
-    start_rotation(&session, key, arguments.overlap).await?;
+    let request = RotateKeyRequest { overlap_seconds: arguments.overlap.as_secs() };
+    let body = serde_json::to_vec(&request).map_err(|error| Error::Message(error.to_string()))?;
+    post(&session, &format!("{KEYRING}/{name}/rotate"), body).await?;
     if !arguments.wait {
         kubectl::report!("rotation of the {name} key started; `orlop key list` shows its progress");
         return Ok(());
@@ -170,12 +172,6 @@ async fn rotate(arguments: &KeyRotateArgs) -> Result<()> {
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-}
-
-async fn start_rotation(session: &CliSession, key: KeyType, overlap: Duration) -> Result<()> {
-    let request = RotateKeyRequest { overlap_seconds: overlap.as_secs() };
-    let body = serde_json::to_vec(&request).map_err(|error| Error::Message(error.to_string()))?;
-    post(session, &format!("{KEYRING}/{}/rotate", key.name()), body).await
 }
 
 async fn prune(arguments: &KeyPruneArgs) -> Result<()> {

@@ -7,13 +7,14 @@ use std::time::Duration;
 
 use api::flag_duration::parse_duration;
 use api::json::fields::items;
-use api_admin::{MemberInfo, bootstrap_token};
+use api_admin::bootstrap_token;
+use api_typed::object::Object as _;
 use clap::Args;
 use client::Client;
 use client::params::{DeleteOptions, ListParams, Patch, PatchType};
 use command_plan::{Action, Object, Plan, Step};
 use gateway_core::fragment;
-use k8s_openapi::api::core::v1::{ConfigMap, Node, PersistentVolume, Secret, ServiceAccount};
+use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolume, Secret, ServiceAccount};
 use kubectl::client_config::{CliSession, text_at};
 use kubectl::error::{Error, Result, message};
 use kubectl::help::examples;
@@ -21,8 +22,8 @@ use kubectl::printers::print_line;
 use kubectl::{pod_lookup, report};
 use serde_json::{Value, json};
 
-use super::cluster::{Cluster, ClusterArgs, describe};
-use super::exposure::{Exposure, key_of};
+use super::cluster::{Cluster, ClusterArgs};
+use super::exposure::Exposure;
 use super::remove;
 use super::remove_plan::{self, Removal};
 use crate::key::leaked;
@@ -33,9 +34,14 @@ const NAMESPACE: &str = "kube-system";
 /// Key of the [`Exposure`] in its ConfigMap.
 const RECORD_KEY: &str = "exposure.json";
 
+/// Type of the Secrets without which logins are invalid.
+const LOGIN_TYPE: &str = "orlop.dev/login";
+/// Path that tells the caller who it is.
+const SELF_REVIEW: &str = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
+
 /// What the exclusion of a server leaves to the user.
 const SERVER_WARNINGS: [&str; 3] = [
-    "all logins, kubeconfigs and tokens of service accounts end; log in again with `orlop login USER@HOST`, and restart pods that read their token only once",
+    "all other logins, and all kubeconfigs and tokens of service accounts end; log in again with `orlop login USER@HOST`, and restart pods that read their token only once",
     "the host could change every object; check `orlop member list`, `orlop get nodes`, `orlop token list`, RBAC and all workloads",
     "the host knew the key and the credentials of the backups; move them to a new repository with a new key, as docs/guides/break-in.md describes",
 ];
@@ -53,8 +59,8 @@ pub struct NodeExcludeArgs {
     /// Exclude the node although claims have their volumes on it. Their files stay on the host
     #[arg(long)]
     abandon_volumes: bool,
-    /// Time to wait until all servers and nodes use a new key
-    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = parse_duration)]
+    /// Time to wait until all servers and nodes use the new keys
+    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = parse_duration)]
     timeout: Duration,
     /// Make all checks, and only show what would be done
     #[arg(long)]
@@ -68,20 +74,24 @@ pub struct NodeExcludeArgs {
 /// Runs `orlop node exclude`.
 pub async fn run(arguments: &NodeExcludeArgs) -> Result<()> {
     let name = &arguments.name;
-    let session = CliSession::open(&arguments.cluster.global(), "orlop").await?;
+    let connection = arguments.cluster.global();
+    let session = CliSession::open(&connection, "orlop").await?;
     let client = &session.client;
     let cluster = Cluster::read(client).await.map_err(|error| session.connection_error(error))?;
     let server = remove_plan::server_of(&cluster, name);
 
     let mut exposure = read_record(client, &cluster, name).await?;
     if let Some(server) = server {
-        check_server(&cluster, server).await?;
-        exposure.keys.extend(leaked::ids(&session).await?);
+        remove_plan::check_quorum(&cluster, server)?;
+        if let Some((api, _)) = cluster.api_address() {
+            remove_plan::check_access(&cluster, server, &remove::resolve(&api).await, &[])?;
+        }
+        exposure.is_server = true;
     }
     let volumes: Vec<PersistentVolume> = client.list(None, &ListParams::all()).await?.items;
-    let pods = collect(client, name, &volumes, &mut exposure).await?;
+    collect(client, name, &volumes, &mut exposure).await?;
     let mut plan = plan(arguments, client, &cluster, &volumes).await?;
-    add_steps(&mut plan, &pods, exposure.is_server());
+    add_steps(&mut plan, name, exposure.is_server);
 
     if arguments.dry_run {
         plan.warnings.extend(exposed_lines(client, &mut exposure).await?);
@@ -90,16 +100,21 @@ pub async fn run(arguments: &NodeExcludeArgs) -> Result<()> {
 
     // Tokens are first: with one, the host could join again.
     write_record(client, name, &exposure).await?;
-    revoke_join_tokens(client, exposure.is_server()).await?;
+    revoke(client, bootstrap_token::SECRET_TYPE).await?;
     if let Some(server) = server {
         remove::remove_server(client, server).await?;
     }
-    delete_node(client, name).await?;
+    remove::delete_node(client, name).await?;
 
     // Pods can have been scheduled to the node meanwhile.
-    let pods = collect(client, name, &volumes, &mut exposure).await?;
+    let namespaces = collect(client, name, &volumes, &mut exposure).await?;
     write_record(client, name, &exposure).await?;
-    delete_pods(client, name, &pods).await?;
+
+    // The tokens of a pod end with it.
+    let options = DeleteOptions { grace_period_seconds: Some(0), ..DeleteOptions::default() };
+    for namespace in &namespaces {
+        client.delete_collection(&pod_lookup::resource(), Some(namespace), &pods_of(name), &options).await?;
+    }
 
     for line in exposed_lines(client, &mut exposure).await? {
         print_line(&line)?;
@@ -107,27 +122,14 @@ pub async fn run(arguments: &NodeExcludeArgs) -> Result<()> {
     for line in (Plan { steps: Vec::new(), ..plan }).lines() {
         report!("{line}");
     }
-    if exposure.is_server() {
-        leaked::replace(&session, &exposure.keys, arguments.timeout).await?;
+    if exposure.is_server {
+        // A login could otherwise get a certificate from the new CA.
+        revoke(client, LOGIN_TYPE).await?;
+        let problem = "the leaked keys are still valid; start or remove the hosts that `orlop key list` waits for, and repeat the command";
+        let replaced = tokio::time::timeout(arguments.timeout, leaked::replace(&connection)).await;
+        replaced.map_err(|_| Error::Message(problem.to_owned()))??;
     }
     print_line(&format!("node {name} excluded; replace the exposed Secrets"))
-}
-
-/// Fails unless the cluster, and this command, can go on without `server`.
-async fn check_server(cluster: &Cluster, server: &MemberInfo) -> Result<()> {
-    if cluster.members.len() == 1 {
-        return message(format!(
-            "{} is the only server, so nothing in the cluster can be trusted; restore an earlier backup on new hosts, as docs/guides/break-in.md describes",
-            server.name
-        ));
-    }
-    remove_plan::check_quorum(cluster, server)?;
-    if let Err(error) = remove_plan::check_relay(cluster, server) {
-        report!("warning: {}", describe(&error));
-    }
-
-    let Some((api, _)) = cluster.api_address() else { return Ok(()) };
-    remove_plan::check_access(cluster, server, &remove::resolve(&api).await, &[])
 }
 
 /// Returns the plan for the server and the Node. Fails if volumes would be lost without the flag.
@@ -161,21 +163,13 @@ async fn plan(
 }
 
 /// Adds the steps that `node remove` does not have.
-fn add_steps(plan: &mut Plan, pods: &[Value], is_server: bool) {
-    let tokens = Object::new("JoinToken", "", "");
-    plan.steps.insert(0, Step::new(Action::Delete, tokens, "revoke the join tokens".to_owned()));
-    for pod in pods {
-        let namespace = text_at(pod, "/metadata/namespace");
-        let pod = Object::new("Pod", namespace, text_at(pod, "/metadata/name"));
-        let message = format!("delete {pod} in namespace {namespace}");
-        plan.steps.push(Step::new(Action::Delete, pod, message));
-    }
-
+fn add_steps(plan: &mut Plan, name: &str, is_server: bool) {
+    let step = |action, kind, message: &str| Step::new(action, Object::new(kind, "", ""), message.to_owned());
+    plan.steps.insert(0, step(Action::Delete, "JoinToken", "revoke all join tokens"));
+    plan.steps.push(step(Action::Delete, "Pod", &format!("delete the pods of node {name}")));
     if is_server {
-        for key in leaked::names() {
-            let message = format!("replace the {key} key");
-            plan.steps.push(Step::new(Action::Update, Object::new("Key", "", key), message));
-        }
+        plan.steps.push(step(Action::Delete, "Login", "revoke all logins except yours"));
+        plan.steps.push(step(Action::Update, "Key", "replace the encryption, service-account and ca keys"));
         plan.warnings.extend(SERVER_WARNINGS.map(str::to_owned));
     }
 }
@@ -220,71 +214,50 @@ async fn secrets_of_type(client: &Client, secret_type: &str) -> Result<Vec<Secre
     Ok(client.list(Some(NAMESPACE), &ListParams::all().fields(format!("type={secret_type}"))).await?.items)
 }
 
-/// Adds what the node can read to `exposure`. Returns its pods.
+/// Adds what the node can read to `exposure`. Returns the namespaces of its pods.
 async fn collect(
     client: &Client,
     name: &str,
     volumes: &[PersistentVolume],
     exposure: &mut Exposure,
-) -> Result<Vec<Value>> {
+) -> Result<BTreeSet<String>> {
     for secret in secrets_of_type(client, fragment::SECRET_TYPE).await? {
         exposure.add_fragment(&secret)?;
     }
 
     let list = client.list_page(&pod_lookup::resource(), None, &pods_of(name)).await?;
-    let pods = items(&list["items"]).to_vec();
-    for pod in &pods {
+    let pods = items(&list["items"]);
+    for pod in pods {
         exposure.add_pod(pod, volumes);
     }
-    Ok(pods)
+    Ok(pods.iter().map(|pod| text_at(pod, "/metadata/namespace").to_owned()).collect())
 }
 
 /// Returns the list for the user. For a server it has everything, which could be too much for the record.
 async fn exposed_lines(client: &Client, exposure: &mut Exposure) -> Result<Vec<String>> {
-    if exposure.is_server() {
+    if exposure.is_server {
         let params = ListParams::all().fields(format!("type!={}", fragment::SECRET_TYPE));
         for secret in client.list::<Secret>(None, &params).await?.items {
-            exposure.secrets.insert(key_of(&secret.metadata.namespace, &secret.metadata.name));
+            exposure.objects.insert(format!("Secret {}", secret.key()));
         }
         for account in client.list::<ServiceAccount>(None, &ListParams::all()).await?.items {
-            exposure.service_accounts.insert(key_of(&account.metadata.namespace, &account.metadata.name));
+            exposure.objects.insert(format!("ServiceAccount {}", account.key()));
         }
     }
-    Ok(exposure.lines())
+    Ok(exposure.objects.iter().map(|object| format!("exposed: {object}")).collect())
 }
 
-/// Revokes the join tokens that the host can have known. It is not recorded with which one a node has joined.
-async fn revoke_join_tokens(client: &Client, is_server: bool) -> Result<()> {
-    for token in secrets_of_type(client, bootstrap_token::SECRET_TYPE).await? {
-        let groups = token.data.as_ref().and_then(|data| data.get("auth-extra-groups"));
-        if !is_server && groups.is_some_and(|it| it.0 == api_admin::SERVER_BOOTSTRAPPERS.as_bytes()) {
-            continue;
-        }
-        let name = token.metadata.name.unwrap_or_default();
-        match client.delete::<Secret>(Some(NAMESPACE), &name, &DeleteOptions::default()).await {
+/// Deletes all join tokens or logins, except the login of this command, which has the UID of its Secret.
+async fn revoke(client: &Client, secret_type: &str) -> Result<()> {
+    let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
+    let review: Value = admin_client::post(client, SELF_REVIEW, &review).await?;
+    let own = text_at(&review, "/status/userInfo/uid");
+
+    for secret in secrets_of_type(client, secret_type).await?.iter().filter(|it| it.uid() != own) {
+        match client.delete::<Secret>(Some(NAMESPACE), secret.name(), &DeleteOptions::default()).await {
             Err(error) if !error.is_not_found() => return Err(error.into()),
-            _ => report!("{name} revoked"),
+            _ => report!("{} revoked", secret.name()),
         }
-    }
-    Ok(())
-}
-
-/// Deletes the Node without waiting for finalizers, which the host can have set.
-async fn delete_node(client: &Client, name: &str) -> Result<()> {
-    let patch = Patch::new(PatchType::Merge, json!({"metadata": {"finalizers": null}}));
-    match client.patch::<Node>(None, name, &patch).await {
-        // The deletion waits for a server that restarts, and fails if a finalizer is left.
-        Err(error) if !error.is_not_found() && !error.is_transient() => Err(error.into()),
-        _ => remove::delete_node(client, name).await,
-    }
-}
-
-/// Deletes the pods of the node at once, which makes their tokens invalid.
-async fn delete_pods(client: &Client, name: &str, pods: &[Value]) -> Result<()> {
-    let options = DeleteOptions { grace_period_seconds: Some(0), ..DeleteOptions::default() };
-    let namespaces: BTreeSet<&str> = pods.iter().map(|pod| text_at(pod, "/metadata/namespace")).collect();
-    for namespace in namespaces {
-        client.delete_collection(&pod_lookup::resource(), Some(namespace), &pods_of(name), &options).await?;
     }
     Ok(())
 }

@@ -1,14 +1,13 @@
-//! What a host knew: the Secrets and service accounts that its node could read, and the keys of its server.
+//! What a host knew: the Secrets and service accounts that its node could read.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use api::component::pod_references::references;
 use api_typed::storage::claim_ref;
-use gateway_core::fragment;
+use gateway_core::fragment::{self, Fragment};
 use k8s_openapi::api::core::v1::{PersistentVolume, Secret};
 use kubectl::client_config::text_at;
 use kubectl::error::{Error, Result};
-use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -18,37 +17,23 @@ use serde_json::Value;
 pub struct Exposure {
     /// UID of its Node, which tells it from a later host with the same name.
     pub node_uid: Option<String>,
-    /// IDs of the keys that its server had. Empty for a host without a server.
-    pub keys: Vec<String>,
-    /// Secrets, as `NAMESPACE/NAME`.
-    pub secrets: BTreeSet<String>,
-    /// Service accounts for which it could get tokens, as `NAMESPACE/NAME`.
-    pub service_accounts: BTreeSet<String>,
-}
-
-/// Part of a fragment of the gateway that names Secrets.
-#[derive(Deserialize)]
-struct FragmentCertificates {
-    #[serde(default)]
-    certificates: BTreeMap<String, IgnoredAny>,
+    /// Whether it ran a server.
+    pub is_server: bool,
+    /// Secrets, and service accounts for which it could get tokens, as `KIND NAMESPACE/NAME`.
+    pub objects: BTreeSet<String>,
 }
 
 // === impl Exposure ===
 
 impl Exposure {
-    /// Whether the host ran a server.
-    pub fn is_server(&self) -> bool {
-        !self.keys.is_empty()
-    }
-
     /// Adds what the Node authorizer allows because of a pod. `volumes` are all PersistentVolumes.
     pub fn add_pod(&mut self, pod: &Value, volumes: &[PersistentVolume]) {
         let namespace = text_at(pod, "/metadata/namespace");
         for reference in references(pod).iter().filter(|it| !it.name.is_empty()) {
             let key = format!("{namespace}/{}", reference.name);
             match reference.resource {
-                "secrets" => self.secrets.extend([key]),
-                "serviceaccounts" => self.service_accounts.extend([key]),
+                "secrets" => self.objects.extend([format!("Secret {key}")]),
+                "serviceaccounts" => self.objects.extend([format!("ServiceAccount {key}")]),
                 "persistentvolumeclaims" => self.add_claim(&key, volumes),
                 _ => {}
             }
@@ -63,7 +48,9 @@ impl Exposure {
         for csi in volumes.iter().filter(is_bound).filter_map(|it| it.spec.as_ref()?.csi.as_ref()) {
             let secrets =
                 [&csi.node_stage_secret_ref, &csi.node_publish_secret_ref, &csi.node_expand_secret_ref];
-            self.secrets.extend(secrets.into_iter().flatten().map(|it| key_of(&it.namespace, &it.name)));
+            for secret in secrets.into_iter().flatten() {
+                self.objects.insert(format!("Secret {}", key_of(&secret.namespace, &secret.name)));
+            }
         }
     }
 
@@ -72,29 +59,23 @@ impl Exposure {
         let Some(json) = secret.data.as_ref().and_then(|data| data.get(fragment::SECRET_KEY)) else {
             return Ok(());
         };
-        let fragment: FragmentCertificates = serde_json::from_slice(&json.0).map_err(|error| {
+        let fragment: Fragment = serde_json::from_slice(&json.0).map_err(|error| {
             let key = key_of(&secret.metadata.namespace, &secret.metadata.name);
             Error::Message(format!("cannot read the Secret {key} of the gateway: {error}; delete it"))
         })?;
-        self.secrets.extend(fragment.certificates.into_keys());
+        self.objects.extend(fragment.certificates.keys().map(|key| format!("Secret {key}")));
         Ok(())
-    }
-
-    /// Returns a line for each Secret and service account.
-    pub fn lines(&self) -> Vec<String> {
-        let secrets = self.secrets.iter().map(|key| format!("exposed: Secret {key}"));
-        let accounts = self.service_accounts.iter().map(|key| format!("exposed: ServiceAccount {key}"));
-        secrets.chain(accounts).collect()
     }
 }
 
 /// Returns `NAMESPACE/NAME`.
-pub fn key_of(namespace: &Option<String>, name: &Option<String>) -> String {
+fn key_of(namespace: &Option<String>, name: &Option<String>) -> String {
     format!("{}/{}", namespace.as_deref().unwrap_or_default(), name.as_deref().unwrap_or_default())
 }
 
 #[cfg(test)]
 mod tests {
+    use gateway_core::model::Certificate;
     use k8s_openapi::ByteString;
     use serde_json::{from_value, json};
 
@@ -114,7 +95,9 @@ mod tests {
             "containers": [{"envFrom": [{"secretRef": {"name": "env"}}, {"configMapRef": {"name": "plain"}}]}],
             "volumes": [{"persistentVolumeClaim": {"claimName": "data"}}],
         }});
-        let json = ByteString(br#"{"certificates": {"blog/tls": {}}}"#.to_vec());
+        let certificate = Certificate { chain_pem: String::new(), key_pem: String::new() };
+        let certificates = [("blog/tls".to_owned(), certificate)].into();
+        let json = ByteString(serde_json::to_vec(&Fragment { certificates, ..Fragment::default() }).unwrap());
         let data = [(fragment::SECRET_KEY.to_owned(), json)];
 
         let mut exposure = Exposure::default();
@@ -122,12 +105,12 @@ mod tests {
         exposure.add_fragment(&Secret { data: Some(data.into()), ..Secret::default() }).unwrap();
 
         let expected = [
-            "exposed: Secret blog/tls",
-            "exposed: Secret csi/data",
-            "exposed: Secret shop/env",
-            "exposed: Secret shop/pull",
-            "exposed: ServiceAccount shop/web",
+            "Secret blog/tls",
+            "Secret csi/data",
+            "Secret shop/env",
+            "Secret shop/pull",
+            "ServiceAccount shop/web",
         ];
-        assert_eq!(exposure.lines(), expected);
+        assert_eq!(Vec::from_iter(exposure.objects), expected);
     }
 }

@@ -100,7 +100,7 @@ pub async fn run(arguments: &NodeRemoveArgs) -> Result<()> {
     let (mut server, mut abandoned) = check(arguments, client, host.as_ref()).await?;
     let installation = host.as_ref().and_then(|host| host.installation.clone());
     if let (true, Some(host), Some(installation)) = (arguments.delete_cluster, &mut host, &installation) {
-        return delete_cluster(arguments, &session, host, installation, &abandoned).await;
+        return delete_cluster(arguments, &session, host, installation).await;
     }
 
     let needs_drain = installation.is_some() && cluster.node(name).is_some();
@@ -172,11 +172,10 @@ async fn delete_cluster(
     session: &CliSession,
     host: &mut Host,
     installation: &Installation,
-    claims: &[String],
 ) -> Result<()> {
     let name = &arguments.name;
     if arguments.dry_run {
-        return arguments.plan_output.print(&remove_plan::last_host_plan(name, claims));
+        return arguments.plan_output.print(&remove_plan::last_host_plan(name));
     }
 
     uninstall(host, installation).await.map_err(|error| {

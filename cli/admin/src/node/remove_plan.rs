@@ -217,16 +217,12 @@ pub fn uncleaned_host_warning(name: &str, is_server: bool) -> String {
     format!("the host was not cleaned; if it returns, run `orlop node remove {name} --ssh DESTINATION`{keys}")
 }
 
-/// Returns the plan for the last host. `claims` have their volumes on it, as `NAMESPACE/NAME`.
-pub fn last_host_plan(name: &str, claims: &[String]) -> Plan {
+/// Returns the plan for the last host.
+pub fn last_host_plan(name: &str) -> Plan {
     let node = Object::new(Node::KIND, "", name);
     let mut plan = Plan::default();
     plan.interruptions.push(Impact::new(&node, "all pods stop"));
-    plan.data_loss.push(Impact::new(&node, "the cluster is deleted, with all its objects and images"));
-    for key in claims {
-        let claim = Object::with_key(PersistentVolumeClaim::KIND, key);
-        plan.data_loss.push(Impact::new(&claim, "the files of its volume stay on the host"));
-    }
+    plan.data_loss.push(Impact::new(&node, "the cluster is deleted, but not the files of volumes"));
     plan.steps.push(Step::new(Action::Uninstall, node, "uninstall orlop from the host".to_owned()));
     plan
 }
