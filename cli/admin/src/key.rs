@@ -1,5 +1,6 @@
 //! `orlop key`: lists and rotates the cluster's CA, token-signing, encryption and WireGuard keys.
 
+pub(crate) mod leaked;
 mod wireguard;
 
 use std::io::Write as _;
