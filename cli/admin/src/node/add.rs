@@ -1,6 +1,7 @@
 //! `orlop node add`: checks a host, installs and starts Orlop, and waits until its pods reach those of the other nodes.
 
 pub mod restored;
+mod unit;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -23,6 +24,7 @@ use kubectl::signals::Signals;
 use serde_json::json;
 use tokio::time::Instant;
 
+use self::unit::UnitWatch;
 use super::add_plan::{self, Plan, Request};
 use super::binary::Binary;
 use super::cluster::{Cluster, ClusterArgs, describe, is_other_machine, is_voter};
@@ -319,6 +321,9 @@ impl Addition<'_> {
 
     async fn verify(&mut self) -> Result<String> {
         let deadline = Instant::now() + self.arguments.timeout.min(Duration::from_secs(86_400));
+        if self.client.is_none() {
+            unit::wait_for_first_server(&mut self.shell, deadline).await?;
+        }
         let client = match self.client.clone() {
             Some(client) => client,
             None => self.fetch_credentials(deadline).await?,
@@ -327,7 +332,9 @@ impl Addition<'_> {
         let role = self.plan.role;
         let node = self.plan.node.clone();
         report!("waiting until node {node} is ready");
+        let mut unit = UnitWatch::default();
         let cluster = loop {
+            unit.check(&mut self.shell, role).await?;
             let reason = match Cluster::read(&client).await {
                 Ok(cluster) => match self.missing(&cluster) {
                     Some(reason) => reason,

@@ -171,6 +171,7 @@ async fn start(
         vec![source.target.recovery_file(), format!("--backup={}", backup.id), "--unfinished".to_owned()];
     first.restore.extend(source.mode.flags());
     first.start(new.take(), None).await?;
+    super::unit::wait_for_first_server(&mut first.shell, arguments.deadline()).await?;
     let client = first.fetch_credentials(arguments.deadline()).await?;
     first.client = Some(client.clone());
 
