@@ -18,10 +18,13 @@ async fn read(session: &CliSession) -> Result<Option<(RestoredCluster, ConfigMap
     let map = session.client.get_opt::<ConfigMap>(Some(NAMESPACE), RECORD).await;
     let Some(map) = map.map_err(|error| session.connection_error(error.into()))? else { return Ok(None) };
 
+    Ok(Some((parse(&map)?, map)))
+}
+
+/// Returns the content of the ConfigMap [`RECORD`].
+pub(crate) fn parse(map: &ConfigMap) -> Result<RestoredCluster> {
     let text = map.data.as_ref().and_then(|data| data.get(KEY)).map_or("", String::as_str);
-    let cluster = serde_json::from_str(text)
-        .map_err(|error| Error::Message(format!("invalid ConfigMap {RECORD}: {error}")))?;
-    Ok(Some((cluster, map)))
+    serde_json::from_str(text).map_err(|error| Error::Message(format!("invalid ConfigMap {RECORD}: {error}")))
 }
 
 /// Returns whether the cluster is a test restore.

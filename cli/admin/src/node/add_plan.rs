@@ -4,6 +4,8 @@ use std::net::IpAddr;
 
 use admin_client::is_same_cluster;
 use api::names::is_dns1123_subdomain;
+use api_admin::certificates::cluster_of_pem;
+use api_admin::restored_cluster::{RestoreMode, TAKE_OVER};
 use kubectl::error::{Result, message};
 
 use super::cluster::{Cluster, is_other_machine, is_voter};
@@ -84,6 +86,7 @@ fn resume(
         return message(format!("the host is already node {node}; to rename it, {again}"));
     }
     if let Some(cluster) = cluster {
+        check_restore(&installed, facts, cluster)?;
         if server.as_ref().is_some_and(|server| cluster.member(server.member).is_none()) {
             return message(format!("the server of this host was removed from the cluster; {again}"));
         }
@@ -96,6 +99,34 @@ fn resume(
     }
     let port = server.as_ref().map_or(DEFAULT_PORT, |server| server.port);
     Ok(Plan { role: installed.role, node: installed.node, port, is_installed: true })
+}
+
+/// Fails if the host belongs to another cluster with the same CA: the original of `cluster`, or another restored one.
+fn check_restore(installed: &Installation, facts: &HostFacts, cluster: &Cluster) -> Result<()> {
+    let of_host = match &installed.server {
+        Some(server) => server.restore.clone(),
+        None if facts.all("agent-node-certificate").is_empty() => return Ok(()),
+        None => cluster_of_pem(&facts.file("agent-node-certificate")),
+    };
+    let own = cluster.restored.as_ref().map(|it| it.id.clone());
+    if of_host == own {
+        return Ok(());
+    }
+
+    // Only the nodes of a backup can change to a later restore.
+    let can_change =
+        installed.role == Role::Agent && of_host < own && cluster.node(&installed.node).is_some();
+    let advice = match cluster.restored.as_ref().filter(|_| can_change).map(|it| it.mode) {
+        Some(RestoreMode::TakeOver) => return Ok(()),
+        Some(RestoreMode::Separate) => {
+            format!(". If that cluster is lost, run `{TAKE_OVER}`, and repeat this command")
+        }
+        _ => String::new(),
+    };
+    message(format!(
+        "the host is already node {} of another cluster, which has the same CA because one of them was restored from a backup; select that cluster with --context{advice}",
+        installed.node
+    ))
 }
 
 fn install(request: Request<'_>, role: Role, facts: &HostFacts, cluster: Option<&Cluster>) -> Result<Plan> {

@@ -3,12 +3,14 @@
 use std::path::PathBuf;
 
 use api_admin::MemberInfo;
+use api_admin::leader_records::NAMESPACE;
+use api_admin::restored_cluster::{RECORD, RestoredCluster};
 use api_typed::object::Object as _;
 use clap::Args;
 use client::Client;
 use client::params::ListParams;
 use http::Method;
-use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use kubectl::client_config::GlobalArgs;
 use kubectl::error::{Error, Result};
 use overlay::status::NetworkStatus;
@@ -38,6 +40,8 @@ pub struct Cluster {
     pub members: Vec<MemberInfo>,
     /// Overlay network. Empty if the server has none.
     pub network: NetworkStatus,
+    /// `None` unless it was restored from a backup.
+    pub restored: Option<RestoredCluster>,
 }
 
 /// Returns the message of an error with its causes, for use in another message.
@@ -80,12 +84,14 @@ impl Cluster {
             Err(error) if error.is_not_found() => NetworkStatus::default(),
             network => network?,
         };
+        let record = client.get_opt::<ConfigMap>(Some(NAMESPACE), RECORD).await?;
         Ok(Cluster {
             url: client.server_url().unwrap_or_default(),
             ca,
             nodes: client.list(None, &ListParams::all()).await?.items,
             members: client.get_path(api_admin::MEMBERS).await?,
             network,
+            restored: record.as_ref().map(crate::restored_cluster::parse).transpose()?,
         })
     }
 

@@ -48,6 +48,8 @@ pub struct ServerIdentity {
     pub port: u16,
     /// Whether it has joined a cluster, instead of creating it.
     pub has_joined: bool,
+    /// ID of its cluster, if that was restored from a backup.
+    pub restore: Option<String>,
 }
 
 // === impl Role ===
@@ -130,6 +132,7 @@ impl HostFacts {
                         member,
                         port: address.port(),
                         has_joined: file["joined"] == true,
+                        restore: file["networks"]["restored"]["id"].as_str().map(str::to_owned),
                     }),
                 }))
             }

@@ -53,7 +53,7 @@ fn cluster(servers: &str) -> Cluster {
         ca: ca("", "AAAA"),
         nodes: vec![node("a").unwrap(), node("w").unwrap()],
         members: servers.chars().zip(1..).zip('a'..).map(member).collect(),
-        network: Default::default(),
+        ..Cluster::default()
     }
 }
 
@@ -105,6 +105,23 @@ fn installed_host_continues_only_as_what_it_is() {
     check(first(&server("a", 1)), "is_installed: true");
     check(first(&server("b", 2)), "of another cluster");
     check(first(&agent("w", "AAAA")), "of another cluster");
+}
+
+#[test]
+fn restored_cluster_and_its_original_do_not_share_hosts() {
+    let plan = |mode: Option<&str>, more: &str| {
+        let restored = mode.map(|mode| from_value(json!({"id": "1", "mode": mode})).unwrap());
+        add_plan::plan(Request::default(), &facts(more), Some(&Cluster { restored, ..cluster("+") }))
+    };
+    let of_copy = server("a", 1).replacen('{', r#"{"networks":{"restored":{"id":"1"}},"#, 1);
+    let of_original = agent("w", "AAAA") + "agent-node-certificate=without the ID of a restore";
+
+    check(plan(Some("Test"), &of_copy), "is_installed: true");
+    check(plan(None, &of_copy), "has the same CA");
+    check(plan(Some("TakeOver"), &server("a", 1)), "has the same CA");
+    check(plan(Some("Test"), &of_original), "has the same CA");
+    check(plan(Some("Separate"), &of_original), "orlop node take-over");
+    check(plan(Some("TakeOver"), &of_original), "is_installed: true");
 }
 
 #[test]

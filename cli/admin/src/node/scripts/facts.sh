@@ -27,6 +27,7 @@ for role in server:/var/lib/orlop agent:/var/lib/orlop-agent; do
         [ -f "$file" ] || continue
         echo "${role%%:*}-node=$(basename "${file%/*}")"
         lines "${role%%:*}-node-ca" "${file%/*}/ca.crt"
+        lines "${role%%:*}-node-certificate" "${file%/*}/agent.crt"
     done
 done
 true
