@@ -139,7 +139,12 @@ impl Relay {
             }
         });
 
-        NetworkStatus { hosts: hosts.collect(), key_generation: list.key_generation }
+        NetworkStatus {
+            hosts: hosts.collect(),
+            key_generation: list.key_generation,
+            pod_cidrs: self.config.pod_cidrs.clone(),
+            overlay_cidrs: self.config.overlay_cidrs.clone(),
+        }
     }
 
     /// Returns the Nodes whose keys the servers may need to reach each other.

@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 /// Path at which a server returns its [`NetworkStatus`]. It answers from memory.
@@ -18,6 +19,12 @@ pub struct NetworkStatus {
     pub hosts: Vec<HostStatus>,
     /// Number of rotations of the WireGuard keys that were requested.
     pub key_generation: u64,
+    /// CIDRs of the pods. Earlier releases do not report them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub pod_cidrs: Vec<IpNet>,
+    /// CIDRs of the overlay addresses. Earlier releases do not report them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub overlay_cidrs: Vec<IpNet>,
 }
 
 /// Node in the overlay network.

@@ -81,7 +81,8 @@ mod tests {
             let hosts =
                 ["a", "b", "c"].into_iter().zip(links).map(|(name, links)| host(name, links)).collect();
             let members = Vec::from_iter(members.chars().map(String::from));
-            let found = protected(&NetworkStatus { hosts, key_generation: 0 }, &members, has_all_reports);
+            let found =
+                protected(&NetworkStatus { hosts, ..NetworkStatus::default() }, &members, has_all_reports);
             assert_eq!(
                 found.into_keys().collect::<String>().replace("node-", ""),
                 expected,

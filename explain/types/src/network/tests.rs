@@ -25,7 +25,7 @@ fn mesh(names: &[&str]) -> NetworkStatus {
         }),
         ..HostStatus::default()
     };
-    NetworkStatus { hosts: names.iter().map(host).collect(), key_generation: 0 }
+    NetworkStatus { hosts: names.iter().map(host).collect(), ..NetworkStatus::default() }
 }
 
 fn connection(server: &str, through_overlay: bool) -> ServerReport {
