@@ -5,12 +5,14 @@
 mod add;
 mod add_plan;
 mod binary;
+mod cidrs;
 mod cluster;
 mod destination;
 mod host;
 mod host_config;
 mod kubeconfig;
 mod probe;
+mod reachability;
 mod remove;
 mod remove_plan;
 mod ssh;

@@ -1,8 +1,10 @@
 //! `orlop node add`: checks a host, installs and starts Orlop, and waits until its pods reach those of the other nodes.
 
+mod hosts;
 pub mod restored;
 mod unit;
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -24,15 +26,18 @@ use kubectl::signals::Signals;
 use serde_json::json;
 use tokio::time::Instant;
 
+pub use self::hosts::run;
 use self::unit::UnitWatch;
 use super::add_plan::{self, Plan, Request};
 use super::binary::Binary;
+use super::cidrs::CidrArgs;
 use super::cluster::{Cluster, ClusterArgs, describe, is_other_machine, is_voter};
 use super::destination::{self, Destination, with_port};
 use super::host::{EXECUTABLE, HostFacts, Role};
 use super::host_config::{self, UserConfig};
 use super::kubeconfig::{self, Credentials};
 use super::probe::{self, POLL_INTERVAL};
+use super::reachability;
 use super::ssh::{HostKey, Shell, SshArgs};
 use crate::token::{TokenOptions, generate_token, revoke_token, store_token};
 
@@ -45,15 +50,19 @@ const GET_CA: &str = r#"exec "$1" get --raw "$3" --server "https://$2" --kubecon
     --insecure-skip-tls-verify --request-timeout 5s"#;
 
 /// Arguments of `orlop node add`.
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 #[command(after_help = examples(&[
     ("Create a cluster, or add a server to that of the kubeconfig", "orlop node add root@203.0.113.7 --server"),
     ("Add a node, as a user who may use sudo", "orlop node add admin@host-2.example.com:2222"),
+    ("Add several nodes with a label", "orlop node add root@db-1 root@db-2 --label disk=ssd"),
     ("Create a further cluster from a Mac", "orlop node add root@host-3 --new-cluster --binary linux-amd64/orlop"),
 ]))]
 pub struct NodeAddArgs {
     /// Host to log in to: [USER@]HOST[:PORT], or an alias in ~/.ssh/config
     destination: Destination,
+    /// Further hosts, which are added one after the other with the same flags
+    #[arg(value_name = "DESTINATIONS")]
+    further: Vec<Destination>,
     /// Also run a control plane server on the host. The first host of a cluster always does
     #[arg(long)]
     server: bool,
@@ -63,15 +72,20 @@ pub struct NodeAddArgs {
     /// Name of the node. Default: its host name
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
-    /// DNS name or IP address at which clients reach this server. Default: the one that ssh connects to
+    /// DNS name or IP address at which clients reach this host. Default: the one that ssh connects to
     #[arg(long, value_name = "HOST")]
     address: Option<String>,
+    /// Label for the node. Can be repeated
+    #[arg(long, value_name = "KEY=VALUE", value_parser = hosts::parse_label, value_delimiter = ',')]
+    label: Vec<(String, String)>,
     /// Executable to install, for Linux and the architecture of the host. Default: this one
     #[arg(long, value_name = "FILE")]
     binary: Option<PathBuf>,
     /// Time to wait after the start until the node works
     #[arg(long, value_name = "DURATION", default_value = "3m", value_parser = parse_duration)]
     timeout: Duration,
+    #[command(flatten)]
+    cidrs: CidrArgs,
     #[command(flatten)]
     ssh: SshArgs,
     #[command(flatten)]
@@ -92,17 +106,26 @@ struct Addition<'a> {
     token: Option<JoinToken>,
     /// Recovery file and flags of a `backup restore` that runs before the first start. Empty if there is none.
     restore: Vec<String>,
+    /// Settings with the CIDRs of the cluster that the host creates.
+    cidrs: Vec<(&'static str, String)>,
 }
 
-/// Runs `orlop node add`.
-pub async fn run(arguments: &NodeAddArgs) -> Result<()> {
-    let (client, cluster) = existing_cluster(arguments).await?.unzip();
-    let (address, shell, facts) = log_in(arguments).await?;
+/// Adds the host `arguments.destination` to the `existing` cluster, or creates one with these `cidrs`.
+async fn add_host(
+    arguments: &NodeAddArgs,
+    existing: Option<(Client, Cluster)>,
+    (address, shell, facts): (String, Shell, HostFacts),
+    cidrs: Vec<(&'static str, String)>,
+) -> Result<()> {
+    let (client, cluster) = existing.unzip();
     let request = Request { is_server: arguments.server, name: arguments.name.as_deref() };
     let plan = add_plan::plan(request, &facts, cluster.as_ref())?;
     let mut addition =
-        Addition { arguments, shell, facts, plan, address, client, token: None, restore: Vec::new() };
+        Addition { arguments, shell, facts, plan, address, client, token: None, restore: Vec::new(), cidrs };
     addition.check_address(cluster.is_none())?;
+    if !addition.plan.is_installed {
+        reachability::warn_about_ports(&addition.address, &addition.facts, &addition.plan).await;
+    }
     let installation = addition.prepare(cluster.as_ref()).await?;
     let mut signals = Signals::new()?;
     let result = tokio::select! {
@@ -157,8 +180,8 @@ impl Addition<'_> {
     /// Checks what the certificate and the kubeconfig need.
     fn check_address(&self, is_first: bool) -> Result<()> {
         let is_given = self.arguments.address.is_some();
-        if is_given && !is_first && (self.plan.role == Role::Agent || self.plan.is_installed) {
-            return message("--address applies only to a new server; remove the flag");
+        if is_given && !is_first && self.plan.is_installed {
+            return message("--address applies only to a new host; remove the flag");
         }
         if (is_given || is_first) && !add_plan::is_certificate_name(&self.address) {
             return message(format!("{:?} is not a DNS name or an IP address; set --address", self.address));
@@ -219,6 +242,12 @@ impl Addition<'_> {
             }
             settings.push(("tls-san", self.address.clone()));
         }
+        settings.extend(self.cidrs.iter().cloned());
+
+        let is_chosen = self.arguments.address.is_some();
+        let external = reachability::external_ip(&self.address, is_chosen, &self.facts).await;
+        settings.extend(external.map(|ip| ("node-external-ip", ip.to_string())));
+
         if let Some(cluster) = cluster {
             settings.push(("join", self.find_server(executable, cluster).await?));
         }
@@ -352,12 +381,15 @@ impl Addition<'_> {
             tokio::time::sleep(POLL_INTERVAL).await;
         };
         let annotations = json!({destination::ANNOTATION: self.arguments.destination.to_string()});
-        let patch = Patch::new(PatchType::Merge, json!({"metadata": {"annotations": annotations}}));
+        let labels = BTreeMap::from_iter(self.arguments.label.iter().cloned());
+        let patch =
+            Patch::new(PatchType::Merge, json!({"metadata": {"annotations": annotations, "labels": labels}}));
         client.patch::<Node>(None, &node, &patch).await?;
         let reached = probe::run(&client, &cluster, &node, deadline).await?;
         let is_active = r#"systemctl is-active "orlop-$1.service""#;
         self.shell.check("keep the systemd unit running", is_active, &[role.name()]).await?;
-        if role == Role::Server && cluster.members.iter().filter(|member| is_voter(member)).count() == 2 {
+        let voters = cluster.members.iter().filter(|member| is_voter(member)).count();
+        if role == Role::Server && voters == 2 && self.arguments.further.is_empty() {
             report!("warning: a cluster of two servers stops if either fails; add a third one");
         }
         let kind = if role == Role::Server { "server" } else { "node" };

@@ -8,6 +8,7 @@ use api_admin::certificates::cluster_of_pem;
 use api_admin::restored_cluster::{RestoreMode, TAKE_OVER};
 use kubectl::error::{Result, message};
 
+use super::cidrs;
 use super::cluster::{Cluster, is_other_machine, is_voter};
 use super::host::{HostFacts, Installation, Role};
 use super::host_config::{self, UserConfig};
@@ -164,13 +165,28 @@ fn install(request: Request<'_>, role: Role, facts: &HostFacts, cluster: Option<
         }
     }
     let port = config.get("port").and_then(|port| port.parse().ok()).unwrap_or(DEFAULT_PORT);
-    if role == Role::Server && facts.all("listening").contains(&format!("{port:04X}")) {
+    if role == Role::Server && facts.has_port("listening", port) {
         return message(format!(
             "port {port} of the host is in use; stop that program, or set `port` in {path}"
         ));
     }
+    check_network(facts, &config, cluster)?;
     check_space(facts, &format!("free-{}", role.name()), role.data_dir(), MIN_DATA_MIB)?;
     Ok(Plan { role, node, port, is_installed: false })
+}
+
+/// Fails if the host uses the port of WireGuard, or addresses of the cluster.
+fn check_network(facts: &HostFacts, config: &UserConfig, cluster: Option<&Cluster>) -> Result<()> {
+    // Error ignored: the agent reports an invalid port.
+    let port =
+        config.get("wireguard-port").and_then(|port| port.parse().ok()).unwrap_or(overlay::DEFAULT_PORT);
+    if facts.has_port("listening-udp", port) {
+        return message(format!(
+            "UDP port {port} of the host is in use; stop that program, or set `wireguard-port` in {}",
+            host_config::PATH
+        ));
+    }
+    cluster.map_or(Ok(()), |cluster| cidrs::check_host(facts, cluster))
 }
 
 /// Fails unless `directory`, whose free space is the fact `key`, has room for `needed_mib`.

@@ -6,11 +6,13 @@ use api_admin::MemberInfo;
 use api_admin::leader_records::NAMESPACE;
 use api_admin::restored_cluster::{RECORD, RestoredCluster};
 use api_typed::object::Object as _;
+use cidr_core::IpNet;
 use clap::Args;
 use client::Client;
 use client::params::ListParams;
 use http::Method;
 use k8s_openapi::api::core::v1::{ConfigMap, Node};
+use k8s_openapi::api::networking::v1::ServiceCIDR;
 use kubectl::client_config::GlobalArgs;
 use kubectl::error::{Error, Result};
 use overlay::status::NetworkStatus;
@@ -40,6 +42,8 @@ pub struct Cluster {
     pub members: Vec<MemberInfo>,
     /// Overlay network. Empty if the server has none.
     pub network: NetworkStatus,
+    /// Ranges of all ServiceCIDRs.
+    pub service_cidrs: Vec<IpNet>,
     /// `None` unless it was restored from a backup.
     pub restored: Option<RestoredCluster>,
 }
@@ -84,6 +88,7 @@ impl Cluster {
             Err(error) if error.is_not_found() => NetworkStatus::default(),
             network => network?,
         };
+        let service_cidrs = client.list::<ServiceCIDR>(None, &ListParams::all()).await?.items;
         let record = client.get_opt::<ConfigMap>(Some(NAMESPACE), RECORD).await?;
         Ok(Cluster {
             url: client.server_url().unwrap_or_default(),
@@ -91,6 +96,7 @@ impl Cluster {
             nodes: client.list(None, &ListParams::all()).await?.items,
             members: client.get_path(api_admin::MEMBERS).await?,
             network,
+            service_cidrs: service_cidrs.iter().flat_map(api_typed::service_cidr::ranges).collect(),
             restored: record.as_ref().map(crate::restored_cluster::parse).transpose()?,
         })
     }

@@ -101,6 +101,11 @@ impl HostFacts {
         self.all(key).last().map_or("", String::as_str)
     }
 
+    /// Whether a port is among the values of a key, which are hexadecimal as in `/proc/net`.
+    pub fn has_port(&self, key: &str, port: u16) -> bool {
+        self.all(key).contains(&format!("{port:04X}"))
+    }
+
     /// Returns the content of a file.
     pub fn file(&self, key: &str) -> String {
         self.all(key).iter().flat_map(|line| [line.as_str(), "\n"]).collect()

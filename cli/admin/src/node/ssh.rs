@@ -42,7 +42,7 @@ pub struct SshArgs {
     /// Option for ssh, such as ProxyJump=bastion. Can be repeated
     #[arg(long, value_name = "NAME=VALUE")]
     ssh_option: Vec<String>,
-    /// Read the password for sudo from the first line of stdin, instead of asking for it
+    /// Read the password for sudo from stdin, instead of asking for it: one line for each host that needs one
     #[arg(long)]
     sudo_password_stdin: bool,
 }

@@ -81,6 +81,8 @@ fn fresh_host_is_checked_before_it_is_installed() {
     check(plan(true, Some("c"), ""), "is_installed: false");
     check(plan(true, None, "listening=192B"), "port 6443 of the host is in use");
     check(plan(true, None, "listening=192B\nconfig=port: 7443"), "port: 7443");
+    check(plan(false, None, "listening-udp=CA83"), "UDP port 51843 of the host is in use");
+    check(plan(false, None, "listening-udp=CA83\nconfig=wireguard-port: 7"), "is_installed: false");
     check(plan(false, None, "config=node-name: x"), r#"node: "x""#);
     check(plan(false, Some("y"), "config=node-name: x"), "sets the name x instead of y");
     check(plan(false, None, "config=data-dir: /srv"), "sets data-dir");

@@ -19,6 +19,7 @@ use super::{Addition, GET_CA, NodeAddArgs, existing_cluster, log_in};
 use crate::backup_key::TARGET_VARIABLE;
 use crate::local_error;
 use crate::node::add_plan::{self, Plan, Request};
+use crate::node::cidrs::CidrArgs;
 use crate::node::cluster::{Cluster, ClusterArgs};
 use crate::node::destination::Destination;
 use crate::node::host::{EXECUTABLE, HostFacts, Role};
@@ -234,10 +235,13 @@ impl HostsArgs {
         cluster.context = cluster.context.or(source.mode.mode().is_test().then(|| TEST_CONTEXT.to_owned()));
         NodeAddArgs {
             destination: destination.clone(),
+            further: Vec::new(),
             server: false,
             new_cluster: true,
             name: None,
             address: None,
+            label: Vec::new(),
+            cidrs: CidrArgs::default(),
             binary: self.binary.clone(),
             timeout: self.timeout,
             ssh: self.ssh.clone(),
@@ -270,6 +274,7 @@ impl<'a> Host<'a> {
             client: None,
             token: None,
             restore: Vec::new(),
+            cidrs: Vec::new(),
         };
 
         let mut host = Host { addition, new: None };

@@ -18,6 +18,18 @@ free_kib free-server /var/lib/orlop
 free_kib free-agent /var/lib/orlop-agent
 [ -x /usr/local/bin/orlop ] && echo "digest=$(sha256sum </usr/local/bin/orlop | cut -c 1-64)"
 cat /proc/net/tcp /proc/net/tcp6 | awk '$4 == "0A" { sub(".*:", "", $2); print "listening=" $2 }'
+cat /proc/net/udp /proc/net/udp6 | awk '$4 == "07" { sub(".*:", "", $2); print "listening-udp=" $2 }'
+# Addresses and routes with their devices, except Orlop's. The limit is for routers with a full BGP table.
+ip -o route show table all | head -n 10000 | awk '{
+    destination = $1 == "local" ? $2 : $1
+    device = ""
+    for (i = 1; i < NF; i++) if ($i == "dev") device = $(i + 1)
+    if (destination ~ /[.:]/ && device !~ /^orlop/) print "network=" destination " " device
+}'
+# Source addresses towards the internet. No packet is sent.
+for target in 1.0.0.0 2000::1; do
+    ip -o route get "$target" | sed -n 's/.* src \([^ ]*\).*/default-address=\1/p'
+done
 lines config /etc/orlop/config.yaml
 grep -qs '^ORLOP_JOIN=.*[a-z]' /etc/orlop/server.env /etc/orlop/agent.env && echo join-flags=yes
 lines server /var/lib/orlop/server.json
