@@ -7,6 +7,8 @@ use crate::condition::HasConditions as _;
 /// Annotation of a node's Lease: highest resource version of Services and EndpointSlices that its proxy and gateway have
 /// programmed.
 pub const SYNCED_REVISION_ANNOTATION: &str = "orlop.dev/proxy-synced-revision";
+/// Label of the node that a server runs. A node cannot set it on itself.
+pub const CONTROL_PLANE_LABEL: &str = "node-role.kubernetes.io/control-plane";
 /// `status.nodeInfo.containerRuntimeVersion` of a hollow node, which reports its pods as running but starts no containers.
 pub const HOLLOW_RUNTIME: &str = "hollow://1";
 

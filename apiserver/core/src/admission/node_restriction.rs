@@ -2,6 +2,7 @@
 
 use api::component::certificate_request::{NODE_CLIENT_SIGNER, NODE_SERVING_SIGNER};
 use api::component::node_labels::node_may_set_label;
+use api_typed::node::CONTROL_PLANE_LABEL;
 use store_core::Txn;
 
 use super::plugin::certificates::parse_request;
@@ -34,7 +35,7 @@ fn mutate(admission: &mut Admission<'_>, new: &mut Value) -> PlanResult<()> {
         }
         (Update, _) if is_pod => update_pod(call, new, old)?,
         (Delete, _) if is_pod => check_pod_access(call, old, "delete")?,
-        (Create, _) if is_node => create_node(call, new, &mut admission.txn)?,
+        (Create, _) if is_node => register_node(call, new, &mut admission.txn)?,
         (Update, _) if is_node => update_node(call, new, old)?,
         (Update, "status") if call.is(kinds::PERSISTENT_VOLUME_CLAIM) => update_claim_status(call, new, old)?,
         (Create, _) if call.is(kinds::CSI_NODE) && Some(meta(new, "name")) != call.user.node() => {
@@ -53,6 +54,21 @@ fn mutate(admission: &mut Admission<'_>, new: &mut Value) -> PlanResult<()> {
             check_pod_certificate_request(call, &new["spec"]).map_err(|why| admission.forbidden(new, why))?;
         }
         _ => {}
+    }
+    Ok(())
+}
+
+/// Checks a new Node. That of a server gets its role: only a server can join with such a UID.
+fn register_node(call: &RequestContext<'_>, node: &mut Value, txn: &mut Txn) -> PlanResult<()> {
+    let is_server = node_names::server_name(&call.user.uid).is_some();
+    // The label is there already if the plugin runs again.
+    if is_server && let Some(Value::Object(labels)) = node.pointer_mut("/metadata/labels") {
+        labels.remove(CONTROL_PLANE_LABEL);
+    }
+
+    create_node(call, node, txn)?;
+    if is_server && let Some(Value::Object(labels)) = node.pointer_mut("/metadata/labels") {
+        labels.insert(CONTROL_PLANE_LABEL.to_owned(), "".into());
     }
     Ok(())
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use admin_client::{JoinToken, is_same_cluster};
 use api::flag_duration::parse_duration;
 use api_admin::data_dir::{ADMIN_KUBECONFIG, DATA_DIR};
-use api_typed::node::is_node_ready;
+use api_typed::node::{CONTROL_PLANE_LABEL, is_node_ready};
 use clap::Args;
 use client::Client;
 use client::core::writes::PatchType;
@@ -381,7 +381,9 @@ impl Addition<'_> {
             tokio::time::sleep(POLL_INTERVAL).await;
         };
         let annotations = json!({destination::ANNOTATION: self.arguments.destination.to_string()});
-        let labels = BTreeMap::from_iter(self.arguments.label.iter().cloned());
+        let mut labels = BTreeMap::from_iter(self.arguments.label.iter().cloned());
+        // The API server sets it only when the Node is created.
+        labels.extend(cluster.is_run_by_server(&node).then(|| (CONTROL_PLANE_LABEL.into(), String::new())));
         let patch =
             Patch::new(PatchType::Merge, json!({"metadata": {"annotations": annotations, "labels": labels}}));
         client.patch::<Node>(None, &node, &patch).await?;

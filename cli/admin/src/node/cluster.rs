@@ -106,6 +106,11 @@ impl Cluster {
         self.nodes.iter().find(|node| node.name() == name)
     }
 
+    /// Whether a server has joined the node with this name. A node cannot claim that of itself.
+    pub fn is_run_by_server(&self, name: &str) -> bool {
+        self.network.hosts.iter().any(|host| host.name == name && host.server.is_some())
+    }
+
     /// Returns the server with this ID.
     pub fn member(&self, id: u64) -> Option<&MemberInfo> {
         self.members.iter().find(|member| member.id == id)
