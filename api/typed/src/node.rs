@@ -9,6 +9,9 @@ use crate::condition::HasConditions as _;
 pub const SYNCED_REVISION_ANNOTATION: &str = "orlop.dev/proxy-synced-revision";
 /// Label of the node that a server runs. A node cannot set it on itself.
 pub const CONTROL_PLANE_LABEL: &str = "node-role.kubernetes.io/control-plane";
+/// Annotation of a Node whose host becomes a server: the server with its name may take it over. The value is `cordoned`
+/// if the node was cordoned before.
+pub const PROMOTION_ANNOTATION: &str = "orlop.dev/promote-to-server";
 /// `status.nodeInfo.containerRuntimeVersion` of a hollow node, which reports its pods as running but starts no containers.
 pub const HOLLOW_RUNTIME: &str = "hollow://1";
 

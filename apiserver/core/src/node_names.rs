@@ -6,6 +6,7 @@
 
 use api::names;
 use api::status::{GroupResource, Status};
+use api_typed::node::PROMOTION_ANNOTATION;
 use bytes::Bytes;
 use store_core::{Compare, Condition, Op, Snapshot, Txn};
 
@@ -65,14 +66,18 @@ pub struct NodeRenewal {
 /// Returns the transaction that claims a node name for a host that joins. `uid` is for its certificate.
 ///
 /// # Errors
-/// If the name is invalid, or the Node of another host has it.
+/// If the name is invalid, or the Node of another host has it. A Node with [`PROMOTION_ANNOTATION`] passes to the
+/// server of its name.
 pub fn claim(snapshot: &Snapshot, name: &str, uid: &str) -> Result<Txn, ApiError> {
     check_name(name)?;
     let node = node_key(name);
     let key = storage_keys::node_name(name);
     let is_same_server = server_of(uid).is_some()
         && claimed_by(snapshot, name).as_deref().and_then(server_of) == server_of(uid);
-    if let Some(entry) = snapshot.get(&key).filter(|_| is_same_server) {
+    let annotation = ["metadata", "annotations", PROMOTION_ANNOTATION];
+    let is_promoted = server_name(uid) == Some(name)
+        && snapshot.get(&node).is_some_and(|entry| json_scan::text(&entry.value(), &annotation).is_some());
+    if let Some(entry) = snapshot.get(&key).filter(|_| is_same_server || is_promoted) {
         return Ok(Txn::put(key.clone(), uid.to_owned())
             .with_condition(key, Condition::Revision(entry.mod_revision)));
     }

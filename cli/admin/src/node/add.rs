@@ -1,6 +1,7 @@
 //! `orlop node add`: checks a host, installs and starts Orlop, and waits until its pods reach those of the other nodes.
 
 mod hosts;
+mod promotion;
 pub mod restored;
 mod unit;
 
@@ -63,7 +64,7 @@ pub struct NodeAddArgs {
     /// Further hosts, which are added one after the other with the same flags
     #[arg(value_name = "DESTINATIONS")]
     further: Vec<Destination>,
-    /// Also run a control plane server on the host. The first host of a cluster always does
+    /// Also run a control plane server on the host, or promote a node to a server. The first host of a cluster always runs one
     #[arg(long)]
     server: bool,
     /// Create a cluster although the kubeconfig has one, and make it the current context
@@ -126,7 +127,10 @@ async fn add_host(
     if !addition.plan.is_installed {
         reachability::warn_about_ports(&addition.address, &addition.facts, &addition.plan).await;
     }
-    let installation = addition.prepare(cluster.as_ref()).await?;
+    let installation = match cluster.as_ref().filter(|it| addition.is_promotion(Some(*it))) {
+        Some(cluster) => Some(addition.prepare_promotion(cluster).await?),
+        None => addition.prepare(cluster.as_ref()).await?,
+    };
     let mut signals = Signals::new()?;
     let result = tokio::select! {
         result = addition.start_and_verify(installation, cluster.as_ref()) => result,
@@ -315,7 +319,12 @@ impl Addition<'_> {
         if let Some((executable, config)) = new {
             let mut arguments = vec![executable, role.name(), role.unit(), config.as_str(), token.as_str()];
             arguments.extend(self.restore.iter().map(String::as_str));
-            self.shell.check("install orlop", include_str!("scripts/install.sh"), &arguments).await?;
+            let script = if self.is_promotion(cluster) {
+                promotion::SCRIPT
+            } else {
+                include_str!("scripts/install.sh")
+            };
+            self.shell.check("install orlop", script, &arguments).await?;
         } else {
             // Error ignored: `updated_config` has printed it, and an empty text leaves the file as it is.
             let config = self.updated_config(cluster).await.unwrap_or_default();
@@ -387,6 +396,7 @@ impl Addition<'_> {
         let patch =
             Patch::new(PatchType::Merge, json!({"metadata": {"annotations": annotations, "labels": labels}}));
         client.patch::<Node>(None, &node, &patch).await?;
+        promotion::finish(&client, &cluster, &node).await?;
         let reached = probe::run(&client, &cluster, &node, deadline).await?;
         let is_active = r#"systemctl is-active "orlop-$1.service""#;
         self.shell.check("keep the systemd unit running", is_active, &[role.name()]).await?;
@@ -407,6 +417,10 @@ impl Addition<'_> {
         }
         if !is_node_ready(node) {
             return Some(format!("node {name} is not ready; see `orlop why node/{name}`"));
+        }
+        let is_promoted = self.plan.role == Role::Server && promotion::annotation(cluster, name).is_some();
+        if is_promoted && !cluster.is_run_by_server(name) {
+            return Some(format!("the server has not taken over node {name}"));
         }
         let id =
             self.facts.installation().ok().flatten().and_then(|it| it.server).map(|server| server.member);

@@ -6,6 +6,8 @@ use admin_client::is_same_cluster;
 use api::names::is_dns1123_subdomain;
 use api_admin::certificates::cluster_of_pem;
 use api_admin::restored_cluster::{RestoreMode, TAKE_OVER};
+use api_typed::node::PROMOTION_ANNOTATION;
+use api_typed::object::Object as _;
 use kubectl::error::{Result, message};
 
 use super::cidrs;
@@ -78,11 +80,6 @@ fn resume(
         ));
     }
     let again = format!("run `orlop node remove {node} --ssh DESTINATION`, and add it again");
-    if role == Role::Server && installed.role == Role::Agent {
-        return message(format!(
-            "the host is already node {node}, without a server; to make it a server, {again}"
-        ));
-    }
     if request.name.is_some_and(|name| name != node) {
         return message(format!("the host is already node {node}; to rename it, {again}"));
     }
@@ -97,9 +94,33 @@ fn resume(
                 installed.role.data_dir()
             ));
         }
+        if role == Role::Server && installed.role == Role::Agent {
+            check_promotion(node, facts, cluster)?;
+            return install(
+                Request { is_server: true, name: Some(node.as_str()) },
+                role,
+                facts,
+                Some(cluster),
+            );
+        }
     }
     let port = server.as_ref().map_or(DEFAULT_PORT, |server| server.port);
     Ok(Plan { role: installed.role, node: installed.node, port, is_installed: true })
+}
+
+/// Fails unless a server can take over the node of this host, with its data directory.
+fn check_promotion(node: &str, facts: &HostFacts, cluster: &Cluster) -> Result<()> {
+    // The release that reports the CIDRs is the first one that hands a Node to a server.
+    let obstacle = if cluster.network.pod_cidrs.is_empty() {
+        "the servers have an earlier release"
+    } else if facts.get("agent-movable").is_empty() {
+        "/var/lib/orlop-agent cannot be renamed to /var/lib/orlop: one is a mount point, or the second is not empty"
+    } else {
+        return Ok(());
+    };
+    message(format!(
+        "cannot promote node {node}: {obstacle}; to make it a server, run `orlop node remove {node}`, and repeat this command"
+    ))
 }
 
 /// Fails if the host belongs to another cluster with the same CA: the original of `cluster`, or another restored one.
@@ -155,10 +176,16 @@ fn install(request: Request<'_>, role: Role, facts: &HostFacts, cluster: Option<
     if !is_dns1123_subdomain(&node) {
         return message(format!("{node:?} is not a valid name for a node; choose a DNS name with --name"));
     }
+    // The host of an interrupted promotion has no identity.
+    let known = cluster.and_then(|cluster| cluster.node(&node));
+    let is_resumed = known.is_some_and(|it| {
+        it.annotation(PROMOTION_ANNOTATION).is_some() && !is_other_machine(it, facts.get("machine-id"))
+    });
+    let is_promotion = role == Role::Server && (is_resumed || facts.get("agent-node") == node);
     if let Some(cluster) = cluster {
         // A learner that does not answer is left over from an interrupted join, and is replaced.
         let mut servers = cluster.members.iter().filter(|it| is_voter(it) || it.applied_index.is_some());
-        if cluster.node(&node).is_some() || servers.any(|server| server.name == node) {
+        if (known.is_some() && !is_promotion) || servers.any(|server| server.name == node) {
             return message(format!(
                 "the cluster already has a node or server named {node}; choose another --name. If that host is gone or was reinstalled, run `orlop node remove {node} --dead`"
             ));
@@ -170,7 +197,9 @@ fn install(request: Request<'_>, role: Role, facts: &HostFacts, cluster: Option<
             "port {port} of the host is in use; stop that program, or set `port` in {path}"
         ));
     }
-    check_network(facts, &config, cluster)?;
+    if !is_promotion {
+        check_network(facts, &config, cluster)?;
+    }
     check_space(facts, &format!("free-{}", role.name()), role.data_dir(), MIN_DATA_MIB)?;
     Ok(Plan { role, node, port, is_installed: false })
 }

@@ -110,6 +110,26 @@ fn installed_host_continues_only_as_what_it_is() {
 }
 
 #[test]
+fn node_is_promoted_under_its_name() {
+    let mut cluster = cluster("+");
+    cluster.network.pod_cidrs = vec!["10.244.0.0/16".parse().unwrap()];
+    let plan = |cluster: &Cluster, more: &str| {
+        add_plan::plan(Request { is_server: true, name: None }, &facts(more), Some(cluster))
+    };
+    let promoted = r#"role: Server, node: "w", port: 6443, is_installed: false"#;
+    let running = agent("w", "AAAA") + "listening-udp=CA83\nnetwork=10.244.1.2 veth0\n";
+
+    check(plan(&cluster, &running), "cannot be renamed");
+    check(plan(&cluster, &(running + "agent-movable=yes")), promoted);
+
+    // The command was interrupted before the server joined.
+    check(plan(&cluster, "hostname=w"), "already has a node");
+    cluster.nodes[1].metadata.annotations = from_value(json!({"orlop.dev/promote-to-server": ""})).unwrap();
+    check(plan(&cluster, "hostname=w"), promoted);
+    check(plan(&cluster, "hostname=w\nmachine-id=other"), "already has a node");
+}
+
+#[test]
 fn restored_cluster_and_its_original_do_not_share_hosts() {
     let plan = |mode: Option<&str>, more: &str| {
         let restored = mode.map(|mode| from_value(json!({"id": "1", "mode": mode})).unwrap());

@@ -32,6 +32,8 @@ for target in 1.0.0.0 2000::1; do
 done
 lines config /etc/orlop/config.yaml
 grep -qs '^ORLOP_JOIN=.*[a-z]' /etc/orlop/server.env /etc/orlop/agent.env && echo join-flags=yes
+! mountpoint -q /var/lib/orlop-agent && ! mountpoint -q /var/lib/orlop && [ ! -L /var/lib/orlop ] &&
+    [ -z "$(ls -A /var/lib/orlop)" ] && echo agent-movable=yes
 lines server /var/lib/orlop/server.json
 lines server-ca /var/lib/orlop/pki/ca.crt
 for role in server:/var/lib/orlop agent:/var/lib/orlop-agent; do
