@@ -39,11 +39,9 @@ const fn range(first: u8, second: u8) -> IpNet {
 pub fn host_networks(facts: &HostFacts) -> Vec<HostNetwork> {
     let parse = |line: &String| {
         let (destination, device) = line.split_once(' ').unwrap_or((line.as_str(), ""));
-        // Error ignored: a route to a single address has no prefix length, and other text is no network.
-        let cidr = destination
-            .parse::<IpNet>()
-            .ok()
-            .or_else(|| destination.parse::<IpAddr>().ok().map(IpNet::from))?;
+        let single = destination.parse::<IpAddr>().map(IpNet::from);
+        // Error ignored: other text is no network.
+        let cidr = single.or_else(|_| destination.parse::<IpNet>()).ok()?;
         Some(HostNetwork { cidr, device: (!device.is_empty()).then(|| device.to_owned()) })
     };
     facts.all("network").iter().filter_map(parse).collect()
@@ -72,9 +70,7 @@ impl CidrArgs {
     ) -> Result<Vec<(&'static str, String)>> {
         if let Some((key, _)) = FLAGS.iter().find(|(key, _)| config.get(key).is_some()) {
             if *self != CidrArgs::default() {
-                return message(format!(
-                    "{PATH} on the host sets {key}; set all CIDRs there, or all by flags"
-                ));
+                return message(format!("{PATH} on the host sets {key}; remove that key, or the flags"));
             }
             return Ok(Vec::new());
         }
@@ -163,7 +159,7 @@ mod tests {
             "overlaps this host's network 10.0.0.0/8 on a",
         );
         check("--cluster-cidr fd00::/56", "", &["10.0.0.0/8 a"], r#"[("cluster-cidr", "fd00::/56")]"#);
-        check("--cluster-cidr 10.1.0.0/16", "cluster-cidr: 10.2.0.0/16\n", &[], "all by flags");
+        check("--cluster-cidr 10.1.0.0/16", "cluster-cidr: 10.2.0.0/16\n", &[], "remove that key");
         check("", "cluster-cidr: 10.2.0.0/16\n", &["10.96.0.7 eth1"], "[]");
     }
 

@@ -27,8 +27,7 @@ pub async fn warn_about_ports(address: &str, facts: &HostFacts, plan: &Plan) {
     let ports = Vec::from_iter(WEB_PORTS.into_iter().chain(is_server.then_some(plan.port)));
     let open = join_all(ports.iter().map(|port| is_open(address, *port))).await;
     for (port, _) in ports.iter().zip(open).filter(|(_, is_open)| !is_open) {
-        let purpose =
-            if WEB_PORTS.contains(port) { "to serve Ingresses" } else { "if other hosts join there" };
+        let purpose = if WEB_PORTS.contains(port) { "for Ingresses" } else { "for further hosts" };
         report!("warning: a firewall or NAT closes TCP port {port} of {address}; open it {purpose}");
     }
 }

@@ -94,9 +94,7 @@ fn choose_cidrs(
     // This is no error, so that the command that has created the cluster can be repeated.
     if cluster.is_some() || facts[0].installation()?.is_some() {
         if arguments.cidrs != CidrArgs::default() {
-            report!(
-                "warning: the flags for CIDRs are ignored: those of an existing cluster cannot be changed"
-            );
+            report!("warning: the CIDR flags are ignored: an existing cluster keeps its CIDRs");
         }
         return Ok(Vec::new());
     }

@@ -45,7 +45,8 @@ impl UnitWatch {
     fn has_failed(&mut self, properties: &HostFacts) -> bool {
         // Error ignored: before version 235, systemd does not count restarts.
         let restarts = properties.get("NRestarts").parse::<u64>().unwrap_or(0);
-        let earlier = *self.0.insert(self.0.unwrap_or(restarts).min(restarts));
+        let earlier = self.0.map_or(restarts, |lowest| lowest.min(restarts));
+        self.0 = Some(earlier);
         restarts - earlier >= MAX_RESTARTS || matches!(properties.get("ActiveState"), "failed" | "inactive")
     }
 }
