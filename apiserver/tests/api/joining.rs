@@ -202,6 +202,38 @@ async fn restored_server_takes_over_only_its_own_node() {
     cluster.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn annotated_node_passes_only_to_the_server_of_its_name() {
+    let cluster = Cluster::start().await;
+    let mut admin = cluster.admin_client().await;
+    let join_as = async |server: &str| {
+        let user = apiserver::node_names::server_node_user(server);
+        let issued = cluster.ca.issue_client(&user.name, Some("system:masters"), Duration::from_secs(3600));
+        certificate(&cluster, &mut cluster.client(Some(&issued.expect("issued"))).await, JOIN).await
+    };
+    let node = |metadata: Value| json!({"apiVersion": "v1", "kind": "Node", "metadata": metadata});
+    let labelled = node(json!({"name": "n1", "labels": {"disk": "ssd"}}));
+
+    let mut agent = certificate(&cluster, &mut admin, JOIN).await.2.expect("a certificate");
+    assert_eq!(agent.post("/api/v1/nodes", &labelled).await.1["metadata"]["labels"], json!({"disk": "ssd"}));
+    assert_eq!(join_as("n1").await.0, StatusCode::CONFLICT);
+    assert_eq!(admin.text(Method::DELETE, NODE, "").await.0, StatusCode::OK);
+
+    let mut agent = certificate(&cluster, &mut admin, JOIN).await.2.expect("a certificate");
+    let annotated = node(json!({"name": "n1", "annotations": {"orlop.dev/promote-to-server": ""}}));
+    assert_eq!(agent.post("/api/v1/nodes", &annotated).await.0, StatusCode::CREATED);
+    assert_eq!(certificate(&cluster, &mut admin, JOIN).await.0, StatusCode::CONFLICT);
+    assert_eq!(join_as("s1").await.0, StatusCode::CONFLICT);
+    assert_eq!(join_as("n1").await.0, StatusCode::OK);
+    assert_eq!(admin.text(Method::DELETE, NODE, "").await.0, StatusCode::OK);
+
+    // Only the Node of a server is created with a role.
+    let mut server = join_as("n1").await.2.expect("a certificate");
+    let created = server.post("/api/v1/nodes", &labelled).await.1;
+    assert_eq!(created["metadata"]["labels"]["node-role.kubernetes.io/control-plane"], "", "{created}");
+    cluster.stop().await;
+}
+
 /// Joins as the node of a server, and connects to the relay with a WireGuard key and a report.
 async fn connect_to_relay(
     cluster: &Cluster,
