@@ -6,6 +6,7 @@
 mod add;
 mod add_plan;
 mod binary;
+mod cidrs;
 mod cluster;
 mod exclude;
 mod exposure;
@@ -14,6 +15,7 @@ mod host_config;
 mod kubeconfig;
 pub(crate) mod login;
 mod probe;
+mod reachability;
 mod remove;
 mod remove_plan;
 mod ssh;

@@ -1,13 +1,17 @@
 //! `orlop node add`: checks a host, installs and starts Orlop, and waits until its pods reach those of the other nodes.
 
+mod hosts;
+mod promotion;
 pub mod restored;
+mod unit;
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use admin_client::{JoinToken, is_same_cluster};
 use api::flag_duration::parse_duration;
-use api_typed::node::is_node_ready;
+use api_typed::node::{CONTROL_PLANE_LABEL, is_node_ready};
 use clap::Args;
 use client::Client;
 use client::core::writes::PatchType;
@@ -22,8 +26,11 @@ use kubectl::signals::Signals;
 use serde_json::json;
 use tokio::time::Instant;
 
+pub use self::hosts::run;
+use self::unit::UnitWatch;
 use super::add_plan::{self, Plan, Request};
 use super::binary::Binary;
+use super::cidrs::CidrArgs;
 use super::cluster::{Cluster, ClusterArgs, describe, is_other_machine, is_voter};
 use super::destination::{self, Destination, with_port};
 use super::host::{EXECUTABLE, HostFacts, Role};
@@ -31,6 +38,7 @@ use super::host_config::{self, UserConfig};
 use super::kubeconfig;
 use super::login;
 use super::probe::{self, POLL_INTERVAL};
+use super::reachability;
 use super::ssh::{HostKey, Shell, SshArgs};
 use crate::token::{TokenOptions, generate_token, revoke_token, store_token};
 
@@ -43,16 +51,20 @@ const GET_CA: &str = r#"exec "$1" get --raw "$3" --server "https://$2" --kubecon
     --insecure-skip-tls-verify --request-timeout 5s"#;
 
 /// Arguments of `orlop node add`.
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 #[command(after_help = examples(&[
     ("Create a cluster, or add a server to that of the kubeconfig", "orlop node add root@203.0.113.7 --server"),
     ("Add a node, as a user who may use sudo", "orlop node add admin@host-2.example.com:2222"),
+    ("Add several nodes with a label", "orlop node add root@db-1 root@db-2 --label disk=ssd"),
     ("Create a further cluster from a Mac", "orlop node add root@host-3 --new-cluster --binary linux-amd64/orlop"),
 ]))]
 pub struct NodeAddArgs {
     /// Host to log in to: [USER@]HOST[:PORT], or an alias in ~/.ssh/config
     destination: Destination,
-    /// Also run a control plane server on the host. The first host of a cluster always does
+    /// Further hosts, which are added one after the other with the same flags
+    #[arg(value_name = "DESTINATIONS")]
+    further: Vec<Destination>,
+    /// Also run a control plane server on the host, or promote a node to a server. The first host of a cluster always runs one
     #[arg(long)]
     server: bool,
     /// Create a cluster although the kubeconfig has one, and make it the current context
@@ -61,15 +73,20 @@ pub struct NodeAddArgs {
     /// Name of the node. Default: its host name
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
-    /// DNS name or IP address at which clients reach this server. Default: the one that ssh connects to
+    /// DNS name or IP address at which clients reach this host. Default: the one that ssh connects to
     #[arg(long, value_name = "HOST")]
     address: Option<String>,
+    /// Label for the node. Can be repeated
+    #[arg(long, value_name = "KEY=VALUE", value_parser = hosts::parse_label, value_delimiter = ',')]
+    label: Vec<(String, String)>,
     /// Executable to install, for Linux and the architecture of the host. Default: this one
     #[arg(long, value_name = "FILE")]
     binary: Option<PathBuf>,
     /// Time to wait after the start until the node works
     #[arg(long, value_name = "DURATION", default_value = "3m", value_parser = parse_duration)]
     timeout: Duration,
+    #[command(flatten)]
+    cidrs: CidrArgs,
     #[command(flatten)]
     ssh: SshArgs,
     #[command(flatten)]
@@ -90,18 +107,30 @@ struct Addition<'a> {
     token: Option<JoinToken>,
     /// Recovery file and flags of a `backup restore` that runs before the first start. Empty if there is none.
     restore: Vec<String>,
+    /// Settings with the CIDRs of the cluster that the host creates.
+    cidrs: Vec<(&'static str, String)>,
 }
 
-/// Runs `orlop node add`.
-pub async fn run(arguments: &NodeAddArgs) -> Result<()> {
-    let (client, cluster) = existing_cluster(arguments).await?.unzip();
-    let (address, shell, facts) = log_in(arguments).await?;
+/// Adds the host `arguments.destination` to the `existing` cluster, or creates one with these `cidrs`.
+async fn add_host(
+    arguments: &NodeAddArgs,
+    existing: Option<(Client, Cluster)>,
+    (address, shell, facts): (String, Shell, HostFacts),
+    cidrs: Vec<(&'static str, String)>,
+) -> Result<()> {
+    let (client, cluster) = existing.unzip();
     let request = Request { is_server: arguments.server, name: arguments.name.as_deref() };
     let plan = add_plan::plan(request, &facts, cluster.as_ref())?;
     let mut addition =
-        Addition { arguments, shell, facts, plan, address, client, token: None, restore: Vec::new() };
+        Addition { arguments, shell, facts, plan, address, client, token: None, restore: Vec::new(), cidrs };
     addition.check_address(cluster.is_none())?;
-    let installation = addition.prepare(cluster.as_ref()).await?;
+    if !addition.plan.is_installed {
+        reachability::warn_about_ports(&addition.address, &addition.facts, &addition.plan).await;
+    }
+    let installation = match cluster.as_ref().filter(|it| addition.is_promotion(Some(*it))) {
+        Some(cluster) => Some(addition.prepare_promotion(cluster).await?),
+        None => addition.prepare(cluster.as_ref()).await?,
+    };
     let mut signals = Signals::new()?;
     let result = tokio::select! {
         result = addition.start_and_verify(installation, cluster.as_ref()) => result,
@@ -153,8 +182,8 @@ impl Addition<'_> {
     /// Checks what the certificate and the kubeconfig need.
     fn check_address(&self, is_first: bool) -> Result<()> {
         let is_given = self.arguments.address.is_some();
-        if is_given && !is_first && (self.plan.role == Role::Agent || self.plan.is_installed) {
-            return message("--address applies only to a new server; remove the flag");
+        if is_given && !is_first && self.plan.is_installed {
+            return message("--address applies only to a new host; remove the flag");
         }
         if (is_given || is_first) && !add_plan::is_certificate_name(&self.address) {
             return message(format!("{:?} is not a DNS name or an IP address; set --address", self.address));
@@ -216,6 +245,12 @@ impl Addition<'_> {
             }
             settings.push(("tls-san", self.address.clone()));
         }
+        settings.extend(self.cidrs.iter().cloned());
+
+        let is_chosen = self.arguments.address.is_some();
+        let external = reachability::external_ip(&self.address, is_chosen, &self.facts).await;
+        settings.extend(external.map(|ip| ("node-external-ip", ip.to_string())));
+
         if let Some(cluster) = cluster {
             settings.push(("join", self.find_server(executable, cluster).await?));
         }
@@ -284,7 +319,12 @@ impl Addition<'_> {
         if let Some((executable, config)) = new {
             let mut arguments = vec![executable, role.name(), role.unit(), config.as_str(), token.as_str()];
             arguments.extend(self.restore.iter().map(String::as_str));
-            self.shell.check("install orlop", include_str!("scripts/install.sh"), &arguments).await?;
+            let script = if self.is_promotion(cluster) {
+                promotion::SCRIPT
+            } else {
+                include_str!("scripts/install.sh")
+            };
+            self.shell.check("install orlop", script, &arguments).await?;
         } else {
             // Error ignored: `updated_config` has printed it, and an empty text leaves the file as it is.
             let config = self.updated_config(cluster).await.unwrap_or_default();
@@ -319,6 +359,9 @@ impl Addition<'_> {
 
     async fn verify(&mut self) -> Result<String> {
         let deadline = Instant::now() + self.arguments.timeout.min(Duration::from_secs(86_400));
+        if self.client.is_none() {
+            unit::wait_for_first_server(&mut self.shell, deadline).await?;
+        }
         let client = match self.client.clone() {
             Some(client) => client,
             None => self.fetch_credentials(deadline).await?,
@@ -327,7 +370,9 @@ impl Addition<'_> {
         let role = self.plan.role;
         let node = self.plan.node.clone();
         report!("waiting until node {node} is ready");
+        let mut unit = UnitWatch::default();
         let cluster = loop {
+            unit.check(&mut self.shell, role).await?;
             let reason = match Cluster::read(&client).await {
                 Ok(cluster) => match self.missing(&cluster) {
                     Some(reason) => reason,
@@ -345,17 +390,23 @@ impl Addition<'_> {
             tokio::time::sleep(POLL_INTERVAL).await;
         };
         let annotations = json!({destination::ANNOTATION: self.arguments.destination.to_string()});
-        let patch = Patch::new(PatchType::Merge, json!({"metadata": {"annotations": annotations}}));
+        let mut labels = BTreeMap::from_iter(self.arguments.label.iter().cloned());
+        // The API server sets it only when the Node is created.
+        labels.extend(cluster.is_run_by_server(&node).then(|| (CONTROL_PLANE_LABEL.into(), String::new())));
+        let patch =
+            Patch::new(PatchType::Merge, json!({"metadata": {"annotations": annotations, "labels": labels}}));
         client.patch::<Node>(None, &node, &patch).await?;
         if role == Role::Server {
             let address = with_port(&self.address, self.plan.port);
             let added = (address.as_str(), &self.arguments.destination);
             refresh_servers(&self.arguments.cluster.global(), Some(added)).await;
         }
+        promotion::finish(&client, &cluster, &node).await?;
         let reached = probe::run(&client, &cluster, &node, deadline).await?;
         let is_active = r#"systemctl is-active "orlop-$1.service""#;
         self.shell.check("keep the systemd unit running", is_active, &[role.name()]).await?;
-        if role == Role::Server && cluster.members.iter().filter(|member| is_voter(member)).count() == 2 {
+        let voters = cluster.members.iter().filter(|member| is_voter(member)).count();
+        if role == Role::Server && voters == 2 && self.arguments.further.is_empty() {
             report!("warning: a cluster of two servers stops if either fails; add a third one");
         }
         let kind = if role == Role::Server { "server" } else { "node" };
@@ -371,6 +422,10 @@ impl Addition<'_> {
         }
         if !is_node_ready(node) {
             return Some(format!("node {name} is not ready; see `orlop why node/{name}`"));
+        }
+        let is_promoted = self.plan.role == Role::Server && promotion::annotation(cluster, name).is_some();
+        if is_promoted && !cluster.is_run_by_server(name) {
+            return Some(format!("the server has not taken over node {name}"));
         }
         let id =
             self.facts.installation().ok().flatten().and_then(|it| it.server).map(|server| server.member);

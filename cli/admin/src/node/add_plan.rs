@@ -4,8 +4,13 @@ use std::net::IpAddr;
 
 use admin_client::is_same_cluster;
 use api::names::is_dns1123_subdomain;
+use api_admin::certificates::cluster_of_pem;
+use api_admin::restored_cluster::{RestoreMode, TAKE_OVER};
+use api_typed::node::PROMOTION_ANNOTATION;
+use api_typed::object::Object as _;
 use kubectl::error::{Result, message};
 
+use super::cidrs;
 use super::cluster::{Cluster, is_other_machine, is_voter};
 use super::host::{HostFacts, Installation, Role};
 use super::host_config::{self, UserConfig};
@@ -75,15 +80,11 @@ fn resume(
         ));
     }
     let again = format!("run `orlop node remove {node} --ssh DESTINATION`, and add it again");
-    if role == Role::Server && installed.role == Role::Agent {
-        return message(format!(
-            "the host is already node {node}, without a server; to make it a server, {again}"
-        ));
-    }
     if request.name.is_some_and(|name| name != node) {
         return message(format!("the host is already node {node}; to rename it, {again}"));
     }
     if let Some(cluster) = cluster {
+        check_restore(&installed, facts, cluster)?;
         if server.as_ref().is_some_and(|server| cluster.member(server.member).is_none()) {
             return message(format!("the server of this host was removed from the cluster; {again}"));
         }
@@ -93,9 +94,61 @@ fn resume(
                 installed.role.data_dir()
             ));
         }
+        if role == Role::Server && installed.role == Role::Agent {
+            check_promotion(node, facts, cluster)?;
+            return install(
+                Request { is_server: true, name: Some(node.as_str()) },
+                role,
+                facts,
+                Some(cluster),
+            );
+        }
     }
     let port = server.as_ref().map_or(DEFAULT_PORT, |server| server.port);
     Ok(Plan { role: installed.role, node: installed.node, port, is_installed: true })
+}
+
+/// Fails unless a server can take over the node of this host, with its data directory.
+fn check_promotion(node: &str, facts: &HostFacts, cluster: &Cluster) -> Result<()> {
+    // The release that reports the CIDRs is the first one that hands a Node to a server.
+    let obstacle = if cluster.network.pod_cidrs.is_empty() {
+        "the servers have an earlier release"
+    } else if facts.get("agent-movable").is_empty() {
+        "/var/lib/orlop-agent cannot be renamed to /var/lib/orlop: one is a mount point, or the second is not empty"
+    } else {
+        return Ok(());
+    };
+    message(format!(
+        "cannot promote node {node}: {obstacle}; to make it a server, run `orlop node remove {node}`, and repeat this command"
+    ))
+}
+
+/// Fails if the host belongs to another cluster with the same CA: the original of `cluster`, or another restored one.
+fn check_restore(installed: &Installation, facts: &HostFacts, cluster: &Cluster) -> Result<()> {
+    let of_host = match &installed.server {
+        Some(server) => server.restore.clone(),
+        None if facts.all("agent-node-certificate").is_empty() => return Ok(()),
+        None => cluster_of_pem(&facts.file("agent-node-certificate")),
+    };
+    let own = cluster.restored.as_ref().map(|it| it.id.clone());
+    if of_host == own {
+        return Ok(());
+    }
+
+    // Only the nodes of a backup can change to a later restore.
+    let can_change =
+        installed.role == Role::Agent && of_host < own && cluster.node(&installed.node).is_some();
+    let advice = match cluster.restored.as_ref().filter(|_| can_change).map(|it| it.mode) {
+        Some(RestoreMode::TakeOver) => return Ok(()),
+        Some(RestoreMode::Separate) => {
+            format!(". If that cluster is lost, run `{TAKE_OVER}`, and repeat this command")
+        }
+        _ => String::new(),
+    };
+    message(format!(
+        "the host is already node {} of another cluster, which has the same CA because one of them was restored from a backup; select that cluster with --context{advice}",
+        installed.node
+    ))
 }
 
 fn install(request: Request<'_>, role: Role, facts: &HostFacts, cluster: Option<&Cluster>) -> Result<Plan> {
@@ -123,23 +176,46 @@ fn install(request: Request<'_>, role: Role, facts: &HostFacts, cluster: Option<
     if !is_dns1123_subdomain(&node) {
         return message(format!("{node:?} is not a valid name for a node; choose a DNS name with --name"));
     }
+    // The host of an interrupted promotion has no identity.
+    let known = cluster.and_then(|cluster| cluster.node(&node));
+    let is_resumed = known.is_some_and(|it| {
+        it.annotation(PROMOTION_ANNOTATION).is_some() && !is_other_machine(it, facts.get("machine-id"))
+    });
+    let is_promotion = role == Role::Server && (is_resumed || facts.get("agent-node") == node);
     if let Some(cluster) = cluster {
         // A learner that does not answer is left over from an interrupted join, and is replaced.
         let mut servers = cluster.members.iter().filter(|it| is_voter(it) || it.applied_index.is_some());
-        if cluster.node(&node).is_some() || servers.any(|server| server.name == node) {
+        if (known.is_some() && !is_promotion) || servers.any(|server| server.name == node) {
             return message(format!(
                 "the cluster already has a node or server named {node}; choose another --name. If that host is gone or was reinstalled, run `orlop node remove {node} --dead`"
             ));
         }
     }
     let port = config.get("port").and_then(|port| port.parse().ok()).unwrap_or(DEFAULT_PORT);
-    if role == Role::Server && facts.all("listening").contains(&format!("{port:04X}")) {
+    if role == Role::Server && facts.has_port("listening", port) {
         return message(format!(
             "port {port} of the host is in use; stop that program, or set `port` in {path}"
         ));
     }
+    if !is_promotion {
+        check_network(facts, &config, cluster)?;
+    }
     check_space(facts, &format!("free-{}", role.name()), role.data_dir(), MIN_DATA_MIB)?;
     Ok(Plan { role, node, port, is_installed: false })
+}
+
+/// Fails if the host uses the port of WireGuard, or addresses of the cluster.
+fn check_network(facts: &HostFacts, config: &UserConfig, cluster: Option<&Cluster>) -> Result<()> {
+    // Error ignored: the agent reports an invalid port.
+    let port =
+        config.get("wireguard-port").and_then(|port| port.parse().ok()).unwrap_or(overlay::DEFAULT_PORT);
+    if facts.has_port("listening-udp", port) {
+        return message(format!(
+            "UDP port {port} of the host is in use; stop that program, or set `wireguard-port` in {}",
+            host_config::PATH
+        ));
+    }
+    cluster.map_or(Ok(()), |cluster| cidrs::check_host(facts, cluster))
 }
 
 /// Fails unless `directory`, whose free space is the fact `key`, has room for `needed_mib`.

@@ -46,6 +46,8 @@ pub struct ServerIdentity {
     pub member: u64,
     /// Port of the API.
     pub port: u16,
+    /// ID of its cluster, if that was restored from a backup.
+    pub restore: Option<String>,
 }
 
 // === impl Role ===
@@ -97,6 +99,11 @@ impl HostFacts {
         self.all(key).last().map_or("", String::as_str)
     }
 
+    /// Whether a port is among the values of a key, which are hexadecimal as in `/proc/net`.
+    pub fn has_port(&self, key: &str, port: u16) -> bool {
+        self.all(key).contains(&format!("{port:04X}"))
+    }
+
     /// Returns the content of a file.
     pub fn file(&self, key: &str) -> String {
         self.all(key).iter().flat_map(|line| [line.as_str(), "\n"]).collect()
@@ -124,7 +131,11 @@ impl HostFacts {
                     role: Role::Server,
                     node: nodes.first().map_or(text_at(&file, "/name"), String::as_str).to_owned(),
                     ca: self.file("server-ca"),
-                    server: Some(ServerIdentity { member, port: address.port() }),
+                    server: Some(ServerIdentity {
+                        member,
+                        port: address.port(),
+                        restore: file["networks"]["restored"]["id"].as_str().map(str::to_owned),
+                    }),
                 }))
             }
             _ => message(

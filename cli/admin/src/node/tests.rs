@@ -53,7 +53,7 @@ fn cluster(servers: &str) -> Cluster {
         ca: ca("", "AAAA"),
         nodes: vec![node("a").unwrap(), node("w").unwrap()],
         members: servers.chars().zip(1..).zip('a'..).map(member).collect(),
-        network: Default::default(),
+        ..Cluster::default()
     }
 }
 
@@ -81,6 +81,8 @@ fn fresh_host_is_checked_before_it_is_installed() {
     check(plan(true, Some("c"), ""), "is_installed: false");
     check(plan(true, None, "listening=192B"), "port 6443 of the host is in use");
     check(plan(true, None, "listening=192B\nconfig=port: 7443"), "port: 7443");
+    check(plan(false, None, "listening-udp=CA83"), "UDP port 51843 of the host is in use");
+    check(plan(false, None, "listening-udp=CA83\nconfig=wireguard-port: 7"), "is_installed: false");
     check(plan(false, None, "config=node-name: x"), r#"node: "x""#);
     check(plan(false, Some("y"), "config=node-name: x"), "sets the name x instead of y");
     check(plan(false, None, "config=data-dir: /srv"), "sets data-dir");
@@ -105,6 +107,43 @@ fn installed_host_continues_only_as_what_it_is() {
     check(first(&server("a", 1)), "is_installed: true");
     check(first(&server("b", 2)), "is_installed: true");
     check(first(&agent("w", "AAAA")), "of another cluster");
+}
+
+#[test]
+fn node_is_promoted_under_its_name() {
+    let mut cluster = cluster("+");
+    cluster.network.pod_cidrs = vec!["10.244.0.0/16".parse().unwrap()];
+    let plan = |cluster: &Cluster, more: &str| {
+        add_plan::plan(Request { is_server: true, name: None }, &facts(more), Some(cluster))
+    };
+    let promoted = r#"role: Server, node: "w", port: 6443, is_installed: false"#;
+    let running = agent("w", "AAAA") + "listening-udp=CA83\nnetwork=10.244.1.2 veth0\n";
+
+    check(plan(&cluster, &running), "cannot be renamed");
+    check(plan(&cluster, &(running + "agent-movable=yes")), promoted);
+
+    // The command was interrupted before the server joined.
+    check(plan(&cluster, "hostname=w"), "already has a node");
+    cluster.nodes[1].metadata.annotations = from_value(json!({"orlop.dev/promote-to-server": ""})).unwrap();
+    check(plan(&cluster, "hostname=w"), promoted);
+    check(plan(&cluster, "hostname=w\nmachine-id=other"), "already has a node");
+}
+
+#[test]
+fn restored_cluster_and_its_original_do_not_share_hosts() {
+    let plan = |mode: Option<&str>, more: &str| {
+        let restored = mode.map(|mode| from_value(json!({"id": "1", "mode": mode})).unwrap());
+        add_plan::plan(Request::default(), &facts(more), Some(&Cluster { restored, ..cluster("+") }))
+    };
+    let of_copy = server("a", 1).replacen('{', r#"{"networks":{"restored":{"id":"1"}},"#, 1);
+    let of_original = agent("w", "AAAA") + "agent-node-certificate=without the ID of a restore";
+
+    check(plan(Some("Test"), &of_copy), "is_installed: true");
+    check(plan(None, &of_copy), "has the same CA");
+    check(plan(Some("TakeOver"), &server("a", 1)), "has the same CA");
+    check(plan(Some("Test"), &of_original), "has the same CA");
+    check(plan(Some("Separate"), &of_original), "orlop node take-over");
+    check(plan(Some("TakeOver"), &of_original), "is_installed: true");
 }
 
 #[test]

@@ -19,6 +19,7 @@ use super::{Addition, GET_CA, NodeAddArgs, existing_cluster, log_in};
 use crate::backup_key::TARGET_VARIABLE;
 use crate::local_error;
 use crate::node::add_plan::{self, Plan, Request};
+use crate::node::cidrs::CidrArgs;
 use crate::node::cluster::{Cluster, ClusterArgs};
 use crate::node::destination::Destination;
 use crate::node::host::{EXECUTABLE, HostFacts, Role};
@@ -171,6 +172,7 @@ async fn start(
         vec![source.target.recovery_file(), format!("--backup={}", backup.id), "--unfinished".to_owned()];
     first.restore.extend(source.mode.flags());
     first.start(new.take(), None).await?;
+    super::unit::wait_for_first_server(&mut first.shell, arguments.deadline()).await?;
     let client = first.fetch_credentials(arguments.deadline()).await?;
     first.client = Some(client.clone());
 
@@ -233,10 +235,13 @@ impl HostsArgs {
         cluster.context = cluster.context.or(source.mode.mode().is_test().then(|| TEST_CONTEXT.to_owned()));
         NodeAddArgs {
             destination: destination.clone(),
+            further: Vec::new(),
             server: false,
             new_cluster: true,
             name: None,
             address: None,
+            label: Vec::new(),
+            cidrs: CidrArgs::default(),
             binary: self.binary.clone(),
             timeout: self.timeout,
             ssh: self.ssh.clone(),
@@ -269,6 +274,7 @@ impl<'a> Host<'a> {
             client: None,
             token: None,
             restore: Vec::new(),
+            cidrs: Vec::new(),
         };
 
         let mut host = Host { addition, new: None };
