@@ -12,7 +12,7 @@ mod elements;
 
 use std::net::{IpAddr, Ipv6Addr};
 
-use cidr_core::{IpFamily, IpNet};
+use cidr_core::{DNS_LISTEN_PORT, IpFamily, IpNet};
 use hostnet::ipv4::{LOOPBACK, MASQUERADE_MARK};
 use hostnet::nfnetlink::{NetlinkError, Socket};
 use hostnet::nftables::HeaderAddress::{self, Destination, Source};
@@ -177,14 +177,10 @@ fn add_dispatch_chain(
 ) {
     let family = cidrs.family();
     transaction.add_chain(chain, None);
-    // Accept DNS traffic to the cluster DNS address first, so that no externalIP or hostPort can hijack it.
-    let mut dns = match_address(Destination, cidrs.dns);
-    dns.extend([
-        NftExpr::TransportHeader { register: REGISTER, offset: 2, length: 2 },
-        NftExpr::Equal { register: REGISTER, value: DNS_PORT.to_be_bytes().to_vec() },
-        NftExpr::Accept,
-    ]);
-    transaction.add_rule(chain, &dns);
+    // The cluster DNS comes first, so that no externalIP or hostPort can hijack it.
+    for protocol in [Protocol::Udp, Protocol::Tcp] {
+        transaction.add_rule(chain, &redirect_dns(cidrs.dns, protocol));
+    }
     let restricted = [
         NftExpr::Lookup { set: RESTRICTED.to_owned(), key: REGISTER, into: None },
         NftExpr::Jump(CHECK_SOURCE.to_owned()),
@@ -222,6 +218,19 @@ fn add_dispatch_chain(
         );
     }
     transaction.add_rule(chain, &[is_node, dispatch(family, HOST_PORTS, Scope::default())].concat());
+}
+
+/// Returns the rule that sends queries to the port on which the DNS server of the node listens.
+fn redirect_dns(dns: IpAddr, protocol: Protocol) -> Vec<NftExpr> {
+    let port = REGISTER + address_registers(IpFamily::of(dns));
+    let mut rule = match_address(Destination, dns);
+    rule.extend(nftables::match_ports(protocol.number(), DNS_PORT..=DNS_PORT));
+    rule.extend([
+        NftExpr::Constant { register: REGISTER, value: address_bytes(dns) },
+        NftExpr::Constant { register: port, value: DNS_LISTEN_PORT.to_be_bytes().to_vec() },
+        NftExpr::DestinationNat { address: REGISTER, port },
+    ]);
+    rule
 }
 
 /// Adds the chain [`CHECK_SOURCE`], with one lookup per prefix length. A set of intervals would need only one, but the

@@ -106,7 +106,7 @@ impl TestNodes {
         }
         for node in 0..2 {
             nodes.apply_services(node)?;
-            serve(Some(nodes.netns(node)), DNS, 53, "dns")?;
+            serve(Some(nodes.netns(node)), DNS, proxy::dns::DNS_LISTEN_PORT, "dns")?;
         }
         Ok(nodes)
     }

@@ -5,6 +5,10 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 pub use ipnet::IpNet;
 
+/// Port on which a node listens for the queries to port 53 of the cluster DNS. A socket on port 53 would conflict with
+/// a DNS server of the host that listens on all addresses.
+pub const DNS_LISTEN_PORT: u16 = 10253;
+
 /// Version of the Internet Protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum IpFamily {

@@ -9,6 +9,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use cidr_core::DNS_LISTEN_PORT;
 use futures::future::join_all;
 use hickory_server::Server;
 use hickory_server::net::xfer::Protocol;
@@ -22,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::forwarder::{read_message, write_message};
 use super::limit::Limit;
-use super::{Activity, DnsHandler, PORT};
+use super::{Activity, DnsHandler};
 
 const TCP_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of connections of all clients.
@@ -59,7 +60,7 @@ pub struct DnsServer {
 // === impl DnsSockets ===
 
 impl DnsSockets {
-    /// Binds the DNS port of `address` in the network namespace at `netns`. No device needs to have the address yet.
+    /// Binds [`DNS_LISTEN_PORT`] of `address` in the network namespace at `netns`. No device needs to have the address yet.
     ///
     /// # Errors
     /// If the namespace cannot be entered, or the port is in use.
@@ -74,7 +75,7 @@ impl DnsSockets {
                 sockopt::set_ip_freebind(&socket, true)?;
             }
             sockopt::set_socket_reuseaddr(&socket, kind == SocketType::STREAM)?;
-            rustix::net::bind(&socket, &SocketAddr::new(address, PORT))?;
+            rustix::net::bind(&socket, &SocketAddr::new(address, DNS_LISTEN_PORT))?;
             Ok::<_, io::Error>(socket)
         };
         let udp = bind(SocketType::DGRAM)?;

@@ -39,6 +39,9 @@ const BASE_CHAINS: [(&str, u32, Direction); 4] = [
 ];
 const INPUT: u32 = 1;
 const OUTPUT: u32 = 3;
+/// Chain for packets to the cluster DNS. It follows conntrack and precedes DNAT, so that policies see port 53.
+const DNS_EGRESS: &str = "dns-egress";
+const DNS_EGRESS_HOOK: Hook = Hook { kind: "filter", number: 0, priority: -110 };
 /// Chain for the packets of the gateway in the output hook.
 const FROM_GATEWAY: &str = "from-gateway";
 /// Chain that gives the gateway its source address. It precedes the source NAT of the pod network and of Services.
@@ -51,11 +54,17 @@ const MAX_DROPS: u32 = 64;
 /// Time for which a drop is recorded. A scan that fills a set hides other drops for so long.
 const DROP_SECONDS: u32 = 300;
 
-/// Creates the table, or replaces one with unknown contents.
-pub fn replace(socket: &Socket, family: IpFamily, ruleset: &PolicyRuleset) -> Result<(), NetlinkError> {
+/// Creates the table, or replaces one with unknown contents. `dns` is the address of the cluster DNS.
+pub fn replace(
+    socket: &Socket,
+    family: IpFamily,
+    dns: IpAddr,
+    ruleset: &PolicyRuleset,
+) -> Result<(), NetlinkError> {
     let write = |table| {
         nftables::replace_owned_table(socket, table_family(family), table, |transaction| {
-            add_base_chains(transaction, family);
+            add_base_chains(transaction, family, dns);
+            add_dns_chain(transaction, family, dns);
             add_changes(transaction, family, &PolicyRuleset::default(), ruleset);
         })
     };
@@ -123,7 +132,7 @@ fn parse_drop(direction: Direction, key: &[u8], time_left: Duration) -> Option<P
     })
 }
 
-fn add_base_chains(transaction: &mut NftTransaction, family: IpFamily) {
+fn add_base_chains(transaction: &mut NftTransaction, family: IpFamily, dns: IpAddr) {
     for direction in [Direction::Ingress, Direction::Egress] {
         transaction.add_set(direction.name(), &[Field::Address], MapType::Verdict);
     }
@@ -135,6 +144,14 @@ fn add_base_chains(transaction: &mut NftTransaction, family: IpFamily) {
         transaction.add_rule(name, &nftables::accept_established());
         if (family, number) == (IpFamily::V6, INPUT) {
             transaction.add_rule(name, &accept_neighbour_discovery());
+        }
+        if number == INPUT {
+            // The chain `DNS_EGRESS` has checked these packets.
+            let is_dns = NftExpr::Equal { register: REGISTER, value: address_bytes(dns) };
+            transaction.add_rule(
+                name,
+                &[NftExpr::OriginalDestination { register: REGISTER }, is_dns, NftExpr::Accept],
+            );
         }
         if number == OUTPUT {
             transaction
@@ -151,6 +168,18 @@ fn add_base_chains(transaction: &mut NftTransaction, family: IpFamily) {
             &[pod, NftExpr::Lookup { set: direction.name().to_owned(), key: REGISTER, into: Some(VERDICT) }],
         );
     }
+}
+
+fn add_dns_chain(transaction: &mut NftTransaction, family: IpFamily, dns: IpAddr) {
+    let check = [
+        load_address(family, REGISTER, Destination),
+        NftExpr::Equal { register: REGISTER, value: address_bytes(dns) },
+        load_address(family, REGISTER, Source),
+        NftExpr::Lookup { set: Direction::Egress.name().to_owned(), key: REGISTER, into: Some(VERDICT) },
+    ];
+    transaction.add_chain(DNS_EGRESS, Some(DNS_EGRESS_HOOK));
+    transaction.add_rule(DNS_EGRESS, &nftables::accept_established());
+    transaction.add_rule(DNS_EGRESS, &check);
 }
 
 /// Adds objects before their first use, and deletes them after their last use.

@@ -2,12 +2,10 @@
 
 use std::net::SocketAddr;
 
-use cidr_core::IpFamily;
+use cidr_core::{DNS_LISTEN_PORT, IpFamily};
 use ipnet::IpNet;
 
 use crate::NetworkConfig;
-
-const DNS_PORT: u16 = 53;
 
 /// Packets that must be accepted, if they belong to the cluster. The network is a pod CIDR of the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,7 +29,7 @@ pub fn pod_traffic(config: &NetworkConfig) -> Vec<PodTraffic> {
     for &pods in &config.cluster_cidrs {
         let family = IpFamily::of(pods);
         traffic.extend([PodTraffic::ForwardedFrom(pods), PodTraffic::ForwardedTo(pods)]);
-        if let Some(dns) = family.first(&config.cluster_dns).map(|ip| SocketAddr::new(ip, DNS_PORT)) {
+        if let Some(dns) = family.first(&config.cluster_dns).map(|ip| SocketAddr::new(ip, DNS_LISTEN_PORT)) {
             traffic.extend([PodTraffic::UdpToNode(pods, dns), PodTraffic::TcpToNode(pods, dns)]);
         }
         let own = [family.first(&config.node_ips), config.overlay.as_ref().map(|overlay| overlay.host_ip)];
@@ -60,8 +58,8 @@ mod tests {
             ..NetworkConfig::default()
         };
         let expected = [
-            ("10.244.0.0/16", "10.96.0.10:53", "10.89.0.11:6443"),
-            ("fd00::/48", "[fd01::a]:53", "[2001:db8::11]:6444"),
+            ("10.244.0.0/16", "10.96.0.10:10253", "10.89.0.11:6443"),
+            ("fd00::/48", "[fd01::a]:10253", "[2001:db8::11]:6444"),
         ];
         let expected = expected.map(|(pods, dns, api_server)| {
             let pods = pods.parse().unwrap();
