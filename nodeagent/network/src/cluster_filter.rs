@@ -132,6 +132,11 @@ impl FilterConfig {
         let is_marked = [&match_mark(CLUSTER_MARK)[..], &[NftExpr::Accept]].concat();
         table.add_chain("input", Some(Hook { kind: "filter", number: 1, priority: PRIORITY_MARK }));
         table.add_rule("input", &classify(from_pods.clone()));
+        // Other nodes, and published ports, lead to hostNetwork pods too.
+        let to_overlay = self.encryption.as_ref().map(|it| within(it.cidr, Destination));
+        if let Some(condition) = &to_overlay {
+            table.add_rule("input", &classify(condition.clone()));
+        }
         table.add_rule("input", &is_marked);
         table.add_rule("input", &[&input_link(b"lo\0")[..], &[NftExpr::Accept]].concat());
         // Not the whole service CIDR: one of the host's own addresses may be in it.
@@ -140,19 +145,16 @@ impl FilterConfig {
         }
 
         table.add_chain("forward", Some(Hook { kind: "filter", number: 2, priority: PRIORITY_MARK }));
-        for condition in [from_pods, to_pods] {
-            table.add_rule("forward", &classify(condition));
+        for condition in [&from_pods, &to_pods] {
+            table.add_rule("forward", &classify(condition.clone()));
             table.add_rule("forward", &is_marked);
         }
         self.add_forwarding_limits(table);
 
         for (chain, number) in [("input-unmark", 1), ("forward-unmark", 2)] {
             table.add_chain(chain, Some(Hook { kind: "filter", number, priority: PRIORITY_UNMARK }));
-            for side in [Source, Destination] {
-                table.add_rule(
-                    chain,
-                    &[&within(self.pods, side)[..], &set_mark(CLUSTER_MARK, false)].concat(),
-                );
+            for condition in [&from_pods, &to_pods].into_iter().chain(&to_overlay) {
+                table.add_rule(chain, &[&condition[..], &set_mark(CLUSTER_MARK, false)].concat());
             }
         }
         self.add_source_translation(table);

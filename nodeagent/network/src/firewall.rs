@@ -30,6 +30,9 @@ fn accept_rule(traffic: PodTraffic) -> AcceptRule {
         PodTraffic::ForwardedTo(pods) => forward(Match::Destination(pods)),
         PodTraffic::UdpToNode(pods, server) => input_rule(pods, Transport::Udp, server),
         PodTraffic::TcpToNode(pods, server) => input_rule(pods, Transport::Tcp, server),
+        PodTraffic::ToHostNetwork(ip) => {
+            AcceptRule { hook: FilterHook::Input, matches: vec![Match::Destination(ip.into())] }
+        }
         PodTraffic::Probes(pods) => {
             let matches = vec![Match::Source(pods), Match::Destination(pods), Match::Icmp];
             AcceptRule { hook: FilterHook::Input, matches }

@@ -1,6 +1,6 @@
 //! Traffic of pods that the other firewalls of a node must accept.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use cidr_core::{DNS_LISTEN_PORT, IpFamily};
 use ipnet::IpNet;
@@ -20,10 +20,12 @@ pub enum PodTraffic {
     TcpToNode(IpNet, SocketAddr),
     /// ICMP from the pod network to the node's own addresses in it: the probes of other nodes, and their answers.
     Probes(IpNet),
+    /// Packets to the overlay address of the node, which is the pod IP of its hostNetwork pods.
+    ToHostNetwork(IpAddr),
 }
 
-/// Returns the traffic that pods need: forwarding, connections to the DNS server and the API servers on their node, and
-/// probes.
+/// Returns the traffic that pods need: forwarding, connections to the DNS server and the API servers on their node and to
+/// hostNetwork pods, and probes.
 pub fn pod_traffic(config: &NetworkConfig) -> Vec<PodTraffic> {
     let mut traffic = Vec::new();
     for &pods in &config.cluster_cidrs {
@@ -39,6 +41,11 @@ pub fn pod_traffic(config: &NetworkConfig) -> Vec<PodTraffic> {
             .filter(|server| family.has(server.ip()) && own.contains(&Some(server.ip())));
         traffic.extend(on_this_node.map(|server| PodTraffic::TcpToNode(pods, *server)));
         traffic.push(PodTraffic::Probes(pods));
+    }
+
+    // Without WireGuard, these are addresses of the host, which its firewall is meant to protect.
+    if config.overlay.is_some() {
+        traffic.extend(config.node_ips.iter().copied().map(PodTraffic::ToHostNetwork));
     }
     traffic
 }
@@ -74,5 +81,20 @@ mod tests {
             ]
         });
         assert_eq!(pod_traffic(&config), expected.concat());
+    }
+
+    #[test]
+    fn host_network_is_open_only_at_the_overlay_address() {
+        let overlay = crate::OverlayConfig {
+            cidrs: list("10.245.0.0/16"),
+            host_ip: [192, 0, 2, 1].into(),
+            trusted_networks: Vec::new(),
+        };
+        let config = NetworkConfig {
+            node_ips: list("10.245.0.1"),
+            overlay: Some(overlay),
+            ..NetworkConfig::default()
+        };
+        assert_eq!(pod_traffic(&config), [PodTraffic::ToHostNetwork([10, 245, 0, 1].into())]);
     }
 }
