@@ -4,6 +4,7 @@ mod device_route;
 mod floating_address;
 mod host_addresses;
 mod routes;
+mod rules;
 mod used_networks;
 
 use std::io;

@@ -111,7 +111,7 @@ pub(crate) async fn run(start: Start) -> Result<(), Error> {
     tokio::spawn(control::serve(listener, outputs.status.subscribe(), given_servers.0.clone()));
     tokio::spawn(kernel::keep(
         Netlink::open(None)?,
-        settings.port,
+        settings.clone(),
         outputs.desired.subscribe(),
         outputs.applied.clone(),
     ));

@@ -41,13 +41,15 @@ pub(crate) struct Applied {
     pub(crate) error: Option<String>,
 }
 
-/// Removes the network device with its routes, and the accept rule. The process must have exited.
+/// Removes the network device with its routes, the routing rules and the accept rule. The process must have exited.
 ///
 /// # Errors
 /// If the kernel refuses.
 pub fn remove() -> BoxFuture<'static, Result<(), NetError>> {
     Box::pin(async move {
-        Netlink::open(None)?.delete_link(DEVICE).await?;
+        let netlink = Netlink::open(None)?;
+        netlink.delete_link(DEVICE).await?;
+        netlink.delete_main_rules(PROTOCOL).await?;
         FirewallExceptions::new(None, FIREWALL_OWNER, Vec::new()).remove()
     })
 }
@@ -55,13 +57,16 @@ pub fn remove() -> BoxFuture<'static, Result<(), NetError>> {
 /// Applies each change of `desired`, until its sender is dropped.
 pub(crate) async fn keep(
     netlink: Netlink,
-    port: u16,
+    settings: std::sync::Arc<crate::Settings>,
     mut desired: watch::Receiver<Desired>,
     applied: watch::Sender<Applied>,
 ) {
     let rules = IpFamily::ALL.map(|family| {
         let anywhere = Match::Source(IpNet::new_assert(family.unspecified(), 0));
-        AcceptRule { hook: FilterHook::Input, matches: vec![anywhere, Match::Port(Transport::Udp, port)] }
+        AcceptRule {
+            hook: FilterHook::Input,
+            matches: vec![anywhere, Match::Port(Transport::Udp, settings.port)],
+        }
     });
     let firewall = FirewallExceptions::new(None, FIREWALL_OWNER, rules.into());
     let mut check = tokio::time::interval(CHECK_INTERVAL);
@@ -73,7 +78,8 @@ pub(crate) async fn keep(
         }
         let wanted = desired.borrow_and_update().clone();
         let mut state = applied.borrow().clone();
-        state.error = apply(&netlink, &wanted, &mut state).await.err().map(|error| error.to_string());
+        state.error =
+            apply(&netlink, &settings, &wanted, &mut state).await.err().map(|error| error.to_string());
         if *applied.borrow() != state {
             state.error.iter().for_each(|error| tracing::warn!("{error}; will retry"));
             applied.send_replace(state);
@@ -81,7 +87,12 @@ pub(crate) async fn keep(
     }
 }
 
-async fn apply(netlink: &Netlink, desired: &Desired, state: &mut Applied) -> Result<(), NetError> {
+async fn apply(
+    netlink: &Netlink,
+    settings: &crate::Settings,
+    desired: &Desired,
+    state: &mut Applied,
+) -> Result<(), NetError> {
     // Until the addresses are known, those of an earlier process stay.
     if desired.addresses.is_empty() {
         return Ok(());
@@ -107,6 +118,12 @@ async fn apply(netlink: &Netlink, desired: &Desired, state: &mut Applied) -> Res
             }
         }
     }
+
+    // A VPN can have a default route in a table that comes before `main`.
+    for cidr in settings.routed_cidrs.iter().chain(&settings.service_cidrs) {
+        outcome = outcome.and(netlink.add_main_rule(*cidr, PROTOCOL).await);
+    }
+
     state.addresses.clone_from(&desired.addresses);
     let plain = netlink.routes(PLAIN_PROTOCOL).await?.into_iter().filter(|it| it.gateway.is_some());
     state.plain = plain.map(|it| it.to).collect();
