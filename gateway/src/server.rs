@@ -4,7 +4,6 @@
 
 mod memory;
 mod sandbox;
-mod seccomp;
 
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};

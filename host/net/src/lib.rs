@@ -15,6 +15,7 @@ pub mod nftables;
 mod packet_socket;
 pub mod port_owner;
 pub mod ruleset_monitor;
+pub mod sandbox;
 
 pub use cidr_core::IpFamily;
 pub use ipnet::{IpNet, Ipv4Net};

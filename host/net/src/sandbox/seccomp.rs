@@ -1,9 +1,9 @@
-//! Seccomp filter of the gateway process: it can use TCP, memory and threads, but cannot open files, start programs or
+//! Seccomp filter of a confined process: it can use its open sockets, TCP, memory and threads, but cannot open files, start programs or
 //! map executable memory.
 
 use std::collections::BTreeMap;
 
-use nix::libc::{self, c_int, c_long};
+use libc::{c_int, c_long};
 use seccompiler::{
     BackendError, BpfProgram, SeccompAction, SeccompCmpArgLen, SeccompCmpOp, SeccompCondition, SeccompFilter,
     SeccompRule,
@@ -18,7 +18,7 @@ const ALLOWED: &[c_long] = &[
     // Sockets.
     libc::SYS_accept4, libc::SYS_connect, libc::SYS_shutdown, libc::SYS_getsockname, libc::SYS_getpeername,
     libc::SYS_getsockopt, libc::SYS_setsockopt, libc::SYS_recvfrom, libc::SYS_recvmsg, libc::SYS_sendto,
-    libc::SYS_sendmsg,
+    libc::SYS_sendmsg, libc::SYS_recvmmsg,
     // Waiting.
     libc::SYS_epoll_create1, libc::SYS_epoll_ctl, libc::SYS_epoll_pwait, libc::SYS_eventfd2, libc::SYS_ppoll,
     libc::SYS_futex, libc::SYS_nanosleep, libc::SYS_clock_nanosleep, libc::SYS_sched_yield,
