@@ -87,7 +87,7 @@ impl Lab {
 
     /// Returns the directory of a host's WireGuard process, like [`Lab::process`].
     pub fn wireguard_process(&self, host: &str) -> Result<PathBuf> {
-        self.process(host, "cmdline", "internal wireguard")
+        self.process(host, "comm", "orlop-wireguard")
     }
 }
 

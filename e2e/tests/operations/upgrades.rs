@@ -89,7 +89,9 @@ fn wait_for_helpers(machine: &Machine) -> Result<()> {
         );
         eventually(&format!("{helper} of {} runs the new binary", machine.name), || {
             let found = machine.shell(&script)?;
-            ensure!(found == "new", "processes: {found:?}");
+            // The WireGuard process forks a helper.
+            let expected = if helper == "wireguard" { "new\nnew" } else { "new" };
+            ensure!(found == expected, "processes: {found:?}");
             Ok(())
         })?;
     }

@@ -62,6 +62,9 @@ pub struct WireGuard {
 pub fn run(argument: String) -> Result<()> {
     nix::sys::prctl::set_name(c"orlop-wireguard")?;
     let launch: Launch = serde_json::from_str(&argument).context("only an agent can start this command")?;
+
+    // The agent closes stdin when this process is in its cgroup, which the helper must inherit.
+    std::io::read_to_string(std::io::stdin())?;
     Ok(wireguard::run(launch.settings, argument)?)
 }
 
@@ -144,7 +147,7 @@ impl Supervisor {
             .envs(config::logging::child_environment())
             .env(runtime::LOW_MEMORY_MALLOC_CONF.0, runtime::LOW_MEMORY_MALLOC_CONF.1)
             .process_group(0)
-            .stdin(Stdio::null())
+            .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .spawn()?;
         let pid = child.id().context("it has exited")?.to_string();
@@ -153,6 +156,8 @@ impl Supervisor {
             child.kill().await?;
             bail!("cannot move it to its cgroup: {error}");
         }
+        drop(child.stdin.take());
+
         loop {
             if let Some(status) = child.try_wait()? {
                 bail!("it has exited with {status}; the log says why");

@@ -1,18 +1,19 @@
 //! Event loop of the WireGuard process, and its state.
 
 mod data_path;
+mod host_state;
 mod peer;
 mod reports;
 mod servers;
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
-use std::os::unix::net::UnixListener;
+use std::os::unix::net::{UnixListener, UnixStream};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use gotatun::noise::index_table::IndexTable;
-use hostnet::links::{Netlink, watch_addresses};
+use hostnet::links::watch_addresses;
 use overlay::peers::{HostId, PeerList};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
@@ -25,16 +26,20 @@ use wireguard_core::paths::TICK;
 use wireguard_core::rotation::{KeyState, Rotation, Step};
 use wireguard_core::routes::AllowedIps;
 
+use crate::helper::{Helper, Request};
 use crate::relay_client::{self, Event};
 use crate::sessions::{KeyPair, OwnKey};
 use crate::settings::Settings;
 use crate::socket::Socket;
 use crate::state::{Key, Keys, SavedPeers};
-use crate::{Error, control, device, kernel, socket};
+use crate::{Error, control, device, socket};
+use host_state::{keep_configured, keep_saved};
 use peer::Peer;
 use reports::Outputs;
 use servers::Servers;
 
+/// User and group of the process. It follows that of the gateway.
+const USER_ID: u32 = 65521;
 /// Maximum number of events and relayed packets that wait for the loop.
 const EVENT_QUEUE: usize = 256;
 /// Maximum number of reads from one source before the others get their turn.
@@ -45,7 +50,7 @@ const HANDSHAKES_PER_TICK: u32 = 200;
 /// Number of ticks between two rounds of everything that is not urgent.
 const TICKS_PER_ROUND: u32 = 5;
 
-/// What the process has opened before its runtime starts.
+/// What the process has opened before its loop starts.
 pub(crate) struct Start {
     pub(crate) settings: Settings,
     pub(crate) launch: String,
@@ -53,6 +58,7 @@ pub(crate) struct Start {
     pub(crate) socket: Socket,
     pub(crate) listener: UnixListener,
     pub(crate) keys: Keys,
+    pub(crate) helper: Vec<UnixStream>,
 }
 
 struct Engine<'a> {
@@ -71,6 +77,7 @@ struct Engine<'a> {
     rotation: Rotation,
     /// Keys that are being saved.
     saving: JoinSet<io::Result<Keys>>,
+    helper: Helper,
     host: Host<'a>,
     outputs: Outputs,
 }
@@ -89,7 +96,7 @@ struct Host<'a> {
     indexes: HashMap<u32, (HostId, KeyPair)>,
 }
 
-/// Runs until the network device fails.
+/// Runs until the network device fails, or the helper exits.
 pub(crate) async fn run(start: Start) -> Result<(), Error> {
     let failed = |error: io::Error| Error::Io("wait for packets", error);
     let settings = Arc::new(start.settings);
@@ -109,23 +116,26 @@ pub(crate) async fn run(start: Start) -> Result<(), Error> {
     // Start the tasks that serve the agent, configure the kernel, and save the peers.
     let listener = tokio::net::UnixListener::from_std(start.listener).map_err(failed)?;
     tokio::spawn(control::serve(listener, outputs.status.subscribe(), given_servers.0.clone()));
-    tokio::spawn(kernel::keep(
-        Netlink::open(None)?,
-        settings.clone(),
-        outputs.desired.subscribe(),
-        outputs.applied.clone(),
-    ));
-    tokio::spawn(SavedPeers::keep_saved(
-        settings.dir.clone(),
-        outputs.saved.subscribe(),
-        outputs.disk_error.clone(),
-    ));
+    let helper = Helper::new(start.helper).map_err(failed)?;
+    let desired = outputs.desired.subscribe();
+    let mut configuring = tokio::spawn(keep_configured(helper.clone(), desired, outputs.applied.clone()));
+    let saved = outputs.saved.subscribe();
+    tokio::spawn(keep_saved(helper.clone(), settings.dir.clone(), saved, outputs.disk_error.clone()));
+
+    // All files and netlink sockets are open, and nothing has been read from the network.
+    hostnet::sandbox::enter(&settings.dir, USER_ID)?;
 
     let (sender, mut events) = mpsc::channel(EVENT_QUEUE);
     let registration = outputs.registration.subscribe();
     let report = outputs.report.subscribe();
-    let context =
-        relay_client::Context { settings, events: sender, registration, report, local: local.clone() };
+    let context = relay_client::Context {
+        settings,
+        helper,
+        events: sender,
+        registration,
+        report,
+        local: local.clone(),
+    };
     let mut engine = Engine::new(context, start.keys, device.get_ref(), socket.get_ref(), outputs);
     engine.host.endpoints.set_local(&local.borrow());
     engine.set_list(engine.list.clone());
@@ -157,6 +167,7 @@ pub(crate) async fn run(start: Start) -> Result<(), Error> {
             }
             Ok(()) = applied.changed() => engine.at_present().publish(),
             Some(Ok(saved)) = engine.saving.join_next() => engine.at_present().handle_saved_keys(saved),
+            ended = &mut configuring => return Err(Error::Io("reach its helper", ended.unwrap_or_else(io::Error::other))),
         }
 
         engine.to_device.flush(engine.device);
@@ -194,6 +205,7 @@ impl<'a> Engine<'a> {
         outputs: Outputs,
     ) -> Engine<'a> {
         let settings = context.settings.clone();
+        let helper = context.helper.clone();
         let list = outputs.saved.borrow().list.clone();
         let host = Host {
             keys: keys.0.into_iter().map(OwnKey::new).collect(),
@@ -223,6 +235,7 @@ impl<'a> Engine<'a> {
             handshake_budget: HANDSHAKES_PER_TICK,
             rotation: Rotation::default(),
             saving: JoinSet::new(),
+            helper,
             host,
             outputs,
         }
@@ -363,8 +376,9 @@ impl<'a> Engine<'a> {
     }
 
     fn save_keys(&mut self, keys: Keys) {
-        let dir = self.host.settings.dir.clone();
-        self.saving.spawn_blocking(move || keys.save(&dir).map(|()| keys));
+        let helper = self.helper.clone();
+        self.saving
+            .spawn(async move { helper.call::<()>(Request::SaveKeys(keys.clone())).await.map(|()| keys) });
     }
 
     fn handle_saved_keys(&mut self, saved: io::Result<Keys>) {

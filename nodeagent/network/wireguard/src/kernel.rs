@@ -10,8 +10,9 @@ use hostnet::links::{DeviceRoute, Netlink};
 use hostnet::{IpFamily, NetError};
 use ipnet::IpNet;
 use overlay::DEVICE;
-use tokio::sync::watch;
-use wireguard_core::routes::Route;
+use serde::{Deserialize, Serialize};
+
+use crate::settings::Settings;
 
 /// Routing protocol numbers: that of the routes here, and that of the plain routes of the pod network.
 const PROTOCOL: u8 = 80;
@@ -21,17 +22,18 @@ const METRIC: u32 = 100;
 /// Owner of the accept rule in other firewalls.
 const FIREWALL_OWNER: &str = "wireguard";
 /// Interval at which everything is restored that other programs have removed.
-const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Wanted state of the kernel.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Desired {
     pub(crate) addresses: Vec<IpAddr>,
-    pub(crate) routes: BTreeMap<IpNet, Route>,
+    /// MTU in bytes of the route to each destination.
+    pub(crate) routes: BTreeMap<IpNet, u16>,
 }
 
 /// State of the kernel.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Applied {
     /// Addresses of the device.
     pub(crate) addresses: Vec<IpAddr>,
@@ -54,45 +56,33 @@ pub fn remove() -> BoxFuture<'static, Result<(), NetError>> {
     })
 }
 
-/// Applies each change of `desired`, until its sender is dropped.
-pub(crate) async fn keep(
-    netlink: Netlink,
-    settings: std::sync::Arc<crate::Settings>,
-    mut desired: watch::Receiver<Desired>,
-    applied: watch::Sender<Applied>,
-) {
+/// Keeps the accept rule for the UDP port in other firewalls.
+pub(crate) async fn keep_port_open(port: u16) {
     let rules = IpFamily::ALL.map(|family| {
         let anywhere = Match::Source(IpNet::new_assert(family.unspecified(), 0));
-        AcceptRule {
-            hook: FilterHook::Input,
-            matches: vec![anywhere, Match::Port(Transport::Udp, settings.port)],
-        }
+        AcceptRule { hook: FilterHook::Input, matches: vec![anywhere, Match::Port(Transport::Udp, port)] }
     });
     let firewall = FirewallExceptions::new(None, FIREWALL_OWNER, rules.into());
-    let mut check = tokio::time::interval(CHECK_INTERVAL);
-    check.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
-        tokio::select! {
-            changed = desired.changed() => if changed.is_err() { return },
-            _ = check.tick() => firewall.restore().await,
-        }
-        let wanted = desired.borrow_and_update().clone();
-        let mut state = applied.borrow().clone();
-        state.error =
-            apply(&netlink, &settings, &wanted, &mut state).await.err().map(|error| error.to_string());
-        if *applied.borrow() != state {
-            state.error.iter().for_each(|error| tracing::warn!("{error}; will retry"));
-            applied.send_replace(state);
-        }
+        firewall.restore().await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
     }
 }
 
-async fn apply(
+/// Changes the kernel to `desired`, and records the result in `state`.
+pub(crate) async fn apply(
     netlink: &Netlink,
-    settings: &crate::Settings,
-    desired: &Desired,
+    settings: &Settings,
+    mut desired: Desired,
     state: &mut Applied,
 ) -> Result<(), NetError> {
+    // The confined process must not be able to redirect other traffic of the host.
+    let is_routed = |network: &IpNet| settings.routed_cidrs.iter().any(|cidr| cidr.contains(network));
+    if let Some(ip) = desired.addresses.iter().find(|ip| !is_routed(&IpNet::from(**ip))) {
+        return Err(NetError::new(format!("set address {ip}"), "it is outside the CIDRs of the cluster"));
+    }
+    desired.routes.retain(|to, _| is_routed(to));
+
     // Until the addresses are known, those of an earlier process stay.
     if desired.addresses.is_empty() {
         return Ok(());
@@ -111,8 +101,8 @@ async fn apply(
         {
             outcome = outcome.and(netlink.delete_device_route(route(outdated.to)).await);
         }
-        for (to, wanted) in desired.routes.iter().filter(|(to, _)| family.has(**to)) {
-            let mtu = u32::from(wanted.mtu);
+        for (to, mtu) in desired.routes.iter().filter(|(to, _)| family.has(**to)) {
+            let mtu = u32::from(*mtu);
             if !installed.iter().any(|it| it.to == *to && it.mtu == Some(mtu)) {
                 outcome = outcome.and(netlink.set_device_route(route(*to), mtu).await);
             }

@@ -2,11 +2,12 @@
 //!
 //! It outlives the agent that starts it, and needs neither that agent nor a server once it knows its peers. One thread
 //! moves the packets between a TUN device and a UDP socket or the relays. [`wireguard_core`] makes the decisions, and
-//! `gotatun` does all cryptography.
+//! `gotatun` does all cryptography. The process is confined, and leaves files, names and routes to a helper.
 
 pub mod control;
 mod device;
 mod engine;
+mod helper;
 mod kernel;
 mod relay_client;
 mod sessions;
@@ -15,11 +16,12 @@ mod socket;
 mod state;
 
 use std::io;
+use std::os::unix::net::UnixStream;
 use std::path::Path;
 
 use hostnet::NetError;
-use rustix::thread::{CapabilitySet, CapabilitySets};
 
+use helper::Side;
 pub use kernel::remove;
 pub use settings::Settings;
 pub use state::{delete_state, has_state};
@@ -44,25 +46,37 @@ pub enum Error {
     Kernel(#[from] NetError),
 }
 
-/// Runs the process until it is killed. `launch` is its [`control::LocalStatus::launch`].
+/// Runs the process until it is killed. `launch` is its [`control::LocalStatus::launch`]. Must be called while
+/// the process has only one thread. It also returns in the helper, which it forks.
 ///
 /// # Errors
 /// If it cannot start, or its network device is deleted.
 pub fn run(settings: Settings, launch: String) -> Result<(), Error> {
+    // This comes first, so that the helper inherits neither the device nor a socket.
+    let side = helper::start().map_err(|error| Error::Io("start its helper", error))?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.map_err(|error| Error::Io("start the runtime", error))?;
+
+    let outcome = match side {
+        Side::Process(helper) => runtime.block_on(engine::run(open(settings, launch, helper)?)),
+        Side::Helper(streams) => {
+            let served = runtime.block_on(helper::run(settings, streams));
+            served.map_err(|error| Error::Io("serve the WireGuard process", error))
+        }
+    };
+    // A write may hang on a stalled disk.
+    runtime.shutdown_background();
+    outcome
+}
+
+fn open(settings: Settings, launch: String, helper: Vec<UnixStream>) -> Result<engine::Start, Error> {
     let device = device::open().map_err(Error::Device)?;
     let socket = socket::open(settings.port).map_err(|error| Error::Port(settings.port, error))?;
     let listener =
         control::listen(&settings.dir).map_err(|error| Error::Io("open the control socket", error))?;
     let keys = state::Keys::load_or_create(&settings.dir)
         .map_err(|error| Error::Io("save the WireGuard key", error))?;
-    drop_privileges().map_err(|error| Error::Io("drop privileges", error))?;
-    let runtime = tokio::runtime::Builder::new_current_thread().max_blocking_threads(16).enable_all().build();
-    let runtime = runtime.map_err(|error| Error::Io("start the runtime", error))?;
-    let outcome =
-        runtime.block_on(engine::run(engine::Start { settings, launch, device, socket, listener, keys }));
-    // A write may hang on a stalled disk.
-    runtime.shutdown_background();
-    outcome
+    Ok(engine::Start { settings, launch, device, socket, listener, keys, helper })
 }
 
 /// Checks that this host can run the process. The calling thread must be in a temporary network namespace.
@@ -76,14 +90,4 @@ pub fn check_host() -> io::Result<()> {
 /// Returns the directory of the process in that of a node.
 pub fn dir(node_dir: &Path) -> std::path::PathBuf {
     node_dir.join("wireguard")
-}
-
-/// Keeps only the capabilities for routes and firewall rules, and for reading the node's files. Must be called before
-/// threads are started.
-fn drop_privileges() -> io::Result<()> {
-    let wanted = CapabilitySet::NET_ADMIN | CapabilitySet::NET_RAW | CapabilitySet::DAC_READ_SEARCH;
-    let kept = wanted & rustix::thread::capabilities(None)?.permitted;
-    let sets = CapabilitySets { effective: kept, permitted: kept, inheritable: CapabilitySet::empty() };
-    rustix::thread::set_capabilities(None, sets)?;
-    Ok(rustix::thread::set_no_new_privs(true)?)
 }

@@ -23,6 +23,7 @@ use tokio_rustls::client::TlsStream;
 use tokio_util::codec::{FramedRead, FramedWrite, LengthDelimitedCodec};
 use wireguard_core::servers::ServerAddresses;
 
+use crate::helper::{Helper, Request};
 use crate::settings::Settings;
 
 /// Maximum number of packets that wait for one server.
@@ -52,6 +53,7 @@ pub(crate) struct Target {
 #[derive(Clone)]
 pub(crate) struct Context {
     pub(crate) settings: Arc<Settings>,
+    pub(crate) helper: Helper,
     pub(crate) events: mpsc::Sender<(u64, Event)>,
     pub(crate) registration: watch::Receiver<Registration>,
     pub(crate) report: watch::Receiver<HostReport>,
@@ -136,24 +138,29 @@ pub(crate) async fn run(key: u64, context: Context, target: watch::Receiver<Targ
     }
 }
 
-fn tls_connector(settings: &Settings) -> Result<TlsConnector, Box<dyn std::error::Error + Send + Sync>> {
+fn tls_connector(
+    [ca, certificate, key]: [Vec<u8>; 3],
+) -> Result<TlsConnector, Box<dyn std::error::Error + Send + Sync>> {
     let mut roots = rustls::RootCertStore::empty();
-    for certificate in CertificateDer::pem_file_iter(&settings.ca_file)? {
-        roots.add(certificate?)?;
+    for root in CertificateDer::pem_slice_iter(&ca) {
+        roots.add(root?)?;
     }
-    let chain = CertificateDer::pem_file_iter(&settings.certificate)?.collect::<Result<_, _>>()?;
+    let chain = CertificateDer::pem_slice_iter(&certificate).collect::<Result<_, _>>()?;
     let mut config =
         rustls::ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into())
             .with_safe_default_protocol_versions()?
             .with_root_certificates(roots)
-            .with_client_auth_cert(chain, PrivateKeyDer::from_pem_file(&settings.key)?)?;
+            .with_client_auth_cert(chain, PrivateKeyDer::from_pem_slice(&key)?)?;
     config.alpn_protocols = vec![protocol::ALPN.to_vec()];
     Ok(TlsConnector::from(Arc::new(config)))
 }
 
 /// Connects to the first IP address of `HOST:PORT` that answers.
-async fn connect_tcp(address: &str) -> io::Result<TcpStream> {
-    let all: Vec<SocketAddr> = tokio::net::lookup_host(address).await?.collect();
+async fn connect_tcp(helper: &Helper, address: &str) -> io::Result<TcpStream> {
+    let all: Vec<SocketAddr> = match address.parse::<SocketAddr>() {
+        Ok(literal) => vec![literal],
+        Err(_) => helper.call(Request::Resolve(address.to_owned())).await?,
+    };
     if all.is_empty() {
         return Err(io::Error::other("the name has no address"));
     }
@@ -171,14 +178,17 @@ impl Client {
 
     /// Reads the certificate files. Returns their previous content if the disk stalls or fails.
     async fn tls(&self) -> io::Result<TlsConnector> {
-        let settings = self.context.settings.clone();
-        let sender = self.tls.clone();
-        let read = tokio::task::spawn_blocking(move || {
-            tls_connector(&settings).map(|it| sender.send_replace(Some(it)))
-        });
+        let read = async {
+            let files = self.context.helper.call::<[Vec<u8>; 3]>(Request::ReadCertificates).await?;
+            tls_connector(files).map_err(io::Error::other)
+        };
         let cause = match timeout(READ_TIMEOUT, read).await {
-            Ok(Ok(Err(error))) => error.to_string(),
-            _ => "the disk does not respond".to_owned(),
+            Ok(Ok(connector)) => {
+                self.tls.send_replace(Some(connector.clone()));
+                return Ok(connector);
+            }
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => "the disk does not respond".to_owned(),
         };
         self.tls
             .borrow()
@@ -234,7 +244,7 @@ impl Client {
 
     async fn handshake(&self, tls: &TlsConnector, address: &str) -> io::Result<Opened> {
         let settings = &self.context.settings;
-        let stream = connect_tcp(address).await?;
+        let stream = connect_tcp(&self.context.helper, address).await?;
         stream.set_nodelay(true)?;
         let ip = stream.peer_addr()?.ip();
         let local = stream.local_addr()?.ip();

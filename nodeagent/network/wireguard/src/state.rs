@@ -3,21 +3,18 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use gotatun::x25519::{self, StaticSecret};
 use hostfile::{Access, Durability};
 use overlay::peers::{PeerList, PublicKey};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tokio::sync::watch;
 
 const KEYS_FILE: &str = "keys.json";
 const PEERS_FILE: &str = "peers.json";
-/// Minimum time between two writes of the peers.
-const WRITE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Private keys of this host, oldest first. There is at least one.
 #[derive(Clone, Serialize, Deserialize)]
@@ -127,25 +124,9 @@ impl SavedPeers {
         read(&dir.join(PEERS_FILE)).ok().flatten().unwrap_or_default()
     }
 
-    /// Writes each change to the disk, and reports a failure in `error`. Packets never wait for it.
-    pub(crate) async fn keep_saved(
-        dir: PathBuf,
-        mut peers: watch::Receiver<SavedPeers>,
-        error: watch::Sender<Option<String>>,
-    ) {
-        while peers.changed().await.is_ok() {
-            let path = dir.join(PEERS_FILE);
-            let current = peers.borrow_and_update().clone();
-            let written = tokio::task::spawn_blocking(move || write(&path, &current)).await;
-            let failure = written.map_err(io::Error::other).flatten().err();
-            if failure.is_some() {
-                peers.mark_changed();
-            }
-            error.send_replace(
-                failure.map(|cause| format!("cannot save the peer list in {}: {cause}", dir.display())),
-            );
-            tokio::time::sleep(WRITE_INTERVAL).await;
-        }
+    /// Blocks until the peers are on the disk.
+    pub(crate) fn save(&self, dir: &Path) -> io::Result<()> {
+        write(&dir.join(PEERS_FILE), self)
     }
 }
 

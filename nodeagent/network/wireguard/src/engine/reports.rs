@@ -79,6 +79,7 @@ impl Engine<'_> {
             let mtus =
                 self.peers.values().filter_map(|peer| Some((&peer.host, peer.active.as_ref()?.paths.mtu())));
             let routes = plan_routes(&host.settings.routed_cidrs, &own.addresses, mtus);
+            let routes = routes.into_iter().map(|(to, route)| (to, route.mtu)).collect();
             send_if_changed(&outputs.desired, Desired { addresses: own.addresses.clone(), routes });
         }
         self.save();
