@@ -27,6 +27,7 @@ pub mod json;
 pub mod load_balancer;
 pub mod local_volume;
 pub mod node;
+pub mod node_machine;
 pub mod object;
 pub mod observation;
 pub mod pod;

@@ -25,6 +25,7 @@ pub mod lifecycle;
 pub mod local_volume;
 pub mod logs;
 pub mod network_files;
+pub mod node_machine;
 pub mod node_readiness;
 pub mod node_registration;
 pub mod node_shutdown;

@@ -74,13 +74,18 @@ async fn annotate_node(file: &AgentConfig, client: &Client) -> Result<()> {
         store_keys: Vec::new(),
     };
     let annotations = json!({ANNOTATION: serde_json::to_string(&report)?});
+    patch_node(client, name, json!({"annotations": annotations})).await
+}
+
+/// Merges `metadata` into that of the Node `name`.
+pub(crate) async fn patch_node(client: &Client, name: &str, metadata: serde_json::Value) -> Result<()> {
     let target = ObjectRef {
         resource: RestMapping::new("", "v1", "Node", "nodes", false),
-        key: ObjectKey::cluster(name.as_str()),
+        key: ObjectKey::cluster(name),
     };
     let patch = Patch {
         kind: PatchType::Merge,
-        body: json!({"metadata": {"annotations": annotations}}),
+        body: json!({"metadata": metadata}),
         subresource: None,
         params: WriteParams::default(),
     };

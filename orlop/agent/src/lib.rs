@@ -25,6 +25,7 @@ mod network_observer;
 mod network_policy;
 mod node_address;
 mod node_args;
+mod node_machine;
 mod pod_probes;
 mod pod_routes;
 pub mod reset;
@@ -151,10 +152,18 @@ pub fn run_as_child(path: PathBuf) -> LocalBoxFuture<'static, Result<()>> {
     })
 }
 
-async fn serve(path: PathBuf, file: AgentConfig, flags: &NodeArgs, requests: StopRequests) -> Result<()> {
+async fn serve(path: PathBuf, file: AgentConfig, flags: &NodeArgs, mut requests: StopRequests) -> Result<()> {
     let client = file.connect()?;
     let shutdown = CancellationToken::new();
     tokio::spawn(client.clone().monitor_servers());
+
+    // A duplicate must neither renew the node's certificate nor use its WireGuard key.
+    let found_duplicate = tokio::select! {
+        claimed = node_machine::claim(&file, &client) => claimed?,
+        mode = requests.stop() => return exit_with(Some(mode)),
+    };
+    let requests = requests.or_restart(found_duplicate);
+
     tokio::spawn(may_block(cert_reload::follow(file.clone(), client.clone(), shutdown.clone())));
     let renews = matches!(requests, StopRequests::Signals { .. });
     let (stepped, clock_steps) = watch::channel(());

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use api_admin::restored_cluster::NOT_REPORTED;
 use api_typed::component::label_selector;
 use api_typed::condition::{Condition as _, HasConditions as _};
+use api_typed::node_machine::MachineClaim;
 use api_typed::object::Object as _;
 use api_typed::pod::is_active;
 use explain_types::fix::{Fix, Write};
@@ -52,6 +53,7 @@ const PROBLEMS: [(&str, Verdict, &str, &str); 4] = [
 pub fn explain(cx: &Context<'_>, node: &Node) -> ExplainResult {
     let id = ObjectId::of(node);
     let mut findings = Vec::from_iter(readiness(cx, node).map(|it| files::with_stranded_data(cx, it)));
+    findings.extend(duplicate_machine(node));
     for (kind, verdict, message, advice) in PROBLEMS {
         if let Some(condition) = node.true_condition(kind) {
             let finding = Finding::new(verdict, kind, id.clone(), message).field("status.conditions");
@@ -82,6 +84,21 @@ pub fn amend_storage(cx: &Context<'_>, id: &ObjectId, findings: &mut Vec<Finding
         more.extend(shortage::of_disk(cx, &id.name));
     }
     add(findings, more);
+}
+
+/// Returns the finding that a second machine has the identity of a node.
+fn duplicate_machine(node: &Node) -> Option<Finding> {
+    let claim = MachineClaim::of(node)?;
+    let holder = claim.holder.address;
+    let duplicate = claim.challenge.filter(|it| it.is_refused)?.machine.address;
+
+    let message =
+        format!("is two machines with one identity: {holder} runs its pods, and {duplicate} runs none");
+    let advice = format!(
+        "switch off {duplicate}; to use it instead, switch off {holder}, and restart the agent on {duplicate}"
+    );
+    let finding = Finding::broken("DuplicateMachine", ObjectId::of(node), message);
+    Some(finding.evidence("both have its certificate, as after a disk was cloned").fix(Fix::guess(advice)))
 }
 
 /// Returns the finding that a node is cordoned. That is only broken for a pod that needs the node.

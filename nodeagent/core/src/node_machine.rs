@@ -1,0 +1,188 @@
+//! Decides which of several machines with the identity of one node runs its pods.
+//!
+//! A machine that is not the holder of the Node's claim writes a challenge. After a reboot or a change of address, nobody
+//! answers, and it becomes the holder. Only an answer makes it a duplicate. Times are monotonic.
+
+use std::time::Duration;
+
+use api_typed::node_machine::{Challenge, Machine, MachineClaim};
+
+/// Time for the holder to refuse a challenge.
+pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Interval at which a duplicate shows that it still runs, and the time without that after which the holder forgets it.
+const RENEW_INTERVAL: Duration = Duration::from_secs(20);
+const FORGET_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// What a machine may do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    /// It starts no pods before its challenge is decided.
+    Waiting,
+    /// It runs the pods.
+    Running,
+    /// It runs no pods. That lasts until its agent restarts, so that it does not take over during a reboot of the holder.
+    Duplicate,
+}
+
+/// State of one machine.
+#[derive(Debug)]
+pub struct Contender {
+    own: Machine,
+    role: Role,
+    /// Round of the last challenge of this process.
+    round: Option<u64>,
+    /// Last claim, and the time since which it is unchanged.
+    seen: Option<MachineClaim>,
+    seen_at: Duration,
+}
+
+impl Contender {
+    /// Returns the state of an agent that has just started.
+    pub fn new(own: Machine) -> Contender {
+        Contender { own, role: Role::Waiting, round: None, seen: None, seen_at: Duration::ZERO }
+    }
+
+    /// Returns what this machine may do.
+    pub fn role(&self) -> Role {
+        self.role
+    }
+
+    /// Processes the claim of the Node, and whether that is ready. Returns a claim to write if the Node is still unchanged.
+    pub fn observe(
+        &mut self,
+        claim: Option<&MachineClaim>,
+        is_ready: bool,
+        now: Duration,
+    ) -> Option<MachineClaim> {
+        if self.seen.as_ref() != claim {
+            self.seen = claim.cloned();
+            self.seen_at = now;
+        }
+        let age = now.saturating_sub(self.seen_at);
+
+        match claim {
+            Some(claim) if self.role == Role::Duplicate => self.renew(claim, age),
+            Some(claim) if claim.holder == self.own => self.answer(claim, age),
+            Some(claim) => self.challenge(claim, is_ready, age),
+            None if self.role == Role::Duplicate => None,
+            None => {
+                self.role = Role::Running;
+                Some(self.own_claim(None))
+            }
+        }
+    }
+
+    fn answer(&mut self, claim: &MachineClaim, age: Duration) -> Option<MachineClaim> {
+        self.role = Role::Running;
+        self.round = None;
+
+        let challenge = claim.challenge.as_ref()?;
+        if challenge.is_refused {
+            return (age >= FORGET_TIMEOUT).then(|| self.own_claim(None));
+        }
+        Some(self.own_claim(Some(Challenge { is_refused: true, ..challenge.clone() })))
+    }
+
+    fn challenge(&mut self, claim: &MachineClaim, is_ready: bool, age: Duration) -> Option<MachineClaim> {
+        let own = claim.challenge.as_ref().filter(|it| it.machine == self.own);
+        if let Some(own) = own.filter(|it| Some(it.round) == self.round) {
+            if own.is_refused {
+                self.role = Role::Duplicate;
+                return None;
+            }
+            return (age >= ANSWER_TIMEOUT).then(|| self.own_claim(None));
+        }
+
+        // Pods need not wait if there is no sign of another machine.
+        if own.is_none() && (!is_ready || claim.holder.id == self.own.id) {
+            self.role = Role::Running;
+        }
+
+        // Two machines must not keep replacing each other's challenge.
+        if own.is_none() && is_pending(claim) && age < 2 * ANSWER_TIMEOUT {
+            return None;
+        }
+        let next = self.with_challenge(claim, false);
+        self.round = next.challenge.as_ref().map(|it| it.round);
+        Some(next)
+    }
+
+    fn renew(&self, claim: &MachineClaim, age: Duration) -> Option<MachineClaim> {
+        (age >= RENEW_INTERVAL || claim.challenge.is_none()).then(|| self.with_challenge(claim, true))
+    }
+
+    fn own_claim(&self, challenge: Option<Challenge>) -> MachineClaim {
+        MachineClaim { holder: self.own.clone(), challenge }
+    }
+
+    fn with_challenge(&self, claim: &MachineClaim, is_refused: bool) -> MachineClaim {
+        let round = claim.challenge.as_ref().map_or(0, |it| it.round.wrapping_add(1));
+        let challenge = Challenge { machine: self.own.clone(), round, is_refused };
+        MachineClaim { holder: claim.holder.clone(), challenge: Some(challenge) }
+    }
+}
+
+fn is_pending(claim: &MachineClaim) -> bool {
+    claim.challenge.as_ref().is_some_and(|it| !it.is_refused)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ops::Range;
+
+    use super::*;
+
+    fn start(id: &str, address: &str) -> Contender {
+        Contender::new(Machine { id: id.into(), address: address.into() })
+    }
+
+    /// Lets the machines act once per second, and returns their roles.
+    fn run(
+        claim: &mut Option<MachineClaim>,
+        machines: &mut [&mut Contender],
+        seconds: Range<u64>,
+    ) -> Vec<Role> {
+        for second in seconds {
+            for machine in machines.iter_mut() {
+                if let Some(next) = machine.observe(claim.as_ref(), true, Duration::from_secs(second)) {
+                    *claim = Some(next);
+                }
+            }
+        }
+        machines.iter().map(|it| it.role()).collect()
+    }
+
+    #[test]
+    fn restart_new_address_and_reboot_make_no_duplicate() {
+        let mut claim = None;
+        for (id, address, first) in [
+            ("1", "a", Role::Running),
+            ("1", "a", Role::Running),
+            ("1", "b", Role::Running),
+            ("2", "b", Role::Waiting),
+        ] {
+            let mut machine = start(id, address);
+            assert_eq!(run(&mut claim, &mut [&mut machine], 0..1), [first]);
+            assert_eq!(run(&mut claim, &mut [&mut machine], 1..8), [Role::Running]);
+            assert_eq!(claim, Some(machine.own_claim(None)));
+        }
+    }
+
+    #[test]
+    fn copy_is_refused_and_reported_while_it_runs() {
+        let mut claim = None;
+        let mut original = start("1", "a");
+        let mut copy = start("2", "b");
+        let roles = [Role::Running, Role::Duplicate];
+        assert_eq!(run(&mut claim, &mut [&mut original, &mut copy], 0..100), roles);
+
+        // It does not take over while the original reboots.
+        assert_eq!(run(&mut claim, &mut [&mut copy], 100..200), [Role::Duplicate]);
+        let mut original = start("3", "a");
+        assert_eq!(run(&mut claim, &mut [&mut original, &mut copy], 200..300), roles);
+        assert!(claim.as_ref().unwrap().challenge.as_ref().unwrap().is_refused);
+
+        run(&mut claim, &mut [&mut original], 300..400);
+        assert_eq!(claim, Some(original.own_claim(None)));
+    }
+}
