@@ -1,6 +1,7 @@
 //! Keeps a copy of a node's disk from running its pods beside the original. [`Contender`] decides.
 
 use std::fs;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
@@ -14,11 +15,13 @@ use nodeagent_core::node_machine::{ANSWER_TIMEOUT, Contender, Role};
 use serde_json::json;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
-use tracing::{debug, error};
+use tracing::{debug, error, warn};
 
 use crate::agent_config::{AgentConfig, NodeKind};
 use crate::cert_reload::patch_node;
 
+/// File in the node's directory that exists if this machine was a duplicate when it last knew.
+const DUPLICATE_FILE: &str = "duplicate";
 /// Time to wait for the Node. After it, the agent starts, because pods must also run without a server.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval of decisions while there is a challenge, or a write has failed.
@@ -36,22 +39,39 @@ pub(crate) async fn claim(file: &AgentConfig, client: &Client) -> Result<BoxFutu
     let (sender, mut role) = watch::channel(None);
     tokio::spawn(follow(name.clone(), Contender::new(own), client.clone(), sender));
 
-    if timeout(READ_TIMEOUT, role.changed()).await.is_ok() {
+    let marker = state_dir.join(DUPLICATE_FILE);
+    let is_decided = |role: &Option<Role>| matches!(role, Some(Role::Running | Role::Duplicate));
+    if marker.exists() {
+        warn!("this machine was a copy of node {name}, so it starts no pods before a server has answered");
+        role.wait_for(is_decided).await?;
+    } else if timeout(READ_TIMEOUT, role.changed()).await.is_ok() {
         // Without a quorum, no challenge is decided.
-        let _ = timeout(2 * ANSWER_TIMEOUT, role.wait_for(|it| *it != Some(Role::Waiting))).await;
+        let _ = timeout(2 * ANSWER_TIMEOUT, role.wait_for(is_decided)).await;
     }
 
-    let is_duplicate = *role.borrow() == Some(Role::Duplicate);
-    if is_duplicate {
+    if *role.borrow() == Some(Role::Duplicate) {
         error!("another machine runs as node {name}, so this one runs no pods; see `orlop why node/{name}`");
+        mark(&marker);
         let dir = state_dir.clone();
         tokio::task::spawn_blocking(move || runtime::purge(&dir)).await??;
         std::future::pending::<()>().await;
     }
+    if marker.exists() {
+        fs::remove_file(&marker).with_context(|| format!("cannot remove {}", marker.display()))?;
+    }
+
     Ok(Box::pin(async move {
         // An error means that the task has panicked, which is a reason to restart too.
-        let _ = role.wait_for(|it| *it == Some(Role::Duplicate)).await;
+        if role.wait_for(|it| *it == Some(Role::Duplicate)).await.is_ok() {
+            mark(&marker);
+        }
     }))
+}
+
+fn mark(marker: &Path) {
+    if let Err(error) = fs::write(marker, "") {
+        warn!(%error, "cannot write {}; without a server, this machine would run pods again", marker.display());
+    }
 }
 
 async fn follow(name: String, mut contender: Contender, client: Client, role: watch::Sender<Option<Role>>) {
