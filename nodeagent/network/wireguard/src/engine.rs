@@ -1,7 +1,6 @@
 //! Event loop of the WireGuard process, and its state.
 
 mod data_path;
-mod host_state;
 mod peer;
 mod reports;
 mod servers;
@@ -33,7 +32,6 @@ use crate::settings::Settings;
 use crate::socket::Socket;
 use crate::state::{Key, Keys, SavedPeers};
 use crate::{Error, control, device, socket};
-use host_state::{keep_configured, keep_saved};
 use peer::Peer;
 use reports::Outputs;
 use servers::Servers;
@@ -117,10 +115,8 @@ pub(crate) async fn run(start: Start) -> Result<(), Error> {
     let listener = tokio::net::UnixListener::from_std(start.listener).map_err(failed)?;
     tokio::spawn(control::serve(listener, outputs.status.subscribe(), given_servers.0.clone()));
     let helper = Helper::new(start.helper).map_err(failed)?;
-    let desired = outputs.desired.subscribe();
-    let mut configuring = tokio::spawn(keep_configured(helper.clone(), desired, outputs.applied.clone()));
-    let saved = outputs.saved.subscribe();
-    tokio::spawn(keep_saved(helper.clone(), settings.dir.clone(), saved, outputs.disk_error.clone()));
+    let mut configuring = outputs.keep_configured(helper.clone());
+    outputs.keep_saved(helper.clone(), settings.dir.clone());
 
     // All files and netlink sockets are open, and nothing has been read from the network.
     hostnet::sandbox::enter(&settings.dir, USER_ID)?;

@@ -4,7 +4,6 @@
 //! names a file, and addresses and routes must be in the CIDRs of the cluster. It exits when the process does.
 
 use std::io;
-use std::net::SocketAddr;
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 
@@ -16,12 +15,11 @@ use rustix::thread::{CapabilitySet, CapabilitySets};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use tokio::fs::read;
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 
-use crate::kernel::{self, Applied, Desired};
+use crate::kernel::{self, Desired};
 use crate::settings::Settings;
 use crate::state::{Keys, SavedPeers};
 
@@ -34,7 +32,7 @@ type Connection = Framed<tokio::net::UnixStream, LengthDelimitedCodec>;
 /// Request to the helper.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Request {
-    /// Sets addresses and routes. Returns [`Applied`].
+    /// Sets addresses and routes. Returns [`kernel::Applied`].
     Configure(Desired),
     SaveKeys(Keys),
     SavePeers(SavedPeers),
@@ -94,11 +92,10 @@ pub(crate) async fn run(settings: Settings, streams: Vec<UnixStream>) -> io::Res
 
 async fn serve(settings: &Settings, netlink: &Netlink, stream: UnixStream) -> io::Result<()> {
     let mut connection = framed(stream)?;
-    let mut applied = Applied::default();
 
     // An error of the connection means that the process was killed.
     while let Some(Ok(frame)) = connection.next().await {
-        let outcome = execute(settings, netlink, &mut applied, serde_json::from_slice(&frame)?).await;
+        let outcome = execute(settings, netlink, serde_json::from_slice(&frame)?).await;
         let response = serde_json::to_vec(&outcome.map_err(|error| error.to_string()))?;
         if connection.send(Bytes::from(response)).await.is_err() {
             break;
@@ -107,33 +104,19 @@ async fn serve(settings: &Settings, netlink: &Netlink, stream: UnixStream) -> io
     Ok(())
 }
 
-async fn execute(
-    settings: &Settings,
-    netlink: &Netlink,
-    applied: &mut Applied,
-    request: Request,
-) -> io::Result<Value> {
+async fn execute(settings: &Settings, netlink: &Netlink, request: Request) -> io::Result<Value> {
     let dir = settings.dir.clone();
     match request {
         Request::Configure(desired) => {
-            let outcome = kernel::apply(netlink, settings, desired, applied).await;
-            applied.error = outcome.err().map(|error| error.to_string());
-            Ok(json!(applied))
+            kernel::apply(netlink, settings, desired).await.map(|it| json!(it)).map_err(io::Error::other)
         }
         Request::SaveKeys(keys) => spawn_blocking(move || keys.save(&dir)).await?.map(|()| Value::Null),
         Request::SavePeers(peers) => spawn_blocking(move || peers.save(&dir)).await?.map(|()| Value::Null),
         Request::ReadCertificates => {
-            let files = [
-                read(&settings.ca_file).await?,
-                read(&settings.certificate).await?,
-                read(&settings.key).await?,
-            ];
-            Ok(json!(files))
+            let paths = [&settings.ca_file, &settings.certificate, &settings.key];
+            Ok(json!(futures::future::try_join_all(paths.map(tokio::fs::read)).await?))
         }
-        Request::Resolve(address) => {
-            let found: Vec<SocketAddr> = tokio::net::lookup_host(address).await?.collect();
-            Ok(json!(found))
-        }
+        Request::Resolve(address) => Ok(json!(Vec::from_iter(tokio::net::lookup_host(address).await?))),
     }
 }
 
@@ -160,7 +143,7 @@ impl Helper {
         connections.collect::<io::Result<_>>().map(Helper)
     }
 
-    /// Sends a request, and returns its result. Cancel-safe.
+    /// Sends a request, and returns its result. An error that the helper reports has the kind `Other`. Cancel-safe.
     pub(crate) async fn call<T: DeserializeOwned>(&self, request: Request) -> io::Result<T> {
         let frame = Bytes::from(serde_json::to_vec(&request)?);
         let mut connection = self.0[request.connection()].clone().lock_owned().await;

@@ -69,13 +69,12 @@ pub(crate) async fn keep_port_open(port: u16) {
     }
 }
 
-/// Changes the kernel to `desired`, and records the result in `state`.
+/// Changes the kernel to `desired`.
 pub(crate) async fn apply(
     netlink: &Netlink,
     settings: &Settings,
     mut desired: Desired,
-    state: &mut Applied,
-) -> Result<(), NetError> {
+) -> Result<Applied, NetError> {
     // The confined process must not be able to redirect other traffic of the host.
     let is_routed = |network: &IpNet| settings.routed_cidrs.iter().any(|cidr| cidr.contains(network));
     if let Some(ip) = desired.addresses.iter().find(|ip| !is_routed(&IpNet::from(**ip))) {
@@ -85,7 +84,7 @@ pub(crate) async fn apply(
 
     // Until the addresses are known, those of an earlier process stay.
     if desired.addresses.is_empty() {
-        return Ok(());
+        return Ok(Applied::default());
     }
     let device = netlink.index_of(DEVICE).await?;
     let device = device.ok_or_else(|| NetError::new(format!("configure {DEVICE}"), "it was deleted"))?;
@@ -114,8 +113,7 @@ pub(crate) async fn apply(
         outcome = outcome.and(netlink.add_main_rule(*cidr, PROTOCOL).await);
     }
 
-    state.addresses.clone_from(&desired.addresses);
     let plain = netlink.routes(PLAIN_PROTOCOL).await?.into_iter().filter(|it| it.gateway.is_some());
-    state.plain = plain.map(|it| it.to).collect();
-    outcome
+    let error = outcome.err().map(|error| error.to_string());
+    Ok(Applied { addresses: desired.addresses, plain: plain.map(|it| it.to).collect(), error })
 }

@@ -14,15 +14,6 @@ pub struct AllowedIps {
     by_first_address: BTreeMap<IpAddr, (IpNet, HostId)>,
 }
 
-/// Route to the WireGuard device.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Route {
-    /// Source address of the host's own connections.
-    pub source: IpAddr,
-    /// MTU in bytes.
-    pub mtu: u16,
-}
-
 // === impl AllowedIps ===
 
 impl AllowedIps {
@@ -40,7 +31,7 @@ impl AllowedIps {
     }
 }
 
-/// Returns the routes by their destination. `cidrs` are those of all pods and overlay addresses, `own` the overlay
+/// Returns the MTU of each destination. `cidrs` are those of all pods and overlay addresses, `own` the overlay
 /// addresses of this host, and `peers` have the MTU of their path.
 ///
 /// The whole CIDRs are routed, so that a packet for an unknown peer is dropped, and does not take the default route.
@@ -48,14 +39,11 @@ pub fn plan_routes<'a>(
     cidrs: &[IpNet],
     own: &[IpAddr],
     peers: impl Iterator<Item = (&'a Host, u16)>,
-) -> BTreeMap<IpNet, Route> {
+) -> BTreeMap<IpNet, u16> {
     let raised = peers.filter(|(_, mtu)| *mtu > MIN_MTU);
     let raised = raised.flat_map(|(host, mtu)| host.allowed_ips().map(move |cidr| (cidr, mtu)));
-    let route = |(cidr, mtu): (IpNet, u16)| {
-        let source = *own.iter().find(|own| own.is_ipv4() == cidr.addr().is_ipv4())?;
-        Some((cidr, Route { source, mtu }))
-    };
-    cidrs.iter().map(|cidr| (*cidr, MIN_MTU)).chain(raised).filter_map(route).collect()
+    let has_source = |(cidr, _): &(IpNet, u16)| own.iter().any(|own| own.is_ipv4() == cidr.addr().is_ipv4());
+    cidrs.iter().map(|cidr| (*cidr, MIN_MTU)).chain(raised).filter(has_source).collect()
 }
 
 #[cfg(test)]
@@ -82,13 +70,13 @@ mod tests {
     fn only_peers_with_a_larger_mtu_have_routes_of_their_own() {
         let peers = [(&host(2), MIN_MTU), (&host(3), 1420)];
         let routes = plan_routes(&list("10.244.0.0/16 10.243.0.0/16"), &host(1).addresses, peers.into_iter());
-        let routes = routes.iter().map(|(to, route)| format!("{to} src {} mtu {}", route.source, route.mtu));
+        let routes = routes.iter().map(|(to, mtu)| format!("{to} mtu {mtu}"));
         let expected = [
-            "10.243.0.0/16 src 10.243.0.1 mtu 1280",
-            "10.243.0.3/32 src 10.243.0.1 mtu 1420",
-            "10.244.0.0/16 src 10.243.0.1 mtu 1280",
-            "10.244.3.0/24 src 10.243.0.1 mtu 1420",
-            "fd00:243::3/128 src fd00:243::1 mtu 1420",
+            "10.243.0.0/16 mtu 1280",
+            "10.243.0.3/32 mtu 1420",
+            "10.244.0.0/16 mtu 1280",
+            "10.244.3.0/24 mtu 1420",
+            "fd00:243::3/128 mtu 1420",
         ];
         assert_eq!(routes.collect::<Vec<_>>(), expected);
     }

@@ -1,10 +1,13 @@
 //! What the process tells the kernel, the disk, the servers and the agent.
 
+use std::io;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use overlay::peers::Registration;
 use overlay::status::{HostReport, PathKind, PeerReport};
 use tokio::sync::watch;
+use tokio::task::JoinHandle;
 use wireguard_core::ordering::next_registration;
 use wireguard_core::paths::Path;
 use wireguard_core::routes::plan_routes;
@@ -12,11 +15,14 @@ use wireguard_core::routes::plan_routes;
 use super::Engine;
 use super::peer::Peer;
 use crate::control::LocalStatus;
-use crate::kernel::{Applied, Desired};
+use crate::helper::{Helper, Request};
+use crate::kernel::{Applied, CHECK_INTERVAL, Desired};
 use crate::state::SavedPeers;
 
 /// Interval of reports in which only the round-trip times have changed.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
+/// Minimum time between two writes of the peers.
+const WRITE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Channels to the other tasks, and the problems to report.
 #[derive(Default)]
@@ -51,6 +57,48 @@ impl Outputs {
         let status = watch::Sender::new(LocalStatus { launch, ..LocalStatus::default() });
         Outputs { status, saved: watch::Sender::new(saved), ..Outputs::default() }
     }
+
+    /// Starts to apply each change to the kernel, and to restore what other programs remove. It ends if the helper exits.
+    pub(super) fn keep_configured(&self, helper: Helper) -> JoinHandle<io::Error> {
+        let mut desired = self.desired.subscribe();
+        let applied = self.applied.clone();
+        tokio::spawn(async move {
+            loop {
+                let wanted = desired.borrow_and_update().clone();
+                let state = match helper.call::<Applied>(Request::Configure(wanted)).await {
+                    Ok(state) => state,
+                    Err(error) if error.kind() != io::ErrorKind::Other => return error,
+                    Err(error) => Applied { error: Some(error.to_string()), ..applied.borrow().clone() },
+                };
+                if *applied.borrow() != state {
+                    state.error.iter().for_each(|error| tracing::warn!("{error}; will retry"));
+                    applied.send_replace(state);
+                }
+
+                // The engine has the sender.
+                let _ = tokio::time::timeout(CHECK_INTERVAL, desired.changed()).await;
+            }
+        })
+    }
+
+    /// Starts to write each change of the peers to `dir`. Packets never wait for it.
+    pub(super) fn keep_saved(&self, helper: Helper, dir: PathBuf) {
+        let mut peers = self.saved.subscribe();
+        let error = self.disk_error.clone();
+        let describe =
+            move |cause: io::Error| format!("cannot save the peer list in {}: {cause}", dir.display());
+        tokio::spawn(async move {
+            while peers.changed().await.is_ok() {
+                let current = peers.borrow_and_update().clone();
+                let failure = helper.call::<()>(Request::SavePeers(current)).await.err();
+                if failure.is_some() {
+                    peers.mark_changed();
+                }
+                error.send_replace(failure.map(&describe));
+                tokio::time::sleep(WRITE_INTERVAL).await;
+            }
+        });
+    }
 }
 
 // === impl Engine ===
@@ -79,7 +127,6 @@ impl Engine<'_> {
             let mtus =
                 self.peers.values().filter_map(|peer| Some((&peer.host, peer.active.as_ref()?.paths.mtu())));
             let routes = plan_routes(&host.settings.routed_cidrs, &own.addresses, mtus);
-            let routes = routes.into_iter().map(|(to, route)| (to, route.mtu)).collect();
             send_if_changed(&outputs.desired, Desired { addresses: own.addresses.clone(), routes });
         }
         self.save();
