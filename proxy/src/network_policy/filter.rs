@@ -72,7 +72,7 @@ impl PolicyFilter {
                 nft_rules::update(&self.socket, self.family, &installed, &wanted)?
             }
             _ => {
-                nft_rules::replace(&self.socket, self.family, input.dns, &wanted)?;
+                nft_rules::replace(&self.socket, input.dns, &wanted)?;
                 self.fingerprint = nft_rules::fingerprint(&self.socket, self.family)?;
             }
         }

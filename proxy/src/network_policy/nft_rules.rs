@@ -54,17 +54,12 @@ const MAX_DROPS: u32 = 64;
 /// Time for which a drop is recorded. A scan that fills a set hides other drops for so long.
 const DROP_SECONDS: u32 = 300;
 
-/// Creates the table, or replaces one with unknown contents. `dns` is the address of the cluster DNS.
-pub fn replace(
-    socket: &Socket,
-    family: IpFamily,
-    dns: IpAddr,
-    ruleset: &PolicyRuleset,
-) -> Result<(), NetlinkError> {
+/// Creates the table, or replaces one with unknown contents. `dns` is the address of the cluster DNS in its IP family.
+pub fn replace(socket: &Socket, dns: IpAddr, ruleset: &PolicyRuleset) -> Result<(), NetlinkError> {
+    let family = IpFamily::of(dns);
     let write = |table| {
         nftables::replace_owned_table(socket, table_family(family), table, |transaction| {
             add_base_chains(transaction, family, dns);
-            add_dns_chain(transaction, family, dns);
             add_changes(transaction, family, &PolicyRuleset::default(), ruleset);
         })
     };
@@ -139,6 +134,15 @@ fn add_base_chains(transaction: &mut NftTransaction, family: IpFamily, dns: IpAd
     transaction.add_set(GATEWAY_DESTINATIONS, &[Field::Address], MapType::Set);
     transaction.add_chain(GATEWAY_SOURCE, Some(GATEWAY_SOURCE_HOOK));
     transaction.add_chain(FROM_GATEWAY, None);
+
+    let is_dns = NftExpr::Equal { register: REGISTER, value: address_bytes(dns) };
+    let [from, to] = [Source, Destination].map(|side| load_address(family, REGISTER, side));
+    let egress = Direction::Egress.name().to_owned();
+    let check = NftExpr::Lookup { set: egress, key: REGISTER, into: Some(VERDICT) };
+    transaction.add_chain(DNS_EGRESS, Some(DNS_EGRESS_HOOK));
+    transaction.add_rule(DNS_EGRESS, &nftables::accept_established());
+    transaction.add_rule(DNS_EGRESS, &[to, is_dns.clone(), from, check]);
+
     for (name, number, direction) in BASE_CHAINS {
         transaction.add_chain(name, Some(Hook { kind: "filter", number, priority: 0 }));
         transaction.add_rule(name, &nftables::accept_established());
@@ -147,11 +151,8 @@ fn add_base_chains(transaction: &mut NftTransaction, family: IpFamily, dns: IpAd
         }
         if number == INPUT {
             // The chain `DNS_EGRESS` has checked these packets.
-            let is_dns = NftExpr::Equal { register: REGISTER, value: address_bytes(dns) };
-            transaction.add_rule(
-                name,
-                &[NftExpr::OriginalDestination { register: REGISTER }, is_dns, NftExpr::Accept],
-            );
+            let destination = NftExpr::OriginalDestination { register: REGISTER };
+            transaction.add_rule(name, &[destination, is_dns.clone(), NftExpr::Accept]);
         }
         if number == OUTPUT {
             transaction
@@ -168,18 +169,6 @@ fn add_base_chains(transaction: &mut NftTransaction, family: IpFamily, dns: IpAd
             &[pod, NftExpr::Lookup { set: direction.name().to_owned(), key: REGISTER, into: Some(VERDICT) }],
         );
     }
-}
-
-fn add_dns_chain(transaction: &mut NftTransaction, family: IpFamily, dns: IpAddr) {
-    let check = [
-        load_address(family, REGISTER, Destination),
-        NftExpr::Equal { register: REGISTER, value: address_bytes(dns) },
-        load_address(family, REGISTER, Source),
-        NftExpr::Lookup { set: Direction::Egress.name().to_owned(), key: REGISTER, into: Some(VERDICT) },
-    ];
-    transaction.add_chain(DNS_EGRESS, Some(DNS_EGRESS_HOOK));
-    transaction.add_rule(DNS_EGRESS, &nftables::accept_established());
-    transaction.add_rule(DNS_EGRESS, &check);
 }
 
 /// Adds objects before their first use, and deletes them after their last use.

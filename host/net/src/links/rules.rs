@@ -1,8 +1,8 @@
 //! Policy routing rules that send networks to the table `main`.
 
 use rtnetlink::packet_route::AddressFamily;
-use rtnetlink::packet_route::route::RouteProtocol;
-use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
+use rtnetlink::packet_route::rule::RuleAttribute::{Destination, Priority, Protocol};
+use rtnetlink::packet_route::rule::{RuleAction, RuleMessage};
 
 use super::{Netlink, has_code};
 use crate::{IpNet, NetError};
@@ -19,15 +19,10 @@ impl Netlink {
         let rule = request.message_mut();
         rule.header.family = family;
         rule.header.dst_len = network.prefix_len();
-        rule.attributes.push(RuleAttribute::Destination(network.network()));
-        rule.attributes.push(RuleAttribute::Protocol(RouteProtocol::from(protocol)));
+        rule.attributes.extend([Destination(network.network()), Protocol(protocol.into())]);
 
-        match request.execute().await {
-            Err(error) if !has_code(&error, libc::EEXIST) && !is_unsupported(&error) => {
-                Err(NetError::of(format!("add the routing rule for {network}"))(error))
-            }
-            _ => Ok(()),
-        }
+        let added = request.execute().await.or_else(|error| tolerate(error, libc::EEXIST));
+        added.map_err(NetError::of(format!("add the routing rule for {network}")))
     }
 
     /// Deletes all rules of [`Netlink::add_main_rule`] with a routing protocol number.
@@ -35,23 +30,22 @@ impl Netlink {
         for family in [AddressFamily::Inet, AddressFamily::Inet6] {
             let mut rule = RuleMessage::default();
             rule.header.family = family;
-            rule.attributes.push(RuleAttribute::Priority(PRIORITY));
-            rule.attributes.push(RuleAttribute::Protocol(RouteProtocol::from(protocol)));
+            rule.attributes = vec![Priority(PRIORITY), Protocol(protocol.into())];
 
             // Each request deletes the first rule that matches.
-            loop {
-                match self.handle.rule().del(rule.clone()).execute().await {
-                    Ok(()) => {}
-                    Err(error) if has_code(&error, libc::ENOENT) || is_unsupported(&error) => break,
-                    Err(error) => return Err(NetError::of("delete a routing rule")(error)),
+            let error = loop {
+                if let Err(error) = self.handle.rule().del(rule.clone()).execute().await {
+                    break error;
                 }
-            }
+            };
+            tolerate(error, libc::ENOENT).map_err(NetError::of("delete a routing rule"))?;
         }
         Ok(())
     }
 }
 
-/// Returns whether the kernel has no policy routing for the IP family. Then it uses only `main`.
-fn is_unsupported(error: &rtnetlink::Error) -> bool {
-    has_code(error, libc::EOPNOTSUPP) || has_code(error, libc::EAFNOSUPPORT)
+/// Takes the error `code` for a success, and also those of a kernel without policy routing, which uses only `main`.
+fn tolerate(error: rtnetlink::Error, code: i32) -> Result<(), rtnetlink::Error> {
+    let codes = [code, libc::EOPNOTSUPP, libc::EAFNOSUPPORT];
+    if codes.into_iter().any(|code| has_code(&error, code)) { Ok(()) } else { Err(error) }
 }
