@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::object::Object as _;
 
-/// Annotation with a [`MachineClaim`] as JSON. Agents write it.
+/// Annotation with a [`Claim`] as JSON. Agents write it.
 pub const ANNOTATION: &str = "orlop.dev/machine";
 
 /// Running host.
@@ -19,7 +19,7 @@ pub struct Machine {
 
 /// Machine that runs the pods of a node, and another one that asks to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MachineClaim {
+pub struct Claim {
     /// Machine that runs the pods.
     pub holder: Machine,
     /// Request of another machine.
@@ -39,9 +39,9 @@ pub struct Challenge {
     pub is_refused: bool,
 }
 
-impl MachineClaim {
+impl Claim {
     /// Returns the claim on a node. `None` if it has no valid one.
-    pub fn of(node: &Node) -> Option<MachineClaim> {
+    pub fn of(node: &Node) -> Option<Claim> {
         // Error ignored: the agent replaces an invalid claim.
         serde_json::from_str(node.annotation(ANNOTATION)?).ok()
     }

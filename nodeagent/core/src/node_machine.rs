@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use api_typed::node_machine::{Challenge, Machine, MachineClaim};
+use api_typed::node_machine::{Challenge, Claim, Machine};
 
 /// Time for the holder to refuse a challenge.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -28,11 +28,12 @@ pub enum Role {
 #[derive(Debug)]
 pub struct Contender {
     own: Machine,
-    role: Role,
+    /// What this machine may do.
+    pub role: Role,
     /// Round of the last challenge of this process.
     round: Option<u64>,
     /// Last claim, and the time since which it is unchanged.
-    seen: Option<MachineClaim>,
+    seen: Option<Claim>,
     seen_at: Duration,
 }
 
@@ -42,18 +43,8 @@ impl Contender {
         Contender { own, role: Role::Waiting, round: None, seen: None, seen_at: Duration::ZERO }
     }
 
-    /// Returns what this machine may do.
-    pub fn role(&self) -> Role {
-        self.role
-    }
-
     /// Processes the claim of the Node, and whether that is ready. Returns a claim to write if the Node is still unchanged.
-    pub fn observe(
-        &mut self,
-        claim: Option<&MachineClaim>,
-        is_ready: bool,
-        now: Duration,
-    ) -> Option<MachineClaim> {
+    pub fn observe(&mut self, claim: Option<&Claim>, is_ready: bool, now: Duration) -> Option<Claim> {
         if self.seen.as_ref() != claim {
             self.seen = claim.cloned();
             self.seen_at = now;
@@ -72,7 +63,7 @@ impl Contender {
         }
     }
 
-    fn answer(&mut self, claim: &MachineClaim, age: Duration) -> Option<MachineClaim> {
+    fn answer(&mut self, claim: &Claim, age: Duration) -> Option<Claim> {
         self.role = Role::Running;
         self.round = None;
 
@@ -83,7 +74,7 @@ impl Contender {
         Some(self.own_claim(Some(Challenge { is_refused: true, ..challenge.clone() })))
     }
 
-    fn challenge(&mut self, claim: &MachineClaim, is_ready: bool, age: Duration) -> Option<MachineClaim> {
+    fn challenge(&mut self, claim: &Claim, is_ready: bool, age: Duration) -> Option<Claim> {
         let own = claim.challenge.as_ref().filter(|it| it.machine == self.own);
         if let Some(own) = own.filter(|it| Some(it.round) == self.round) {
             if own.is_refused {
@@ -99,7 +90,8 @@ impl Contender {
         }
 
         // Two machines must not keep replacing each other's challenge.
-        if own.is_none() && is_pending(claim) && age < 2 * ANSWER_TIMEOUT {
+        let is_pending = claim.challenge.as_ref().is_some_and(|it| !it.is_refused);
+        if own.is_none() && is_pending && age < 2 * ANSWER_TIMEOUT {
             return None;
         }
         let next = self.with_challenge(claim, false);
@@ -107,23 +99,19 @@ impl Contender {
         Some(next)
     }
 
-    fn renew(&self, claim: &MachineClaim, age: Duration) -> Option<MachineClaim> {
+    fn renew(&self, claim: &Claim, age: Duration) -> Option<Claim> {
         (age >= RENEW_INTERVAL || claim.challenge.is_none()).then(|| self.with_challenge(claim, true))
     }
 
-    fn own_claim(&self, challenge: Option<Challenge>) -> MachineClaim {
-        MachineClaim { holder: self.own.clone(), challenge }
+    fn own_claim(&self, challenge: Option<Challenge>) -> Claim {
+        Claim { holder: self.own.clone(), challenge }
     }
 
-    fn with_challenge(&self, claim: &MachineClaim, is_refused: bool) -> MachineClaim {
+    fn with_challenge(&self, claim: &Claim, is_refused: bool) -> Claim {
         let round = claim.challenge.as_ref().map_or(0, |it| it.round.wrapping_add(1));
         let challenge = Challenge { machine: self.own.clone(), round, is_refused };
-        MachineClaim { holder: claim.holder.clone(), challenge: Some(challenge) }
+        Claim { holder: claim.holder.clone(), challenge: Some(challenge) }
     }
-}
-
-fn is_pending(claim: &MachineClaim) -> bool {
-    claim.challenge.as_ref().is_some_and(|it| !it.is_refused)
 }
 
 #[cfg(test)]
@@ -137,11 +125,7 @@ mod tests {
     }
 
     /// Lets the machines act once per second, and returns their roles.
-    fn run(
-        claim: &mut Option<MachineClaim>,
-        machines: &mut [&mut Contender],
-        seconds: Range<u64>,
-    ) -> Vec<Role> {
+    fn run(claim: &mut Option<Claim>, machines: &mut [&mut Contender], seconds: Range<u64>) -> Vec<Role> {
         for second in seconds {
             for machine in machines.iter_mut() {
                 if let Some(next) = machine.observe(claim.as_ref(), true, Duration::from_secs(second)) {
@@ -149,7 +133,7 @@ mod tests {
                 }
             }
         }
-        machines.iter().map(|it| it.role()).collect()
+        machines.iter().map(|it| it.role).collect()
     }
 
     #[test]

@@ -1,12 +1,11 @@
 //! Keeps a copy of a node's disk from running its pods beside the original. [`Contender`] decides.
 
 use std::fs;
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use api_typed::condition::HasConditions as _;
-use api_typed::node_machine::{ANNOTATION, Machine, MachineClaim};
+use api_typed::node_machine::{ANNOTATION, Claim, Machine};
 use api_typed::object::{Object as _, ObjectKey};
 use client::{Client, InformerFactory, ListScope};
 use futures::future::BoxFuture;
@@ -51,9 +50,9 @@ pub(crate) async fn claim(file: &AgentConfig, client: &Client) -> Result<BoxFutu
 
     if *role.borrow() == Some(Role::Duplicate) {
         error!("another machine runs as node {name}, so this one runs no pods; see `orlop why node/{name}`");
-        mark(&marker);
         let dir = state_dir.clone();
         tokio::task::spawn_blocking(move || runtime::purge(&dir)).await??;
+        fs::write(&marker, "").with_context(|| format!("cannot write {}", marker.display()))?;
         std::future::pending::<()>().await;
     }
     if marker.exists() {
@@ -63,15 +62,10 @@ pub(crate) async fn claim(file: &AgentConfig, client: &Client) -> Result<BoxFutu
     Ok(Box::pin(async move {
         // An error means that the task has panicked, which is a reason to restart too.
         if role.wait_for(|it| *it == Some(Role::Duplicate)).await.is_ok() {
-            mark(&marker);
+            // Without the file, the next agent still asks the servers, but waits only briefly.
+            let _ = fs::write(&marker, "");
         }
     }))
-}
-
-fn mark(marker: &Path) {
-    if let Err(error) = fs::write(marker, "") {
-        warn!(%error, "cannot write {}; without a server, this machine would run pods again", marker.display());
-    }
 }
 
 async fn follow(name: String, mut contender: Contender, client: Client, role: watch::Sender<Option<Role>>) {
@@ -83,10 +77,10 @@ async fn follow(name: String, mut contender: Contender, client: Client, role: wa
     let started = Instant::now();
     loop {
         let node = nodes.find(&ObjectKey::cluster(name.as_str()));
-        let claim = node.as_deref().and_then(MachineClaim::of);
+        let claim = node.as_deref().and_then(Claim::of);
         let is_ready = node.as_ref().is_some_and(|node| node.true_condition("Ready").is_some());
         let next = contender.observe(claim.as_ref(), is_ready, started.elapsed());
-        role.send_replace(Some(contender.role()));
+        role.send_replace(Some(contender.role));
 
         let mut needs_tick = claim.is_some_and(|claim| claim.challenge.is_some());
         if let (Some(node), Some(next)) = (node, next) {

@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use api_admin::restored_cluster::NOT_REPORTED;
 use api_typed::component::label_selector;
 use api_typed::condition::{Condition as _, HasConditions as _};
-use api_typed::node_machine::MachineClaim;
 use api_typed::object::Object as _;
 use api_typed::pod::is_active;
 use explain_types::fix::{Fix, Write};
@@ -88,15 +87,12 @@ pub fn amend_storage(cx: &Context<'_>, id: &ObjectId, findings: &mut Vec<Finding
 
 /// Returns the finding that a second machine has the identity of a node.
 fn duplicate_machine(node: &Node) -> Option<Finding> {
-    let claim = MachineClaim::of(node)?;
+    let claim = api_typed::node_machine::Claim::of(node)?;
     let holder = claim.holder.address;
     let duplicate = claim.challenge.filter(|it| it.is_refused)?.machine.address;
 
-    let message =
-        format!("is two machines with one identity: {holder} runs its pods, and {duplicate} runs none");
-    let advice = format!(
-        "switch off {duplicate}; to use it instead, switch off {holder}, and restart the agent on {duplicate}"
-    );
+    let message = format!("is two machines: {holder} runs its pods, and {duplicate} runs none");
+    let advice = format!("switch off {duplicate}, or switch off {holder} and restart the other agent");
     let finding = Finding::broken("DuplicateMachine", ObjectId::of(node), message);
     Some(finding.evidence("both have its certificate, as after a disk was cloned").fix(Fix::guess(advice)))
 }
