@@ -39,6 +39,9 @@ const BASE_CHAINS: [(&str, u32, Direction); 4] = [
 ];
 const INPUT: u32 = 1;
 const OUTPUT: u32 = 3;
+/// Chain for packets to the cluster DNS. It follows conntrack and precedes DNAT, so that policies see port 53.
+const DNS_EGRESS: &str = "dns-egress";
+const DNS_EGRESS_HOOK: Hook = Hook { kind: "filter", number: 0, priority: -110 };
 /// Chain for the packets of the gateway in the output hook.
 const FROM_GATEWAY: &str = "from-gateway";
 /// Chain that gives the gateway its source address. It precedes the source NAT of the pod network and of Services.
@@ -51,11 +54,12 @@ const MAX_DROPS: u32 = 64;
 /// Time for which a drop is recorded. A scan that fills a set hides other drops for so long.
 const DROP_SECONDS: u32 = 300;
 
-/// Creates the table, or replaces one with unknown contents.
-pub fn replace(socket: &Socket, family: IpFamily, ruleset: &PolicyRuleset) -> Result<(), NetlinkError> {
+/// Creates the table, or replaces one with unknown contents. `dns` is the address of the cluster DNS in its IP family.
+pub fn replace(socket: &Socket, dns: IpAddr, ruleset: &PolicyRuleset) -> Result<(), NetlinkError> {
+    let family = IpFamily::of(dns);
     let write = |table| {
         nftables::replace_owned_table(socket, table_family(family), table, |transaction| {
-            add_base_chains(transaction, family);
+            add_base_chains(transaction, family, dns);
             add_changes(transaction, family, &PolicyRuleset::default(), ruleset);
         })
     };
@@ -123,18 +127,32 @@ fn parse_drop(direction: Direction, key: &[u8], time_left: Duration) -> Option<P
     })
 }
 
-fn add_base_chains(transaction: &mut NftTransaction, family: IpFamily) {
+fn add_base_chains(transaction: &mut NftTransaction, family: IpFamily, dns: IpAddr) {
     for direction in [Direction::Ingress, Direction::Egress] {
         transaction.add_set(direction.name(), &[Field::Address], MapType::Verdict);
     }
     transaction.add_set(GATEWAY_DESTINATIONS, &[Field::Address], MapType::Set);
     transaction.add_chain(GATEWAY_SOURCE, Some(GATEWAY_SOURCE_HOOK));
     transaction.add_chain(FROM_GATEWAY, None);
+
+    let is_dns = NftExpr::Equal { register: REGISTER, value: address_bytes(dns) };
+    let [from, to] = [Source, Destination].map(|side| load_address(family, REGISTER, side));
+    let egress = Direction::Egress.name().to_owned();
+    let check = NftExpr::Lookup { set: egress, key: REGISTER, into: Some(VERDICT) };
+    transaction.add_chain(DNS_EGRESS, Some(DNS_EGRESS_HOOK));
+    transaction.add_rule(DNS_EGRESS, &nftables::accept_established());
+    transaction.add_rule(DNS_EGRESS, &[to, is_dns.clone(), from, check]);
+
     for (name, number, direction) in BASE_CHAINS {
         transaction.add_chain(name, Some(Hook { kind: "filter", number, priority: 0 }));
         transaction.add_rule(name, &nftables::accept_established());
         if (family, number) == (IpFamily::V6, INPUT) {
             transaction.add_rule(name, &accept_neighbour_discovery());
+        }
+        if number == INPUT {
+            // The chain `DNS_EGRESS` has checked these packets.
+            let destination = NftExpr::OriginalDestination { register: REGISTER };
+            transaction.add_rule(name, &[destination, is_dns.clone(), NftExpr::Accept]);
         }
         if number == OUTPUT {
             transaction

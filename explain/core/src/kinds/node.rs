@@ -52,6 +52,7 @@ const PROBLEMS: [(&str, Verdict, &str, &str); 4] = [
 pub fn explain(cx: &Context<'_>, node: &Node) -> ExplainResult {
     let id = ObjectId::of(node);
     let mut findings = Vec::from_iter(readiness(cx, node).map(|it| files::with_stranded_data(cx, it)));
+    findings.extend(duplicate_machine(node));
     for (kind, verdict, message, advice) in PROBLEMS {
         if let Some(condition) = node.true_condition(kind) {
             let finding = Finding::new(verdict, kind, id.clone(), message).field("status.conditions");
@@ -82,6 +83,18 @@ pub fn amend_storage(cx: &Context<'_>, id: &ObjectId, findings: &mut Vec<Finding
         more.extend(shortage::of_disk(cx, &id.name));
     }
     add(findings, more);
+}
+
+/// Returns the finding that a second machine has the identity of a node.
+fn duplicate_machine(node: &Node) -> Option<Finding> {
+    let claim = api_typed::node_machine::Claim::of(node)?;
+    let holder = claim.holder.address;
+    let duplicate = claim.challenge.filter(|it| it.is_refused)?.machine.address;
+
+    let message = format!("is two machines: {holder} runs its pods, and {duplicate} runs none");
+    let advice = format!("switch off {duplicate}, or switch off {holder} and restart the other agent");
+    let finding = Finding::broken("DuplicateMachine", ObjectId::of(node), message);
+    Some(finding.evidence("both have its certificate, as after a disk was cloned").fix(Fix::guess(advice)))
 }
 
 /// Returns the finding that a node is cordoned. That is only broken for a pod that needs the node.
