@@ -5,7 +5,7 @@ use api::component::node_labels::node_may_set_label;
 use api::component::pod_references::{self, is_mirror};
 use api::json::fields::entries;
 use api_typed::annotations::SSH_DESTINATION;
-use api_typed::node::CONTROL_PLANE_LABEL;
+use api_typed::node::{CONTROL_PLANE_LABEL, PROMOTION_ANNOTATION};
 use store_core::Txn;
 
 use super::plugin::certificates::parse_request;
@@ -95,13 +95,15 @@ fn register_node(call: &RequestContext<'_>, node: &mut Value, txn: &mut Txn) -> 
     Ok(())
 }
 
-/// A node may not choose the host to which `orlop node remove` logs in.
-fn check_destination(call: &RequestContext<'_>, own: &str, new: &Value, old: &Value) -> Result<(), ApiError> {
-    if new["metadata"]["annotations"][SSH_DESTINATION] == old["metadata"]["annotations"][SSH_DESTINATION] {
-        return Ok(());
+/// A node may not choose the host to which `orlop node remove` logs in, or start its own promotion.
+fn check_annotations(call: &RequestContext<'_>, own: &str, new: &Value, old: &Value) -> Result<(), ApiError> {
+    for key in [SSH_DESTINATION, PROMOTION_ANNOTATION] {
+        if new["metadata"]["annotations"][key] != old["metadata"]["annotations"][key] {
+            let why = format!("node {own:?} is not allowed to modify the annotation {key}");
+            return Err(call.forbidden(own, why));
+        }
     }
-    Err(call
-        .forbidden(own, format!("node {own:?} is not allowed to modify the annotation {SSH_DESTINATION}")))
+    Ok(())
 }
 
 /// A node may request node certificates only for its own name.
@@ -193,7 +195,7 @@ fn create_node(call: &RequestContext<'_>, new: &Value, txn: &mut Txn) -> Result<
     check_subnet(call, own, new, &Value::Null)?;
     check_finalizers(call, own, new, &Value::Null)?;
     check_labels(call, own, new, &Value::Null)?;
-    check_destination(call, own, new, &Value::Null)?;
+    check_annotations(call, own, new, &Value::Null)?;
     txn.compares.extend(node_names::check_registration(call.state.snapshot, call.user, own)?);
     Ok(())
 }
@@ -233,7 +235,7 @@ fn update_node(call: &RequestContext<'_>, new: &Value, old: &Value) -> Result<()
         check_subnet(call, own, new, old)?;
     }
     check_finalizers(call, own, new, old)?;
-    check_destination(call, own, new, old)?;
+    check_annotations(call, own, new, old)?;
     check_labels(call, own, new, old)
 }
 

@@ -69,13 +69,19 @@ fn node_changes_no_metadata_through_any_subresource() {
 }
 
 #[test]
-fn node_does_not_choose_its_ssh_destination() {
-    let destination = json!({"annotations": {"orlop.dev/ssh-destination": "root@other"}});
-    let refusal = "-> 403 is not allowed to modify the annotation";
-    let update = patch("/api/v1/nodes/o", &destination);
-    let create = json!({"metadata": {"name": "n", "annotations": destination["annotations"]}});
-    check(&format!("{OBJECTS}\n{AS_NODE}\n{update}\n{refusal}"));
-    check(&format!("as system:node:n system:nodes\nPOST /api/v1/nodes {create}\n{refusal}"));
+fn node_does_not_choose_its_ssh_destination_or_its_role() {
+    for (field, key) in [
+        ("annotations", "orlop.dev/ssh-destination"),
+        ("annotations", "orlop.dev/promote-to-server"),
+        ("labels", "node-role.kubernetes.io/control-plane"),
+    ] {
+        let metadata = json!({field: {key: ""}});
+        let update = patch("/api/v1/nodes/o", &metadata);
+        let create = json!({"metadata": {"name": "n", field: {key: ""}}});
+        let refusal = format!("-> 403 {key}");
+        check(&format!("{OBJECTS}\n{AS_NODE}\n{update}\n{refusal}"));
+        check(&format!("as system:node:n system:nodes\nPOST /api/v1/nodes {create}\n{refusal}"));
+    }
 }
 
 #[test]
