@@ -8,7 +8,7 @@ use api_admin::{
     BackupMetadata, BackupRequest, JoinNodeRequest, JoinNodeResponse, JoinServerRequest, MemberInfo,
     RotateKeyRequest,
 };
-use apiserver_core::authn::bootstrap;
+use apiserver_core::authn::{bootstrap, impersonation};
 use apiserver_core::errors::{self, ApiError};
 use apiserver_core::keyring::JoinServerResponse;
 use apiserver_core::node_keys::{self, NodeAccess};
@@ -127,6 +127,12 @@ impl ServerState {
                 self.join_server(parse_body(request)?, protocol_of(request), caller).await
             }
             (&Method::POST, api_admin::CERTIFICATE, _) => self.renew(&parse_body(request)?, caller).await,
+            // An administrator could otherwise get a certificate for the login of a colleague, and outlast a revocation.
+            (_, login_api::CREATE | login_api::RENEW, _) if impersonation::is_requested(&request.headers) => {
+                Err(errors::bad_request(
+                    "cannot issue the certificate of a login with impersonation; omit --as",
+                ))
+            }
             (&Method::POST, login_api::CREATE, _) => {
                 self.create_login(&parse_body(request)?, &caller.user).await
             }

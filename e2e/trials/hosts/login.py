@@ -35,6 +35,9 @@ def check_person(t, lab):
     listed = lab.ok('login list')
     t.want(' ada ' in listed, listed)
 
+    code, output = lab.orlop(f'login ci hidden -n default --as someone --as-group system:masters {ADA}')
+    t.want(code != 0 and 'impersonation' in output, output)
+
     watch = lab.command(f'get configmaps --watch {ADA}')
     lab.must('laptop', f'({watch} || true; echo ended) >/var/lib/watch 2>&1 </dev/null &')
     t.want(t.until(lambda: 'by-ada' in lab.run('laptop', 'cat /var/lib/watch')[1], 10), 'the watch has not started')
