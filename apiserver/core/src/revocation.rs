@@ -74,7 +74,7 @@ pub fn check_certificate(
 }
 
 /// Checks that the user is no revoked login.
-pub fn check_login(snapshot: &Snapshot, user: &User) -> Result<(), Revocation> {
+fn check_login(snapshot: &Snapshot, user: &User) -> Result<(), Revocation> {
     if logins::is_revoked(snapshot, user) { Err(Revocation::Login) } else { Ok(()) }
 }
 

@@ -41,10 +41,7 @@ impl ServerState {
                 }
                 revocation::check_certificate(&snapshot, &credential.user, key, now)
             }
-            CredentialKind::Token(token) => {
-                token.check(&snapshot, &self.config.load(), now)?;
-                revocation::check_login(&snapshot, &credential.user)
-            }
+            CredentialKind::Token(token) => token.check(&snapshot, &self.config.load(), now),
             CredentialKind::IdToken(token) => revocation::check_id_token(token, now),
         }
     }
@@ -56,8 +53,8 @@ impl ServerState {
         if matches!(credential.kind, CredentialKind::Certificate { .. }) {
             self.check_credential(credential)
         } else {
-            // Authentication has checked the token itself.
-            revocation::check_login(&self.store.snapshot(), &credential.user)
+            // Authentication has checked the token.
+            Ok(())
         }
     }
 
