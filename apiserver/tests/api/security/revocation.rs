@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use api_admin::bootstrap_token;
+use api_admin::{bootstrap_token, logins};
 use apiserver::pki::{COMPONENT_LIFETIME, CertificateAuthority};
 use apiserver::storage_keys::KEYRING;
 use apiserver_core::jwt;
@@ -33,6 +33,8 @@ const NODE: &str = "/api/v1/nodes/n1";
 enum Identity {
     User,
     ExpiringUser,
+    Login,
+    CiLogin,
     Node,
     NodeWithFinalizer,
     Server,
@@ -49,6 +51,7 @@ enum Way {
     PruneTokenKey,
     Delete(&'static str),
     Unbind,
+    RevokeLogin,
     ReplaceNode,
     RemoveMember,
 }
@@ -57,6 +60,9 @@ const ROWS: &[(Identity, Way)] = &[
     (Identity::User, Way::PruneCa),
     (Identity::User, Way::Unbind),
     (Identity::ExpiringUser, Way::Expiry),
+    (Identity::Login, Way::RevokeLogin),
+    (Identity::Login, Way::PruneCa),
+    (Identity::CiLogin, Way::RevokeLogin),
     (Identity::Node, Way::PruneCa),
     (Identity::Node, Way::Delete(NODE)),
     (Identity::Node, Way::ReplaceNode),
@@ -158,18 +164,23 @@ fn certificate(cluster: &Cluster, user: &str, group: Option<&str>, lifetime: Dur
     Credential::Certificate(issued.cert_pem.clone(), issued.key_pem.as_str().to_owned())
 }
 
+/// Adds a signing request to `body`, and posts it as a user in `system:masters`.
+async fn request_certificate(cluster: &Cluster, user: &str, path: &str, mut body: Value) -> Credential {
+    let issued = cluster.ca.issue_client(user, Some("system:masters"), COMPONENT_LIFETIME).expect("issued");
+    let key = KeyPair::generate().expect("a key");
+    let csr = CertificateParams::default().serialize_request(&key).expect("a request").pem().expect("PEM");
+    body["csr"] = csr.into();
+
+    let mut client = cluster.client(Some(&issued)).await;
+    let (_, response) = client.post(path, &body).await;
+    let certificate = response["certificate"].as_str().expect("a certificate");
+    Credential::Certificate(certificate.to_owned(), key.serialize_pem())
+}
+
 /// Joins as `n1`, the node of a server: such a node can be replaced while its Node exists.
 async fn join(cluster: &Cluster) -> Credential {
     let user = apiserver::node_names::server_node_user("s1");
-    let issued =
-        cluster.ca.issue_client(&user.name, Some("system:masters"), COMPONENT_LIFETIME).expect("issued");
-    let key = KeyPair::generate().expect("a key");
-    let csr = CertificateParams::default().serialize_request(&key).expect("a request").pem().expect("PEM");
-
-    let mut client = cluster.client(Some(&issued)).await;
-    let (_, response) = client.post(api_admin::JOIN_NODE, &json!({"name": "n1", "csr": csr})).await;
-    let certificate = response["certificate"].as_str().expect("a certificate");
-    Credential::Certificate(certificate.to_owned(), key.serialize_pem())
+    request_certificate(cluster, &user.name, api_admin::JOIN_NODE, json!({"name": "n1"})).await
 }
 
 /// Returns the credential of an identity. If it expires, it does so after `lifetime`.
@@ -177,6 +188,11 @@ async fn issue(cluster: &Cluster, identity: Identity, lifetime: Duration) -> Cre
     match identity {
         Identity::User => certificate(cluster, "jane", None, COMPONENT_LIFETIME),
         Identity::ExpiringUser => certificate(cluster, "jane", None, lifetime),
+        Identity::Login | Identity::CiLogin => {
+            let namespace = (identity == Identity::CiLogin).then_some("default");
+            let request = json!({"name": "ada", "namespace": namespace});
+            request_certificate(cluster, "root", logins::CREATE, request).await
+        }
         Identity::Node | Identity::NodeWithFinalizer => {
             let credential = join(cluster).await;
             let finalizers =
@@ -271,6 +287,10 @@ async fn revoke(cluster: &Cluster, way: Way, lifetime: Duration) {
         }
         Way::Delete(path) => delete(path).await,
         Way::Unbind => delete(&format!("{BINDINGS}/everyone")).await,
+        Way::RevokeLogin => {
+            let selector = format!("fieldSelector=type%3D{}", logins::SECRET_TYPE);
+            delete(&format!("/api/v1/namespaces/{}/secrets?{selector}", logins::NAMESPACE)).await;
+        }
         Way::ReplaceNode => drop(join(cluster).await),
         Way::RemoveMember => {
             let member = cluster.store.membership().next_member_id() - 1;
@@ -288,9 +308,21 @@ async fn check(identity: Identity, way: Way) {
         "subjects": [{"apiGroup": group, "kind": "Group", "name": "system:authenticated"}]});
     create(&cluster, BINDINGS, &binding).await;
 
-    let lifetime = scaled(Duration::from_secs(5));
-    let credential = issue(&cluster, identity, lifetime).await;
-    let mut streams = open_streams(&cluster, identity, way, &credential).await;
+    // On a busy machine, a credential can expire before its streams are open. The next one then lasts longer.
+    let mut lifetime = scaled(Duration::from_secs(5));
+    let (credential, mut streams) = loop {
+        let too_late = tokio::time::sleep(lifetime / 2);
+        let credential = issue(&cluster, identity, lifetime).await;
+        let opened = tokio::select! {
+            biased;
+            () = too_late, if way == Way::Expiry => None,
+            streams = open_streams(&cluster, identity, way, &credential) => Some(streams),
+        };
+        match opened {
+            Some(streams) => break (credential, streams),
+            None => lifetime *= 2,
+        }
+    };
     for (name, ended) in &mut streams {
         assert!(ended.now_or_never().is_none(), "{identity:?} {way:?}: {name} has ended by itself");
     }
