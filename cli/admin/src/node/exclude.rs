@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use api::flag_duration::parse_duration;
 use api::json::fields::items;
-use api_admin::bootstrap_token;
+use api_admin::{bootstrap_token, logins};
 use api_typed::object::Object as _;
 use clap::Args;
 use client::Client;
@@ -35,8 +35,6 @@ const NAMESPACE: &str = "kube-system";
 /// Key of the [`Exposure`] in its ConfigMap.
 const RECORD_KEY: &str = "exposure.json";
 
-/// Type of the Secrets without which logins are invalid.
-const LOGIN_TYPE: &str = "orlop.dev/login";
 /// Path that tells the caller who it is.
 const SELF_REVIEW: &str = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
 
@@ -125,7 +123,7 @@ pub async fn run(arguments: &NodeExcludeArgs) -> Result<()> {
     }
     if exposure.is_server {
         // A login could otherwise get a certificate from the new CA.
-        revoke(client, LOGIN_TYPE).await?;
+        revoke(client, logins::SECRET_TYPE).await?;
         let problem = "the leaked keys are still valid; start or remove the hosts that `orlop key list` waits for, and repeat the command";
         let replaced = tokio::time::timeout(arguments.timeout, leaked::replace(&connection)).await;
         replaced.map_err(|_| Error::Message(problem.to_owned()))??;
