@@ -16,7 +16,7 @@ use client::params::{DeleteOptions, ListParams, Patch};
 use command_plan::{Action, Object, Plan, Step};
 use gateway_core::fragment;
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolume, Secret, ServiceAccount};
-use kubectl::client_config::{CliSession, text_at};
+use kubectl::client_config::{CliSession, refresh_servers, text_at};
 use kubectl::error::{Error, Result, message};
 use kubectl::help::examples;
 use kubectl::printers::print_line;
@@ -41,7 +41,7 @@ const SELF_REVIEW: &str = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
 /// What the exclusion of a server leaves to the user.
 const SERVER_WARNINGS: [&str; 3] = [
     "all other logins, and all kubeconfigs and tokens of service accounts end; log in again with `orlop login USER@HOST`, and restart pods that read their token only once",
-    "the host could change every object; check `orlop member list`, `orlop get nodes`, `orlop token list`, RBAC and all workloads",
+    "the host could change every object; check `orlop member list`, `orlop get nodes`, `orlop token list`, `orlop login list`, RBAC and all workloads",
     "the host knew the key and the credentials of the backups; move them to a new repository with a new key, as docs/guides/break-in.md describes",
 ];
 
@@ -127,6 +127,9 @@ pub async fn run(arguments: &NodeExcludeArgs) -> Result<()> {
         let problem = "the leaked keys are still valid; start or remove the hosts that `orlop key list` waits for, and repeat the command";
         let replaced = tokio::time::timeout(arguments.timeout, leaked::replace(&connection)).await;
         replaced.map_err(|_| Error::Message(problem.to_owned()))??;
+
+        // The kubeconfig must no longer trust the leaked CA, or lead to the host.
+        refresh_servers(&connection, None).await;
     }
     print_line(&format!("node {name} excluded; replace the exposed Secrets"))
 }
