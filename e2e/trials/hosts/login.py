@@ -67,8 +67,10 @@ def check_rotation(t, lab):
     t.want(json.loads(lab.ok('config view --raw -o json'))['users'] != before, 'the login is not renewed')
 
     lab.ok('key prune ca')
-    t.want(t.until(lambda: lab.orlop(f'get pods {CI}')[0] != 0, 60, 1), 'the previous CA is not pruned')
-    output = lab.orlop(f'get pods {CI}')[1]
-    t.want('orlop login' in output, output)
+    # Until then, a command of the CI job would renew its certificate.
+    is_pruned = t.until(lambda: lab.ok('get --raw /orlop/v1/ca').count('BEGIN CERTIFICATE') == 1, 60, 1)
+    t.want(is_pruned, 'the previous CA is not pruned')
+    code, output = lab.orlop(f'get pods {CI}')
+    t.want(code != 0 and 'orlop login' in output, output)
     t.want(lab.orlop('get nodes')[0] == 0, 'the renewed login does not work')
     t.want(t.until(lambda: lab.run('a', 'orlop get nodes --kubeconfig /var/lib/orlop/kubeconfig')[0] == 0, 10), 'the admin kubeconfig does not work')
