@@ -275,11 +275,18 @@ impl<'a> Engine<'a> {
     /// Forgets the peers, and replaces the keys: if the host joins again, its revoked key must not become valid.
     fn handle_revocation(&mut self) {
         self.outputs.rejection = Some("the Node of this host was deleted".to_owned());
-        if !self.list.hosts.is_empty() {
-            tracing::warn!("the Node of this host was deleted, so it is cut off from the other nodes");
-            self.save_keys(Keys(vec![Key::generate(self.list.key_generation)]));
-            self.set_list(Arc::new(PeerList { hosts: BTreeMap::new(), ..PeerList::clone(&self.list) }));
+        if self.list.hosts.values().all(|host| host.registration.keys.is_empty()) {
+            return;
         }
+
+        tracing::warn!("the Node of this host was deleted, so it is cut off from the other nodes");
+        self.save_keys(Keys(vec![Key::generate(self.list.key_generation)]));
+
+        // The host keeps its addresses: an agent that restarts waits for them before it stops the deleted pods.
+        let mut list = PeerList::clone(&self.list);
+        list.hosts.retain(|name, _| *name == self.host.settings.node);
+        list.hosts.values_mut().for_each(|own| own.registration.keys.clear());
+        self.set_list(Arc::new(list));
     }
 
     fn set_list(&mut self, list: Arc<PeerList>) {
