@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use api::flag_duration::parse_duration;
 use api::json::fields::items;
-use api_admin::bootstrap_token;
+use api_admin::{bootstrap_token, logins};
 use api_typed::object::Object as _;
 use clap::Args;
 use client::Client;
@@ -16,7 +16,7 @@ use client::params::{DeleteOptions, ListParams, Patch};
 use command_plan::{Action, Object, Plan, Step};
 use gateway_core::fragment;
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolume, Secret, ServiceAccount};
-use kubectl::client_config::{CliSession, text_at};
+use kubectl::client_config::{CliSession, refresh_servers, text_at};
 use kubectl::error::{Error, Result, message};
 use kubectl::help::examples;
 use kubectl::printers::print_line;
@@ -35,15 +35,13 @@ const NAMESPACE: &str = "kube-system";
 /// Key of the [`Exposure`] in its ConfigMap.
 const RECORD_KEY: &str = "exposure.json";
 
-/// Type of the Secrets without which logins are invalid.
-const LOGIN_TYPE: &str = "orlop.dev/login";
 /// Path that tells the caller who it is.
 const SELF_REVIEW: &str = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
 
 /// What the exclusion of a server leaves to the user.
 const SERVER_WARNINGS: [&str; 3] = [
     "all other logins, and all kubeconfigs and tokens of service accounts end; log in again with `orlop login USER@HOST`, and restart pods that read their token only once",
-    "the host could change every object; check `orlop member list`, `orlop get nodes`, `orlop token list`, RBAC and all workloads",
+    "the host could change every object; check `orlop member list`, `orlop get nodes`, `orlop token list`, `orlop login list`, RBAC and all workloads",
     "the host knew the key and the credentials of the backups; move them to a new repository with a new key, as docs/guides/break-in.md describes",
 ];
 
@@ -125,10 +123,13 @@ pub async fn run(arguments: &NodeExcludeArgs) -> Result<()> {
     }
     if exposure.is_server {
         // A login could otherwise get a certificate from the new CA.
-        revoke(client, LOGIN_TYPE).await?;
+        revoke(client, logins::SECRET_TYPE).await?;
         let problem = "the leaked keys are still valid; start or remove the hosts that `orlop key list` waits for, and repeat the command";
         let replaced = tokio::time::timeout(arguments.timeout, leaked::replace(&connection)).await;
         replaced.map_err(|_| Error::Message(problem.to_owned()))??;
+
+        // The kubeconfig must no longer trust the leaked CA, or lead to the host.
+        refresh_servers(&connection, None).await;
     }
     print_line(&format!("node {name} excluded; replace the exposed Secrets"))
 }
