@@ -114,7 +114,7 @@ fn check_promotion(node: &str, facts: &HostFacts, cluster: &Cluster) -> Result<(
     let obstacle = if cluster.network.pod_cidrs.is_empty() {
         "the servers have an earlier release"
     } else if facts.get("agent-movable").is_empty() {
-        "/var/lib/orlop-agent cannot be renamed to /var/lib/orlop: one is a mount point, or the second is not empty"
+        "/var/lib/orlop-agent cannot be renamed to /var/lib/orlop: one is a mount point or on another file system, or the second is not empty"
     } else {
         return Ok(());
     };

@@ -32,7 +32,8 @@ for target in 1.0.0.0 2000::1; do
 done
 lines config /etc/orlop/config.yaml
 grep -qs '^ORLOP_JOIN=.*[a-z]' /etc/orlop/server.env /etc/orlop/agent.env && echo join-flags=yes
-! mountpoint -q /var/lib/orlop-agent && ! mountpoint -q /var/lib/orlop && [ ! -L /var/lib/orlop ] &&
+! mountpoint -q /var/lib/orlop-agent && ! mountpoint -q /var/lib/orlop &&
+    { [ ! -L /var/lib/orlop ] || [ "$(stat -Lc %d /var/lib/orlop)" = "$(stat -Lc %d /var/lib/orlop-agent)" ]; } &&
     [ -z "$(ls -A /var/lib/orlop)" ] && echo agent-movable=yes
 lines server /var/lib/orlop/server.json
 lines server-ca /var/lib/orlop/pki/ca.crt
