@@ -46,6 +46,8 @@ pub struct ServerIdentity {
     pub member: u64,
     /// Port of the API.
     pub port: u16,
+    /// Whether it has joined a cluster, instead of creating it.
+    pub has_joined: bool,
     /// ID of its cluster, if that was restored from a backup.
     pub restore: Option<String>,
 }
@@ -134,6 +136,7 @@ impl HostFacts {
                     server: Some(ServerIdentity {
                         member,
                         port: address.port(),
+                        has_joined: file["joined"] == true,
                         restore: file["networks"]["restored"]["id"].as_str().map(str::to_owned),
                     }),
                 }))

@@ -24,6 +24,13 @@ pub async fn run(arguments: &NodeAddArgs) -> Result<()> {
         logins.push(log_in(host).await?);
     }
     let facts = Vec::from_iter(logins.iter().map(|(_, _, facts)| facts));
+    let first_server = facts[0].installation()?.and_then(|it| it.server);
+    if arguments.new_cluster && first_server.is_some_and(|server| server.has_joined) {
+        let destination = &arguments.destination;
+        return message(format!(
+            "the host is already a server of another cluster; to use that cluster, run `orlop login {destination}`"
+        ));
+    }
     if hosts.len() > 1 {
         check_all(&hosts, &facts, cluster)?;
     }
