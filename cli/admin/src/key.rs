@@ -170,8 +170,7 @@ async fn rotate(arguments: &KeyRotateArgs) -> Result<()> {
         {
             if rotation.current != *old_key && rotation.next.is_none() && rotation.blocked_by.is_empty() {
                 kubectl::report!("the {name} key was rotated; the current key is {}", rotation.current);
-                // Opening a session renews a login, whose CA may be the previous one now.
-                return CliSession::open(&arguments.connection, "orlop").await.map(drop);
+                return Ok(());
             }
             let blocked_by = rotation.blocked_by.join(", ");
             if !blocked_by.is_empty() && blocked_by != last_printed {
@@ -184,6 +183,11 @@ async fn rotate(arguments: &KeyRotateArgs) -> Result<()> {
 }
 
 async fn prune(arguments: &KeyPruneArgs) -> Result<()> {
+    if arguments.key == KeyType::Ca {
+        // This renews a login that is still from the previous CA.
+        refresh_servers(&arguments.connection, None).await;
+    }
+
     let session = CliSession::open(&arguments.connection, "orlop").await?;
     let name = arguments.key.name();
     if matches!(arguments.key, KeyType::Encryption | KeyType::Wireguard) {

@@ -378,7 +378,11 @@ impl CliSession {
             let kubeconfig = connection.read()?;
             let context = connection.context.clone().or_else(|| kubeconfig.as_ref()?.current_context.clone());
             let config = connection.config_from(kubeconfig.clone()).await?;
-            let servers = kubeconfig.and_then(|kubeconfig| Servers::new(connection, &kubeconfig, &config));
+            // The current context can change while the command runs.
+            let selected = GlobalArgs { context: context.clone(), ..connection.clone() };
+            let servers = kubeconfig.and_then(|kubeconfig| Servers::new(&selected, &kubeconfig, &config));
+            // Connections through a proxy use no routes, and so start no refresh.
+            let is_refreshed = servers.is_some() && config.proxy_url.is_none();
             let client = match servers.clone() {
                 Some(servers) => servers.client()?,
                 None => Client::from_config(config)?,
@@ -387,7 +391,7 @@ impl CliSession {
             if !connection.request_timeout.is_zero() {
                 client = client.with_request_timeout(connection.request_timeout);
             }
-            crate::login_renewal::renew_if_due(connection, context.as_deref(), &client).await;
+            crate::login_renewal::check_at_start(&selected, &client, is_refreshed).await;
             Ok(Self {
                 namespace: client.default_namespace().to_owned(),
                 namespace_given: connection.namespace.is_some(),

@@ -47,6 +47,11 @@ pub fn choose(files: &[PathBuf], has: impl Fn(&Value) -> bool) -> Result<&Path> 
     }
 }
 
+/// Whether the mode of a file forbids writing. Root could write it all the same.
+pub(crate) fn is_read_only(path: &Path) -> Result<bool> {
+    Ok(std::fs::metadata(path)?.permissions().readonly())
+}
+
 /// Changes or creates a file atomically. Its mode, its owner and a symbolic link to it are kept.
 pub fn modify(path: &Path, change: impl FnOnce(&mut Value) -> Result<()>) -> Result<()> {
     let failed = |error: std::io::Error| Error::Message(format!("cannot write {}: {error}", path.display()));

@@ -45,38 +45,43 @@ struct Entry {
     value: Value,
 }
 
-/// Renews the certificate of a login, if it is old or its CA is no longer the current one. A failure is only a warning:
-/// `client` goes on with the previous certificate.
-pub(crate) async fn renew_if_due(connection: &GlobalArgs, context: Option<&str>, client: &Client) {
-    let GlobalArgs { server, cluster, user, token, client_certificate, impersonate, .. } = connection;
-    let overrides = [server, cluster, user, token, impersonate];
-    if client_certificate.is_some() || overrides.iter().any(|flag| flag.is_some()) {
+/// Renews the certificate of a login before a command. If a refresh keeps the CAs of the kubeconfig up to date
+/// (`is_refreshed`), the server is asked only if these or the local clock call for a renewal.
+pub(crate) async fn check_at_start(connection: &GlobalArgs, client: &Client, is_refreshed: bool) {
+    let Some(saved) = SavedLogin::find(connection) else { return };
+    let known = decode(&saved.cluster.value["cluster"][CA_FIELD]);
+    if is_refreshed && !is_due(&saved.certificate, &known, Timestamp::now()) {
         return;
     }
-    let Some(saved) = context.and_then(|context| SavedLogin::find(connection, context)) else { return };
 
-    let client = client.with_request_timeout(TIMEOUT);
-    let name = saved.login.name();
-    match read_ca_bundle(&client).await {
-        Ok((now, bundle)) if is_due(&saved.certificate, &bundle, now.unwrap_or_else(Timestamp::now)) => {
-            match saved.renew(&client).await {
-                Ok(()) => report!("renewed the certificate of login {name} in {}", saved.user.path.display()),
-                Err(error) => report!("warning: cannot renew the certificate of login {name}: {error}"),
-            }
-        }
-        Err(error) if error.code() == Some(401) => {
-            report!("warning: login {name} was revoked or has expired; see `orlop login --help`");
-        }
-        // The requests of the command itself report why the server cannot be reached.
-        _ => {}
+    // The requests of the command itself report why the server cannot be reached.
+    if let Ok((now, bundle)) = read_ca_bundle(&client.with_request_timeout(TIMEOUT)).await {
+        renew_if_due(connection, client, &bundle, now).await;
+    }
+}
+
+/// Renews the certificate of a login, if it is old or its CA is no longer the current one. A failure is only a warning:
+/// `client` goes on with the previous certificate.
+pub(crate) async fn renew_if_due(connection: &GlobalArgs, client: &Client, bundle: &str, now: Timestamp) {
+    let saved = SavedLogin::find(connection).filter(|saved| is_due(&saved.certificate, bundle, now));
+    if let Some(saved) = saved
+        && let Err(error) = saved.renew(&client.with_request_timeout(TIMEOUT)).await
+    {
+        report!("warning: cannot renew the certificate of login {}: {error}", saved.login.name());
     }
 }
 
 /// Returns the server's time and its CA bundle.
-async fn read_ca_bundle(client: &Client) -> Result<(Option<Timestamp>, String), ClientError> {
-    let request = Client::new_request(Method::GET, api_admin::CA)?;
-    let response = tokio::time::timeout(TIMEOUT, client.request_with_date(request)).await;
-    response.map_err(ClientError::transport)?
+pub(crate) async fn read_ca_bundle(client: &Client) -> Result<(Timestamp, String), ClientError> {
+    let (now, bundle) = client.request_with_date(Client::new_request(Method::GET, api_admin::CA)?).await?;
+    Ok((now.unwrap_or_else(Timestamp::now), bundle))
+}
+
+/// Returns the PEM text in a field of the kubeconfig.
+fn decode(field: &Value) -> String {
+    // Error ignored: creating the client reports an invalid certificate.
+    let pem = STANDARD.decode(field.as_str().unwrap_or("")).unwrap_or_default();
+    String::from_utf8_lossy(&pem).into_owned()
 }
 
 /// Whether a certificate must be renewed. The first CA of `bundle` is the one that issues certificates.
@@ -108,8 +113,14 @@ impl NewKey {
 // === impl SavedLogin ===
 
 impl SavedLogin {
-    /// Returns the login of a context; `None` if the context has other credentials, or does not exist.
-    fn find(connection: &GlobalArgs, context: &str) -> Option<SavedLogin> {
+    /// Returns the personal login of `connection.context`; `None` if the context or a flag has other credentials.
+    fn find(connection: &GlobalArgs) -> Option<SavedLogin> {
+        let GlobalArgs { server, cluster, user, token, client_certificate, impersonate, .. } = connection;
+        let overrides = [server, cluster, user, token, impersonate];
+        if client_certificate.is_some() || overrides.iter().any(|flag| flag.is_some()) {
+            return None;
+        }
+
         // Error ignored: opening a session reports a file that cannot be read.
         let read = |path: PathBuf| Some((file::read(&path).ok()?, path));
         let configs: Vec<(Value, PathBuf)> = connection.files().into_iter().filter_map(read).collect();
@@ -119,36 +130,46 @@ impl SavedLogin {
                 Some(Entry { path: path.clone(), name: name.to_owned(), value: value.clone() })
             })
         };
-        let context = find("contexts", context)?.value;
+        let context = find("contexts", connection.context.as_deref()?)?.value;
         let user = find("users", text_at(&context, "/context/user"))?;
         let cluster = find("clusters", text_at(&context, "/context/cluster"))?;
 
-        // Error ignored: creating the client reports an invalid certificate.
-        let pem = STANDARD.decode(text_at(&user.value, "/user/client-certificate-data")).ok()?;
-        let certificate = String::from_utf8_lossy(&pem).into_owned();
-        Some(SavedLogin { login: Login::of_certificate(&certificate)?, certificate, user, cluster })
+        // A CI job cannot keep a renewed certificate, so a renewal would only hide that its own one is about to end.
+        let certificate = decode(&user.value["user"]["client-certificate-data"]);
+        let login = Login::of_certificate(&certificate).filter(|login| login.namespace().is_none())?;
+        Some(SavedLogin { login, certificate, user, cluster })
     }
 
     async fn renew(&self, client: &Client) -> Result<()> {
+        let path = &self.user.path;
+        if file::is_read_only(path)? {
+            return message(format!("{} is read-only; make it writable for one command", path.display()));
+        }
+
         let key = NewKey::generate()?;
         let body =
             serde_json::to_vec(&RenewalRequest { csr: key.csr.clone() }).map_err(ClientError::request)?;
         let request = Client::new_request_with_body(Method::POST, RENEW, "application/json", body)?;
         let response: LoginResponse = client.request(request).await?;
+        // The kubeconfig can have got another login since the client was created.
+        if Login::of_certificate(&response.certificate).as_ref() != Some(&self.login) {
+            return Ok(());
+        }
 
         // The CAs come first: if only they are written, the next command renews the certificate.
-        if self.cluster.value["cluster"][CA_FIELD].is_string() {
+        if self.cluster.value["cluster"][CA_FIELD].is_string() && !file::is_read_only(&self.cluster.path)? {
             file::modify(&self.cluster.path, |config| {
                 let bundle = json!(STANDARD.encode(&response.ca_bundle));
                 file::entry(config, "clusters", &self.cluster.name)?.insert(CA_FIELD.to_owned(), bundle);
                 Ok(())
             })?;
         }
-        file::modify(&self.user.path, |config| {
-            if !entries(config, "users").contains(&self.user.value) {
-                return message("another command has changed it meanwhile");
+        file::modify(path, |config| {
+            // Another command can have renewed it meanwhile.
+            if entries(config, "users").contains(&self.user.value) {
+                file::entry(config, "users", &self.user.name)?.extend(key.user_fields(&response.certificate));
+                report!("renewing the certificate of login {} in {}", self.login.name(), path.display());
             }
-            file::entry(config, "users", &self.user.name)?.extend(key.user_fields(&response.certificate));
             Ok(())
         })
     }

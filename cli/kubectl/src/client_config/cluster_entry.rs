@@ -67,9 +67,7 @@ impl ClusterEntry {
     /// Applies a change to the entry as it is now. Its file is only locked and written if that makes a difference.
     pub fn update(&self, change: &dyn Fn(&mut KnownServers)) -> Result<()> {
         let path = file::choose(&self.files, |config| file::has_entry(config, "clusters", &self.name))?;
-        // Root could write a read-only file.
-        let is_read_only = std::fs::metadata(path)?.permissions().readonly();
-        if is_read_only || self.apply(&mut file::read(path)?, change).is_none() {
+        if file::is_read_only(path)? || self.apply(&mut file::read(path)?, change).is_none() {
             return Ok(());
         }
 

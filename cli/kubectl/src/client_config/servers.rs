@@ -9,7 +9,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use client::{Client, Route};
 use futures::future::BoxFuture;
-use http::{Method, Uri};
+use http::Uri;
 use kube::config::Kubeconfig;
 use overlay::status::NetworkStatus;
 use parking_lot::Mutex;
@@ -20,6 +20,7 @@ use super::cluster_entry::{ClusterEntry, REFRESH_INTERVAL};
 use super::known_servers::{Endpoint, KnownServers, endpoints_of, port_of};
 use super::{CliSession, GlobalArgs, ssh_tunnel};
 use crate::error::{Error, Result};
+use crate::login_renewal::{read_ca_bundle, renew_if_due};
 use crate::ssh_destination::{ANNOTATION, Destination};
 
 /// Time for which only the address in `server` is tried.
@@ -40,6 +41,7 @@ static REFRESH: Mutex<Option<JoinHandle<Result<()>>>> = Mutex::new(None);
 
 /// Servers of the cluster of a session.
 pub(super) struct Servers {
+    connection: GlobalArgs,
     config: kube::Config,
     entry: ClusterEntry,
     known: Mutex<KnownServers>,
@@ -124,7 +126,13 @@ impl Servers {
 
         let entry = ClusterEntry::selected(connection, kubeconfig)?;
         let known = Mutex::new(entry.read(kubeconfig)?);
-        Some(Arc::new(Self { config: config.clone(), entry, known, checked_at: Mutex::new(None) }))
+        Some(Arc::new(Self {
+            connection: connection.clone(),
+            config: config.clone(),
+            entry,
+            known,
+            checked_at: Mutex::new(None),
+        }))
     }
 
     /// Returns a client whose connections go to a server that answers.
@@ -191,15 +199,15 @@ impl Servers {
         });
     }
 
-    /// Learns the CAs and the servers, from a server that the present CAs verify.
+    /// Learns the CAs and the servers, from a server that the present CAs verify. Renews a login that needs it.
     fn refresh(self: Arc<Self>) -> BoxFuture<'static, Result<()>> {
         Box::pin(async move {
             let client = self.clone().client()?;
-            let request = Client::new_request(Method::GET, api_admin::CA)?;
-            let pem = client.request_text(request).await?;
+            let (now, pem) = read_ca_bundle(&client).await?;
             client::parse_ca_certificates(&pem)?;
-            let ca = STANDARD.encode(pem);
+            let ca = STANDARD.encode(&pem);
             self.update(&|known| known.ca.clone_from(&ca));
+            renew_if_due(&self.connection, &client, &pem, now).await;
 
             let endpoints = read_endpoints(&client).await?;
             self.update(&|known| known.learn(&endpoints));
