@@ -152,6 +152,9 @@ pub fn block_on(command: RunningCommand<'_>) -> ExitCode {
 
     let result = runtime.block_on(command).and_then(|()| request_log::check_warnings());
     runtime.block_on(client_config::finish_refresh());
+    if result.as_ref().is_err_and(|error| !error.is_not_found() && !error.is_broken_pipe()) {
+        runtime.block_on(client_config::leave_unready_server());
+    }
     // Do not wait for threads that still read the terminal.
     runtime.shutdown_background();
 

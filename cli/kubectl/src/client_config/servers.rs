@@ -8,8 +8,8 @@ use api_admin::MemberInfo;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use client::{Client, Route};
-use futures::future::BoxFuture;
-use http::Uri;
+use futures::future::{BoxFuture, select_ok};
+use http::{Method, Uri};
 use kube::config::Kubeconfig;
 use overlay::status::NetworkStatus;
 use parking_lot::Mutex;
@@ -38,6 +38,8 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Latest refresh that this process has started in the background.
 static REFRESH: Mutex<Option<JoinHandle<Result<()>>>> = Mutex::new(None);
+/// Servers of the latest connection of this process.
+static CONNECTED: Mutex<Option<Arc<Servers>>> = Mutex::new(None);
 
 /// Servers of the cluster of a session.
 pub(super) struct Servers {
@@ -56,6 +58,33 @@ pub(crate) async fn finish_refresh() {
         // A later command tries again.
         let _ = tokio::time::timeout(EXIT_TIMEOUT, running).await;
     }
+}
+
+/// Moves the kubeconfig to a server that is ready, if the one of a failed command is not. A server that is cut off from
+/// the others still accepts connections, so the routes would choose it again.
+pub(crate) async fn leave_unready_server() {
+    let Some(servers) = CONNECTED.lock().take() else { return };
+    let known = servers.known.lock().clone();
+    let direct = known.endpoints().into_iter().filter(|endpoint| endpoint.ssh.is_empty());
+    let mut checks = Vec::from_iter(direct.map(|endpoint| check_ready(servers.config.clone(), endpoint)));
+    if checks.len() < 2 || !known.tunnel.is_empty() || checks.remove(0).await.is_ok() {
+        return;
+    }
+
+    if let Ok((endpoint, _)) = select_ok(checks).await {
+        servers.update(&|known| known.prefer(&endpoint));
+    }
+}
+
+/// Returns a direct endpoint if its server is ready, which it is only with a quorum.
+fn check_ready(mut config: kube::Config, endpoint: Endpoint) -> BoxFuture<'static, Result<Endpoint>> {
+    Box::pin(async move {
+        config.cluster_url = url_of(endpoint.clone(), false).await?;
+        let client = Client::from_config(config)?.with_request_timeout(DIRECT_TIMEOUT);
+        let request = Client::new_request(Method::GET, "/readyz")?;
+        client.request_text(request).await?;
+        Ok(endpoint)
+    })
 }
 
 /// Updates the servers and CAs in the kubeconfig now, and records the `HOST:PORT` and the SSH destination of a server
@@ -164,6 +193,7 @@ impl Servers {
     /// Notes the endpoint of a new connection, and starts a refresh if one is due.
     fn connected(self: Arc<Self>, endpoint: &Endpoint) {
         self.update(&|known| known.prefer(endpoint));
+        *CONNECTED.lock() = Some(self.clone());
 
         let mut checked_at = self.checked_at.lock();
         if checked_at.is_some_and(|time| time.elapsed() < REFRESH_INTERVAL) {
