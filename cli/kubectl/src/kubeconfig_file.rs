@@ -2,7 +2,7 @@
 
 use std::io::{ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use hostfile::{Access, AtomicFile, Durability};
 use serde_json::{Map, Value, json};
@@ -14,6 +14,8 @@ use crate::yaml;
 const LOCK_ATTEMPTS: usize = 50;
 /// Delay between these attempts.
 const LOCK_INTERVAL: Duration = Duration::from_millis(100);
+/// Age of a lock file whose process must have been killed. A change takes milliseconds.
+const LOCK_EXPIRY: Duration = Duration::from_secs(30);
 
 /// Lock file that kubectl uses, too. It is removed when this is dropped.
 struct Lock(PathBuf);
@@ -146,6 +148,12 @@ impl Lock {
         let mut path = file.as_os_str().to_owned();
         path.push(".lock");
         let path = PathBuf::from(path);
+        let is_expired = |time: SystemTime| time.elapsed().is_ok_and(|age| age > LOCK_EXPIRY);
+        if std::fs::metadata(&path).and_then(|lock| lock.modified()).is_ok_and(is_expired) {
+            // If the file stays, that is reported below.
+            let _ = std::fs::remove_file(&path);
+        }
+
         for _ in 0..LOCK_ATTEMPTS {
             match std::fs::File::create_new(&path) {
                 Err(error) if error.kind() == ErrorKind::AlreadyExists => std::thread::sleep(LOCK_INTERVAL),
@@ -172,6 +180,15 @@ mod tests {
     use std::os::unix::fs::PermissionsExt as _;
 
     use super::*;
+
+    #[test]
+    fn lock_of_a_killed_command_expires() {
+        let directory = tempfile::tempdir().unwrap();
+        let lock = std::fs::File::create(directory.path().join("config.lock")).unwrap();
+        lock.set_modified(SystemTime::now() - LOCK_EXPIRY * 2).unwrap();
+
+        modify(&directory.path().join("config"), |_| Ok(())).unwrap();
+    }
 
     #[test]
     fn mode_link_and_unknown_fields_are_kept() {
