@@ -1,7 +1,7 @@
 //! `orlop login`: creates, lists and revokes the identities of people and CI jobs (ADR 074).
 
 mod ci;
-mod records;
+pub(crate) mod records;
 
 use api_admin::logins::{self, Login};
 use clap::{Args, Subcommand};

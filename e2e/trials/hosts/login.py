@@ -28,12 +28,13 @@ def check(t):
 
 
 def check_person(t, lab):
-    lab.ok(f'login root@{lab.public["a"]} --name ada {ADA}')
+    for _ in range(2):
+        lab.ok(f'login root@{lab.public["a"]} --name ada {ADA}')
     lab.ok(f'create configmap by-ada {ADA}')
     is_logged = t.until(lambda: lab.run('a', 'grep -q system:orlop:login:ada /var/lib/orlop/audit.log')[0] == 0, 10)
     t.want(is_logged, 'the audit log does not name the login')
     listed = lab.ok('login list')
-    t.want(' ada ' in listed, listed)
+    t.want(listed.count(' ada ') == 1, listed)
 
     watch = lab.command(f'get configmaps --watch {ADA}')
     lab.must('laptop', f'({watch} || true; echo ended) >/var/lib/watch 2>&1 </dev/null &')

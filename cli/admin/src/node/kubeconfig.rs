@@ -4,7 +4,7 @@ use std::path::Path;
 
 use admin_client::{SERVER_NAME, is_same_cluster};
 use api_admin::data_dir::{ADMIN_KUBECONFIG, DATA_DIR};
-use api_admin::logins::LoginResponse;
+use api_admin::logins::{Login, LoginResponse};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kubectl::client_config::{GlobalArgs, text_at};
@@ -41,8 +41,14 @@ pub fn check_writable(connection: &GlobalArgs) -> Result<()> {
 }
 
 fn decode(base64: &str) -> String {
-    // Error ignored: an invalid CA bundle belongs to no cluster.
+    // Error ignored: an invalid certificate belongs to no cluster.
     String::from_utf8(STANDARD.decode(base64).unwrap_or_default()).unwrap_or_default()
+}
+
+/// Returns the login of the user entry with this name, if it has one.
+pub fn login_of(configs: &[Value], name: &str) -> Option<Login> {
+    let user = configs.iter().flat_map(|config| entries(config, "users")).find(|it| it["name"] == name)?;
+    Login::of_certificate(&decode(text_at(user, "/user/client-certificate-data")))
 }
 
 /// Returns the name for the entries of the cluster with the CA bundle `ca`: `requested`, or one made from `node`. Names
@@ -89,7 +95,9 @@ impl Credentials {
     /// Writes the entries into the kubeconfig, with a name from [`entry_name`], and makes their context the current one.
     pub fn save(&self, connection: &GlobalArgs, name: &str) -> Result<()> {
         let files = connection.files();
-        let path = file::choose(&files, |config| !text_at(config, "/current-context").is_empty())?;
+        // An entry or a current context in an earlier file would hide the new one.
+        let has_name = |config: &Value| LISTS.iter().any(|list| has_entry(config, list, name));
+        let path = file::choose(&files, |it| has_name(it) || !text_at(it, "/current-context").is_empty())?;
         let mut previous = String::new();
         file::modify(path, |config| {
             previous = text_at(config, "/current-context").to_owned();

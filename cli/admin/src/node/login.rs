@@ -4,13 +4,14 @@ use std::process::Command;
 use std::time::Duration;
 
 use api_admin::data_dir::{ADMIN_KUBECONFIG, DATA_DIR};
-use api_admin::logins::{self, LoginRequest, LoginResponse};
+use api_admin::logins::{self, Login, LoginRequest, LoginResponse};
 use clap::Args;
 use client::Client;
 use kubectl::client_config::{CliSession, GlobalArgs, remember_ssh};
 use kubectl::error::{Error, Result, message};
 use kubectl::login_renewal::NewKey;
 use kubectl::printers::print_line;
+use kubectl::report;
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -21,6 +22,7 @@ use super::host::HostFacts;
 use super::kubeconfig::{self, Credentials};
 use super::probe::POLL_INTERVAL;
 use super::ssh::{HostKey, Shell, SshArgs};
+use crate::login::records;
 
 /// Time for which `orlop login` waits for a server that is starting.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -115,6 +117,17 @@ fn name_of(user: &str, host: &str) -> String {
     name.trim_matches('@').to_owned()
 }
 
+/// Revokes the login that a new one with this `name` has replaced in the kubeconfig. One with another name stays valid:
+/// the kubeconfig can be a copy of that of another computer.
+async fn revoke_replaced(client: &Client, previous: &Login, name: &str) {
+    let id = logins::id(&previous.uid);
+    if previous.name() == name && records::revoke(client, previous).await.is_ok() {
+        report!("revoked the previous login {id}");
+    } else {
+        report!("the previous login {id} ({}) was not revoked; see `orlop login list`", previous.name());
+    }
+}
+
 // === impl Server ===
 
 impl Server<'_> {
@@ -146,10 +159,16 @@ impl Server<'_> {
         };
 
         let credentials = Credentials::new(&format!("https://{}", self.address), &key, &response);
+        let previous = kubeconfig::login_of(&configs, &context);
         credentials.save(connection, &context)?;
         remember_ssh(connection, &context, &self.destination.to_string())?;
         let connection = GlobalArgs { context: Some(context), ..connection.clone() };
-        Ok(CliSession::open(&connection, "orlop").await?.client)
+        let client = CliSession::open(&connection, "orlop").await?.client;
+
+        if let Some(previous) = previous {
+            revoke_replaced(&client, &previous, name).await;
+        }
+        Ok(client)
     }
 
     async fn wait_until_serving(&mut self, admin_kubeconfig: &str, deadline: Instant) -> Result<()> {
