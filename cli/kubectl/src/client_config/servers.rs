@@ -8,7 +8,7 @@ use api_admin::MemberInfo;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use client::{Client, Route};
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, select_ok};
 use http::{Method, Uri};
 use kube::config::Kubeconfig;
 use overlay::status::NetworkStatus;
@@ -20,6 +20,7 @@ use super::cluster_entry::{ClusterEntry, REFRESH_INTERVAL};
 use super::known_servers::{Endpoint, KnownServers, endpoints_of, port_of};
 use super::{CliSession, GlobalArgs, ssh_tunnel};
 use crate::error::{Error, Result};
+use crate::login_renewal::{read_ca_bundle, renew_if_due};
 use crate::ssh_destination::{ANNOTATION, Destination};
 
 /// Time for which only the address in `server` is tried.
@@ -37,9 +38,12 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Latest refresh that this process has started in the background.
 static REFRESH: Mutex<Option<JoinHandle<Result<()>>>> = Mutex::new(None);
+/// Servers of the latest connection of this process.
+static CONNECTED: Mutex<Option<Arc<Servers>>> = Mutex::new(None);
 
 /// Servers of the cluster of a session.
 pub(super) struct Servers {
+    connection: GlobalArgs,
     config: kube::Config,
     entry: ClusterEntry,
     known: Mutex<KnownServers>,
@@ -54,6 +58,33 @@ pub(crate) async fn finish_refresh() {
         // A later command tries again.
         let _ = tokio::time::timeout(EXIT_TIMEOUT, running).await;
     }
+}
+
+/// Moves the kubeconfig to a server that is ready, if the one of a failed command is not. A server that is cut off from
+/// the others still accepts connections, so the routes would choose it again.
+pub(crate) async fn leave_unready_server() {
+    let Some(servers) = CONNECTED.lock().take() else { return };
+    let known = servers.known.lock().clone();
+    let direct = known.endpoints().into_iter().filter(|endpoint| endpoint.ssh.is_empty());
+    let mut checks = Vec::from_iter(direct.map(|endpoint| check_ready(servers.config.clone(), endpoint)));
+    if checks.len() < 2 || !known.tunnel.is_empty() || checks.remove(0).await.is_ok() {
+        return;
+    }
+
+    if let Ok((endpoint, _)) = select_ok(checks).await {
+        servers.update(&|known| known.prefer(&endpoint));
+    }
+}
+
+/// Returns a direct endpoint if its server is ready, which it is only with a quorum.
+fn check_ready(mut config: kube::Config, endpoint: Endpoint) -> BoxFuture<'static, Result<Endpoint>> {
+    Box::pin(async move {
+        config.cluster_url = url_of(endpoint.clone(), false).await?;
+        let client = Client::from_config(config)?.with_request_timeout(DIRECT_TIMEOUT);
+        let request = Client::new_request(Method::GET, "/readyz")?;
+        client.request_text(request).await?;
+        Ok(endpoint)
+    })
 }
 
 /// Updates the servers and CAs in the kubeconfig now, and records the `HOST:PORT` and the SSH destination of a server
@@ -124,7 +155,13 @@ impl Servers {
 
         let entry = ClusterEntry::selected(connection, kubeconfig)?;
         let known = Mutex::new(entry.read(kubeconfig)?);
-        Some(Arc::new(Self { config: config.clone(), entry, known, checked_at: Mutex::new(None) }))
+        Some(Arc::new(Self {
+            connection: connection.clone(),
+            config: config.clone(),
+            entry,
+            known,
+            checked_at: Mutex::new(None),
+        }))
     }
 
     /// Returns a client whose connections go to a server that answers.
@@ -156,6 +193,7 @@ impl Servers {
     /// Notes the endpoint of a new connection, and starts a refresh if one is due.
     fn connected(self: Arc<Self>, endpoint: &Endpoint) {
         self.update(&|known| known.prefer(endpoint));
+        *CONNECTED.lock() = Some(self.clone());
 
         let mut checked_at = self.checked_at.lock();
         if checked_at.is_some_and(|time| time.elapsed() < REFRESH_INTERVAL) {
@@ -191,15 +229,15 @@ impl Servers {
         });
     }
 
-    /// Learns the CAs and the servers, from a server that the present CAs verify.
+    /// Learns the CAs and the servers, from a server that the present CAs verify. Renews a login that needs it.
     fn refresh(self: Arc<Self>) -> BoxFuture<'static, Result<()>> {
         Box::pin(async move {
             let client = self.clone().client()?;
-            let request = Client::new_request(Method::GET, api_admin::CA)?;
-            let pem = client.request_text(request).await?;
+            let (now, pem) = read_ca_bundle(&client).await?;
             client::parse_ca_certificates(&pem)?;
-            let ca = STANDARD.encode(pem);
+            let ca = STANDARD.encode(&pem);
             self.update(&|known| known.ca.clone_from(&ca));
+            renew_if_due(&self.connection, &client, &pem, now).await;
 
             let endpoints = read_endpoints(&client).await?;
             self.update(&|known| known.learn(&endpoints));
