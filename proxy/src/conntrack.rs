@@ -120,6 +120,13 @@ fn is_stale(
     if original.protocol != Protocol::Udp.number() {
         return false;
     }
+
+    // A response that has outlived its entry creates one in the opposite direction, which translates nothing.
+    let (address, port) = original.source;
+    if stale.contains(&Frontend { address, protocol: Protocol::Udp, port }) {
+        return true;
+    }
+
     let (address, port) = original.destination;
     let mut frontend = Frontend { address, protocol: Protocol::Udp, port };
     let is_known = |frontend: &Frontend| stale.contains(frontend) || backends.contains_key(frontend);
@@ -216,6 +223,15 @@ mod tests {
         check("10.96.0.7:54", "10.244.0.8:53", CLIENT, false);
         check("10.96.0.8:53", "10.244.0.4:53", CLIENT, false);
         check("10.96.0.8:54", "10.244.0.8:54", CLIENT, true);
+    }
+
+    #[test]
+    fn flow_that_began_with_a_response_is_stale() {
+        let dns = Frontend { address: [10, 96, 0, 10].into(), protocol: Protocol::Udp, port: 53 };
+        let server = (dns.address, dns.port);
+        let client = (IpAddr::from([10, 244, 0, 9]), 4000);
+        let tuple = |source, destination| Tuple { source, destination, protocol: Protocol::Udp.number() };
+        assert!(is_stale(&[dns].into(), &BTreeMap::new(), &tuple(server, client), &tuple(client, server)));
     }
 
     #[test]

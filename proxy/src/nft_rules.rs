@@ -38,7 +38,8 @@ const SERVICES: &str = "services";
 const INTERNAL_SERVICES: &str = "internal-services";
 /// Chain that drops packets from outside the source ranges of their frontend.
 const CHECK_SOURCE: &str = "check-source";
-const DNS_PORT: u16 = 53;
+/// Port to which clients send their queries.
+pub(crate) const DNS_PORT: u16 = 53;
 const RTN_LOCAL: u32 = 2;
 /// Conntrack state of a packet that fits no connection (`NF_CT_STATE_INVALID_BIT`).
 const STATE_INVALID: u32 = 1;

@@ -5,15 +5,15 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 
-use cidr_core::{IpFamily, IpNet};
+use cidr_core::{DNS_LISTEN_PORT, IpFamily, IpNet};
 use futures::future::BoxFuture;
 use hostnet::netns;
 use hostnet::nfnetlink::{self, Socket};
 use hostnet::nftables::Fingerprint;
 use proxy_core::ruleset::Ruleset;
-use proxy_core::services::{Frontend, ServiceRules};
+use proxy_core::services::{Backend, Frontend, Protocol, ServiceRules};
 
-use crate::nft_rules::ClusterCidrs;
+use crate::nft_rules::{ClusterCidrs, DNS_PORT};
 use crate::{Error, conntrack, nft_rules};
 
 /// Applies the service rules of one IP family to the kernel. It ignores all addresses of the other one.
@@ -133,6 +133,7 @@ impl Proxier {
             let rebuilt = self.ruleset.rebuild();
             changes = rebuilt.changes;
             self.stale_udp_frontends.extend(rebuilt.stale_udp_frontends);
+            self.stale_udp_frontends.insert(self.dns_frontend());
         }
 
         if is_new || !changes.is_empty() {
@@ -169,13 +170,22 @@ impl Proxier {
             return Ok(());
         }
         let stale_udp_frontends = self.stale_udp_frontends.clone();
-        let backends = self.ruleset.udp_backends();
+        let mut backends = self.ruleset.udp_backends();
+
+        // Without its entry, the response to a query that has waited for this process would come from the wrong port.
+        let dns = Backend { address: self.cidrs.dns, port: DNS_LISTEN_PORT, is_local: true };
+        backends.insert(self.dns_frontend(), vec![dns]);
+
         self.blocking(move |socket, family| {
             conntrack::delete_stale_udp_entries(socket, family, &stale_udp_frontends, &backends)
         })
         .await?;
         self.stale_udp_frontends.clear();
         Ok(())
+    }
+
+    fn dns_frontend(&self) -> Frontend {
+        Frontend { address: self.cidrs.dns, protocol: Protocol::Udp, port: DNS_PORT }
     }
 
     async fn blocking<T: Send + 'static>(
