@@ -153,11 +153,14 @@ async fn run_proxy(
     let links = open_links(config.netns.as_deref())?;
     let mut proxiers = Vec::new();
     for cidrs in &config.cidrs {
+        let proxier = Proxier::open(config.netns.as_deref(), *cidrs)?;
+        proxier.redirect_dns().await.map_err(Error::Install)?;
+        proxiers.push(proxier);
+
         let source = cidrs.family().first(&config.node_addresses);
         service_device::ensure_device(&links, cidrs.services, cidrs.dns, source)
             .await
             .map_err(Error::ServiceDevice)?;
-        proxiers.push(Proxier::open(config.netns.as_deref(), *cidrs)?);
     }
     let ruleset_monitor = RulesetMonitor::open(config.netns.as_deref())
         .map_err(|source| Error::Open { socket: "a netfilter netlink socket", source })?;

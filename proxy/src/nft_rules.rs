@@ -100,6 +100,24 @@ pub fn apply(
     transaction.commit(socket)
 }
 
+/// Creates the table with only the rules for the cluster DNS, unless it exists.
+pub fn create_for_dns(socket: &Socket, dns: IpAddr) -> Result<(), NetlinkError> {
+    let family = IpFamily::of(dns);
+    if nftables::has_table(socket, table_family(family), TABLE)? {
+        return Ok(());
+    }
+
+    let mut transaction = NftTransaction::new(family, TABLE);
+    transaction.add_table();
+    for (chain, number) in [("prerouting", 0), ("output", 3)] {
+        transaction.add_chain(chain, Some(Hook { kind: "nat", number, priority: PRIORITY_DNAT }));
+        for protocol in [Protocol::Udp, Protocol::Tcp] {
+            transaction.add_rule(chain, &redirect_dns(dns, protocol));
+        }
+    }
+    transaction.commit(socket)
+}
+
 /// Checks that the kernel supports everything that the service rules use, with a temporary table.
 pub fn check_kernel_support(socket: &Socket, cidrs: &ClusterCidrs) -> Result<(), NetlinkError> {
     let family = cidrs.family();

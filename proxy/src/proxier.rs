@@ -94,6 +94,13 @@ impl Proxier {
         self.additional_ranges = ranges;
     }
 
+    /// Sends DNS queries to the node's server already before the first [`Proxier::apply`]. After a reboot, they would
+    /// otherwise be refused, or go to a DNS server of the host.
+    pub(crate) async fn redirect_dns(&self) -> Result<(), nfnetlink::NetlinkError> {
+        let dns = self.cidrs.dns;
+        self.blocking(move |socket, _| nft_rules::create_for_dns(socket, dns)).await
+    }
+
     /// Checks that the kernel supports everything that the service rules use.
     pub fn check_kernel_support(&self) -> BoxFuture<'_, Result<(), nfnetlink::NetlinkError>> {
         Box::pin(async move {
