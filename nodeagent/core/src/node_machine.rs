@@ -84,8 +84,11 @@ impl Contender {
             return (age >= ANSWER_TIMEOUT).then(|| self.own_claim(None));
         }
 
-        // Pods need not wait if there is no sign of another machine.
-        if own.is_none() && (!is_ready || claim.holder.id == self.own.id) {
+        // Pods need not wait if there is no sign of another machine. A copy behind another NAT can have the same
+        // address, so the challenge is still needed.
+        let is_same_host = claim.holder.id == self.own.id || claim.holder.address == self.own.address;
+        let has_duplicate = claim.challenge.as_ref().is_some_and(|it| it.is_refused);
+        if !has_duplicate && (is_same_host || !is_ready) {
             self.role = Role::Running;
         }
 
@@ -143,13 +146,23 @@ mod tests {
             ("1", "a", Role::Running),
             ("1", "a", Role::Running),
             ("1", "b", Role::Running),
-            ("2", "b", Role::Waiting),
+            ("2", "b", Role::Running),
+            ("3", "c", Role::Waiting),
         ] {
             let mut machine = start(id, address);
             assert_eq!(run(&mut claim, &mut [&mut machine], 0..1), [first]);
             assert_eq!(run(&mut claim, &mut [&mut machine], 1..8), [Role::Running]);
             assert_eq!(claim, Some(machine.own_claim(None)));
         }
+    }
+
+    #[test]
+    fn copy_with_the_same_address_is_refused_and_waits_after_its_reboot() {
+        let mut claim = None;
+        let mut original = start("1", "a");
+        let roles = run(&mut claim, &mut [&mut original, &mut start("2", "a")], 0..2);
+        assert_eq!(roles, [Role::Running, Role::Duplicate]);
+        assert_eq!(run(&mut claim, &mut [&mut start("3", "a")], 2..3), [Role::Waiting]);
     }
 
     #[test]
