@@ -7,6 +7,8 @@ use anyhow::{Context, Result};
 use client::disk_cache::DiskCache;
 use tracing::warn;
 
+use crate::agent_config::NodeKind;
+
 /// Maximum time for the last writes of an agent that stops.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -14,11 +16,12 @@ fn dir(state_dir: &Path) -> PathBuf {
     state_dir.join("cache")
 }
 
-/// Returns the cache of a node, and starts writing its changes.
-pub fn start(state_dir: &Path, node_name: &str) -> DiskCache {
-    let cache = DiskCache::new(dir(state_dir), node_name);
+/// Returns the cache of a node, and starts writing its changes. Hollow nodes have none.
+pub fn start(node: &NodeKind) -> Option<DiskCache> {
+    let NodeKind::Embedded { name, state_dir, .. } = node else { return None };
+    let cache = DiskCache::new(dir(state_dir), name);
     tokio::spawn(cache.clone().run());
-    cache
+    Some(cache)
 }
 
 /// Writes the latest changes, for the next agent.

@@ -156,10 +156,11 @@ async fn serve(path: PathBuf, file: AgentConfig, flags: &NodeArgs, mut requests:
     let client = file.connect()?;
     let shutdown = CancellationToken::new();
     tokio::spawn(client.clone().monitor_servers());
+    let informers = InformerFactory::new(client.clone()).with_disk_cache(disk_cache::start(&file.role));
 
     // A duplicate must neither renew the node's certificate nor use its WireGuard key.
     let found_duplicate = tokio::select! {
-        claimed = node_machine::claim(&file, &client) => claimed?,
+        claimed = node_machine::claim(&file, &informers) => claimed?,
         mode = requests.stop() => return exit_with(Some(mode)),
     };
     let requests = requests.or_restart(found_duplicate);
@@ -180,12 +181,12 @@ async fn serve(path: PathBuf, file: AgentConfig, flags: &NodeArgs, mut requests:
                 }
                 config::oom_score::lower_or_warn();
             }
-            let mut node = NodeProcess::open(&file, shutdown).await?;
+            let mut node = NodeProcess::open(&file, informers.disk_cache().cloned(), shutdown).await?;
             tokio::select! {
                 started = node.start_wireguard(&file, flags) => started?,
                 mode = requests.stop() => return exit_with(Some(mode)),
             }
-            node.start(&path, &file, client.clone(), flags, clock_steps).await?;
+            node.start(&path, &file, informers, flags, clock_steps).await?;
             node.run(upgrades::follow(requests, &path, &file, client)).await
         }
     }
@@ -215,7 +216,7 @@ struct NodeProcess {
     netns: Option<PathBuf>,
     /// WireGuard process, and the overlay addresses. `None` in a local cluster.
     wireguard: Option<(WireGuard, Vec<IpAddr>)>,
-    disk_cache: DiskCache,
+    disk_cache: Option<DiskCache>,
     tasks: tokio::task::JoinSet<()>,
     /// Tells the node agent to stop all pods.
     stop_pods: watch::Sender<Option<NodeStopReason>>,
@@ -227,7 +228,11 @@ struct NodeProcess {
 
 impl NodeProcess {
     /// Locks the node's directory, and opens its container runtime.
-    async fn open(file: &AgentConfig, shutdown: CancellationToken) -> Result<NodeProcess> {
+    async fn open(
+        file: &AgentConfig,
+        disk_cache: Option<DiskCache>,
+        shutdown: CancellationToken,
+    ) -> Result<NodeProcess> {
         let NodeKind::Embedded { name, address, netns, cgroup_root, state_dir, images } = &file.role else {
             bail!("not a node with containers");
         };
@@ -244,7 +249,7 @@ impl NodeProcess {
             runtime: runtime.await?,
             netns: netns.clone(),
             wireguard: None,
-            disk_cache: disk_cache::start(state_dir, name),
+            disk_cache,
             tasks: tokio::task::JoinSet::new(),
             stop_pods: watch::Sender::default(),
             pods_stopped: CancellationToken::new(),
@@ -267,7 +272,7 @@ impl NodeProcess {
         &mut self,
         path: &Path,
         file: &AgentConfig,
-        client: Client,
+        informers: InformerFactory,
         flags: &NodeArgs,
         clock_steps: watch::Receiver<()>,
     ) -> Result<()> {
@@ -276,7 +281,7 @@ impl NodeProcess {
         };
         let host = &flags.host;
         let overlay_addresses = self.wireguard.as_ref().map(|(_, it)| it.clone());
-        let informers = InformerFactory::new(client.clone()).with_disk_cache(Some(self.disk_cache.clone()));
+        let client = informers.client().clone();
         let network = pod_routes::NodeNetwork::new(file, overlay_addresses.clone(), &flags.trusted_network)?;
         let network = network.record_forwarding(state_dir).await?;
         let events = client::event_recorder::EventRecorder::new(&client, "kubelet", Some(name));
@@ -466,7 +471,9 @@ impl NodeProcess {
                 () = requests.kill() => {}
             }
         }
-        disk_cache::flush(&self.disk_cache).await;
+        if let Some(cache) = &self.disk_cache {
+            disk_cache::flush(cache).await;
+        }
         self.shutdown.cancel();
         if matches!(mode, Some(StopMode::KeepContainers | StopMode::Restart)) {
             // The node agent tells the servers that it restarts. Without that, its grace period is only shorter.

@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 use api_typed::condition::HasConditions as _;
 use api_typed::node_machine::{ANNOTATION, Claim, Machine};
 use api_typed::object::{Object as _, ObjectKey};
-use client::{Client, InformerFactory, ListScope};
+use client::{Client, InformerFactory, ListScope, SharedInformer};
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::Node;
 use nodeagent_core::node_machine::{ANSWER_TIMEOUT, Contender, Role};
@@ -28,24 +28,33 @@ const TICK: Duration = Duration::from_secs(1);
 
 /// Waits until this machine may run the pods of its node; a duplicate stops its containers, and waits forever. The
 /// returned future ends if it turns out to be a duplicate later.
-pub(crate) async fn claim(file: &AgentConfig, client: &Client) -> Result<BoxFuture<'static, ()>> {
+pub(crate) async fn claim(file: &AgentConfig, informers: &InformerFactory) -> Result<BoxFuture<'static, ()>> {
     let NodeKind::Embedded { name, address, netns: None, state_dir, .. } = &file.role else {
         return Ok(Box::pin(std::future::pending::<()>()));
     };
     let boot_id = fs::read_to_string("/proc/sys/kernel/random/boot_id").context("cannot read the boot ID")?;
     let netns = fs::read_link("/proc/self/ns/net").context("cannot identify the network namespace")?;
     let own = Machine { id: format!("{}/{}", boot_id.trim(), netns.display()), address: address.to_string() };
+
+    let client = informers.client();
+    let nodes = informers.get::<Node>(ListScope::name(name));
     let (sender, mut role) = watch::channel(None);
-    tokio::spawn(follow(name.clone(), Contender::new(own), client.clone(), sender));
+    tokio::spawn(follow(name.clone(), Contender::new(own), client.clone(), nodes, sender));
 
     let marker = state_dir.join(DUPLICATE_FILE);
     let is_decided = |role: &Option<Role>| matches!(role, Some(Role::Running | Role::Duplicate));
     if marker.exists() {
         warn!("this machine was a copy of node {name}, so it starts no pods before a server has answered");
         role.wait_for(is_decided).await?;
-    } else if timeout(READ_TIMEOUT, role.changed()).await.is_ok() {
-        // Without a quorum, no challenge is decided.
-        let _ = timeout(2 * ANSWER_TIMEOUT, role.wait_for(is_decided)).await;
+    } else {
+        let has_node = tokio::select! {
+            read = timeout(READ_TIMEOUT, role.changed()) => read.is_ok(),
+            () = client.servers_unavailable() => false,
+        };
+        if has_node {
+            // Without a quorum, no challenge is decided.
+            let _ = timeout(2 * ANSWER_TIMEOUT, role.wait_for(is_decided)).await;
+        }
     }
 
     if *role.borrow() == Some(Role::Duplicate) {
@@ -68,11 +77,22 @@ pub(crate) async fn claim(file: &AgentConfig, client: &Client) -> Result<BoxFutu
     }))
 }
 
-async fn follow(name: String, mut contender: Contender, client: Client, role: watch::Sender<Option<Role>>) {
-    let informers = InformerFactory::new(client.clone());
-    let nodes = informers.get::<Node>(ListScope::name(&name));
+async fn follow(
+    name: String,
+    mut contender: Contender,
+    client: Client,
+    nodes: SharedInformer<Node>,
+    role: watch::Sender<Option<Role>>,
+) {
     let mut changes = nodes.subscribe();
     nodes.synced().await;
+
+    // The Node in the disk cache is as old as the copy of the disk.
+    while nodes.is_restored() {
+        if changes.next().await.is_none() {
+            return;
+        }
+    }
 
     let started = Instant::now();
     loop {
