@@ -38,7 +38,8 @@ const SERVICES: &str = "services";
 const INTERNAL_SERVICES: &str = "internal-services";
 /// Chain that drops packets from outside the source ranges of their frontend.
 const CHECK_SOURCE: &str = "check-source";
-const DNS_PORT: u16 = 53;
+/// Port to which clients send their queries.
+pub(crate) const DNS_PORT: u16 = 53;
 const RTN_LOCAL: u32 = 2;
 /// Conntrack state of a packet that fits no connection (`NF_CT_STATE_INVALID_BIT`).
 const STATE_INVALID: u32 = 1;
@@ -95,6 +96,24 @@ pub fn apply(
     let kind = |change: &RulesetChange| (std::mem::discriminant(change), elements::set_of(entry(change)));
     for run in changes.chunk_by(|one, next| kind(one) == kind(next)) {
         apply_run(&mut transaction, family, run);
+    }
+    transaction.commit(socket)
+}
+
+/// Creates the table with only the rules for the cluster DNS, unless it exists.
+pub fn create_for_dns(socket: &Socket, dns: IpAddr) -> Result<(), NetlinkError> {
+    let family = IpFamily::of(dns);
+    if nftables::has_table(socket, table_family(family), TABLE)? {
+        return Ok(());
+    }
+
+    let mut transaction = NftTransaction::new(family, TABLE);
+    transaction.add_table();
+    for (chain, number) in [("prerouting", 0), ("output", 3)] {
+        transaction.add_chain(chain, Some(Hook { kind: "nat", number, priority: PRIORITY_DNAT }));
+        for protocol in [Protocol::Udp, Protocol::Tcp] {
+            transaction.add_rule(chain, &redirect_dns(dns, protocol));
+        }
     }
     transaction.commit(socket)
 }
