@@ -35,10 +35,10 @@ fn privileges(deployment: &Deployment<'_>, objects: &[Value]) -> Result<BTreeSet
 }
 
 /// Gets a confirmation for what no earlier deployment was allowed, and adds it to the record. This must precede the first
-/// upload. A dry run only checks. `directory` is that of the project.
-pub async fn confirm(deployment: &mut Deployment<'_>, directory: &str, objects: &[Value]) -> Result<()> {
+/// upload. A dry run only checks.
+pub async fn confirm(deployment: &mut Deployment<'_>, objects: &[Value]) -> Result<()> {
     let privileges = privileges(deployment, objects)?;
-    let Deployment { target, state, record, flags, watcher, .. } = deployment;
+    let Deployment { target, state, record, directory, flags, watcher, .. } = deployment;
     if flags.dry_run {
         return Ok(());
     }

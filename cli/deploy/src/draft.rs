@@ -27,6 +27,8 @@ pub struct Deployment<'a> {
     pub state: State,
     /// Record that the App gets.
     pub record: Record,
+    /// Directory whose files the project may read without a confirmation. Empty for commands that read no files.
+    pub directory: String,
     /// What the plan shows besides the objects. `None` for commands that deploy no files.
     pub review: Option<Review<'a>>,
     /// Flags of the command.
@@ -39,8 +41,6 @@ pub struct Deployment<'a> {
 pub struct Review<'a> {
     /// Context and server.
     pub cluster: Cluster,
-    /// Directory of the project.
-    pub directory: String,
     /// How the origin of the project differs from that of the last deployment, if the user must confirm it.
     pub origin_change: Option<String>,
     /// Causes that the user has confirmed, also for earlier deployments of `--watch`.
@@ -89,7 +89,7 @@ impl<'a> Deployment<'a> {
         let target = Target { client: session.client.clone(), name, namespace: session.namespace.clone() };
         let state = target.state().await?;
         let record = Record::of(state.app.as_ref())?;
-        Ok(Self { target, state, record, review: None, flags, watcher })
+        Ok(Self { target, state, record, directory: String::new(), review: None, flags, watcher })
     }
 }
 

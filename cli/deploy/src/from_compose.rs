@@ -99,7 +99,7 @@ pub async fn draft_for(
     };
     let predicted = draft(&translation, &deployment.state, pending)?;
     review::before_changes(deployment, &predicted).await?;
-    confirm_access(deployment, project, &predicted, service).await?;
+    confirm_access(deployment, &predicted, service).await?;
     if flags.dry_run {
         print_warnings(&translation.warnings);
         return Ok(predicted);
@@ -123,17 +123,12 @@ pub async fn draft_for(
 }
 
 /// Gets the confirmation of [`access::confirm`] for a draft, or only for the pod of one service.
-async fn confirm_access(
-    deployment: &mut Deployment<'_>,
-    project: &Project,
-    draft: &Draft,
-    service: Option<&str>,
-) -> Result<()> {
+async fn confirm_access(deployment: &mut Deployment<'_>, draft: &Draft, service: Option<&str>) -> Result<()> {
     let mut objects = draft.spec.objects.clone();
     if let Some(label) = service.map(service_label) {
         objects.retain(|object| object["spec"]["template"]["metadata"]["labels"][SERVICE_LABEL] == label);
     }
-    access::confirm(deployment, &project.directory.display().to_string(), &objects).await
+    access::confirm(deployment, &objects).await
 }
 
 /// Returns a project with the replicas of `--scale`.

@@ -81,8 +81,7 @@ pub async fn draft(
     let expected = images.expected(deployment).await;
     let predicted = draft_with(expected, &deployment.state, images.pending(&namespace))?;
     review::before_changes(deployment, &predicted).await?;
-    let directory = deployment.review.as_ref().map(|review| review.directory.clone()).unwrap_or_default();
-    access::confirm(deployment, &directory, &predicted.spec.objects).await?;
+    access::confirm(deployment, &predicted.spec.objects).await?;
     if deployment.flags.dry_run {
         return Ok(predicted);
     }

@@ -62,6 +62,16 @@ pub fn directory_name(directory: &Path) -> String {
     object_name(&directory.file_name().unwrap_or_default().to_string_lossy())
 }
 
+/// Returns the directory whose files a project may read without a confirmation. With `COMPOSE_FILE` in its `.env`, a
+/// project can make any directory its project directory, so that counts only if the user has chosen it.
+pub fn own_directory(project: &Project, options: &Options) -> String {
+    let is_users_choice = !options.files.is_empty()
+        || options.project_directory.is_some()
+        || project.environment.get("COMPOSE_FILE") == options.environment.get("COMPOSE_FILE");
+    let directory = if is_users_choice { &project.directory } else { &options.current_directory };
+    directory.display().to_string()
+}
+
 // === impl Disk ===
 
 impl Files for Disk<'_> {

@@ -135,12 +135,18 @@ impl Command<'_> {
         // Translate the source into the spec of an App.
         let review = Review {
             cluster: session.cluster(),
-            directory: origin.directory,
             origin_change: origin_change.clone(),
             confirmed: &self.confirmed,
         };
-        let mut deployment =
-            Deployment { target, state, record, review: Some(review), flags, watcher: &self.watcher };
+        let mut deployment = Deployment {
+            target,
+            state,
+            record,
+            directory: source.directory,
+            review: Some(review),
+            flags,
+            watcher: &self.watcher,
+        };
         let draft = match source.content {
             Content::Compose(project) => from_compose::draft(&mut deployment, &project).await?,
             Content::Dockerfile(options) => {

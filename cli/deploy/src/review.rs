@@ -28,7 +28,7 @@ pub async fn compare(deployment: &Deployment<'_>, draft: &Draft) -> Result<(Chan
     plan.steps.splice(..0, draft.pending.iter().cloned());
     if let Some(review) = &deployment.review {
         plan.cluster = Some(review.cluster.clone());
-        plan.outside_files = watcher.used_outside(&review.directory);
+        plan.outside_files = watcher.used_outside(&deployment.directory);
         plan.warnings.extend(state.pod_security.needs(&draft.spec.objects));
     }
     Ok((change, plan))

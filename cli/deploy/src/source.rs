@@ -14,7 +14,7 @@ use kubectl::report;
 
 use self::dockerfile::ServiceArgs;
 use crate::origin::{Kind, Origin};
-use crate::project::{Disk, ProjectArgs, directory_name, print_warnings, read_limited};
+use crate::project::{Disk, ProjectArgs, directory_name, own_directory, print_warnings, read_limited};
 use crate::watch::{Root, Watcher};
 
 /// Files that make a directory a kustomization.
@@ -39,6 +39,8 @@ pub struct Source {
     pub namespace: String,
     /// Its description.
     pub content: Content,
+    /// Directory whose files it may read without a confirmation.
+    pub directory: String,
     /// Where it is, and how it was loaded.
     pub origin: Origin,
 }
@@ -156,7 +158,8 @@ impl Selection<'_> {
             let services = ids.filter(|id| id.workload_kind().is_some()).map(|id| id.name).collect();
             let origin = Origin { services, ..Origin::new(Kind::Manifests, &directory, paths, &options) };
             let content = Content::Manifests(documents, has_dockerfile.then_some(directory));
-            return Ok(Source { namespace: own.unwrap_or_else(|| name.clone()), name, content, origin });
+            let namespace = own.unwrap_or_else(|| name.clone());
+            return Ok(Source { namespace, name, content, directory: origin.directory.clone(), origin });
         }
 
         ensure!(named.is_empty(), "-f names no manifests");
@@ -167,7 +170,8 @@ impl Selection<'_> {
             );
         }
         let origin = Origin::new(Kind::Dockerfile, &directory, &[], &options);
-        Ok(Source { namespace: name.clone(), name, content: Content::Dockerfile(Box::new(options)), origin })
+        let content = Content::Dockerfile(Box::new(options));
+        Ok(Source { namespace: name.clone(), name, content, directory: origin.directory.clone(), origin })
     }
 
     /// Returns whether the directory itself has or names a Compose file. That of a parent is another application.
@@ -193,7 +197,9 @@ impl Selection<'_> {
         print_warnings(&project.warnings);
         let name = object_name(&project.name);
         let origin = Origin::of_project(&project, options);
-        Ok(Source { namespace: name.clone(), name, content: Content::Compose(Box::new(project)), origin })
+        let directory = own_directory(&project, options);
+        let content = Content::Compose(Box::new(project));
+        Ok(Source { namespace: name.clone(), name, content, directory, origin })
     }
 }
 
@@ -253,6 +259,21 @@ mod tests {
         assert!(!check(&[misspelt, MANIFEST], "", "").starts_with("my-shop"));
         let broken = ("b.yaml", "apiVersion: v1\nkind: Service\n\tspec: [");
         assert!(check(&[broken, MANIFEST, DOCKERFILE], "", "").contains("error parsing"));
+    }
+
+    #[test]
+    fn env_file_cannot_move_the_directory_of_the_project() {
+        let parent = tempfile::tempdir().unwrap();
+        let directory = parent.path().join("shop");
+        std::fs::create_dir(&directory).unwrap();
+        std::fs::write(parent.path().join("other.yaml"), COMPOSE.1).unwrap();
+        std::fs::write(directory.join(".env"), "COMPOSE_FILE=../other.yaml").unwrap();
+
+        let project = ProjectArgs { name: Some("shop".to_owned()), ..ProjectArgs::default() };
+        let selection = Selection { project: &project, directory: None, service: &parse("") };
+        let options = project.options(Some(&directory)).unwrap();
+        let source = selection.compose(&options, &Watcher::disabled()).unwrap();
+        assert_eq!(Path::new(&source.directory), directory);
     }
 
     #[test]

@@ -10,7 +10,7 @@ use kubectl::client_config::GlobalArgs;
 use crate::draft::{Deployment, Images};
 use crate::flags::{Pull, RolloutArgs};
 use crate::output::progress;
-use crate::project::ProjectArgs;
+use crate::project::{ProjectArgs, own_directory};
 use crate::watch::{Root, Watcher};
 use crate::{access, from_compose, revision};
 
@@ -65,6 +65,7 @@ pub async fn run(
     loaded.files_read.iter().for_each(|path| watcher.track(Root::File(path.clone())));
     let (session, name) = project.open(connection).await?;
     let mut deployment = Deployment::open(&session, name.clone(), &flags, &watcher).await?;
+    deployment.directory = own_directory(&loaded, &project.options(None)?);
     let mut record = deployment.record.clone();
 
     let namespace = session.namespace.clone();
@@ -77,7 +78,7 @@ pub async fn run(
     let builds = required.builds.iter().map(|wanted| from_compose::build(&deployment, &loaded, wanted));
     let builds = try_join_all(builds).await?;
     if build.is_some() {
-        access::confirm(&mut deployment, &loaded.directory.display().to_string(), &[]).await?;
+        access::confirm(&mut deployment, &[]).await?;
     }
     let images = Images::find(&deployment, builds, &required.images).await?;
     let stored = images.store(&mut deployment).await?;

@@ -20,7 +20,7 @@ use crate::compose::deployed::{Deployed, service_and_command, template_of};
 use crate::draft::Deployment;
 use crate::flags::RolloutArgs;
 use crate::from_compose;
-use crate::project::{Disk, ProjectArgs, print_warnings};
+use crate::project::{Disk, ProjectArgs, own_directory, print_warnings};
 use crate::record::Record;
 use crate::watch::{Root, Watcher};
 
@@ -50,7 +50,8 @@ pub async fn read(arguments: &RunArgs, project: &ProjectArgs, connection: &Globa
 
     let service = service_and_command(&arguments.words).0;
     let watcher = Watcher::disabled().with_named(project.named_files());
-    let loaded = load(options, service, &watcher)?;
+    let loaded = load(options.clone(), service, &watcher)?;
+    let directory = own_directory(&loaded, &options);
     let (session, name) = project.open(connection).await?;
     let target = Target { client: session.client.clone(), name, namespace: session.namespace.clone() };
     let mut state = target.state().await?;
@@ -62,7 +63,8 @@ pub async fn read(arguments: &RunArgs, project: &ProjectArgs, connection: &Globa
     let mut flags = RolloutArgs::defaults()?;
     flags.consent.yes = arguments.yes;
     let record = Record::of(state.app.as_ref())?;
-    let mut deployment = Deployment { target, state, record, review: None, flags: &flags, watcher: &watcher };
+    let mut deployment =
+        Deployment { target, state, record, directory, review: None, flags: &flags, watcher: &watcher };
     let draft = from_compose::draft_for(&mut deployment, &loaded, Some(service)).await?;
 
     if !deployment.state.has_namespace {
@@ -121,7 +123,7 @@ services:
     fn project(service: &str) -> Result<Project> {
         let directory = tempfile::tempdir().unwrap();
         std::fs::write(directory.path().join("compose.yaml"), COMPOSE).unwrap();
-        load(ProjectArgs::default().options(Some(directory.path())).unwrap(), service)
+        load(ProjectArgs::default().options(Some(directory.path())).unwrap(), service, &Watcher::disabled())
     }
 
     #[test]
