@@ -197,8 +197,11 @@ async fn open_context(
     location: &Path,
     dockerfile: Option<&Path>,
 ) -> Result<PathBuf> {
-    if location.has_root() {
+    // A link in the project can have a name that looks like a URL, such as `github.com/a`.
+    if location.has_root() || location.is_dir() {
         watcher.track_build(location, dockerfile);
+    } else if let Some(path) = dockerfile.filter(|path| path.has_root()) {
+        watcher.track(Root::File(path.to_owned()));
     }
     contexts.open(location).await
 }
