@@ -70,6 +70,9 @@ pub async fn draft_for(
         None => compose_core::requirements(project, &options).map_err(refusal)?,
     };
     selected.restrict(project, &mut required);
+
+    // Variables from a file can be part of the URL of a context or of the name of an image, which are requested next.
+    access::confirm(deployment, &[]).await?;
     required.files.iter().for_each(|path| deployment.watcher.track(Root::File(path.clone())));
     let mut builds = Vec::new();
     for wanted in &required.builds {

@@ -75,6 +75,10 @@ pub async fn run(
     required.builds.retain(|_| build.is_some());
     required.images.retain(|_, _| build.is_none());
 
+    // The first question is about the files with variables, which can be part of the URL of a context.
+    if build.is_some() {
+        access::confirm(&mut deployment, &[]).await?;
+    }
     let builds = required.builds.iter().map(|wanted| from_compose::build(&deployment, &loaded, wanted));
     let builds = try_join_all(builds).await?;
     if build.is_some() {
