@@ -11,33 +11,34 @@ use serde_json::Value;
 use crate::draft::Deployment;
 use crate::pod_security;
 
-/// Returns what the objects need beyond the Pod Security level `baseline`, if the deployment may allow that.
+/// Maximum number of remembered confirmations. Each checkout has other paths, so CI jobs can add some with each run.
+const MAX_REMEMBERED: usize = 200;
+
+/// Returns what the objects need beyond the Pod Security level `baseline`, and the running ones do not have.
 ///
 /// # Errors
-/// If the level is an administrator's choice, and the server would refuse pods that do not run yet.
-fn privileges(deployment: &Deployment<'_>, objects: &[Value]) -> Result<BTreeSet<String>> {
+/// If the namespace forbids that, and its level is an administrator's choice.
+fn added_privileges(deployment: &Deployment<'_>, objects: &[Value]) -> Result<BTreeSet<String>> {
     let Deployment { target, state, .. } = deployment;
-    let needs = state.pod_security.needs(objects);
-    if state.pod_security.is_managed {
-        return Ok(needs);
-    }
+    let security = &state.pod_security;
+    let running = state.running.as_ref().map(|spec| security.needs(&spec.objects)).unwrap_or_default();
+    let added = &security.needs(objects) - &running;
 
-    let running =
-        state.running.as_ref().map(|spec| state.pod_security.needs(&spec.objects)).unwrap_or_default();
-    if let Some(need) = needs.difference(&running).next() {
+    let is_forbidden = !security.is_managed && security.enforced.level != SecurityLevel::Privileged;
+    if is_forbidden && let Some(need) = added.first() {
         let namespace = &target.namespace;
         bail!(
             "{need}; the namespace {namespace} forbids that, so remove it, or {}",
             pod_security::advice(namespace)
         );
     }
-    Ok(BTreeSet::new())
+    Ok(added)
 }
 
 /// Gets a confirmation for what no earlier deployment was allowed, and adds it to the record. This must precede the first
 /// upload. A dry run only checks.
 pub async fn confirm(deployment: &mut Deployment<'_>, objects: &[Value]) -> Result<()> {
-    let privileges = privileges(deployment, objects)?;
+    let privileges = added_privileges(deployment, objects)?;
     let Deployment { target, state, record, directory, flags, watcher, .. } = deployment;
     if flags.dry_run {
         return Ok(());
@@ -46,8 +47,8 @@ pub async fn confirm(deployment: &mut Deployment<'_>, objects: &[Value]) -> Resu
     let must_raise = !privileges.is_empty() && state.pod_security.enforced.level == SecurityLevel::Baseline;
     let files = watcher.unnamed_outside(directory).into_iter();
     let files = files.map(|path| format!("the project reads {path}, which is outside its directory"));
-    let causes: Vec<String> =
-        files.chain(privileges).filter(|cause| !record.allowed.contains(cause)).collect();
+    let needed: BTreeSet<String> = files.chain(privileges).collect();
+    let causes = &needed - &record.allowed;
     if causes.is_empty() && !must_raise {
         return Ok(());
     }
@@ -63,7 +64,10 @@ pub async fn confirm(deployment: &mut Deployment<'_>, objects: &[Value]) -> Resu
         confirmation::confirm("Allow this?", &format!("app/{} was not changed", target.name)).await?;
     }
 
-    record.allowed.extend(causes);
+    if record.allowed.len() >= MAX_REMEMBERED {
+        record.allowed.clear();
+    }
+    record.allowed.extend(needed);
     state.pod_security.must_raise = must_raise;
     Ok(())
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use anyhow::{Context as _, Result};
 use api::component::pod_security::policy::{LevelVersion, NamespacePolicy, PRIVILEGED_LATEST, SecurityLevel};
 use api::component::pod_security::{details, violations};
+use api::json::fields::items;
 use api::registry::ResourceRegistry;
 use api_typed::app::ObjectId;
 use api_typed::object::Object as _;
@@ -74,7 +75,7 @@ impl PodSecurity {
         is_managed: true,
         must_raise: false,
     };
-    /// That of a namespace which the user may not read. Only the server checks its pods.
+    /// That of a namespace which the user may not read. The server may refuse pods that the user has confirmed.
     pub const UNKNOWN: Self = Self { enforced: PRIVILEGED_LATEST, is_managed: false, must_raise: false };
 
     /// Returns that of an existing namespace.
@@ -90,23 +91,22 @@ impl PodSecurity {
         }
     }
 
-    /// Returns a line for each violation of `baseline` in the objects. There are none for a namespace in which an
-    /// administrator allows all pods.
+    /// Returns a line for each violation of `baseline` in the objects, and for each path of a node that they mount.
     pub fn needs(&self, objects: &[Value]) -> BTreeSet<String> {
         let mut lines = BTreeSet::new();
-        if !self.is_managed && self.enforced.level == SecurityLevel::Privileged {
-            return lines;
-        }
-
         let baseline = LevelVersion { level: SecurityLevel::Baseline, ..self.enforced };
         for object in objects {
-            for violation in pod_of(object).into_iter().flat_map(|pod| violations(baseline, pod)) {
-                let id = ObjectId::of(object);
-                lines.insert(format!(
-                    "{id} needs more than the Pod Security level baseline: {}",
-                    details(&[violation])
-                ));
-            }
+            let Some(pod) = pod_of(object) else { continue };
+            let id = ObjectId::of(object);
+            let violated = violations(baseline, pod).into_iter().map(|violation| details(&[violation]));
+
+            // A violation has only the name of a volume, which can stay the same when its path changes.
+            let paths =
+                items(&pod["spec"]["volumes"]).iter().filter_map(|it| it["hostPath"]["path"].as_str());
+            let needs = violated.chain(paths.map(|path| format!("the path {path} of the node")));
+            lines.extend(
+                needs.map(|need| format!("{id} needs more than the Pod Security level baseline: {need}")),
+            );
         }
         lines
     }
@@ -136,6 +136,16 @@ mod tests {
         ];
 
         assert_eq!(PodSecurity::NEW.needs(&objects).len(), 2);
-        assert!(PodSecurity::UNKNOWN.needs(&objects).is_empty());
+        assert_eq!(PodSecurity::of(&Namespace::default()).needs(&objects).len(), 2);
+    }
+
+    #[test]
+    fn another_path_of_the_node_is_another_need() {
+        let needs = |path: &str| {
+            let spec = json!({"containers": [], "volumes": [{"name": "logs", "hostPath": {"path": path}}]});
+            PodSecurity::NEW.needs(&[json!({"apiVersion": "v1", "kind": "Pod", "spec": spec})])
+        };
+
+        assert_ne!(needs("/var/log"), needs("/"));
     }
 }

@@ -1,7 +1,7 @@
 from security import actors
 
 expected = ('a new namespace of `orlop deploy` enforces `baseline`. A project that needs more says so in its plan, '
-            'and gets it only with --yes, which is remembered')
+            'and gets it only with --yes, which is remembered. It needs --yes in a namespace without a level too')
 own = True
 
 COMPOSE = '''
@@ -37,3 +37,10 @@ def check(t):
 
     code, said = deploy('pid: host, privileged: true')
     t.want(code == 1 and '--yes' in said, 'a further privilege needs no confirmation: ' + said)
+
+    name = t.ns + '-unlabelled'
+    t.api('POST', '/api/v1/namespaces', {'metadata': {'name': name}})
+    code, said = deploy('volumes: ["/etc:/host"]')
+    t.want(code == 1 and '--yes' in said and '/etc' in said, said)
+    code, said = deploy('volumes: ["/etc:/host"]', '--yes')
+    t.want(code == 0 and level() is None, said)
