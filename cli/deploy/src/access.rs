@@ -47,7 +47,9 @@ pub async fn confirm(deployment: &mut Deployment<'_>, objects: &[Value]) -> Resu
     let must_raise = !privileges.is_empty() && state.pod_security.enforced.level == SecurityLevel::Baseline;
     let files = watcher.unnamed_outside(directory).into_iter();
     let files = files.map(|path| format!("the project reads {path}, which is outside its directory"));
-    let needed: BTreeSet<String> = files.chain(privileges).collect();
+    let running = state.running.as_ref().map_or(&[][..], |spec| spec.objects.as_slice());
+    let grants = &pod_security::level_grants(objects) - &pod_security::level_grants(running);
+    let needed: BTreeSet<String> = files.chain(privileges).chain(grants).collect();
     let causes = &needed - &record.allowed;
     if causes.is_empty() && !must_raise {
         return Ok(());

@@ -66,6 +66,28 @@ fn pod_of(object: &Value) -> Option<&Value> {
     pod["spec"]["containers"].is_array().then_some(pod)
 }
 
+/// Returns a line for each Role and RoleBinding with which a pod may be able to change the level of its own namespace.
+pub fn level_grants(objects: &[Value]) -> BTreeSet<String> {
+    let has =
+        |list: &Value, names: &[&str]| items(list).iter().any(|it| names.iter().any(|name| it == *name));
+    let allows_change = |rule: &Value| {
+        has(&rule["resources"], &["*", "namespaces", "roles", "clusterroles"])
+            && has(&rule["verbs"], &["*", "patch", "update", "bind", "escalate"])
+    };
+
+    let mut lines = BTreeSet::new();
+    for object in objects {
+        let id = ObjectId::of(object);
+        let role = text_at(object, "/roleRef/name");
+        let binds_cluster_role = text_at(object, "/roleRef/kind") == "ClusterRole";
+        let is_unknown = binds_cluster_role && !["view", "edit", "admin"].contains(&role);
+        if id.is_grant() && (is_unknown || items(&object["rules"]).iter().any(allows_change)) {
+            lines.insert(format!("{id} may allow a change of the namespace's Pod Security level"));
+        }
+    }
+    lines
+}
+
 // === impl PodSecurity ===
 
 impl PodSecurity {
@@ -137,6 +159,19 @@ mod tests {
 
         assert_eq!(PodSecurity::NEW.needs(&objects).len(), 2);
         assert_eq!(PodSecurity::of(&Namespace::default()).needs(&objects).len(), 2);
+    }
+
+    #[test]
+    fn grants_that_reach_the_namespace_are_found() {
+        let is_found = |kind: &str, field: &str, value: Value| {
+            let object = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": kind, field: value});
+            !level_grants(&[object]).is_empty()
+        };
+
+        assert!(is_found("RoleBinding", "roleRef", json!({"kind": "ClusterRole", "name": "cluster-admin"})));
+        assert!(!is_found("RoleBinding", "roleRef", json!({"kind": "ClusterRole", "name": "view"})));
+        assert!(is_found("Role", "rules", json!([{"resources": ["namespaces"], "verbs": ["patch"]}])));
+        assert!(!is_found("Role", "rules", json!([{"resources": ["namespaces"], "verbs": ["get"]}])));
     }
 
     #[test]

@@ -8,7 +8,7 @@ use kubectl::report;
 
 use crate::draft::{Deployment, Draft, Review};
 use crate::output::progress;
-use crate::{plan, revision};
+use crate::{plan, pod_security, revision};
 
 /// Compares a draft with what runs.
 pub async fn compare(deployment: &Deployment<'_>, draft: &Draft) -> Result<(Change, Plan)> {
@@ -30,6 +30,7 @@ pub async fn compare(deployment: &Deployment<'_>, draft: &Draft) -> Result<(Chan
         plan.cluster = Some(review.cluster.clone());
         plan.outside_files = watcher.used_outside(&deployment.directory);
         plan.warnings.extend(state.pod_security.needs(&draft.spec.objects));
+        plan.warnings.extend(pod_security::level_grants(&draft.spec.objects));
     }
     Ok((change, plan))
 }

@@ -9,6 +9,8 @@ use k8s_openapi::ByteString;
 use kubectl::client_config::text_at;
 use serde_json::{Value, json};
 
+use crate::record;
+
 /// Annotation of a pod template: a hash of the Secrets and ConfigMaps of the App that it refers to.
 const CONFIG_DIGEST: &str = "app.orlop.dev/config-digest";
 /// Annotation of `kubectl apply`, which has the data of a Secret.
@@ -120,6 +122,8 @@ impl Objects {
             metadata.retain(|field, _| matches!(field.as_str(), "name" | "labels" | "annotations"));
             if let Some(annotations) = metadata.get_mut("annotations").and_then(Value::as_object_mut) {
                 annotations.remove(LAST_APPLIED);
+                // On a Secret, it would say what the user has confirmed for an App of this namespace.
+                annotations.remove(record::ANNOTATION);
             }
         }
         if id.is("", "Secret") {
