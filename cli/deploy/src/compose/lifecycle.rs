@@ -63,12 +63,7 @@ pub async fn run(
     let watcher = Watcher::disabled();
     let (session, name) = project.open(connection).await?;
     let confirmed = RefCell::default();
-    let review = Review {
-        cluster: session.cluster(),
-        directory: String::new(),
-        origin_change: None,
-        confirmed: &confirmed,
-    };
+    let review = Review { cluster: session.cluster(), origin_change: None, confirmed: &confirmed };
     let mut deployment = Deployment::open(&session, name, &flags, &watcher).await?;
     deployment.review = Some(review);
     let Deployment { target, state, .. } = &deployment;
