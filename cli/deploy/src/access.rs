@@ -21,9 +21,14 @@ const MAX_REMEMBERED: usize = 200;
 fn added_privileges(deployment: &Deployment<'_>, objects: &[Value]) -> Result<BTreeSet<String>> {
     let Deployment { target, state, .. } = deployment;
     let security = &state.pod_security;
-    let running = state.running.as_ref().map(|spec| security.needs(&spec.objects)).unwrap_or_default();
-    let added = &security.needs(objects) - &running;
+    let needs = security.needs(objects);
+    // The App can have pods that this level refuses, if its author could not read the namespace.
+    if security.is_managed && security.enforced.level == SecurityLevel::Baseline {
+        return Ok(needs);
+    }
 
+    let running = state.running.as_ref().map(|spec| security.needs(&spec.objects)).unwrap_or_default();
+    let added = &needs - &running;
     let is_forbidden = !security.is_managed && security.enforced.level != SecurityLevel::Privileged;
     if is_forbidden && let Some(need) = added.first() {
         let namespace = &target.namespace;
