@@ -70,6 +70,9 @@ pub async fn draft_for(
         None => compose_core::requirements(project, &options).map_err(refusal)?,
     };
     selected.restrict(project, &mut required);
+
+    // Variables from a file can be part of the URL of a context or of the name of an image, which are requested next.
+    access::confirm(deployment, &[]).await?;
     required.files.iter().for_each(|path| deployment.watcher.track(Root::File(path.clone())));
     let mut builds = Vec::new();
     for wanted in &required.builds {
@@ -99,7 +102,7 @@ pub async fn draft_for(
     };
     let predicted = draft(&translation, &deployment.state, pending)?;
     review::before_changes(deployment, &predicted).await?;
-    confirm_access(deployment, project, &predicted, service).await?;
+    confirm_access(deployment, &predicted, service).await?;
     if flags.dry_run {
         print_warnings(&translation.warnings);
         return Ok(predicted);
@@ -123,17 +126,12 @@ pub async fn draft_for(
 }
 
 /// Gets the confirmation of [`access::confirm`] for a draft, or only for the pod of one service.
-async fn confirm_access(
-    deployment: &mut Deployment<'_>,
-    project: &Project,
-    draft: &Draft,
-    service: Option<&str>,
-) -> Result<()> {
+async fn confirm_access(deployment: &mut Deployment<'_>, draft: &Draft, service: Option<&str>) -> Result<()> {
     let mut objects = draft.spec.objects.clone();
     if let Some(label) = service.map(service_label) {
         objects.retain(|object| object["spec"]["template"]["metadata"]["labels"][SERVICE_LABEL] == label);
     }
-    access::confirm(deployment, &project.directory.display().to_string(), &objects).await
+    access::confirm(deployment, &objects).await
 }
 
 /// Returns a project with the replicas of `--scale`.
@@ -202,8 +200,11 @@ async fn open_context(
     location: &Path,
     dockerfile: Option<&Path>,
 ) -> Result<PathBuf> {
-    if location.has_root() {
+    // A link in the project can have a name that looks like a URL, such as `github.com/a`.
+    if location.has_root() || location.is_dir() {
         watcher.track_build(location, dockerfile);
+    } else if let Some(path) = dockerfile.filter(|path| path.has_root()) {
+        watcher.track(Root::File(path.to_owned()));
     }
     contexts.open(location).await
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use anyhow::{Context as _, Result};
 use api::component::pod_security::policy::{LevelVersion, NamespacePolicy, PRIVILEGED_LATEST, SecurityLevel};
 use api::component::pod_security::{details, violations};
+use api::json::fields::items;
 use api::registry::ResourceRegistry;
 use api_typed::app::ObjectId;
 use api_typed::object::Object as _;
@@ -65,6 +66,28 @@ fn pod_of(object: &Value) -> Option<&Value> {
     pod["spec"]["containers"].is_array().then_some(pod)
 }
 
+/// Returns a line for each Role and RoleBinding with which a pod may be able to change the level of its own namespace.
+pub fn level_grants(objects: &[Value]) -> BTreeSet<String> {
+    let has =
+        |list: &Value, names: &[&str]| items(list).iter().any(|it| names.iter().any(|name| it == *name));
+    let allows_change = |rule: &Value| {
+        has(&rule["resources"], &["*", "namespaces", "roles", "clusterroles"])
+            && has(&rule["verbs"], &["*", "patch", "update", "bind", "escalate"])
+    };
+
+    let mut lines = BTreeSet::new();
+    for object in objects {
+        let id = ObjectId::of(object);
+        let role = text_at(object, "/roleRef/name");
+        let binds_cluster_role = text_at(object, "/roleRef/kind") == "ClusterRole";
+        let is_unknown = binds_cluster_role && !["view", "edit", "admin"].contains(&role);
+        if id.is_grant() && (is_unknown || items(&object["rules"]).iter().any(allows_change)) {
+            lines.insert(format!("{id} may allow a change of the namespace's Pod Security level"));
+        }
+    }
+    lines
+}
+
 // === impl PodSecurity ===
 
 impl PodSecurity {
@@ -74,7 +97,7 @@ impl PodSecurity {
         is_managed: true,
         must_raise: false,
     };
-    /// That of a namespace which the user may not read. Only the server checks its pods.
+    /// That of a namespace which the user may not read. The server may refuse pods that the user has confirmed.
     pub const UNKNOWN: Self = Self { enforced: PRIVILEGED_LATEST, is_managed: false, must_raise: false };
 
     /// Returns that of an existing namespace.
@@ -90,23 +113,22 @@ impl PodSecurity {
         }
     }
 
-    /// Returns a line for each violation of `baseline` in the objects. There are none for a namespace in which an
-    /// administrator allows all pods.
+    /// Returns a line for each violation of `baseline` in the objects, and for each path of a node that they mount.
     pub fn needs(&self, objects: &[Value]) -> BTreeSet<String> {
         let mut lines = BTreeSet::new();
-        if !self.is_managed && self.enforced.level == SecurityLevel::Privileged {
-            return lines;
-        }
-
         let baseline = LevelVersion { level: SecurityLevel::Baseline, ..self.enforced };
         for object in objects {
-            for violation in pod_of(object).into_iter().flat_map(|pod| violations(baseline, pod)) {
-                let id = ObjectId::of(object);
-                lines.insert(format!(
-                    "{id} needs more than the Pod Security level baseline: {}",
-                    details(&[violation])
-                ));
-            }
+            let Some(pod) = pod_of(object) else { continue };
+            let id = ObjectId::of(object);
+            let violated = violations(baseline, pod).into_iter().map(|violation| details(&[violation]));
+
+            // A violation has only the name of a volume, which can stay the same when its path changes.
+            let paths =
+                items(&pod["spec"]["volumes"]).iter().filter_map(|it| it["hostPath"]["path"].as_str());
+            let needs = violated.chain(paths.map(|path| format!("the path {path} of the node")));
+            lines.extend(
+                needs.map(|need| format!("{id} needs more than the Pod Security level baseline: {need}")),
+            );
         }
         lines
     }
@@ -136,6 +158,29 @@ mod tests {
         ];
 
         assert_eq!(PodSecurity::NEW.needs(&objects).len(), 2);
-        assert!(PodSecurity::UNKNOWN.needs(&objects).is_empty());
+        assert_eq!(PodSecurity::of(&Namespace::default()).needs(&objects).len(), 2);
+    }
+
+    #[test]
+    fn grants_that_reach_the_namespace_are_found() {
+        let is_found = |kind: &str, field: &str, value: Value| {
+            let object = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": kind, field: value});
+            !level_grants(&[object]).is_empty()
+        };
+
+        assert!(is_found("RoleBinding", "roleRef", json!({"kind": "ClusterRole", "name": "cluster-admin"})));
+        assert!(!is_found("RoleBinding", "roleRef", json!({"kind": "ClusterRole", "name": "view"})));
+        assert!(is_found("Role", "rules", json!([{"resources": ["namespaces"], "verbs": ["patch"]}])));
+        assert!(!is_found("Role", "rules", json!([{"resources": ["namespaces"], "verbs": ["get"]}])));
+    }
+
+    #[test]
+    fn another_path_of_the_node_is_another_need() {
+        let needs = |path: &str| {
+            let spec = json!({"containers": [], "volumes": [{"name": "logs", "hostPath": {"path": path}}]});
+            PodSecurity::NEW.needs(&[json!({"apiVersion": "v1", "kind": "Pod", "spec": spec})])
+        };
+
+        assert_ne!(needs("/var/log"), needs("/"));
     }
 }
