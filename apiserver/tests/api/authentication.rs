@@ -57,6 +57,7 @@ async fn anonymous_requests_can_only_read_health_and_version() {
         ("/readyz?verbose", 200),
         ("/readyz/ping", 200),
         ("/version", 200),
+        ("/orlop/v1/ca", 200),
         ("/", 401),
         ("/api", 401),
         ("/api/v1/namespaces", 401),

@@ -117,6 +117,25 @@ mod tests {
     }
 
     #[test]
+    fn each_document_forbids_foreign_scripts_and_markup_from_strings() {
+        for (path, asset) in FILES.iter().filter(|(path, _)| path.ends_with("html")) {
+            let policy = policy(path, asset.content).expect("a policy");
+            let directives: Vec<&str> = policy.split("; ").collect();
+            for wanted in ["default-src 'none'", "require-trusted-types-for 'script'", "trusted-types 'none'"]
+            {
+                assert!(directives.contains(&wanted), "{path}: {policy}");
+            }
+
+            let scripts =
+                directives.iter().find_map(|it| it.strip_prefix("script-src ")).expect("script-src");
+            assert!(
+                scripts.split(' ').all(|it| it == "'self'" || it.starts_with("'sha256-")),
+                "{path}: {scripts}"
+            );
+        }
+    }
+
+    #[test]
     fn each_file_is_served() {
         assert_eq!(count_files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("assets")), FILES.len());
     }

@@ -95,6 +95,8 @@ await scenario(async () => {
   assert.deepEqual(await tab.page.context().cookies(), []);
 
   const token = await tab.page.evaluate(() => localStorage.getItem("token"));
+  const proxied = await fetch(`${ORIGIN}/api/v1/namespaces`, { headers: { authorization: `Bearer ${token}` } });
+  assert.equal(proxied.status, 404);
   await checkOtherPages(tab, token);
   await checkHandshakes(token, (await ui.link()).split("#code=")[1]);
   await checkWithoutLogin(ui.firstLine);

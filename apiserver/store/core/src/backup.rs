@@ -181,6 +181,14 @@ mod tests {
     }
 
     #[test]
+    fn backup_contains_no_plaintext() {
+        let bytes = encode(FORMAT);
+        for text in [b"key-0000", b"xxxxxxxx"] {
+            assert!(!bytes.windows(text.len()).any(|window| window == text));
+        }
+    }
+
+    #[test]
     fn unsupported_format_is_refused() {
         let unknown = BackupEncoder::new(CheckpointData::default(), OLDEST_FORMAT - 1, b"", [7; 32], [1; 32]);
         assert!(matches!(unknown, Err(BackupError::Crypt(CryptError::UnsupportedWriteVersion { .. }))));

@@ -117,3 +117,21 @@ pub(crate) async fn apply(
     let error = outcome.err().map(|error| error.to_string());
     Ok(Applied { addresses: desired.addresses, plain: plain.map(|it| it.to).collect(), error })
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn address_outside_the_cluster_is_refused() {
+        let settings = json!({"node": "a", "dir": "", "port": 1, "routedCidrs": ["10.244.0.0/16"],
+            "serviceCidrs": [], "serverName": "", "caFile": "", "certificate": "", "key": ""});
+        let settings: Settings = serde_json::from_value(settings).unwrap();
+        let desired = Desired { addresses: vec![IpAddr::from([192, 0, 2, 1])], ..Desired::default() };
+
+        let error = apply(&Netlink::open(None).unwrap(), &settings, desired).await.unwrap_err();
+        assert!(error.to_string().contains("outside the CIDRs"), "{error}");
+    }
+}

@@ -76,7 +76,7 @@ fn capabilities_add_and_drop() {
     assert_eq!(bits("SYS_TIME", "").unwrap() & bit("SYS_TIME"), bit("SYS_TIME"));
     assert_eq!(bits("", "KILL").unwrap() & bit("KILL"), 0);
     assert_eq!(bits("ALL", "SYS_ADMIN").unwrap() & bit("SYS_ADMIN"), 0);
-    assert_eq!(bits("", "").unwrap() & bit("SYS_ADMIN"), 0);
+    assert_eq!(bits("", "").unwrap(), 0xa004_25fb, "the 13 default capabilities");
     assert!(bits("NO_SUCH", "").is_err());
     assert_eq!(bit("CHECKPOINT_RESTORE"), 1 << 40);
 }
