@@ -8,6 +8,7 @@ mod check;
 #[cfg(test)]
 mod health_guide;
 pub mod markdown;
+mod security_promises;
 
 use std::collections::BTreeMap;
 use std::fs;

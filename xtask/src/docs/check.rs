@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use anyhow::Result;
 
-use super::{SUMMARY, markdown};
+use super::{SUMMARY, markdown, security_promises};
 use crate::sources::{self, Source};
 
 /// Extensions by which a text in backticks is recognized as a path, even if its first folder does not exist.
@@ -14,7 +14,10 @@ const INDEXED_FOLDERS: [&str; 2] = ["docs/adr", "docs/guides"];
 
 /// Returns all violations, one line each.
 pub fn check() -> Result<Vec<String>> {
-    Ok(violations(&sources::all(&SOURCE_EXTENSIONS)?, |path| sources::root().join(path).exists()))
+    let sources = sources::all(&SOURCE_EXTENSIONS)?;
+    let mut found = violations(&sources, |path| sources::root().join(path).exists());
+    found.extend(security_promises::violations(&sources));
+    Ok(found)
 }
 
 /// `exists` tells whether the repository has a file or folder.
