@@ -5,6 +5,9 @@ use std::io::Write as _;
 use api_admin::logins::{self, Login, LoginRequest, LoginResponse};
 use clap::Args;
 use client::Client;
+use client::core::object::RestMapping;
+use client::params::WriteParams;
+use k8s_openapi::Resource as _;
 use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::api::rbac::v1::RoleBinding;
 use kubectl::client_config::{CliSession, GlobalArgs};
@@ -79,11 +82,14 @@ async fn grant(client: &Client, login: &Login, namespace: &str) -> Result<()> {
     }
 
     let binding = json!({
+        "apiVersion": RoleBinding::API_VERSION,
+        "kind": RoleBinding::KIND,
         "metadata": {"name": logins::object_name(&login.uid), "namespace": namespace},
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "edit"},
         "subjects": [{"apiGroup": "rbac.authorization.k8s.io", "kind": "User", "name": login.user}],
     });
-    client.create::<RoleBinding>(&from_value(binding).map_err(local_error)?).await?;
+    let resource = RestMapping::of::<RoleBinding>();
+    client.create_object(&resource, Some(namespace), &binding, &WriteParams::default()).await?;
     Ok(())
 }
 

@@ -1,6 +1,8 @@
 //! Reads and deletes the records of logins.
 
 use api_admin::logins::{CREATOR_KEY, Login, NAMESPACE, SECRET_TYPE, USER_KEY, object_name};
+use api_typed::object::ObjectKey;
+use client::core::object::{ObjectRef, RestMapping};
 use client::params::{DeleteOptions, ListParams};
 use client::{Client, ClientError};
 use k8s_openapi::api::core::v1::Secret;
@@ -31,7 +33,9 @@ pub async fn revoke(client: &Client, login: &Login) -> Result<()> {
     unless_missing(client.delete::<Secret>(Some(NAMESPACE), &name, &options).await)?;
 
     let Some(namespace) = login.namespace() else { return Ok(()) };
-    unless_missing(client.delete::<RoleBinding>(Some(namespace), &name, &options).await)
+    let binding =
+        ObjectRef { resource: RestMapping::of::<RoleBinding>(), key: ObjectKey::new(namespace, name) };
+    unless_missing(client.delete_object(&binding, &options).await.map(drop))
 }
 
 fn unless_missing(result: Result<(), ClientError>) -> Result<()> {
