@@ -48,6 +48,8 @@ pub struct FakeCluster {
     /// Names of the controllers to run.
     pub controllers: Vec<&'static str>,
     settings: ControllerSettings,
+    /// Resources that discovery lists.
+    served: Vec<RestMapping>,
     revision: u64,
     /// Sum of the steps of the wall clock, in seconds.
     wall_offset: i64,
@@ -70,6 +72,7 @@ impl FakeCluster {
             objects: BTreeMap::new(),
             documents: BTreeMap::new(),
             permissions: Vec::new(),
+            served: Vec::new(),
             now: Timestamp::from_second(START).unwrap(),
             rng: StdRng::seed_from_u64(seed),
             log: Vec::new(),
@@ -180,11 +183,15 @@ impl FakeCluster {
 
     /// Updates the cache like the informers: a metadata informer reports objects that have no typed one.
     fn notify(&mut self, plural: &str, object: &Value, is_created: bool, is_deleted: bool) {
-        let Some((resource, is_complete)) = self.manager.watched_kind(plural) else {
+        let watched = self.manager.watched_kind(plural);
+        let served = || Some((self.served.iter().find(|it| it.plural == plural)?.clone(), false));
+        let Some((resource, is_complete)) = watched.clone().or_else(served) else {
             panic!("no controller watches {plural}")
         };
         let _ = self.manager.update(self.now, |cache| {
-            cache.apply_document(&resource, &object.to_string(), is_deleted);
+            if watched.is_some() {
+                cache.apply_document(&resource, &object.to_string(), is_deleted);
+            }
             if !is_complete {
                 let new = Arc::new(serde_json::from_value(object.clone()).unwrap());
                 let old = (!is_created).then(|| Arc::clone(&new));
@@ -201,6 +208,7 @@ impl FakeCluster {
     /// Sets the resources that the API server serves. All support all verbs.
     pub fn serve(&mut self, resources: &[RestMapping]) {
         let verbs = ["delete", "list", "watch"].map(str::to_owned);
+        self.served = resources.to_vec();
         let mut served = ApiResources::default();
         resources.iter().for_each(|resource| served.add(resource.clone(), &verbs, true));
         let _ = self.manager.update(self.now, |cache| cache.set_api_resources(served));
