@@ -298,8 +298,12 @@ impl ConnectionAcceptor {
 
         let session = peer.caller().and_then(|caller| self.state.open_session(caller, None));
         let revoked = sessions::revoked(session.clone());
+        // A removed server gets only the time to learn of its removal.
+        let is_removed = is_peer_stream && matches!(peer, ConnectionIdentity::Restricted(..));
         let timed_out = Box::pin(async move {
-            revoked.await;
+            if !is_removed {
+                revoked.await;
+            }
             tokio::time::sleep(REVOKED_TIMEOUT).await;
         });
         if is_peer_stream {

@@ -234,19 +234,8 @@ async fn open_streams(
     way: Way,
     credential: &Credential,
 ) -> Vec<Stream> {
-    let exec = format!("{POD}/exec?command=cat&stdin=true&stdout=true");
-    let attach = format!("{POD}/attach?container=main&stdin=true&stdout=true");
-    let forward = format!("{POD}/portforward?ports=80");
-    let channels = Some("v4.channel.k8s.io");
-    let mut streams = vec![
-        credential.open_response(cluster, WATCH).await,
-        credential.open_response(cluster, &format!("{POD}/log?follow=true")).await,
-        credential.open_websocket(cluster, WATCH, None).await,
-        credential.open_websocket(cluster, &exec, channels).await,
-        credential.open_websocket(cluster, &attach, channels).await,
-        credential.open_websocket(cluster, &forward, channels).await,
-    ];
-
+    // Idle connections come first, so that the server has identified them when the last response has begun.
+    let mut streams = Vec::new();
     if matches!(credential, Credential::Certificate(..)) && way != Way::Unbind {
         streams.push(credential.open_idle(cluster, "http/1.1").await);
         streams.push(credential.open_idle(cluster, "h2").await);
@@ -261,6 +250,19 @@ async fn open_streams(
             credential.open_idle(cluster, std::str::from_utf8(store::PEER_PROTOCOL).expect("text")).await,
         );
     }
+
+    let exec = format!("{POD}/exec?command=cat&stdin=true&stdout=true");
+    let attach = format!("{POD}/attach?container=main&stdin=true&stdout=true");
+    let forward = format!("{POD}/portforward?ports=80");
+    let channels = Some("v4.channel.k8s.io");
+    streams.extend([
+        credential.open_response(cluster, WATCH).await,
+        credential.open_response(cluster, &format!("{POD}/log?follow=true")).await,
+        credential.open_websocket(cluster, WATCH, None).await,
+        credential.open_websocket(cluster, &exec, channels).await,
+        credential.open_websocket(cluster, &attach, channels).await,
+        credential.open_websocket(cluster, &forward, channels).await,
+    ]);
     streams
 }
 
