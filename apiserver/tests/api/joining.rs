@@ -230,7 +230,8 @@ async fn annotated_node_passes_only_to_the_server_of_its_name() {
 
     let mut agent = certificate(&cluster, &mut admin, JOIN).await.2.expect("a certificate");
     let annotated = node(json!({"name": "n1", "annotations": {"orlop.dev/promote-to-server": ""}}));
-    assert_eq!(agent.post("/api/v1/nodes", &annotated).await.0, StatusCode::CREATED);
+    assert_eq!(agent.post("/api/v1/nodes", &annotated).await.0, StatusCode::FORBIDDEN);
+    assert_eq!(admin.post("/api/v1/nodes", &annotated).await.0, StatusCode::CREATED);
     assert_eq!(certificate(&cluster, &mut admin, JOIN).await.0, StatusCode::CONFLICT);
     assert_eq!(join_as("s1").await.0, StatusCode::CONFLICT);
     assert_eq!(join_as("n1").await.0, StatusCode::OK);
