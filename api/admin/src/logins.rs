@@ -2,6 +2,7 @@
 //!
 //! The record is a Secret in kube-system. Its UID is in the subject of the certificate.
 
+use std::fmt;
 use std::time::Duration;
 
 use rustls_pki_types::CertificateDer;
@@ -76,6 +77,10 @@ pub struct Login {
     pub uid: String,
 }
 
+/// Name that a login cannot have.
+#[derive(Debug)]
+pub struct InvalidName(String);
+
 /// Whether the name of a login may contain this character. A colon would make it look like that of a CI job.
 pub fn is_name_character(character: char) -> bool {
     character.is_ascii_alphanumeric() || "-_.@".contains(character)
@@ -85,11 +90,11 @@ pub fn is_name_character(character: char) -> bool {
 ///
 /// # Errors
 /// Says which names are valid.
-pub fn check_name(name: &str) -> Result<(), String> {
+pub fn check_name(name: &str) -> Result<(), InvalidName> {
     if (1..=MAX_NAME_LENGTH).contains(&name.len()) && name.chars().all(is_name_character) {
         return Ok(());
     }
-    Err(format!("invalid name {name:?}: use 1 to {MAX_NAME_LENGTH} letters, digits and characters of -_.@"))
+    Err(InvalidName(name.to_owned()))
 }
 
 /// Returns the ID that users see for the login with this UID.
@@ -101,6 +106,17 @@ pub fn id(uid: &str) -> &str {
 pub fn object_name(uid: &str) -> String {
     format!("orlop-login-{}", id(uid))
 }
+
+// === impl InvalidName ===
+
+impl fmt::Display for InvalidName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let name = &self.0;
+        write!(f, "invalid name {name:?}: use 1 to {MAX_NAME_LENGTH} letters, digits and characters of -_.@")
+    }
+}
+
+impl std::error::Error for InvalidName {}
 
 // === impl Login ===
 

@@ -41,7 +41,7 @@ pub fn create(
     uid: String,
     now: Timestamp,
 ) -> Result<(Login, Txn), ApiError> {
-    check_name(&request.name).map_err(|reason| errors::bad_request(&reason))?;
+    check_name(&request.name).map_err(|error| errors::bad_request(&error.to_string()))?;
     let user = match &request.namespace {
         None if caller.in_group(MASTERS) => format!("{USER_PREFIX}{}", request.name),
         None => {

@@ -11,6 +11,7 @@ pub mod backup;
 pub mod backup_key;
 pub mod key;
 pub mod login;
+mod login_records;
 pub mod member;
 pub mod node;
 pub mod plan;

@@ -1,7 +1,6 @@
 //! `orlop login`: creates, lists and revokes the identities of people and CI jobs (ADR 074).
 
 mod ci;
-pub(crate) mod records;
 
 use api_admin::logins::{self, Login};
 use clap::{Args, Subcommand};
@@ -11,7 +10,7 @@ use kubectl::help::examples;
 use kubectl::printers::print_line;
 use kubectl::{RunningCommand, report, tabwriter};
 
-use self::records::Record;
+use crate::login_records::{self, Record};
 use crate::node::login::{self as personal, PersonalLoginArgs};
 
 /// Get a personal login through SSH, or create, list and revoke logins
@@ -65,7 +64,7 @@ pub fn run(arguments: &LoginArgs) -> RunningCommand<'_> {
 /// Returns a session, all logins, and the one that the session uses.
 async fn read(connection: &GlobalArgs) -> Result<(CliSession, Vec<Record>, Option<Login>)> {
     let session = CliSession::open(connection, "orlop").await?;
-    let all = records::list(&session.client).await.map_err(|error| session.connection_error(error))?;
+    let all = login_records::list(&session.client).await.map_err(|error| session.connection_error(error))?;
     let own = connection.client_certificate().await?.as_deref().and_then(Login::of_certificate);
     Ok((session, all, own))
 }
@@ -87,7 +86,7 @@ async fn list(connection: &GlobalArgs) -> Result<()> {
 async fn revoke(arguments: &LoginRevokeArgs) -> Result<()> {
     let (session, all, own) = read(&arguments.connection).await?;
     for login in select(&all, &arguments.logins, own.as_ref())? {
-        records::revoke(&session.client, login).await?;
+        login_records::revoke(&session.client, login).await?;
         report!("login {} ({}) revoked", logins::id(&login.uid), login.name());
     }
     Ok(())

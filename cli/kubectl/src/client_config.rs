@@ -2,6 +2,7 @@
 
 mod cluster_entry;
 mod known_servers;
+mod login_renewal;
 mod servers;
 mod ssh_tunnel;
 
@@ -23,6 +24,7 @@ use tokio::sync::OnceCell;
 
 pub use self::cluster_entry::remember_ssh;
 pub use self::known_servers::addresses_of;
+pub use self::login_renewal::NewKey;
 use self::servers::Servers;
 pub use self::servers::refresh_servers;
 pub(crate) use self::servers::{finish_refresh, leave_unready_server};
@@ -391,7 +393,7 @@ impl CliSession {
             if !connection.request_timeout.is_zero() {
                 client = client.with_request_timeout(connection.request_timeout);
             }
-            crate::login_renewal::check_at_start(&selected, &client, is_refreshed).await;
+            login_renewal::check_at_start(&selected, &client, is_refreshed).await;
             Ok(Self {
                 namespace: client.default_namespace().to_owned(),
                 namespace_given: connection.namespace.is_some(),

@@ -48,7 +48,6 @@ mod jsonpath;
 pub mod kubeconfig_file;
 mod kustomize;
 mod label;
-pub mod login_renewal;
 pub mod logs;
 pub mod manifest;
 mod new_kinds;

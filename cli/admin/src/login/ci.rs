@@ -10,15 +10,13 @@ use client::params::WriteParams;
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::api::rbac::v1::RoleBinding;
-use kubectl::client_config::{CliSession, GlobalArgs};
+use kubectl::client_config::{CliSession, GlobalArgs, NewKey};
 use kubectl::error::{Error, Result, message};
-use kubectl::login_renewal::NewKey;
 use kubectl::{kubeconfig_file, report, yaml};
 use serde_json::{from_value, json};
 
-use super::records;
-use crate::local_error;
 use crate::node::Credentials;
+use crate::{local_error, login_records};
 
 /// Label of a namespace with the Pod Security Standard that it enforces.
 const ENFORCE: &str = "pod-security.kubernetes.io/enforce";
@@ -55,7 +53,7 @@ pub async fn run(arguments: &CiLoginArgs) -> Result<()> {
     let credentials = Credentials::new(&session.cluster().server, &key, &response);
     let granted = grant(client, &login, namespace).await;
     if let Err(error) = granted.and_then(|()| print_kubeconfig(arguments, &credentials, namespace)) {
-        let revoked = records::revoke(client, &login).await;
+        let revoked = login_records::revoke(client, &login).await;
         return Error::all(std::iter::once(error).chain(revoked.err()).collect());
     }
     report!(

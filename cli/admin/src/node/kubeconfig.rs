@@ -7,10 +7,9 @@ use api_admin::data_dir::{ADMIN_KUBECONFIG, DATA_DIR};
 use api_admin::logins::{Login, LoginResponse};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use kubectl::client_config::{GlobalArgs, text_at};
+use kubectl::client_config::{GlobalArgs, NewKey, text_at};
 use kubectl::error::{Result, message};
 use kubectl::kubeconfig_file::{self as file, entries, has_entry};
-use kubectl::login_renewal::NewKey;
 use kubectl::report;
 use serde_json::{Value, json};
 

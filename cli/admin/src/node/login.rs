@@ -7,9 +7,8 @@ use api_admin::data_dir::{ADMIN_KUBECONFIG, DATA_DIR};
 use api_admin::logins::{self, Login, LoginRequest, LoginResponse};
 use clap::Args;
 use client::Client;
-use kubectl::client_config::{CliSession, GlobalArgs, remember_ssh};
+use kubectl::client_config::{CliSession, GlobalArgs, NewKey, remember_ssh};
 use kubectl::error::{Error, Result, message};
-use kubectl::login_renewal::NewKey;
 use kubectl::printers::print_line;
 use kubectl::report;
 use serde_json::json;
@@ -22,7 +21,7 @@ use super::host::HostFacts;
 use super::kubeconfig::{self, Credentials};
 use super::probe::POLL_INTERVAL;
 use super::ssh::{HostKey, Shell, SshArgs};
-use crate::login::records;
+use crate::login_records;
 
 /// Time for which `orlop login` waits for a server that is starting.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -72,7 +71,7 @@ pub async fn run(arguments: &PersonalLoginArgs) -> Result<()> {
         return message(format!("put the flags after `orlop login {destination}`"));
     }
     let name = arguments.name.clone().unwrap_or_else(default_name);
-    logins::check_name(&name).map_err(Error::Message)?;
+    logins::check_name(&name).map_err(|error| Error::Message(error.to_string()))?;
     let connection = arguments.cluster.global();
     kubeconfig::check_writable(&connection)?;
     let host = match &arguments.address {
@@ -121,7 +120,7 @@ fn name_of(user: &str, host: &str) -> String {
 /// the kubeconfig can be a copy of that of another computer.
 async fn revoke_replaced(client: &Client, previous: &Login, name: &str) {
     let id = logins::id(&previous.uid);
-    if previous.name() == name && records::revoke(client, previous).await.is_ok() {
+    if previous.name() == name && login_records::revoke(client, previous).await.is_ok() {
         report!("revoked the previous login {id}");
     } else {
         report!("the previous login {id} ({}) was not revoked; see `orlop login list`", previous.name());

@@ -96,7 +96,7 @@ impl ClusterEntry {
         let key = Sha256::digest(format!("{:?} {}", self.files, self.name));
         let path = directory.join(URL_SAFE_NO_PAD.encode(key));
 
-        // An entry that was edited or written anew is refreshed at once.
+        // An entry that was edited or written again is refreshed at once.
         let state = format!("{} {}", known.address, known.learnt.len());
 
         // Errors ignored: without the file, or with a time in the future, a refresh is due.

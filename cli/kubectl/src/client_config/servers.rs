@@ -18,9 +18,9 @@ use tokio::task::JoinHandle;
 
 use super::cluster_entry::{ClusterEntry, REFRESH_INTERVAL};
 use super::known_servers::{Endpoint, KnownServers, endpoints_of, port_of};
+use super::login_renewal::{read_ca_bundle, renew_if_due};
 use super::{CliSession, GlobalArgs, ssh_tunnel};
 use crate::error::{Error, Result};
-use crate::login_renewal::{read_ca_bundle, renew_if_due};
 use crate::ssh_destination::{ANNOTATION, Destination};
 
 /// Time for which only the address in `server` is tried.

@@ -13,7 +13,7 @@ use jiff::Timestamp;
 use rcgen::{CertificateParams, KeyPair};
 use serde_json::{Value, json};
 
-use crate::client_config::{GlobalArgs, text_at};
+use super::{GlobalArgs, text_at};
 use crate::error::{Error, Result, message};
 use crate::kubeconfig_file::{self as file, entries};
 
@@ -47,7 +47,7 @@ struct Entry {
 
 /// Renews the certificate of a login before a command. If a refresh keeps the CAs of the kubeconfig up to date
 /// (`is_refreshed`), the server is asked only if these or the local clock call for a renewal.
-pub(crate) async fn check_at_start(connection: &GlobalArgs, client: &Client, is_refreshed: bool) {
+pub(super) async fn check_at_start(connection: &GlobalArgs, client: &Client, is_refreshed: bool) {
     let Some(saved) = SavedLogin::find(connection) else { return };
     let known = decode(&saved.cluster.value["cluster"][CA_FIELD]);
     if is_refreshed && !is_due(&saved.certificate, &known, Timestamp::now()) {
@@ -62,7 +62,7 @@ pub(crate) async fn check_at_start(connection: &GlobalArgs, client: &Client, is_
 
 /// Renews the certificate of a login, if it is old or its CA is no longer the current one. A failure is only a warning:
 /// `client` goes on with the previous certificate.
-pub(crate) async fn renew_if_due(connection: &GlobalArgs, client: &Client, bundle: &str, now: Timestamp) {
+pub(super) async fn renew_if_due(connection: &GlobalArgs, client: &Client, bundle: &str, now: Timestamp) {
     let saved = SavedLogin::find(connection).filter(|saved| is_due(&saved.certificate, bundle, now));
     if let Some(saved) = saved
         && let Err(error) = saved.renew(&client.with_request_timeout(TIMEOUT)).await
@@ -72,7 +72,7 @@ pub(crate) async fn renew_if_due(connection: &GlobalArgs, client: &Client, bundl
 }
 
 /// Returns the server's time and its CA bundle.
-pub(crate) async fn read_ca_bundle(client: &Client) -> Result<(Timestamp, String), ClientError> {
+pub(super) async fn read_ca_bundle(client: &Client) -> Result<(Timestamp, String), ClientError> {
     let (now, bundle) = client.request_with_date(Client::new_request(Method::GET, api_admin::CA)?).await?;
     Ok((now.unwrap_or_else(Timestamp::now), bundle))
 }
