@@ -12,7 +12,9 @@ use api_typed::object::Object as _;
 use client::Client;
 use client::core::writes::PatchType;
 use client::params::Patch;
+use k8s_openapi::Resource as _;
 use k8s_openapi::api::core::v1::Namespace;
+use k8s_openapi::api::rbac::v1::ClusterRole;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kubectl::client_config::text_at;
 use serde_json::{Value, json};
@@ -79,7 +81,7 @@ pub fn level_grants(objects: &[Value]) -> BTreeSet<String> {
     for object in objects {
         let id = ObjectId::of(object);
         let role = text_at(object, "/roleRef/name");
-        let binds_cluster_role = text_at(object, "/roleRef/kind") == "ClusterRole";
+        let binds_cluster_role = text_at(object, "/roleRef/kind") == ClusterRole::KIND;
         let is_unknown = binds_cluster_role && !["view", "edit", "admin"].contains(&role);
         if id.is_grant() && (is_unknown || items(&object["rules"]).iter().any(allows_change)) {
             lines.insert(format!("{id} may allow a change of the namespace's Pod Security level"));

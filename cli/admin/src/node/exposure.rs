@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use api::component::pod_references::references;
 use api_typed::storage::claim_ref;
 use gateway_core::fragment::{self, Fragment};
-use k8s_openapi::api::core::v1::{PersistentVolume, Secret};
+use k8s_openapi::Resource as _;
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Secret, ServiceAccount};
 use kubectl::client_config::text_at;
 use kubectl::error::{Error, Result};
 use serde::{Deserialize, Serialize};
@@ -32,9 +33,9 @@ impl Exposure {
         for reference in references(pod).iter().filter(|it| !it.name.is_empty()) {
             let key = format!("{namespace}/{}", reference.name);
             match reference.resource {
-                "secrets" => self.objects.extend([format!("Secret {key}")]),
-                "serviceaccounts" => self.objects.extend([format!("ServiceAccount {key}")]),
-                "persistentvolumeclaims" => self.add_claim(&key, volumes),
+                Secret::URL_PATH_SEGMENT => self.objects.extend([format!("Secret {key}")]),
+                ServiceAccount::URL_PATH_SEGMENT => self.objects.extend([format!("ServiceAccount {key}")]),
+                PersistentVolumeClaim::URL_PATH_SEGMENT => self.add_claim(&key, volumes),
                 _ => {}
             }
         }
