@@ -62,12 +62,7 @@ async fn upgrade(arguments: &UpgradeArgs) -> Result<()> {
     let first = arguments.binary.first().cloned().map_or_else(std::env::current_exe, Ok)?;
     let (binary, content) = read(&first)?;
     let others = arguments.binary.iter().skip(1).map(|path| read(path)).collect::<Result<Vec<_>>>()?;
-    let request = Request {
-        binary,
-        others: others.iter().map(|(binary, _)| binary.clone()).collect(),
-        skipped: arguments.skip_node.iter().map(|name| format!("node/{name}")).collect(),
-        allow_downgrade: arguments.allow_downgrade,
-    };
+    let request = new_request(arguments, binary, others.iter().map(|(binary, _)| binary.clone()).collect());
 
     let session = CliSession::open(&arguments.connection, "orlop").await?;
     let client = &session.client;
@@ -95,6 +90,12 @@ async fn upgrade(arguments: &UpgradeArgs) -> Result<()> {
     let rollout: Rollout = admin_client::post(client, PATH, &request).await?;
     report!("the upgrade has started, and continues if this command is interrupted");
     wait(client, &request, &rollout, arguments.timeout).await
+}
+
+/// Returns the request to install these binaries as the flags say.
+fn new_request(arguments: &UpgradeArgs, binary: Binary, others: Vec<Binary>) -> Request {
+    let skipped = arguments.skip_node.iter().map(|name| format!("node/{name}")).collect();
+    Request { binary, others, skipped, allow_downgrade: arguments.allow_downgrade }
 }
 
 /// Fails if the rollout must not start. Warns of the nodes that it leaves out.
@@ -289,6 +290,22 @@ mod tests {
     struct Line {
         #[command(flatten)]
         upgrade: UpgradeArgs,
+    }
+
+    fn request_of(line: &str) -> Request {
+        new_request(&Line::parse_from(line.split(' ')).upgrade, Binary::default(), Vec::new())
+    }
+
+    #[test]
+    fn downgrade_is_allowed_only_with_its_flag() {
+        assert!(!request_of("upgrade").allow_downgrade);
+        assert!(request_of("upgrade --allow-downgrade").allow_downgrade);
+    }
+
+    #[test]
+    fn only_named_nodes_are_skipped() {
+        assert!(request_of("upgrade").skipped.is_empty());
+        assert_eq!(request_of("upgrade --skip-node a --skip-node b").skipped, ["node/a", "node/b"]);
     }
 
     #[test]
