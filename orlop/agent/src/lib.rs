@@ -505,15 +505,14 @@ async fn open_images(
     node_address: Option<IpAddr>,
 ) -> Result<Arc<ImageStore>> {
     let opened = tokio::task::spawn_blocking(move || {
-        let store = ImageStore::open(ImageStoreConfig {
+        ImageStore::open(ImageStoreConfig {
             content_dir,
             namespace,
             registries_file: std::env::var_os(REGISTRIES_VARIABLE)
                 .map_or(REGISTRIES_FILE.into(), PathBuf::from),
             parallel_layers: PARALLEL_LAYERS,
             node_address,
-        })?;
-        Ok::<_, ::image::ImageError>(store)
+        })
     });
     let store = opened.await??;
     let demo = DEMO_RELEASES.map(|release| SelfImage {
