@@ -1,6 +1,6 @@
 //! Reads and deletes the records of logins.
 
-use api_admin::logins::{CREATOR_KEY, Login, NAMESPACE, SECRET_TYPE, USER_KEY, object_name};
+use api_admin::logins::{CREATOR_KEY, Login, NAMESPACE, SECRET_TYPE, USER_KEY, id, object_name};
 use api_typed::object::ObjectKey;
 use client::core::object::{ObjectRef, RestMapping};
 use client::params::{DeleteOptions, ListParams};
@@ -8,6 +8,7 @@ use client::{Client, ClientError};
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::api::rbac::v1::RoleBinding;
 use kubectl::error::Result;
+use kubectl::report;
 
 /// Record of a login that is not revoked.
 pub struct Record {
@@ -32,10 +33,36 @@ pub async fn revoke(client: &Client, login: &Login) -> Result<()> {
     let options = DeleteOptions::default();
     unless_missing(client.delete::<Secret>(Some(NAMESPACE), &name, &options).await)?;
 
-    let Some(namespace) = login.namespace() else { return Ok(()) };
-    let binding =
-        ObjectRef { resource: RestMapping::of::<RoleBinding>(), key: ObjectKey::new(namespace, name) };
+    let Some(binding) = binding_of(login) else { return Ok(()) };
     unless_missing(client.delete_object(&binding, &options).await.map(drop))
+}
+
+/// Revokes the other logins of the same user whose RoleBinding was deleted, for instance with their namespace. The
+/// RoleBinding of `new` would give them access again.
+pub async fn revoke_unbound(client: &Client, new: &Login) -> Result<()> {
+    for Record { login, .. } in list(client).await? {
+        let is_other = login.user == new.user && login.uid != new.uid;
+        let Some(binding) = binding_of(&login).filter(|_| is_other) else { continue };
+
+        match client.get_object(&binding).await {
+            Err(error) if error.is_not_found() => {
+                revoke(client, &login).await?;
+                report!(
+                    "login {} ({}) revoked, because its RoleBinding was deleted",
+                    id(&login.uid),
+                    login.name()
+                );
+            }
+            found => drop(found?),
+        }
+    }
+    Ok(())
+}
+
+/// Returns the RoleBinding of a CI job; `None` for a person.
+fn binding_of(login: &Login) -> Option<ObjectRef> {
+    let key = ObjectKey::new(login.namespace()?, object_name(&login.uid));
+    Some(ObjectRef { resource: RestMapping::of::<RoleBinding>(), key })
 }
 
 fn unless_missing(result: Result<(), ClientError>) -> Result<()> {

@@ -66,6 +66,8 @@ pub async fn run(arguments: &CiLoginArgs) -> Result<()> {
 
 /// Gives a login the role `edit` in a namespace, which is created if it is missing.
 async fn grant(client: &Client, login: &Login, namespace: &str) -> Result<()> {
+    login_records::revoke_unbound(client, login).await?;
+
     if let Some(existing) = client.get_opt::<Namespace>(None, namespace).await? {
         let level = existing.metadata.labels.as_ref().and_then(|labels| labels.get(ENFORCE));
         if level.is_none_or(|level| level == "privileged") {
