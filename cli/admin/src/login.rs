@@ -89,6 +89,10 @@ async fn revoke(arguments: &LoginRevokeArgs) -> Result<()> {
         login_records::revoke(&session.client, login).await?;
         report!("login {} ({}) revoked", logins::id(&login.uid), login.name());
     }
+
+    report!(
+        "warning: what a login has read or created stays valid, such as Secrets and tokens of service accounts; if it has leaked, replace those"
+    );
     Ok(())
 }
 
