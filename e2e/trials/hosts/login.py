@@ -1,7 +1,7 @@
 import json
 
 from hosts import support
-from lib import images
+from lib import images as layers
 
 expected = ('root of a server gets a personal login that is not in system:masters, shows in the audit log, survives a new CA, and ends with its '
             'watches when it is revoked. A CI job deploys to its namespace, and reads no other (k3s#2342)')
@@ -52,7 +52,7 @@ def check_ci(t, lab):
     lab.ok('login ci deploy -n shop >/var/lib/ci')
     lab.must('laptop', 'mkdir /var/lib/shop; cat >/var/lib/shop/compose.yaml', COMPOSE)
     lab.must('laptop', 'cat >/var/lib/shop/Dockerfile', 'FROM base:1\nCOPY compose.yaml /\nCMD ["sleep", "3600"]\n')
-    images.archive(t.work + '/base.tar', 'base:1', [t.base], {})
+    layers.archive(t.work + '/base.tar', 'base:1', [t.base], {})
     lab.ok(f'image load {t.work}/base.tar -n shop {CI}')
     code, output = lab.run('laptop', 'cd /var/lib/shop && ' + lab.command(f'deploy -n shop {CI}'))
     t.want(code == 0, output)
