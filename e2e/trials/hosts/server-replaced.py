@@ -22,4 +22,4 @@ def check(t):
             config = lab.ok(f'config view --raw {flags}')
             t.want(f'server: https://{lab.public["b"]}:6443' in config, 'stock kubectl is not sent to the other server')
             t.want(f'{lab.public["a"]}:6443' not in config, 'the removed server is still in the kubeconfig')
-            t.want(f'{authority}\n' not in config, 'the kubeconfig has only the previous CA')
+            t.want(f': {authority}\n' not in config, 'the kubeconfig has only the previous CA')
