@@ -23,7 +23,8 @@ def run(team):
     for name, reason in re.findall(r'^interruption: \w+/(\S+) in namespace \S+: (.*)', plan, re.MULTILINE):
         team.history.allow_outage(team.clients_of({'name': name}, NEEDED_BY, []), f'the plan says of {name}: {reason}')
 
-    team.run(command)
+    # The earlier image of a service with a volume and no route needs a confirmation. It must still lose nothing.
+    team.run(f'{command} --yes' if 'data loss: ' in plan else command)
     result = team.run(f'orlop rollout status app/{NAME} -n {NAME}')
 
     team.project = team.releases[-2]
