@@ -157,6 +157,20 @@ pub struct NodeStorage {
     pub disk: Option<Shortage>,
     /// Shortages of the mounted claims of any driver, by `NAMESPACE/NAME`.
     pub claims: BTreeMap<String, Shortage>,
+    /// Replicated volumes that the node sends or receives, by the name of the PersistentVolume.
+    pub replicas: BTreeMap<String, ReplicaProgress>,
+}
+
+/// How far the replica of a volume is behind, as one of its two nodes knows it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ReplicaProgress {
+    /// Age of the last complete cut: a failover would lose the writes of this time. `None` if the node knows of no cut.
+    pub lag_seconds: Option<u64>,
+    /// Bytes that the primary must still compare or send. The node of the replica leaves it zero.
+    pub remaining_bytes: u64,
+    /// Time for which the replica has been behind or incomplete without any progress, as far as the primary's agent has seen.
+    pub stalled_seconds: u64,
 }
 
 /// File system that is nearly full, or will be full within a day.
