@@ -39,6 +39,7 @@ pub mod pod_worker;
 pub mod probe_worker;
 pub mod qos;
 pub mod replaced_volumes;
+pub mod replication;
 pub mod reservation;
 pub mod saturating_time;
 pub mod security_context;

@@ -1,0 +1,311 @@
+//! Decides what a node does with a replicated volume: which file it keeps, whose blocks it accepts, and whether the pods
+//! of the volume may use the network. See `docs/adr/076-replicated-volumes.md`.
+//!
+//! Times are monotonic. After each call that takes `&mut self`, the caller writes [`ReplicatedVolume::saved`] to the disk
+//! if it has changed, and enforces [`ReplicatedVolume::access`]. Only then does it report, or take a step.
+
+use std::time::Duration;
+
+use api_typed::replication::{Assignment, Fence, File, LEASE, MAX_LAG, Record, Report, Takeover};
+use serde::{Deserialize, Serialize};
+
+/// Time after its last acknowledgement at which a standby may be mounted. It exceeds [`LEASE`], because clocks run at
+/// different rates.
+const PROMOTION_DELAY: Duration = Duration::from_secs(40);
+/// Maximum age of a cut, when it is acknowledged, that makes a replica current again. A slow link would otherwise begin
+/// and end a standby with each cut.
+const CURRENT_LAG: Duration = Duration::from_secs(5);
+/// Time that a new agent has for its first cut. A restart then ends no standby.
+const FIRST_CUT_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// What a node must know about a volume after a reboot.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Saved {
+    /// Last assignment that a server has listed.
+    pub assignment: Assignment,
+    /// Promise for its epoch.
+    pub fence: Fence,
+}
+
+/// Files that a node has of a volume.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Files {
+    /// Whether there is a file that pods can mount.
+    pub has_volume: bool,
+    /// Whether that file is detached, and has not changed since the last acknowledged cut.
+    pub is_copied: bool,
+    /// [`File::Missing`], [`File::Partial`] or [`File::Replica`].
+    pub replica: File,
+}
+
+/// Change of the files of a volume.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Makes the replica the file that pods mount.
+    Promote,
+    /// Makes that file a replica. It fails if the file has changed since the last cut.
+    Demote,
+    /// Keeps that file for the user, under another name. It fails while pods use it.
+    KeepVolume,
+    /// Keeps the replica for the user, under another name.
+    KeepReplica,
+    /// Deletes the replica.
+    DeleteReplica,
+}
+
+/// Whether the pods of a volume may send and receive packets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Access {
+    /// They may not.
+    Denied,
+    /// They may until this time, which can have passed. `None`: until the lease that an earlier agent has given to the
+    /// kernel ends, if there is one.
+    Leased(Option<Duration>),
+    /// They may.
+    Unlimited,
+}
+
+/// Replicated volume on one node.
+#[derive(Clone, Debug)]
+pub struct ReplicatedVolume {
+    node: String,
+    saved: Saved,
+    started: Duration,
+    /// Time of the last cut that the other node has acknowledged.
+    cut_at: Option<Duration>,
+    /// Time at which this node has last acknowledged a cut, or may have.
+    acknowledged_at: Duration,
+    is_current: bool,
+}
+
+// === impl ReplicatedVolume ===
+
+impl ReplicatedVolume {
+    /// Returns the volume as `node` has saved it, or with a new assignment.
+    pub fn new(node: &str, saved: Saved, now: Duration) -> Self {
+        Self {
+            node: node.to_owned(),
+            saved,
+            started: now,
+            cut_at: None,
+            acknowledged_at: now,
+            is_current: false,
+        }
+    }
+
+    /// Returns what must be on the disk.
+    pub fn saved(&self) -> &Saved {
+        &self.saved
+    }
+
+    /// Returns the record of the assignment.
+    pub fn record(&self) -> &Record {
+        &self.saved.assignment.record
+    }
+
+    /// Processes the assignment that a server has listed. One from the disk cache may be older than the saved one.
+    pub fn handle_assignment(&mut self, assignment: Assignment) {
+        let record = &assignment.record;
+        if record.epoch != self.record().epoch {
+            self.saved.fence = Fence::Off;
+        }
+        if (record.source(), record.target()) != (self.record().source(), self.record().target()) {
+            self.cut_at = None;
+            self.is_current = false;
+        }
+        self.saved.assignment = assignment;
+    }
+
+    /// Returns the node to which this one sends cuts, if it has the file.
+    pub fn sends_to(&self) -> Option<&str> {
+        self.record().target().filter(|_| self.record().source() == self.node)
+    }
+
+    /// Processes the acknowledgement of the cut that began at `cut_at`, by `peer`.
+    pub fn handle_acknowledgement(&mut self, peer: &str, cut_at: Duration, now: Duration) {
+        if self.sends_to() == Some(peer) {
+            self.cut_at = self.cut_at.max(Some(cut_at));
+            self.is_current |= now.saturating_sub(cut_at) <= CURRENT_LAG;
+        }
+    }
+
+    /// Returns whether the replica may be changed by the blocks of `peer`.
+    pub fn accepts(&self, peer: &str, files: Files) -> bool {
+        let record = self.record();
+        record.source() == peer && record.target() == Some(&self.node) && !files.has_volume
+    }
+
+    /// Returns whether a cut of `peer`, which is on the disk, may be acknowledged now. That grants a lease.
+    pub fn acknowledge(&mut self, peer: &str, files: Files, now: Duration) -> bool {
+        let is_accepted = self.accepts(peer, files);
+        if is_accepted {
+            self.acknowledged_at = now;
+        }
+        is_accepted
+    }
+
+    /// Makes the promise of the primary, or asks for its end. It must be called about once a second. `can_fence` says
+    /// that the cluster has enough servers, and that the kernel can isolate all pods of the volume.
+    pub fn handle_tick(&mut self, can_fence: bool, now: Duration) {
+        self.is_current &= self.lag(now).is_some_and(|lag| lag < MAX_LAG);
+
+        let record = self.record();
+        let is_wanted = record.is_automatic && record.takeover.is_none() && can_fence && self.is_current;
+        let is_starting = self.cut_at.is_none() && now < self.started + FIRST_CUT_TIMEOUT;
+        self.saved.fence = match self.saved.fence {
+            Fence::Off if is_wanted => Fence::On,
+            Fence::On if !is_wanted && !is_starting => Fence::Releasing,
+            unchanged => unchanged,
+        };
+    }
+
+    /// Returns the age of the last cut that the other node has acknowledged to this agent.
+    pub fn lag(&self, now: Duration) -> Option<Duration> {
+        self.cut_at.map(|cut_at| now.saturating_sub(cut_at))
+    }
+
+    /// Returns whether the pods on this node that have the volume may use the network.
+    pub fn access(&self) -> Access {
+        if self.record().source() != self.node {
+            Access::Denied
+        } else if self.saved.fence == Fence::Off {
+            Access::Unlimited
+        } else {
+            Access::Leased(self.cut_at.map(|cut_at| cut_at + LEASE))
+        }
+    }
+
+    /// Returns whether another pod may get the volume.
+    pub fn may_mount(&self, now: Duration) -> bool {
+        let has_access = match self.access() {
+            Access::Denied => false,
+            Access::Leased(until) => until.is_some_and(|until| now < until),
+            Access::Unlimited => true,
+        };
+        has_access && self.record().takeover != Some(Takeover::Switchover)
+    }
+
+    /// Returns the next change of the files.
+    pub fn next_step(&self, files: Files, now: Duration) -> Option<Step> {
+        let record = self.record();
+        if record.source() != self.node {
+            let is_former = record.target() != Some(&self.node);
+            let deletion = (is_former && files.replica != File::Missing).then_some(Step::DeleteReplica);
+            return if files.has_volume { Some(Step::KeepVolume) } else { deletion };
+        }
+
+        if files.has_volume {
+            return match files.replica {
+                // A restore has written the volume. The replica may have later writes.
+                File::Replica => Some(Step::KeepReplica),
+                File::Partial => Some(Step::DeleteReplica),
+                _ => {
+                    (record.takeover == Some(Takeover::Switchover) && files.is_copied).then_some(Step::Demote)
+                }
+            };
+        }
+
+        let is_due = match record.takeover {
+            None | Some(Takeover::Switchover) => false,
+            Some(Takeover::Released | Takeover::Forced) => true,
+            Some(Takeover::Failover) => now >= self.acknowledged_at + PROMOTION_DELAY,
+        };
+        (is_due && files.replica == File::Replica).then_some(Step::Promote)
+    }
+
+    /// Returns the report for the controller, without `problem` and `promoted_cut`.
+    pub fn report(&self, files: Files) -> Report {
+        Report {
+            epoch: self.record().epoch,
+            file: if files.has_volume { File::Volume } else { files.replica },
+            is_current: self.is_current,
+            fence: self.saved.fence,
+            ..Report::default()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const VOLUME: Files = Files { has_volume: true, is_copied: false, replica: File::Missing };
+    const REPLICA: Files = Files { has_volume: false, is_copied: false, replica: File::Replica };
+
+    fn at(seconds: u64) -> Duration {
+        Duration::from_secs(seconds)
+    }
+
+    fn assignment(epoch: u64, [primary, replica]: [&str; 2], takeover: Option<Takeover>) -> Assignment {
+        let record = Record {
+            epoch,
+            primary: primary.into(),
+            replica: Some(replica.into()),
+            is_automatic: true,
+            takeover,
+            ..Record::default()
+        };
+        Assignment { record, ..Assignment::default() }
+    }
+
+    /// Returns a node of a volume with the primary `a` and the replica `b`.
+    fn node(name: &str) -> ReplicatedVolume {
+        let saved = Saved { assignment: assignment(1, ["a", "b"], None), fence: Fence::Off };
+        ReplicatedVolume::new(name, saved, at(0))
+    }
+
+    #[test]
+    fn promise_holds_after_a_reboot_and_until_the_next_epoch() {
+        let mut primary = node("a");
+        primary.handle_tick(true, at(1));
+        assert_eq!(primary.access(), Access::Unlimited);
+
+        primary.handle_acknowledgement("b", at(10), at(11));
+        primary.handle_tick(true, at(11));
+        assert_eq!(primary.access(), Access::Leased(Some(at(40))));
+        assert!(!ReplicatedVolume::new("a", primary.saved().clone(), at(0)).may_mount(at(1)));
+
+        primary.handle_tick(true, at(25));
+        assert_eq!(primary.report(VOLUME).fence, Fence::Releasing);
+        assert_eq!([39, 40].map(|second| primary.may_mount(at(second))), [true, false]);
+
+        primary.handle_assignment(assignment(2, ["a", "b"], None));
+        primary.handle_tick(true, at(41));
+        assert_eq!(primary.access(), Access::Unlimited);
+    }
+
+    #[test]
+    fn standby_waits_for_the_last_lease_that_it_has_granted() {
+        let mut replica = node("b");
+        assert!(!replica.acknowledge("c", REPLICA, at(5)));
+        assert!(replica.acknowledge("a", REPLICA, at(10)));
+
+        replica.handle_assignment(assignment(2, ["b", "a"], Some(Takeover::Failover)));
+        assert!(!replica.acknowledge("a", REPLICA, at(13)));
+        assert_eq!([49, 50].map(|it| replica.next_step(REPLICA, at(it))), [None, Some(Step::Promote)]);
+        assert_eq!(replica.next_step(Files { replica: File::Partial, ..REPLICA }, at(50)), None);
+    }
+
+    #[test]
+    fn previous_primary_is_isolated_and_keeps_its_file() {
+        let mut previous = node("a");
+        previous.handle_assignment(assignment(2, ["b", "a"], Some(Takeover::Forced)));
+        assert_eq!(previous.access(), Access::Denied);
+        assert_eq!(previous.next_step(VOLUME, at(1)), Some(Step::KeepVolume));
+        assert!(!previous.accepts("b", VOLUME));
+    }
+
+    #[test]
+    fn switchover_waits_for_the_last_cut() {
+        let [mut previous, mut next] = ["a", "b"].map(node);
+        let switchover = assignment(2, ["b", "a"], Some(Takeover::Switchover));
+        previous.handle_assignment(switchover.clone());
+        next.handle_assignment(switchover);
+
+        assert!(previous.access() == Access::Unlimited && !previous.may_mount(at(1)));
+        assert!(previous.sends_to() == Some("b") && next.accepts("a", REPLICA));
+        assert_eq!([previous.next_step(VOLUME, at(99)), next.next_step(REPLICA, at(99))], [None, None]);
+        assert_eq!(previous.next_step(Files { is_copied: true, ..VOLUME }, at(1)), Some(Step::Demote));
+    }
+}
