@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::object::Object;
+use crate::replication::{FAILOVER_PARAMETER, REPLICATE_PARAMETER, Settings};
 use crate::storage;
 
 /// Name of the provisioner and of its driver.
@@ -145,7 +146,8 @@ pub enum Unsupported {
     /// The class has an unknown parameter.
     #[error(
         "StorageClass {class:?} has the parameter {parameter:?}, but {DRIVER} only knows \
-         {ALLOCATION}={ALLOCATION_THIN} and {ALLOCATION}={ALLOCATION_FULL}"
+         {ALLOCATION}={ALLOCATION_THIN}|{ALLOCATION_FULL}, {REPLICATE_PARAMETER}=true|false|if-possible and \
+         {FAILOVER_PARAMETER}=automatic|manual"
     )]
     Parameter {
         /// Name of the class.
@@ -169,8 +171,12 @@ pub fn check_class(class: &StorageClass) -> Result<(), Unsupported> {
     if !storage::waits_for_first_consumer(class) {
         return Err(Unsupported::ImmediateBinding(class.name().to_owned()));
     }
-    let is_known =
-        |key: &str, value: &str| key == ALLOCATION && [ALLOCATION_THIN, ALLOCATION_FULL].contains(&value);
+    let is_known = |key: &str, value: &str| match key {
+        ALLOCATION => [ALLOCATION_THIN, ALLOCATION_FULL].contains(&value),
+        REPLICATE_PARAMETER => Settings::parse(Some(value), None).is_ok(),
+        FAILOVER_PARAMETER => Settings::parse(None, Some(value)).is_ok(),
+        _ => false,
+    };
     match class.parameters.iter().flatten().find(|(key, value)| !is_known(key, value)) {
         Some((key, value)) => Err(Unsupported::Parameter {
             class: class.name().to_owned(),
