@@ -34,6 +34,7 @@ mod pod_security;
 mod pod_topology_labels;
 mod priority;
 mod registry_status;
+mod replicated_claim;
 mod resource_claims;
 mod resource_quota;
 mod runtime_class;
@@ -87,6 +88,7 @@ const PLUGINS: &[plugin::Plugin] = &[
     mutating_admission_webhook::PLUGIN,
     image_architectures::PLUGIN,
     idle_service::PLUGIN,
+    replicated_claim::PLUGIN,
     ingress_annotations::PLUGIN,
     validating_admission_policy::PLUGIN,
     validating_admission_webhook::PLUGIN,

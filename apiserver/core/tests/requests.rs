@@ -39,6 +39,11 @@ fn idle_time_of_a_service_needs_the_permission_to_change_deployments() {
 }
 
 #[test]
+fn invalid_replication_setting_of_a_claim_gets_a_warning() {
+    check(include_str!("fixtures/replicated_claim.txt"));
+}
+
+#[test]
 fn images_and_builds_are_built_in_and_only_the_registry_writes_their_status() {
     check(include_str!("fixtures/images.txt"));
 }
