@@ -73,6 +73,7 @@ fn node_does_not_choose_its_ssh_destination_or_its_role() {
     for (field, key) in [
         ("annotations", "orlop.dev/ssh-destination"),
         ("annotations", "orlop.dev/promote-to-server"),
+        ("annotations", "assignment.local.orlop.dev/pvc-1"),
         ("labels", "node-role.kubernetes.io/control-plane"),
     ] {
         let metadata = json!({field: {key: ""}});
