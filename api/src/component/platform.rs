@@ -9,6 +9,11 @@ pub const ARCHITECTURE_LABEL: &str = "kubernetes.io/arch";
 /// Annotation of a pod with the architectures of the nodes that can run its images, separated by commas.
 pub const ARCHITECTURES: &str = "orlop.dev/architectures";
 
+/// Returns whether a value of [`ARCHITECTURES`] names an architecture.
+pub fn supports(architectures: &str, architecture: &str) -> bool {
+    architectures.split(',').any(|name| name.trim() == architecture)
+}
+
 /// Converts Rust's architecture name to Go's.
 pub fn go_arch(rust: &str) -> &str {
     match rust {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use api::component::disruption::{REPLACES, SURGE_UNTIL};
 use api::component::host_ports::HostPort;
 use api::component::node_affinity::{NodeSelectorTerm, RequiredNodeAffinity};
-use api::component::platform::{ARCHITECTURE_LABEL, ARCHITECTURES};
+use api::component::platform::{ARCHITECTURE_LABEL, ARCHITECTURES, supports};
 use api::component::taints::Taint;
 use api_typed::component;
 use api_typed::devices::{extended_claim_name, pod_device_claims};
@@ -234,7 +234,7 @@ impl EquivalenceClass {
     /// Returns the architecture of a node with these labels, if the images are known to lack it.
     pub fn missing_architecture<'a>(&self, labels: &'a Labels) -> Option<&'a str> {
         let own = labels.get(ARCHITECTURE_LABEL)?.as_str();
-        self.architectures.as_ref()?.split(',').all(|name| name.trim() != own).then_some(own)
+        (!supports(self.architectures.as_ref()?, own)).then_some(own)
     }
 
     /// Returns whether the pod tolerates the taint.
