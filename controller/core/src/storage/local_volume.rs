@@ -73,7 +73,9 @@ impl Controller for LocalVolumeController {
                 keys.chain(handle.map(|handle| Key::cluster(handle.node))).collect()
             })
             .maps::<PersistentVolume>(|_, change| {
-                node_of(change.object).map(Key::cluster).into_iter().collect()
+                // A node that the volume has left may still have a request for it.
+                let states = change.old.into_iter().chain([change.object]);
+                states.filter_map(|volume| node_of(volume)).map(Key::cluster).collect()
             })
             .maps::<StorageClass>(|_, change| {
                 let claims =

@@ -2,6 +2,7 @@
 
 use api_typed::local_volume::Request;
 use api_typed::object::Object as _;
+use api_typed::replication::Record;
 use api_typed::storage;
 use k8s_openapi::api::core::v1::PersistentVolume;
 
@@ -22,6 +23,10 @@ pub(super) fn reclaim(volume: &PersistentVolume, work: &mut NodeWork) {
     }
     if storage::reclaim_policy(volume) != "Delete" || (work.node.is_none() && volume.is_terminating()) {
         return remove_finalizer(volume, work);
+    }
+    // The node would find no file, and then promote its replica.
+    if work.node.is_some() && Record::of(volume).is_some_and(|record| record.takeover.is_some()) {
+        return;
     }
     let why = match work.request(volume.name(), Request::Delete) {
         Some(Ok(())) if volume.is_terminating() => return remove_finalizer(volume, work),

@@ -8,6 +8,7 @@ use api_typed::local_volume::{
     NodeFailure, NodeRequests, REQUEST_PREFIX, RESPONSE_PREFIX, Request, SnapshotRequest, encode, node_of,
 };
 use api_typed::object::Object as _;
+use api_typed::replication::Record;
 use api_typed::snapshot::{Handle, VolumeSnapshotContent};
 use api_typed::storage;
 use jiff::Timestamp;
@@ -148,7 +149,11 @@ impl<'a> NodeWork<'a> {
     /// Requests the deletion of files that nothing wants any more, and that no PersistentVolume or
     /// VolumeSnapshotContent records. Returns the live reads that must confirm this first.
     fn delete_unrecorded_files(&mut self, cache: &Cache, cx: &Context) -> Vec<LiveRead> {
-        let is_here = |volume: &PersistentVolume| node_of(volume) == Some(self.name);
+        // After a takeover, the file of the previous primary may have the only copy of the last writes.
+        let is_here = |volume: &PersistentVolume| {
+            node_of(volume) == Some(self.name)
+                || Record::of(volume).is_some_and(|record| record.nodes().any(|node| node == self.name))
+        };
         let mut live_reads = Vec::new();
         for (volume, request) in &self.stored.requests {
             let key = Key::cluster(volume.as_str());
