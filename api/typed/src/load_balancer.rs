@@ -120,7 +120,8 @@ pub fn node_address(node: &Node, family: IpFamily) -> Option<IpAddr> {
     internal_ips(node).find(|ip| family.has(*ip))
 }
 
-fn internal_ips(node: &Node) -> impl Iterator<Item = IpAddr> {
+/// Returns the `InternalIP`s of a node.
+pub fn internal_ips(node: &Node) -> impl Iterator<Item = IpAddr> {
     let addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
     addresses.filter(|it| it.type_ == "InternalIP").filter_map(|it| it.address.parse().ok())
 }

@@ -356,6 +356,12 @@ impl Assignment {
     pub fn all(node: &Node) -> BTreeMap<String, serde_json::Result<Self>> {
         by_volume(node, ASSIGNMENT_PREFIX)
     }
+
+    /// Reads the assignment of a node for a volume, for the controller.
+    pub fn of(node: &Node, volume: &str) -> Option<Self> {
+        // Error ignored: the controller replaces or removes an invalid assignment.
+        serde_json::from_str(node.annotation(&format!("{ASSIGNMENT_PREFIX}{volume}"))?).ok()
+    }
 }
 
 // === impl Report ===

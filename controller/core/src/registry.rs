@@ -49,6 +49,7 @@ pub fn register(registry: &mut impl Registry) {
     registry.add(network::service_cidr::ServiceCidrController::new);
     registry.add(|_| storage::local_storage_class::LocalStorageClassController);
     registry.add(|_| storage::local_volume::LocalVolumeController);
+    registry.add(|_| storage::volume_replication::VolumeReplicationController::default());
     registry.add(|_| storage::auto_expand::AutoExpandController);
     registry.add(|_| storage::shared_claims::SharedClaimController::default());
     registry.add(|_| storage::volume_snapshot::VolumeSnapshotController);

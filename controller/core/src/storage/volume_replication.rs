@@ -1,0 +1,165 @@
+//! Places the replicas of local volumes, and decides which node is the primary: `docs/adr/076-replicated-volumes.md`.
+//!
+//! A reconcile first changes the records. The next one finds them in the cache, and copies them to the Nodes. So no node
+//! acts on a record that is not stored.
+
+mod assignments;
+mod group;
+mod nodes;
+mod placement;
+mod takeover;
+#[cfg(test)]
+mod tests;
+mod transition;
+mod volume;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use api::rbac::{READ, Rule};
+use api_typed::load_balancer::internal_ips;
+use api_typed::local_volume::{DRIVER, Space};
+use api_typed::object::Object as _;
+use api_typed::storage;
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::storage::v1::StorageClass;
+
+use self::nodes::{Nodes, Timers};
+use self::volume::{Volume, is_relevant, volume_of};
+use crate::framework::cache::{Cache, Key};
+use crate::framework::controller::{Context, Controller, ControllerState};
+use crate::framework::heartbeats::HeartbeatPoll;
+use crate::framework::node::lifecycle_state;
+use crate::framework::plan::Plan;
+use crate::framework::time::after;
+use crate::framework::watches::{Change, Watches};
+
+/// Controller of replicated volumes. It has one key, because all volumes share the Nodes and their space.
+#[derive(Default)]
+pub struct VolumeReplicationController {
+    tracked: ControllerState<Tracked>,
+    timers: ControllerState<Timers>,
+}
+
+/// Objects that take part in a replication. Without any, no change causes a reconcile.
+#[derive(Clone, Default)]
+struct Tracked {
+    volumes: BTreeSet<Key>,
+    /// Nodes with an assignment or a report.
+    nodes: BTreeSet<Key>,
+    /// Minimum time since the last heartbeat of each of these nodes.
+    silence: BTreeMap<Key, Duration>,
+}
+
+impl Controller for VolumeReplicationController {
+    const NAME: &'static str = "volume-replication-controller";
+    const EVENT_SOURCE: &'static str = DRIVER;
+    const RULES: &'static [Rule] = &[
+        Rule {
+            group: "",
+            resources: &["nodes", "persistentvolumes"],
+            verbs: &["get", "list", "patch", "watch"],
+        },
+        Rule { group: "", resources: &["persistentvolumeclaims"], verbs: READ },
+        Rule { group: "", resources: &["pods"], verbs: &["delete", "get", "list", "watch"] },
+        Rule { group: "storage.k8s.io", resources: &["storageclasses"], verbs: READ },
+    ];
+
+    fn watches(w: &mut impl Watches<Self>) {
+        w.heartbeats(|this, poll, _| this.observe_heartbeats(poll));
+        w.maps::<Node>(Self::node_changed)
+            .maps::<PersistentVolume>(|this, change| {
+                let mut tracked = this.tracked.lock();
+                let was_tracked = tracked.volumes.contains(&change.key());
+                change.track(&mut tracked.volumes, |volume| is_relevant(&change.cache, volume));
+                keys(was_tracked || tracked.volumes.contains(&change.key()))
+            })
+            .maps::<PersistentVolumeClaim>(|this, change| {
+                keys(volume_of(&change.cache, change.object).is_some_and(|it| this.track(&change.cache, it)))
+            })
+            .maps::<StorageClass>(|this, change| {
+                let volumes = change.cache.all::<PersistentVolume>();
+                keys(volumes.filter(|volume| this.track(&change.cache, volume)).count() > 0)
+            })
+            .maps::<Pod>(Self::pod_changed);
+    }
+
+    fn reconcile(&self, cache: &Cache, _: &Key, cx: &mut Context) -> Plan {
+        let tracked = self.tracked.lock().clone();
+        let mut timers = self.timers.lock();
+        let mut nodes = Nodes::new(*cache, tracked.silence, std::mem::take(&mut *timers), cx.moment);
+
+        // Decide the next record of each volume.
+        let objects = tracked.volumes.iter().filter_map(|key| cache.get::<PersistentVolume>(key));
+        let (mut volumes, replicated): (Vec<Volume>, Vec<Volume>) =
+            objects.filter_map(|it| Volume::read(it, &nodes)).partition(|it| it.is_ending(&nodes));
+        volumes.iter_mut().for_each(|volume| volume.end_replication(&nodes));
+        for mut group in group::groups(replicated) {
+            group.advance(&mut nodes);
+            volumes.append(&mut group.volumes);
+        }
+        *timers = nodes.take_timers();
+
+        let mut writes = match assignments::writes(&volumes, &tracked.nodes, &mut nodes, cx.live_reads) {
+            Ok(writes) => writes,
+            Err(live_reads) => return Plan::with_live_reads(live_reads),
+        };
+        writes.extend(volumes.iter().filter_map(|volume| volume.write(&nodes)));
+        writes
+            .extend(volumes.iter().flat_map(Volume::pod_deletions).collect::<BTreeMap<_, _>>().into_values());
+
+        let requeue_at = nodes.is_waiting.then(|| after(cx.now, 1));
+        let mut plan = Plan { has_next_stage: !writes.is_empty(), requeue_at, ..Plan::default() };
+        plan.push_parallel(writes);
+        plan
+    }
+}
+
+impl VolumeReplicationController {
+    /// Tracks a volume if it is replicated or should be. Returns whether it is.
+    fn track(&self, cache: &Cache, volume: &PersistentVolume) -> bool {
+        let is_relevant = is_relevant(cache, volume);
+        if is_relevant {
+            self.tracked.lock().volumes.insert(volume.key());
+        }
+        is_relevant
+    }
+
+    fn node_changed(&self, change: &Change<Node>) -> Vec<Key> {
+        let mut tracked = self.tracked.lock();
+        change.track(&mut tracked.nodes, |node| assignments::annotations(node).next().is_some());
+
+        let is_used = !tracked.volumes.is_empty() || !tracked.nodes.is_empty();
+        keys(
+            is_used
+                && (change.differs(|node| Vec::from_iter(assignments::annotations(node)))
+                    || change.differs(|node| (lifecycle_state(node), &node.metadata.labels))
+                    || change.differs(|node| (Space::of(node), internal_ips(node).next()))),
+        )
+    }
+
+    fn pod_changed(&self, change: &Change<Pod>) -> Vec<Key> {
+        let tracked = self.tracked.lock();
+        let mut volumes = storage::pod_claim_keys(change.object)
+            .filter_map(|key| volume_of(&change.cache, change.cache.get::<PersistentVolumeClaim>(&key)?));
+        keys(!tracked.volumes.is_empty() && volumes.any(|volume| tracked.volumes.contains(&volume.key())))
+    }
+
+    /// Records the silence of the tracked nodes. Each server measures it, so a new leader does not begin again.
+    fn observe_heartbeats(&self, poll: &HeartbeatPoll) -> Vec<Key> {
+        let tracked = &mut *self.tracked.lock();
+        tracked.silence.clear();
+        if let HeartbeatPoll::Report(report) = poll {
+            for node in &tracked.nodes {
+                let millis = report.silence_millis.get(&*node.name).unwrap_or(&report.uptime_millis);
+                tracked.silence.insert(node.clone(), Duration::from_millis(*millis));
+            }
+        }
+        Vec::new()
+    }
+}
+
+/// Returns the only key if a reconcile is needed.
+fn keys(is_needed: bool) -> Vec<Key> {
+    is_needed.then(|| Key::cluster("replicas")).into_iter().collect()
+}

@@ -1,0 +1,83 @@
+//! State of the nodes during one reconcile, and for how long it has lasted.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use api_typed::condition::HasConditions as _;
+use api_typed::node::is_node_ready;
+use client_core::clock::MonotonicTime;
+use k8s_openapi::api::core::v1::Node;
+
+use crate::framework::cache::{Cache, Key};
+
+/// Time for which a node that has failed to take a replica gets no other one of that group.
+const REJECTION_PERIOD: Duration = Duration::from_secs(3600);
+
+/// Monotonic times that outlive a reconcile. A new leader begins without them, which only delays a decision.
+#[derive(Default)]
+pub(super) struct Timers {
+    /// Start of each condition that the last reconcile has found.
+    since: BTreeMap<String, MonotonicTime>,
+    /// Last time at which a node has failed to take the replica, by group and node.
+    pub rejected: BTreeMap<(String, String), MonotonicTime>,
+}
+
+/// Nodes as one reconcile sees them.
+pub(super) struct Nodes<'a> {
+    pub cache: Cache<'a>,
+    pub now: MonotonicTime,
+    pub timers: Timers,
+    /// Space that the replicas need which this reconcile has placed, by node.
+    pub placed_bytes: BTreeMap<String, u64>,
+    /// Whether time alone can change a decision.
+    pub is_waiting: bool,
+    silence: BTreeMap<Key, Duration>,
+    previous_since: BTreeMap<String, MonotonicTime>,
+}
+
+// === impl Nodes ===
+
+impl<'a> Nodes<'a> {
+    pub fn new(
+        cache: Cache<'a>,
+        silence: BTreeMap<Key, Duration>,
+        mut timers: Timers,
+        now: MonotonicTime,
+    ) -> Self {
+        timers.rejected.retain(|_, at| now < *at + REJECTION_PERIOD);
+        let previous_since = std::mem::take(&mut timers.since);
+        Self { cache, now, timers, placed_bytes: BTreeMap::new(), is_waiting: false, silence, previous_since }
+    }
+
+    /// Returns the timers for the next reconcile. Those of conditions that this one has not found have ended.
+    pub fn take_timers(&mut self) -> Timers {
+        std::mem::take(&mut self.timers)
+    }
+
+    pub fn get(&self, name: &str) -> Option<&'a Node> {
+        self.cache.named::<Node>("", name).map(AsRef::as_ref)
+    }
+
+    pub fn is_ready(&self, name: &str) -> bool {
+        self.get(name).is_some_and(is_node_ready)
+    }
+
+    pub fn is_cordoned(&self, name: &str) -> bool {
+        self.get(name).and_then(|node| node.spec.as_ref()?.unschedulable) == Some(true)
+    }
+
+    /// Returns whether a node has been deleted or unreachable for a time. One that reports a failure is not lost.
+    pub fn is_lost_for(&mut self, name: &str, time: Duration) -> bool {
+        let is_unknown = |node: &Node| node.condition("Ready").is_none_or(|ready| ready.status == "Unknown");
+        let is_silent = self.silence.get(&Key::cluster(name)).is_some_and(|silence| *silence >= time);
+        self.get(name).is_none_or(is_unknown) && (self.has_lasted(format!("lost/{name}"), time) || is_silent)
+    }
+
+    /// Records that a condition holds. Returns whether each reconcile has found it for a time.
+    pub fn has_lasted(&mut self, condition: String, time: Duration) -> bool {
+        let since = self.previous_since.get(&condition).copied().unwrap_or(self.now);
+        self.timers.since.insert(condition, since);
+        self.is_waiting |= self.now < since + time;
+        self.now >= since + time
+    }
+}

@@ -1,0 +1,225 @@
+//! Chooses the node of the replica of a group, and finds what would keep its pods from following.
+
+use std::time::Duration;
+
+use api::component::platform::{ARCHITECTURE_LABEL, ARCHITECTURES, supports};
+use api::component::taints::{NO_EXECUTE, NO_SCHEDULE};
+use api_typed::component::{required_node_affinity, taint, toleration};
+use api_typed::local_volume::{Space, has_full_allocation, node_of};
+use api_typed::node::taints;
+use api_typed::object::Object as _;
+use api_typed::replication::{File, Obstacle, Reason};
+use api_typed::storage;
+use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod};
+
+use super::assignments::annotations;
+use super::group::Group;
+use super::nodes::Nodes;
+use super::transition::set_replica;
+use super::volume::{Volume, volume_of};
+
+/// Time for which the node of a replica may be lost. A reboot must not cause a full copy.
+const LOST_TIMEOUT: Duration = Duration::from_secs(600);
+/// Time for which a node may fail to take a replica.
+const FAILURE_TIMEOUT: Duration = Duration::from_secs(120);
+/// Assumed usage of a thin volume, which only its node knows. A node that it does not fit on reports that.
+const THIN_BYTES: u64 = 1 << 30;
+/// Number of assignments and reports from which a Node gets no further replica, because annotations are limited.
+const MAX_ANNOTATIONS: usize = 200;
+/// Prefix of the taints for the conditions of a node.
+const CONDITION_TAINTS: &str = "node.kubernetes.io/";
+const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
+
+/// Returns whether a pod could run on a node. The conditions of the node do not count, because they pass.
+fn can_run(pod: &Pod, node: &Node) -> bool {
+    let Some(spec) = &pod.spec else { return true };
+    let mut lasting = taints(node).iter().filter(|it| {
+        [NO_SCHEDULE, NO_EXECUTE].contains(&it.effect.as_str()) && !it.key.starts_with(CONDITION_TAINTS)
+    });
+    let architectures = pod.annotation(ARCHITECTURES).zip(node.label(ARCHITECTURE_LABEL));
+    required_node_affinity(spec).matches(node.name(), &node.metadata.labels)
+        && lasting
+            .all(|one| spec.tolerations.iter().flatten().any(|it| toleration(it).tolerates(&taint(one))))
+        && architectures.is_none_or(|(supported, own)| supports(supported, own))
+}
+
+fn needed_bytes(volume: &Volume) -> u64 {
+    let capacity = storage::capacity_bytes(volume.object).unsigned_abs();
+    let attributes = storage::csi_source(volume.object).and_then(|it| it.volume_attributes.as_ref());
+    let is_full = storage::is_block(volume.object) || has_full_allocation(attributes);
+    if is_full { capacity } else { capacity.min(THIN_BYTES) }
+}
+
+// === impl Group ===
+
+impl Group<'_> {
+    /// Gives all volumes the same replica, and updates their obstacles.
+    pub fn place_replica(&mut self, nodes: &mut Nodes) {
+        let chosen = self.choose_replica(nodes);
+        for volume in &mut self.volumes {
+            let replica = chosen.as_deref().ok();
+            if volume.record.replica.as_deref() != replica
+                && (volume.record.replica.is_none() || volume.is_intact(nodes))
+            {
+                set_replica(&mut volume.record, replica);
+                let placed = nodes.placed_bytes.entry(replica.unwrap_or_default().to_owned()).or_default();
+                *placed = placed.saturating_add(needed_bytes(volume));
+            }
+        }
+
+        let immovable = self.immovable(nodes).map(Obstacle::Immovable);
+        let not_automatic = self.not_automatic().map(Obstacle::NotAutomatic);
+        let is_automatic = immovable.is_none() && not_automatic.is_none();
+        for volume in &mut self.volumes {
+            let invalid = volume.invalid_setting.as_ref().map(|it| Obstacle::InvalidSetting(it.to_string()));
+            let obstacle = invalid.or(chosen.clone().err()).or(immovable.clone());
+            volume.record.obstacle = obstacle.or(not_automatic.clone().filter(|_| volume.wants_automatic));
+            volume.record.is_automatic = is_automatic && volume.wants_automatic;
+        }
+    }
+
+    /// Returns the node that should have the replica. It refuses a request that cannot be met.
+    fn choose_replica(&mut self, nodes: &mut Nodes) -> Result<String, Obstacle> {
+        // When groups merge, the largest complete replica stays.
+        let replicas = self.volumes.iter().filter_map(|it| Some((it, it.record.replica.as_ref()?)));
+        let best = replicas.max_by_key(|(it, node)| {
+            (it.file(nodes, node) == Some(File::Replica), storage::capacity_bytes(it.object))
+        });
+        let current = best.map(|(_, node)| node.clone());
+        let failure = current.as_ref().and_then(|node| self.failure(nodes, node));
+
+        let is_switchover = self.request().is_some_and(|request| request.abandon.is_none());
+        if let Some(to) = self.destination().filter(|_| is_switchover).map(str::to_owned) {
+            let failure = failure.clone().filter(|_| current.as_ref() == Some(&to));
+            match failure
+                .or_else(|| self.unavailable(nodes))
+                .or_else(|| self.unfit(nodes, &to).map(str::to_owned))
+            {
+                Some(why) => self.refuse(&why),
+                None => return Ok(to),
+            }
+        }
+
+        let Some(current) = current else { return self.best_node(nodes) };
+        if failure.is_some() {
+            nodes.timers.rejected.insert((self.record().group.clone(), current.clone()), nodes.now);
+        }
+        let Some(node) = nodes.get(&current) else { return self.best_node(nodes) };
+        let should_move = nodes.is_lost_for(&current, LOST_TIMEOUT)
+            || failure.is_some()
+            || nodes.is_cordoned(&current)
+            || !self.pods().iter().all(|pod| can_run(pod, node));
+        Ok(if should_move { self.best_node(nodes).unwrap_or(current) } else { current })
+    }
+
+    /// Returns why a ready node has failed to take the replica for too long.
+    fn failure(&self, nodes: &mut Nodes, node: &str) -> Option<String> {
+        let why = self.volumes.iter().find_map(|volume| match volume.report(nodes, node) {
+            None => Some("that node does not report its replica; it may run an older release".to_owned()),
+            Some(report) => {
+                let problem =
+                    report.problem.filter(|it| matches!(it.reason, Reason::NoSpace | Reason::Unsupported));
+                problem.map(|problem| problem.message)
+            }
+        })?;
+        let condition = format!("failure/{}/{node}", self.record().group);
+        (nodes.is_ready(node) && nodes.has_lasted(condition, FAILURE_TIMEOUT)).then_some(why)
+    }
+
+    /// Returns why the primary cannot hand over its volumes.
+    fn unavailable(&self, nodes: &mut Nodes) -> Option<String> {
+        let primary = &self.record().primary;
+        let cannot_send = self.volumes.iter().any(|volume| {
+            let report = volume.report(nodes, primary);
+            report.is_none_or(|it| it.file != File::Volume || !it.is_current && it.problem.is_some())
+        });
+        let condition = format!("source/{}", self.record().group);
+        (!nodes.is_ready(primary) || cannot_send && nodes.has_lasted(condition, FAILURE_TIMEOUT)).then(|| {
+            format!("node {primary} is not ready or cannot copy it; `--adopt` uses the replica, and loses the last writes")
+        })
+    }
+
+    /// Returns the space that a node would have left with the replica. `None` if that does not fit.
+    fn remaining_bytes(&self, nodes: &Nodes, node: &Node) -> Option<u64> {
+        let missing = self.volumes.iter().filter(|it| it.record.replica.as_deref() != Some(node.name()));
+        let needed = missing.map(needed_bytes).fold(0, u64::saturating_add);
+        let placed = nodes.placed_bytes.get(node.name()).copied().unwrap_or(0);
+        let remaining = Space::of(node)?.available_bytes.saturating_sub(placed).checked_sub(needed);
+        remaining.filter(|_| needed == 0 || annotations(node).count() < MAX_ANNOTATIONS)
+    }
+
+    /// Returns why a node cannot take the replica.
+    fn unfit(&self, nodes: &Nodes, name: &str) -> Option<&'static str> {
+        match nodes.get(name) {
+            None => Some("the node does not exist"),
+            Some(_) if !nodes.is_ready(name) => Some("the node is not ready"),
+            Some(_) if nodes.is_cordoned(name) => Some("the node is cordoned"),
+            Some(node) if self.remaining_bytes(nodes, node).is_none() => Some("the node has no room"),
+            Some(node) if !self.pods().iter().all(|pod| can_run(pod, node)) => {
+                Some("the pods cannot run on the node")
+            }
+            Some(_) => None,
+        }
+    }
+
+    /// Returns the best node for a new replica: one in another zone, and then the one with the most space.
+    fn best_node(&self, nodes: &Nodes) -> Result<String, Obstacle> {
+        let record = self.record();
+        let others = || nodes.cache.all::<Node>().filter(|node| node.name() != record.primary);
+        let unfit = |name: &str| {
+            let has_failed = nodes.timers.rejected.contains_key(&(record.group.clone(), name.to_owned()));
+            self.unfit(nodes, name).or(has_failed.then_some("the node has failed to take it"))
+        };
+
+        let zone = nodes.get(&record.primary).and_then(|node| node.label(ZONE_LABEL));
+        let fitting = others().filter(|node| unfit(node.name()).is_none());
+        let best =
+            fitting.max_by_key(|node| (node.label(ZONE_LABEL) != zone, self.remaining_bytes(nodes, node)));
+        best.map(|node| node.name().to_owned()).ok_or_else(|| {
+            let reasons =
+                others().take(3).filter_map(|it| Some(format!("{}: {}", it.name(), unfit(it.name())?)));
+            let reasons = Vec::from_iter(reasons).join("; ");
+            if reasons.is_empty() { Obstacle::SingleNode } else { Obstacle::Unplaced(reasons) }
+        })
+    }
+
+    /// Returns why a pod could not follow the volumes to their replica.
+    fn immovable(&self, nodes: &Nodes) -> Option<String> {
+        let replica = nodes.get(self.record().replica.as_ref()?)?;
+        let stays = |claim: &PersistentVolumeClaim| {
+            volume_of(&nodes.cache, claim).is_some_and(|other| {
+                node_of(other) == Some(self.record().primary.as_str())
+                    && !self.volumes.iter().any(|volume| volume.object.name() == other.name())
+            })
+        };
+
+        self.pods().into_iter().find_map(|pod| {
+            let mut claims =
+                storage::pod_claim_keys(pod).filter_map(|key| nodes.cache.get::<PersistentVolumeClaim>(&key));
+            // The replacement of the pod gets its own ephemeral volumes.
+            let why = if let Some(claim) = claims.find(|it| !it.is_controlled_by(pod.uid()) && stays(it)) {
+                format!("also has the claim {}, which has no replica", claim.name())
+            } else if pod.spec.as_ref()?.volumes.iter().flatten().any(|volume| volume.host_path.is_some()) {
+                "has a hostPath volume".to_owned()
+            } else if !can_run(pod, replica) {
+                format!("cannot run on node {}", replica.name())
+            } else {
+                return None;
+            };
+            Some(format!("pod {} {why}", pod.name()))
+        })
+    }
+
+    /// Returns why the group cannot fail over automatically.
+    fn not_automatic(&self) -> Option<String> {
+        if let Some(manual) = self.volumes.iter().find(|volume| !volume.wants_automatic) {
+            let claim = storage::claim_key(manual.object)?;
+            return Some(format!("its pods also use the claim {}, whose failover is manual", claim.name));
+        }
+        let pod = self
+            .pods()
+            .into_iter()
+            .find(|pod| pod.spec.as_ref().and_then(|it| it.host_network) == Some(true))?;
+        Some(format!("pod {} has hostNetwork, so its node cannot isolate it", pod.name()))
+    }
+}

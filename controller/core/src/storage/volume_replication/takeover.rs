@@ -1,0 +1,216 @@
+//! Decides when the primary of a group changes.
+
+use std::time::Duration;
+
+use api::component::disruption::DISRUPTION_TARGET;
+use api_typed::condition::HasConditions as _;
+use api_typed::object::Object as _;
+use api_typed::pod::node_name;
+use api_typed::replication::{FAILOVER_DELAY, Fence, File, Obstacle, Takeover};
+use k8s_openapi::api::core::v1::Pod;
+
+use super::group::Group;
+use super::nodes::Nodes;
+use super::transition::{observe_fence, set_primary};
+use super::volume::Volume;
+
+/// Time for which a node may fail to do its part in a takeover.
+const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Returns the order of takeovers: one only ever replaces a lower one.
+fn rank(takeover: Option<Takeover>) -> u8 {
+    match takeover {
+        None => 0,
+        Some(Takeover::Switchover) => 1,
+        Some(Takeover::Released) => 2,
+        Some(Takeover::Failover | Takeover::Forced) => 3,
+    }
+}
+
+// === impl Group ===
+
+impl Group<'_> {
+    /// Takes the next step with the records of all volumes.
+    pub fn advance(&mut self, nodes: &mut Nodes) {
+        // After a crash, only the stored name tells which volumes must follow a takeover.
+        let is_renamed =
+            |it: &Volume| it.stored.as_ref().is_none_or(|stored| stored.group != it.record.group);
+        if self.volumes.iter().any(is_renamed) || self.finish_interrupted_step() || self.abandon(nodes) {
+            return;
+        }
+        if self.volumes.iter().any(|volume| volume.record.takeover.is_some()) {
+            return self.continue_takeover(nodes);
+        }
+        if let Some(standby) = self.due_standby(nodes) {
+            return self.take_over(&standby, Takeover::Failover);
+        }
+
+        self.place_replica(nodes);
+        if let Some(target) = self.switchover_target(nodes) {
+            return self.take_over(&target, Takeover::Switchover);
+        }
+
+        for volume in &mut self.volumes {
+            volume
+                .request
+                .take_if(|request| request.to == volume.record.primary && request.abandon.is_none());
+            // The deletion of a Node does not end its promise.
+            if nodes.get(&volume.record.primary).is_some() {
+                let fence = volume.report(nodes, &volume.record.primary).map_or(Fence::Off, |it| it.fence);
+                observe_fence(&mut volume.record, fence);
+            }
+        }
+    }
+
+    fn take_over(&mut self, node: &str, takeover: Takeover) {
+        self.volumes.iter_mut().for_each(|volume| set_primary(&mut volume.record, node, Some(takeover)));
+    }
+
+    /// Repeats a takeover for the volumes whose write has failed. Returns whether there are any.
+    fn finish_interrupted_step(&mut self) -> bool {
+        let records = self.volumes.iter().map(|volume| &volume.record);
+        let Some(first) = records.max_by_key(|record| rank(record.takeover)).cloned() else { return false };
+
+        let mut is_interrupted = false;
+        for record in self.volumes.iter_mut().map(|volume| &mut volume.record) {
+            let can_follow = record.replica.as_ref() == Some(&first.primary)
+                || record.primary == first.primary && record.takeover.is_some();
+            if can_follow && rank(record.takeover) < rank(first.takeover) {
+                set_primary(record, &first.primary, first.takeover);
+                is_interrupted = true;
+            }
+        }
+        is_interrupted
+    }
+
+    /// Returns whether a node is ready, and has a role and one of these files for each volume.
+    fn has_files(&self, nodes: &Nodes, node: &str, files: &[File]) -> bool {
+        nodes.is_ready(node)
+            && self.volumes.iter().all(|volume| {
+                let has_role =
+                    volume.record.primary == node || volume.record.replica.as_deref() == Some(node);
+                has_role && volume.file(nodes, node).is_some_and(|file| files.contains(&file))
+            })
+    }
+
+    /// Handles a request that gives up the last writes. Returns whether it has changed anything.
+    fn abandon(&mut self, nodes: &mut Nodes) -> bool {
+        let Some(request) = self.request().cloned() else { return false };
+        let Some(abandoned) = request.abandon else { return false };
+        let record = self.record().clone();
+        let to = request.to.as_str();
+        let is_switchover = record.takeover == Some(Takeover::Switchover);
+        let is_void = abandoned != record.primary && abandoned != record.source();
+
+        if to == record.primary && record.takeover.is_some() && (is_void || !is_switchover) {
+            return false;
+        } else if to == record.primary && (is_void || self.volumes.iter().all(|it| it.is_intact(nodes))) {
+            self.volumes.iter_mut().for_each(|volume| _ = volume.request.take_if(|it| it.to == to));
+        } else if is_void {
+            self.refuse(&format!("node {} has become its primary since the request", record.primary));
+        } else if !self.has_files(nodes, to, &[File::Replica, File::Volume]) {
+            // A report for a new epoch takes a moment.
+            let is_unknown = self
+                .volumes
+                .iter()
+                .any(|it| it.record.nodes().any(|node| node == to) && it.file(nodes, to).is_none());
+            if is_unknown && !nodes.has_lasted(format!("abandon/{}", record.group), TAKEOVER_TIMEOUT) {
+                return false;
+            }
+            self.refuse(
+                "that node is not ready, or has no complete replica of each volume that its pods use",
+            );
+        } else if is_switchover && to == record.source() {
+            self.take_over(to, Takeover::Released);
+        } else if self.volumes.iter().any(|volume| volume.record.is_standby) {
+            self.take_over(to, Takeover::Failover);
+        } else {
+            self.take_over(to, Takeover::Forced);
+        }
+        true
+    }
+
+    /// Releases or gives back the volumes of a switchover, or ends another takeover.
+    fn continue_takeover(&mut self, nodes: &mut Nodes) {
+        let record = self.record().clone();
+        let target = record.primary.as_str();
+        if record.takeover != Some(Takeover::Switchover) {
+            if self.volumes.iter().all(|volume| volume.file(nodes, target) == Some(File::Volume)) {
+                self.volumes.iter_mut().for_each(|volume| end_takeover(volume, nodes));
+            }
+            return;
+        }
+
+        let source = record.source();
+        let is_released = self.volumes.iter().all(|volume| volume.file(nodes, source) == Some(File::Replica));
+        if is_released && self.has_files(nodes, target, &[File::Replica]) {
+            return self.take_over(target, Takeover::Released);
+        }
+
+        let lacks_replica = |it: &Volume| it.file(nodes, target).is_some_and(|file| file != File::Replica);
+        let has_failed = !nodes.is_ready(target) || self.volumes.iter().any(lacks_replica);
+        let is_stuck = self.volumes.iter().any(|volume| {
+            volume.report(nodes, target).is_none_or(|report| report.problem.is_some())
+                || volume.report(nodes, source).is_some_and(|report| report.problem.is_some())
+        });
+        if has_failed
+            || is_stuck && nodes.has_lasted(format!("switchover/{}", record.group), TAKEOVER_TIMEOUT)
+        {
+            self.refuse(&format!("the last writes could not be copied, so it stays on node {source}"));
+            self.take_over(source, Takeover::Released);
+        }
+    }
+
+    /// Returns the standby, if it must take over now.
+    fn due_standby(&self, nodes: &mut Nodes) -> Option<String> {
+        let record = self.record();
+        let replica = record.replica.as_ref()?;
+        let is_due = self.volumes.iter().all(|volume| volume.record.is_standby && volume.wants_automatic)
+            && nodes.is_lost_for(&record.primary, FAILOVER_DELAY)
+            && self.has_files(nodes, replica, &[File::Replica]);
+        is_due.then(|| replica.clone())
+    }
+
+    /// Returns the node of the replica, if a user or a drain moves the volumes there, and nothing would be lost.
+    fn switchover_target(&self, nodes: &Nodes) -> Option<String> {
+        let record = self.record();
+        let target = record.replica.as_ref()?;
+        let is_wanted = match self.request() {
+            Some(request) => request.to == *target && request.abandon.is_none(),
+            None => self.is_drained(nodes),
+        };
+
+        let is_current = |volume: &Volume| {
+            volume.is_intact(nodes)
+                && volume.report(nodes, &record.primary).is_some_and(|report| report.is_current)
+                && volume.report(nodes, target).is_some_and(|report| report.problem.is_none())
+        };
+        let is_possible = !nodes.is_cordoned(target) && self.has_files(nodes, target, &[File::Replica]);
+        (is_wanted && is_possible && self.volumes.iter().all(is_current)).then(|| target.clone())
+    }
+
+    /// Returns whether the pods are leaving a cordoned primary, and can follow the volumes.
+    fn is_drained(&self, nodes: &Nodes) -> bool {
+        let pods = self.pods();
+        let is_leaving = |pod: &Pod| {
+            node_name(pod).is_none()
+                || pod.is_terminating() && pod.true_condition(DISRUPTION_TARGET).is_some()
+        };
+        nodes.is_cordoned(&self.record().primary)
+            && !self.volumes.iter().any(|it| matches!(it.record.obstacle, Some(Obstacle::Immovable(_))))
+            && pods.iter().any(|pod| is_leaving(pod))
+            // Nothing would replace a pod without a controller.
+            && pods.iter().all(|pod| is_leaving(pod) || pod.controller().is_some())
+    }
+}
+
+/// Records that the primary has the volume.
+fn end_takeover(volume: &mut Volume, nodes: &Nodes) {
+    let promoted_cut = volume.report(nodes, &volume.record.primary).and_then(|report| report.promoted_cut);
+    let has_lost_writes =
+        matches!(volume.record.takeover.take(), Some(Takeover::Failover | Takeover::Forced));
+    if let Some(failover) = volume.record.last_failover.as_mut().filter(|_| has_lost_writes) {
+        failover.lost_since = promoted_cut;
+    }
+    volume.request.take_if(|request| request.to == volume.record.primary);
+}

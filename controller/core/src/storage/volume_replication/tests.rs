@@ -1,0 +1,288 @@
+use api::component::storage::PROVISIONED_BY;
+use api_typed::heartbeat::SilenceReport;
+use api_typed::local_volume::{MOVING_FROM, SPACE, encode, node_of};
+use api_typed::replication::{
+    ASSIGNMENT_PREFIX, Assignment, FAILOVER, Fence, File, MOVE_REQUEST, Obstacle, RECORD, REPLICATE,
+    REPORT_PREFIX, Record, Report,
+};
+use serde_json::{Value, json};
+
+use super::*;
+use crate::fake_cluster::FakeCluster;
+
+const CLAIMS: &str = "persistentvolumeclaims";
+const VOLUMES: &str = "persistentvolumes";
+
+/// Cluster with the nodes `a`, `b` and `c`, of which `b` has the most space. The test plays the nodes.
+struct Fixture {
+    cluster: FakeCluster,
+    volumes: &'static [&'static str],
+}
+
+impl Fixture {
+    /// Returns a cluster in which the pod `db` uses the volumes on `a`, and `b` is their standby.
+    fn new(volumes: &'static [&'static str]) -> Self {
+        let mut cluster = FakeCluster::new(1, &[VolumeReplicationController::NAME]);
+        for (name, gib) in [("a", 10_u64), ("b", 30), ("c", 20)] {
+            let space = encode(&Space { capacity_bytes: gib << 30, available_bytes: gib << 30 });
+            let status = json!({"conditions": [{"type": "Ready", "status": "True"}]});
+            cluster.put(
+                "nodes",
+                json!({"metadata": {"name": name, "annotations": {SPACE: space}}, "status": status}),
+            );
+        }
+        for name in volumes {
+            let metadata = json!({"name": name, "uid": name, "annotations": {FAILOVER: "automatic"}});
+            cluster.put(CLAIMS, json!({"metadata": metadata, "spec": {"volumeName": name}}));
+            let spec = json!({
+                "capacity": {"storage": "1Gi"},
+                "claimRef": {"namespace": "default", "name": name, "uid": name},
+                "csi": {"driver": DRIVER, "volumeHandle": name, "volumeAttributes": {"node": "a"}},
+            });
+            cluster.put(
+                VOLUMES,
+                json!({"metadata": {"name": name, "annotations": {PROVISIONED_BY: DRIVER}}, "spec": spec}),
+            );
+        }
+        let claims = volumes.iter().map(|it| json!({"name": it, "persistentVolumeClaim": {"claimName": it}}));
+        let spec =
+            json!({"nodeName": "a", "containers": [{"name": "db"}], "volumes": Vec::from_iter(claims)});
+        cluster.put("pods", json!({"metadata": {"name": "db"}, "spec": spec}));
+        cluster.settle();
+
+        let mut this = Self { cluster, volumes };
+        this.report("b", File::Replica, Fence::Off);
+        this.report("a", File::Volume, Fence::On);
+        assert_eq!(this.state(), "a b standby");
+        this
+    }
+
+    fn record(&self, name: &str) -> Option<Record> {
+        let volume: PersistentVolume =
+            serde_json::from_value(self.cluster.get(VOLUMES, name).clone()).unwrap();
+        Record::of(&volume).inspect(|record| assert_eq!(node_of(&volume), Some(record.primary.as_str())))
+    }
+
+    /// Returns primary, replica, former nodes and phase, which all volumes must agree on.
+    fn state(&self) -> String {
+        let states = self.volumes.iter().map(|name| {
+            let record = self.record(name).unwrap();
+            let mut words = vec![record.primary, record.replica.unwrap_or("-".into())];
+            words.extend(record.former.iter().map(|node| format!("({node})")));
+            words.extend(record.takeover.map(|takeover| format!("{takeover:?}")));
+            words.extend(record.is_standby.then(|| "standby".to_owned()));
+            words.join(" ")
+        });
+        Vec::from_iter(BTreeSet::from_iter(states)).join(" / ")
+    }
+
+    fn assignment(&self, node: &str, volume: &str) -> Option<Assignment> {
+        Assignment::of(&serde_json::from_value(self.cluster.get("nodes", node).clone()).unwrap(), volume)
+    }
+
+    fn report(&mut self, node: &str, file: File, fence: Fence) {
+        for volume in self.volumes {
+            let epoch = self.assignment(node, volume).unwrap().record.epoch;
+            let promoted_cut = Some(self.cluster.now);
+            let report = Report { epoch, file, fence, is_current: true, promoted_cut, problem: None };
+            let key = format!("{REPORT_PREFIX}{volume}");
+            self.cluster.patch("nodes", node, json!({"metadata": {"annotations": {key: encode(&report)}}}));
+        }
+        self.cluster.settle();
+    }
+
+    fn patch(&mut self, plural: &str, name: &str, patch: Value) {
+        self.cluster.patch(plural, name, patch);
+        self.cluster.settle();
+    }
+
+    fn annotate(&mut self, plural: &str, key: &str, value: Value) {
+        self.patch(plural, "v", json!({"metadata": {"annotations": {key: value}}}));
+    }
+
+    fn set_ready(&mut self, node: &str, status: &str) {
+        self.patch("nodes", node, json!({"status": {"conditions": [{"type": "Ready", "status": status}]}}));
+    }
+
+    fn request(&mut self, request: Value) {
+        self.annotate(VOLUMES, MOVE_REQUEST, encode(&request));
+    }
+
+    fn has_request(&self) -> bool {
+        self.cluster.get(VOLUMES, "v")["metadata"]["annotations"][MOVE_REQUEST].is_string()
+    }
+
+    fn wait(&mut self, seconds: i64) -> String {
+        self.cluster.advance(seconds);
+        self.cluster.settle();
+        self.state()
+    }
+
+    fn last_event(&self) -> &str {
+        self.cluster.log.last().unwrap()
+    }
+}
+
+#[test]
+fn standby_takes_over_after_the_delay_on_the_monotonic_clock() {
+    let mut it = Fixture::new(&["v", "w"]);
+    it.set_ready("a", "False");
+    assert_eq!(it.wait(100), "a b standby");
+
+    it.set_ready("a", "Unknown");
+    it.cluster.step_wall_clock(3600);
+    assert_eq!(it.wait(49), "a b standby");
+    assert_eq!(it.wait(1), "b - (a) Failover");
+    assert_eq!(it.cluster.names("pods"), "");
+
+    it.report("b", File::Volume, Fence::Off);
+    assert_eq!(it.state(), "b c (a)");
+    assert!(it.last_event().starts_with("FailedOver") && it.last_event().contains("since 2023-"));
+
+    it.report("a", File::Missing, Fence::Off);
+    assert_eq!((it.state().as_str(), it.assignment("a", "v")), ("b c", None));
+}
+
+#[test]
+fn new_leader_counts_from_the_last_heartbeat_and_finishes_an_interrupted_failover() {
+    let mut it = Fixture::new(&["v", "w"]);
+    it.set_ready("a", "Unknown");
+    it.cluster.restart();
+    let silence_millis = BTreeMap::from([("a".to_owned(), 50_000)]);
+    it.cluster.poll_heartbeats(&HeartbeatPoll::Report(SilenceReport {
+        silence_millis,
+        ..SilenceReport::default()
+    }));
+    it.cluster.restart_after::<VolumeReplicationController>(&keys(true)[0], 1);
+    assert_eq!(it.state(), "a b standby / b - (a) Failover");
+
+    it.set_ready("a", "True");
+    assert_eq!(it.state(), "b - (a) Failover");
+}
+
+#[test]
+fn replica_that_is_no_standby_takes_over_only_on_request() {
+    let mut it = Fixture::new(&["v"]);
+    it.report("a", File::Volume, Fence::Releasing);
+    it.report("b", File::Replica, Fence::Off);
+    it.set_ready("a", "Unknown");
+    assert_eq!(it.wait(1000), "a b");
+
+    for refused in
+        [json!({"to": "b"}), json!({"to": "b", "abandon": "c"}), json!({"to": "c", "abandon": "a"})]
+    {
+        it.request(refused);
+        assert!(it.state() == "a b" && !it.has_request() && it.last_event().starts_with("MoveFailed"));
+    }
+    it.request(json!({"to": "b", "abandon": "a"}));
+    assert!(it.state() == "b - (a) Forced" && it.has_request());
+    it.report("b", File::Volume, Fence::Off);
+    assert!(!it.has_request());
+}
+
+#[test]
+fn switchover_moves_the_replica_first_and_waits_for_the_last_cut() {
+    let mut it = Fixture::new(&["v", "w"]);
+    it.request(json!({"to": "c"}));
+    assert_eq!(it.state(), "a c (b)");
+    it.report("b", File::Missing, Fence::Off);
+    it.report("a", File::Volume, Fence::Off);
+    it.report("c", File::Replica, Fence::Off);
+    assert_eq!(it.state(), "c a Switchover");
+    assert!(it.cluster.get("pods", "db")["metadata"]["deletionTimestamp"].is_string());
+
+    it.report("c", File::Replica, Fence::Off);
+    it.report("a", File::Replica, Fence::Off);
+    assert!(it.state() == "c a Released" && it.last_event().starts_with("SwitchedOver"));
+    it.report("c", File::Volume, Fence::Off);
+    assert!(it.state() == "c a" && !it.has_request());
+}
+
+#[test]
+fn drain_switches_over_and_a_failed_target_gives_the_volume_back() {
+    let mut it = Fixture::new(&["v"]);
+    it.patch("nodes", "a", json!({"spec": {"unschedulable": true}}));
+    assert_eq!(it.state(), "a b standby");
+    it.patch("pods", "db", json!({"spec": {"nodeName": null}}));
+    assert_eq!(it.state(), "b a Switchover");
+    it.set_ready("b", "Unknown");
+    assert_eq!(it.state(), "a b Released");
+}
+
+#[test]
+fn group_outlives_its_pods_and_splits_for_a_request() {
+    let mut it = Fixture::new(&["v", "w"]);
+    it.cluster.remove("pods", &Key::new("default", "db"));
+    it.cluster.settle();
+    assert_eq!(it.record("v").unwrap().group, it.record("w").unwrap().group);
+    it.request(json!({"to": "b"}));
+    assert_eq!(it.state(), "a b standby / b a Switchover");
+}
+
+#[test]
+fn replica_is_replaced_only_while_the_primary_has_the_volume() {
+    let mut it = Fixture::new(&["v"]);
+    it.report("a", File::Missing, Fence::On);
+    it.set_ready("b", "Unknown");
+    assert_eq!(it.wait(600), "a b standby");
+    it.report("a", File::Volume, Fence::On);
+    assert_eq!(it.state(), "a c (b)");
+
+    // The node never reports, and no other one is left.
+    it.report("a", File::Volume, Fence::Off);
+    assert_eq!(it.wait(120), "a c (b)");
+    it.set_ready("b", "True");
+    assert_eq!(it.state(), "a b (c)");
+}
+
+#[test]
+fn pod_that_cannot_follow_ends_the_standby() {
+    let mut it = Fixture::new(&["v"]);
+    it.patch("pods", "db", json!({"spec": {"hostNetwork": true}}));
+    assert!(
+        it.state() == "a b" && matches!(it.record("v").unwrap().obstacle, Some(Obstacle::NotAutomatic(_)))
+    );
+    it.patch("pods", "db", json!({"spec": {"nodeSelector": {"disk": "fast"}}}));
+    assert!(matches!(it.record("v").unwrap().obstacle, Some(Obstacle::Immovable(_))));
+}
+
+#[test]
+fn record_goes_when_all_nodes_have_seen_that_replication_is_off() {
+    let mut it = Fixture::new(&["v"]);
+    it.annotate(CLAIMS, REPLICATE, json!("no"));
+    assert_eq!(it.state(), "a b standby");
+    it.annotate(CLAIMS, REPLICATE, json!("false"));
+    it.report("b", File::Missing, Fence::Off);
+    assert_eq!(it.state(), "a -");
+    it.report("a", File::Volume, Fence::Off);
+    assert_eq!(it.record("v"), None);
+    assert!(!json!(it.cluster.list("nodes")).to_string().contains(ASSIGNMENT_PREFIX));
+}
+
+#[test]
+fn replica_of_a_deleted_volume_is_deleted_after_a_live_read() {
+    let mut it = Fixture::new(&["v"]);
+    it.cluster.server_available = false;
+    it.cluster.remove(VOLUMES, &Key::cluster("v"));
+    it.cluster.settle();
+    assert!(it.assignment("b", "v").unwrap().record.former.is_empty());
+
+    it.cluster.server_available = true;
+    it.cluster.advance(1);
+    it.cluster.settle();
+    assert!(it.assignment("b", "v").unwrap().record.former.contains("b"));
+    it.report("b", File::Missing, Fence::Off);
+    assert_eq!([it.assignment("a", "v"), it.assignment("b", "v")], [None, None]);
+}
+
+#[test]
+fn record_follows_a_restore_and_a_copy_of_the_file() {
+    let mut it = Fixture::new(&["v"]);
+    let record = it.record("v").unwrap();
+    it.annotate(VOLUMES, RECORD, encode(&Record { epoch: 1, ..record.clone() }));
+    assert_eq!(it.record("v").unwrap().epoch, record.epoch + 1);
+
+    let spec = json!({"csi": {"volumeAttributes": {"node": "c"}}});
+    it.patch(VOLUMES, "v", json!({"metadata": {"annotations": {MOVING_FROM: "a"}}, "spec": spec}));
+    assert_eq!((it.state().as_str(), it.assignment("a", "v")), ("c b", None));
+}

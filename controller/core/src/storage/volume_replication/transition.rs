@@ -1,0 +1,51 @@
+//! Changes of a [`Record`].
+
+use api_typed::replication::{Failover, Fence, Record, Takeover};
+
+/// Begins the next epoch, which ends the promise of the primary.
+pub(super) fn next_epoch(record: &mut Record) {
+    record.epoch = record.epoch.saturating_add(1);
+    record.is_standby = false;
+}
+
+/// Moves the replica to another node, or drops it.
+pub(super) fn set_replica(record: &mut Record, replica: Option<&str>) {
+    if record.replica.as_deref() != replica {
+        record.former.extend(std::mem::replace(&mut record.replica, replica.map(str::to_owned)));
+        record.former.retain(|node| Some(node.as_str()) != replica);
+        next_epoch(record);
+    }
+}
+
+/// Makes `node` the primary. The previous one becomes the replica if it hands over all writes.
+pub(super) fn set_primary(record: &mut Record, node: &str, takeover: Option<Takeover>) {
+    let source = record.source().to_owned();
+    let previous = std::mem::replace(&mut record.primary, node.to_owned());
+    record.takeover = takeover;
+
+    match takeover {
+        // The nodes keep their roles, so their reports still count.
+        Some(Takeover::Released) if previous == node => return,
+        Some(Takeover::Switchover | Takeover::Released) => record.replica = Some(previous),
+        Some(Takeover::Failover | Takeover::Forced) => {
+            record.replica.take_if(|replica| *replica == node || *replica == source);
+            record.former.extend([previous, source.clone()]);
+            record.last_failover = Some(Failover { from: source, lost_since: None });
+        }
+        None => {
+            record.replica.take_if(|replica| *replica == node);
+            record.former.insert(previous);
+        }
+    }
+    record.former.remove(node);
+    next_epoch(record);
+}
+
+/// Begins or ends a standby, given the promise that the primary has reported in this epoch.
+pub(super) fn observe_fence(record: &mut Record, fence: Fence) {
+    if fence == Fence::On && record.is_automatic && record.takeover.is_none() {
+        record.is_standby = true;
+    } else if record.is_standby || fence != Fence::Off {
+        next_epoch(record);
+    }
+}
