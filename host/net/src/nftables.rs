@@ -78,6 +78,8 @@ pub enum ElementValue {
     Nothing,
     /// No value. The key is the first one after an interval, in a set of intervals.
     IntervalEnd,
+    /// No value. The element expires after this time, in a [`MapType::Expiring`] set. Less than a tick means never.
+    Timeout(std::time::Duration),
     /// `goto` a chain.
     Goto(String),
     /// Bytes.
@@ -343,6 +345,7 @@ impl NftTransaction {
             let element = match value {
                 ElementValue::Nothing => element,
                 ElementValue::IntervalEnd => element.number(3, ELEMENT_INTERVAL_END),
+                ElementValue::Timeout(time) => element.bytes(4, &(time.as_millis() as u64).to_be_bytes()),
                 ElementValue::Data(bytes) => {
                     element.nested(2, NlAttributes::default().bytes(DATA_VALUE, &bytes))
                 }

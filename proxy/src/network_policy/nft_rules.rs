@@ -102,9 +102,10 @@ pub fn fingerprint(socket: &Socket, family: IpFamily) -> Result<Option<Fingerpri
 /// If the namespace cannot be entered, or the kernel rejects the request.
 pub fn dropped_packets(netns: Option<&Path>, pod: IpAddr) -> io::Result<Vec<PolicyDrop>> {
     let socket = netns::run_in(netns, Socket::open)?.map_err(io::Error::other)?;
+    let family = table_family(IpFamily::of(pod));
     let mut drops = Vec::new();
     for direction in [Direction::Ingress, Direction::Egress] {
-        let keys = nftables::recorded_keys(&socket, IpFamily::of(pod), TABLE, &drop_set(&(direction, pod)))
+        let keys = nftables::recorded_keys(&socket, family, TABLE, &drop_set(&(direction, pod)))
             .map_err(io::Error::other)?;
         drops.extend(keys.iter().filter_map(|(key, left)| parse_drop(direction, key, *left)));
     }

@@ -7,9 +7,8 @@ use std::time::Duration;
 use nix::errno::Errno;
 
 use super::{
-    DATA_VALUE, ElementValue, FAMILY_IPV6, NEW_SET, NftTransaction, SUBSYSTEM, address_bytes, table_family,
+    DATA_VALUE, DELETE_ELEMENTS, ElementValue, FAMILY_IPV6, NEW_SET, NftTransaction, SUBSYSTEM, address_bytes,
 };
-use crate::IpFamily;
 use crate::nfnetlink::{
     NLM_F_CREATE, NLM_F_DUMP, NetlinkError, NlAttributes, NlBatch, Socket, attribute, attributes,
 };
@@ -20,6 +19,7 @@ const GET_ELEMENTS: u16 = 13;
 const GC_INTERVAL_MS: u32 = 60_000;
 const SET_INTERVAL: u32 = 4;
 const SET_MAP: u32 = 8;
+const SET_TIMEOUT: u32 = 0x10;
 /// Flags of a set whose elements are added by rules (`NFT_SET_EVAL`), and expire (`NFT_SET_TIMEOUT`).
 const SET_DYNAMIC: u32 = 0x30;
 const TYPE_VERDICT: u32 = 0xffff_ff00;
@@ -51,6 +51,8 @@ pub enum Field {
 pub enum MapType {
     /// No value: a plain set.
     Set,
+    /// No value, in elements that have an [`ElementValue::Timeout`].
+    Expiring,
     /// Verdict that goes to a chain.
     Verdict,
     /// Data with these fields.
@@ -93,18 +95,18 @@ fn byte_order(entry: u8, fields: &[Field]) -> Vec<u8> {
     [&[entry, 4][..], &order.to_ne_bytes()].concat()
 }
 
-/// Returns the keys of a [`MapType::Recorded`] set, each with the time until it expires. A set that does
-/// not exist has none.
+/// Returns the keys of a [`MapType::Recorded`] or [`MapType::Expiring`] set, each with the time until it expires. A set
+/// that does not exist has none.
 pub fn recorded_keys(
     socket: &Socket,
-    family: IpFamily,
+    family: u8,
     table: &str,
     set: &str,
 ) -> Result<Vec<(Vec<u8>, Duration)>, NetlinkError> {
     let mut request = NlBatch::default();
     let names = NlAttributes::default().text(1, table).text(2, set);
     let description = format!("listing of set {set}");
-    request.message(SUBSYSTEM << 8 | GET_ELEMENTS, NLM_F_DUMP, table_family(family), 0, &names, description);
+    request.message(SUBSYSTEM << 8 | GET_ELEMENTS, NLM_F_DUMP, family, 0, &names, description);
     let parse = |element: &[u8]| {
         let key = attribute(attribute(element, 1)?, DATA_VALUE)?.to_vec();
         Some((key, Duration::from_millis(u64::from_be_bytes(attribute(element, 5)?.try_into().ok()?))))
@@ -143,6 +145,12 @@ impl NftTransaction {
         self.add_elements(name, bounds);
     }
 
+    /// Deletes all elements of a set or map.
+    pub fn flush_set(&mut self, name: &str) {
+        let attributes = NlAttributes::default().text(1, &self.table).text(2, name);
+        self.message(DELETE_ELEMENTS, 0, &attributes, format!("deletion of the elements of {name}"));
+    }
+
     /// Deletes a set or map that no rule uses.
     pub fn delete_set(&mut self, name: &str) {
         let attributes = NlAttributes::default().text(1, &self.table).text(2, name);
@@ -155,6 +163,7 @@ impl NftTransaction {
         let mut user_data = byte_order(KEY_BYTE_ORDER, key);
         attributes = match value {
             MapType::Set => attributes.number(3, flags),
+            MapType::Expiring => attributes.number(3, flags | SET_TIMEOUT).number(12, GC_INTERVAL_MS),
             MapType::Recorded(size) => {
                 let description = NlAttributes::default().number(1, size);
                 attributes.number(3, flags | SET_DYNAMIC).nested(9, description).number(12, GC_INTERVAL_MS)
