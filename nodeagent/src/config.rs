@@ -10,6 +10,7 @@ use std::time::Duration;
 use api_typed::heartbeat::NodeUsage;
 use api_typed::observation::{FailedLookup, PolicyDrop};
 use cri::build::BuildPod;
+pub use cri::fence::{PodAccess, PodFence};
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::Taint;
 use nodeagent_core::eviction::EvictionConfig;
@@ -89,6 +90,8 @@ pub struct KubeletConfig {
     pub gateway_metrics: MetricsSource,
     /// Source of the observations of the network, for `orlop why`.
     pub network_observer: Option<Arc<dyn NetworkObserver>>,
+    /// Packet filter for the pods of replicated volumes. Without it, the node cannot isolate them.
+    pub pod_fence: Option<Arc<dyn PodFence>>,
     /// Blob store and builder. Without them, the node neither keeps nor builds images for the cluster.
     pub image_services: Option<Arc<dyn ImageServices>>,
 }
@@ -167,6 +170,7 @@ impl KubeletConfig {
             server_clock_steps: watch::Sender::default().subscribe(),
             gateway_metrics: |_| Box::pin(async { String::new() }),
             network_observer: None,
+            pod_fence: None,
             image_services: None,
         }
     }

@@ -52,7 +52,9 @@ mod volumes;
 mod watchdog;
 
 pub use self::agent::{KubeletError, run};
-pub use self::config::{DEFAULT_MAX_PODS, ImageServices, KubeletConfig, NetworkObserver, TunnelConfig};
+pub use self::config::{
+    DEFAULT_MAX_PODS, ImageServices, KubeletConfig, NetworkObserver, PodAccess, PodFence, TunnelConfig,
+};
 pub use self::node_resources::measure_usage;
 pub use self::pod_logs::remove_pod_logs;
 pub use self::volume_manager::unmount_volumes;

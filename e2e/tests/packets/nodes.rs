@@ -132,7 +132,7 @@ impl TestNodes {
         let pod_network = &self.pod_networks[node];
         let ips = self.runtime.block_on(async {
             let ips = pod_network.allocate_ips(&sandbox, &Default::default()).await?;
-            pod_network.add_pod(&sandbox, &pin, &inside, &ips).await?;
+            pod_network.add_pod(&sandbox, &format!("pod-{number}"), &pin, &inside, &ips).await?;
             Ok::<_, network::NetworkError>(ips)
         })?;
         let ip = only_ipv4(&ips)?;
@@ -251,12 +251,20 @@ impl TestNodes {
         Ok(local_network::firewall_exceptions(&self.network, self.api_port).remove()?)
     }
 
+    /// Sets the access of the first pod, whose UID is its name.
+    pub fn set_access(&self, access: cri::fence::PodAccess) -> Result<(), Failed> {
+        let fence = self.pod_networks[0].fence();
+        fence.check()?;
+        Ok(fence.set(&BTreeMap::from([(self.pods[0].name.clone(), access)]))?)
+    }
+
     /// Restarts the agent of the first node.
     pub fn restart_agent(&mut self) -> Result<(), Failed> {
-        let existing = self.pods[..2]
-            .iter()
-            .enumerate()
-            .map(|(number, pod)| ExistingPod { sandbox: sandbox(number), ips: vec![pod.ip.into()] });
+        let existing = self.pods[..2].iter().enumerate().map(|(number, pod)| ExistingPod {
+            sandbox: sandbox(number),
+            uid: pod.name.clone(),
+            ips: vec![pod.ip.into()],
+        });
         self.pod_networks[0] =
             self.runtime.block_on(PodNetwork::open(Some(self.netns(0)), existing.collect()))?;
         Ok(self.runtime.block_on(self.pod_networks[0].set_pod_cidrs(&[pod_cidr(0).into()]))?)

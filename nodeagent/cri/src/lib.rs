@@ -4,6 +4,7 @@ mod auth;
 pub mod build;
 mod cdi;
 mod exec_options;
+pub mod fence;
 pub mod metrics;
 mod options;
 pub mod sysctls;

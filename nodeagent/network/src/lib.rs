@@ -12,6 +12,7 @@
 
 mod cluster_filter;
 pub mod docker_dns;
+mod fence;
 mod firewall;
 pub mod forwarding;
 pub mod local_network;
@@ -24,6 +25,7 @@ use std::fs::File;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::future::BoxFuture;
@@ -39,6 +41,7 @@ use network_core::{IpNet, NetworkConfig};
 use tokio::sync::{Mutex, RwLock, watch};
 
 use cluster_filter::{ClusterFilter, FilterConfig};
+use fence::Fence;
 use forwarding::ClosedLink;
 use source_filter::{PodAddress, SourceFilter};
 
@@ -72,6 +75,8 @@ pub enum NetworkError {
 pub struct ExistingPod {
     /// Id of the sandbox.
     pub sandbox: String,
+    /// UID of the pod.
+    pub uid: String,
     /// Pod IPs.
     pub ips: Vec<IpAddr>,
 }
@@ -88,6 +93,7 @@ pub struct PodNetwork {
     /// Locked while the addresses are read from `ipam` and written to the kernel.
     source_filter: Mutex<SourceFilter>,
     cluster_filter: Mutex<ClusterFilter>,
+    fence: Arc<Fence>,
     firewall: RwLock<Option<FirewallExceptions>>,
     /// Whether [`PodNetwork::answer_probes`] was called.
     answers_probes: AtomicBool,
@@ -104,6 +110,7 @@ impl PodNetwork {
         Box::pin(async move {
             let used = existing.iter().flat_map(|pod| pod.ips.iter().map(|ip| (*ip, pod.sandbox.clone())));
             let ipam = HostLocalIpam::new(used);
+            let links = Vec::from_iter(existing.iter().map(|pod| (link_name(&pod.sandbox), pod.uid.clone())));
 
             Ok(PodNetwork {
                 netns: netns.map(Path::to_owned),
@@ -113,6 +120,7 @@ impl PodNetwork {
                 existing: parking_lot::Mutex::new(existing),
                 source_filter: Mutex::new(SourceFilter::open(netns)?),
                 cluster_filter: Mutex::new(ClusterFilter::open(netns)?),
+                fence: Arc::new(Fence::open(netns, &links)?),
                 firewall: RwLock::new(None),
                 answers_probes: AtomicBool::new(false),
             })
@@ -143,6 +151,11 @@ impl PodNetwork {
             *current = cidrs.to_vec();
             Ok(())
         })
+    }
+
+    /// Returns the guard of the pods that have replicated volumes.
+    pub fn fence(&self) -> Arc<dyn cri::fence::PodFence> {
+        self.fence.clone()
     }
 
     /// Returns whether the node has pod CIDRs, so that pods can be connected.
@@ -181,6 +194,7 @@ impl PodNetwork {
     pub fn add_pod<'a>(
         &'a self,
         sandbox: &'a str,
+        pod_uid: &'a str,
         netns: &'a Path,
         inside: &'a PodNetlink,
         ips: &'a [IpAddr],
@@ -192,7 +206,8 @@ impl PodNetwork {
 
             let cidrs = self.pod_cidrs().await?;
             let link = link_name(sandbox);
-            // The filter comes first: the pod must not send a single packet without it.
+            // The filters come first: the pod must not send a single packet without them.
+            hostfs::blocking::run(|| self.fence.add(&link, pod_uid))?;
             for ip in ips {
                 self.allow_source((link.clone(), *ip)).await?;
             }
@@ -255,6 +270,7 @@ impl PodNetwork {
         Box::pin(async move {
             let link = link_name(sandbox);
             self.netlink.delete_link(&link).await?;
+            hostfs::blocking::run(|| self.fence.delete(&link));
             let mut filter = self.source_filter.lock().await;
             let ips = self.ipam.lock().release(sandbox);
             for ip in ips {
@@ -310,7 +326,9 @@ impl PodNetwork {
     }
 
     async fn restore_rules(&self) -> Result<(), NetworkError> {
-        let Ok(cidrs) = self.pod_cidrs().await else { return Ok(()) };
+        // A failure must not keep the other rules from being restored.
+        let fenced = hostfs::blocking::run(|| self.fence.restore());
+        let Ok(cidrs) = self.pod_cidrs().await else { return Ok(fenced?) };
         if !self.source_filter.lock().await.is_intact().await? {
             tracing::warn!("the rules for pods were removed or replaced by another program, restoring them");
             self.restore_source_filter().await?;
@@ -330,7 +348,7 @@ impl PodNetwork {
             }
         }
         self.ensure_probe_device(&cidrs).await?;
-        Ok(())
+        Ok(fenced?)
     }
 
     /// Probes `peers` until their sender is dropped. Returns the results.
@@ -390,6 +408,7 @@ impl PodNetwork {
             *self.firewall.write().await = None;
             self.source_filter.lock().await.remove().await?;
             self.cluster_filter.lock().await.remove().await?;
+            hostfs::blocking::run(|| self.fence.remove())?;
             remove_exceptions_and_routes(self.netns.as_deref(), &self.netlink).await
         })
     }
@@ -424,6 +443,7 @@ async fn delete_leftovers(netns: Option<&Path>) -> Result<(), NetworkError> {
     }
     SourceFilter::open(netns)?.remove().await?;
     ClusterFilter::open(netns)?.remove().await?;
+    Fence::open(netns, &[])?.remove()?;
     remove_exceptions_and_routes(netns, &netlink).await
 }
 

@@ -25,7 +25,6 @@ const TABLE: &str = "orlop-pods";
 const CHAIN: &str = "source-addresses";
 /// Priority of the hook (`NF_IP_PRI_RAW`): before conntrack.
 const PRIORITY_RAW: i32 = -300;
-const LINK_NAME_BYTES: usize = 16;
 
 /// Network device of a pod, and the pod's address.
 pub type PodAddress = (String, IpAddr);
@@ -137,8 +136,7 @@ fn set(family: IpFamily) -> &'static str {
 }
 
 fn element((link, ip): &PodAddress) -> Element {
-    let mut key = link.as_bytes().to_vec();
-    key.resize(LINK_NAME_BYTES, 0);
+    let mut key = crate::fence::key(link);
     key.extend(address_bytes(*ip));
     (key, ElementValue::Nothing)
 }

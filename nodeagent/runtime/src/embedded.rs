@@ -180,7 +180,11 @@ impl EmbeddedRuntime {
 
         // The pod network takes over the addresses of the sandboxes that still exist.
         let alive = sandboxes.iter().filter(|sandbox| paths.is_alive(sandbox, &boot_id));
-        let pods = alive.map(|sandbox| ExistingPod { sandbox: sandbox.id.clone(), ips: sandbox.ips.clone() });
+        let pods = alive.map(|sandbox| ExistingPod {
+            sandbox: sandbox.id.clone(),
+            uid: sandbox.pod_uid.clone(),
+            ips: sandbox.ips.clone(),
+        });
         let network = PodNetwork::open(config.netns.as_deref(), pods.collect()).await?;
 
         let runtime = Arc::new_cyclic(|weak_self| EmbeddedRuntime {

@@ -318,6 +318,7 @@ impl NodeProcess {
         config.unreachable_nodes = unreachable_nodes;
         config.server_clock_steps = clock_steps;
         config.network_observer = Some(Arc::new(observer));
+        config.pod_fence = Some(self.runtime.network().fence());
         config.image_services =
             Some(Arc::new(NodeImageServices::open(&self.runtime, blobs, state_dir).await?));
         self.spawn_node_agent(config, host, informers);

@@ -103,7 +103,8 @@ impl EmbeddedRuntime {
                 hook.add(&(&record).into()).await?;
             }
             let pin = self.paths.sandbox(&record.id).join("ns/net");
-            self.network.add_pod(&record.id, &pin, &socket, &record.ips).await.map_err(network_error)?;
+            let added = self.network.add_pod(&record.id, &record.pod_uid, &pin, &socket, &record.ips);
+            added.await.map_err(network_error)?;
         }
         record.ready = true;
         self.paths.save_sandbox(&record).map_err(internal("cannot save the sandbox"))?;

@@ -72,7 +72,7 @@ async fn connect_pod(pod: &File) -> Result<IpAddr, NetworkError> {
     let runtime = tokio::runtime::Handle::current();
     let inside = hostnet::netns::run_in(Some(&netns), || PodNetlink::open(&runtime)).flatten();
     let inside = inside.map_err(NetError::of("open a netlink socket"))?;
-    network.add_pod(SANDBOX, &netns, &inside, &ips).await?;
+    network.add_pod(SANDBOX, "doctor", &netns, &inside, &ips).await?;
     ips.first().copied().ok_or(NetworkError::NoPodCidr)
 }
 
