@@ -1,6 +1,7 @@
 //! Sends packets between pods, nodes and Services, beside the rules of other firewalls. There are no containers: a pod
 //! is a network namespace. Everything is in namespaces of this program, without a connection to other networks.
 
+mod fence;
 mod neighbours;
 mod nodes;
 mod policies;
@@ -56,6 +57,8 @@ pub fn main() -> ExitCode {
         }),
         test("pod_cannot_send_from_other_addresses", &[], forged_sources),
         test("pods_stay_connected_when_the_agent_is_restarted", &[IP], restarted_agent),
+        test("kernel_ends_the_lease_of_a_pod", &[preconditions::NFT], fence::lease_ends),
+        test("pod_cannot_reach_the_replication_port_of_another_node", &[], fence::replication_port),
         firewall("packets_pass_beside_docker", IPTABLES, DOCKER, false),
         firewall("packets_pass_beside_docker_with_br_netfilter", IPTABLES, DOCKER, true),
         firewall("packets_pass_beside_docker_with_ip_tables", IPTABLES_LEGACY, DOCKER, true),

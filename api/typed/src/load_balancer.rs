@@ -18,10 +18,11 @@ pub const READY_CONDITION: &str = "orlop.dev/LoadBalancerReady";
 /// Label of a Service that only reserves an address and ports for a Gateway, whose own sockets serve them.
 pub const GATEWAY_LABEL: &str = "orlop.dev/gateway";
 /// Ports of the nodes that no Service gets, even while nothing listens on them.
-pub const RESERVED_PORTS: [(i32, &str); 6] = [
+pub const RESERVED_PORTS: [(i32, &str); 7] = [
     (22, "SSH"),
     (6443, "the API server"),
     (10250, "the kubelet"),
+    (crate::replication::PORT as i32, "the replication of volumes"),
     (10257, "the controller manager"),
     (10259, "the scheduler"),
     (51843, "WireGuard"),

@@ -8,6 +8,8 @@ pub use ipnet::IpNet;
 /// Port on which a node listens for the queries to port 53 of the cluster DNS. A socket on port 53 would conflict with
 /// a DNS server of the host that listens on all addresses.
 pub const DNS_LISTEN_PORT: u16 = 10253;
+/// TCP port at which a node receives the blocks of its replicas.
+pub const REPLICATION_PORT: u16 = 10251;
 
 /// Version of the Internet Protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]

@@ -13,6 +13,7 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 
+use cidr_core::REPLICATION_PORT;
 use hostnet::ipv4::{CLUSTER_MARK, MASQUERADE_MARK};
 use hostnet::links::Link;
 use hostnet::nfnetlink::{NetlinkError, Socket};
@@ -44,6 +45,8 @@ const PRIORITY_UNMARK: i32 = 1000;
 const PRIORITY_SNAT: i32 = 99;
 /// Conntrack status of a connection whose destination was translated (`IPS_DST_NAT`).
 const STATUS_DNAT: u32 = 1 << 5;
+/// Conntrack state of a connection without an answer.
+const STATE_NEW: u32 = 8;
 
 /// Everything that the rules depend on.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -145,6 +148,15 @@ impl FilterConfig {
         }
 
         table.add_chain("forward", Some(Hook { kind: "filter", number: 2, priority: PRIORITY_MARK }));
+        // Masqueraded connections have this node's address, and could displace its own handshakes at another node.
+        let to_node = to_overlay.clone().map_or(in_set(self.family, HOSTS, Destination).to_vec(), Vec::from);
+        let is_new = [
+            NftExpr::ConntrackState { register: REGISTER },
+            NftExpr::Equal { register: REGISTER, value: STATE_NEW.to_ne_bytes().to_vec() },
+        ];
+        let to_port =
+            nftables::match_ports(nix::libc::IPPROTO_TCP as u8, REPLICATION_PORT..=REPLICATION_PORT);
+        table.add_rule("forward", &[&to_port[..], &to_node, &is_new, &[NftExpr::Drop]].concat());
         for condition in [&from_pods, &to_pods] {
             table.add_rule("forward", &classify(condition.clone()));
             table.add_rule("forward", &is_marked);

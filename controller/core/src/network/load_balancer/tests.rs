@@ -99,9 +99,14 @@ fn port_stays_with_its_service_until_it_is_released() {
 #[test]
 fn ports_of_the_nodes_are_reserved() {
     let mut cluster = cluster(&["192.0.2.1-192.0.2.9"], false);
-    for (port, problem) in
-        [(22, "SSH"), (6443, "API server"), (51843, "WireGuard"), (10250, "kubelet"), (30080, "node ports")]
-    {
+    for (port, problem) in [
+        (22, "SSH"),
+        (6443, "API server"),
+        (51843, "WireGuard"),
+        (10250, "kubelet"),
+        (10251, "replication"),
+        (30080, "node ports"),
+    ] {
         add(&mut cluster, service("web", &[port], json!({"loadBalancerClass": NODES_CLASS})));
         check(&mut cluster, "web", "", problem);
     }
