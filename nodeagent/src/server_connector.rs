@@ -28,6 +28,8 @@ const READ_TIMEOUT: Duration = Duration::from_millis(200);
 const MIN_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
 
+type Credentials = (rustls::RootCertStore, Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
+
 /// Reason why a connection cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ConnectError {
@@ -156,7 +158,8 @@ async fn connect_tcp(address: &str) -> io::Result<TcpStream> {
     result
 }
 
-fn tls_connector(config: &TunnelConfig) -> Result<TlsConnector, ConnectError> {
+/// Reads the trusted CAs, and the certificate chain and the key of the node.
+pub(crate) fn read_credentials(config: &TunnelConfig) -> Result<Credentials, ConnectError> {
     let read = |path: &Path| {
         std::fs::read(path).map_err(|cause| ConnectError::Read { path: path.to_owned(), cause })
     };
@@ -172,6 +175,11 @@ fn tls_connector(config: &TunnelConfig) -> Result<TlsConnector, ConnectError> {
         Err(pem::Error::NoItemsFound) => return Err(ConnectError::NoKey),
         key => key?,
     };
+    Ok((roots, chain, key))
+}
+
+fn tls_connector(config: &TunnelConfig) -> Result<TlsConnector, ConnectError> {
+    let (roots, chain, key) = read_credentials(config)?;
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut client = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?

@@ -8,6 +8,30 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::ParsedExtension;
 use x509_parser::time::ASN1Time;
 
+/// What the certificate of a node says.
+#[derive(Debug)]
+pub struct NodeCertificate {
+    /// Name of the node.
+    pub name: String,
+    /// Result of [`cluster_of`].
+    pub cluster: Option<String>,
+    /// Start of the validity, in seconds since 1970.
+    pub not_before: u64,
+}
+
+impl NodeCertificate {
+    /// Reads a certificate without verifying it. `None` if it is invalid, or its subject is no node.
+    pub fn parse(certificate: &CertificateDer<'_>) -> Option<Self> {
+        let Ok((_, parsed)) = x509_parser::parse_x509_certificate(certificate) else { return None };
+        let subject = parsed.subject();
+        let is_node = subject.iter_organization().any(|group| matches!(group.as_str(), Ok("system:nodes")));
+        // Error ignored: a name that is no text is not that of a node.
+        let name = subject.iter_common_name().next()?.as_str().ok()?.strip_prefix("system:node:")?;
+        let not_before = parsed.validity().not_before.timestamp().max(0).unsigned_abs();
+        is_node.then(|| Self { name: name.to_owned(), cluster: cluster_of(certificate), not_before })
+    }
+}
+
 /// Returns the start and end of the validity of the first certificate (PEM); `None` if it is invalid.
 pub fn validity(pem: impl AsRef<[u8]>) -> Option<(Timestamp, Timestamp)> {
     // Error ignored: `None` means invalid to the callers.

@@ -1,0 +1,209 @@
+//! Blocking connections between nodes, with mutual TLS. No server takes part.
+
+mod tls;
+
+use std::io::{self, Read, Write};
+use std::net::{IpAddr, Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::sync::{Arc, Weak};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use api_typed::replication::PORT;
+use parking_lot::Mutex;
+use rustls::StreamOwned;
+use socket2::{Domain, SockRef, Socket, TcpKeepalive, Type};
+
+use crate::config::KubeletConfig;
+use tls::Credentials;
+
+/// Time for a handshake, and for the other kernel to accept data or to answer a keep-alive.
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// Interval of keep-alives, and of the search for expired handshakes.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+const MAX_HANDSHAKES: usize = 128;
+/// Maximum number of connections from one node, which needs one for each group of volumes.
+const MAX_PER_NODE: usize = 256;
+
+/// Connection to another node. A read waits for as long as the kernel of that node answers.
+pub(crate) trait Connection: Read + Write + Send {
+    /// Returns the socket. With a clone of it, another thread can shut the connection down.
+    fn socket(&self) -> &TcpStream;
+}
+
+/// Open port of this node. When it is dropped, it shuts down all its connections, but does not wait for their handlers.
+pub(crate) struct Listener {
+    socket: TcpListener,
+    thread: Option<JoinHandle<()>>,
+}
+
+/// Serves one connection, given the name of the other node.
+pub(crate) type Handler = Box<dyn Fn(&str, Box<dyn Connection>) + Send + Sync>;
+
+struct Acceptor {
+    config: KubeletConfig,
+    handler: Handler,
+    /// Connections in the order of their arrival.
+    accepted: Mutex<Vec<Accepted>>,
+}
+
+struct Accepted {
+    socket: Weak<TcpStream>,
+    address: IpAddr,
+    since: Instant,
+    /// `None` during the handshake.
+    node: Option<String>,
+}
+
+/// Connects to `node` at its first `address`. If that node refuses this one, the first read fails.
+pub(crate) fn connect(
+    config: &KubeletConfig,
+    address: IpAddr,
+    node: &str,
+) -> io::Result<Box<dyn Connection>> {
+    let address = SocketAddr::new(address, PORT);
+    let connect = || {
+        let socket = open_socket(config, address)?;
+        socket.connect_timeout(&address.into(), TIMEOUT)?;
+        let mut socket = TcpStream::from(socket);
+        configure(&socket)?;
+
+        socket.set_read_timeout(Some(TIMEOUT))?;
+        let tls = Credentials::read(config)?.connect(&mut socket, node)?;
+        socket.set_read_timeout(None)?;
+        io::Result::Ok(StreamOwned::new(tls, socket))
+    };
+    let stream =
+        connect().map_err(|error| failed(&format!("connect to node {node} at {address}"), &error))?;
+    Ok(Box::new(stream))
+}
+
+/// Listens on the first address of this node, and runs `handler` on a thread for each connection of a node.
+pub(crate) fn listen(config: &KubeletConfig, handler: Handler) -> io::Result<Listener> {
+    let address = config.addresses.first().ok_or_else(|| io::Error::other("the node has no address"))?;
+    let address = SocketAddr::new(*address, PORT);
+    let socket = open_socket(config, address)?;
+    socket.set_reuse_address(true)?;
+    // The device with the overlay address may not exist yet. The option also applies to IPv6.
+    socket.set_freebind_v4(true)?;
+    socket.bind(&address.into()).map_err(|error| failed(&format!("listen on {address}"), &error))?;
+    socket.listen(1024)?;
+    socket.set_read_timeout(Some(CHECK_INTERVAL))?;
+
+    let socket = TcpListener::from(socket);
+    let accepting = socket.try_clone()?;
+    let acceptor = Arc::new(Acceptor { config: config.clone(), handler, accepted: Mutex::default() });
+    let thread =
+        thread::Builder::new().name("replica-accept".into()).spawn(move || acceptor.run(&accepting))?;
+    Ok(Listener { socket, thread: Some(thread) })
+}
+
+fn open_socket(config: &KubeletConfig, address: SocketAddr) -> io::Result<Socket> {
+    let open = || Socket::new(Domain::for_address(address), Type::STREAM, None);
+    hostnet::netns::run_in(config.netns.as_deref(), open)?
+}
+
+fn configure(socket: &TcpStream) -> io::Result<()> {
+    let socket = SockRef::from(socket);
+    socket.set_tcp_nodelay(true)?;
+    socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(CHECK_INTERVAL).with_interval(CHECK_INTERVAL))?;
+    socket.set_tcp_user_timeout(Some(TIMEOUT))
+}
+
+fn failed(what: &str, error: &io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("cannot {what}: {error}"))
+}
+
+impl<C> Connection for StreamOwned<C, TcpStream>
+where
+    Self: Read + Write + Send,
+{
+    fn socket(&self) -> &TcpStream {
+        &self.sock
+    }
+}
+
+impl Drop for Listener {
+    fn drop(&mut self) {
+        // This ends `accept`. The port is free when the thread has closed its socket.
+        let _ = SockRef::from(&self.socket).shutdown(Shutdown::Both);
+        let _ = self.thread.take().map(JoinHandle::join);
+    }
+}
+
+// === impl Acceptor ===
+
+impl Acceptor {
+    fn run(self: Arc<Self>, listener: &TcpListener) {
+        loop {
+            match listener.accept().and_then(|(socket, peer)| self.start(socket, peer.ip())) {
+                Ok(()) => {}
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                // The listener was shut down.
+                Err(error) if error.kind() == io::ErrorKind::InvalidInput => break,
+                Err(error) => {
+                    tracing::warn!(%error, "cannot accept a connection for replicas, will retry");
+                    thread::sleep(CHECK_INTERVAL);
+                }
+            }
+            limit_handshakes(&mut self.accepted.lock());
+        }
+        self.accepted.lock().clear();
+    }
+
+    fn start(self: &Arc<Self>, socket: TcpStream, address: IpAddr) -> io::Result<()> {
+        let socket = Arc::new(socket);
+        let accepted =
+            Accepted { socket: Arc::downgrade(&socket), address, since: Instant::now(), node: None };
+        self.accepted.lock().push(accepted);
+
+        let this = Arc::clone(self);
+        thread::Builder::new().name("replica".into()).spawn(move || {
+            if let Err(error) = this.serve(&socket) {
+                // Any pod can cause this. A node that is refused reports it itself.
+                tracing::debug!(%address, %error, "refused a connection for replicas");
+            }
+        })?;
+        Ok(())
+    }
+
+    fn serve(&self, shared: &Arc<TcpStream>) -> io::Result<()> {
+        let mut socket = shared.try_clone()?;
+        configure(&socket)?;
+        // The socket has inherited the timeout of the listener.
+        socket.set_read_timeout(None)?;
+        let (tls, node) = Credentials::read(&self.config)?.accept(&mut socket)?;
+
+        let mut accepted = self.accepted.lock();
+        let has_room = accepted.iter().filter(|it| it.node.as_ref() == Some(&node)).count() < MAX_PER_NODE;
+        let own = accepted.iter_mut().find(|it| has_room && it.socket.as_ptr() == Arc::as_ptr(shared));
+        own.ok_or_else(|| io::Error::other("too many connections"))?.node = Some(node.clone());
+        drop(accepted);
+
+        (self.handler)(&node, Box::new(StreamOwned::new(tls, socket)));
+        Ok(())
+    }
+}
+
+/// Ends the handshakes that have expired. If there are still too many, it ends the oldest one of the address that has
+/// most, so that a pod displaces only its own.
+fn limit_handshakes(accepted: &mut Vec<Accepted>) {
+    accepted.retain(|it| it.socket.strong_count() > 0 && (it.node.is_some() || it.since.elapsed() < TIMEOUT));
+
+    let handshakes = Vec::from_iter(accepted.iter().enumerate().filter(|(_, it)| it.node.is_none()));
+    if handshakes.len() > MAX_HANDSHAKES {
+        let count = |address: IpAddr| handshakes.iter().filter(|(_, it)| it.address == address).count();
+        if let Some(&(index, _)) = handshakes.iter().rev().max_by_key(|(_, it)| count(it.address)) {
+            accepted.remove(index);
+        }
+    }
+}
+
+impl Drop for Accepted {
+    fn drop(&mut self) {
+        // Fails if the peer has closed the connection.
+        let _ = self.socket.upgrade().map(|socket| socket.shutdown(Shutdown::Both));
+    }
+}
+
+#[cfg(test)]
+mod tests;
