@@ -13,7 +13,7 @@ GUIDE = Path(__file__).resolve().parents[3] / 'docs/guides/cluster-health.md'
 TIMEOUT_SECONDS = 120
 # From the best to the worst.
 HEALTHS = ['healthy', 'warning', 'progressing', 'unknown', 'problem']
-OPTIONAL_SECTIONS = {'network', 'apps', 'images', 'routes'}
+OPTIONAL_SECTIONS = {'network', 'apps', 'images', 'replicas', 'routes'}
 SECTION_FIELDS = {'health', 'summary', 'counts', 'findings'}
 FINDING_FIELDS = {'health', 'reason', 'message', 'kind', 'namespace', 'name'}
 WEB_SERVER = 'echo hello > /tmp/index.html; exec httpd -f -p 8080 -h /tmp'
@@ -70,7 +70,7 @@ class Status:
         self.t.want(keys - OPTIONAL_SECTIONS <= set(sections) <= keys, f'the sections {list(sections)}')
         self.t.want(report['health'] == worst(sections.values()), report)
         for section in sections.values():
-            self.t.want(set(section) - {'pairs'} == SECTION_FIELDS, section)
+            self.t.want(set(section) - {'pairs', 'volumes'} == SECTION_FIELDS, section)
             self.t.want(all(set(it) == FINDING_FIELDS for it in section['findings']), section)
             self.t.want(section['health'] == worst(section['findings']), section)
         return report

@@ -12,6 +12,7 @@ pub mod object_id;
 pub mod permission;
 pub mod plan;
 pub mod render;
+pub mod replica;
 pub mod review;
 pub mod servers;
 pub mod shell;

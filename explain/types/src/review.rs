@@ -8,6 +8,7 @@ use crate::finding::{Finding, Verdict};
 use crate::fix::Fix;
 use crate::object_id::ObjectId;
 use crate::permission::Permission;
+use crate::replica::Replica;
 
 /// Path to which an `Explanation` is posted.
 pub const PATH: &str = "/apis/orlop.dev/v1/explanations";
@@ -78,6 +79,9 @@ pub struct Summary {
     pub omitted: usize,
     /// Whether nodes were asked about only some pods, because there are too many.
     pub is_sampled: bool,
+    /// Replicated volumes of the claims that were checked. The worst is first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub replicas: Vec<Replica>,
 }
 
 /// Objects of one kind, without those for which their controller stands.

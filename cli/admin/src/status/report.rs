@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use explain_types::network::Pair;
+use explain_types::replica::Replica;
 use explain_types::review::Count;
 use explain_types::{ObjectId, Verdict};
 use jiff::Timestamp;
@@ -60,6 +61,8 @@ pub struct Section {
     pub findings: Vec<Finding>,
     /// Paths between nodes, for programs. Only the section about the network has them.
     pub pairs: Option<Vec<Pair>>,
+    /// Replicated volumes, for programs. Only the section about replicas has them.
+    pub volumes: Option<Vec<Replica>>,
     /// Whether the summary is no good news even without a finding, such as the number of firing alerts.
     pub is_neutral: bool,
 }
@@ -191,11 +194,11 @@ impl Report {
         self.sections.iter().map(|named| named.section.health()).max().unwrap_or(Health::Unknown)
     }
 
-    /// Returns the sections without the paths between nodes, whose round-trip times change all the time.
+    /// Returns the sections without the paths between nodes and the replicas, whose times change constantly.
     pub fn steady_sections(&self) -> Vec<NamedSection> {
         let mut sections = self.sections.clone();
         for NamedSection { section, .. } in &mut sections {
-            if section.pairs.take().is_some() {
+            if section.pairs.take().is_some() || section.volumes.take().is_some() {
                 section.table.clear();
             }
         }
@@ -213,6 +216,9 @@ impl Report {
             });
             if let Some(pairs) = &section.pairs {
                 value["pairs"] = json!(pairs);
+            }
+            if let Some(volumes) = &section.volumes {
+                value["volumes"] = json!(volumes);
             }
             ((*key).to_owned(), value)
         };

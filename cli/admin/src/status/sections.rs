@@ -16,6 +16,7 @@ mod components;
 pub mod network;
 pub mod nodes;
 mod problems;
+mod replicas;
 mod servers;
 mod versions;
 mod warnings;
@@ -34,6 +35,7 @@ const SECTIONS: &[(&str, &str, Fill)] = &[
     ("workloads", "Workloads", |it| counted(it, "workloads", "ready")),
     ("jobs", "Jobs", |it| counted(it, "jobs", "ok")),
     ("claims", "Claims", |it| counted(it, "claims", "ok")),
+    (replicas::KEY, "Replicas", replicas::section),
     ("images", "Images", |it| counted(it, "images", "available")),
     ("services", "Services", |it| counted(it, "services", "ready")),
     ("routes", "Routes", |it| counted(it, "routes", "ok")),
@@ -46,7 +48,7 @@ const SECTIONS: &[(&str, &str, Fill)] = &[
 ];
 
 /// Sections that are left out in a cluster that has no such objects.
-const OPTIONAL: [&str; 3] = ["apps", "images", "routes"];
+const OPTIONAL: [&str; 4] = ["apps", "images", replicas::KEY, "routes"];
 
 /// Kinds of each section. Findings about other kinds are only among the root causes.
 const KINDS: [(&str, &[&str]); 14] = [
@@ -90,6 +92,9 @@ fn section_of(finding: &explain_types::Finding) -> Option<&'static str> {
 
     match by_kind? {
         "claims" if finding.reason.contains("Backup") => Some("backups"),
+        "claims" if finding.reason.starts_with("Replica") || finding.reason == "FailoverBlocked" => {
+            Some(replicas::KEY)
+        }
         "routes" | nodes::KEY if root_reason.starts_with("Certificate") => Some("certificates"),
         nodes::KEY if explain_types::network::REASONS.contains(&finding.reason.as_str()) => {
             Some(network::KEY)

@@ -11,7 +11,7 @@ import { address, usePaging } from "/route.js";
 
 const MAX_AFFECTED = 5;
 /** Sections about applications, and those with a place of their own. All others are about the cluster. */
-const OF_APPLICATIONS = ["apps", "workloads", "services", "claims", "jobs", "images", "warnings"];
+const OF_APPLICATIONS = ["apps", "workloads", "services", "claims", "replicas", "jobs", "images", "warnings"];
 const SEPARATE = ["problems", "nodes"];
 
 export function Overview() {

@@ -132,7 +132,7 @@ fn section(NamedSection { key, title, section }: &NamedSection) -> Value {
         "key": key,
         "title": title,
         "health": section.mark(),
-        "notes": if matches!(*key, "backups" | "certificates") { &section.table[..] } else { &[] },
+        "notes": if matches!(*key, "backups" | "certificates" | "replicas") { &section.table[..] } else { &[] },
         "summary": section.summary,
         "counts": section.counts,
         "isForbidden": section.counts.is_empty() && section.findings.first().is_some_and(|it| it.reason == "Forbidden"),

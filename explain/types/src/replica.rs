@@ -1,0 +1,90 @@
+//! State of the replicas of local volumes, for `orlop status`, plans and the web page.
+
+use api_typed::object::Object as _;
+use api_typed::replication::Record;
+use api_typed::size::human_size;
+use api_typed::storage::claim_key;
+use k8s_openapi::api::core::v1::PersistentVolume;
+use serde::{Deserialize, Serialize};
+
+/// Replicated volume of a claim.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Replica {
+    /// Namespace of the claim.
+    pub namespace: String,
+    /// Name of the claim.
+    pub name: String,
+    /// Node that has the volume.
+    pub primary: String,
+    /// Node of the replica, if there is one.
+    pub replica: Option<String>,
+    /// What the replica does.
+    pub state: State,
+    /// Age of the replica: a failover would lose the writes of this time. `None` if it is unknown.
+    pub lag_seconds: Option<u64>,
+    /// Bytes that the primary must still compare or send.
+    pub remaining_bytes: u64,
+    /// Whether automatic failover is in force now.
+    pub is_automatic: bool,
+}
+
+/// State of a replica, from the worst to the best.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum State {
+    /// A switchover or failover is in progress.
+    TakingOver,
+    /// No node has a replica.
+    Unplaced,
+    /// Neither node has said how old it is.
+    #[default]
+    Unknown,
+    /// It is at least [`api_typed::replication::MAX_LAG`] old.
+    Behind,
+    /// Its first copy is not complete.
+    Copying,
+    /// It is only a few seconds old.
+    Current,
+}
+
+// === impl Replica ===
+
+impl Replica {
+    /// Returns the roles of a volume that has a claim, without the state of its replica.
+    pub fn of(volume: &PersistentVolume, record: &Record) -> Option<Self> {
+        let claim = claim_key(volume).filter(|_| !volume.is_terminating())?;
+        Some(Self {
+            namespace: claim.namespace.to_string(),
+            name: claim.name.to_string(),
+            primary: record.source().to_owned(),
+            replica: record.target().map(str::to_owned),
+            is_automatic: record.is_standby,
+            ..Self::default()
+        })
+    }
+
+    /// Returns one line: `shop/data: node-1 → node-2, 3 s behind, manual failover`.
+    pub fn line(&self) -> String {
+        let Self { namespace, name, primary, .. } = self;
+        let Some(replica) = &self.replica else {
+            return format!("{namespace}/{name}: {primary}, no replica");
+        };
+
+        let progress = match (self.state, self.lag_seconds) {
+            (State::TakingOver, _) => "changing its primary".to_owned(),
+            (State::Copying, _) => format!("first copy, {} left", human_size(self.remaining_bytes)),
+            (_, Some(seconds)) => format!("{seconds} s behind"),
+            (_, None) => "lag unknown".to_owned(),
+        };
+        let mode = if self.is_automatic { "automatic" } else { "manual" };
+        format!("{namespace}/{name}: {primary} → {replica}, {progress}, {mode} failover")
+    }
+
+    /// Returns what a failover does: `shop/data moves to node-2, and loses the writes of the last 3 s`.
+    pub fn failover_line(&self) -> String {
+        let time = self.lag_seconds.map_or("an unknown time".to_owned(), |it| format!("the last {it} s"));
+        let node = self.replica.as_deref().unwrap_or("its replica");
+        format!("{}/{} moves to {node}, and loses the writes of {time}", self.namespace, self.name)
+    }
+}
