@@ -342,6 +342,16 @@ impl Record {
 // === impl MoveRequest ===
 
 impl MoveRequest {
+    /// Returns the request that moves a volume from the node `lost` to `replica`, without its last writes. `None` unless
+    /// `lost` has the volume, and `replica` has a complete replica of it.
+    pub fn failover(volume: &PersistentVolume, lost: &str, replica: &Node) -> Option<Self> {
+        let record =
+            Record::of(volume).filter(|it| it.source() == lost && it.target() == Some(replica.name()))?;
+        let report = Report::of(replica, volume.name()).filter(|it| it.epoch == record.epoch)?;
+        (report.file == File::Replica)
+            .then(|| Self { to: replica.name().to_owned(), abandon: Some(lost.to_owned()) })
+    }
+
     /// Reads the annotation of a volume.
     pub fn of(volume: &PersistentVolume) -> Option<Self> {
         // Error ignored: nothing moves, and the controller removes the annotation.
