@@ -12,7 +12,7 @@ mod persistent_volume_claim;
 mod scheduling;
 mod storage_class;
 mod volume_snapshot;
-mod volumes;
+pub(crate) mod volumes;
 
 // Services, routes and connections.
 mod alternatives;

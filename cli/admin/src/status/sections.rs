@@ -76,7 +76,8 @@ pub fn report(observation: &Observation) -> Report {
         section.findings.sort_by_key(|finding| Reverse(finding.health));
         section.findings.dedup();
 
-        let is_unused = OPTIONAL.contains(&key) && section.counts.get("total") == Some(&0);
+        let is_unused =
+            OPTIONAL.contains(&key) && section.counts.get("total") == Some(&0) && section.findings.is_empty();
         if !is_unused && (key != network::KEY || network::exists(observation)) {
             sections.push(NamedSection { key, title, section });
         }

@@ -71,7 +71,7 @@ pub(super) fn list(cx: &Context<'_>, question: &Question) -> Answer {
             results.add(cx, id, finding);
         }
         if question.with_summary && counted.contains(id) {
-            summary::add(&mut results.summary, id, &findings);
+            summary::add(cx, &mut results.summary, id, &findings);
         }
     });
 

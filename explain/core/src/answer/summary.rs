@@ -5,15 +5,20 @@ use std::cmp::Reverse;
 use explain_types::review::Summary;
 use explain_types::{Finding, Fix, ObjectId, Verdict};
 use k8s_openapi::api::batch::v1::Job;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 
 use crate::context::Context;
+use crate::kinds::volumes::replicas;
 
-/// Maximum number of findings about objects, and about pods.
+/// Maximum number of findings about objects, of those about pods, and of replicas.
 const MAX_FINDINGS: usize = 1000;
 
 /// Adds the findings about an object that was checked.
-pub(super) fn add(summary: &mut Summary, id: &ObjectId, findings: &[Finding]) {
+pub(super) fn add(cx: &Context<'_>, summary: &mut Summary, id: &ObjectId, findings: &[Finding]) {
+    if id.is::<PersistentVolumeClaim>() {
+        summary.replicas.extend(replicas::state(cx, id));
+    }
+
     let is_ready = findings.iter().all(|it| matches!(it.verdict, Verdict::Healthy | Verdict::Notice));
     if let Some(count) = summary.counts.get_mut(&id.kind) {
         count.ready += usize::from(is_ready);
@@ -39,6 +44,9 @@ pub(super) fn finish(cx: &Context<'_>, mut summary: Summary) -> Summary {
         summary.omitted += findings.len().saturating_sub(MAX_FINDINGS);
         findings.truncate(MAX_FINDINGS);
     }
+
+    summary.replicas.sort_by_key(|replica| replica.state);
+    summary.replicas.truncate(MAX_FINDINGS);
     summary
 }
 

@@ -13,6 +13,7 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, 
 
 use super::backups;
 use super::overlay_network::add;
+use super::volumes::replicas::Replicated;
 use super::volumes::{files, local_volume, shortage, size, state_of, users};
 use crate::context::{Context, ExplainResult};
 
@@ -73,6 +74,7 @@ pub fn amend(cx: &Context<'_>, id: &ObjectId, findings: &mut Vec<Finding>) {
     findings.retain(|finding| more.iter().all(|other| other.reason != finding.reason));
     more.extend(volume.as_deref().and_then(|volume| files::second_file(cx, &claim, volume)));
     more.extend(volume.as_deref().and_then(|volume| files::kept_data(cx, &claim, volume)));
+    more.extend(Replicated::of(cx, &claim).and_then(|it| it.unprotected(cx, &claim)));
     more.extend(backups::of_claim(cx, &claim, volume.is_some()).filter(|_| has_data(cx, &claim)));
     add(findings, more);
 }

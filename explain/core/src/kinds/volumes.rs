@@ -4,6 +4,7 @@
 
 mod bound;
 pub(super) mod files;
+pub(crate) mod replicas;
 pub(super) mod shortage;
 mod unbound;
 

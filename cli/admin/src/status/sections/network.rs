@@ -61,7 +61,7 @@ pub fn section(observation: &Observation) -> Reading<Section> {
         table: table(&pairs),
         findings,
         pairs: Some(pairs),
-        is_neutral: false,
+        ..Section::default()
     })
 }
 

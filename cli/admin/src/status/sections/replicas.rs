@@ -14,7 +14,11 @@ const MAX_ROWS: usize = 10;
 /// Lists the replicated volumes.
 pub fn section(observation: &Observation) -> Reading<Section> {
     // Other sections say why the server has not answered. Most clusters have no replica.
-    let all = observation.summary().map_or(&[][..], |summary| &summary.replicas);
+    let Ok(summary) = observation.summary() else {
+        return Ok(Section::counting(Count::default(), "", Vec::new()));
+    };
+
+    let all = &summary.replicas;
     let ready = all.iter().filter(|it| it.state == State::Current).count();
     let count = Count { total: all.len(), ready };
     let mut section = Section::counting(count, "current", super::findings(observation, KEY));
@@ -23,5 +27,5 @@ pub fn section(observation: &Observation) -> Reading<Section> {
     if all.len() > MAX_ROWS {
         section.table.push(vec![format!("and {} more; -o json lists all", all.len() - MAX_ROWS)]);
     }
-    Ok(Section { volumes: Some(all.to_vec()), is_neutral: ready < all.len(), ..section })
+    Ok(Section { volumes: Some(all.clone()), is_neutral: ready < all.len(), ..section })
 }

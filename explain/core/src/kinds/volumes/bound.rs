@@ -20,6 +20,7 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, 
 use k8s_openapi::api::storage::v1::{CSIDriver, StorageClass};
 use serde_json::json;
 
+use super::replicas::Replicated;
 use super::{files, last_warning, size, users};
 use crate::context::{Context, ExplainResult};
 
@@ -42,7 +43,8 @@ pub(super) fn explain(cx: &Context<'_>, claim: &PersistentVolumeClaim, name: &st
     }
     // The phase is enough for a verdict. The answer names a permission that is missing.
     let volume = cx.get::<PersistentVolume>("", name).ok().flatten();
-    if let Some(finding) = volume.as_deref().and_then(|volume| files::missing(cx, claim, volume)) {
+    let missing = volume.as_deref().and_then(|volume| files::missing(cx, claim, volume));
+    if let Some(finding) = missing.or_else(|| Replicated::of(cx, claim)?.unusable(cx, claim)) {
         return Ok(vec![finding]);
     }
 

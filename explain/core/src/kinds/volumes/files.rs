@@ -12,6 +12,7 @@ use api_admin::restore::RestoreLock;
 use api_typed::local_volume::{MOVING_FROM, NodeRequests, Space, node_of};
 use api_typed::node::is_node_ready;
 use api_typed::object::Object as _;
+use api_typed::replication::Record;
 use api_typed::storage::{claim_key, is_bound_to, volume_phase};
 use explain_types::fix::{Fix, Risk};
 use explain_types::shell::quote;
@@ -19,6 +20,7 @@ use explain_types::{Finding, ObjectId, Verdict};
 use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim};
 
+use super::replicas::{self, Replicated};
 use crate::context::Context;
 use crate::kinds::backups::with_restore;
 use crate::kinds::scheduling::enumerate;
@@ -47,7 +49,9 @@ struct LostData(Option<Finding>);
 
 /// Whether a finding says that the data of a claim is not where pods and backups need it.
 pub fn is_about_data(finding: &Finding) -> bool {
-    [UNAVAILABLE, NODE_GONE, FILE_MISSING, MOVING, MOVE_UNFINISHED].contains(&finding.reason.as_str())
+    let reason = finding.reason.as_str();
+    [UNAVAILABLE, NODE_GONE, FILE_MISSING, MOVING, MOVE_UNFINISHED].contains(&reason)
+        || replicas::UNUSABLE.contains(&reason)
 }
 
 /// Whether a node can be asked about its storage. Hollow nodes have none, and report no space.
@@ -94,6 +98,11 @@ pub fn missing(
 
     let message = format!("has no data: the file of its volume {} is missing on {name}", volume.name());
     let finding = Finding::broken(FILE_MISSING, id, message);
+    if let Some(other) = replica_node(cx, volume) {
+        let summary = format!("mount the disk of {name} again; if it is lost, use the replica on {other}");
+        let fix = Fix::guess(summary).command(move_command(claim, &other) + " --adopt");
+        return Some(finding.fix(fix.risk(Risk::DeletesData)));
+    }
     if let Some((other, age)) = file_elsewhere(cx, volume) {
         let summary = format!(
             "mount the disk of {name} again; if it is lost, use the file on {other}, which may be older"
@@ -113,6 +122,7 @@ pub fn lost_on(cx: &Context<'_>, node: &str, storage: &NodeStorage) -> Option<Fi
         lacks(cx, storage, volume)
             && volume.annotation(MOVING_FROM).is_none()
             && file_elsewhere(cx, volume).is_none()
+            && replica_node(cx, volume).is_none()
     };
     let lost = cx.cached(node, || {
         let claims = claims_on(cx, node, &is_lost);
@@ -124,18 +134,13 @@ pub fn lost_on(cx: &Context<'_>, node: &str, storage: &NodeStorage) -> Option<Fi
     lost.0.clone()
 }
 
-/// Adds to the finding that a node is not ready which data only it has, and how to restore that on another one.
+/// Adds to the finding that a node is not ready how its volumes get to other nodes: from replicas, or from backups.
 pub fn with_stranded_data(cx: &Context<'_>, finding: Finding) -> Finding {
     if finding.verdict != Verdict::Broken {
         return finding;
     }
 
-    let claims = claims_on(cx, &finding.object.name, &|_| true);
-    if claims.is_empty() {
-        return finding;
-    }
-    let nodes = node_flag(&finding.object.name);
-    with_restore(cx, finding, &claims, "if the host is lost and switched off", &nodes)
+    with_recovery(cx, finding, "if the host is lost and switched off")
 }
 
 /// Returns the finding that another node has a file of a claim's volume too. A move leaves none behind, so that node was
@@ -152,6 +157,10 @@ pub fn second_file(
     let node = node_of(volume)?;
     let own_age = *cx.storage(node)?.files.get(name)?;
     let (other, age) = file_elsewhere(cx, volume)?;
+    // A former primary has yet to give up its file.
+    if Record::of(volume).is_some_and(|record| record.nodes().any(|it| it == other)) {
+        return None;
+    }
     // A restore writes the file before it assigns the volume.
     let storage = cx.storage(&other).filter(|storage| !storage.is_transferring)?;
 
@@ -173,8 +182,8 @@ pub fn second_file(
     Some(finding.fix(Fix::guess(delete).risk(Risk::DeletesData)).fix(adopt.risk(Risk::DeletesData)))
 }
 
-/// Returns the finding that restores have kept earlier data of a claim. Its commands are about the last restore, and name
-/// all claims of that.
+/// Returns the finding that restores or failovers have kept earlier data of a claim. Its commands are about the last one,
+/// and name all claims of that.
 pub fn kept_data(
     cx: &Context<'_>,
     claim: &PersistentVolumeClaim,
@@ -201,12 +210,19 @@ pub fn kept_data(
     let command = format!("orlop volume recover {claims} -n {} --file {number}", claim.namespace());
     let delete = Fix::guess("if it is no longer needed, delete it").command(format!("{command} --delete"));
     let recover = Fix::guess("use it again; the present data is kept then").command(&command);
+
+    let replicated = Replicated::of(cx, claim);
+    let name = format!("{}{KEPT_INFIX}{number}", volume.name());
+    let mut holders = reports.0.iter().filter(|(_, storage)| storage.files.contains_key(&name));
+    let diverged = holders.find_map(|(node, _)| replicated.as_ref()?.diverged(node, number));
+    let mut finding = diverged.unwrap_or_else(|| {
+        let event = if replicated.is_some() { "a restore or failover" } else { "a restore" };
+        let message = format!("has {} with its data from before {event}", counted(own.len(), "kept file"));
+        Finding::notice("ReplacedDataKept", ObjectId::of(claim), message)
+    });
+
     // `orlop status` shows only the message.
-    let message = format!(
-        "has {} with its data from before a restore; `{command}` uses it again, and `{command} --delete` deletes it",
-        counted(own.len(), "kept file")
-    );
-    let finding = Finding::notice("ReplacedDataKept", ObjectId::of(claim), message);
+    finding.message += &format!("; `{command}` uses it again, and `{command} --delete` deletes it");
     Some(finding.fix(delete.risk(Risk::DeletesData)).fix(recover.risk(Risk::RestartsPods)))
 }
 
@@ -255,7 +271,15 @@ fn reports(cx: &Context<'_>) -> Rc<Reports> {
 }
 
 fn lacks(cx: &Context<'_>, storage: &NodeStorage, volume: &PersistentVolume) -> bool {
-    !storage.has_more_files && !storage.files.contains_key(volume.name()) && !is_being_restored(cx, volume)
+    !storage.has_more_files
+        && !storage.files.contains_key(volume.name())
+        && !is_being_restored(cx, volume)
+        && Record::of(volume).is_none_or(|record| record.takeover.is_none())
+}
+
+/// Returns the node that has a complete replica of a volume, and can take it over.
+fn replica_node(cx: &Context<'_>, volume: &PersistentVolume) -> Option<String> {
+    Some(replicas::failover(cx, volume, node_of(volume)?)?.to)
 }
 
 /// Whether a restore has locked the claim of a volume. A missing file is then a problem of that restore.
@@ -321,12 +345,19 @@ fn deleted_node(cx: &Context<'_>, name: &str) -> Finding {
     let finding =
         Finding::broken("NodeWithVolumesDeleted", id, "was deleted, but claims have their volumes on it");
     let advice = format!("let {name} join again; if its host is lost and switched off");
-    with_restore(cx, finding, &claims_on(cx, name, &|_| true), &advice, &node_flag(name))
+    with_recovery(cx, finding, &advice)
 }
 
-/// Returns the flag that restores the volumes of a lost node on others.
-fn node_flag(lost: &str) -> String {
-    format!(" --from-node {}", quote(lost))
+/// Adds to the finding about a lost node the failover of its volumes, and the restore of those without a replica.
+fn with_recovery(cx: &Context<'_>, finding: Finding, advice: &str) -> Finding {
+    let finding = replicas::with_failover(cx, finding);
+    let claims = claims_on(cx, &finding.object.name, &|volume| replica_node(cx, volume).is_none());
+    if claims.is_empty() {
+        return finding;
+    }
+
+    let flag = format!(" --from-node {}", quote(&finding.object.name));
+    with_restore(cx, finding, &claims, advice, &flag)
 }
 
 /// Returns the finding about a volume whose new node does not have its file yet.

@@ -1,0 +1,341 @@
+//! Replicas of local volumes: how far they are behind, what keeps them from protecting their claims, and failovers.
+//!
+//! What a node cannot do affects all its volumes, so that root cause is about the node, and sends one alert.
+
+use std::sync::Arc;
+
+use api_typed::node::is_node_ready;
+use api_typed::object::Object as _;
+use api_typed::observation::ReplicaProgress;
+use api_typed::replication::{
+    FAILOVER_DELAY, Fence, File, LEASE, MAX_LAG, MOVE_REQUEST, MoveRequest, Obstacle, Problem, Reason,
+    Record, Replicate, Report, Settings, Takeover,
+};
+use api_typed::storage::{claim_class, claim_key, find_class, volume_phase};
+use explain_types::fix::{Fix, Risk, Write};
+use explain_types::replica::{Replica, State};
+use explain_types::shell::quote;
+use explain_types::{Finding, ObjectId, Verdict};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::storage::v1::StorageClass;
+
+use super::{files, local_volume, shortage};
+use crate::context::Context;
+use crate::kinds::node::silence;
+use crate::kinds::workload::counted;
+
+/// Reasons of the findings that keep pods from using a replicated volume.
+pub const UNUSABLE: [&str; 3] = [TAKING_OVER, TAKEOVER_STUCK, ISOLATED];
+const TAKING_OVER: &str = "VolumeTakeover";
+const TAKEOVER_STUCK: &str = "TakeoverStuck";
+const ISOLATED: &str = "VolumeLeaseMissing";
+const BEHIND: &str = "ReplicaBehind";
+const UNSUPPORTED: &str = "ReplicaUnsupported";
+const UNPLACED: &str = "ReplicaUnplaced";
+const BLOCKED: &str = "FailoverBlocked";
+/// Time for which a restart or a change of roles may interrupt the copy.
+const GRACE_SECONDS: u64 = 60;
+/// Lag at which a replica that makes progress is not expected to catch up.
+const MAX_LAG_SECONDS: u64 = 300;
+/// Time in which a takeover is expected to end. It waits for pods to stop, or for a lease.
+const TAKEOVER_SECONDS: u64 = 180;
+
+/// Volume with its record.
+pub struct Replicated {
+    volume: Arc<PersistentVolume>,
+    record: Record,
+}
+
+/// Returns the state of the replica of a claim, if it has one or lacks one.
+pub fn state(cx: &Context<'_>, id: &ObjectId) -> Option<Replica> {
+    // The answer names a permission that is missing.
+    let Ok(Some(claim)) = cx.get::<PersistentVolumeClaim>(&id.namespace, &id.name) else { return None };
+    let replicated = Replicated::of(cx, &claim)?;
+    replicated.state(cx).filter(|_| replicated.record.obstacle != Some(Obstacle::SingleNode))
+}
+
+/// Adds to the finding about a lost node which volumes have failed over, and how the others do.
+pub fn with_failover(cx: &Context<'_>, mut finding: Finding) -> Finding {
+    let lost = finding.object.name.clone();
+    let mut fix = Fix::guess("if the host is lost, move its volumes to their replicas")
+        .command(format!("orlop volume failover {}", quote(&lost)));
+    let mut automatic = 0;
+    let mut lost_since = Vec::new();
+
+    for volume in cx.list_visible::<PersistentVolume>().items {
+        let Some(record) = Record::of(&volume).filter(|_| volume_phase(&volume) == "Bound") else { continue };
+        let replicated = Replicated { volume, record };
+        lost_since.extend(replicated.unnoticed_failover(cx, &lost));
+        let Some(request) = failover(cx, &replicated.volume, &lost) else { continue };
+
+        let field = format!("metadata.annotations[{MOVE_REQUEST}]");
+        let id = ObjectId::of::<PersistentVolume>(&replicated.volume);
+        fix.writes.push(Write::set(id, field, api_typed::local_volume::encode(&request)));
+        // The page identifies a fix by its summary, which therefore has no time.
+        fix.changes.extend(replicated.state(cx).map(|it| it.failover_line()));
+        automatic += usize::from(replicated.record.is_standby);
+    }
+
+    // Alerts have the message, but not always the evidence.
+    if let Some(time) = lost_since.into_iter().min() {
+        finding.message += &format!("; volumes have failed over, and writes since {time:.0} may be missing");
+    }
+    if automatic > 0 {
+        let count = counted(automatic, "volume");
+        let delay = FAILOVER_DELAY.as_secs();
+        finding.message +=
+            &format!("; the failover of {count} is automatic, and due {delay} s after its loss");
+    }
+    if fix.writes.is_empty() { finding } else { finding.fix(fix.risk(Risk::DeletesData)) }
+}
+
+/// Returns the request that moves a volume from a node to its replica, if the replica's node can take it now.
+pub fn failover(cx: &Context<'_>, volume: &PersistentVolume, from: &str) -> Option<MoveRequest> {
+    let record = Record::of(volume).filter(|record| record.source() == from)?;
+    let replica = running(cx, record.target()?)?;
+    MoveRequest::failover(volume, from, &replica)
+}
+
+/// Returns a node that is ready and sends heartbeats. The answer names a permission that is missing.
+fn running(cx: &Context<'_>, name: &str) -> Option<Arc<Node>> {
+    let Ok(node) = cx.get::<Node>("", name) else { return None };
+    node.filter(|node| is_node_ready(node) && silence(cx, name).is_none())
+}
+
+/// Returns the findings that a node is down.
+fn outage(cx: &Context<'_>, node: &str) -> Vec<Finding> {
+    let mut causes = cx.causes(&ObjectId::named::<Node>("", node));
+    causes.retain(|cause| ["Unreachable", "NotReady"].contains(&cause.reason.as_str()));
+    causes
+}
+
+/// Returns the root cause for the problem that a node reports.
+fn cause(cx: &Context<'_>, node: &str, problem: &Problem) -> Finding {
+    let id = ObjectId::named::<Node>("", node);
+    let (reason, advice) = match problem.reason {
+        Reason::Unsupported => (UNSUPPORTED, "use a kernel that has this, or turn the replicas off"),
+        Reason::Unfenced => (BLOCKED, "remove that cause, or choose the manual failover"),
+        Reason::NoSpace => (BEHIND, "free space on the disk of the replica, or enlarge it"),
+        Reason::Unreachable => (BEHIND, "let the firewalls of both nodes pass TCP port 10251"),
+        Reason::Failed => (BEHIND, "read the logs of the agents of both nodes"),
+    };
+
+    let mut known = cx.causes(&id);
+    known.retain(|it| it.reason == "DiskPressure");
+    let full_disk = known.pop().or_else(|| shortage::of_disk(cx, node));
+    full_disk.filter(|_| problem.reason == Reason::NoSpace).unwrap_or_else(|| {
+        let message = format!("cannot protect its volumes: {}", problem.message);
+        Finding::broken(reason, id, message).fix(Fix::guess(advice))
+    })
+}
+
+// === impl Replicated ===
+
+impl Replicated {
+    /// Returns the volume of a claim, if it is replicated.
+    pub fn of(cx: &Context<'_>, claim: &PersistentVolumeClaim) -> Option<Self> {
+        let volume = local_volume(cx, claim)?;
+        Some(Self { record: Record::of(&volume)?, volume })
+    }
+
+    /// Returns the finding that pods cannot use the volume now.
+    pub fn unusable(&self, cx: &Context<'_>, claim: &PersistentVolumeClaim) -> Option<Finding> {
+        let id = ObjectId::of(claim);
+        let primary = &self.record.primary;
+        let report = self.report(cx, primary);
+        let Some(takeover) = self.record.takeover else {
+            let fence = report?.fence;
+            let lag = cx.storage(primary)?.replicas.get(self.volume.name())?.lag_seconds;
+            if fence == Fence::Off || lag.is_some_and(|lag| lag < LEASE.as_secs()) {
+                return None;
+            }
+
+            let verdict = if lag.is_some() { Verdict::Broken } else { Verdict::Starting };
+            let message =
+                format!("has no lease from its replica, so {primary} isolates its pods and starts none");
+            let fix = Fix::guess("check that the controllers run; they end the wait for a lost replica");
+            return Some(Finding::new(verdict, ISOLATED, id, message).fix(fix.command("orlop status")));
+        };
+
+        let message = format!("is being taken over by {primary}");
+        let causes = [outage(cx, primary), outage(cx, self.record.source())].concat();
+        if causes.is_empty() && !self.is_unchanged_for(cx, TAKEOVER_SECONDS) {
+            return Some(Finding::starting(TAKING_OVER, id, message));
+        }
+
+        let message = format!("{message}, which does not finish");
+        let mut finding = Finding::broken(TAKEOVER_STUCK, id, message).because(causes);
+        finding.evidence.extend(self.problems(cx).iter().map(|(node, it)| format!("{node}: {}", it.message)));
+        let advice = if takeover == Takeover::Switchover {
+            format!("stop the pods that use it on {}, and read the log of that agent", self.record.source())
+        } else {
+            format!("read the log of the agent on {primary}")
+        };
+        Some(finding.fix(Fix::guess(advice)))
+    }
+
+    /// Returns the finding that the replica does not protect the claim as it was asked to.
+    pub fn unprotected(&self, cx: &Context<'_>, claim: &PersistentVolumeClaim) -> Option<Finding> {
+        // Error ignored: the answer names the missing permission, and the annotations of the claim still count.
+        let classes = cx.list::<StorageClass>("").unwrap_or_default();
+        let class = claim_class(claim).and_then(|name| find_class(name, classes.iter().map(AsRef::as_ref)));
+        let id = ObjectId::of(claim);
+        let settings = match Settings::of(claim, class) {
+            Ok(settings) if settings.replicate == Replicate::No => return None,
+            Ok(settings) => settings,
+            Err(error) => {
+                let finding = Finding::broken("ReplicaSettingInvalid", id, format!("is invalid: {error}"));
+                return Some(finding.fix(Fix::guess("correct the annotation of the claim")));
+            }
+        };
+
+        let is_required = settings.replicate == Replicate::Yes || settings.is_automatic;
+        let verdict = if is_required { Verdict::Broken } else { Verdict::Notice };
+        let unplaced = |why: &str| {
+            let causes = self.record.former.iter().flat_map(|node| outage(cx, node));
+            let finding = Finding::new(verdict, UNPLACED, id.clone(), format!("has no replica: {why}"));
+            finding
+                .because(causes)
+                .fix(Fix::guess("add a node that has room for it, or turn the replica off"))
+        };
+        let blocked = |why: &str| {
+            let verdict = if settings.is_automatic { Verdict::Broken } else { Verdict::Notice };
+            let how = if settings.is_automatic { " automatically" } else { "" };
+            let finding = Finding::new(verdict, BLOCKED, id.clone(), format!("cannot fail over{how}: {why}"));
+            Some(finding.fix(Fix::guess("remove that cause, or change the annotations of the claim")))
+        };
+
+        match &self.record.obstacle {
+            Some(Obstacle::SingleNode) => is_required.then(|| unplaced("the cluster has no other node")),
+            Some(Obstacle::Unplaced(why)) => Some(unplaced(why)),
+            Some(Obstacle::Immovable(why) | Obstacle::NotAutomatic(why)) => {
+                self.failing_copy(cx, &id, verdict).or_else(|| blocked(why))
+            }
+            Some(Obstacle::InvalidSetting(_)) | None => self.failing_copy(cx, &id, verdict),
+        }
+    }
+
+    /// Returns the finding about a file that a former primary has kept, with its `number`.
+    pub fn diverged(&self, node: &str, number: u64) -> Option<Finding> {
+        let failover = self.record.last_failover.as_ref().filter(|it| it.from == node)?;
+        // An earlier file is that of a restore.
+        let since = failover.lost_since.filter(|it| it.as_second().unsigned_abs() <= number)?;
+        let claim = claim_key(&self.volume)?;
+
+        let id = ObjectId::named::<PersistentVolumeClaim>(&claim.namespace, &claim.name);
+        let message = format!("has failed over, and writes since {since:.0} may be only in a file on {node}");
+        let fix = Fix::guess("check whether the application misses these writes; if not, delete the file");
+        Some(Finding::broken("ReplicaDiverged", id, message).fix(fix))
+    }
+
+    /// Returns the nodes, and how far the replica is behind.
+    pub fn state(&self, cx: &Context<'_>) -> Option<Replica> {
+        let progress = self.progress(cx);
+        let lag_seconds = progress.iter().find_map(|it| it.lag_seconds);
+        let file = self.record.target().and_then(|node| self.report(cx, node)).map(|it| it.file);
+        let state = match lag_seconds {
+            _ if self.record.takeover.is_some() => State::TakingOver,
+            _ if self.record.replica.is_none() => State::Unplaced,
+            _ if matches!(file, Some(File::Missing | File::Partial)) => State::Copying,
+            Some(lag) if lag < MAX_LAG.as_secs() => State::Current,
+            Some(_) => State::Behind,
+            None => State::Unknown,
+        };
+
+        let remaining_bytes = progress.first().map_or(0, |it| it.remaining_bytes);
+        Some(Replica { state, lag_seconds, remaining_bytes, ..Replica::of(&self.volume, &self.record)? })
+    }
+
+    /// Returns the finding that the nodes do not keep the replica current. One that they cannot keep has `verdict`.
+    fn failing_copy(&self, cx: &Context<'_>, id: &ObjectId, verdict: Verdict) -> Option<Finding> {
+        let target = self.record.target()?;
+        let behind = |verdict, how: &str| {
+            Finding::new(verdict, BEHIND, id.clone(), format!("has a replica on {target} that {how}"))
+        };
+        let causes = outage(cx, target);
+        if !causes.is_empty() {
+            return Some(behind(Verdict::Notice, "is not available").because(causes));
+        }
+
+        let problems = self.problems(cx);
+        let with_reason = |reason| problems.iter().find(|(_, problem)| problem.reason == reason);
+        let unsupported = with_reason(Reason::Unsupported).map(|(node, problem)| cause(cx, node, problem));
+        if let Some(root) = unsupported.or_else(|| self.silent_node(cx)) {
+            let finding = Finding::new(verdict, UNSUPPORTED, id.clone(), "has no working replica");
+            return Some(finding.because([Finding { verdict, ..root }]));
+        }
+
+        let stalled = self.progress(cx).first().map_or(0, |it| it.stalled_seconds);
+        if stalled >= GRACE_SECONDS {
+            let failures = problems.iter().filter(|(_, problem)| problem.reason != Reason::Unfenced);
+            let finding = behind(Verdict::Broken, &format!("has made no progress for {stalled} s"));
+            let finding =
+                finding.because(failures.map(|(node, problem)| cause(cx, node, problem)).next_back());
+            return Some(finding.fix(Fix::guess("read the logs of the agents of both nodes")));
+        }
+        if let Some((node, problem)) = with_reason(Reason::Unfenced) {
+            let finding = Finding::broken(BLOCKED, id.clone(), "cannot fail over automatically");
+            return Some(finding.because([cause(cx, node, problem)]));
+        }
+
+        let replica = self.state(cx).filter(|it| it.state == State::Behind)?;
+        let lag = replica.lag_seconds.filter(|lag| *lag >= MAX_LAG.as_secs() + GRACE_SECONDS)?;
+        let verdict = if lag < MAX_LAG_SECONDS { Verdict::Notice } else { Verdict::Broken };
+        let fix = Fix::guess("write less to the volume, or give its nodes a faster network");
+        Some(behind(verdict, &format!("is {lag} s behind")).fix(fix))
+    }
+
+    /// Returns the finding that one of the two nodes runs, but has never reported the volume.
+    fn silent_node(&self, cx: &Context<'_>) -> Option<Finding> {
+        let mut nodes = self.nodes().filter_map(|name| running(cx, name));
+        let node = nodes.find(|node| Report::of(node, self.volume.name()).is_none())?;
+        let message = "does not report replicas, as if its agent were of an earlier release";
+        let finding = Finding::broken(UNSUPPORTED, ObjectId::of::<Node>(&node), message);
+        let fix = Fix::guess("upgrade the node, or read the log of its agent");
+        self.is_unchanged_for(cx, GRACE_SECONDS).then(|| finding.fix(fix))
+    }
+
+    /// Returns the time from which writes may be missing, if the volume has failed over from a node that has not noticed.
+    fn unnoticed_failover(&self, cx: &Context<'_>, lost: &str) -> Option<Timestamp> {
+        let failover = self.record.last_failover.as_ref().filter(|it| it.from == lost)?;
+        let Ok(Some(node)) = cx.get::<Node>("", lost) else { return None };
+        let has_volume = Report::of(&node, self.volume.name())?.file == File::Volume;
+        failover.lost_since.filter(|_| has_volume && self.record.source() != lost)
+    }
+
+    /// Returns the node that sends, and then the one that receives.
+    fn nodes(&self) -> impl Iterator<Item = &str> {
+        std::iter::once(self.record.source()).chain(self.record.target())
+    }
+
+    /// Returns what a running node reports for the present roles.
+    fn report(&self, cx: &Context<'_>, node: &str) -> Option<Report> {
+        let node = running(cx, node)?;
+        Report::of(&node, self.volume.name()).filter(|it| it.epoch == self.record.epoch)
+    }
+
+    fn problems(&self, cx: &Context<'_>) -> Vec<(&str, Problem)> {
+        self.nodes().filter_map(|node| Some((node, self.report(cx, node)?.problem?))).collect()
+    }
+
+    /// Returns the observations of those [`Self::nodes`] that answer.
+    fn progress<'a>(&self, cx: &Context<'a>) -> Vec<&'a ReplicaProgress> {
+        let asked = self.nodes().filter(|name| running(cx, name).is_some_and(|it| files::has_storage(&it)));
+        asked.filter_map(|name| cx.storage(name)?.replicas.get(self.volume.name())).collect()
+    }
+
+    /// Whether the volume was last written at least this long ago. Its record has no time of its own.
+    fn is_unchanged_for(&self, cx: &Context<'_>, seconds: u64) -> bool {
+        let writes = self.volume.metadata.managed_fields.iter().flatten();
+        let last = writes.filter_map(|it| Some(it.time.as_ref()?.0)).max();
+        let age = cx.age(last.unwrap_or_else(|| self.volume.creation_timestamp()));
+        age.as_secs().unsigned_abs() >= seconds
+    }
+}
+
+#[test]
+fn fixtures() {
+    let claim = include_str!("../testdata/local_claim.txt");
+    crate::fixture::check(&[claim, include_str!("../testdata/replicas.txt")].concat());
+}
