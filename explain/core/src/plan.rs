@@ -108,7 +108,7 @@ fn run(
     cluster.begin_change();
     let before = effects::Baseline::of(&cluster);
     if spec.node().is_some() {
-        node_outage::run(&mut cluster, input, spec, report)?;
+        node_outage::run(view, &mut cluster, input, spec, report)?;
     } else {
         let snapshot = cluster.api.state().snapshot.clone();
         for write in &spec.writes {
@@ -142,13 +142,23 @@ fn conclude(report: &mut Report) {
     } else {
         Verdict::Healthy
     };
-    let Report { problems, workloads, services, stranded_volumes, changes, .. } = report;
-    let lengths = [problems.len(), workloads.len(), services.len(), stranded_volumes.len()];
+    let Report { problems, workloads, services, stranded_volumes, failovers, lost_replicas, changes, .. } =
+        report;
+    let lengths = [
+        problems.len(),
+        workloads.len(),
+        services.len(),
+        stranded_volumes.len(),
+        failovers.len(),
+        lost_replicas.len(),
+    ];
     let omitted: usize = lengths.into_iter().map(|length| length.saturating_sub(MAX_ITEMS)).sum();
     problems.truncate(MAX_ITEMS);
     workloads.truncate(MAX_ITEMS);
     services.truncate(MAX_ITEMS);
     stranded_volumes.truncate(MAX_ITEMS);
+    failovers.truncate(MAX_ITEMS);
+    lost_replicas.truncate(MAX_ITEMS);
     let fields = changes.iter_mut().flat_map(|change| &mut change.fields);
     let reasons = workloads.iter_mut().map(|workload| &mut workload.pending_reason);
     for text in problems.iter_mut().chain(fields).chain(reasons) {

@@ -9,6 +9,7 @@ use crate::finding::Verdict;
 use crate::fix::WriteRequest;
 use crate::object_id::ObjectId;
 use crate::permission::Permission;
+use crate::replica::Replica;
 
 /// Path to which a `Plan` is posted.
 pub const PATH: &str = "/apis/orlop.dev/v1/plans";
@@ -54,6 +55,10 @@ pub struct Report {
     pub services: Vec<ServiceEffect>,
     /// Claims whose volumes no other ready node can use.
     pub stranded_volumes: Vec<ObjectId>,
+    /// Volumes that move from a lost node to their replicas. The client adds their lag, which a simulation does not know.
+    pub failovers: Vec<Replica>,
+    /// Claims whose replicas are on the node.
+    pub lost_replicas: Vec<ObjectId>,
     /// State of the servers without the node, if one runs on its host.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub quorum: Option<Quorum>,

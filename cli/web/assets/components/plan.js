@@ -25,6 +25,9 @@ function podEffect({ stopped, started, preempted, pending, readyBefore, readyAft
 const serviceEffect = ({ before, after, fewest }) =>
   `${before} → ${count(after, "ready endpoint")}, at least ${fewest} meanwhile`;
 
+const failoverEffect = ({ replica, lagSeconds }) =>
+  `Moves to ${replica}, and loses the writes of ${lagSeconds === null ? "an unknown time" : `the last ${lagSeconds} s`}`;
+
 export function Plan({ plan, hasRisk }) {
   const { verdict, incomplete, quorum, omitted, problems = [], assumptions = [] } = plan;
   const row = (id, text) => html`<dt>${objectName(id)} <small>${id.namespace}</small></dt><dd>${text}</dd>`;
@@ -41,6 +44,8 @@ export function Plan({ plan, hasRisk }) {
         ${plan.workloads?.map((it) => row(it.workload, podEffect(it)))}
         ${plan.services?.map((it) => row(it.service, serviceEffect(it)))}
         ${plan.strandedVolumes?.map((id) => row(id, "No other node can use its volume"))}
+        ${plan.failovers?.map((it) => row({ ...it, kind: "PersistentVolumeClaim" }, failoverEffect(it)))}
+        ${plan.lostReplicas?.map((id) => row(id, "Its volume loses its replica"))}
         ${quorum && html`
           <dt>Quorum</dt>
           <dd>${quorum.remaining} of ${count(quorum.voters, "server")} left, ${quorum.needed} needed</dd>

@@ -4,20 +4,24 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_admin::MEMBERS;
+use api_typed::local_volume;
 use api_typed::node::is_node_ready;
 use api_typed::object::{Object as _, ObjectKey};
 use api_typed::pod::{is_terminal, node_name};
+use api_typed::replication::{MOVE_REQUEST, MoveRequest, Record};
 use api_typed::storage;
 use apiserver_core::authz::{self, AuthzAttributes};
 use apiserver_core::storage_keys;
 use client_core::object::ObjectRef;
 use explain_types::plan::{PlanSpec, Quorum, Report};
+use explain_types::replica::Replica;
 use explain_types::{ObjectId, Permission};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use serde_json::json;
 
 use super::Input;
 use crate::simulation::{Cluster, QUIET_PERIOD, Request, SimulationError};
+use crate::view::View;
 
 /// Delay before refused evictions are tried again. `orlop drain` is more eager, with the same result.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
@@ -26,6 +30,7 @@ const MIRROR_POD: &str = "kubernetes.io/config.mirror";
 
 /// Runs the scenario, and reports volumes, quorum and blocked evictions.
 pub(super) fn run(
+    view: &View<'_>,
     cluster: &mut Cluster<'_>,
     input: Input<'_>,
     spec: &PlanSpec,
@@ -33,6 +38,7 @@ pub(super) fn run(
 ) -> Result<(), SimulationError> {
     let node = spec.node().unwrap_or_default();
     report.stranded_volumes = stranded_volumes(cluster, node);
+    let moves = replicated_volumes(view, spec, report)?;
     let attributes = AuthzAttributes { verb: "get", path: MEMBERS, ..AuthzAttributes::default() };
     let may_read_voters = authz::authorize(&input.state, input.user, &attributes).allowed();
     let knows_voters = may_read_voters && !input.voters.is_empty();
@@ -45,7 +51,7 @@ pub(super) fn run(
         report
             .assumptions
             .push("the drain has --ignore-daemonsets, --delete-emptydir-data and --force".into());
-        return drain(cluster, node, report);
+        return drain(cluster, node, moves, report);
     }
     if !knows_voters {
         report.incomplete = "it is unknown whether the servers keep their quorum".to_owned();
@@ -60,21 +66,76 @@ pub(super) fn run(
         report
             .problems
             .insert(0, "the servers lose their quorum: no pod is replaced, and the API stops".into());
+        report.failovers.clear();
         return Ok(());
     }
     report.assumptions.push("the node controller has its default thresholds".into());
     cluster.lose_node(node);
+    cluster.settle()?;
+
+    if !moves.is_empty() {
+        report.assumptions.push(format!("you run `orlop volume failover {node}`"));
+    }
+    for request in moves {
+        cluster.api.send_as_system(request);
+    }
     cluster.settle()
 }
 
+/// Reports the replicated volumes of the node. Returns the requests that move those which do not move by themselves.
+///
+/// It reads the real state, because the simulation completes each first copy at once.
+fn replicated_volumes(
+    view: &View<'_>,
+    spec: &PlanSpec,
+    report: &mut Report,
+) -> Result<Vec<Request>, SimulationError> {
+    let node = spec.node().unwrap_or_default();
+    let mut requests = Vec::new();
+    for volume in view.list::<PersistentVolume>("")? {
+        let Some(record) = Record::of(&volume) else { continue };
+        let Some(replica) = Replica::of(&volume, &record) else { continue };
+        let Some(target) = record.target() else { continue };
+        let claim = ObjectId::named::<PersistentVolumeClaim>(&replica.namespace, &replica.name);
+        if target == spec.lose {
+            report.lost_replicas.push(claim);
+            continue;
+        }
+
+        let Some(target) = view.get::<Node>("", target)?.filter(|it| is_node_ready(it)) else { continue };
+        let Some(mut request) = MoveRequest::failover(&volume, node, &target) else { continue };
+        report.stranded_volumes.retain(|stranded| *stranded != claim);
+        if spec.lose.is_empty() {
+            request.abandon = None;
+        } else {
+            report.failovers.push(replica);
+        }
+
+        if spec.lose.is_empty() || !record.is_standby {
+            let patch = json!({"metadata": {"annotations": {MOVE_REQUEST: local_volume::encode(&request)}}});
+            requests.push(Request::merge_patch(&ObjectRef::of::<PersistentVolume>(volume.key()), &patch));
+        }
+    }
+    Ok(requests)
+}
+
 /// Cordons the node and evicts its pods, as the caller. Gives up when no pod has left for a long time.
-fn drain(cluster: &mut Cluster<'_>, node: &str, report: &mut Report) -> Result<(), SimulationError> {
+fn drain(
+    cluster: &mut Cluster<'_>,
+    node: &str,
+    moves: Vec<Request>,
+    report: &mut Report,
+) -> Result<(), SimulationError> {
     let target = ObjectRef::of::<Node>(ObjectKey::cluster(node));
     if let Err(error) = cluster.send(Request::merge_patch(&target, &json!({"spec": {"unschedulable": true}})))
     {
         report.problems.push(format!("node/{node} cannot be cordoned: {error}"));
         return Ok(());
     }
+    for request in moves {
+        cluster.api.send_as_system(request);
+    }
+
     let stays = |pod: &Pod| {
         let is_daemon = pod.controller().is_some_and(|owner| owner.kind == "DaemonSet") && !is_terminal(pod);
         is_daemon || pod.annotation(MIRROR_POD).is_some()

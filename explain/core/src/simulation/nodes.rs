@@ -15,7 +15,7 @@ use api_typed::pod::{container_statuses, is_start_failure, is_terminal, node_nam
 use client_core::clock::{ClockReading, MonotonicTime};
 use client_core::object::ObjectRef;
 use client_core::work_queue::WorkQueue;
-use jiff::SignedDuration;
+use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod};
 
 use super::api_server::{ApiServer, Request};
@@ -96,7 +96,7 @@ impl Nodes {
                 self.nodes.remove(node.name());
                 return;
             }
-            if volumes::responses(&node).is_some() {
+            if volumes::responses(&node, Timestamp::UNIX_EPOCH).is_some() {
                 self.tasks.add(Task::LocalVolumes(node.name().to_owned()));
             }
             self.nodes.insert(node.name().to_owned(), node);
@@ -160,7 +160,7 @@ impl Nodes {
             }
             Task::LocalVolumes(name) => {
                 let node = self.nodes.get(&name).filter(|_| self.is_alive(&name));
-                if let Some(patch) = node.and_then(|node| volumes::responses(node)) {
+                if let Some(patch) = node.and_then(|node| volumes::responses(node, api.now.wall)) {
                     let target = ObjectRef::of::<Node>(ObjectKey::cluster(name));
                     api.send_as_system(Request::merge_patch(&target, &patch));
                 }

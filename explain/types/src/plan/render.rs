@@ -1,7 +1,9 @@
 //! Text of a plan for a terminal.
 
 use super::{Action, ObjectChange, Quorum, Report, ServiceEffect, WorkloadEffect};
+use crate::object_id::ObjectId;
 use crate::render::printable;
+use crate::replica::Replica;
 
 /// Maximum number of characters of a line.
 const MAX_LINE_CHARS: usize = 700;
@@ -19,6 +21,11 @@ pub fn render(report: &Report) -> Vec<String> {
     section("Pods", report.workloads.iter().map(workload).collect());
     section("Ready endpoints", report.services.iter().map(service).collect());
     section("Stranded volumes", report.stranded_volumes.iter().map(|claim| claim.arguments()).collect());
+    section("Failover", report.failovers.iter().map(Replica::failover_line).collect());
+    section(
+        "Volumes that lose their replica",
+        report.lost_replicas.iter().map(ObjectId::arguments).collect(),
+    );
     section("Quorum", report.quorum.iter().map(quorum).collect());
     section("Assumptions", report.assumptions.clone());
     section("Missing permissions", report.missing_permissions.iter().map(ToString::to_string).collect());

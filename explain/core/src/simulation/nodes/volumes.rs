@@ -3,16 +3,18 @@
 use api::component::storage::{PROVISIONED_BY, STORAGE_PROVISIONER};
 use api_typed::local_volume::{self, NodeRequests, RESPONSE_PREFIX, Response};
 use api_typed::object::{Object as _, ObjectKey};
+use api_typed::replication::{Assignment, Fence, File, REPORT_PREFIX, Reason, Report, Takeover};
 use api_typed::storage;
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim};
 use serde_json::{Map, Value, json};
 
 use crate::simulation::api_server::{ApiServer, Request};
 
-/// Returns the patch with which a node reports success for its new requests. Snapshots are never taken.
-pub(super) fn responses(node: &Node) -> Option<Value> {
+/// Returns the patch with which a node reports success for its new requests and assignments. Snapshots are never taken.
+pub(super) fn responses(node: &Node, now: Timestamp) -> Option<Value> {
     let work = NodeRequests::of(node);
-    let mut annotations = Map::new();
+    let mut annotations = reports(node, now);
     for (volume, request) in &work.requests {
         if work.result(volume, request).is_none() && !matches!(request, local_volume::Request::Snapshot(_)) {
             let response = Response { request: request.clone(), error: None, time: None };
@@ -20,6 +22,41 @@ pub(super) fn responses(node: &Node) -> Option<Value> {
         }
     }
     (!annotations.is_empty()).then(|| json!({"metadata": {"annotations": annotations}}))
+}
+
+/// Returns the annotations with which a node answers its new assignments. Each copy is complete at once.
+fn reports(node: &Node, now: Timestamp) -> Map<String, Value> {
+    let mut annotations = Map::new();
+    for (volume, assignment) in Assignment::all(node) {
+        let Ok(Assignment { record, .. }) = assignment else { continue };
+        let known = Report::of(node, &volume).unwrap_or_default();
+        // A node that cannot do its part now does not do it in the simulation either.
+        let fails = known.problem.as_ref().is_some_and(|problem| problem.reason != Reason::Unfenced);
+        if fails && known.epoch == record.epoch {
+            continue;
+        }
+
+        let is_source = record.source() == node.name();
+        let file = if is_source && record.takeover != Some(Takeover::Switchover) {
+            File::Volume
+        } else if is_source || record.target() == Some(node.name()) {
+            File::Replica
+        } else {
+            File::Missing
+        };
+        let is_current = is_source && record.target().is_some();
+        let promises =
+            is_current && record.is_automatic && record.takeover.is_none() && known.problem.is_none();
+        let fence = if promises { Fence::On } else { Fence::Off };
+        let is_promoted = is_source && matches!(record.takeover, Some(Takeover::Failover | Takeover::Forced));
+        let promoted_cut = known.promoted_cut.or(is_promoted.then_some(now));
+
+        let report = Report { epoch: record.epoch, file, is_current, fence, promoted_cut, ..known.clone() };
+        if report != known {
+            annotations.insert(format!("{REPORT_PREFIX}{volume}"), local_volume::encode(&report));
+        }
+    }
+    annotations
 }
 
 /// Returns the provisioner that a claim waits for, unless it is the built-in one.
