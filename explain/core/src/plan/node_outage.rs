@@ -51,7 +51,7 @@ pub(super) fn run(
         report
             .assumptions
             .push("the drain has --ignore-daemonsets, --delete-emptydir-data and --force".into());
-        return drain(cluster, node, moves, report);
+        return drain(cluster, node, report);
     }
     if !knows_voters {
         report.incomplete = "it is unknown whether the servers keep their quorum".to_owned();
@@ -82,7 +82,7 @@ pub(super) fn run(
     cluster.settle()
 }
 
-/// Reports the replicated volumes of the node. Returns the requests that move those which do not move by themselves.
+/// Reports the replicated volumes of the node. Returns the requests that move those without automatic failover.
 ///
 /// It reads the real state, because the simulation completes each first copy at once.
 fn replicated_volumes(
@@ -103,15 +103,10 @@ fn replicated_volumes(
         }
 
         let Some(target) = view.get::<Node>("", target)?.filter(|it| is_node_ready(it)) else { continue };
-        let Some(mut request) = MoveRequest::failover(&volume, node, &target) else { continue };
+        let Some(request) = MoveRequest::failover(&volume, node, &target) else { continue };
         report.stranded_volumes.retain(|stranded| *stranded != claim);
-        if spec.lose.is_empty() {
-            request.abandon = None;
-        } else {
-            report.failovers.push(replica);
-        }
-
-        if spec.lose.is_empty() || !record.is_standby {
+        report.failovers.extend((!spec.lose.is_empty()).then_some(replica));
+        if !record.is_standby {
             let patch = json!({"metadata": {"annotations": {MOVE_REQUEST: local_volume::encode(&request)}}});
             requests.push(Request::merge_patch(&ObjectRef::of::<PersistentVolume>(volume.key()), &patch));
         }
@@ -120,22 +115,13 @@ fn replicated_volumes(
 }
 
 /// Cordons the node and evicts its pods, as the caller. Gives up when no pod has left for a long time.
-fn drain(
-    cluster: &mut Cluster<'_>,
-    node: &str,
-    moves: Vec<Request>,
-    report: &mut Report,
-) -> Result<(), SimulationError> {
+fn drain(cluster: &mut Cluster<'_>, node: &str, report: &mut Report) -> Result<(), SimulationError> {
     let target = ObjectRef::of::<Node>(ObjectKey::cluster(node));
     if let Err(error) = cluster.send(Request::merge_patch(&target, &json!({"spec": {"unschedulable": true}})))
     {
         report.problems.push(format!("node/{node} cannot be cordoned: {error}"));
         return Ok(());
     }
-    for request in moves {
-        cluster.api.send_as_system(request);
-    }
-
     let stays = |pod: &Pod| {
         let is_daemon = pod.controller().is_some_and(|owner| owner.kind == "DaemonSet") && !is_terminal(pod);
         is_daemon || pod.annotation(MIRROR_POD).is_some()

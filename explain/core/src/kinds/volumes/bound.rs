@@ -44,7 +44,7 @@ pub(super) fn explain(cx: &Context<'_>, claim: &PersistentVolumeClaim, name: &st
     // The phase is enough for a verdict. The answer names a permission that is missing.
     let volume = cx.get::<PersistentVolume>("", name).ok().flatten();
     let missing = volume.as_deref().and_then(|volume| files::missing(cx, claim, volume));
-    if let Some(finding) = missing.or_else(|| Replicated::of(cx, claim)?.unusable(cx, claim)) {
+    if let Some(finding) = missing.or_else(|| Replicated::of(cx, claim)?.unusable(cx, id.clone())) {
         return Ok(vec![finding]);
     }
 

@@ -214,7 +214,8 @@ pub fn kept_data(
     let replicated = Replicated::of(cx, claim);
     let name = format!("{}{KEPT_INFIX}{number}", volume.name());
     let mut holders = reports.0.iter().filter(|(_, storage)| storage.files.contains_key(&name));
-    let diverged = holders.find_map(|(node, _)| replicated.as_ref()?.diverged(node, number));
+    let diverged =
+        holders.find_map(|(node, _)| replicated.as_ref()?.diverged(ObjectId::of(claim), node, number));
     let mut finding = diverged.unwrap_or_else(|| {
         let event = if replicated.is_some() { "a restore or failover" } else { "a restore" };
         let message = format!("has {} with its data from before {event}", counted(own.len(), "kept file"));

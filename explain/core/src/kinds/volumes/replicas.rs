@@ -8,10 +8,10 @@ use api_typed::node::is_node_ready;
 use api_typed::object::Object as _;
 use api_typed::observation::ReplicaProgress;
 use api_typed::replication::{
-    FAILOVER_DELAY, Fence, File, LEASE, MAX_LAG, MOVE_REQUEST, MoveRequest, Obstacle, Problem, Reason,
-    Record, Replicate, Report, Settings, Takeover,
+    Fence, File, LEASE, MAX_LAG, MOVE_REQUEST, MoveRequest, Obstacle, Problem, Reason, Record, Replicate,
+    Report, Settings,
 };
-use api_typed::storage::{claim_class, claim_key, find_class, volume_phase};
+use api_typed::storage::{claim_class, find_class, volume_phase};
 use explain_types::fix::{Fix, Risk, Write};
 use explain_types::replica::{Replica, State};
 use explain_types::shell::quote;
@@ -32,7 +32,6 @@ const TAKEOVER_STUCK: &str = "TakeoverStuck";
 const ISOLATED: &str = "VolumeLeaseMissing";
 const BEHIND: &str = "ReplicaBehind";
 const UNSUPPORTED: &str = "ReplicaUnsupported";
-const UNPLACED: &str = "ReplicaUnplaced";
 const BLOCKED: &str = "FailoverBlocked";
 /// Time for which a restart or a change of roles may interrupt the copy.
 const GRACE_SECONDS: u64 = 60;
@@ -82,10 +81,8 @@ pub fn with_failover(cx: &Context<'_>, mut finding: Finding) -> Finding {
         finding.message += &format!("; volumes have failed over, and writes since {time:.0} may be missing");
     }
     if automatic > 0 {
-        let count = counted(automatic, "volume");
-        let delay = FAILOVER_DELAY.as_secs();
         finding.message +=
-            &format!("; the failover of {count} is automatic, and due {delay} s after its loss");
+            &format!("; the failover of {} is automatic, and due", counted(automatic, "volume"));
     }
     if fix.writes.is_empty() { finding } else { finding.fix(fix.risk(Risk::DeletesData)) }
 }
@@ -130,6 +127,10 @@ fn cause(cx: &Context<'_>, node: &str, problem: &Problem) -> Finding {
     })
 }
 
+fn broken_if(needs_person: bool) -> Verdict {
+    if needs_person { Verdict::Broken } else { Verdict::Notice }
+}
+
 // === impl Replicated ===
 
 impl Replicated {
@@ -140,39 +141,27 @@ impl Replicated {
     }
 
     /// Returns the finding that pods cannot use the volume now.
-    pub fn unusable(&self, cx: &Context<'_>, claim: &PersistentVolumeClaim) -> Option<Finding> {
-        let id = ObjectId::of(claim);
+    pub fn unusable(&self, cx: &Context<'_>, id: ObjectId) -> Option<Finding> {
         let primary = &self.record.primary;
-        let report = self.report(cx, primary);
-        let Some(takeover) = self.record.takeover else {
-            let fence = report?.fence;
+        if self.record.takeover.is_none() {
+            self.report(cx, primary).filter(|report| report.fence != Fence::Off)?;
             let lag = cx.storage(primary)?.replicas.get(self.volume.name())?.lag_seconds;
-            if fence == Fence::Off || lag.is_some_and(|lag| lag < LEASE.as_secs()) {
-                return None;
-            }
-
             let verdict = if lag.is_some() { Verdict::Broken } else { Verdict::Starting };
-            let message =
-                format!("has no lease from its replica, so {primary} isolates its pods and starts none");
+            let message = format!("has no lease from its replica, so {primary} isolates its pods");
             let fix = Fix::guess("check that the controllers run; they end the wait for a lost replica");
-            return Some(Finding::new(verdict, ISOLATED, id, message).fix(fix.command("orlop status")));
-        };
-
-        let message = format!("is being taken over by {primary}");
-        let causes = [outage(cx, primary), outage(cx, self.record.source())].concat();
-        if causes.is_empty() && !self.is_unchanged_for(cx, TAKEOVER_SECONDS) {
-            return Some(Finding::starting(TAKING_OVER, id, message));
+            let finding = Finding::new(verdict, ISOLATED, id, message).fix(fix.command("orlop status"));
+            return lag.is_none_or(|lag| lag >= LEASE.as_secs()).then_some(finding);
         }
 
-        let message = format!("{message}, which does not finish");
-        let mut finding = Finding::broken(TAKEOVER_STUCK, id, message).because(causes);
+        let causes = outage(cx, self.record.source());
+        if causes.is_empty() && !self.is_unchanged_for(cx, TAKEOVER_SECONDS) {
+            return Some(Finding::starting(TAKING_OVER, id, format!("is being taken over by {primary}")));
+        }
+
+        let mut finding = Finding::broken(TAKEOVER_STUCK, id, format!("is stuck in its move to {primary}"));
         finding.evidence.extend(self.problems(cx).iter().map(|(node, it)| format!("{node}: {}", it.message)));
-        let advice = if takeover == Takeover::Switchover {
-            format!("stop the pods that use it on {}, and read the log of that agent", self.record.source())
-        } else {
-            format!("read the log of the agent on {primary}")
-        };
-        Some(finding.fix(Fix::guess(advice)))
+        let fix = Fix::guess("stop the pods that still use it, and read the logs of both agents");
+        Some(finding.because(causes).fix(fix))
     }
 
     /// Returns the finding that the replica does not protect the claim as it was asked to.
@@ -181,49 +170,36 @@ impl Replicated {
         let classes = cx.list::<StorageClass>("").unwrap_or_default();
         let class = claim_class(claim).and_then(|name| find_class(name, classes.iter().map(AsRef::as_ref)));
         let id = ObjectId::of(claim);
-        let settings = match Settings::of(claim, class) {
-            Ok(settings) if settings.replicate == Replicate::No => return None,
-            Ok(settings) => settings,
-            Err(error) => {
-                let finding = Finding::broken("ReplicaSettingInvalid", id, format!("is invalid: {error}"));
-                return Some(finding.fix(Fix::guess("correct the annotation of the claim")));
-            }
-        };
-
+        // Error ignored: admission refuses unknown values.
+        let settings = Settings::of(claim, class).ok().filter(|it| it.replicate != Replicate::No)?;
         let is_required = settings.replicate == Replicate::Yes || settings.is_automatic;
-        let verdict = if is_required { Verdict::Broken } else { Verdict::Notice };
-        let unplaced = |why: &str| {
-            let causes = self.record.former.iter().flat_map(|node| outage(cx, node));
-            let finding = Finding::new(verdict, UNPLACED, id.clone(), format!("has no replica: {why}"));
-            finding
-                .because(causes)
-                .fix(Fix::guess("add a node that has room for it, or turn the replica off"))
-        };
-        let blocked = |why: &str| {
-            let verdict = if settings.is_automatic { Verdict::Broken } else { Verdict::Notice };
-            let how = if settings.is_automatic { " automatically" } else { "" };
-            let finding = Finding::new(verdict, BLOCKED, id.clone(), format!("cannot fail over{how}: {why}"));
-            Some(finding.fix(Fix::guess("remove that cause, or change the annotations of the claim")))
-        };
-
-        match &self.record.obstacle {
-            Some(Obstacle::SingleNode) => is_required.then(|| unplaced("the cluster has no other node")),
-            Some(Obstacle::Unplaced(why)) => Some(unplaced(why)),
-            Some(Obstacle::Immovable(why) | Obstacle::NotAutomatic(why)) => {
-                self.failing_copy(cx, &id, verdict).or_else(|| blocked(why))
-            }
-            Some(Obstacle::InvalidSetting(_)) | None => self.failing_copy(cx, &id, verdict),
+        if let Some(finding) = self.failing_copy(cx, &id, broken_if(is_required)) {
+            return Some(finding);
         }
+
+        let why = match self.record.obstacle.as_ref()? {
+            Obstacle::SingleNode if is_required => "the cluster has no other node",
+            Obstacle::Unplaced(why) if self.record.replica.is_none() => why.as_str(),
+            Obstacle::Immovable(why) | Obstacle::NotAutomatic(why) => {
+                let how = if settings.is_automatic { " automatically" } else { "" };
+                let message = format!("cannot fail over{how}: {why}");
+                let finding = Finding::new(broken_if(settings.is_automatic), BLOCKED, id, message);
+                return Some(finding.fix(Fix::guess("remove that cause, or change the claim's annotations")));
+            }
+            _ => return None,
+        };
+        let message = format!("has no replica: {why}");
+        let finding = Finding::new(broken_if(is_required), "ReplicaUnplaced", id, message);
+        let fix = Fix::guess("add a node that has room for it, or turn the replica off");
+        Some(finding.because(self.record.former.iter().flat_map(|node| outage(cx, node))).fix(fix))
     }
 
     /// Returns the finding about a file that a former primary has kept, with its `number`.
-    pub fn diverged(&self, node: &str, number: u64) -> Option<Finding> {
+    pub fn diverged(&self, id: ObjectId, node: &str, number: u64) -> Option<Finding> {
         let failover = self.record.last_failover.as_ref().filter(|it| it.from == node)?;
         // An earlier file is that of a restore.
         let since = failover.lost_since.filter(|it| it.as_second().unsigned_abs() <= number)?;
-        let claim = claim_key(&self.volume)?;
 
-        let id = ObjectId::named::<PersistentVolumeClaim>(&claim.namespace, &claim.name);
         let message = format!("has failed over, and writes since {since:.0} may be only in a file on {node}");
         let fix = Fix::guess("check whether the application misses these writes; if not, delete the file");
         Some(Finding::broken("ReplicaDiverged", id, message).fix(fix))
@@ -270,20 +246,18 @@ impl Replicated {
         if stalled >= GRACE_SECONDS {
             let failures = problems.iter().filter(|(_, problem)| problem.reason != Reason::Unfenced);
             let finding = behind(Verdict::Broken, &format!("has made no progress for {stalled} s"));
-            let finding =
-                finding.because(failures.map(|(node, problem)| cause(cx, node, problem)).next_back());
-            return Some(finding.fix(Fix::guess("read the logs of the agents of both nodes")));
+            // The receiver knows best why it takes no blocks.
+            let root = failures.map(|(node, problem)| cause(cx, node, problem)).next_back();
+            return Some(finding.because(root).fix(Fix::guess("read the logs of the agents of both nodes")));
         }
         if let Some((node, problem)) = with_reason(Reason::Unfenced) {
             let finding = Finding::broken(BLOCKED, id.clone(), "cannot fail over automatically");
             return Some(finding.because([cause(cx, node, problem)]));
         }
 
-        let replica = self.state(cx).filter(|it| it.state == State::Behind)?;
-        let lag = replica.lag_seconds.filter(|lag| *lag >= MAX_LAG.as_secs() + GRACE_SECONDS)?;
-        let verdict = if lag < MAX_LAG_SECONDS { Verdict::Notice } else { Verdict::Broken };
+        let lag = self.state(cx)?.lag_seconds.filter(|lag| *lag >= MAX_LAG.as_secs() + GRACE_SECONDS)?;
         let fix = Fix::guess("write less to the volume, or give its nodes a faster network");
-        Some(behind(verdict, &format!("is {lag} s behind")).fix(fix))
+        Some(behind(broken_if(lag >= MAX_LAG_SECONDS), &format!("is {lag} s behind")).fix(fix))
     }
 
     /// Returns the finding that one of the two nodes runs, but has never reported the volume.
