@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 use std::io::Write as _;
 
-use backup::Cluster;
+use backup::{Cluster, Lags};
 use backup_core::volume_file::Choice;
 use clap::{Args, Subcommand};
+use explain_types::review::Question;
 use jiff::Timestamp;
 use kubectl::client_config::{CliSession, GlobalArgs};
 use kubectl::{RunningCommand, tabwriter};
@@ -24,9 +25,11 @@ pub struct VolumeArgs {
 
 #[derive(Subcommand, Debug)]
 enum VolumeCommand {
-    /// Move the volumes of claims to another node. Their pods are deleted, and start again when the data is copied
+    /// Move the volumes of claims to another node. Their pods are deleted, and start again when the data is there
     Move(VolumeMoveArgs),
-    /// List the files of a volume that a restore or a move has replaced, use one of them again, or delete it
+    /// Use the replicas of all volumes of a lost node. The writes since their last copy are lost
+    Failover(VolumeFailoverArgs),
+    /// List the files of a volume that a restore, a move or a failover has replaced, use one of them again, or delete it
     Recover(VolumeRecoverArgs),
 }
 
@@ -41,10 +44,22 @@ struct VolumeMoveArgs {
     /// Replace the file that this node has of a volume. It stays for a day if space allows
     #[arg(long)]
     overwrite: bool,
-    /// Use the file that this node has of a volume, instead of copying the present one
+    /// Use the file that this node has of a volume, instead of copying the present one; or its replica, if the present one is lost
     #[arg(long, conflicts_with = "overwrite")]
     adopt: bool,
     /// Only make the checks, and show what would be moved
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    plan_output: PlanOutputArgs,
+}
+
+#[derive(Args, Clone, Debug)]
+struct VolumeFailoverArgs {
+    /// Name of the node that is lost, or has lost its disk
+    #[arg(value_name = "NODE")]
+    node: String,
+    /// Only make the checks, and show what would be moved and lost
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -73,7 +88,13 @@ pub fn run(arguments: &VolumeArgs) -> RunningCommand<'_> {
         let namespace = session.namespace.clone();
         match &arguments.command {
             VolumeCommand::Move(arguments) => {
-                blocking(arguments, move |arguments| move_volumes(&cluster, &namespace, arguments)).await
+                let lags = if arguments.adopt { lags(&session).await } else { Lags::new() };
+                blocking(arguments, move |arguments| move_volumes(&cluster, &namespace, arguments, &lags))
+                    .await
+            }
+            VolumeCommand::Failover(arguments) => {
+                let lags = lags(&session).await;
+                blocking(arguments, move |arguments| fail_over(&cluster, &arguments, &lags)).await
             }
             VolumeCommand::Recover(arguments) => {
                 blocking(arguments, move |arguments| recover(&cluster, &namespace, arguments)).await
@@ -82,14 +103,36 @@ pub fn run(arguments: &VolumeArgs) -> RunningCommand<'_> {
     })
 }
 
-fn move_volumes(cluster: &Cluster, namespace: &str, arguments: VolumeMoveArgs) -> anyhow::Result<()> {
+/// Asks how far the replicas are behind. A failover must also work without an answer: its plan then calls that unknown.
+async fn lags(session: &CliSession) -> Lags {
+    let question = Question { with_summary: true, without_logs: true, ..Question::default() };
+    let Ok(answer) = kubectl::explanation::ask(&session.client, &question).await else { return Lags::new() };
+    let replicas = answer.summary.into_iter().flat_map(|summary| summary.replicas);
+    replicas.filter_map(|it| Some((format!("{}/{}", it.namespace, it.name), it.lag_seconds?))).collect()
+}
+
+fn move_volumes(
+    cluster: &Cluster,
+    namespace: &str,
+    arguments: VolumeMoveArgs,
+    lags: &Lags,
+) -> anyhow::Result<()> {
     let VolumeMoveArgs { claims, to_node, overwrite, adopt, dry_run, plan_output } = arguments;
+    if let Some(moves) = backup::check_replica_moves(cluster, namespace, &claims, &to_node, adopt, lags)? {
+        return if dry_run { Ok(plan_output.print(&moves.plan)?) } else { moves.execute(cluster) };
+    }
+
     let choice = Choice { adopt, overwrite };
     if dry_run {
         Ok(plan_output.print(&backup::plan_move(cluster, namespace, &claims, &to_node, choice)?)?)
     } else {
         backup::move_volumes(cluster, namespace, &claims, &to_node, choice)
     }
+}
+
+fn fail_over(cluster: &Cluster, arguments: &VolumeFailoverArgs, lags: &Lags) -> anyhow::Result<()> {
+    let moves = backup::check_failover(cluster, &arguments.node, lags)?;
+    if arguments.dry_run { Ok(arguments.plan_output.print(&moves.plan)?) } else { moves.execute(cluster) }
 }
 
 fn recover(cluster: &Cluster, namespace: &str, arguments: VolumeRecoverArgs) -> anyhow::Result<()> {
@@ -108,14 +151,20 @@ fn list_replaced(cluster: &Cluster, namespace: &str, claim: &str) -> anyhow::Res
     for file in files {
         let time = i64::try_from(file.number).ok().and_then(|it| Timestamp::from_second(it).ok());
         let kept = if file.is_kept { "until it is deleted" } else { "for a day if space allows" };
-        text.push_str(&format!(
-            "{}\t{}\t{}\t{claim}\t{kept}\n",
-            file.number,
-            file.node,
-            time.unwrap_or_default()
-        ));
+        let time = time.filter(|_| file.has_time()).map_or("<unknown>".to_owned(), |it| it.to_string());
+        text.push_str(&format!("{}\t{}\t{time}\t{claim}\t{kept}\n", file.number, file.node));
     }
     std::io::stdout().lock().write_all(tabwriter::align(&text, tabwriter::TABLE).as_bytes())?;
     kubectl::report!("nothing was changed; use one of these files with --file");
     Ok(())
+}
+
+#[test]
+fn failover_takes_a_node_and_has_a_plan() {
+    let is_valid = |line: &str| {
+        let command = VolumeArgs::augment_args(clap::Command::new("volume"));
+        command.try_get_matches_from(line.split(' ')).is_ok()
+    };
+    assert!(is_valid("volume failover a") && is_valid("volume failover a --dry-run --output json"));
+    assert!(!is_valid("volume failover") && !is_valid("volume failover a --output json"));
 }

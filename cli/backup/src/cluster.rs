@@ -10,6 +10,7 @@ use api_typed::local_volume::set_node;
 use api_typed::node::is_node_ready;
 use api_typed::object::{Object as _, TypedObject};
 use api_typed::pod::{is_terminal, node_name};
+use api_typed::replication::{MOVE_REQUEST, Record};
 use api_typed::storage::{self, is_block};
 use client::Client;
 use client::core::writes::{PatchType, Precondition};
@@ -49,6 +50,16 @@ pub(crate) fn id_of(volume: &PersistentVolume) -> VolumeId {
 /// Returns the name by which users know a volume: `NAMESPACE/CLAIM`, or its own if it has no claim.
 pub(crate) fn claim_of(volume: &PersistentVolume) -> String {
     storage::claim_key(volume).map_or_else(|| volume.name().to_owned(), |key| key.to_string())
+}
+
+/// Fails while a replicated volume changes its primary: neither node may have its file then.
+pub(crate) fn require_no_takeover(volume: &PersistentVolume) -> Result<()> {
+    ensure!(
+        Record::of(volume).is_none_or(|record| record.takeover.is_none()),
+        "{} is moving to the node of its replica; try again when that has finished",
+        claim_of(volume)
+    );
+    Ok(())
 }
 
 fn wait_for<T>(runtime: &Handle, operation: impl Future<Output = io::Result<T>>) -> io::Result<T> {
@@ -157,8 +168,8 @@ impl Cluster {
         node: &Node,
         moving_from: Option<&str>,
     ) -> Result<PersistentVolume> {
-        let metadata =
-            json!({"resourceVersion": volume.resource_version(), "annotations": {MOVING_FROM: moving_from}});
+        let annotations = json!({MOVING_FROM: moving_from, MOVE_REQUEST: null});
+        let metadata = json!({"resourceVersion": volume.resource_version(), "annotations": annotations});
         let mut body = json!({"metadata": metadata});
         set_node(&mut body["spec"], node);
         let assigned =

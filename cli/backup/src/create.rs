@@ -19,7 +19,7 @@ use k8s_openapi::api::core::v1::PersistentVolume;
 use parking_lot::Mutex;
 use transfer::Size;
 
-use crate::cluster::{Cluster, MOVING_FROM, claim_of, id_of};
+use crate::cluster::{Cluster, MOVING_FROM, claim_of, id_of, require_no_takeover};
 use crate::image_data;
 use crate::namespace_lock::locked_backups;
 use crate::registry::{ClusterRegistry, Registry};
@@ -174,6 +174,7 @@ fn read_group(
     if let Some(volume) = group.volumes.iter().find(|volume| volume.annotation(MOVING_FROM).is_some()) {
         bail!("{} is being moved; finish or cancel `orlop volume move`", claim_of(volume));
     }
+    group.volumes.iter().copied().try_for_each(require_no_takeover)?;
 
     let connection = Arc::new(Mutex::new(Connection { client: cluster.connect(group.node)?, error: None }));
     let ids: Vec<_> = group.volumes.iter().copied().map(id_of).collect();

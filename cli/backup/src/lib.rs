@@ -10,6 +10,7 @@ mod create;
 mod identity;
 mod image_data;
 mod lost_nodes;
+mod move_replicated;
 mod move_volumes;
 mod namespace_lock;
 mod node_files;
@@ -29,8 +30,11 @@ pub use cluster::Cluster;
 pub use conditions::set_conditions;
 pub use create::{CreateOptions, create};
 pub use lost_nodes::is_unreported;
+pub use move_replicated::{Lags, ReplicaMoves, check_failover, check_replica_moves, move_replicas_off};
 pub use move_volumes::{move_volumes, plan_move};
-pub use recover_volume::{ReplacedFile, delete_kept_files, recover_volumes, replaced_files};
+pub use recover_volume::{
+    ReplacedFile, check_kept_files, delete_kept_files, recover_volumes, replaced_files,
+};
 pub use repository::{Backup, Catalog, Check, Damage, Mode, Repository};
 pub use restore_data::restore_data;
 pub use restore_namespace::restore_namespace;

@@ -186,6 +186,39 @@ fn reread(cluster: &Cluster, volume: &PersistentVolume) -> Result<PersistentVolu
     cluster.get(None, volume.name())?.context("the PersistentVolume was deleted")
 }
 
+// === impl Cluster ===
+
+impl Cluster {
+    /// Fails unless the pods of a volume will run again on a node. `others` are the local volumes that stay.
+    pub(crate) fn require_movable(
+        &self,
+        volume: &PersistentVolume,
+        node: &Node,
+        others: &[PersistentVolume],
+    ) -> Result<()> {
+        let to = node.name();
+        let is_cordoned = node.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true));
+        ensure!(!is_cordoned, "node {to} is cordoned, so no pod could use the volume there");
+        ensure!(is_node_ready(node), "node {to} is not ready");
+        self.require_controllers(volume)?;
+        for pod in self.pods_using(volume)?.iter().filter(|pod| !is_terminal(pod)) {
+            let mut selector = pod.spec.iter().flat_map(|spec| spec.node_selector.iter().flatten());
+            let is_selected = selector.all(|(key, value)| node.label(key) == Some(value.as_str()));
+            ensure!(is_selected, "the nodeSelector of pod {} does not select node {to}", pod.name());
+            for other in others.iter().filter(|other| node_of(other) != Some(to)) {
+                let is_used = storage::pod_claim_keys(pod).any(|key| Some(key) == storage::claim_key(other));
+                ensure!(
+                    !is_used,
+                    "pod {} also uses {}; move both in one command",
+                    pod.name(),
+                    claim_of(other)
+                );
+            }
+        }
+        Ok(())
+    }
+}
+
 // === impl Move ===
 
 impl Move<'_> {
@@ -201,24 +234,8 @@ impl Move<'_> {
         let id = id_of(volume);
         let from = node_of(volume).unwrap_or_default();
         let to = self.node.name();
-        let is_cordoned = self.node.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true));
-        ensure!(!is_cordoned, "node {to} is cordoned, so no pod could use the volume there");
-        ensure!(is_node_ready(&self.node), "node {to} is not ready");
-        cluster.require_controllers(volume)?;
-        for pod in cluster.pods_using(volume)?.iter().filter(|pod| !is_terminal(pod)) {
-            let mut selector = pod.spec.iter().flat_map(|spec| spec.node_selector.iter().flatten());
-            let is_selected = selector.all(|(key, value)| self.node.label(key) == Some(value.as_str()));
-            ensure!(is_selected, "the nodeSelector of pod {} does not select node {to}", pod.name());
-            for other in others.iter().filter(|other| node_of(other) != Some(to)) {
-                let is_used = storage::pod_claim_keys(pod).any(|key| Some(key) == storage::claim_key(other));
-                ensure!(
-                    !is_used,
-                    "pod {} also uses {}; move both in one command",
-                    pod.name(),
-                    claim_of(other)
-                );
-            }
-        }
+        cluster.require_movable(volume, &self.node, others)?;
+
         let mut source = None;
         let mut destination = None;
         let mut obstacle = None;

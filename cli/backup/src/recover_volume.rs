@@ -1,4 +1,4 @@
-//! Lists, recovers and deletes the files of a volume that a restore or a move has replaced.
+//! Lists, recovers and deletes the files of a volume that a restore, a move or a failover has replaced.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -8,14 +8,18 @@ use api_typed::local_volume::node_of;
 use api_typed::object::Object as _;
 use api_typed::storage;
 use backup_core::claim::RESTORED_FROM;
+use backup_core::placement::RESTORING_TO;
 use backup_core::switch_steps::Step;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use serde_json::json;
 
-use crate::cluster::{Cluster, MOVING_FROM, id_of};
+use crate::cluster::{Cluster, MOVING_FROM, id_of, require_no_takeover};
 use crate::namespace_lock::{self, restore_lock};
 use crate::node_files::NodeFiles;
 use crate::switch::{self, Switch};
+
+/// Limit of the numbers that stand for a node instead of a time.
+const NODE_NUMBERS: u64 = 999_983;
 
 /// Replaced file of a volume.
 #[derive(Clone, Debug)]
@@ -26,6 +30,20 @@ pub struct ReplacedFile {
     pub number: u64,
     /// Whether it stays until the user deletes it. Otherwise the node deletes it after a day, or for its space.
     pub is_kept: bool,
+    /// Whether it still has the name of its volume, because its node was lost when another one got the volume.
+    has_volume_name: bool,
+}
+
+impl ReplacedFile {
+    /// Returns whether its number is a time.
+    pub fn has_time(&self) -> bool {
+        self.number >= NODE_NUMBERS
+    }
+}
+
+/// Returns the number of a file that a node has under the name of its volume. Each command must find the same one.
+fn number_of_node(node: &str) -> u64 {
+    node.bytes().fold(0, |number, byte| (number * 257 + u64::from(byte)) % NODE_NUMBERS)
 }
 
 /// Returns the replaced files of the volume of a claim.
@@ -33,9 +51,18 @@ pub struct ReplacedFile {
 /// # Errors
 /// When the claim has no local volume, or a node fails.
 pub fn replaced_files(cluster: &Cluster, namespace: &str, claim: &str) -> Result<Vec<ReplacedFile>> {
-    let id = id_of(&volume_of(cluster, namespace, claim)?);
+    let volume = volume_of(cluster, namespace, claim)?;
+    let id = id_of(&volume);
+    // During a move or a restore, the file on another node can be the only one.
+    let is_moving = [MOVING_FROM, RESTORING_TO].iter().any(|key| volume.annotation(key).is_some())
+        || require_no_takeover(&volume).is_err();
+
     let mut files = Vec::new();
     for (node, client) in NodeFiles::new(cluster).clients()? {
+        if !is_moving && node_of(&volume) != Some(node.as_str()) && client.exists(&id)? {
+            let number = number_of_node(node);
+            files.push(ReplacedFile { node: node.clone(), number, is_kept: true, has_volume_name: true });
+        }
         match client.replaced(&id) {
             Ok(numbers) => {
                 for number in numbers {
@@ -43,6 +70,7 @@ pub fn replaced_files(cluster: &Cluster, namespace: &str, claim: &str) -> Result
                         node: node.clone(),
                         number,
                         is_kept: client.exists(&id.kept(number))?,
+                        has_volume_name: false,
                     });
                 }
             }
@@ -77,6 +105,7 @@ pub fn recover_volumes(
             volume.annotation(MOVING_FROM).is_none(),
             "claim {claim} is being moved; finish or cancel `orlop volume move`"
         );
+        require_no_takeover(&volume)?;
         cluster.require_controllers(&volume)?;
 
         let switch =
@@ -95,7 +124,12 @@ pub fn recover_volumes(
 
             // The volume was moved since.
             let mut source = cluster.connect(&file.node)?;
-            source.copy(&switch.incoming, &mut cluster.connect(switch.node())?, &switch.incoming)?;
+            let mut destination = cluster.connect(switch.node())?;
+            if file.has_volume_name {
+                let renamed = source.rename(&id_of(&switch.volume), &switch.incoming.name);
+                renamed.with_context(|| format!("cannot use file {number} on node {}", file.node))?;
+            }
+            source.copy(&switch.incoming, &mut destination, &switch.incoming)?;
             source.delete(&switch.incoming)?;
         }
         switches.push(switch);
@@ -137,7 +171,8 @@ pub fn delete_kept_files(
             "node {} deletes the file {number} by itself, after a day or for its space",
             file.node
         );
-        files.push((claim, file.node, id_of(&volume_of(cluster, namespace, claim)?).kept(number)));
+        let id = id_of(&volume_of(cluster, namespace, claim)?);
+        files.push((claim, file.node, if file.has_volume_name { id } else { id.kept(number) }));
     }
     for (claim, node, file) in files {
         cluster
@@ -145,6 +180,32 @@ pub fn delete_kept_files(
             .delete(&file)
             .with_context(|| format!("cannot delete {} on node {node}", file.name))?;
         (cluster.report)(&format!("deleted file {number} of {namespace}/{claim} on node {node}"));
+    }
+    Ok(())
+}
+
+/// Fails if a node that is to be removed keeps files for the user.
+///
+/// # Errors
+/// Also when the node cannot be asked.
+pub fn check_kept_files(cluster: &Cluster, node: &str) -> Result<()> {
+    let mut volumes = cluster.list::<PersistentVolume>(None)?;
+    volumes.retain(|it| node_of(it).is_some() && storage::volume_phase(it) == "Bound");
+    if volumes.is_empty() || !cfg!(unix) || cluster.is_lost(node)? {
+        return Ok(());
+    }
+
+    let mut client = cluster.connect(node)?;
+    for (id, claim) in volumes.iter().filter_map(|it| Some((id_of(it), storage::claim_key(it)?))) {
+        for number in client.replaced(&id)? {
+            ensure!(
+                !client.exists(&id.kept(number))?,
+                "only node {node} has a kept file of {claim}, which `orlop volume recover {} -n {} --file {number} \
+                 --delete` deletes",
+                claim.name,
+                claim.namespace
+            );
+        }
     }
     Ok(())
 }

@@ -1,10 +1,11 @@
 //! Plans and writes the data of one restored volume. Restores of namespaces and of volumes share it.
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use api::time::human_duration;
 use api_admin::restore::RestoreLock;
 use api_typed::local_volume::{has_full_allocation, node_of};
 use api_typed::object::Object as _;
+use api_typed::replicated_volume::Replicated;
 use api_typed::storage;
 use backup_core::claim::RESTORED_FROM;
 use backup_core::manifest::VolumeBackup;
@@ -16,7 +17,7 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use serde_json::json;
 use transfer::{Size, VolumeId};
 
-use crate::cluster::{Cluster, MOVING_FROM, claim_of, id_of};
+use crate::cluster::{Cluster, MOVING_FROM, claim_of, id_of, require_no_takeover};
 use crate::node_files::{NodeFiles, add_entry, existing_name, renamed, require_replaced_files};
 use crate::repository::{Backup, Repository};
 use crate::switch::Switch;
@@ -105,6 +106,10 @@ impl Restore<'_> {
             backup: summary.map_or(without, BackedUp::Data),
         };
         let action = volume_file::decide(&state, self.choice)?;
+        if is_bound && !matches!(action, FileAction::Use(_)) && !self.choice.wants_backup() {
+            self.require_no_replica(volume)?;
+        }
+
         let (node, outcome, mut reason) = match &action {
             FileAction::Use(file) if assignment == Assignment::Bound && file.node == target => {
                 (target, Outcome::Kept, format!("the claim is bound to it, and node {target} has its file"))
@@ -315,9 +320,31 @@ impl Restore<'_> {
         Ok(text)
     }
 
-    /// Fails if a move of a volume was interrupted, unless its previous node or file is gone.
+    /// Fails if a volume has a replica that can take over.
+    fn require_no_replica(&self, volume: &PersistentVolume) -> Result<()> {
+        let nodes = self.cluster.list::<Node>(None)?;
+        if let Some(state) = Replicated::of(volume, &nodes)
+            && let Some(node) = state.usable_replica()
+        {
+            bail!(
+                "node {node} has a replica, which is probably newer than the backup; use it with `orlop volume failover \
+                 {}`, or the backup with --overwrite",
+                state.record.source()
+            );
+        }
+        Ok(())
+    }
+
+    /// Fails during a takeover, or if a move of a volume was interrupted, unless its previous node or file is gone.
     fn require_no_move(&self, name: &str) -> Result<()> {
         let Some(volume) = self.cluster.get::<PersistentVolume>(None, name)? else { return Ok(()) };
+        // A restore is the way out of a takeover whose node is lost.
+        if let Err(error) = require_no_takeover(&volume)
+            && !self.cluster.is_lost(node_of(&volume).unwrap_or_default())?
+        {
+            return Err(error);
+        }
+
         let Some(from) = volume.annotation(MOVING_FROM) else { return Ok(()) };
         let find = || -> Result<_> { Ok(existing_name(&mut self.cluster.connect(from)?, &id_of(&volume))?) };
         ensure!(
