@@ -12,6 +12,7 @@ use api_admin::leader_records::{BACKUPS, KEY, NAMESPACE};
 use api_admin::restored_cluster::{
     NOT_REPORTED, RECORD, RestoreMode, RestoredCluster, UNFINISHED, id_config_map,
 };
+use api_typed::replication::{self, MOVE_REQUEST, REPORT_PREFIX, Record};
 use jiff::Timestamp;
 use rand::RngCore;
 use serde_json::{Value, json};
@@ -82,6 +83,7 @@ pub fn restore(
 
     // What the original has observed says nothing about this cluster.
     ops.extend(edit(backup, "", "nodes", &|node| disconnect(node, now)));
+    ops.extend(edit(backup, "", "persistentvolumes", &stop_takeovers));
     ops.extend(edit(backup, GROUP, IMAGES, &|image| image["status"]["conditions"] = json!([])));
     if mode.is_test() {
         ops.extend(switch_off(backup));
@@ -137,9 +139,25 @@ fn disconnect(node: &mut Value, now: Timestamp) {
     let ready = json!({"type": "Ready", "status": "Unknown", "reason": NOT_REPORTED, "message": message});
     condition::set_in_status(&mut node["status"], ready, &api::time::format(now));
 
+    // A new host with its name has none of its replicas.
+    if let Some(Value::Object(annotations)) = node.pointer_mut("/metadata/annotations") {
+        annotations.retain(|key, _| !key.starts_with(REPORT_PREFIX));
+    }
+
     if let Some(Value::Array(addresses)) = node["status"].get_mut("addresses") {
         let mut is_first = true;
         addresses.retain(|address| address["type"] != "InternalIP" || std::mem::take(&mut is_first));
+    }
+}
+
+/// Keeps a replica from taking over because of a request or a promise from the time of the backup.
+fn stop_takeovers(volume: &mut Value) {
+    let Some(Value::Object(annotations)) = volume.pointer_mut("/metadata/annotations") else { return };
+    annotations.remove(MOVE_REQUEST);
+    if let Some(value) = annotations.get_mut(replication::RECORD)
+        && let Ok(record) = serde_json::from_str::<Record>(text(value))
+    {
+        *value = json!(Record { is_standby: false, ..record }).to_string().into();
     }
 }
 

@@ -6,6 +6,7 @@ mod status;
 use std::collections::BTreeMap;
 
 use api_typed::object::ObjectKey;
+use api_typed::replication::{MOVE_REQUEST, RECORD};
 use client_core::object::{ObjectRef, RestMapping};
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::batch::v1::Job;
@@ -279,7 +280,9 @@ impl StoredObject {
                 remove(&mut object, "/metadata/annotations", &["kubernetes.io/service-account.uid"]);
             }
             (PersistentVolume::API_VERSION, PersistentVolume::KIND) => {
-                remove(&mut object, "/spec/claimRef", &["uid", "resourceVersion"])
+                remove(&mut object, "/spec/claimRef", &["uid", "resourceVersion"]);
+                // No node has a replica of the new file.
+                remove(&mut object, "/metadata/annotations", &[RECORD, MOVE_REQUEST]);
             }
             (PersistentVolumeClaim::API_VERSION, PersistentVolumeClaim::KIND) => {
                 let binding = [
