@@ -1,5 +1,7 @@
 //! `cordon`, `uncordon` and `drain`: takes nodes out of service, and back.
 
+mod volumes;
+
 use std::time::Duration;
 
 use api::component;
@@ -143,8 +145,9 @@ pub async fn drain(arguments: &DrainArgs) -> Result<()> {
         let name = &node.target.key.name;
         let pods = arguments.pods_to_evict(&session, name).await?;
         if dry_run == DryRun::None {
-            arguments.evict_all(&session, &pods).await?;
+            arguments.evict_all(&session, name, &pods).await?;
         } else {
+            volumes::announce(&session.client, name, &pods).await?;
             for pod in &pods {
                 print_line(&format!("evicting pod {}{}", namespaced_name(pod), dry_run.suffix()))?;
             }
@@ -228,7 +231,7 @@ impl DrainArgs {
                 set_unschedulable(session, &node, true, DryRun::None).await?;
             }
             let pods = self.pods_to_evict(session, name).await?;
-            self.evict_all(session, &pods).await
+            self.evict_all(session, name, &pods).await
         })
     }
 
@@ -323,8 +326,9 @@ impl DrainArgs {
         }
     }
 
-    /// Evicts the pods and waits until they are gone.
-    async fn evict_all(&self, session: &CliSession, pods: &[Value]) -> Result<()> {
+    /// Evicts the pods and waits until they are gone, and their replicated volumes have moved.
+    async fn evict_all(&self, session: &CliSession, node: &str, pods: &[Value]) -> Result<()> {
+        let switchovers = volumes::announce(&session.client, node, pods).await?;
         let deadline = (!self.timeout.is_zero()).then(|| Instant::now() + self.timeout);
         for pod in pods {
             print_line(&format!("evicting pod {}", namespaced_name(pod)))?;
@@ -338,7 +342,7 @@ impl DrainArgs {
             delete::wait_until_deleted(session, &pod_lookup::target(pod), Some(uid), remaining).await?;
             print_line(&format!("pod/{} evicted", text_at(pod, "/metadata/name")))?;
         }
-        Ok(())
+        volumes::wait(&session.client, &switchovers).await
     }
 
     /// Sends each eviction as a dry run. Fails with the pods that cannot be evicted now.
