@@ -143,10 +143,13 @@ async fn plan(
 ) -> Result<Plan> {
     let name = &arguments.name;
     let abandoned = remove_plan::stranded_claims(cluster, name, volumes);
+    // A switchover would need the help of the host, and the user must decide whether to trust what it has written.
+    let failover = remove_plan::failover_advice(cluster, name, volumes).map(|it| format!("afterwards, {it}"));
     if !abandoned.is_empty() && !arguments.abandon_volumes && cluster.node(name).is_some() {
         return message(format!(
-            "only node {name} has the volumes of these claims: {}; add --abandon-volumes, and restore them from a backup afterwards",
-            abandoned.join(", ")
+            "only node {name} has the volumes of these claims: {}; add --abandon-volumes, and restore them from a backup afterwards{}",
+            abandoned.join(", "),
+            failover.map_or(String::new(), |advice| format!(". Or, {advice}"))
         ));
     }
 
@@ -161,7 +164,10 @@ async fn plan(
         abandoned: &abandoned,
         lost_images: &lost_images,
     };
-    Ok(removal.plan(cluster))
+    let mut plan = removal.plan(cluster);
+    plan.warnings.extend(remove_plan::replica_plan(cluster, name, volumes, false).warnings);
+    plan.warnings.extend(failover.map(|advice| format!("{advice}, which have what the host has written")));
+    Ok(plan)
 }
 
 /// Adds the steps that `node remove` does not have.

@@ -7,12 +7,15 @@ use std::time::{Duration, Instant};
 
 use api::flag_duration::parse_duration;
 use api_admin::{MEMBERS, MemberInfo};
+use api_typed::node::is_node_ready;
 use api_typed::object::Object as _;
 use clap::Args;
 use client::Client;
 use client::params::{DeleteOptions, ListParams};
+use command_plan::{Action, Object, Plan};
 use http::Method;
-use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::Resource as _;
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use kubectl::client_config::{CliSession, refresh_servers};
 use kubectl::drain::DrainArgs;
 use kubectl::error::{Error, Result, message};
@@ -29,6 +32,7 @@ use super::remove_plan::Removal;
 use super::ssh::{HostKey, Shell, SshArgs};
 use super::{probe, remove_plan};
 use crate::plan_output::PlanOutputArgs;
+use crate::{blocking, cluster_of};
 
 /// Time for the copies of images. The server gives up on a transfer that stalls.
 const COPY_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
@@ -57,7 +61,7 @@ pub struct NodeRemoveArgs {
     /// Remove the last host, and delete the cluster. The files of volumes and backups stay
     #[arg(long, conflicts_with = "dead")]
     delete_cluster: bool,
-    /// Remove the node although claims have their volumes on it. Their files stay on the host
+    /// Remove the node although only it has volumes of claims, or kept files. These files stay on the host
     #[arg(long)]
     abandon_volumes: bool,
     /// Also evict pods without a controller; they are not re-created
@@ -97,13 +101,14 @@ pub async fn run(arguments: &NodeRemoveArgs) -> Result<()> {
     let client = &session.client;
     let cluster = Cluster::read(client).await.map_err(|error| session.connection_error(error))?;
     let mut host = if arguments.dead { None } else { Some(connect(arguments, &cluster).await?) };
-    let (mut server, mut abandoned) = check(arguments, client, host.as_ref()).await?;
     let installation = host.as_ref().and_then(|host| host.installation.clone());
+    let needs_drain = installation.is_some() && cluster.node(name).is_some();
+    let replicas = remove_plan::replica_plan(&cluster, name, &list_volumes(client).await?, needs_drain);
+    let (mut server, mut abandoned) = check(arguments, &session, host.as_ref(), &replicas).await?;
     if let (true, Some(host), Some(installation)) = (arguments.delete_cluster, &mut host, &installation) {
         return delete_cluster(arguments, &session, host, installation).await;
     }
 
-    let needs_drain = installation.is_some() && cluster.node(name).is_some();
     let drain = DrainArgs::ignoring_daemon_sets(arguments.force, arguments.delete_emptydir_data);
     let uncopied = if installation.is_some() { Vec::new() } else { list_images(client).await? };
     let lost_images = remove_plan::lost_images(&cluster, name, &uncopied);
@@ -121,7 +126,7 @@ pub async fn run(arguments: &NodeRemoveArgs) -> Result<()> {
             abandoned: &abandoned,
             lost_images: &lost_images,
         };
-        return arguments.plan_output.print(&removal.plan(&cluster));
+        return arguments.plan_output.print(&with_replicas(removal.plan(&cluster), replicas));
     }
 
     if installation.is_some() {
@@ -133,9 +138,11 @@ pub async fn run(arguments: &NodeRemoveArgs) -> Result<()> {
         drain.pods_to_evict(&session, name).await?;
         let draining = async {
             drain.drain_node(&session, name, arguments.timeout).await?;
+            let volumes = cluster_of(&session);
+            blocking(name, move |name| backup::move_replicas_off(&volumes, &name)).await?;
             // A drain takes long enough for a server or a node to fail, or for a volume or an image to be created.
             copy_images(client, name, false).await?;
-            check(arguments, client, host.as_ref()).await
+            check(arguments, &session, host.as_ref(), &Plan::default()).await
         };
         (server, abandoned) = draining.await.map_err(|error| {
             Error::Message(format!(
@@ -154,18 +161,22 @@ pub async fn run(arguments: &NodeRemoveArgs) -> Result<()> {
     if server.is_some() {
         refresh_servers(&arguments.cluster.global(), None).await;
     }
-    if !abandoned.is_empty() {
-        report!("warning: pods that use these claims cannot start any more: {}", abandoned.join(", "));
-    }
-    for image in lost_images {
-        report!(
-            "warning: only this node had some content of the image {image}; build, push or restore it again"
-        );
-    }
+    report_losses(&abandoned, &lost_images);
     if arguments.dead {
         report!("{}", remove_plan::uncleaned_host_warning(name, server.is_some()));
     }
     print_line(&format!("node {name} removed"))
+}
+
+fn report_losses(claims: &[String], images: &[String]) {
+    if !claims.is_empty() {
+        report!("warning: pods that use these claims cannot start any more: {}", claims.join(", "));
+    }
+    for image in images {
+        report!(
+            "warning: only this node had some content of the image {image}; build, push or restore it again"
+        );
+    }
 }
 
 /// Removes the last host. Its server stops with it, so nothing is changed through the API.
@@ -237,12 +248,15 @@ pub(super) async fn resolve(host: &str) -> Vec<IpAddr> {
 }
 
 /// Checks the present state of the cluster. Returns the server to remove, and the claims that lose their volumes.
+/// `replicas` has the volumes that are still going to move.
 async fn check(
     arguments: &NodeRemoveArgs,
-    client: &Client,
+    session: &CliSession,
     host: Option<&Host>,
+    replicas: &Plan,
 ) -> Result<(Option<MemberInfo>, Vec<String>)> {
     let name = &arguments.name;
+    let client = &session.client;
     let cluster = Cluster::read(client).await?;
     let server = match host.and_then(|host| host.installation.as_ref()) {
         Some(installation) => remove_plan::server_to_remove(&cluster, name, installation)?,
@@ -264,15 +278,50 @@ async fn check(
             remove_plan::check_access(&cluster, server, &resolve(&api).await, &host.addresses)?;
         }
     }
-    let claims =
-        remove_plan::stranded_claims(&cluster, name, &client.list(None, &ListParams::all()).await?.items);
-    if !claims.is_empty() && !arguments.abandon_volumes && !arguments.delete_cluster {
+
+    let volumes = list_volumes(client).await?;
+    let mut claims = remove_plan::stranded_claims(&cluster, name, &volumes);
+    claims.retain(|key| {
+        replicas.steps.iter().all(|step| step.object != Object::with_key(PersistentVolumeClaim::KIND, key))
+    });
+    let is_abandoned = arguments.abandon_volumes || arguments.delete_cluster;
+    if !claims.is_empty() && !is_abandoned {
+        if let Some(advice) = remove_plan::failover_advice(&cluster, name, &volumes)
+            && !cluster.node(name).is_some_and(is_node_ready)
+        {
+            return message(format!("node {name} is lost, and still has volumes; {advice}. Run that first"));
+        }
         return message(format!(
             "only node {name} has the volumes of these claims: {}; move them with `orlop volume move CLAIM --to-node NODE`, delete them, or use --abandon-volumes",
             claims.join(", ")
         ));
     }
+
+    let files = cluster_of(session);
+    if let Err(error) = blocking(name, move |name| backup::check_kept_files(&files, &name)).await {
+        if !is_abandoned {
+            return message(format!(
+                "{}; to leave kept files on the host, use --abandon-volumes",
+                describe(&error)
+            ));
+        }
+        report!("warning: {}", describe(&error));
+    }
     Ok((server.cloned(), claims))
+}
+
+async fn list_volumes(client: &Client) -> Result<Vec<PersistentVolume>> {
+    Ok(client.list(None, &ListParams::all()).await?.items)
+}
+
+/// Adds the plan for replicated volumes. They move after the drain, before anything is removed.
+fn with_replicas(mut plan: Plan, replicas: Plan) -> Plan {
+    let drained = plan.steps.iter().rposition(|step| matches!(step.action, Action::Cordon | Action::Evict));
+    let index = drained.map_or(0, |last| last + 1);
+    plan.steps.splice(index..index, replicas.steps);
+    plan.interruptions.extend(replicas.interruptions);
+    plan.warnings.extend(replicas.warnings);
+    plan
 }
 
 pub(super) async fn list_images(client: &Client) -> Result<Vec<Image>> {

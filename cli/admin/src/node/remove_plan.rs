@@ -8,7 +8,9 @@ use api_admin::restored_cluster::NOT_REPORTED;
 use api_typed::condition::HasConditions as _;
 use api_typed::node::is_node_ready;
 use api_typed::object::Object as _;
+use api_typed::replicated_volume::Replicated;
 use api_typed::storage::{claim_ref, volume_node_affinity};
+use backup_core::move_steps::{self, Start};
 use command_plan::{Action, Impact, Object, Plan, Step};
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
@@ -182,9 +184,14 @@ pub fn check_access(cluster: &Cluster, server: &MemberInfo, api: &[IpAddr], host
     ))
 }
 
-/// Returns the claims, as `NAMESPACE/NAME`, whose volumes no other node than `name` can use.
+/// Returns the claims, as `NAMESPACE/NAME`, whose volumes no other node than `name` can use, or whose only remaining copy it has.
 pub fn stranded_claims(cluster: &Cluster, name: &str, volumes: &[PersistentVolume]) -> Vec<String> {
     let is_stranded = |volume: &PersistentVolume| {
+        if let Some(state) = Replicated::of(volume, &cluster.nodes)
+            && (state.record.source() == name || (state.record.target() == Some(name) && !state.has_source()))
+        {
+            return true;
+        }
         if let Some(node) = api_typed::local_volume::node_of(volume) {
             return node == name;
         }
@@ -195,6 +202,31 @@ pub fn stranded_claims(cluster: &Cluster, name: &str, volumes: &[PersistentVolum
     let claims = volumes.iter().filter(|volume| is_stranded(volume)).filter_map(claim_ref);
     let text = |field: &Option<String>| field.clone().unwrap_or_default();
     claims.map(|claim| format!("{}/{}", text(&claim.namespace), text(&claim.name))).collect()
+}
+
+/// Returns the advice for those volumes of the node `name` that can use a replica, if there are any.
+pub fn failover_advice(cluster: &Cluster, name: &str, volumes: &[PersistentVolume]) -> Option<String> {
+    let mut all = Replicated::all(volumes, &cluster.nodes);
+    all.retain(|it| it.record.source() == name && it.usable_replica().is_some());
+    let claims = Vec::from_iter(all.iter().map(Replicated::claim)).join(", ");
+    (!all.is_empty()).then(|| format!("`orlop volume failover {name}` uses the replicas of {claims}"))
+}
+
+/// Returns the plan for the replicated volumes of the node `name`. They move only if it `is_drained`.
+pub fn replica_plan(cluster: &Cluster, name: &str, volumes: &[PersistentVolume], is_drained: bool) -> Plan {
+    let mut plan = Plan::default();
+    for state in Replicated::all(volumes, &cluster.nodes) {
+        let claim = state.claim();
+        let target = state.switchover_target().filter(|_| is_drained && state.record.source() == name);
+        if let Some(to) = target {
+            move_steps::add_to_plan(&mut plan, &claim, to, Some(Start::Copy));
+        }
+        if target.is_some() || state.record.target() == Some(name) {
+            plan.warnings
+                .push(format!("{claim} has no replica afterwards, unless another node can take one"));
+        }
+    }
+    plan
 }
 
 /// Returns the repositories with a blob that no other node than `name` has.

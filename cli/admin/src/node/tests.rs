@@ -272,6 +272,16 @@ fn claims_that_no_other_node_can_use_are_stranded() {
 }
 
 #[test]
+fn replica_of_a_lost_primary_is_the_only_copy() {
+    let record = json!({"epoch": 1, "primary": "gone", "replica": "w"}).to_string();
+    let metadata = json!({"annotations": {api_typed::replication::RECORD: record}});
+    let spec = json!({"claimRef": {"namespace": "n", "name": "db"}});
+    let volumes = [from_value(json!({"metadata": metadata, "spec": spec})).unwrap()];
+    assert_eq!(remove_plan::stranded_claims(&cluster("+"), "w", &volumes), ["n/db"]);
+    assert!(remove_plan::stranded_claims(&cluster("+"), "a", &volumes).is_empty());
+}
+
+#[test]
 fn plan_of_a_removal_has_its_steps_and_abandoned_claims() {
     let cluster = cluster("+++");
     let pods = [json!({"metadata": {"namespace": "shop", "name": "web-1"}})];
