@@ -273,14 +273,17 @@ impl Replicate {
 // === impl Settings ===
 
 impl Settings {
-    /// Reads the annotations of a claim. The parameters of its class are their defaults.
+    /// Reads the annotations of a claim. The parameters of its class are their defaults, and also replace `if-possible`.
     ///
     /// # Errors
     /// If a value is not known.
     pub fn of(claim: &PersistentVolumeClaim, class: Option<&StorageClass>) -> Result<Self, InvalidSetting> {
         let parameter = |key: &str| Some(class?.parameters.as_ref()?.get(key)?.as_str());
+        // `orlop deploy` gives that value to every claim, which must not undo the choice of a class.
+        let own = claim.annotation(REPLICATE);
+        let chosen = own.filter(|value| *value != Replicate::IfPossible.as_str());
         Self::parse(
-            claim.annotation(REPLICATE).or_else(|| parameter(REPLICATE_PARAMETER)),
+            chosen.or_else(|| parameter(REPLICATE_PARAMETER)).or(own),
             claim.annotation(FAILOVER).or_else(|| parameter(FAILOVER_PARAMETER)),
         )
     }

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use api::component::json::controller_of;
-use api::json::fields::text;
+use api::json::fields::{items, text};
 use api::quantity::Quantity;
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, StatefulSet};
@@ -12,8 +12,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use sha2::{Digest as _, Sha256};
 
-use super::{APP_LABEL, APPLIED_DIGEST, APPLIED_REPLICAS, App, lifecycle};
+use super::{APP_LABEL, APPLIED_DIGEST, APPLIED_REPLICAS, App, CONTROLLER, lifecycle};
 use crate::object::{Object as _, controller_reference};
+use crate::replication::{FAILOVER, REPLICATE, Replicate};
 
 /// Path of the size that a claim requests.
 const REQUESTED_STORAGE: &str = "/spec/resources/requests/storage";
@@ -175,6 +176,8 @@ pub fn desired_object(app: &App, entry: &Value, revision: i64) -> Value {
 /// Copies to a [`desired_object`] what others have changed in the live one: the size of a claim that is larger, and the
 /// number of replicas unless the entry has a different one than before.
 pub fn keep_live_fields(desired: &mut Value, live: &Value) {
+    keep_replication(desired, live);
+
     let size = |claim: &Value| {
         let size = claim.pointer(REQUESTED_STORAGE)?;
         size.as_str()
@@ -197,6 +200,33 @@ pub fn keep_live_fields(desired: &mut Value, live: &Value) {
     }
 }
 
+/// Keeps the default of [`REPLICATE`] from replacing a value that someone has set by hand. The claim templates of a
+/// StatefulSet keep their replication annotations in any case, because they are immutable.
+fn keep_replication(desired: &mut Value, live: &Value) {
+    let field = format!("f:{REPLICATE}");
+    let is_set_by_hand = items(&live["metadata"]["managedFields"]).iter().any(|entry| {
+        entry["manager"] != CONTROLLER
+            && entry["fieldsV1"]["f:metadata"]["f:annotations"].get(&field).is_some()
+    });
+    if is_set_by_hand && let Some(Value::Object(annotations)) = desired.pointer_mut("/metadata/annotations") {
+        annotations.retain(|key, value| key != REPLICATE || *value != Replicate::IfPossible.as_str());
+    }
+
+    let Some(Value::Array(templates)) = desired.pointer_mut("/spec/volumeClaimTemplates") else { return };
+    for (template, live) in templates.iter_mut().zip(items(&live["spec"]["volumeClaimTemplates"])) {
+        let Some(Value::Object(metadata)) = template.get_mut("metadata") else { continue };
+        let annotations = child(metadata, "annotations");
+        for key in [REPLICATE, FAILOVER] {
+            annotations.remove(key);
+            annotations
+                .extend(live["metadata"]["annotations"].get(key).map(|it| (key.to_owned(), it.clone())));
+        }
+        if annotations.is_empty() && live["metadata"].get("annotations").is_none() {
+            metadata.remove("annotations");
+        }
+    }
+}
+
 /// Returns a member that is an object. A missing one, or one of another type, becomes an empty object.
 pub(super) fn child<'a>(parent: &'a mut Map<String, Value>, name: &str) -> &'a mut Map<String, Value> {
     let mut value = parent.entry(name).or_insert(Value::Null);
@@ -209,4 +239,23 @@ pub(super) fn child<'a>(parent: &'a mut Map<String, Value>, name: &str) -> &'a m
             }
         }
     }
+}
+
+#[test]
+fn default_replica_changes_neither_a_choice_by_hand_nor_a_claim_template() {
+    let claim = |value: &str| json!({"metadata": {"annotations": {REPLICATE: value}}});
+    let is_applied = |value: &str, manager: &str| {
+        let fields = json!({"f:metadata": {"f:annotations": {format!("f:{REPLICATE}"): {}}}});
+        let live = json!({"metadata": {"managedFields": [{"manager": manager, "fieldsV1": fields}]}});
+        let mut desired = claim(value);
+        keep_live_fields(&mut desired, &live);
+        desired == claim(value)
+    };
+    assert!(is_applied("if-possible", CONTROLLER) && is_applied("false", "kubectl-annotate"));
+    assert!(!is_applied("if-possible", "kubectl-annotate"));
+
+    let live = json!({"spec": {"volumeClaimTemplates": [{"metadata": {}}]}});
+    let mut desired = json!({"spec": {"volumeClaimTemplates": [claim("if-possible")]}});
+    keep_live_fields(&mut desired, &live);
+    assert_eq!(desired, live);
 }
