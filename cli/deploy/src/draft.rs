@@ -115,6 +115,7 @@ impl Draft {
             );
         }
 
+        compose_core::replicate_by_default(&mut self.spec);
         let now = jiff::Timestamp::now().to_string();
         self.spec = selected.revision(state.app.as_ref(), running, self.spec, recreated, &now);
         self.secrets.retain(|secret| self.spec.secrets.contains(&secret.name));

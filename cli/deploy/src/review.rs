@@ -3,12 +3,13 @@
 use anyhow::{Context as _, Result, anyhow};
 use command_plan::Plan;
 use compose_core::{Change, Current};
+use k8s_openapi::api::core::v1::Node;
 use kubectl::confirmation::confirm;
 use kubectl::report;
 
 use crate::draft::{Deployment, Draft, Review};
 use crate::output::progress;
-use crate::{plan, pod_security, revision};
+use crate::{cluster, plan, pod_security, revision};
 
 /// Compares a draft with what runs.
 pub async fn compare(deployment: &Deployment<'_>, draft: &Draft) -> Result<(Change, Plan)> {
@@ -31,6 +32,14 @@ pub async fn compare(deployment: &Deployment<'_>, draft: &Draft) -> Result<(Chan
         plan.outside_files = watcher.used_outside(&deployment.directory);
         plan.warnings.extend(state.pod_security.needs(&draft.spec.objects));
         plan.warnings.extend(pod_security::level_grants(&draft.spec.objects));
+
+        let remarks = change.spec().map(|spec| compose_core::replica_remarks(&current.applied, spec));
+        if let Some(remarks) = remarks.filter(|it| !it.is_empty()) {
+            let nodes = cluster::list::<Node>(&target.client, None).await?;
+            if nodes.is_none_or(|nodes| nodes.len() > 1) {
+                plan.warnings.extend(remarks);
+            }
+        }
     }
     Ok((change, plan))
 }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::quantity::Quantity;
+use api_typed::replication::{FAILOVER_AUTOMATIC, FAILOVER_MANUAL};
 use compose_model::{Service, Value};
 use units_core::parse_compose_duration;
 
@@ -18,6 +19,8 @@ pub(crate) struct ProjectExtension<'a> {
     pub auto_rollback: Option<bool>,
     pub progress_deadline: Option<u32>,
     pub observation: Option<u32>,
+    /// Default for all claims.
+    pub replication: Replication,
     /// By the path of a directory, as written.
     pub mounts: BTreeMap<&'a str, (DirectoryPolicy, Key<'a>)>,
 }
@@ -45,13 +48,22 @@ pub(crate) struct VolumeExtension {
     pub size: Option<String>,
     pub storage_class: Option<String>,
     pub backup: Option<bool>,
+    pub replication: Replication,
+    pub is_shared: bool,
+}
+
+/// The keys `replicate` and `failover`.
+#[derive(Default)]
+pub(crate) struct Replication {
+    pub replicate: Option<bool>,
+    pub failover: Option<&'static str>,
 }
 
 pub(crate) fn of_project<'a>(cx: &mut Context<'a>) -> ProjectExtension<'a> {
     let key = Key::new(&cx.project.source, "").at(EXTENSION);
     let rollout = key.at("rollout");
     let mounts = key.at("mounts");
-    check_keys(cx, &key, &["issuer", "mounts", "rollout"]);
+    check_keys(cx, &key, &["failover", "issuer", "mounts", "replicate", "rollout"]);
     check_keys(cx, &rollout, &["autoRollback", "observation", "progressDeadline"]);
     if mounts.is_set() && mounts.entries().is_empty() {
         cx.refuse(&mounts, "must be a mapping, such as {./data: keep}");
@@ -70,6 +82,7 @@ pub(crate) fn of_project<'a>(cx: &mut Context<'a>) -> ProjectExtension<'a> {
         auto_rollback: scalar(cx, &rollout.at("autoRollback"), "true or false", |text| text.parse().ok()),
         progress_deadline: duration(cx, &rollout.at("progressDeadline"), 1),
         observation: duration(cx, &rollout.at("observation"), 0),
+        replication: replication(cx, &key),
         mounts,
     }
 }
@@ -91,7 +104,7 @@ pub(crate) fn of_service(cx: &mut Context<'_>, service: &Service) -> ServiceExte
 
 pub(crate) fn of_volume(cx: &mut Context<'_>, volume: &Key<'_>) -> VolumeExtension {
     let key = volume.at(EXTENSION);
-    check_keys(cx, &key, &["backup", "size", "storageClass"]);
+    check_keys(cx, &key, &["backup", "failover", "replicate", "shared", "size", "storageClass"]);
     // The lower bound catches `10m`, which means megabytes in Compose, and thousandths in Kubernetes.
     let size = |text: &str| {
         text.parse::<Quantity>().ok().filter(|size| size.value() >= 1_000_000).map(|_| text.to_owned())
@@ -100,7 +113,19 @@ pub(crate) fn of_volume(cx: &mut Context<'_>, volume: &Key<'_>) -> VolumeExtensi
         size: scalar(cx, &key.at("size"), "a size, such as 500Mi or 10Gi", size),
         storage_class: scalar(cx, &key.at("storageClass"), "the name of a StorageClass", subdomain),
         backup: scalar(cx, &key.at("backup"), "true or false", |text| text.parse().ok()),
+        replication: replication(cx, &key),
+        is_shared: scalar(cx, &key.at("shared"), "true or false", |text| text.parse().ok()) == Some(true),
     }
+}
+
+fn replication(cx: &mut Context<'_>, key: &Key<'_>) -> Replication {
+    let mode = |text: &str| [FAILOVER_AUTOMATIC, FAILOVER_MANUAL].into_iter().find(|mode| *mode == text);
+    let replicate = scalar(cx, &key.at("replicate"), "true or false", |text| text.parse().ok());
+    let failover = scalar(cx, &key.at("failover"), "automatic or manual", mode);
+    if replicate == Some(false) && failover == Some(FAILOVER_AUTOMATIC) {
+        cx.refuse(&key.at("failover"), "needs a replica; remove the key, or replicate: false");
+    }
+    Replication { replicate, failover }
 }
 
 /// Returns the IDs of the secrets that the image of a build may have.

@@ -29,6 +29,7 @@ mod placement;
 mod plan;
 mod pod;
 mod ports;
+mod replicas;
 mod rollout;
 mod secret;
 mod selection;
@@ -52,6 +53,7 @@ pub use outputs::{
     Translation,
 };
 pub use plan::{Current, plan};
+pub use replicas::{replica_remarks, replicate_by_default};
 pub use secret::HashedSecret;
 pub use selection::Selected;
 pub use storage::{FILLED_FROM, volume_claims};

@@ -15,7 +15,7 @@ use crate::images;
 use crate::member::Member;
 use crate::names::{object_name, path_name};
 use crate::outputs::{PACKED_FILE, PullPolicy};
-use crate::storage::{CONTENT, Source, Storage, in_memory, is_engine_socket};
+use crate::storage::{CONTENT, Source, Storage, in_memory, is_engine_socket, is_shared};
 use crate::template::Template;
 
 /// Paths that every node has, and with which a service can run on any of them.
@@ -77,7 +77,8 @@ pub(crate) fn add(
         if is_anonymous && !read_only && !is_scratch(&path) && !member.renews_volumes {
             template.anonymous.insert(name.clone(), path.clone());
         }
-        let claim = source["persistentVolumeClaim"]["claimName"].as_str();
+        // A shared claim ties its pods neither to one node nor to one writer.
+        let claim = source["persistentVolumeClaim"]["claimName"].as_str().filter(|it| !is_shared(cx, it));
         let host_path = source["hostPath"]["path"].as_str();
         let host_path =
             host_path.filter(|path| !ON_EVERY_NODE.iter().any(|it| Path::new(path).starts_with(it)));

@@ -8,7 +8,8 @@ use api::quantity::Quantity;
 use api_typed::annotations::AUTO_EXPAND;
 use api_typed::backup::EXCLUDE;
 use api_typed::object::Object as _;
-use api_typed::storage::{claim_class, requested_bytes};
+use api_typed::replication::{FAILOVER, REPLICATE};
+use api_typed::storage::{claim_access_modes, claim_class, requested_bytes};
 use compose_model::{Mount, MountKind, Project, Volume, parse_bytes};
 use serde_json::{Value, json};
 
@@ -23,6 +24,7 @@ use crate::outputs::MountSource;
 pub const FILLED_FROM: &str = "app.orlop.dev/filled-from";
 pub(crate) const CLAIM: (&str, &str) = ("v1", "PersistentVolumeClaim");
 const NOTHING: &str = "nothing";
+const READ_WRITE_MANY: &str = "ReadWriteMany";
 const INITIAL_SIZE: &str = "1Gi";
 
 /// Source of the content of a mount.
@@ -107,6 +109,12 @@ pub(crate) fn in_memory(size: Option<i64>) -> Value {
     json!({"emptyDir": {"medium": "Memory", "sizeLimit": size.filter(|size| *size > 0).map(quantity)}})
 }
 
+/// Returns whether the project creates a claim for pods on several nodes.
+pub(crate) fn is_shared(cx: &Context<'_>, claim: &str) -> bool {
+    let object = cx.objects.get(&(CLAIM.1, claim.to_owned()));
+    object.is_some_and(|(object, _)| object["spec"]["accessModes"][0] == READ_WRITE_MANY)
+}
+
 /// Formats a number of bytes.
 pub(crate) fn quantity(bytes: i64) -> String {
     Quantity::from_value(bytes, api::quantity::QuantityFormat::BinarySi).to_string()
@@ -144,7 +152,7 @@ fn named_volume<'a>(cx: &mut Context<'a>, name: &str, volume: &'a Volume) -> Sou
     Source::Volume(claim)
 }
 
-/// Refuses what an existing claim cannot obey: another class, and a smaller size.
+/// Refuses what an existing claim cannot obey: another class, another access mode, and a smaller size.
 fn check_change(cx: &mut Context<'_>, key: &Key<'_>, name: &str, extension: &VolumeExtension) {
     let cluster = &cx.inputs.cluster;
     let Some(claim) = cluster.claim(name) else { return };
@@ -154,6 +162,15 @@ fn check_change(cx: &mut Context<'_>, key: &Key<'_>, name: &str, extension: &Vol
     {
         let message = format!("the claim {name} cannot change its class; write {class}, {remedy}");
         cx.refuse(&key.at("storageClass"), message);
+    }
+
+    let is_shared = claim_access_modes(claim).iter().any(|mode| mode == READ_WRITE_MANY);
+    if is_shared != extension.is_shared {
+        let message = format!(
+            "the claim {name} cannot change its access mode; write shared: {is_shared}, {remedy}, and copy the files \
+             with orlop compose cp"
+        );
+        cx.refuse(&key.at("shared"), message);
     }
 
     // A claim that has grown by itself is larger than `size` too, so the previous entry counts.
@@ -221,10 +238,17 @@ fn mounted_volume(cx: &mut Context<'_>, name: &str, volume: &Volume, key: &Key<'
 /// Returns a claim without its type and its name.
 pub(crate) fn claim_object(extension: &VolumeExtension, filled_from: Option<&str>) -> Value {
     let excluded = (extension.backup == Some(false)).then_some("true");
+    let access_mode = if extension.is_shared { READ_WRITE_MANY } else { "ReadWriteOnce" };
     json!({
-        "metadata": {"annotations": {AUTO_EXPAND: "true", FILLED_FROM: filled_from, EXCLUDE: excluded}},
+        "metadata": {"annotations": {
+            AUTO_EXPAND: "true",
+            FILLED_FROM: filled_from,
+            EXCLUDE: excluded,
+            REPLICATE: extension.replication.replicate.map(|it| it.to_string()),
+            FAILOVER: extension.replication.failover,
+        }},
         "spec": {
-            "accessModes": ["ReadWriteOnce"],
+            "accessModes": [access_mode],
             "resources": {"requests": {"storage": extension.size.as_deref().unwrap_or(INITIAL_SIZE)}},
             "storageClassName": extension.storage_class,
         },

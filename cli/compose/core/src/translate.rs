@@ -5,6 +5,7 @@ use api_typed::annotations::{
     ALL_PORTS, AUTO_EXPAND, CONTAINER_OPTIONS, DNS_ALIASES, DOCKER_DNS, IDLE_AFTER, SAME_NODE_AS,
 };
 use api_typed::app::{AppSpec, DEPENDS_ON};
+use api_typed::replication::{FAILOVER, REPLICATE};
 use compose_model::Project;
 use serde_json::{Value, json};
 
@@ -15,17 +16,19 @@ use crate::inputs::{Inputs, Options};
 use crate::outputs::{Refused, Requirements, Translation};
 use crate::placement::Templates;
 use crate::{
-    extension, images, keys, member, networks, placement, pod, rollout, services, storage, workload,
+    extension, images, keys, member, networks, placement, pod, replicas, rollout, services, storage, workload,
 };
 
 /// Annotations that other clusters ignore, and what they stand for.
-const ONLY_IN_ORLOP: [(&str, &str); 8] = [
+const ONLY_IN_ORLOP: [(&str, &str); 10] = [
     (ALL_PORTS, "reaching ports that are not declared"),
     (DNS_ALIASES, "further names of a service"),
     (DOCKER_DNS, "DNS at 127.0.0.11"),
     (CONTAINER_OPTIONS, "users by name, ulimits, init, stop signals, and filling volumes from images"),
     (AUTO_EXPAND, "volumes that grow"),
     (SAME_NODE_AS, "one node for the volumes of services that share some"),
+    (REPLICATE, "replicas of volumes"),
+    (FAILOVER, "failover to these replicas"),
     (IDLE_AFTER, "scale to zero"),
     (ACME_ISSUER, "certificates"),
 ];
@@ -90,6 +93,7 @@ pub(crate) fn run(project: &Project, options: &Options, inputs: &Inputs) -> Outc
     let (ports, routes) =
         services::add(cx, &workloads, options.issuer.as_deref().or(extension.issuer.as_deref()));
     rollout::add(cx, &workloads, templates);
+    replicas::add_defaults(cx, &extension.replication);
     let rollout = rollout::policy(cx, &workloads, &extension);
     // A refused key can make an object invalid, and has the better message.
     if cx.refusals.is_empty() {
