@@ -9,15 +9,21 @@ from provider import ALERTS, ISSUER
 
 # An alert is sent when its cause has lasted for this many seconds.
 ALERT_DELAY = 20
+# CIDRs outside of the route of the software `private-range`.
+OTHER_CIDRS = '--cluster-cidr 172.29.0.0/16 --service-cidr 172.28.0.0/16 --overlay-cidr 172.27.0.0/16'
 
 
 def found_cluster(team, hosts):
     """Makes a cluster of hosts, which are the arguments of the lines `host`, and deploys the project."""
     problem = team.history.add_problem('the cluster is being set up')
-    for host in hosts:
+    first, *later = hosts
+
+    # The first command sees only the routes of its own host. For those of later hosts, the guide advises flags.
+    needs_cidrs = any(host.get('software') == 'private-range' for host in later)
+    add_host(team, first['name'], first['role'], OTHER_CIDRS if needs_cidrs else '')
+    backups.set_up(team)
+    for host in later:
         add_host(team, host['name'], host['role'])
-        if host is hosts[0]:
-            backups.set_up(team)
 
     team.run('orlop create secret generic acme-issuer-default -n kube-system --type orlop.dev/acme '
              f'--from-literal directory=https://{ISSUER}:14000/dir --from-file ca.crt={team.provider.trusted}')
@@ -27,14 +33,14 @@ def found_cluster(team, hosts):
     problem.end = now()
 
 
-def add_host(team, name, role):
+def add_host(team, name, role, cidrs=''):
     """Makes a host a server or a node."""
     cluster = team.cluster
     cluster.prepare(name)
     cluster.configure(name, team.has_backup_flags and role == 'server', team.backup_key)
 
     flags = f'--timeout {60 * TIMEOUT_FACTOR}s' + (' --server' if role == 'server' else '')
-    team.run(f'orlop node add root@{team.network.public[name]} {flags}')
+    team.run(f'orlop node add root@{team.network.public[name]} {flags} {cidrs}'.rstrip())
     cluster.hosts[name].role = role
     cluster.update_dns()
 
