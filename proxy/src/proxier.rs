@@ -30,6 +30,8 @@ pub struct Proxier {
     stale_udp_frontends: BTreeSet<Frontend>,
     /// Backends whose unanswered conntrack entries still have to be deleted.
     unreachable_backends: BTreeSet<IpAddr>,
+    /// Backends that stayed in the rules when they became unreachable, because their Service had no others.
+    fallback_backends: BTreeSet<IpAddr>,
 }
 
 /// Removes the service rules of both families in the network namespace at `netns`.
@@ -73,6 +75,7 @@ impl Proxier {
             fingerprint: None,
             stale_udp_frontends: BTreeSet::new(),
             unreachable_backends: BTreeSet::new(),
+            fallback_backends: BTreeSet::new(),
         })
     }
 
@@ -83,6 +86,7 @@ impl Proxier {
 
     /// Makes the next [`Proxier::apply`] forget the connection attempts that `backends` have not answered, so that a
     /// retransmitted SYN goes to a current backend. Established connections stay: they survive a short outage.
+    /// For a backend that stays in the rules, that is repeated when it is removed.
     pub fn redirect_connection_attempts(&mut self, backends: impl Iterator<Item = IpAddr>) {
         self.unreachable_backends.extend(backends.filter(|it| self.cidrs.family().has(*it)));
     }
@@ -164,6 +168,13 @@ impl Proxier {
     }
 
     async fn delete_stale_entries(&mut self) -> Result<(), nfnetlink::NetlinkError> {
+        // An unanswered entry lasts two minutes. A later connection from the same port would follow it to the removed
+        // backend, and time out.
+        let removed = self.fallback_backends.iter().filter(|it| !self.ruleset.has_backend(**it));
+        self.unreachable_backends.extend(removed);
+        self.fallback_backends.extend(&self.unreachable_backends);
+        self.fallback_backends.retain(|it| self.ruleset.has_backend(*it));
+
         if !self.unreachable_backends.is_empty() {
             let backends = self.unreachable_backends.clone();
             self.blocking(move |socket, family| {

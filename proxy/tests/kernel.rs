@@ -345,9 +345,13 @@ fn redirects_connection_attempt(mut node: Node) -> Result<(), Failed> {
         let device = links.index_of("orlop-services").await?.unwrap();
         links.set_link_route(device, lost, Some(NODE)).await?;
         links.set_neighbour(device, lost, [2, 0, 0, 0, 0, 1]).await?;
+
+        // The only backend stays in the rules, and gets further connection attempts.
+        data_plane.redirect_connection_attempts([lost].into_iter());
+        data_plane.apply(Vec::new()).await?;
         let mut connect = std::pin::pin!(tokio::net::TcpStream::connect((SERVICE_IP, 80)));
         assert!(tokio::time::timeout(Duration::from_millis(10), &mut connect).await.is_err());
-        data_plane.redirect_connection_attempts([lost].into_iter());
+
         let rules = rules(Protocol::Tcp, SERVICE_IP, &[POD_A], SessionAffinity::None);
         data_plane.apply(vec![("default/web".to_owned(), rules)]).await?;
         tokio::time::timeout(default_timeout(), connect).await??;

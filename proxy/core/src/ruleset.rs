@@ -194,6 +194,11 @@ impl Ruleset {
         }
     }
 
+    /// Returns whether any frontend has a backend with this address.
+    pub fn has_backend(&self, address: IpAddr) -> bool {
+        self.entries.contains_key(&Entry::Hairpin(address))
+    }
+
     /// Returns the backends of all UDP frontends.
     pub fn udp_backends(&self) -> BTreeMap<Frontend, Vec<Backend>> {
         let udp = self.pools.iter().filter(|(frontend, _)| frontend.protocol == Protocol::Udp);
