@@ -37,6 +37,7 @@ use crate::sessions::{self, CredentialKind, Session};
 use crate::tls::ClientChain;
 use crate::tunnel::{self, NodeName};
 use crate::unauthenticated::{UnauthenticatedConnection, UnauthenticatedConnections};
+use crate::wakeup::poll_when_woken;
 use crate::{other_clusters, peer_tls, relay, tls};
 
 /// Maximum size of the request headers.
@@ -360,12 +361,12 @@ impl ConnectionAcceptor {
         // A client that connects during the shutdown is about to send a request: serve one request before closing.
         let is_stopping = self.state.stop.is_cancelled();
         // A client whose certificate was revoked must connect again, to present its next one.
-        let closing = async {
+        let closing = poll_when_woken(Box::pin(async {
             tokio::select! {
                 () = self.state.shutdown_delay_over() => {}
                 () = sessions::revoked(session) => {}
             }
-        };
+        }));
         // `biased`: read data that has already arrived before closing the connection. Otherwise the client could not
         // tell whether its request had an effect.
         let ended = if is_http2 {

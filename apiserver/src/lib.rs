@@ -49,6 +49,7 @@ mod tls;
 pub mod tunnel;
 mod unauthenticated;
 mod upgrades;
+mod wakeup;
 mod watch_hub;
 mod watch_response;
 mod webhook_client;

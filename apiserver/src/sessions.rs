@@ -20,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 use crate::http_response::failure;
 use crate::response_body::{BodyError, ServerBody};
 use crate::tls::ClientChain;
+use crate::wakeup::poll_when_woken;
 
 /// Token that is cancelled when the access is revoked. The access is checked for as long as a clone exists.
 ///
@@ -99,12 +100,10 @@ impl Sessions {
 
 /// Completes when the access of a session is revoked; never without a session.
 pub(crate) fn revoked(session: Option<Session>) -> BoxFuture<'static, ()> {
-    Box::pin(async move {
-        match session {
-            Some(session) => session.cancelled().await,
-            None => std::future::pending().await,
-        }
-    })
+    match session {
+        Some(session) => Box::pin(poll_when_woken(Box::pin(async move { session.cancelled().await }))),
+        None => Box::pin(std::future::pending()),
+    }
 }
 
 /// Returns the response, or 401 if the access is revoked before it begins.
