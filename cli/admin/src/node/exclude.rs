@@ -74,6 +74,9 @@ pub struct NodeExcludeArgs {
 pub async fn run(arguments: &NodeExcludeArgs) -> Result<()> {
     let name = &arguments.name;
     let connection = arguments.cluster.global();
+
+    // If the host is cut off and was the server of the kubeconfig, this moves the kubeconfig to another one.
+    refresh_servers(&connection, None).await;
     let session = CliSession::open(&connection, "orlop").await?;
     let client = &session.client;
     let cluster = Cluster::read(client).await.map_err(|error| session.connection_error(error))?;

@@ -176,7 +176,7 @@ pub fn check_access(cluster: &Cluster, server: &MemberInfo, api: &[IpAddr], host
         return Ok(());
     }
     message(format!(
-        "the kubeconfig reaches the cluster through {}, and does not follow the servers; first point it to another server ({}) with `orlop config set-cluster CLUSTER --server https://ADDRESS`",
+        "the kubeconfig reaches the cluster through {}; first point it to another server ({}) with `orlop config set-cluster CLUSTER --server https://ADDRESS`",
         server.name,
         others.map(|member| format!("{} at {}", member.name, member.address)).collect::<Vec<_>>().join(", ")
     ))
