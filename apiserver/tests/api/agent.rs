@@ -29,7 +29,7 @@ impl Agent {
         Agent::start_with_backend(cluster, node, SocketAddr::from(([127, 0, 0, 1], 1))).await
     }
 
-    /// Starts an agent that connects all addresses, and the kubelet API, to `backend`.
+    /// Starts an agent that connects all addresses, the kubelet API and its blobs to `backend`.
     pub async fn start_with_backend(cluster: &Cluster, node: &str, backend: SocketAddr) -> Agent {
         let client = connect(cluster, node).await;
         let (requests, heartbeats) = register(client.clone(), node).await;
@@ -97,6 +97,7 @@ async fn session(mut client: Client, session_request: SessionRequest, backend: S
         Some(session_request::Request::Connect(_) | session_request::Request::KubeletApi(_)) => {
             Some(TcpStream::connect(backend).await)
         }
+        Some(session_request::Request::Blobs(_)) => TcpStream::connect(backend).await.ok().map(Ok),
         _ => None,
     };
     // The agent may send the first frame before the server responds.
@@ -157,7 +158,11 @@ async fn session(mut client: Client, session_request: SessionRequest, backend: S
             send(frame::Frame::Data(b"bye".to_vec())).await;
             send(frame::Frame::End(true)).await;
         }
-        Some(session_request::Request::Connect(_) | session_request::Request::KubeletApi(_)) => {
+        Some(
+            session_request::Request::Connect(_)
+            | session_request::Request::KubeletApi(_)
+            | session_request::Request::Blobs(_),
+        ) => {
             if let Some(Ok(stream)) = dialed {
                 join(stream, incoming, &frames).await;
                 return;

@@ -22,7 +22,7 @@ use tokio_rustls::TlsAcceptor;
 use crate::support::Cluster;
 
 /// Issuer of ID tokens.
-struct Issuer {
+pub struct Issuer {
     url: String,
     key: Mutex<EcdsaKeyPair>,
     /// Number of times that the keys were fetched.
@@ -86,7 +86,7 @@ impl Issuer {
             "x": BASE64.encode(&point[1..33]), "y": BASE64.encode(&point[33..])}]})
     }
 
-    fn token(&self, user: &str, seconds: i64) -> String {
+    pub fn token(&self, user: &str, seconds: i64) -> String {
         let key = self.key.lock();
         let header = json!({"alg": "ES256", "kid": BASE64.encode(&key.public_key().as_ref()[1..9])});
         let claims = json!({"iss": self.url, "aud": "cluster", "sub": user, "groups": ["dev"],
@@ -97,8 +97,8 @@ impl Issuer {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn oidc_tokens_authenticate_users() {
+/// Starts an issuer, and a cluster that trusts it.
+pub async fn cluster_with_issuer() -> (Cluster, Arc<Issuer>) {
     let dir = tempfile::tempdir().expect("temporary folder");
     let issuer_ca = CertificateAuthority::load_or_create(dir.path()).expect("a CA");
     let issuer = Issuer::start(&issuer_ca).await;
@@ -113,7 +113,12 @@ async fn oidc_tokens_authenticate_users() {
         ..OidcOptions::default()
     };
     let trusted = flags.issuer().expect("an issuer");
-    let cluster = Cluster::start_with(|options| options.issuers = vec![trusted]).await;
+    (Cluster::start_with(|options| options.issuers = vec![trusted]).await, issuer)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn oidc_tokens_authenticate_users() {
+    let (cluster, issuer) = cluster_with_issuer().await;
     let path = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
     let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
 

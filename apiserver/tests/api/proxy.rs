@@ -19,7 +19,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 
 use crate::agent::Agent;
-use crate::support::{Cluster, POD, cluster_with_pod};
+use crate::support::{Cluster, POD, with_pod};
 
 type BackendResponse = Response<BoxBody<Bytes, hyper::Error>>;
 
@@ -89,7 +89,11 @@ pub async fn respond(mut request: Request<Incoming>) -> BackendResponse {
 }
 
 pub async fn cluster_with_running_pod() -> Cluster {
-    let cluster = cluster_with_pod().await;
+    with_running_pod(Cluster::start().await).await
+}
+
+pub async fn with_running_pod(cluster: Cluster) -> Cluster {
+    let cluster = with_pod(cluster).await;
     let mut admin = cluster.admin_client().await;
     let status =
         json!({"status": {"phase": "Running", "podIP": "10.244.0.5", "podIPs": [{"ip": "10.244.0.5"}]}});

@@ -230,7 +230,11 @@ impl Client {
 
 /// Starts a cluster with a pod that is bound to `node-1`.
 pub async fn cluster_with_pod() -> Cluster {
-    let cluster = Cluster::start().await;
+    with_pod(Cluster::start().await).await
+}
+
+/// Creates [`POD`] and its node.
+pub async fn with_pod(cluster: Cluster) -> Cluster {
     let mut admin = cluster.admin_client().await;
     let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default"}});
     admin.post("/api/v1/namespaces/default/serviceaccounts", &account).await;

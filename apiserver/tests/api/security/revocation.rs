@@ -1,11 +1,13 @@
 //! Revokes each kind of identity in each way, while it has each kind of stream open.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use api_admin::{bootstrap_token, logins};
 use apiserver::pki::{COMPONENT_LIFETIME, CertificateAuthority};
 use apiserver::storage_keys::KEYRING;
 use apiserver_core::jwt;
+use build_protocol::UPGRADE_PROTOCOL;
 use futures::future::{LocalBoxFuture, join_all};
 use futures::{FutureExt as _, StreamExt as _};
 use http::{HeaderValue, Method, StatusCode, header};
@@ -15,7 +17,7 @@ use rcgen::{CertificateParams, KeyPair};
 use serde_json::{Value, json};
 use store::Txn;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, timeout_at};
 use tokio_rustls::client::TlsStream;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
@@ -23,11 +25,16 @@ use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 use super::raw_sockets::{codes, read_to_end};
 use super::tokens::token;
 use crate::agent::{self, Agent};
-use crate::support::{Cluster, POD, cluster_with_pod};
+use crate::oidc::{Issuer, cluster_with_issuer};
+use crate::proxy::with_running_pod;
+use crate::support::{Cluster, POD};
 
 const BINDINGS: &str = "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings";
 const WATCH: &str = "/api/v1/services?watch=1";
 const NODE: &str = "/api/v1/nodes/n1";
+const BLOB: &str = "sha256:0000000000000000000000000000000000000000000000000000000000000000";
+/// Large enough to be streamed.
+const BLOB_SIZE: u64 = 1 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Identity {
@@ -42,6 +49,7 @@ enum Identity {
     ExpiringToken,
     BoundToken,
     JoinToken,
+    IdToken,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -74,6 +82,8 @@ const ROWS: &[(Identity, Way)] = &[
     (Identity::ExpiringToken, Way::Expiry),
     (Identity::BoundToken, Way::Delete("/api/v1/namespaces/default/secrets/binding")),
     (Identity::JoinToken, Way::Delete("/api/v1/namespaces/kube-system/secrets/bootstrap-token-aaaaaa")),
+    (Identity::IdToken, Way::Expiry),
+    (Identity::IdToken, Way::Unbind),
 ];
 
 enum Credential {
@@ -110,13 +120,27 @@ impl Credential {
     }
 
     async fn open_response(&self, cluster: &Cluster, path: &str) -> Stream {
+        self.send(cluster, path, &self.request(path), 200).await
+    }
+
+    /// Opens a build that waits for its Dockerfile.
+    async fn open_build(&self, cluster: &Cluster) -> Stream {
+        let authorization = self.authorization();
+        let request = format!(
+            "POST /v2/_builds/default HTTP/1.1\r\nhost: k\r\nconnection: upgrade\r\nupgrade: {UPGRADE_PROTOCOL}\r\n\
+             authorization: {authorization}\r\n\r\n"
+        );
+        self.send(cluster, "build", &request, 101).await
+    }
+
+    async fn send(&self, cluster: &Cluster, name: &str, request: &str, code: u16) -> Stream {
         let mut stream = self.connect(cluster, "http/1.1").await;
-        stream.write_all(self.request(path).as_bytes()).await.expect("sent");
+        stream.write_all(request.as_bytes()).await.expect("sent");
         let mut status = [0; 12];
         stream.read_exact(&mut status).await.expect("a response");
-        assert_eq!(String::from_utf8_lossy(&status), "HTTP/1.1 200", "{path}");
+        assert_eq!(String::from_utf8_lossy(&status), format!("HTTP/1.1 {code}"), "{name}");
 
-        (path.to_owned(), read_to_end(stream).map(drop).boxed_local())
+        (name.to_owned(), read_to_end(stream).map(drop).boxed_local())
     }
 
     async fn open_websocket(&self, cluster: &Cluster, path: &str, protocol: Option<&'static str>) -> Stream {
@@ -159,6 +183,44 @@ async fn create(cluster: &Cluster, path: &str, object: &Value) -> Value {
     response
 }
 
+/// Starts the server of the pod and of the blobs. Its responses never end.
+async fn start_backend() -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("bound");
+    let address = listener.local_addr().expect("an address");
+    let respond = |mut stream: TcpStream| async move {
+        stream.read_u8().await?;
+        let response = format!(
+            "HTTP/1.1 200 OK\r\ncontent-type: text/plain\r\ncontent-length: {BLOB_SIZE}\r\n\r\nfirst"
+        );
+        stream.write_all(response.as_bytes()).await?;
+        tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
+    };
+
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            tokio::spawn(respond(stream));
+        }
+    });
+    address
+}
+
+/// Creates the repository `shop`, whose blob is on the node of the pod.
+async fn create_image(cluster: &Cluster) {
+    let images = "/apis/orlop.dev/v1/namespaces/default/images";
+    let image = json!({"apiVersion": "orlop.dev/v1", "kind": "Image", "metadata": {"name": "shop"},
+        "spec": {"repository": "shop"}});
+    create(cluster, images, &image).await;
+
+    let blob = json!({"size": BLOB_SIZE, "linkTime": Timestamp::now().to_string(), "holders": ["node-1"]});
+    let patch = json!({"status": {"blobs": {BLOB: blob}}});
+    let mut admin = cluster.admin_client().await;
+    let mut request = admin.request(Method::PATCH, &format!("{images}/shop/status"), patch.to_string());
+    request
+        .headers_mut()
+        .insert(header::CONTENT_TYPE, HeaderValue::from_static("application/merge-patch+json"));
+    assert_eq!(admin.send(request).await.status(), StatusCode::OK);
+}
+
 fn certificate(cluster: &Cluster, user: &str, group: Option<&str>, lifetime: Duration) -> Credential {
     let issued = cluster.ca.issue_client(user, group, lifetime).expect("issued");
     Credential::Certificate(issued.cert_pem.clone(), issued.key_pem.as_str().to_owned())
@@ -184,7 +246,12 @@ async fn join(cluster: &Cluster) -> Credential {
 }
 
 /// Returns the credential of an identity. If it expires, it does so after `lifetime`.
-async fn issue(cluster: &Cluster, identity: Identity, lifetime: Duration) -> Credential {
+async fn issue(
+    cluster: &Cluster,
+    issuer: Option<&Issuer>,
+    identity: Identity,
+    lifetime: Duration,
+) -> Credential {
     match identity {
         Identity::User => certificate(cluster, "jane", None, COMPONENT_LIFETIME),
         Identity::ExpiringUser => certificate(cluster, "jane", None, lifetime),
@@ -225,6 +292,10 @@ async fn issue(cluster: &Cluster, identity: Identity, lifetime: Duration) -> Cre
             create(cluster, "/api/v1/namespaces/kube-system/secrets", &secret).await;
             Credential::Token("aaaaaa.0123456789abcdef".to_owned())
         }
+        Identity::IdToken => {
+            let seconds = i64::try_from(lifetime.as_secs()).expect("a short time");
+            Credential::Token(issuer.expect("an issuer").token("jane", seconds))
+        }
     }
 }
 
@@ -251,6 +322,12 @@ async fn open_streams(
         );
     }
 
+    // The registry asks RBAC only at the start. A node gets only the images of its pods.
+    if way != Way::Unbind && !matches!(identity, Identity::Node | Identity::NodeWithFinalizer) {
+        streams.push(credential.open_build(cluster).await);
+        streams.push(credential.open_response(cluster, &format!("/v2/default/shop/blobs/{BLOB}")).await);
+    }
+
     let exec = format!("{POD}/exec?command=cat&stdin=true&stdout=true");
     let attach = format!("{POD}/attach?container=main&stdin=true&stdout=true");
     let forward = format!("{POD}/portforward?ports=80");
@@ -258,6 +335,7 @@ async fn open_streams(
     streams.extend([
         credential.open_response(cluster, WATCH).await,
         credential.open_response(cluster, &format!("{POD}/log?follow=true")).await,
+        credential.open_response(cluster, &format!("{POD}:8080/proxy/events")).await,
         credential.open_websocket(cluster, WATCH, None).await,
         credential.open_websocket(cluster, &exec, channels).await,
         credential.open_websocket(cluster, &attach, channels).await,
@@ -302,8 +380,15 @@ async fn revoke(cluster: &Cluster, way: Way, lifetime: Duration) {
 }
 
 async fn check(identity: Identity, way: Way) {
-    let cluster = cluster_with_pod().await;
-    let _agent = Agent::start(&cluster, "node-1").await;
+    let (cluster, issuer) = if identity == Identity::IdToken {
+        let (cluster, issuer) = cluster_with_issuer().await;
+        (cluster, Some(issuer))
+    } else {
+        (Cluster::start().await, None)
+    };
+    let cluster = with_running_pod(cluster).await;
+    let _agent = Agent::start_with_backend(&cluster, "node-1", start_backend().await).await;
+    create_image(&cluster).await;
     let group = "rbac.authorization.k8s.io";
     let binding = json!({"metadata": {"name": "everyone"},
         "roleRef": {"apiGroup": group, "kind": "ClusterRole", "name": "cluster-admin"},
@@ -311,10 +396,10 @@ async fn check(identity: Identity, way: Way) {
     create(&cluster, BINDINGS, &binding).await;
 
     // On a busy machine, a credential can expire before its streams are open. The next one then lasts longer.
-    let mut lifetime = scaled(Duration::from_secs(5));
+    let mut lifetime = scaled(Duration::from_secs(if way == Way::Expiry { 5 } else { 600 }));
     let (credential, mut streams) = loop {
         let too_late = tokio::time::sleep(lifetime / 2);
-        let credential = issue(&cluster, identity, lifetime).await;
+        let credential = issue(&cluster, issuer.as_deref(), identity, lifetime).await;
         let opened = tokio::select! {
             biased;
             () = too_late, if way == Way::Expiry => None,
