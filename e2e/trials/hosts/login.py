@@ -23,6 +23,7 @@ def check(t):
         t.want('system:orlop:login:' in whoami and 'system:masters' not in whoami, whoami)
 
         check_person(t, lab)
+        check_interruption(t, lab)
         check_ci(t, lab)
         check_rotation(t, lab)
 
@@ -46,6 +47,21 @@ def check_person(t, lab):
     t.want(t.until(lambda: 'ended' in lab.run('laptop', 'cat /var/lib/watch')[1], 10), 'the watch of a revoked login goes on')
     code, output = lab.orlop(f'get configmaps {ADA}')
     t.want(code != 0 and 'orlop login' in output, output)
+
+
+def check_interruption(t, lab):
+    """A login that is killed can be repeated, and what it has left can be revoked."""
+    for seconds in 0.1, 0.3, 0.6:
+        kubeconfig = f'--kubeconfig /var/lib/eve-{seconds}'
+        login = f'login root@{lab.public["a"]} --name eve {kubeconfig}'
+        lab.run('laptop', f'{lab.command(login)} >/dev/null 2>&1 & sleep {seconds}; kill -9 $!')
+        lab.ok(login)
+        whoami = lab.ok(f'auth whoami {kubeconfig}')
+        t.want('system:orlop:login:eve' in whoami, whoami)
+
+    lab.ok('login revoke eve')
+    listed = lab.ok('login list')
+    t.want(' eve ' not in listed, listed)
 
 
 def check_ci(t, lab):
