@@ -7,6 +7,7 @@ pub mod ext4;
 mod loop_device;
 pub mod loop_volume;
 pub mod mounts;
+pub mod nfs;
 mod remove_tree;
 
 pub use remove_tree::remove_tree;

@@ -1,0 +1,266 @@
+//! The kernel's NFS 4.2 server and client, without the programs of nfs-utils: `docs/adr/077-shared-volumes.md`.
+//!
+//! The server is configured through the file system `nfsd` and the caches in `/proc/net/rpc`: nfsd(7). All functions
+//! block.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::net::{IpAddr, TcpStream};
+use std::path::Path;
+use std::time::Duration;
+
+use nix::mount::{MntFlags, MsFlags, umount2};
+use nix::sched::{CloneFlags, setns, unshare};
+use rustix::fs::{Mode, OFlags};
+
+use crate::mounts::{self, is_mount_point};
+
+/// TCP port of the server.
+const PORT: u16 = 2049;
+
+/// Mount points in the directory of a server: its control files, and the root of what it exports.
+const CONTROL: &str = "nfsd";
+const ROOT: &str = "root";
+/// Name of the group of clients in the caches.
+const DOMAIN: &str = "orlop";
+/// Time at which the entries of the caches expire. Older kernels accept no later one.
+const NEVER: i32 = i32::MAX;
+/// Flags of exports, from `linux/nfsd/export.h`.
+const READ_ONLY: u32 = 0x1;
+const SQUASH_ALL: u32 = 0x4 | 0x8;
+const NO_SUBTREE_CHECK: u32 = 0x400;
+const HAS_FSID: u32 = 0x2000;
+const NOBODY: u32 = 65534;
+const THREADS: &str = "8";
+const MIN_GRACE_SECONDS: u32 = 10;
+const MAX_HOSTNAME_BYTES: usize = 64;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Side of a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    /// Mounts a directory.
+    Client,
+    /// Exports it.
+    Server,
+}
+
+/// Host that a client or server appears as.
+#[derive(Clone, Copy, Debug)]
+pub struct Host<'a> {
+    /// Network namespace. `None`: that of this process.
+    pub netns: Option<&'a Path>,
+    /// Name by which the other side tells it from others. Host names are not unique.
+    pub name: &'a str,
+}
+
+/// Returns whether the kernel has a role, or a module for it. Loads none.
+pub fn is_supported(role: Role) -> io::Result<bool> {
+    let (file_system, module) = match role {
+        Role::Client => ("nfs4", "/nfsv4.ko"),
+        Role::Server => ("nfsd", "/nfsd.ko"),
+    };
+    if fs::read_to_string("/proc/filesystems")?.split_whitespace().any(|it| it == file_system) {
+        return Ok(true);
+    }
+
+    let release = fs::read_to_string("/proc/sys/kernel/osrelease")?;
+    match fs::read_to_string(format!("/lib/modules/{}/modules.dep", release.trim())) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
+        modules => Ok(modules?.contains(module)),
+    }
+}
+
+/// Exports `source` to exactly these `clients`, until [`stop`]. Starts a server unless it runs; it outlives this process,
+/// and has its mounts in `dir`.
+///
+/// The path of the export and its file handles contain `key`, so that a client also has to know that.
+pub fn serve(
+    host: Host<'_>,
+    dir: &Path,
+    source: &Path,
+    key: u128,
+    clients: &BTreeSet<IpAddr>,
+) -> io::Result<()> {
+    if clients.is_empty() {
+        return stop(dir);
+    }
+    let control = dir.join(CONTROL);
+    let root = dir.join(ROOT);
+    let export = root.join(format!("{key:032x}"));
+
+    host.run(|| {
+        // A server in the network namespace of an earlier sandbox cannot be reached.
+        if !is_mount_point(&export)? || read_clients()?.is_empty() {
+            stop(dir)?;
+            mount_new("nfsd", &control, "")?;
+            // Clients can look up a name in the root, but not list it.
+            mount_new("tmpfs", &root, "mode=0711,size=4k")?;
+            fs::create_dir(&export)?;
+            mounts::bind_mount(source, &export)?;
+        }
+
+        set_clients(clients)?;
+        add_exports(&root, &export, key)?;
+        start(&control)
+    })
+}
+
+/// Stops the server with the directory `dir`, and removes that. Succeeds if there is none.
+pub fn stop(dir: &Path) -> io::Result<()> {
+    if !dir.try_exists()? {
+        return Ok(());
+    }
+    let control = dir.join(CONTROL);
+    if is_mount_point(&control)? {
+        // This also closes the files of the clients, and empties the caches, which keep the exported mounts busy.
+        fs::write(control.join("threads"), "0\n")?;
+    }
+
+    for path in [control, dir.join(ROOT), dir.to_owned()] {
+        mounts::unmount(&path)?;
+        match fs::remove_dir(path) {
+            Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+/// Mounts the export with `key` at `target`. Operations wait while the server is away, until [`abort`].
+pub fn mount(host: Host<'_>, server: IpAddr, key: u128, target: &Path, flags: MsFlags) -> io::Result<()> {
+    let (name, protocol) =
+        if server.is_ipv6() { (format!("[{server}]"), "tcp6") } else { (server.to_string(), "tcp") };
+    let source = format!("{name}:/{key:032x}");
+    // With its own superblock, a mount can be aborted alone. Without cached failures of lookups, a file that another node
+    // has just created is found.
+    let options =
+        format!("vers=4.2,addr={server},port={PORT},proto={protocol},hard,nosharecache,lookupcache=positive");
+
+    host.run(|| {
+        // The kernel would try for minutes.
+        TcpStream::connect_timeout(&(server, PORT).into(), CONNECT_TIMEOUT)?;
+        let flags = flags | MsFlags::MS_NODEV;
+        Ok(nix::mount::mount(Some(source.as_str()), target, Some("nfs4"), flags, Some(options.as_str()))?)
+    })
+}
+
+/// Fails the operations that wait for the server of the mount at `target`. It stays mounted, and later ones wait again.
+pub fn abort(target: &Path) -> io::Result<()> {
+    let _busy = rustix::fs::open(target, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
+    match umount2(target, MntFlags::MNT_FORCE | MntFlags::UMOUNT_NOFOLLOW) {
+        Err(nix::Error::EBUSY | nix::Error::EINVAL) => Ok(()),
+        result => Ok(result?),
+    }
+}
+
+/// Sends what was written to the server, and unmounts `target`. If the server is away, that needs [`abort`].
+pub fn unmount(target: &Path) -> io::Result<()> {
+    if !is_mount_point(target)? {
+        return Ok(());
+    }
+    let last_use = rustix::fs::open(target, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
+    // Error ignored: writes that were aborted or refused are lost, and the mount must not stay.
+    let _ = File::open(target).and_then(|dir| Ok(rustix::fs::syncfs(dir)?));
+    mounts::unmount(target)?;
+
+    // The last user ends the session, and waits minutes for a server that is away.
+    std::thread::Builder::new().name("nfs-unmount".into()).spawn(move || drop(last_use)).map(drop)
+}
+
+fn mount_new(file_system: &str, target: &Path, options: &str) -> io::Result<()> {
+    fs::create_dir_all(target)?;
+    Ok(nix::mount::mount(Some(file_system), target, Some(file_system), MsFlags::empty(), Some(options))?)
+}
+
+/// Starts the threads of the server, unless they run. Changes the root directory of the calling thread.
+fn start(control: &Path) -> io::Result<()> {
+    // The server would otherwise find the socket of the host's rpcbind, and remove the entries of the host's server.
+    nix::unistd::chroot(control)?;
+    if fs::read_to_string("/threads")?.trim() != "0" {
+        return Ok(());
+    }
+
+    if fs::read_to_string("/portlist")?.is_empty() {
+        fs::write("/versions", "-3 +4 -4.0\n")?;
+        fs::write("/nfsv4gracetime", format!("{MIN_GRACE_SECONDS}\n"))?;
+        fs::write("/portlist", format!("tcp {PORT}\n"))?;
+    }
+    fs::write("/threads", format!("{THREADS}\n"))?;
+
+    // No state is kept that clients could reclaim, so they need not wait to open a file. Recent kernels insist on the
+    // grace period unless a program keeps such state.
+    match fs::write("/v4_end_grace", "Y\n") {
+        Err(error) if error.kind() == ErrorKind::ResourceBusy => Ok(()),
+        result => result,
+    }
+}
+
+fn write_cache(cache: &str, entry: &str) -> io::Result<()> {
+    let written = fs::write(format!("/proc/thread-self/net/rpc/{cache}/channel"), format!("{entry}\n"));
+    written
+        .map_err(|error| io::Error::new(error.kind(), format!("cannot write to the cache {cache}: {error}")))
+}
+
+fn read_clients() -> io::Result<BTreeSet<IpAddr>> {
+    let content = fs::read_to_string("/proc/thread-self/net/rpc/auth.unix.ip/content")?;
+    let addresses = content.lines().filter_map(|line| line.strip_prefix("nfsd ")?.strip_suffix(DOMAIN));
+    addresses.map(|address| address.trim().parse().map_err(io::Error::other)).collect()
+}
+
+fn set_clients(clients: &BTreeSet<IpAddr>) -> io::Result<()> {
+    let known = read_clients()?;
+    for address in known.difference(clients) {
+        write_cache("auth.unix.ip", &format!("nfsd {address} {NEVER}"))?;
+    }
+    for address in clients.difference(&known) {
+        write_cache("auth.unix.ip", &format!("nfsd {address} {NEVER} {DOMAIN}"))?;
+    }
+    Ok(())
+}
+
+fn add_exports(root: &Path, export: &Path, key: u128) -> io::Result<()> {
+    let encode = |path: &Path| {
+        let bytes = path.as_os_str().as_encoded_bytes().iter();
+        bytes.fold(r"\x".to_owned(), |text, byte| text + &format!("{byte:02x}"))
+    };
+    let root = encode(root);
+    let export = encode(export);
+
+    // Clients begin at the export with the number 0. File handles of type 1 have a number, those of type 6 a UUID.
+    let flags = READ_ONLY | SQUASH_ALL | NO_SUBTREE_CHECK | HAS_FSID;
+    write_cache("nfsd.export", &format!("{DOMAIN} {root} {NEVER} {flags} {NOBODY} {NOBODY} 0"))?;
+    write_cache("nfsd.fh", &format!(r"{DOMAIN} 1 \x00000000 {NEVER} {root}"))?;
+
+    let uuid = format!(r"\x{key:032x}");
+    write_cache(
+        "nfsd.export",
+        &format!("{DOMAIN} {export} {NEVER} {NO_SUBTREE_CHECK} {NOBODY} {NOBODY} 0 uuid {uuid}"),
+    )?;
+    write_cache("nfsd.fh", &format!("{DOMAIN} 6 {uuid} {NEVER} {export}"))
+}
+
+// === impl Host ===
+
+impl Host<'_> {
+    /// Runs `work` on a new thread, which has the network namespace and the name of the host, and its own root directory.
+    fn run(self, work: impl FnOnce() -> io::Result<()> + Send) -> io::Result<()> {
+        let enter_and_work = move || {
+            if let Some(netns) = self.netns {
+                setns(File::open(netns)?, CloneFlags::CLONE_NEWNET)?;
+            }
+            unshare(CloneFlags::CLONE_NEWUTS | CloneFlags::CLONE_FS)?;
+            nix::unistd::sethostname(self.name.get(..MAX_HOSTNAME_BYTES).unwrap_or(self.name))?;
+            work()
+        };
+        std::thread::scope(|scope| {
+            let thread =
+                std::thread::Builder::new().name("nfs".into()).spawn_scoped(scope, enter_and_work)?;
+            thread.join().map_err(|_| io::Error::other("the thread for NFS panicked"))?
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests;
