@@ -37,6 +37,7 @@ pub mod replica_set;
 pub mod replication;
 pub mod service;
 pub mod service_cidr;
+pub mod shared_volume;
 pub mod size;
 pub mod snapshot;
 pub mod storage;

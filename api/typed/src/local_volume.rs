@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::object::Object;
+use crate::shared_volume::{CLIENT_LABEL, SERVER_LABEL, has_shared_mode};
 use crate::storage;
 
 /// Name of the provisioner and of its driver.
@@ -224,10 +225,19 @@ pub fn is_local_claim(claim: &PersistentVolumeClaim) -> bool {
 }
 
 /// Writes the fields that assign a PersistentVolume to a node into its `spec`, or into the `spec` of a merge patch.
+///
+/// If the `spec` is that of a shared file system, and the node can serve it, the affinity also admits all nodes that can
+/// mount it. After a patch, the controller adds these. So only [`node_of`] says where the data is.
 pub fn set_node(spec: &mut Value, node: &Node) {
     let hostname = node.label(HOSTNAME_LABEL).unwrap_or(node.name());
-    let term = json!({"matchExpressions": [{"key": HOSTNAME_LABEL, "operator": "In", "values": [hostname]}]});
-    spec["nodeAffinity"] = json!({"required": {"nodeSelectorTerms": [term]}});
+    let term = |key: &str, value: &str| json!({"matchExpressions": [{"key": key, "operator": "In", "values": [value]}]});
+    let mut terms = vec![term(HOSTNAME_LABEL, hostname)];
+
+    let modes = spec["accessModes"].as_array().into_iter().flatten().filter_map(Value::as_str);
+    if has_shared_mode(modes) && spec["volumeMode"] != "Block" && node.label(SERVER_LABEL).is_some() {
+        terms.push(term(CLIENT_LABEL, "true"));
+    }
+    spec["nodeAffinity"] = json!({"required": {"nodeSelectorTerms": terms}});
     spec["csi"]["volumeAttributes"][NODE_ATTRIBUTE] = json!(node.name());
 }
 

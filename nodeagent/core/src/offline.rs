@@ -81,8 +81,12 @@ fn is_replaceable(pod: &Pod, volumes: &BTreeMap<String, PersistentVolume>) -> bo
     }
 }
 
-/// Whether the node affinity of a volume names a single host.
+/// Whether the data of a volume is on a single host. The node affinity of a shared local volume admits others too.
 fn is_on_one_node(volume: &PersistentVolume) -> bool {
+    if api_typed::local_volume::node_of(volume).is_some() {
+        return true;
+    }
+
     let names_one_host = |term: &NodeSelectorTerm| {
         term.match_expressions.iter().flatten().any(|requirement| {
             requirement.key == "kubernetes.io/hostname"

@@ -49,6 +49,7 @@ pub fn status(pod: &Pod) -> &PodStatus {
 /// Returns whether the pod is that of a build.
 pub fn is_build(pod: &Pod) -> bool {
     spec(pod).containers.iter().any(|container| container.image.as_deref() == Some(PAUSE_IMAGE))
+        && !api_typed::shared_volume::is_server(pod)
 }
 
 /// Returns the group that owns the files of the pod's volumes.

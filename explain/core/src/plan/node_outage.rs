@@ -115,9 +115,11 @@ fn stranded_volumes(cluster: &Cluster<'_>, name: &str) -> Vec<ObjectId> {
         let claim = storage::claim_key(&volume).filter(|_| storage::volume_phase(&volume) == "Bound")?;
         let affinity = storage::volume_node_affinity(&volume);
         let fits = |node: &Node| affinity.matches(node.name(), &node.metadata.labels);
-        let is_stranded = affinity.terms.is_some()
-            && fits(node)
-            && !nodes.values().any(|other| other.name() != name && is_node_ready(other) && fits(other));
+        // The node affinity of a shared local volume also admits the nodes that it is served to.
+        let is_stranded = api_typed::local_volume::node_of(&volume) == Some(name)
+            || (affinity.terms.is_some()
+                && fits(node)
+                && !nodes.values().any(|other| other.name() != name && is_node_ready(other) && fits(other)));
         is_stranded.then(|| ObjectId::named::<PersistentVolumeClaim>(&claim.namespace, &claim.name))
     };
     let volumes =

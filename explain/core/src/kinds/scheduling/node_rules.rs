@@ -3,8 +3,9 @@
 use api::component::platform::ARCHITECTURES;
 use api::component::taints::PREFER_NO_SCHEDULE;
 use api_typed::object::Object as _;
+use api_typed::shared_volume::{SERVER_LABEL, is_shared};
 use api_typed::size::human_size;
-use api_typed::storage::{bound_volume_name, claim_access_modes, requested_bytes, volume_node_affinity};
+use api_typed::storage::{bound_volume_name, requested_bytes, volume_node_affinity};
 use explain_types::fix::{Fix, Write};
 use explain_types::shell::quote;
 use explain_types::{Finding, ObjectId};
@@ -262,8 +263,13 @@ impl Unschedulable<'_> {
             let volume = self.cx.get::<PersistentVolume>("", bound_volume_name(&claim)?).ok()??;
             let name = claim.name();
             let node = api_typed::local_volume::node_of(&volume)?;
-            claim_access_modes(&claim).iter().any(|mode| mode == "ReadWriteMany").then(|| {
-                format!("claim {name} is ReadWriteMany, but local: its pods must all run on {node}, unless it uses a network file system")
+            let can_serve = self.cluster.nodes.values().any(|it| &*it.name == node && it.labels.contains_key(SERVER_LABEL));
+            is_shared(&volume).then(|| {
+                if can_serve {
+                    format!("claim {name} is shared from {node}, but only with nodes whose kernel has the NFS client (module nfsv4)")
+                } else {
+                    format!("claim {name} is shared, but its pods must all run on {node}, whose kernel has no NFS server (module nfsd)")
+                }
             })
         })
     }
