@@ -105,6 +105,7 @@ async fn run_kubelet(
     tasks.spawn(may_block(serve_drivers(node.clone())));
     tasks.spawn(local_provisioner::run(node.clone()));
     tasks.spawn(server::listener::run(pods.clone()));
+    tasks.spawn(crate::shared_volumes::run(pods.clone()));
     tasks.spawn(tunnel::maintain_tunnels(node.config.tunnels.clone(), pods.clone()));
     let mut stop = node.config.stop.clone();
     let stop_pods = async {

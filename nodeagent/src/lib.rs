@@ -42,6 +42,7 @@ mod prober;
 mod saved_objects;
 mod server;
 mod server_connector;
+mod shared_volumes;
 mod token_manager;
 mod tunnel;
 mod unix_grpc;

@@ -138,7 +138,8 @@ async fn report_space(node: &Arc<KubeletContext>) {
     }
 }
 
-async fn patch_node(node: &KubeletContext, body: Value) {
+/// Sends a merge patch to the Node. After a failure, the caller tries again.
+pub(crate) async fn patch_node(node: &KubeletContext, body: Value) {
     let patch = Patch::new(PatchType::Merge, body);
     let sent =
         timeout(RESPONSE_TIMEOUT, node.client.patch::<Node>(None, &node.config.node_name, &patch)).await;

@@ -14,6 +14,7 @@ mod nfs;
 mod ownership;
 mod publish;
 mod refresh;
+pub(crate) mod shared;
 mod unpublish;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -141,6 +142,7 @@ fn built_in_drivers(
 ) -> BTreeMap<&'static str, Arc<dyn NodeDriver>> {
     let mut drivers = BTreeMap::<_, Arc<dyn NodeDriver>>::new();
     drivers.insert(HOST_PATH_DRIVER, Arc::new(host_path::HostPathDriver(config.clone())));
+    drivers.insert(shared::DRIVER, Arc::new(shared::SharedVolumeDriver(config.clone())));
     drivers.insert(LOCAL_DRIVER, Arc::new(local_path::LocalPathDriver));
     drivers.insert(
         NFS_DRIVER,

@@ -53,8 +53,14 @@ impl VolumeManager {
         let volume: PersistentVolume = saved.get(at.pod, None, name).await?;
         let bytes = expansion::published_bytes(&claim, &volume);
         let state = ClaimState { key: claim.key(), bytes, usage: None, fullness: None };
-        let published = self.set_up(at, VolumeSpec::of_claim(&claim, &volume)?, Some(state)).await?;
-        self.refresh(at, &published, claim, &volume).await;
+        let mut source = VolumeSpec::of_claim(&claim, &volume)?;
+        self.select_driver(at.pod, &volume, &mut source);
+        let published = self.set_up(at, source, Some(state)).await?;
+
+        // The node of a shared volume expands and measures it.
+        if published.request.volume.driver != super::shared::DRIVER {
+            self.refresh(at, &published, claim, &volume).await;
+        }
         Ok(())
     }
 

@@ -1,0 +1,140 @@
+//! Runs the NFS servers of the local volumes that pods on other nodes use, and keeps the servers of other nodes from
+//! hanging the pods of this one: `docs/adr/077-shared-volumes.md`.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use api_typed::object::Object as _;
+use api_typed::pod::is_terminal;
+use api_typed::shared_volume::{CLIENT_LABEL, Export, SERVER_LABEL, is_server};
+use api_typed::storage;
+use client::core::event_correlator::EventType;
+use hostfs::nfs::{self, Host, Role};
+use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
+use serde_json::{Map, Value, json};
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::context::KubeletContext;
+use crate::local_provisioner::patch_node;
+use crate::pod_manager::PodManager;
+use crate::volume_manager::driver::blocking;
+use crate::volume_manager::shared::server_dir;
+
+/// Interval at which servers follow their exports. A node may not watch PersistentVolumes.
+const INTERVAL: Duration = Duration::from_secs(3);
+
+/// Cause why a volume is not served.
+#[derive(Debug, thiserror::Error)]
+enum ServeError {
+    #[error(transparent)]
+    Api(#[from] client::ClientError),
+    #[error(transparent)]
+    Runtime(#[from] cri::RuntimeError),
+    #[error(transparent)]
+    Kernel(#[from] crate::volume_manager::driver::DriverError),
+}
+
+/// Labels the Node with what its kernel supports. Then works until the task is dropped, unless that is nothing.
+pub(crate) async fn run(pods: Arc<PodManager>) {
+    let supported = hostfs::blocking::run(|| {
+        [(CLIENT_LABEL, Role::Client), (SERVER_LABEL, Role::Server)].map(|(label, role)| {
+            let log =
+                |error: &io::Error| tracing::warn!(%error, "cannot find out whether the kernel has NFS");
+            (label, nfs::is_supported(role).inspect_err(log).is_ok_and(|it| it))
+        })
+    });
+
+    let mut tasks = BTreeMap::new();
+    loop {
+        let is_labeled = label_node(&pods.node, supported).await;
+        if is_labeled && supported.iter().all(|(_, is_supported)| !is_supported) {
+            return;
+        }
+        start_tasks(&pods, &mut tasks);
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+/// Corrects the labels of the Node. Returns whether they were right.
+async fn label_node(node: &KubeletContext, supported: [(&str, bool); 2]) -> bool {
+    let Some(own) = node.own_node() else { return false };
+    let wanted = supported.into_iter().map(|(label, is_supported)| (label, is_supported.then_some("true")));
+    let wrong = wanted.filter(|(label, value)| own.label(label) != *value);
+    let labels: Map<String, Value> = wrong.map(|(label, value)| (label.to_owned(), json!(value))).collect();
+
+    if !labels.is_empty() {
+        patch_node(node, json!({"metadata": {"labels": labels}})).await;
+    }
+    labels.is_empty()
+}
+
+/// Starts a task for each server, and for each mount of a stopping pod, unless its previous one still runs. So one that
+/// waits delays no other.
+fn start_tasks(pods: &PodManager, tasks: &mut BTreeMap<PathBuf, AbortOnDropHandle<()>>) {
+    tasks.retain(|_, task| !task.is_finished());
+    let mut running: Vec<Arc<Pod>> = pods.workers().values().map(|handle| handle.pod()).collect();
+    running.retain(|pod| !pod.is_terminating() && !is_terminal(pod));
+
+    for (uid, target) in pods.node.volumes.shared_mounts() {
+        let node = pods.node.clone();
+        if node.stop_reason().is_some() || running.iter().all(|pod| pod.uid() != uid) {
+            tasks.entry(target.clone()).or_insert_with(|| {
+                AbortOnDropHandle::new(tokio::spawn(
+                    async move { node.volumes.abort_if_unanswered(target).await },
+                ))
+            });
+        }
+    }
+
+    for pod in running.into_iter().filter(|pod| is_server(pod)) {
+        let node = pods.node.clone();
+        tasks.entry(node.pod_dir(pod.uid())).or_insert_with(|| {
+            AbortOnDropHandle::new(tokio::spawn(async move {
+                if let Err(error) = serve(&node, &pod).await {
+                    let message = format!("Cannot serve the volume to other nodes with NFS: {error}");
+                    node.recorder.event(pod.as_ref(), EventType::Warning, "FailedExport", message);
+                }
+            }))
+        });
+    }
+}
+
+/// Serves the volume of a server pod as its export says, once the pod has the volume and a sandbox.
+async fn serve(node: &KubeletContext, pod: &Pod) -> Result<(), ServeError> {
+    let Some(claim) = storage::pod_claims(pod).next() else { return Ok(()) };
+    let Some(published) = node.volumes.published(pod.uid(), &claim.volume.name) else { return Ok(()) };
+    let name = published.request.volume.name.clone();
+    let volume: PersistentVolume = node.objects.saved.get(pod, None, &name).await?;
+    // Any pod can have the label.
+    let export =
+        Export::of(&volume).filter(|it| it.server_pod == pod.name() && it.node == node.config.node_name);
+    let Some(export) = export else { return Ok(()) };
+
+    let sandboxes = node.runtime.list_sandboxes().await?;
+    let Some(sandbox) = sandboxes.iter().find(|it| it.pod_uid == pod.uid() && it.ready && !it.ips.is_empty())
+    else {
+        return Ok(());
+    };
+    let Some(netns) = node.runtime.network_namespace(&sandbox.id).await? else { return Ok(()) };
+
+    // The key is the target, so that the volume is not unpublished meanwhile.
+    let target = published.request.target.clone();
+    let served = blocking(&published.request.target, move || {
+        let host = Host { netns: Some(&netns), name: &name };
+        // Unpublished since it was looked up. The directory is on the disk of the host.
+        if hostfs::mounts::is_mount_point(&target)? {
+            nfs::serve(
+                host,
+                &server_dir(&target),
+                &target,
+                u128::from_be_bytes(export.key),
+                &export.clients,
+            )?;
+        }
+        Ok(())
+    });
+    Ok(served.await?)
+}

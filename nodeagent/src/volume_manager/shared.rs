@@ -1,0 +1,135 @@
+//! Client side of local volumes that another node serves: `docs/adr/077-shared-volumes.md`.
+//!
+//! Each pod has a mount of its own. Nothing but mounting and unmounting touches it, because its server may be away.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use api_typed::local_volume::{self, node_of};
+use api_typed::object::Object as _;
+use api_typed::shared_volume::{Export, is_shared};
+use futures::FutureExt as _;
+use hostfs::mounts::is_mount_point;
+use hostfs::nfs::{self, Host};
+use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
+use nix::mount::MsFlags;
+use nodeagent_core::volume::mount_table::Phase;
+use nodeagent_core::volume::spec::VolumeSpec;
+use nodeagent_core::volume::usage::VolumeUsage;
+use serde_json::json;
+
+use super::driver::{DriverError, DriverFuture, NodeDriver, Request, blocking, file_system_usage};
+use super::{VolumeManager, mount};
+use crate::config::KubeletConfig;
+
+/// Name of the driver.
+pub(super) const DRIVER: &str = "nfs.local.orlop.dev";
+/// Attribute of a volume: its [`Export`], if that names the pod.
+const EXPORT_ATTRIBUTE: &str = "export";
+/// Time for which a pod that is stopping waits for an answer of a server.
+const STOP_TIMEOUT: Duration = Duration::from_secs(20);
+/// That time when the node stops. It is shorter than the grace period of a shutdown.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+const ABORT_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Driver of the volumes of other nodes.
+pub(super) struct SharedVolumeDriver(pub(super) KubeletConfig);
+
+/// Returns the directory of the server that exports the volume at `target`.
+pub(crate) fn server_dir(target: &Path) -> PathBuf {
+    target.with_extension("nfs-server")
+}
+
+fn mount_export(config: &KubeletConfig, request: &Request) -> Result<(), DriverError> {
+    let Request { volume, target, .. } = request;
+    if is_mount_point(target)? {
+        return Ok(());
+    }
+    let node = volume.attribute("node");
+    let Some(export) = volume.attributes.get(EXPORT_ATTRIBUTE) else {
+        return Err(DriverError::Failed(format!("waiting until node {node} exports the volume")));
+    };
+    let export: Export = serde_json::from_str(export).map_err(io::Error::from)?;
+
+    // The other options are those of ext4.
+    let (mut flags, _) = mount::parse_options(&volume.mount_options);
+    flags.set(MsFlags::MS_RDONLY, volume.read_only || flags.contains(MsFlags::MS_RDONLY));
+    fs::create_dir_all(target)?;
+    let host = Host { netns: config.netns.as_deref(), name: &config.node_name };
+    nfs::mount(host, export.address, u128::from_be_bytes(export.key), target, flags).map_err(|error| {
+        let pod = &export.server_pod;
+        DriverError::Failed(format!(
+            "cannot mount the volume of node {node} with NFS: {error}; check its pod {pod}"
+        ))
+    })
+}
+
+impl NodeDriver for SharedVolumeDriver {
+    fn publish<'a>(&'a self, request: &'a Request) -> DriverFuture<'a, ()> {
+        let config = self.0.clone();
+        let owned = request.clone();
+        blocking(&request.target, move || mount_export(&config, &owned))
+    }
+
+    fn unpublish<'a>(&'a self, _handle: &'a str, target: &'a Path) -> DriverFuture<'a, ()> {
+        let path = target.to_owned();
+        blocking(target, move || Ok(nfs::unmount(&path)?))
+    }
+
+    /// The node of the volume measures it.
+    fn usage<'a>(&'a self, _request: &'a Request) -> DriverFuture<'a, Option<VolumeUsage>> {
+        async { Ok(None) }.boxed()
+    }
+}
+
+impl VolumeManager {
+    /// Gives a local volume to this driver if it is on another node. A pod keeps the driver that has mounted it, also
+    /// after a move.
+    pub(super) fn select_driver(&self, pod: &Pod, volume: &PersistentVolume, spec: &mut VolumeSpec) {
+        let Some(node) = node_of(volume).filter(|_| is_shared(volume)) else { return };
+        let state = self.state();
+        let mut records =
+            state.table.records().filter(|it| it.pod_uid == pod.uid() && it.handle == spec.handle);
+        let mounted = records.find(|it| it.phase >= Phase::Staged);
+        if mounted.map_or(node == self.config.node_name, |it| it.driver == local_volume::DRIVER) {
+            return;
+        }
+
+        spec.driver = DRIVER.to_owned();
+        let export = Export::of(volume).filter(|it| it.node == node && it.pods.contains(pod.uid()));
+        spec.attributes.extend(export.map(|it| (EXPORT_ATTRIBUTE.to_owned(), json!(it).to_string())));
+    }
+
+    /// Returns the uids of the pods that have mounted a volume of another node, each with the path.
+    pub(crate) fn shared_mounts(&self) -> Vec<(String, PathBuf)> {
+        let state = self.state();
+        let records = state.table.records().filter(|it| it.driver == DRIVER);
+        records.map(|it| (it.pod_uid.clone(), self.dir.path().join(&it.paths.target))).collect()
+    }
+
+    /// Fails all operations on the mount of a stopping pod if its server does not answer, until it is unmounted. Its
+    /// processes could otherwise not even be killed.
+    pub(crate) async fn abort_if_unanswered(&self, target: PathBuf) {
+        let path = target.clone();
+        let probe = blocking(&target.join("probe"), move || Ok(file_system_usage(&path)?));
+        let limit = if self.config.stop.borrow().is_some() { SHUTDOWN_TIMEOUT } else { STOP_TIMEOUT };
+        if tokio::time::timeout(limit, probe).await.is_ok() {
+            return;
+        }
+
+        tracing::warn!(
+            ?target,
+            "the NFS server of a volume does not answer; discarding the writes of a stopping pod"
+        );
+        while self.shared_mounts().iter().any(|(_, path)| *path == target) {
+            let path = target.clone();
+            let aborted = blocking(&target.join("abort"), move || Ok(nfs::abort(&path)?));
+            if let Ok(Err(error)) = tokio::time::timeout(STOP_TIMEOUT, aborted).await {
+                tracing::debug!(?target, %error, "cannot abort the operations on a volume");
+            }
+            tokio::time::sleep(ABORT_INTERVAL).await;
+        }
+    }
+}
