@@ -423,6 +423,9 @@ impl FakeCluster {
                     self.put(&plural, next);
                 } else if plural == "pods" && is_scheduled && grace_period_seconds != Some(0) {
                     let mut next = object.clone();
+                    if let Some(seconds) = grace_period_seconds {
+                        next["metadata"]["deletionGracePeriodSeconds"] = json!(seconds);
+                    }
                     next["metadata"]["deletionTimestamp"] = json!(self.now.to_string());
                     self.put(&plural, next);
                 } else {

@@ -51,6 +51,7 @@ pub fn register(registry: &mut impl Registry) {
     registry.add(|_| storage::local_volume::LocalVolumeController);
     registry.add(|_| storage::auto_expand::AutoExpandController);
     registry.add(|_| storage::shared_claims::SharedClaimController::default());
+    registry.add(|_| storage::volume_export::VolumeExportController);
     registry.add(|_| storage::volume_snapshot::VolumeSnapshotController);
     registry.add(|_| cluster::pod_resource_claims::PodResourceClaimsController);
     registry.add(|_| cluster::resource_claim::ResourceClaimController);

@@ -10,6 +10,7 @@ pub mod pv_protection;
 pub mod pvc_protection;
 pub mod shared_claims;
 pub mod vac_protection;
+pub mod volume_export;
 pub mod volume_snapshot;
 
 // What they have in common.

@@ -1,0 +1,334 @@
+//! Lets pods on other nodes use a ReadWriteMany or ReadOnlyMany local volume: `docs/adr/077-shared-volumes.md`.
+//!
+//! While there are such pods, the volume has a server pod, a Service, a NetworkPolicy and an [`Export`].
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use api::rbac::{READ, Rule};
+use api_typed::load_balancer::node_address;
+use api_typed::local_volume::{MOVING_FROM, encode, node_of, set_node};
+use api_typed::object::{Object as _, TypedObject, controller_reference};
+use api_typed::pod::{addresses, is_terminal, node_name};
+use api_typed::replication::Record;
+use api_typed::service::cluster_ips;
+use api_typed::shared_volume::{EXPORT, Export, PORT, SERVER_LABEL, SERVER_POD_LABEL, is_server, is_shared};
+use api_typed::storage;
+use cidr_core::{IpFamily, IpNet};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod, Service};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::networking::v1::NetworkPolicy;
+use rand::Rng as _;
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use crate::framework::cache::{Cache, Key};
+use crate::framework::controller::{Context, Controller};
+use crate::framework::merge_patch::to_json;
+use crate::framework::plan::{
+    EventInfo, InvolvedObject, Plan, create, delete, delete_with, merge_patch_at_revision,
+};
+use crate::framework::watches::{Change, Watches};
+
+/// Namespace of the Services, where the users of a claim can neither change them nor lack quota for them.
+const SERVICE_NAMESPACE: &str = "kube-system";
+/// Start of the names of the objects. The name of the volume follows.
+const PREFIX: &str = "nfs-";
+/// Maximum time for which a server pod that someone else has deleted still serves its clients.
+const STOP_DELAY_SECONDS: i64 = 60;
+const WRITE: &[&str] = &["create", "delete", "get", "list", "patch", "watch"];
+
+/// Controller of shared volumes. A key is a PersistentVolume.
+pub struct VolumeExportController;
+
+/// Shared volume, and the writes for it.
+struct Reconciler<'a> {
+    cache: Cache<'a>,
+    volume: &'a PersistentVolume,
+    claim: &'a PersistentVolumeClaim,
+    node: &'a str,
+    /// Name of the Service, its EndpointSlice, and the NetworkPolicy.
+    name: String,
+    plan: Plan,
+}
+
+impl Controller for VolumeExportController {
+    const NAME: &'static str = "volume-export-controller";
+    const RULES: &'static [Rule] = &[
+        Rule { group: "", resources: &["nodes", "persistentvolumeclaims"], verbs: READ },
+        Rule { group: "", resources: &["persistentvolumes"], verbs: &["get", "list", "patch", "watch"] },
+        Rule {
+            group: "",
+            resources: &["pods", "services"],
+            verbs: &["create", "delete", "get", "list", "watch"],
+        },
+        Rule { group: "discovery.k8s.io", resources: &["endpointslices"], verbs: WRITE },
+        Rule { group: "networking.k8s.io", resources: &["networkpolicies"], verbs: WRITE },
+    ];
+
+    fn watches(w: &mut impl Watches<Self>) {
+        w.reconciles::<PersistentVolume>()
+            .when(|change| is_shared(change.object))
+            .maps::<PersistentVolumeClaim>(|_, change| shared_volumes_of(&change.cache, &change.key()))
+            .maps::<Pod>(|_, change| {
+                let claims = storage::pod_claim_keys(change.object);
+                claims.flat_map(|claim| shared_volumes_of(&change.cache, &claim)).collect()
+            })
+            .maps::<Node>(|_, change| {
+                let shared = change.cache.all::<PersistentVolume>().filter(|volume| is_shared(volume));
+                shared.map(|volume| volume.key()).collect()
+            })
+            .when(|change| {
+                change.differs(|node| {
+                    let addresses = IpFamily::ALL.map(|family| node_address(node, family));
+                    (node.label(SERVER_LABEL).is_some(), addresses)
+                })
+            })
+            .maps::<Service>(|_, change| volume_in_name(change))
+            .maps::<EndpointSlice>(|_, change| volume_in_name(change))
+            .maps::<NetworkPolicy>(|_, change| volume_in_name(change));
+    }
+
+    fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
+        // The garbage collector deletes the objects of a claim that is gone.
+        let Some(mut reconciler) = Reconciler::new(*cache, key) else { return Plan::default() };
+        if !reconciler.update_affinity() {
+            reconciler.update_export(cx);
+        }
+        reconciler.plan
+    }
+}
+
+fn shared_volumes_of(cache: &Cache, claim: &Key) -> Vec<Key> {
+    cache.referring_to::<PersistentVolume>(claim).filter(|it| is_shared(it)).map(|it| it.key()).collect()
+}
+
+fn volume_in_name<K: TypedObject>(change: &Change<K>) -> Vec<Key> {
+    change.object.name().strip_prefix(PREFIX).map(Key::cluster).into_iter().collect()
+}
+
+fn metadata<K: TypedObject>(namespace: &str, name: &str, owner: &K) -> Value {
+    let mut reference = controller_reference(owner);
+    reference.block_owner_deletion = None;
+    json!({"namespace": namespace, "name": name, "ownerReferences": [reference]})
+}
+
+// === impl Reconciler ===
+
+impl<'a> Reconciler<'a> {
+    fn new(cache: Cache<'a>, key: &Key) -> Option<Self> {
+        let volume: &PersistentVolume = cache.get::<PersistentVolume>(key).filter(|it| is_shared(it))?;
+        let claim: &PersistentVolumeClaim =
+            cache.get::<PersistentVolumeClaim>(&storage::claim_key(volume)?)?;
+        let node = node_of(volume).filter(|_| storage::is_bound_to(volume, claim))?;
+        let name = format!("{PREFIX}{}", volume.name());
+        Some(Self { cache, volume, claim, node, name, plan: Plan::default() })
+    }
+
+    /// Admits other nodes again after a move, and follows the kernel of the node. Returns whether that needs a write.
+    fn update_affinity(&mut self) -> bool {
+        let Some(node) = self.cache.named::<Node>("", self.node) else { return false };
+        let current = json!(self.volume.spec);
+        let mut wanted = current.clone();
+        set_node(&mut wanted, node);
+
+        if wanted != current {
+            let body = json!({"spec": {"nodeAffinity": wanted["nodeAffinity"]}});
+            self.plan.push_sequential(merge_patch_at_revision::<PersistentVolume>(
+                &self.volume.metadata,
+                None,
+                body,
+            ));
+        }
+        wanted != current
+    }
+
+    fn update_export(&mut self, cx: &mut Context) {
+        let pods = self.cache.referring_to::<Pod>(&self.claim.key()).map(|pod| -> &Pod { pod });
+        let (servers, mut users): (Vec<&Pod>, Vec<&Pod>) =
+            pods.filter(|pod| storage::uses_claim(pod, self.claim)).partition(|pod| is_server(pod));
+        let previous = Export::of(self.volume);
+        let was_client = |pod: &Pod| previous.as_ref().is_some_and(|it| it.pods.contains(pod.uid()));
+        users.retain(|pod| !is_terminal(pod));
+
+        // After a move, the clients are replaced: their caches may be ahead of the volume. In a planned one, the previous
+        // node serves them until they have stopped, so that it gets all their writes.
+        let is_switching = Record::of(self.volume).is_some_and(|record| record.source() != self.node)
+            || self.volume.annotation(MOVING_FROM).is_some();
+        if previous.as_ref().is_some_and(|it| it.node != self.node) {
+            users.retain(|pod| was_client(pod));
+            for pod in users.iter().filter(|pod| !pod.is_terminating()) {
+                self.plan.push_sequential(delete::<Pod>(&pod.metadata));
+            }
+            if !is_switching || users.is_empty() {
+                self.remove_export(&servers);
+            }
+            return;
+        }
+
+        users.retain(|pod| was_client(pod) || !pod.is_terminating());
+        users.retain(|pod| node_name(pod).is_some_and(|node| node != self.node));
+        if users.is_empty() || is_switching {
+            return self.remove_export(&servers);
+        }
+
+        let Some((service, address)) = self.service() else { return };
+        let family = if address.is_ipv4() { IpFamily::V4 } else { IpFamily::V6 };
+        let nodes = users.iter().filter_map(|pod| self.cache.named::<Node>("", node_name(pod)?));
+        let export = Export {
+            node: self.node.to_owned(),
+            server_pod: self.name.clone(),
+            address,
+            key: previous.as_ref().map_or_else(|| cx.rng.random(), |it| it.key),
+            pods: users.iter().map(|pod| pod.uid().to_owned()).collect(),
+            clients: nodes.filter_map(|node| node_address(node, family)).collect(),
+        };
+
+        if previous.as_ref() != Some(&export) {
+            self.annotate(&encode(&export));
+        }
+        self.admit(&export.clients);
+        let server = self.server(users.iter().any(|pod| pod.is_terminating()));
+        self.route(service, family, server);
+    }
+
+    fn annotate(&mut self, export: &Value) {
+        let body = json!({"metadata": {"annotations": {EXPORT: export}}});
+        self.plan.push_sequential(merge_patch_at_revision::<PersistentVolume>(
+            &self.volume.metadata,
+            None,
+            body,
+        ));
+    }
+
+    /// Deletes a server pod without its delay.
+    fn stop_server(&mut self, pod: &Pod) {
+        if pod.metadata.deletion_grace_period_seconds.is_none_or(|seconds| seconds > 1) {
+            self.plan.push_sequential(delete_with::<Pod>(&pod.metadata, Some(1), None));
+        }
+    }
+
+    fn remove_export(&mut self, servers: &[&Pod]) {
+        if self.volume.annotation(EXPORT).is_some() {
+            self.annotate(&Value::Null);
+        }
+        servers.iter().for_each(|pod| self.stop_server(pod));
+        self.remove::<Service>(SERVICE_NAMESPACE);
+        self.remove::<NetworkPolicy>(self.claim.namespace());
+    }
+
+    fn remove<K: TypedObject>(&mut self, namespace: &str) {
+        if let Some(object) = self.cache.named::<K>(namespace, &self.name).filter(|it| !it.is_terminating()) {
+            self.plan.push_sequential(delete::<K>(object.metadata()));
+        }
+    }
+
+    /// Creates an object, or gives one of its fields the wanted value.
+    fn ensure<K: TypedObject + Serialize>(&mut self, namespace: &str, wanted: Value, field: &str) {
+        let write = match self.cache.named::<K>(namespace, &self.name) {
+            None => create::<K>(Some(namespace), wanted),
+            Some(object) if to_json(object.as_ref())[field] == wanted[field] => return,
+            Some(object) => {
+                merge_patch_at_revision::<K>(object.metadata(), None, json!({field: wanted[field]}))
+            }
+        };
+        self.plan.push_sequential(write);
+    }
+
+    /// Returns the Service and its address, by which mounts outlast the server pod. Creates it if it is missing.
+    fn service(&mut self) -> Option<(&'a Service, IpAddr)> {
+        let Some(service) = self.cache.named::<Service>(SERVICE_NAMESPACE, &self.name) else {
+            let metadata = metadata(SERVICE_NAMESPACE, &self.name, self.volume);
+            let service = json!({"metadata": metadata, "spec": {"ports": [{"port": PORT}]}});
+            self.plan.push_sequential(create::<Service>(Some(SERVICE_NAMESPACE), service));
+            return None;
+        };
+        Some((service.as_ref(), cluster_ips(service).next()?))
+    }
+
+    /// Lets only the nodes of the clients connect, whatever other policies the namespace has.
+    fn admit(&mut self, clients: &BTreeSet<IpAddr>) {
+        let peers: Vec<_> =
+            clients.iter().map(|it| json!({"ipBlock": {"cidr": IpNet::from(*it).to_string()}})).collect();
+        // A rule without peers would admit all.
+        if peers.is_empty() {
+            return;
+        }
+        let spec = json!({
+            "podSelector": {"matchLabels": {SERVER_POD_LABEL: self.claim.uid()}},
+            "policyTypes": ["Ingress"],
+            "ingress": [{"from": peers, "ports": [{"port": PORT, "protocol": "TCP"}]}],
+        });
+        let namespace = self.claim.namespace();
+        let policy = json!({"metadata": metadata(namespace, &self.name, self.claim), "spec": spec});
+        self.ensure::<NetworkPolicy>(namespace, policy, "spec");
+    }
+
+    /// Returns the server pod. Replaces it if it is missing, has ended, or is on another node. One that was deleted
+    /// first serves the clients that are stopping.
+    fn server(&mut self, are_clients_stopping: bool) -> Option<&'a Pod> {
+        let namespace = self.claim.namespace();
+        let Some(pod) = self.cache.named::<Pod>(namespace, &self.name) else {
+            let message = "Cannot create the pod that serves the volume to other nodes: ";
+            let failure = EventInfo::warning(&InvolvedObject::of(self.claim), "FailedCreate", message);
+            self.plan
+                .push_sequential(create::<Pod>(Some(namespace), self.server_document()).on_failure(failure));
+            return None;
+        };
+        if is_terminal(pod)
+            || node_name(pod) != Some(self.node)
+            || (pod.is_terminating() && !are_clients_stopping)
+        {
+            self.stop_server(pod);
+            return None;
+        }
+        Some(pod.as_ref())
+    }
+
+    /// Returns a pod that only waits. It fits each Pod Security Standard, and quotas that demand requests and limits.
+    fn server_document(&self) -> Value {
+        let container = json!({
+            "name": "nfs",
+            "image": "orlop.dev/pause:1",
+            "resources": {"requests": {"cpu": "0", "memory": "0"}, "limits": {"cpu": "100m", "memory": "32Mi"}},
+            "lifecycle": {"preStop": {"sleep": {"seconds": STOP_DELAY_SECONDS}}},
+            "securityContext": {"allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]}},
+            "volumeMounts": [{"name": "volume", "mountPath": "/volume"}],
+        });
+        let spec = json!({
+            "nodeName": self.node,
+            "containers": [container],
+            "volumes": [{"name": "volume", "persistentVolumeClaim": {"claimName": self.claim.name()}}],
+            "securityContext": {"runAsNonRoot": true, "runAsUser": 65534, "seccompProfile": {"type": "RuntimeDefault"}},
+            "automountServiceAccountToken": false,
+            "enableServiceLinks": false,
+            "priorityClassName": "system-node-critical",
+            "terminationGracePeriodSeconds": STOP_DELAY_SECONDS + 1,
+            "tolerations": [{"operator": "Exists"}],
+        });
+
+        let mut metadata = metadata(self.claim.namespace(), &self.name, self.claim);
+        metadata["labels"] = json!({SERVER_POD_LABEL: self.claim.uid()});
+        json!({"metadata": metadata, "spec": spec})
+    }
+
+    /// Makes the server pod the endpoint of the Service.
+    fn route(&mut self, service: &Service, family: IpFamily, server: Option<&Pod>) {
+        let mut ips = server.into_iter().flat_map(addresses);
+        let ip = ips.find(|ip| ip.parse::<IpAddr>().is_ok_and(|ip| family.has(ip)));
+        let Some(ip) = ip else { return self.remove::<EndpointSlice>(SERVICE_NAMESPACE) };
+
+        let mut metadata = metadata(SERVICE_NAMESPACE, &self.name, service);
+        metadata["labels"] = json!({"kubernetes.io/service-name": self.name});
+        let slice = json!({
+            "metadata": metadata,
+            "addressType": family.name(),
+            "ports": [{"name": "", "port": PORT, "protocol": "TCP"}],
+            "endpoints": [{"addresses": [ip], "conditions": {"ready": true}, "nodeName": self.node}],
+        });
+        self.ensure::<EndpointSlice>(SERVICE_NAMESPACE, slice, "endpoints");
+    }
+}
+
+#[cfg(test)]
+mod tests;
