@@ -3,8 +3,9 @@
 //! <https://kubernetes.io/docs/concepts/storage/storage-classes/#volume-binding-mode>
 
 use api_typed::annotations::SAME_NODE_AS;
-use api_typed::local_volume::{DRIVER, Placement};
+use api_typed::local_volume::{DRIVER, Placement, node_of};
 use api_typed::object::{Object, ObjectKey};
+use api_typed::shared_volume::{SERVER_LABEL, is_shared, requests_shared};
 use api_typed::storage::{
     bound_volume_name, capacity_bytes, check_match, claim_phase, foreign_claim_message, is_available,
     match_rank, requested_bytes, selected_node, volume_name, waits_for_first_consumer,
@@ -38,6 +39,9 @@ static PROVISIONING_FAILED: Rule = rule("node(s) could not provision a volume (s
 
 /// Maximum number of claims in [`SAME_NODE_AS`] that count.
 const MAX_PEERS: usize = 100;
+
+/// Score of the node that has a shared local volume. It is small, so that replicas still spread.
+const SHARED_VOLUME_SCORE: i64 = 20;
 
 /// The plugin.
 pub(crate) struct VolumeBinding;
@@ -97,6 +101,9 @@ impl Plugin for VolumeBinding {
     fn check_pod(cluster: &ClusterState, pod: &PodInfo) -> Option<Reason> {
         let storage = &cluster.storage;
         let unusable = pod.claims.iter().find_map(|used| match usable_claim(storage, pod, used) {
+            Ok(claim) if is_about_to_be_shared(cluster, claim) => {
+                Some(format!("waiting for the volume of persistentvolumeclaim {:?}", claim.name()))
+            }
             Ok(claim) if bound_volume_name(claim).is_some() || is_delayed(storage, claim) => None,
             Ok(_) => Some("pod has unbound immediate PersistentVolumeClaims".to_owned()),
             Err(error) => Some(error.to_string()),
@@ -121,13 +128,21 @@ impl Plugin for VolumeBinding {
         }
     }
 
-    /// Prefers the nodes on which the claims take the smallest part of the storage.
+    /// Prefers the nodes on which the claims take the smallest part of the storage, and those that need no NFS.
     fn add_scores(
         volumes: &PodVolumes<'_>,
         _: &SchedulingCycle<'_>,
         nodes: &[Candidate<'_>],
         totals: &mut [i64],
     ) {
+        let shared = volumes.bound.iter().flatten().filter(|volume| is_shared(&volume.object));
+        for name in shared.filter_map(|volume| node_of(&volume.object)) {
+            if let Some((total, _)) = totals.iter_mut().zip(nodes).find(|(_, it)| &*it.node.info.name == name)
+            {
+                *total += SHARED_VOLUME_SCORE;
+            }
+        }
+
         if volumes.unbound.is_empty() {
             return;
         }
@@ -167,6 +182,16 @@ pub(crate) fn usable_claim<'a>(
 /// Returns whether the scheduler decides about the volume of an unbound claim.
 fn is_delayed(storage: &StorageCache, claim: &PersistentVolumeClaim) -> bool {
     volume_name(claim).is_none() && storage.class_of(claim).is_some_and(waits_for_first_consumer)
+}
+
+/// Returns whether a local volume that other nodes can mount is being created. Further pods wait for it, because they
+/// would otherwise all go to its node.
+fn is_about_to_be_shared(cluster: &ClusterState, claim: &PersistentVolumeClaim) -> bool {
+    let slot = selected_node(claim).and_then(|node| cluster.slots.get(*cluster.names.get(node)?));
+    bound_volume_name(claim).is_none()
+        && requests_shared(claim)
+        && cluster.storage.class_of(claim).is_some_and(|class| class.provisioner == DRIVER)
+        && slot.is_some_and(|slot| slot.info.labels.contains_key(SERVER_LABEL))
 }
 
 // === impl PodVolumes ===
