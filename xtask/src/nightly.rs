@@ -85,6 +85,8 @@ const STAGES: &[Stage] = &[
 const STALLED_DOWNLOADS: &str = "e2e/vm/stalled-downloads";
 /// Test of `orlop node add` with systemd and a reboot.
 const NODE_ADD: &str = "e2e/vm/node-add";
+/// Script that shares and moves volumes, in the virtual machine.
+const SHARED_VOLUMES: &str = "e2e/vm/shared-volumes";
 
 /// Subcommands of `cargo benchmark`.
 const BENCHMARKS: &[&str] = &[
@@ -199,6 +201,9 @@ fn vm() -> Result<()> {
         cargo::executables(&["test", "--release", "--no-run", "-p", "orlop-runtime", "--test", "runtime"])?;
     let tests = tests.iter().find(|artifact| artifact.profile.test).and_then(|it| it.executable.as_ref());
     let tests = tests.context("cargo did not build the tests of the runtime")?;
+    let nfs = cargo::executables(&["test", "--release", "--no-run", "-p", "orlop-hostfs", "--lib"])?;
+    let nfs = nfs.iter().find(|artifact| artifact.profile.test).and_then(|it| it.executable.as_ref());
+    let nfs = nfs.context("cargo did not build the tests of hostfs")?;
     let image = sources::root().join("target/vm");
     if !image.join("root.img").exists() {
         execute(
@@ -215,6 +220,8 @@ fn vm() -> Result<()> {
             "--put",
             NODE_ADD,
             "--put",
+            SHARED_VOLUMES,
+            "--put",
             program,
             "--put",
             STALLED_DOWNLOADS,
@@ -229,6 +236,8 @@ fn vm() -> Result<()> {
         in_machine(&orlop, "./orlop demo"),
         in_machine(&orlop, "unshare --net ./stalled-downloads ./orlop"),
         in_machine(&orlop, "./node-add ./orlop"),
+        in_machine(nfs.as_str(), "./hostfs-* --ignored nfs::"),
+        in_machine(&orlop, "./shared-volumes ./orlop"),
         in_machine(tests.as_str(), runtime),
     ])
 }
