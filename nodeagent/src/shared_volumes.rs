@@ -8,18 +8,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_typed::object::Object as _;
-use api_typed::pod::is_terminal;
 use api_typed::shared_volume::{CLIENT_LABEL, Export, SERVER_LABEL, is_server};
 use api_typed::storage;
 use client::core::event_correlator::EventType;
 use hostfs::nfs::{self, Host, Role};
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
+use nodeagent_core::lifecycle::PodWorkerState;
 use serde_json::{Map, Value, json};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::context::KubeletContext;
 use crate::local_provisioner::patch_node;
 use crate::pod_manager::PodManager;
+use crate::pod_worker::PodHandle;
 use crate::volume_manager::driver::blocking;
 use crate::volume_manager::shared::server_dir;
 
@@ -37,8 +38,21 @@ enum ServeError {
     Kernel(#[from] crate::volume_manager::driver::DriverError),
 }
 
-/// Labels the Node with what its kernel supports. Then works until the task is dropped, unless that is nothing.
+/// Runs until the task is dropped. Does nothing periodically until a pod has used a claim.
 pub(crate) async fn run(pods: Arc<PodManager>) {
+    let follow_pods = async {
+        pods.node.kubelet_dir.prepared().await;
+        let mut tasks = BTreeMap::new();
+        loop {
+            start_tasks(&pods, &mut tasks);
+            tokio::time::sleep(INTERVAL).await;
+        }
+    };
+    tokio::join!(keep_labels(&pods.node), follow_pods);
+}
+
+/// Keeps the Node labeled with what its kernel supports.
+async fn keep_labels(node: &KubeletContext) {
     let supported = hostfs::blocking::run(|| {
         [(CLIENT_LABEL, Role::Client), (SERVER_LABEL, Role::Server)].map(|(label, role)| {
             let log =
@@ -47,19 +61,19 @@ pub(crate) async fn run(pods: Arc<PodManager>) {
         })
     });
 
-    let mut tasks = BTreeMap::new();
+    let mut changes = node.own_node_informer().subscribe();
     loop {
-        let is_labeled = label_node(&pods.node, supported).await;
-        if is_labeled && supported.iter().all(|(_, is_supported)| !is_supported) {
+        if !label_node(node, supported).await {
+            // Changes end the wait early.
+            let _ = tokio::time::timeout(INTERVAL, changes.next()).await;
+        } else if changes.next().await.is_none() {
             return;
         }
-        start_tasks(&pods, &mut tasks);
-        tokio::time::sleep(INTERVAL).await;
     }
 }
 
 /// Corrects the labels of the Node. Returns whether they were right.
-async fn label_node(node: &KubeletContext, supported: [(&str, bool); 2]) -> bool {
+async fn label_node(node: &KubeletContext, supported: [(&'static str, bool); 2]) -> bool {
     let Some(own) = node.own_node() else { return false };
     let wanted = supported.into_iter().map(|(label, is_supported)| (label, is_supported.then_some("true")));
     let wrong = wanted.filter(|(label, value)| own.label(label) != *value);
@@ -75,21 +89,27 @@ async fn label_node(node: &KubeletContext, supported: [(&str, bool); 2]) -> bool
 /// waits delays no other.
 fn start_tasks(pods: &PodManager, tasks: &mut BTreeMap<PathBuf, AbortOnDropHandle<()>>) {
     tasks.retain(|_, task| !task.is_finished());
-    let mut running: Vec<Arc<Pod>> = pods.workers().values().map(|handle| handle.pod()).collect();
-    running.retain(|pod| !pod.is_terminating() && !is_terminal(pod));
+    let workers: Vec<_> = pods.workers().values().cloned().collect();
+    let is_running = |handle: &&PodHandle| {
+        matches!(handle.state_machine().state(), PodWorkerState::Restoring | PodWorkerState::Syncing)
+    };
 
     for (uid, target) in pods.node.volumes.shared_mounts() {
         let node = pods.node.clone();
-        if node.stop_reason().is_some() || running.iter().all(|pod| pod.uid() != uid) {
-            tasks.entry(target.clone()).or_insert_with(|| {
-                AbortOnDropHandle::new(tokio::spawn(
-                    async move { node.volumes.abort_if_unanswered(target).await },
-                ))
-            });
+        // Without a server, a pod that the agent does not know may still be wanted.
+        let worker = workers.iter().find(|handle| handle.pod().uid() == uid);
+        if worker.map_or(node.own_node().is_none(), |handle| is_running(&handle)) {
+            tasks.remove(&target);
+            continue;
         }
+        tasks.entry(target.clone()).or_insert_with(|| {
+            AbortOnDropHandle::new(tokio::spawn(
+                async move { node.volumes.abort_if_unanswered(target).await },
+            ))
+        });
     }
 
-    for pod in running.into_iter().filter(|pod| is_server(pod)) {
+    for pod in workers.iter().filter(is_running).map(PodHandle::pod).filter(|pod| is_server(pod)) {
         let node = pods.node.clone();
         tasks.entry(node.pod_dir(pod.uid())).or_insert_with(|| {
             AbortOnDropHandle::new(tokio::spawn(async move {

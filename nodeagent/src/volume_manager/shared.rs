@@ -112,8 +112,16 @@ impl VolumeManager {
     /// Fails all operations on the mount of a stopping pod if its server does not answer, until it is unmounted. Its
     /// processes could otherwise not even be killed.
     pub(crate) async fn abort_if_unanswered(&self, target: PathBuf) {
-        let path = target.clone();
-        let probe = blocking(&target.join("probe"), move || Ok(file_system_usage(&path)?));
+        // An error of the server is an answer too. `blocking` fails while an earlier probe waits.
+        let probe = async {
+            loop {
+                let path = target.clone();
+                if blocking(&target.join("probe"), move || Ok(file_system_usage(&path))).await.is_ok() {
+                    break;
+                }
+                tokio::time::sleep(ABORT_INTERVAL).await;
+            }
+        };
         let limit = if self.config.stop.borrow().is_some() { SHUTDOWN_TIMEOUT } else { STOP_TIMEOUT };
         if tokio::time::timeout(limit, probe).await.is_ok() {
             return;
