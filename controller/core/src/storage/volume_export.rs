@@ -19,7 +19,6 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, 
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use rand::Rng as _;
-use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::framework::cache::{Cache, Key};
@@ -224,7 +223,7 @@ impl<'a> Reconciler<'a> {
     }
 
     /// Creates an object, or gives one of its fields the wanted value.
-    fn ensure<K: TypedObject + Serialize>(&mut self, namespace: &str, wanted: Value, field: &str) {
+    fn ensure<K: TypedObject>(&mut self, namespace: &str, wanted: Value, field: &str) {
         let write = match self.cache.named::<K>(namespace, &self.name) {
             None => create::<K>(Some(namespace), wanted),
             Some(object) if to_json(object.as_ref())[field] == wanted[field] => return,
