@@ -38,6 +38,7 @@ pub mod replicated_volume;
 pub mod replication;
 pub mod service;
 pub mod service_cidr;
+pub mod shared_volume;
 pub mod size;
 pub mod snapshot;
 pub mod storage;
