@@ -202,12 +202,13 @@ fn read_group(
             let archived = repository.write_volume(volume.name(), &claim, time, files)?;
             is_complete &= archived.is_complete;
 
-            let Size { bytes, journal_blocks, inodes_per_group } = listing.size;
+            let Size { bytes, journal_blocks, blocks_per_group, inodes_per_group } = listing.size;
             read.push(VolumeBackup {
                 tree: archived.tree(),
                 time,
                 bytes,
                 journal_blocks,
+                blocks_per_group,
                 inodes_per_group,
                 claim,
             });

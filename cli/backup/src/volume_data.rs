@@ -213,7 +213,11 @@ impl Restore<'_> {
             FileAction::CreateEmpty => {
                 let bytes = storage::capacity_bytes(&plan.volume).unsigned_abs();
                 client
-                    .create(&id, Size { bytes, journal_blocks: u32::MAX, inodes_per_group: 0 }, false)?
+                    .create(
+                        &id,
+                        Size { bytes, journal_blocks: u32::MAX, blocks_per_group: 0, inodes_per_group: 0 },
+                        false,
+                    )?
                     .commit()?;
             }
             FileAction::Upload { replace } => {
@@ -290,6 +294,7 @@ impl Restore<'_> {
         Size {
             bytes: data.bytes.max(storage::capacity_bytes(volume).unsigned_abs()),
             journal_blocks: data.journal_blocks,
+            blocks_per_group: data.blocks_per_group,
             inodes_per_group: data.inodes_per_group,
         }
     }

@@ -20,8 +20,6 @@ pub(crate) use free_blocks::{estimate_unused, unused};
 pub(crate) use layout::Layout;
 use record::{BLOCK_SIZE, Checksum, Record, offset_of};
 
-/// Size of a block group in bytes.
-pub(crate) const GROUP_BYTES: u64 = BLOCKS_PER_GROUP as u64 * BLOCK_SIZE as u64;
 /// Label of the file system of a thin volume. Changing a label needs `CAP_SYS_ADMIN`.
 const THIN_LABEL: &[u8] = b"orlop-thin\0";
 
@@ -31,6 +29,7 @@ const S_INODES_COUNT: usize = 0x0;
 const S_BLOCKS_COUNT: usize = 0x4;
 const S_FREE_BLOCKS_COUNT: usize = 0xC;
 const S_FREE_INODES_COUNT: usize = 0x10;
+const S_BLOCKS_PER_GROUP: usize = 0x20;
 const S_INODES_PER_GROUP: usize = 0x28;
 const S_STATE: usize = 0x3A;
 const S_BLOCK_GROUP_NR: usize = 0x5A;
@@ -47,6 +46,9 @@ const FEATURES_COMPAT: u32 = 0x4 | 0x8 | 0x20;
 const FEATURES_INCOMPAT: u32 = 0x2 | 0x10 | 0x40 | 0x80;
 /// `needs_recovery`: the journal must be replayed.
 const FEATURE_RECOVER: u32 = 0x4;
+/// `large_dir`. A file system with small groups has it, so that versions of Orlop which assume the usual size do not
+/// recognize the format, and leave it to the kernel.
+const FEATURE_LARGE_DIR: u32 = 0x4000;
 /// `sparse_super`, `large_file`, `huge_file`, `dir_nlink`, `extra_isize`, `metadata_csum`.
 const FEATURES_RO_COMPAT: u32 = 0x1 | 0x2 | 0x8 | 0x20 | 0x40 | 0x400;
 
@@ -77,7 +79,7 @@ pub(crate) fn format(file: &File, identity: &Identity, layout: Layout) -> io::Re
     let mut descriptors = Record::zeroed(BLOCK_SIZE);
     let free_blocks = first.initialize(file, blocks, data_blocks, &mut descriptors)?;
     file.write_all_at(&descriptors.0, first.descriptor_offset())?;
-    superblock.set_u32(S_BLOCKS_COUNT, blocks.min(BLOCKS_PER_GROUP));
+    superblock.set_u32(S_BLOCKS_COUNT, blocks.min(first.blocks));
     superblock.set_u32(S_FREE_BLOCKS_COUNT, free_blocks);
     superblock.set_u32(S_FREE_INODES_COUNT, first.inodes - RESERVED_INODES);
     add_blocks(file, superblock, blocks)
@@ -87,10 +89,11 @@ pub(crate) fn format(file: &File, identity: &Identity, layout: Layout) -> io::Re
 pub(crate) fn layout(file: &File) -> io::Result<Layout> {
     let superblock = read_superblock(file)?;
     let first = first_group(&superblock);
-    if first.inodes > BLOCKS_PER_GROUP {
+    if !first.is_valid() {
         return Err(io::Error::other("the superblock of the file system is damaged"));
     }
     Ok(Layout {
+        blocks_per_group: first.blocks,
         inodes_per_group: first.inodes,
         journal_blocks: inodes::journal_blocks(file, first)?,
         is_thin: superblock.0[S_VOLUME_NAME..].starts_with(THIN_LABEL),
@@ -135,9 +138,9 @@ pub(crate) fn grow_mounted(directory: &impl AsRawFd, bytes: u64) -> io::Result<(
 
 /// Returns whether a file system has the features of [`format`]. Someone may have changed them with `tune2fs`.
 fn has_known_format(superblock: &Record) -> bool {
-    superblock.u32(S_FEATURE_INCOMPAT) & !FEATURE_RECOVER == FEATURES_INCOMPAT
+    superblock.u32(S_FEATURE_INCOMPAT) & !(FEATURE_RECOVER | FEATURE_LARGE_DIR) == FEATURES_INCOMPAT
         && superblock.u32(S_FEATURE_RO_COMPAT) == FEATURES_RO_COMPAT
-        && superblock.u32(S_INODES_PER_GROUP) <= BLOCKS_PER_GROUP
+        && first_group(superblock).is_valid()
 }
 
 /// Returns whether a file system has the known format and an empty journal.
@@ -149,7 +152,8 @@ fn is_clean(superblock: &Record) -> bool {
 
 fn first_group(superblock: &Record) -> Group {
     let checksum = Checksum::START.update(&superblock.0[S_UUID..S_UUID + 16]);
-    Group { number: 0, inodes: superblock.u32(S_INODES_PER_GROUP), checksum }
+    let blocks = superblock.u32(S_BLOCKS_PER_GROUP);
+    Group { number: 0, blocks, inodes: superblock.u32(S_INODES_PER_GROUP), checksum }
 }
 
 fn read_superblock(file: &File) -> io::Result<Record> {
@@ -161,8 +165,8 @@ fn new_superblock(identity: &Identity, layout: Layout) -> Record {
     let mut superblock = Record::zeroed(SUPERBLOCK_SIZE);
     superblock.set_u32(0x18, BLOCK_SIZE.ilog2() - 10); // s_log_block_size
     superblock.set_u32(0x1C, BLOCK_SIZE.ilog2() - 10); // s_log_cluster_size
-    superblock.set_u32(0x20, BLOCKS_PER_GROUP); // s_blocks_per_group
-    superblock.set_u32(0x24, BLOCKS_PER_GROUP); // s_clusters_per_group
+    superblock.set_u32(S_BLOCKS_PER_GROUP, layout.blocks_per_group);
+    superblock.set_u32(0x24, layout.blocks_per_group); // s_clusters_per_group
     superblock.set_u32(S_INODES_PER_GROUP, layout.inodes_per_group);
     superblock.set_u16(0x36, 0xFFFF); // s_max_mnt_count: no periodic checks
     superblock.set_u16(0x38, 0xEF53); // s_magic
@@ -172,7 +176,8 @@ fn new_superblock(identity: &Identity, layout: Layout) -> Record {
     superblock.set_u32(0x54, RESERVED_INODES + 1); // s_first_ino
     superblock.set_u16(0x58, block_group::INODE_SIZE); // s_inode_size
     superblock.set_u32(0x5C, FEATURES_COMPAT); // s_feature_compat
-    superblock.set_u32(S_FEATURE_INCOMPAT, FEATURES_INCOMPAT);
+    let large_dir = if layout.blocks_per_group < BLOCKS_PER_GROUP { FEATURE_LARGE_DIR } else { 0 };
+    superblock.set_u32(S_FEATURE_INCOMPAT, FEATURES_INCOMPAT | large_dir);
     superblock.set_u32(S_FEATURE_RO_COMPAT, FEATURES_RO_COMPAT);
     superblock.set(S_UUID, &identity.uuid);
     if layout.is_thin {
@@ -195,8 +200,8 @@ fn new_superblock(identity: &Identity, layout: Layout) -> Record {
 fn add_blocks(file: &File, mut superblock: Record, blocks: u32) -> io::Result<()> {
     let first = first_group(&superblock);
     let old_blocks = superblock.u32(S_BLOCKS_COUNT);
-    let old_groups = old_blocks.div_ceil(BLOCKS_PER_GROUP);
-    let groups = blocks.div_ceil(BLOCKS_PER_GROUP);
+    let old_groups = old_blocks.div_ceil(first.blocks);
+    let groups = blocks.div_ceil(first.blocks);
     let mut free_blocks = superblock.u32(S_FREE_BLOCKS_COUNT);
     for group in (old_groups - 1..groups).map(|number| Group { number, ..first }) {
         let mut descriptors = Record::read(file, group.descriptor_offset(), BLOCK_SIZE)?;
@@ -221,7 +226,7 @@ fn add_blocks(file: &File, mut superblock: Record, blocks: u32) -> io::Result<()
         file.write_all_at(&superblock.0, offset)
     };
     for number in (1..groups).filter(|number| block_group::has_superblock(*number)) {
-        write_superblock(number, offset_of(number * BLOCKS_PER_GROUP))?;
+        write_superblock(number, offset_of(number * first.blocks))?;
     }
     file.sync_all()?;
     write_superblock(0, SUPERBLOCK_OFFSET)?;
@@ -283,12 +288,28 @@ pub(crate) mod tests {
     #[test]
     #[ignore = "needs e2fsck"]
     fn grown_file_systems_are_consistent() {
-        let image = formatted(16);
-        // 8192 MiB is where the second block of descriptors begins.
-        for mib in [17, 128, 200, 8100, 8192, 8200, 8500] {
-            image.as_file().set_len(mib << 20).unwrap();
+        // The second block of descriptors begins with group 64.
+        for (first, sizes) in
+            [(72, [73, 128, 200, 8100, 8192, 8200, 8500]), (17, [21, 34, 60, 1080, 1088, 1095, 1200])]
+        {
+            let image = formatted(first);
+            for mib in sizes {
+                image.as_file().set_len(mib << 20).unwrap();
+                grow(image.as_file()).unwrap();
+                assert_eq!(u64::from(check(image.path(), &[])), mib);
+            }
+        }
+    }
+
+    #[test]
+    fn doubling_adds_inodes() {
+        for mib in [16, 17, 32, 64, 65, 71, 72, 127] {
+            let image = formatted(mib);
+            let inodes = || read_superblock(image.as_file()).unwrap().u32(S_INODES_COUNT);
+            let before = inodes();
+            image.as_file().set_len(mib << 21).unwrap();
             grow(image.as_file()).unwrap();
-            assert_eq!(u64::from(check(image.path(), &[])), mib);
+            assert_eq!(inodes(), 2 * before, "{mib} MiB");
         }
     }
 

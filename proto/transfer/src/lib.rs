@@ -47,7 +47,10 @@ pub struct Size {
     pub bytes: u64,
     /// Maximum size of the journal of a file system. With a larger one than the original, a copy might not fit.
     pub journal_blocks: u32,
-    /// Number of inodes in each 128 MiB of a file system; 0 lets the node choose. With fewer or more than the original,
+    /// Number of blocks in each block group of a file system; 0 lets the node choose.
+    #[serde(default)]
+    pub blocks_per_group: u32,
+    /// Number of inodes in each block group of a file system; 0 lets the node choose. With fewer or more than the original,
     /// a copy might not fit.
     pub inodes_per_group: u32,
 }

@@ -46,8 +46,11 @@ pub struct VolumeBackup {
     pub bytes: u64,
     /// Number of blocks of the journal of its file system.
     pub journal_blocks: u32,
-    /// Number of inodes in each 128 MiB of its file system.
+    /// Number of inodes in each block group of its file system.
     pub inodes_per_group: u32,
+    /// Number of blocks in each block group of the file system; 0 if it was not recorded.
+    #[serde(default)]
+    pub blocks_per_group: u32,
     /// Namespace and name of its claim, for users.
     pub claim: String,
 }
@@ -135,7 +138,15 @@ pub(crate) mod tests {
             let claim = format!("shop/{name}");
             (
                 name.to_owned(),
-                VolumeBackup { tree, time, bytes: 1, journal_blocks: 0, inodes_per_group: 0, claim },
+                VolumeBackup {
+                    tree,
+                    time,
+                    bytes: 1,
+                    journal_blocks: 0,
+                    blocks_per_group: 0,
+                    inodes_per_group: 0,
+                    claim,
+                },
             )
         };
         let image = |word: &str| {

@@ -38,6 +38,7 @@ fn back_up(repository: &mut Repository, files: Files) -> Option<Vec<u8>> {
         time,
         bytes: 1,
         journal_blocks: 0,
+        blocks_per_group: 0,
         inodes_per_group: 0,
         claim: String::new(),
     };

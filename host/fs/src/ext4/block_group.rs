@@ -7,8 +7,10 @@ use std::os::unix::fs::FileExt;
 
 use super::record::{BLOCK_SIZE, Checksum, Record, offset_of};
 
-/// Number of blocks that one block of bitmap describes: 128 MiB.
+/// Usual number of blocks in a group, which is the most that one block of bitmap describes: 128 MiB.
 pub(super) const BLOCKS_PER_GROUP: u32 = 8 * BLOCK_SIZE as u32;
+/// Number of blocks in the smallest group, which has room for the largest inode table and the smallest journal.
+const MIN_BLOCKS_PER_GROUP: u32 = 4096;
 /// Number of reserved inodes, at the start of the first group.
 pub(super) const RESERVED_INODES: u32 = 10;
 /// Size of an inode in bytes.
@@ -30,6 +32,8 @@ const INODE_ZEROED: u32 = 0x4;
 pub(super) struct Group {
     /// Position in the file system, from 0.
     pub number: u32,
+    /// Number of blocks in each group but the last.
+    pub blocks: u32,
     /// Number of inodes in each group.
     pub inodes: u32,
     /// Checksum of the file system's UUID, with which all other checksums start.
@@ -41,14 +45,21 @@ pub(super) fn has_superblock(group: u32) -> bool {
     group == 0 || [3_u32, 5, 7].into_iter().any(|base| base.pow(group.ilog(base)) == group)
 }
 
-/// Returns the block of a group that follows its superblock, or its first block if it has none.
-fn after_superblock(group: u32) -> u32 {
-    group * BLOCKS_PER_GROUP + u32::from(has_superblock(group))
-}
-
 // === impl Group ===
 
 impl Group {
+    /// Returns whether a file system can have groups of this size.
+    pub fn is_valid(self) -> bool {
+        (MIN_BLOCKS_PER_GROUP..=BLOCKS_PER_GROUP).contains(&self.blocks)
+            && self.blocks.is_multiple_of(8)
+            && self.inodes <= BLOCKS_PER_GROUP
+    }
+
+    /// Returns the block of a group that follows its superblock, or its first block if it has none.
+    fn after_superblock(self, group: u32) -> u32 {
+        group * self.blocks + u32::from(has_superblock(group))
+    }
+
     /// Returns the groups that have the block with the descriptor of this group. The first has the primary copy.
     fn descriptor_groups(self) -> [u32; 3] {
         let first = self.number - self.number % META_GROUP_SIZE;
@@ -57,17 +68,17 @@ impl Group {
 
     /// Returns the offset of the block with the descriptor of this group.
     pub fn descriptor_offset(self) -> u64 {
-        offset_of(after_superblock(self.descriptor_groups()[0]))
+        offset_of(self.after_superblock(self.descriptor_groups()[0]))
     }
 
     /// Returns the offsets of this block and of its backups, in a file system with this number of groups.
     pub fn descriptor_copies(self, groups: u32) -> impl Iterator<Item = u64> {
         let existing = self.descriptor_groups().into_iter().filter(move |group| *group < groups);
-        existing.map(|group| offset_of(after_superblock(group)))
+        existing.map(move |group| offset_of(self.after_superblock(group)))
     }
 
     fn block_bitmap(self) -> u32 {
-        after_superblock(self.number) + u32::from(self.descriptor_groups().contains(&self.number))
+        self.after_superblock(self.number) + u32::from(self.descriptor_groups().contains(&self.number))
     }
 
     /// Returns the first block of the inode table.
@@ -88,12 +99,17 @@ impl Group {
         let bitmap = Record::read(file, offset_of(descriptor.u32(BG_BLOCK_BITMAP)), BLOCK_SIZE)?;
         let stored = (descriptor.u32(0x18) & 0xFFFF) | (descriptor.u32(0x38) << 16); // bg_block_bitmap_csum
         let is_initialized = descriptor.u32(0x12) & BLOCK_UNINIT == 0; // bg_flags
-        Ok((is_initialized && stored == self.checksum.update(&bitmap.0).0).then_some(bitmap))
+        Ok((is_initialized && stored == self.checksum_of(&bitmap)).then_some(bitmap))
+    }
+
+    /// Returns the checksum of a bitmap of blocks, which does not cover its padding.
+    fn checksum_of(self, bitmap: &Record) -> u32 {
+        self.checksum.update(&bitmap.0[..self.blocks as usize / 8]).0
     }
 
     /// Returns how many of the first `blocks` blocks of the file system are in this group.
     fn share_of(self, blocks: u32) -> u32 {
-        (blocks - self.number * BLOCKS_PER_GROUP).min(BLOCKS_PER_GROUP)
+        (blocks - self.number * self.blocks).min(self.blocks)
     }
 
     /// Returns the offset of the descriptor in its block.
@@ -161,7 +177,7 @@ impl Group {
         let at = self.position();
         let free_blocks = bitmap.0.iter().map(|byte| byte.count_zeros()).sum();
         descriptors.set_u16(at + 0xC, free_blocks); // bg_free_blocks_count
-        descriptors.set_split(at + 0x18, at + 0x38, self.checksum.update(&bitmap.0).0); // bg_block_bitmap_csum
+        descriptors.set_split(at + 0x18, at + 0x38, self.checksum_of(bitmap)); // bg_block_bitmap_csum
         descriptors.set_u16(at + BG_CHECKSUM, 0);
         let descriptor = &descriptors.0[at..at + DESCRIPTOR_SIZE as usize];
         let checksum = self.checksum.update(&self.number.to_le_bytes()).update(descriptor);

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io;
 use std::ops::Range;
 
-use super::block_group::{BLOCKS_PER_GROUP, Group};
+use super::block_group::Group;
 use super::record::offset_of;
 use super::{S_BLOCKS_COUNT, S_STATE, first_group, has_known_format, inodes, is_clean, read_superblock};
 
@@ -27,11 +27,11 @@ pub(crate) fn estimate_unused(device: &File) -> io::Result<Vec<Range<u64>>> {
     }
     let first = first_group(&superblock);
     let mut ranges: Vec<Range<u32>> = Vec::new();
-    for number in 0..superblock.u32(S_BLOCKS_COUNT).div_ceil(BLOCKS_PER_GROUP) {
+    for number in 0..superblock.u32(S_BLOCKS_COUNT).div_ceil(first.blocks) {
         let Some(bitmap) = Group { number, ..first }.read_block_bitmap(device)? else { continue };
         // Free blocks that share a byte of the bitmap with used ones are not worth a range.
         for (index, _) in (0_u32..).zip(&bitmap.0).filter(|(_, byte)| **byte == 0) {
-            let start = number * BLOCKS_PER_GROUP + index * 8;
+            let start = number * first.blocks + index * 8;
             match ranges.last_mut() {
                 Some(last) if last.end == start => last.end += 8,
                 _ => ranges.push(start..start + 8),

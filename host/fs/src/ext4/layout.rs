@@ -1,4 +1,4 @@
-//! Sizes of the journal and of the inode tables, which are chosen when a file system is created and never change.
+//! Sizes of the groups, of the journal and of the inode tables, which are chosen when a file system is created and never change.
 
 use std::io;
 use std::ops::Range;
@@ -10,6 +10,9 @@ use super::record::{BLOCK_SIZE, Checksum, offset_of};
 const MIN_BYTES: u64 = 16 << 20;
 /// A smaller file system gets one inode per block, like the type `small` of mke2fs.conf(5).
 const SMALL_BYTES: u64 = 512 << 20;
+/// Only a new group brings new inodes. A smaller file system would have no second group of the usual size after it was
+/// doubled, so its groups have the size that it was created with.
+const SMALL_GROUPS_BYTES: u64 = 72 << 20;
 /// One inode per 16 KiB, as `mkfs.ext4` does by default.
 const DEFAULT_INODES_PER_GROUP: u32 = BLOCKS_PER_GROUP / 4;
 const INODES_PER_BLOCK: u32 = BLOCK_SIZE as u32 / INODE_SIZE;
@@ -22,7 +25,9 @@ const MAX_JOURNAL_BLOCKS: u32 = 16_384;
 /// Parameters of a file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Layout {
-    /// Number of inodes in each 128 MiB.
+    /// Number of blocks in each group.
+    pub blocks_per_group: u32,
+    /// Number of inodes in each group.
     pub inodes_per_group: u32,
     /// Size of the journal.
     pub journal_blocks: u32,
@@ -39,15 +44,15 @@ fn blocks_in(bytes: u64) -> u32 {
 impl Layout {
     /// Returns the layout for a fully allocated file of this size.
     pub fn full(bytes: u64) -> Self {
+        let blocks_per_group =
+            if bytes < SMALL_GROUPS_BYTES { blocks_in(bytes).next_multiple_of(8) } else { BLOCKS_PER_GROUP };
         let inodes_per_group = if bytes < SMALL_BYTES {
-            blocks_in(bytes)
-                .clamp(DEFAULT_INODES_PER_GROUP, BLOCKS_PER_GROUP)
-                .next_multiple_of(INODES_PER_BLOCK)
+            blocks_in(bytes).min(BLOCKS_PER_GROUP).next_multiple_of(INODES_PER_BLOCK)
         } else {
             DEFAULT_INODES_PER_GROUP
         };
         let journal_blocks = (blocks_in(bytes) / 32).clamp(MIN_JOURNAL_BLOCKS, MAX_JOURNAL_BLOCKS);
-        Self { inodes_per_group, journal_blocks, is_thin: false }
+        Self { blocks_per_group, inodes_per_group, journal_blocks, is_thin: false }
     }
 
     /// Returns the layout for a thin volume. Journal and inode tables are always allocated, so their size follows that
@@ -68,21 +73,43 @@ impl Layout {
 
     /// Takes over the inodes of an original, so that its files fit. If either file system is larger than its disk, the
     /// number also follows the size of this disk.
-    pub fn with_inodes_like(self, original: u32) -> Self {
+    fn with_inodes_like(self, original: u32) -> Self {
         let inodes = if original < DEFAULT_INODES_PER_GROUP {
             original.max(self.inodes_per_group)
         } else {
-            let own = self.inodes_per_group.min(DEFAULT_INODES_PER_GROUP);
+            let is_limited_by_disk = self.is_thin && self.inodes_per_group < DEFAULT_INODES_PER_GROUP;
+            let own = if is_limited_by_disk { self.inodes_per_group } else { DEFAULT_INODES_PER_GROUP };
             own * original.min(BLOCKS_PER_GROUP) / DEFAULT_INODES_PER_GROUP
         };
         Self { inodes_per_group: inodes.next_multiple_of(INODES_PER_BLOCK), ..self }
+    }
+
+    /// Takes over the groups of an original, so that its files fit. `blocks` is 0 if they have the usual size.
+    pub fn with_groups_like(self, blocks: u32, inodes: u32) -> Self {
+        let group = Group { number: 0, blocks, inodes, checksum: Checksum::START };
+        if !group.is_valid() || blocks == BLOCKS_PER_GROUP {
+            return self.with_inodes_like(inodes);
+        }
+        let inodes_per_group = inodes.next_multiple_of(INODES_PER_BLOCK).max(2 * INODES_PER_BLOCK);
+        Self { blocks_per_group: blocks, inodes_per_group, journal_blocks: MIN_JOURNAL_BLOCKS, ..self }
+    }
+
+    /// Returns the size of a group in bytes.
+    pub fn group_bytes(self) -> u64 {
+        offset_of(self.blocks_per_group)
     }
 
     /// Returns the number of blocks of a file system that fills a file of this size.
     pub fn usable_blocks(self, bytes: u64) -> io::Result<u32> {
         let blocks = u32::try_from(bytes / BLOCK_SIZE as u64).ok().filter(|_| bytes >= MIN_BYTES);
         let blocks = blocks.ok_or_else(|| io::Error::other("a file system needs between 16Mi and 16Ti"))?;
-        let rest = blocks % BLOCKS_PER_GROUP;
+        if blocks.div_ceil(self.blocks_per_group).checked_mul(self.inodes_per_group).is_none() {
+            return Err(io::Error::other(
+                "the file system would have too many inodes; choose a smaller size",
+            ));
+        }
+
+        let rest = blocks % self.blocks_per_group;
         let is_too_short = rest < self.inodes_per_group / INODES_PER_BLOCK + MIN_GROUP_BLOCKS;
         Ok(if is_too_short { blocks - rest } else { blocks })
     }
@@ -90,13 +117,14 @@ impl Layout {
     /// Returns the byte ranges with metadata that a file system gets when its file grows from `old_bytes`, which is 0
     /// for a new one, to `bytes`.
     pub fn metadata(self, old_bytes: u64, bytes: u64) -> io::Result<Vec<Range<u64>>> {
-        let groups = |bytes| self.usable_blocks(bytes).map(|blocks| blocks.div_ceil(BLOCKS_PER_GROUP));
+        let groups = |bytes| self.usable_blocks(bytes).map(|blocks| blocks.div_ceil(self.blocks_per_group));
         let old_groups = if old_bytes == 0 { 0 } else { groups(old_bytes)? };
         let range = |number| {
-            let group = Group { number, inodes: self.inodes_per_group, checksum: Checksum::START };
+            let blocks = self.blocks_per_group;
+            let group = Group { number, blocks, inodes: self.inodes_per_group, checksum: Checksum::START };
             // The root directory and the journal.
             let files = if number == 0 { 1 + self.journal_blocks } else { 0 };
-            offset_of(number * BLOCKS_PER_GROUP)..offset_of(group.first_data_block() + files)
+            offset_of(number * blocks)..offset_of(group.first_data_block() + files)
         };
         Ok((old_groups..groups(bytes)?).map(range).collect())
     }
@@ -109,7 +137,7 @@ mod tests {
     #[test]
     fn small_file_systems_have_one_inode_per_block() {
         let inodes = [16, 64, 128, 511, 512].map(|mib| Layout::full(mib << 20).inodes_per_group);
-        assert_eq!(inodes, [8192, 16_384, 32_768, 32_768, 8192]);
+        assert_eq!(inodes, [4096, 16_384, 32_768, 32_768, 8192]);
     }
 
     #[test]
@@ -118,6 +146,16 @@ mod tests {
             |mib: u64, original| Layout::thin(mib << 20, 2 << 30).with_inodes_like(original).inodes_per_group;
         assert_eq!([inodes(128, 8192), inodes(1024, 32_768), inodes(128, 0)], [8192, 32_768, 32_768]);
         assert_eq!([inodes(8192, 8192), inodes(8192, 1024), inodes(8192, 4096)], [2048, 2048, 4096]);
+    }
+
+    #[test]
+    fn copy_has_the_small_groups_of_its_original() {
+        let groups = |mib: u64, blocks, inodes| {
+            let layout = Layout::full(mib << 20).with_groups_like(blocks, inodes);
+            (layout.blocks_per_group, layout.inodes_per_group)
+        };
+        assert_eq!([groups(1024, 4096, 4096), groups(16, 0, 8192)], [(4096, 4096), (4096, 8192)]);
+        assert_eq!([groups(1024, 8, 8192), groups(1024, 4097, 8192)], [(32_768, 8192); 2]);
     }
 
     #[test]

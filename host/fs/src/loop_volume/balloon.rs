@@ -16,7 +16,7 @@ use rustix::io::Errno;
 
 use super::extents;
 use super::freezer::{DATA_DIR, open_file_system};
-use crate::ext4::{self, GROUP_BYTES};
+use crate::ext4;
 use crate::loop_device::LoopDevice;
 
 /// Free space that a thin volume has when it is created, and keeps when it is not in use, in bytes.
@@ -147,11 +147,12 @@ impl Balloon {
     pub(super) fn grow_file_system(&self) -> io::Result<()> {
         let mut size = ext4::size(self.device.file())?;
         let wanted = ext4::max_size(&self.image)?;
+        let group_bytes = ext4::layout(&self.image)?.group_bytes();
         while size < wanted {
             // Fails before anything is allocated if the process may not grow a file system.
             ext4::grow_mounted(&self.root, size)?;
             let file = self.lock()?;
-            let added = size..(size + 1).next_multiple_of(GROUP_BYTES).min(wanted);
+            let added = size..(size + 1).next_multiple_of(group_bytes).min(wanted);
             let free = self.usage()?.free;
             extents::allocate(&self.image, slice::from_ref(&added))?;
             ext4::grow_mounted(&self.root, added.end)?;

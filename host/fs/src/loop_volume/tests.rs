@@ -104,7 +104,7 @@ fn file_system_is_limited_to_its_size_and_grows_between_mounts() {
     fixture.mount();
     fixture.volume.expand(&fixture.mount_point).unwrap();
     assert_eq!(fs::read_to_string(fixture.mount_point.join("kept")).unwrap(), "data");
-    assert!((100..116).contains(&fixture.fill("second")));
+    assert!((94..108).contains(&fixture.fill("second")));
     fixture.release();
     assert!(fixture.is_fully_allocated());
     assert_eq!(check(fixture.volume.path(), &[]), 140);

@@ -126,7 +126,7 @@ impl LoopVolume {
     /// Returns the layout for a new volume that gets the files of another one.
     pub(super) fn layout_of_copy(&self, size: Size) -> io::Result<Layout> {
         let layout = self.preferred_layout(size.bytes)?.with_journal_limit(size.journal_blocks);
-        Ok(layout.with_inodes_like(size.inodes_per_group))
+        Ok(layout.with_groups_like(size.blocks_per_group, size.inodes_per_group))
     }
 
     /// Returns the layout of the volume, if it exists and is thin.

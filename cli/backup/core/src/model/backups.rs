@@ -40,7 +40,15 @@ impl World {
             let claim = format!("{NAMESPACE}/{claim}");
             self.snapshots.insert(tree.clone(), data);
             let time = self.clock;
-            let data = VolumeBackup { tree, time, bytes: 1, journal_blocks: 0, inodes_per_group: 0, claim };
+            let data = VolumeBackup {
+                tree,
+                time,
+                bytes: 1,
+                journal_blocks: 0,
+                blocks_per_group: 0,
+                inodes_per_group: 0,
+                claim,
+            };
             manifest.volumes.insert(volume.id.to_string(), data);
         }
         self.effect()?;

@@ -245,9 +245,10 @@ impl Source {
         }
 
         let layout = self.root.as_ref().map(|_| ext4::layout(&self.volume.open()?)).transpose()?;
-        let (journal_blocks, inodes_per_group) =
-            layout.map_or((0, 0), |it| (it.journal_blocks, it.inodes_per_group));
-        Ok(Listing { size: Size { bytes: metadata.len(), journal_blocks, inodes_per_group }, entries })
+        let (journal_blocks, blocks_per_group, inodes_per_group) =
+            layout.map_or((0, 0, 0), |it| (it.journal_blocks, it.blocks_per_group, it.inodes_per_group));
+        let size = Size { bytes: metadata.len(), journal_blocks, blocks_per_group, inodes_per_group };
+        Ok(Listing { size, entries })
     }
 
     /// Opens the file at the path of an entry. `None` if a pod has removed or replaced it, or holds a lease on it.

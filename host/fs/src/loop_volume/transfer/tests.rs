@@ -19,7 +19,7 @@ use crate::ext4::tests::{IDENTITY, check};
 use crate::loop_volume::Freezer;
 use crate::loop_volume::tests::{Fixture, MIB};
 
-const SIZE: Size = Size { bytes: 16 * MIB, journal_blocks: 0, inodes_per_group: 0 };
+const SIZE: Size = Size { bytes: 16 * MIB, journal_blocks: 0, blocks_per_group: 0, inodes_per_group: 0 };
 
 fn id(name: &str, content: Content) -> VolumeId {
     VolumeId { name: name.to_owned(), content }
