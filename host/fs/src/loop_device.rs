@@ -124,6 +124,11 @@ impl LoopDevice {
         Ok((Self { name, file }, info))
     }
 
+    /// Returns the name, such as `loop3`.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
     /// Returns the path of the device node.
     pub fn path(&self) -> PathBuf {
         Path::new("/dev").join(&self.name)

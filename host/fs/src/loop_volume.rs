@@ -4,6 +4,7 @@
 //! never attached twice, and never changed or deleted while it is attached.
 
 pub mod balloon;
+pub mod changes;
 mod extents;
 mod freezer;
 pub mod replaced;

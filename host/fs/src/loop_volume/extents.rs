@@ -113,15 +113,24 @@ pub(super) fn used(file: &File, content: Content) -> io::Result<Vec<Range<u64>>>
 pub(super) fn written(file: &File) -> io::Result<Vec<Range<u64>>> {
     // Allocated blocks that were never written count as data while they are in the page cache.
     fadvise(file, 0, None, Advice::DontNeed)?;
+    data_within(file, 0..u64::MAX)
+}
+
+/// Returns the parts of a range of a file that are not holes.
+pub(super) fn data_within(file: &File, mut range: Range<u64>) -> io::Result<Vec<Range<u64>>> {
     let mut ranges = Vec::new();
-    let mut end = 0;
-    loop {
-        let start = match seek(file, SeekFrom::Data(end)) {
-            Err(Errno::NXIO) => return Ok(ranges),
-            start => start?,
-        };
-        end = seek(file, SeekFrom::Hole(start))?;
-        ranges.push(start..end);
+    while let Some(start) = next_data(file, range.start)?.filter(|start| *start < range.end) {
+        range.start = seek(file, SeekFrom::Hole(start))?;
+        ranges.push(start..range.start.min(range.end));
+    }
+    Ok(ranges)
+}
+
+/// Returns the first offset from `offset` on that is not in a hole.
+pub(super) fn next_data(file: &File, offset: u64) -> io::Result<Option<u64>> {
+    match seek(file, SeekFrom::Data(offset)) {
+        Err(Errno::NXIO) => Ok(None),
+        start => Ok(Some(start?)),
     }
 }
 

@@ -7,7 +7,7 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::{Mutex, MutexGuard, ReentrantMutex, ReentrantMutexGuard};
 use rustix::fs::{Mode, OFlags};
 use rustix::mount::{
     FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsconfig_set_flag, fsconfig_set_string,
@@ -30,7 +30,7 @@ mod ioctl {
 pub struct Freezer {
     state: Mutex<FreezerState>,
     /// Serializes snapshots and backups: a file system cannot be frozen twice.
-    exclusive: Mutex<()>,
+    exclusive: ReentrantMutex<()>,
 }
 
 #[derive(Default)]
@@ -89,6 +89,11 @@ impl Freezer {
     /// Thaws all file systems now. Work that needs them frozen fails from now on, with `Interrupted`.
     pub fn stop(&self) {
         *self.state.lock() = FreezerState { frozen: Vec::new(), is_stopped: true };
+    }
+
+    /// Reserves the freezer for this thread, so that [`Freezer::while_frozen`] does not wait. `None` if it is in use.
+    pub(super) fn try_reserve(&self) -> Option<ReentrantMutexGuard<'_, ()>> {
+        self.exclusive.try_lock()
     }
 
     /// Freezes the file systems with these root directories, runs `work`, and thaws them. The argument of `work` is set

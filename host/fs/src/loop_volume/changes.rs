@@ -1,0 +1,217 @@
+//! Finds the blocks of volumes that were written, and copies them up to one point in time while pods go on writing.
+//! See `docs/adr/076-replicated-volumes.md`.
+//!
+//! For a complete copy, call [`Changes::track`], then [`Changes::mark`] for all data of the file, and then [`copy`].
+
+mod block_set;
+mod rounds;
+mod tracker;
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::ops::Range;
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::path::Path;
+
+use nix::libc;
+use parking_lot::Mutex;
+use rustix::fs::{Advice, fadvise};
+use serde::{Deserialize, Serialize};
+
+use super::LoopVolume;
+use crate::loop_device::LoopDevice;
+pub use block_set::{BLOCK, BlockSet};
+pub use rounds::{End, Options, Sink, copy, sync};
+pub use tracker::probe;
+use tracker::{Position, Tracker};
+
+/// Blocks of a volume that remain to be copied. It neither keeps the volume attached nor locks its file.
+pub struct Changes {
+    volume: LoopVolume,
+    purpose: &'static str,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    tracker: Option<Tracker>,
+    known: Known,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Known {
+    blocks: BlockSet,
+    /// Whether other blocks may have changed too.
+    is_incomplete: bool,
+    /// File as it was when all its changes were last accounted for.
+    file: Option<Fingerprint>,
+}
+
+/// Changes that another process can go on with, until the next boot.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Suspended {
+    tracker: Option<Position>,
+    known: Known,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+struct Fingerprint {
+    inode: u64,
+    size: u64,
+    changed: (i64, i64),
+}
+
+/// Reads a file past the page cache.
+pub(super) struct Reader {
+    pub file: File,
+    is_direct: bool,
+    buffer: Vec<u8>,
+}
+
+// === impl Changes ===
+
+impl Changes {
+    /// Returns an empty set for a volume. `purpose` names the trace instance, and must differ between the values that a
+    /// volume has at the same time.
+    pub fn new(volume: LoopVolume, purpose: &'static str) -> Self {
+        Self { volume, purpose, state: Mutex::default() }
+    }
+
+    /// Returns the volume.
+    pub fn volume(&self) -> &LoopVolume {
+        &self.volume
+    }
+
+    /// Records the writes from now on, if the volume is attached. It can be repeated.
+    ///
+    /// # Errors
+    /// `Unsupported` if the kernel cannot record them.
+    pub fn track(&self) -> io::Result<()> {
+        let mut state = self.state.lock();
+        state.drain(&self.volume.path)?;
+        if state.tracker.is_none()
+            && let Some(device) = LoopDevice::find(&self.volume.path)?
+        {
+            let tracker = Tracker::start(&device, fs::metadata(&self.volume.path)?.ino(), self.purpose)?;
+            // Notices the writes before the start of the tracker.
+            state.drain(&self.volume.path)?;
+            state.tracker = Some(tracker);
+        }
+        Ok(())
+    }
+
+    /// Adds the blocks that were written since the last call. It is cheap, and must be called about every 250 ms, or the
+    /// kernel's buffer overflows. [`copy`] calls it between its writes.
+    pub fn drain(&self) -> io::Result<()> {
+        self.state.lock().drain(&self.volume.path)
+    }
+
+    /// Adds the blocks that overlap a range of bytes.
+    pub fn mark(&self, range: Range<u64>) {
+        self.state.lock().known.blocks.insert(range);
+    }
+
+    /// Returns the size of the blocks that remain to be copied.
+    pub fn bytes(&self) -> u64 {
+        self.state.lock().known.blocks.bytes()
+    }
+
+    /// Returns whether unknown blocks may have changed: events were lost, or the file has changed without a tracker.
+    pub fn is_incomplete(&self) -> bool {
+        self.state.lock().known.is_incomplete
+    }
+
+    /// Forgets all changes, and returns [`Changes::is_incomplete`], if that is true. The caller must then find them.
+    pub fn take_incomplete(&self) -> bool {
+        let known = &mut self.state.lock().known;
+        if known.is_incomplete {
+            known.blocks = BlockSet::default();
+        }
+        std::mem::take(&mut known.is_incomplete)
+    }
+
+    /// Stops, and forgets everything. Changes count from the next [`Changes::drain`].
+    pub(super) fn reset(&self) {
+        *self.state.lock() = State::default();
+    }
+
+    /// Stops, and leaves the trace instance to another process.
+    pub(super) fn suspend(&self) -> Suspended {
+        let State { tracker, known } = std::mem::take(&mut *self.state.lock());
+        Suspended { tracker: tracker.map(Tracker::suspend), known }
+    }
+
+    pub(super) fn resume(&self, Suspended { tracker, known }: Suspended) {
+        // Error ignored: without a tracker, the fingerprint shows whether the file has changed.
+        let tracker = tracker.and_then(|position| Tracker::resume(position).ok());
+        *self.state.lock() = State { tracker, known };
+    }
+}
+
+impl State {
+    fn drain(&mut self, path: &Path) -> io::Result<()> {
+        let drained = self.try_drain(path);
+        if drained.is_err() {
+            self.tracker = None;
+            self.known.is_incomplete = true;
+        }
+        drained
+    }
+
+    fn try_drain(&mut self, path: &Path) -> io::Result<()> {
+        let metadata = fs::metadata(path).map_err(|error| {
+            io::Error::new(error.kind(), format!("cannot read {}: {error}", path.display()))
+        })?;
+        let changed = (metadata.ctime(), metadata.ctime_nsec());
+        let file = Fingerprint { inode: metadata.ino(), size: metadata.len(), changed };
+        let previous = self.known.file.replace(file).unwrap_or(file);
+
+        if let Some(tracker) = &mut self.tracker {
+            // The device has the lock of the file. So if it is still attached, it has made all changes.
+            let is_attached = tracker.is_attached() && previous.inode == file.inode;
+            self.known.is_incomplete |= !tracker.drain(&mut self.known.blocks)?;
+            if is_attached {
+                return Ok(());
+            }
+            self.tracker = None;
+        }
+        self.known.is_incomplete |= previous != file;
+        Ok(())
+    }
+}
+
+// === impl Reader ===
+
+impl Reader {
+    pub fn open(path: &Path) -> io::Result<Self> {
+        let (file, is_direct) = match File::options().read(true).custom_flags(libc::O_DIRECT).open(path) {
+            // A loop device uses the page cache of such a file too, so that is current.
+            Err(error) if error.kind() == ErrorKind::InvalidInput => (File::open(path)?, false),
+            file => (file?, true),
+        };
+        Ok(Self { file, is_direct, buffer: Vec::new() })
+    }
+
+    /// Reads whole blocks. Those after the end of the file are zeros.
+    pub fn read(&mut self, range: Range<u64>) -> io::Result<&mut [u8]> {
+        let length = (range.end - range.start) as usize;
+        self.buffer.resize(self.buffer.len().max(length + BLOCK as usize), 0);
+        let padding = self.buffer.as_ptr().addr().wrapping_neg() % BLOCK as usize;
+        let data = &mut self.buffer[padding..padding + length];
+
+        let available = self.file.metadata()?.len().saturating_sub(range.start).min(length as u64) as usize;
+        let mut done = 0;
+        while done < available {
+            done += match self.file.read_at(&mut data[done..], range.start + done as u64)? {
+                0 => return Err(ErrorKind::UnexpectedEof.into()),
+                count => count,
+            };
+        }
+        data[done..].fill(0);
+
+        if !self.is_direct {
+            fadvise(&self.file, range.start, std::num::NonZero::new(length as u64), Advice::DontNeed)?;
+        }
+        Ok(data)
+    }
+}

@@ -1,0 +1,247 @@
+//! Copies written blocks in rounds, each of which has those that were written during the previous one.
+
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::os::fd::OwnedFd;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use super::{Changes, Reader};
+use crate::loop_device::LoopDevice;
+use crate::loop_volume::freezer::open_file_system;
+use crate::loop_volume::{Content, Freezer, snapshot};
+
+const READ_BYTES: u64 = 1 << 20;
+/// Remaining bytes at which the last rounds begin.
+const LAST_ROUNDS_BYTES: u64 = 4 << 20;
+/// Maximum size of the last rounds, if they are held in memory.
+const MAX_HELD_BYTES: u64 = 32 << 20;
+const ATTEMPTS: usize = 3;
+/// Duration of the early rounds after which the file systems are synced again, so that the copy is recent.
+const MAX_SYNC_AGE: Duration = Duration::from_secs(2);
+const QUIET_TIMEOUT: Duration = Duration::from_millis(200);
+const FREEZE_TIMEOUT: Duration = Duration::from_millis(700);
+
+/// Receives the index of a volume, an offset, and at most 1 MiB of whole blocks. Later data replaces earlier data. If
+/// the size of a file is no multiple of the block size, zeros follow its end.
+pub type Sink<'a> = dyn FnMut(usize, u64, &[u8]) -> io::Result<()> + Send + 'a;
+
+/// State at which a copy ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum End {
+    /// One that a power cut could have left. The file systems are frozen only if no moment without writes comes, and for
+    /// less than a second. The sink may be slow: the last rounds are held in memory.
+    Quiet,
+    /// That of frozen file systems, which need no recovery. The last round goes to the sink within this freeze timeout.
+    Frozen(Duration),
+}
+
+/// Arguments of [`copy`].
+#[derive(Clone, Copy)]
+pub struct Options<'a> {
+    /// Directory of the node, for the file that has [`snapshot::recover`] thaw its volumes.
+    pub node_dir: &'a Path,
+    /// Freezer of the node.
+    pub freezer: &'a Freezer,
+    /// State at which the copy ends.
+    pub end: End,
+    /// Makes the copy fail with `Interrupted`.
+    pub is_cancelled: &'a AtomicBool,
+}
+
+struct Rounds<'a> {
+    volumes: &'a [&'a Changes],
+    readers: Vec<Reader>,
+    options: Options<'a>,
+}
+
+/// Copies the changes of several volumes up to one point in time. The copy has all that pods have written before the
+/// returned time. After an error, the changes still have each block that the sink has not accepted.
+///
+/// # Errors
+/// `TimedOut` if the volumes are written too fast. `InvalidData` if [`Changes::is_incomplete`].
+pub fn copy(volumes: &[&Changes], sink: &mut Sink<'_>, options: Options<'_>) -> io::Result<Instant> {
+    let readers = volumes.iter().map(|it| Reader::open(&it.volume.path)).collect::<io::Result<_>>()?;
+    let mut rounds = Rounds { volumes, readers, options };
+
+    for attempt in 0..ATTEMPTS {
+        let began = sync(volumes)?;
+        let mut limit = u64::MAX;
+        while let remaining = rounds.remaining()?
+            && (LAST_ROUNDS_BYTES..limit).contains(&remaining)
+        {
+            rounds.round(sink, &|| false)?;
+            limit = remaining / 10 * 9;
+        }
+        if attempt == 0 && began.elapsed() > MAX_SYNC_AGE {
+            continue;
+        }
+
+        let finished = match options.end {
+            End::Quiet => rounds.finish_in_memory(sink),
+            End::Frozen(timeout) => rounds.finish_frozen(sink, timeout),
+        };
+        match finished {
+            Err(error) if error.kind() == ErrorKind::TimedOut && attempt + 1 < ATTEMPTS => {}
+            finished => return finished.map(|()| began),
+        }
+    }
+    Err(too_fast())
+}
+
+/// Has the kernel write all that pods have written before the returned time, and adds those blocks to the changes.
+pub fn sync(volumes: &[&Changes]) -> io::Result<Instant> {
+    let began = Instant::now();
+    with_roots(volumes, |roots| Ok(roots.iter().try_for_each(rustix::fs::syncfs)?))?;
+    Ok(began)
+}
+
+/// Runs `work` with the root directories of the volumes that are mounted. Block volumes are synced instead.
+fn with_roots(volumes: &[&Changes], work: impl FnOnce(Vec<OwnedFd>) -> io::Result<()>) -> io::Result<()> {
+    let mut devices = Vec::new();
+    let mut roots = Vec::new();
+    for changes in volumes {
+        changes.track()?;
+        let Some(device) = LoopDevice::find(&changes.volume.path)? else { continue };
+        if changes.volume.content == Content::Block {
+            device.file().sync_all()?;
+        } else if device.ext4_setting("").try_exists()? {
+            roots.push(open_file_system(&device)?);
+        }
+        devices.push(device);
+    }
+
+    // A root can be the last mount. The writes of that unmount must be seen while the device is attached.
+    let result = work(roots);
+    volumes.iter().try_for_each(|changes| changes.drain())?;
+    result
+}
+
+fn too_fast() -> io::Error {
+    io::Error::new(ErrorKind::TimedOut, "the volume is written faster than its changes can be copied")
+}
+
+impl Rounds<'_> {
+    fn remaining(&self) -> io::Result<u64> {
+        let mut bytes = 0;
+        for changes in self.volumes {
+            changes.drain()?;
+            if changes.is_incomplete() {
+                return Err(io::Error::new(
+                    ErrorKind::InvalidData,
+                    "not all writes to the volume were recorded",
+                ));
+            }
+            bytes += changes.bytes();
+        }
+        Ok(bytes)
+    }
+
+    /// Passes once over each volume, or until `is_over`.
+    fn round(&mut self, sink: &mut Sink<'_>, is_over: &dyn Fn() -> bool) -> io::Result<()> {
+        let mut drained = Instant::now();
+        for (index, changes) in self.volumes.iter().enumerate() {
+            // A writer that stays ahead of the offset must not prolong the round for ever.
+            let mut budget = changes.bytes();
+            let mut offset = 0;
+            while budget > 0 && !is_over() {
+                if self.options.is_cancelled.load(Ordering::Relaxed) {
+                    return Err(ErrorKind::Interrupted.into());
+                }
+                if drained.elapsed() > Duration::from_millis(50) {
+                    self.remaining()?;
+                    drained = Instant::now();
+                }
+
+                let Some(range) = changes.state.lock().known.blocks.pop(offset, READ_BYTES) else { break };
+                offset = range.end;
+                budget = budget.saturating_sub(range.end - range.start);
+                let reader = &mut self.readers[index];
+                let copied = reader.file.metadata().and_then(|file| {
+                    // A device that has got another file can have reported blocks after the end.
+                    let end = range.end.min(file.len().next_multiple_of(super::BLOCK));
+                    if range.start < end {
+                        sink(index, range.start, reader.read(range.start..end)?)
+                    } else {
+                        Ok(())
+                    }
+                });
+                copied.inspect_err(|_| changes.mark(range))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Copies until no write is in flight, and none has completed since the last round began.
+    fn until_quiet(&mut self, sink: &mut Sink<'_>, timeout: Duration) -> io::Result<()> {
+        let began = Instant::now();
+        loop {
+            let mut is_busy = false;
+            for changes in self.volumes {
+                is_busy |= changes.state.lock().tracker.as_ref().map_or(Ok(false), |it| it.is_busy())?;
+            }
+            if self.remaining()? > 0 {
+                self.round(sink, &|| began.elapsed() > timeout)?;
+            } else if is_busy {
+                std::thread::sleep(Duration::from_micros(200));
+            } else {
+                return Ok(());
+            }
+            if began.elapsed() > timeout {
+                return Err(too_fast());
+            }
+        }
+    }
+
+    fn finish_frozen(&mut self, sink: &mut Sink<'_>, timeout: Duration) -> io::Result<()> {
+        let Options { node_dir, freezer, .. } = self.options;
+        with_roots(self.volumes, |roots| {
+            let (_, marker) = snapshot::create_freeze_marker(node_dir)?;
+            let copied = freezer.while_frozen(roots, timeout, |_| self.until_quiet(sink, timeout));
+            fs::remove_file(marker).and(copied)
+        })
+    }
+
+    fn finish_in_memory(&mut self, sink: &mut Sink<'_>) -> io::Result<()> {
+        let mut held = Vec::new();
+        let mut finished = self.until_quiet(&mut hold(&mut held, MAX_HELD_BYTES / 2), QUIET_TIMEOUT);
+
+        // A freeze is useless if its blocks would not fit. A backup can have the freezer for minutes.
+        if finished.as_ref().is_err_and(|error| error.kind() == ErrorKind::TimedOut)
+            && let Some(_reserved) = self.options.freezer.try_reserve()
+        {
+            finished = sync(self.volumes).and_then(|_| self.remaining()).and_then(|remaining| {
+                if remaining > MAX_HELD_BYTES / 2 {
+                    return Err(too_fast());
+                }
+                self.finish_frozen(&mut hold(&mut held, MAX_HELD_BYTES), FREEZE_TIMEOUT)
+            });
+        }
+
+        let mut sent = Ok(());
+        for (index, offset, data) in held {
+            sent = sent.and_then(|()| sink(index, offset, &data));
+            if sent.is_err() {
+                self.volumes[index].mark(offset..offset + data.len() as u64);
+            }
+        }
+        sent.and(finished)
+    }
+}
+
+/// Returns a sink that adds to `held`, until that has `max_bytes`.
+fn hold(
+    held: &mut Vec<(usize, u64, Vec<u8>)>,
+    max_bytes: u64,
+) -> impl FnMut(usize, u64, &[u8]) -> io::Result<()> + Send {
+    let mut bytes: u64 = held.iter().map(|(_, _, data)| data.len() as u64).sum();
+    move |index, offset, data| {
+        bytes += data.len() as u64;
+        if bytes > max_bytes {
+            return Err(too_fast());
+        }
+        held.push((index, offset, data.to_vec()));
+        Ok(())
+    }
+}
