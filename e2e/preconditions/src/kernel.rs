@@ -51,6 +51,10 @@ pub(crate) fn has_loop_devices() -> bool {
     has_ext4 && File::open("/dev/loop-control").is_ok()
 }
 
+pub(crate) fn has_tracefs() -> bool {
+    fs::read_to_string("/proc/filesystems").is_ok_and(|names| names.contains("\ttracefs\n"))
+}
+
 pub(crate) fn has_cgroup_v1() -> bool {
     Path::new(CGROUPS).join("memory/cgroup.procs").exists()
 }

@@ -56,6 +56,8 @@ needs! {
     ROOT = "root", |_| kernel::is_root(), "run the tests as root, and not in an unprivileged container";
     /// Loop devices, and ext4 to mount them.
     LOOP_DEVICES = "loop devices", |_| kernel::has_loop_devices(), "modprobe -a loop ext4";
+    /// The file system of the kernel's trace events.
+    TRACEFS = "tracefs", |_| kernel::has_tracefs(), "use a kernel with CONFIG_FTRACE";
     /// Writable cgroups of either version.
     CGROUPS = "cgroups", |_| kernel::has_cgroups(), "mount /sys/fs/cgroup writable";
     /// Controllers that are mounted as cgroup v1.

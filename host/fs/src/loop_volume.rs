@@ -4,6 +4,7 @@
 //! never attached twice, and never changed or deleted while it is attached.
 
 pub mod balloon;
+mod block_copy;
 pub mod changes;
 mod extents;
 mod freezer;
@@ -16,7 +17,6 @@ use std::fs::{self, File, TryLockError};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 pub use ::transfer::Content;
@@ -27,6 +27,7 @@ use crate::ext4::{self, Identity, Layout};
 use crate::loop_device::LoopDevice;
 use crate::mounts;
 use balloon::Balloon;
+use block_copy::BlockCopy;
 pub use freezer::Freezer;
 
 /// Directory of the volumes in the directory of a node.
@@ -120,9 +121,13 @@ impl LoopVolume {
         source.require(self.content)?;
         self.create_with(|file| {
             let locked = lock(source.open()?)?;
+            if locked.metadata()?.len() > bytes {
+                return Err(io::Error::other("the source is larger than the new volume"));
+            }
             let layout = source.thin_layout()?;
             resize(file, layout, bytes)?;
-            extents::copy(&locked, self.content, file, &AtomicBool::new(false))?;
+            let used = extents::used(&locked, self.content)?;
+            BlockCopy::new(source, None, file.try_clone()?)?.update(used, &|| false)?;
             if layout.is_some() { thin::complete_copy(file) } else { Ok(()) }
         })
     }

@@ -22,8 +22,9 @@ use super::LoopVolume;
 use crate::loop_device::LoopDevice;
 pub use block_set::{BLOCK, BlockSet};
 pub use rounds::{End, Options, Sink, copy, sync};
+use tracker::Position;
+pub(super) use tracker::Tracker;
 pub use tracker::probe;
-use tracker::{Position, Tracker};
 
 /// Blocks of a volume that remain to be copied. It neither keeps the volume attached nor locks its file.
 pub struct Changes {

@@ -1,11 +1,9 @@
-//! Finds, allocates and copies the extents of files. Lists of ranges are in bytes, in ascending order, and disjoint.
+//! Finds and allocates the extents of files. Lists of ranges are in bytes, in ascending order, and disjoint.
 
 use std::fs::File;
-use std::io::{self, ErrorKind};
+use std::io;
 use std::ops::Range;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::FileExt;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use rustix::fs::{Advice, FallocateFlags, SeekFrom, fadvise, fallocate, seek};
 use rustix::io::Errno;
@@ -13,9 +11,23 @@ use rustix::io::Errno;
 use super::Content;
 use crate::ext4;
 
-const CHUNK: usize = 1 << 20;
 /// Number of extents that one request returns.
 const EXTENTS_PER_REQUEST: usize = 32;
+
+/// Flags of an extent whose blocks do not simply hold its data: `ENCODED`, `NOT_ALIGNED`.
+const EXTENT_NOT_PLAIN: u32 = 0x8 | 0x100;
+/// Flags of an extent whose blocks are not chosen or not written yet: `UNKNOWN`, `UNWRITTEN`.
+const EXTENT_NO_DATA: u32 = 0x2 | 0x800;
+
+/// Part of a file that is contiguous on its device.
+pub(super) struct Mapping {
+    /// Start in the file.
+    pub offset: u64,
+    /// Place on the device.
+    pub device: Range<u64>,
+    /// If not, it reads as zeros whatever the device holds, provided that the file system is frozen.
+    pub has_data: bool,
+}
 
 /// `struct fiemap`, with room for its extents.
 #[repr(C)]
@@ -66,9 +78,27 @@ pub(super) fn subtract(ranges: &[Range<u64>], removed: &[Range<u64>]) -> Vec<Ran
     rest
 }
 
+/// Sorts ranges, and joins those that touch or overlap.
+pub(super) fn merge(mut ranges: Vec<Range<u64>>) -> Vec<Range<u64>> {
+    ranges.sort_unstable_by_key(|range| range.start);
+    ranges.dedup_by(|next, last| {
+        let is_joined = next.start <= last.end;
+        if is_joined {
+            last.end = last.end.max(next.end);
+        }
+        is_joined
+    });
+    ranges
+}
+
 /// Returns where the blocks of a file, from an offset on, are on its device.
-pub(super) fn physical(file: &File, mut offset: u64) -> io::Result<Vec<Range<u64>>> {
-    let mut ranges = Vec::new();
+pub(super) fn physical(file: &File, offset: u64) -> io::Result<Vec<Range<u64>>> {
+    Ok(merge(mappings(file, offset, usize::MAX)?.into_iter().map(|mapping| mapping.device).collect()))
+}
+
+/// Returns the extents of a file from an offset on, in the order of the file. Fails if there are more than `limit`.
+pub(super) fn mappings(file: &File, mut offset: u64, limit: usize) -> io::Result<Vec<Mapping>> {
+    let mut mappings = Vec::new();
     let end = file.metadata()?.len();
     while offset < end {
         let count = EXTENTS_PER_REQUEST as u32;
@@ -79,14 +109,19 @@ pub(super) fn physical(file: &File, mut offset: u64) -> io::Result<Vec<Range<u64
             break;
         }
         for extent in map.extents.iter().take(map.mapped as usize) {
-            ranges.push(
-                extent.physical + offset.saturating_sub(extent.logical)..extent.physical + extent.length,
-            );
+            if extent.flags[0] & EXTENT_NOT_PLAIN != 0 || mappings.len() == limit {
+                return Err(io::Error::other(
+                    "a file has too many extents, or is not stored in plain blocks",
+                ));
+            }
+            let skipped = offset.saturating_sub(extent.logical);
+            let device = extent.physical + skipped..extent.physical + extent.length;
+            let has_data = extent.flags[0] & EXTENT_NO_DATA == 0;
+            mappings.push(Mapping { offset: extent.logical + skipped, device, has_data });
             offset = extent.logical + extent.length;
         }
     }
-    ranges.sort_unstable_by_key(|range| range.start);
-    Ok(ranges)
+    Ok(mappings)
 }
 
 /// Allocates the holes in some ranges of a file.
@@ -134,37 +169,14 @@ pub(super) fn next_data(file: &File, offset: u64) -> io::Result<Option<u64>> {
     }
 }
 
-/// Copies a volume into one that contains only zeros, until `is_cancelled` is set. Unlike `io::copy`, it never shares
-/// blocks between both files, which would need free space when they are overwritten.
-pub(super) fn copy(
-    source: &File,
-    content: Content,
-    target: &File,
-    is_cancelled: &AtomicBool,
-) -> io::Result<()> {
-    if source.metadata()?.len() > target.metadata()?.len() {
-        return Err(io::Error::other("the source is larger than the new volume"));
-    }
-    let mut buffer = vec![0; CHUNK];
-    let zeros = vec![0; CHUNK];
-    for range in used(source, content)? {
-        for offset in range.clone().step_by(CHUNK) {
-            if is_cancelled.load(Ordering::Relaxed) {
-                return Err(ErrorKind::Interrupted.into());
-            }
-            let chunk = &mut buffer[..(range.end - offset).min(CHUNK as u64) as usize];
-            source.read_exact_at(chunk, offset)?;
-            if !zeros.starts_with(chunk) {
-                target.write_all_at(chunk, offset)?;
-            }
-        }
-    }
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn merged_ranges_are_sorted_and_disjoint() {
+        assert_eq!(merge(vec![8..9, 0..5, 1..2, 5..6]), [0..6, 8..9]);
+    }
 
     #[test]
     fn subtraction_splits_shortens_and_removes_ranges() {

@@ -96,6 +96,11 @@ impl Freezer {
         self.exclusive.try_lock()
     }
 
+    /// Returns whether [`Freezer::stop`] was called.
+    pub(super) fn is_stopped(&self) -> bool {
+        self.state.lock().is_stopped
+    }
+
     /// Freezes the file systems with these root directories, runs `work`, and thaws them. The argument of `work` is set
     /// when its result is no longer needed.
     ///

@@ -1,13 +1,15 @@
-//! Snapshots of volumes: sparse copies of their files, made while their file systems are frozen.
+//! Snapshots of volumes: sparse copies of their files, which are completed while their file systems are frozen.
 //! See `docs/adr/025-local-snapshots.md`.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
+use super::block_copy::{self, BlockCopy};
 use super::freezer::{Freezer, Frozen, open_root};
 use super::{Content, LoopVolume, PARTIAL, extents, list, lock};
 use crate::ext4;
@@ -44,10 +46,15 @@ pub fn taken_at(snapshots: &[Snapshot]) -> Option<SystemTime> {
 pub fn needed_bytes(volume: &LoopVolume) -> io::Result<u64> {
     let file = volume.open()?;
     let ranges = match LoopDevice::find(&volume.path)?.filter(|_| volume.content == Content::Ext4) {
-        Some(device) => extents::subtract(&extents::written(&file)?, &ext4::estimate_unused(device.file())?),
+        Some(device) => estimate_used(&file, &device)?,
         None => extents::used(&file, volume.content)?,
     };
     Ok(extents::total(&ranges))
+}
+
+/// Estimates the ranges that a copy of a mounted volume needs.
+fn estimate_used(file: &File, device: &LoopDevice) -> io::Result<Vec<Range<u64>>> {
+    Ok(extents::subtract(&extents::written(file)?, &ext4::estimate_unused(device.file())?))
 }
 
 /// Takes snapshots of several volumes at one point in time, and returns that time. It replaces existing snapshots.
@@ -101,37 +108,52 @@ fn write_files(
     freezer: &Freezer,
     freeze_timeout: Duration,
 ) -> io::Result<SystemTime> {
-    // The incomplete files also tell `recover` that file systems may be frozen.
-    let mut files = Vec::new();
-    for Snapshot { source, target } in snapshots {
-        source.require(target.content)?;
-        let source = source.open()?;
-        let target = target.create_partial()?;
-        target.set_len(source.metadata()?.len())?;
-        files.push((source, target));
-    }
     let sources: BTreeMap<_, _> = snapshots.iter().map(|it| (&it.source.path, &it.source)).collect();
-    let mut roots = Vec::new();
+    let mut devices = BTreeMap::new();
     let mut locks = Vec::new();
-    for source in sources.into_values() {
-        match LoopDevice::find(&source.path)? {
+    for (path, source) in sources {
+        match LoopDevice::find(path)? {
             None => locks.push(lock(source.open()?)?),
-            Some(device) if source.content == Content::Ext4 => roots.push(open_root(&device)?),
+            Some(device) if source.content == Content::Ext4 => drop(devices.insert(path, device)),
             Some(_) => {
                 let message = "a block volume cannot be frozen; stop the pods that use it";
                 return Err(io::Error::new(ErrorKind::ResourceBusy, message));
             }
         }
     }
+    let roots = devices.values().map(open_root).collect::<io::Result<Vec<_>>>()?;
+
+    // The incomplete files also tell `recover` that file systems may be frozen.
+    let is_stopped = || freezer.is_stopped();
+    let mut files = Vec::new();
+    let mut copies = Vec::new();
+    for Snapshot { source, target } in snapshots {
+        source.require(target.content)?;
+        let file = target.create_partial()?;
+        let device = devices.get(&source.path);
+        let mut copy = BlockCopy::new(source, device, file.try_clone()?)?;
+        match device {
+            Some(device) => copies.push((copy, device)),
+            None => drop(copy.update(extents::used(&copy.source, source.content)?, &is_stopped)?),
+        }
+        files.push(file);
+    }
+
+    block_copy::until_small(&roots, || {
+        let tracked = copies.iter_mut().filter(|(copy, _)| copy.is_tracked());
+        tracked.map(|(copy, device)| copy.prepare(estimate_used(&copy.source, device)?, &is_stopped)).sum()
+    })?;
     let time = freezer.while_frozen(roots, freeze_timeout, |is_cancelled| {
         let time = SystemTime::now();
-        for (snapshot, (source, target)) in snapshots.iter().zip(&files) {
-            extents::copy(source, snapshot.source.content, target, is_cancelled)?;
+        for (copy, _) in &mut copies {
+            let used = extents::used(&copy.source, Content::Ext4)?;
+            copy.update(used, &|| is_cancelled.load(Ordering::Relaxed))?;
         }
         Ok(time)
     })?;
-    drop(locks);
-    for (_, file) in &files {
+    drop((copies, locks));
+
+    for file in &files {
         file.set_modified(time)?;
         file.sync_all()?;
     }
@@ -149,7 +171,7 @@ mod tests {
     use preconditions::timeouts::default_timeout;
 
     use super::*;
-    use crate::loop_volume::tests::{Fixture, MIB};
+    use crate::loop_volume::tests::{BUSY_BYTES, Fixture, MIB, assert_one_point_in_time, while_writing};
 
     fn snapshot_of(fixture: &Fixture) -> Snapshot {
         let target = file(fixture.node_dir.path(), "snapshot-1", fixture.volume.content).unwrap();
@@ -203,14 +225,29 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root, loop devices, e2fsck, tracefs"]
+    fn busy_volume_is_copied_before_the_freeze() {
+        let fixture = Fixture::new(Content::Ext4, 64);
+        fixture.mount();
+        let snapshots = [snapshot_of(&fixture)];
+        while_writing(&fixture, || take(&snapshots, &Freezer::default(), default_timeout())).unwrap();
+        assert!(fixture.last_round_bytes() < BUSY_BYTES / 2);
+        crate::ext4::tests::check(snapshots[0].target.path(), &[]);
+
+        fixture.release();
+        fixture.volume.delete().unwrap();
+        fixture.volume.create_copy(64 * MIB, &snapshots[0].target).unwrap();
+        fixture.mount();
+        assert_one_point_in_time(&fs::read(fixture.mount_point.join("busy")).unwrap());
+    }
+
+    #[test]
     #[ignore = "needs root, loop devices"]
     fn timeout_thaws_and_leaves_no_file() {
         let fixture = Fixture::new(Content::Ext4, 64);
         fixture.mount();
-        // No machine copies this much in a millisecond.
-        fixture.fill("large");
         let error =
-            take(&[snapshot_of(&fixture)], &Freezer::default(), Duration::from_millis(1)).unwrap_err();
+            take(&[snapshot_of(&fixture)], &Freezer::default(), Duration::from_micros(1)).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::TimedOut);
         // If FIFREEZE itself has exceeded the timeout, its thread thaws the file system later.
         let started = std::time::Instant::now();

@@ -1,5 +1,6 @@
 //! Tests with real loop devices. They need root.
 
+use std::collections::BTreeMap;
 use std::io::Write;
 use std::os::unix::fs::FileExt;
 
@@ -19,6 +20,10 @@ pub(super) fn lock_attempts(file: &File, usual: u32) -> u32 {
     let metadata = file.metadata().unwrap();
     if IN_USE.lock().contains(&(metadata.dev(), metadata.ino())) { 1 } else { usual * 24 }
 }
+
+/// Bytes that the last round of a copy has read, by the inode of the file of the volume.
+pub(super) static LAST_ROUNDS: parking_lot::Mutex<BTreeMap<u64, u64>> =
+    parking_lot::Mutex::new(BTreeMap::new());
 
 /// Volume in a temporary directory.
 pub(super) struct Fixture {
@@ -76,10 +81,54 @@ impl Fixture {
         file.metadata().unwrap().len() / MIB
     }
 
+    /// Returns how much was copied while writers waited. Unlike a duration, it does not depend on the load of the host.
+    pub fn last_round_bytes(&self) -> u64 {
+        LAST_ROUNDS.lock()[&fs::metadata(self.volume.path()).unwrap().ino()]
+    }
+
     fn is_fully_allocated(&self) -> bool {
         let metadata = fs::metadata(self.volume.path()).unwrap();
         metadata.blocks() * 512 >= metadata.len()
     }
+}
+
+/// Size of the file of [`while_writing`].
+pub(super) const BUSY_BYTES: u64 = 32 * MIB;
+
+/// Runs `work` while a thread keeps writing the numbers 1, 2, ... to scattered blocks of the file `busy`.
+pub(super) fn while_writing<T>(fixture: &Fixture, work: impl FnOnce() -> T) -> T {
+    let mut file = File::create(fixture.mount_point.join("busy")).unwrap();
+    file.write_all(&vec![0xFF; BUSY_BYTES as usize]).unwrap();
+    let (running, ended) = std::sync::mpsc::channel::<()>();
+    let writer = std::thread::spawn(move || {
+        for number in 1_u64.. {
+            file.write_all_at(&number.to_le_bytes(), busy_offset(number)).unwrap();
+            if ended.recv_timeout(Duration::from_millis(5)) != Err(std::sync::mpsc::RecvTimeoutError::Timeout)
+            {
+                break;
+            }
+        }
+    });
+    std::thread::sleep(Duration::from_millis(50));
+    let result = work();
+    drop(running);
+    writer.join().unwrap();
+    result
+}
+
+fn busy_offset(number: u64) -> u64 {
+    number * 7919 * 4096 % BUSY_BYTES
+}
+
+/// Checks that a copy of the file of [`while_writing`] has all writes up to some number, and no other.
+pub(super) fn assert_one_point_in_time(data: &[u8]) {
+    let numbers = data.chunks(4096).map(|block| u64::from_le_bytes(block[..8].try_into().unwrap()));
+    let last = numbers.filter(|number| *number != u64::MAX).max().unwrap();
+    let mut expected = vec![0xFF; BUSY_BYTES as usize];
+    for number in 1..=last {
+        expected[busy_offset(number) as usize..][..8].copy_from_slice(&number.to_le_bytes());
+    }
+    assert!(data == expected);
 }
 
 impl Drop for Fixture {

@@ -1,12 +1,13 @@
 //! Reads volumes as they were at one point in time, while pods keep writing to them.
 //!
 //! The file systems are frozen only while their files are listed. A file is read afterwards, and its change time proves
-//! that it is still the listed one. If that fails, the client lists again. The files that have changed since the first
-//! listing are then copied during the freeze.
+//! that it is still the listed one. If that fails, the client lists again. The blocks of the files that have changed since
+//! the first listing are then copied to the disk of the node, and the copy is completed during the freeze.
 
 use std::collections::HashMap;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
+use std::ops::Range;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -23,6 +24,8 @@ use super::Node;
 use super::files::{entry_of, open_beneath, path_of, read_entry};
 use crate::ext4;
 use crate::loop_device::LoopDevice;
+use crate::loop_volume::block_copy::{self, BlockCopy};
+use crate::loop_volume::extents::{self, Mapping};
 use crate::loop_volume::freezer::open_root;
 use crate::loop_volume::{Content, LoopVolume, snapshot};
 
@@ -31,6 +34,8 @@ const CLOCK_TICK: Duration = Duration::from_millis(10);
 /// Maximum ratio of the length of all files to the size of their volume. A pod could otherwise keep a backup busy for
 /// days with a sparse file or with hard links.
 const MAX_SPARSE_FACTOR: u64 = 64;
+/// Maximum number of extents of the changed files of a volume. They take 128 MiB of memory.
+const MAX_EXTENTS: usize = 4 << 20;
 
 /// Volumes that are read together.
 pub(super) struct Reader {
@@ -38,7 +43,8 @@ pub(super) struct Reader {
     /// Result of the last listing, for each source.
     listings: Vec<Listing>,
     first_listed: Option<Time>,
-    copies: Option<Copies>,
+    /// Copy of the blocks of the changed files of the last listing, by the index of their source.
+    copies: HashMap<usize, (File, Mappings)>,
 }
 
 struct Source {
@@ -47,12 +53,8 @@ struct Source {
     root: Option<OwnedFd>,
 }
 
-/// Copies of changed files, one after the other in a file without a name.
-struct Copies {
-    file: File,
-    /// Start of each copy, by the index of its source and its inode number.
-    offsets: HashMap<(usize, u64), u64>,
-}
+/// Places of the data of files, by their inode numbers.
+type Mappings = HashMap<u64, Vec<Mapping>>;
 
 /// Lists a file system in the order of its paths. `budget` is the remaining memory for entries.
 fn walk(root: &OwnedFd, budget: &mut usize, is_cancelled: &AtomicBool) -> io::Result<Vec<Entry>> {
@@ -62,9 +64,14 @@ fn walk(root: &OwnedFd, budget: &mut usize, is_cancelled: &AtomicBool) -> io::Re
     while let Some(entry) = pending.pop() {
         if entry.file_type() == FileType::Directory {
             let first = pending.len();
-            read_children(root, entry.path(), &mut pending, budget, is_cancelled).map_err(|error| {
-                io::Error::new(error.kind(), format!("cannot list directory {:.200?}: {error}", entry.path()))
-            })?;
+            unless_deleted(read_children(root, entry.path(), &mut pending, budget, is_cancelled)).map_err(
+                |error| {
+                    io::Error::new(
+                        error.kind(),
+                        format!("cannot list directory {:.200?}: {error}", entry.path()),
+                    )
+                },
+            )?;
             pending[first..].sort_unstable_by(|a, b| b.path.cmp(&a.path));
         }
         entries.push(entry);
@@ -84,15 +91,48 @@ fn read_children(
     for child in fs::read_dir(path_of(&directory))? {
         check(is_cancelled)?;
         let child = child?;
-        let entry = read_entry(&child.path(), path.join(child.file_name()))?;
+        let Some(entry) = unless_deleted(read_entry(&child.path(), path.join(child.file_name())))? else {
+            continue;
+        };
         *budget = budget.checked_sub(entry.memory()).ok_or_else(|| io::Error::other("too many files"))?;
         entries.push(entry);
     }
     Ok(())
 }
 
+/// Tolerates that a pod has deleted a file, which it cannot do during the listing that counts.
+fn unless_deleted<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// Returns the ranges of a device that hold these files, after a check that the node has the space to add them to `copy`.
+fn blocks_to_copy(node: &Node, copy: &BlockCopy, files: &Mappings) -> io::Result<Vec<Range<u64>>> {
+    let blocks = extents::merge(files.values().flatten().map(|it| it.device.clone()).collect());
+    (node.require_copy_space)(extents::total(&blocks).saturating_sub(extents::total(&copy.copied))).map_err(
+        |error| io::Error::other(format!("cannot copy the files that are being written: {error}")),
+    )?;
+    Ok(blocks)
+}
+
 fn check(is_cancelled: &AtomicBool) -> io::Result<()> {
     if is_cancelled.load(Ordering::Relaxed) { Err(ErrorKind::Interrupted.into()) } else { Ok(()) }
+}
+
+/// Reads a part of a file from a copy of its blocks. `data` keeps its zeros where the file has none.
+fn read_mapped(blocks: &File, mappings: &[Mapping], data: &mut [u8], offset: u64) -> io::Result<()> {
+    let end = offset + data.len() as u64;
+    let end_of = |mapping: &Mapping| mapping.offset + (mapping.device.end - mapping.device.start);
+    let first = mappings.partition_point(|mapping| end_of(mapping) <= offset);
+
+    for mapping in mappings[first..].iter().take_while(|mapping| mapping.offset < end) {
+        let start = mapping.offset.max(offset);
+        let part = (start - offset) as usize..(end_of(mapping).min(end) - offset) as usize;
+        blocks.read_exact_at(&mut data[part], mapping.device.start + (start - mapping.offset))?;
+    }
+    Ok(())
 }
 
 // === impl Reader ===
@@ -106,7 +146,7 @@ impl Reader {
             Ok(Source { volume, root })
         };
         let sources = volumes.into_iter().map(open).collect::<io::Result<_>>()?;
-        Ok(Self { sources, listings: Vec::new(), first_listed: None, copies: None })
+        Ok(Self { sources, listings: Vec::new(), first_listed: None, copies: HashMap::new() })
     }
 
     /// Returns whether the reader has opened exactly these volumes.
@@ -116,31 +156,35 @@ impl Reader {
 
     /// Lists all volumes at one point in time.
     pub fn list(&mut self, node: &Node, freeze_timeout: Duration) -> io::Result<&[Listing]> {
-        (self.listings, self.copies) = (Vec::new(), None);
-
-        // Fills the caches of the kernel, which shortens the freeze. It can fail while pods write.
-        if let (Ok(listings), Some(since)) = (self.list_sources(&AtomicBool::new(false)), self.first_listed) {
-            let changed = listings.iter().flat_map(|it| &it.entries).filter(|entry| entry.ctime >= since);
-            // A thin volume cannot give space back while it is frozen. The check that counts is made then.
-            let _ = (node.require_copy_space)(changed.map(|entry| entry.size).fold(0, u64::saturating_add));
-        }
-
-        // Freeze the file systems, list them, and copy the files that have changed.
+        (self.listings, self.copies) = (Vec::new(), HashMap::new());
         let roots = self.sources.iter().flat_map(|source| &source.root).map(OwnedFd::try_clone);
-        let roots = roots.collect::<io::Result<_>>()?;
-        let (file, marker) = snapshot::create_freeze_marker(node.dir)?;
+        let roots = roots.collect::<io::Result<Vec<_>>>()?;
+
+        let mut copies = self.begin_copies(node)?;
+        block_copy::until_small(&roots, || self.prepare(node, &mut copies))?;
+
+        // Freeze the file systems, list them, and complete the copies.
+        let (_, marker) = snapshot::create_freeze_marker(node.dir)?;
         let listed = node.freezer.while_frozen(roots, freeze_timeout, |is_cancelled| {
             let listings = self.list_sources(is_cancelled)?;
-            let offsets = self.copy_changed(node, &listings, &file, is_cancelled)?;
+            let mut changed = Vec::new();
+            for (index, copy) in &mut copies {
+                let files = self.map_changed(*index, &listings, true)?;
+                copy.update(blocks_to_copy(node, copy, &files)?, &|| is_cancelled.load(Ordering::Relaxed))?;
+                changed.push(files);
+            }
             // A write after the thaw must get a later time than any write before the freeze.
             std::thread::sleep(2 * CLOCK_TICK);
-            Ok((listings, offsets, clock_gettime(ClockId::RealtimeCoarse)))
+            Ok((listings, changed, clock_gettime(ClockId::RealtimeCoarse)))
         });
         fs::remove_file(marker)?;
 
-        let (listings, offsets, time) = listed?;
+        let (listings, changed, time) = listed?;
         self.first_listed.get_or_insert((time.tv_sec, time.tv_nsec as i32));
-        (self.listings, self.copies) = (listings, Some(Copies { file, offsets }));
+        self.listings = listings;
+        for ((index, copy), files) in copies.into_iter().zip(changed) {
+            self.copies.insert(index, (copy.target, files));
+        }
         Ok(&self.listings)
     }
 
@@ -151,10 +195,10 @@ impl Reader {
         let mut data = vec![0; (entry.size - offset).min(MAX_PART_BYTES as u64) as usize];
 
         // Prefer the copy that was made during the freeze.
-        if let Some(Copies { file, offsets }) = &self.copies
-            && let Some(start) = offsets.get(&(volume, entry.inode))
+        if let Some((blocks, files)) = self.copies.get(&volume)
+            && let Some(mappings) = files.get(&entry.inode)
         {
-            file.read_exact_at(&mut data, start + offset)?;
+            read_mapped(blocks, mappings, &mut data, offset)?;
             return Ok(Some(data));
         }
 
@@ -173,49 +217,57 @@ impl Reader {
         self.sources.iter().map(|source| source.list(&mut budget, is_cancelled)).collect()
     }
 
-    /// Copies the files that have changed since the first listing into `target`. Returns where each of them starts.
-    fn copy_changed(
-        &self,
-        node: &Node,
-        listings: &[Listing],
-        target: &File,
-        is_cancelled: &AtomicBool,
-    ) -> io::Result<HashMap<(usize, u64), u64>> {
-        let mut offsets = HashMap::new();
-        let mut changed = Vec::new();
-        let mut end = 0;
-        let Some(since) = self.first_listed else { return Ok(offsets) };
+    /// Returns an empty copy for each file system, with the index of its source. The first listing needs none. A block
+    /// volume is not frozen, so a copy would not be safer than a read.
+    fn begin_copies(&self, node: &Node) -> io::Result<Vec<(usize, BlockCopy)>> {
+        let mut copies = Vec::new();
+        for (index, Source { volume, root }) in self.sources.iter().enumerate() {
+            if root.is_some() && self.first_listed.is_some() {
+                let (file, path) = snapshot::create_freeze_marker(node.dir)?;
+                fs::remove_file(path)?;
+                copies.push((index, BlockCopy::new(volume, Some(&volume.attach()?), file)?));
+            }
+        }
+        Ok(copies)
+    }
 
-        // A block volume is not frozen, so a copy would not be safer than a read.
-        for (index, source) in self.sources.iter().enumerate().filter(|(_, source)| source.root.is_some()) {
-            for entry in listings[index].entries.iter().filter(|entry| entry.size > 0 && entry.ctime >= since)
+    /// Copies the changed files while pods write, and returns how many bytes that took.
+    fn prepare(&self, node: &Node, copies: &mut [(usize, BlockCopy)]) -> io::Result<u64> {
+        // This also fills the caches of the kernel, which shortens the freeze. It can fail while pods write.
+        let Ok(listings) = self.list_sources(&AtomicBool::new(false)) else { return Ok(0) };
+
+        let mut bytes = 0;
+        for (index, copy) in copies {
+            let files = self.map_changed(*index, &listings, false)?;
+            // A thin volume cannot give space back while it is frozen. The check that counts is made then.
+            if let Ok(blocks) = blocks_to_copy(node, copy, &files)
+                && copy.is_tracked()
             {
-                offsets.entry((index, entry.inode)).or_insert_with(|| {
-                    changed.push((source, entry, end));
-                    end += entry.size;
-                    end - entry.size
-                });
+                bytes += copy.prepare(blocks, &|| node.freezer.is_stopped())?;
             }
         }
+        Ok(bytes)
+    }
 
-        (node.require_copy_space)(end).map_err(|error| {
-            io::Error::other(format!("cannot copy the files that are being written: {error}"))
-        })?;
+    /// Returns where those files of a source are on its device that have changed since the first listing.
+    fn map_changed(&self, index: usize, listings: &[Listing], is_frozen: bool) -> io::Result<Mappings> {
+        let is_changed = |it: &&Entry| it.size > 0 && self.first_listed.is_some_and(|time| it.ctime >= time);
+        let changed = listings[index].entries.iter().filter(is_changed).map(|entry| (entry.inode, entry));
 
-        // Copy each file to its offset in the target.
-        let mut buffer = vec![0; MAX_PART_BYTES];
-        for (source, entry, start) in changed {
+        let mut budget = MAX_EXTENTS;
+        let mut files = Mappings::new();
+        for (inode, entry) in changed.collect::<HashMap<_, _>>() {
             let locked = || io::Error::other(format!("a pod holds a lease on {:?}", entry.path()));
-            let file = source.open(entry)?.ok_or_else(locked)?;
-            for offset in (0..entry.size).step_by(MAX_PART_BYTES) {
-                check(is_cancelled)?;
-                let part = &mut buffer[..(entry.size - offset).min(MAX_PART_BYTES as u64) as usize];
-                file.read_exact_at(part, offset)?;
-                target.write_all_at(part, start + offset)?;
-            }
+            let file = self.sources[index].open(entry).and_then(|file| file.ok_or_else(locked));
+            let mappings = match file.and_then(|file| extents::mappings(&file, 0, budget)) {
+                // A pod may have replaced the file. It is left for a later round.
+                Err(_) if !is_frozen => continue,
+                mappings => mappings?,
+            };
+            budget -= mappings.len();
+            files.insert(inode, mappings.into_iter().filter(|mapping| mapping.has_data).collect());
         }
-
-        Ok(offsets)
+        Ok(files)
     }
 }
 

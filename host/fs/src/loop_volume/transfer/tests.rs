@@ -11,13 +11,13 @@ use std::ptr::null_mut;
 use std::time::Duration;
 
 use preconditions::timeouts::default_timeout;
-use rustix::fs::{CWD, Mode, XattrFlags};
+use rustix::fs::{CWD, FallocateFlags, Mode, XattrFlags, fallocate};
 use transfer::{Client, Content, Entry, FileType, Size, VolumeId};
 
 use super::*;
 use crate::ext4::tests::{IDENTITY, check};
 use crate::loop_volume::Freezer;
-use crate::loop_volume::tests::{Fixture, MIB};
+use crate::loop_volume::tests::{BUSY_BYTES, Fixture, MIB, assert_one_point_in_time, while_writing};
 
 const SIZE: Size = Size { bytes: 16 * MIB, journal_blocks: 0, blocks_per_group: 0, inodes_per_group: 0 };
 
@@ -108,6 +108,39 @@ fn changed_file_is_detected_and_then_copied_during_the_freeze() {
             file.write_all_at(b"x", 0).unwrap();
             assert_eq!(client.read(0, 1, 0).unwrap(), expected);
         }
+    });
+}
+
+#[test]
+#[ignore = "needs root, loop devices, tracefs"]
+fn busy_file_is_copied_before_the_freeze() {
+    let fixture = Fixture::new(Content::Ext4, 64);
+    fixture.mount();
+    let volume = id("pvc-1", Content::Ext4);
+    connect(&fixture, |mut client, _| {
+        client.list(std::slice::from_ref(&volume), default_timeout()).unwrap();
+        let files = while_writing(&fixture, || contents(&mut client, &volume));
+        assert_one_point_in_time(&files[1].1);
+        assert!(fixture.last_round_bytes() < BUSY_BYTES / 2);
+    });
+}
+
+#[test]
+#[ignore = "needs root, loop devices"]
+fn copy_of_a_changed_file_has_zeros_where_the_file_has_no_data() {
+    let fixture = Fixture::new(Content::Ext4, 16);
+    fixture.mount();
+    let volume = id("pvc-1", Content::Ext4);
+    let path = fixture.mount_point.join("file");
+    connect(&fixture, |mut client, _| {
+        client.list(std::slice::from_ref(&volume), default_timeout()).unwrap();
+        let mut file = File::create(&path).unwrap();
+        file.write_all(&vec![7; 5 << 20]).and_then(|()| file.sync_all()).unwrap();
+        fallocate(&file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, 100, MIB).unwrap();
+        fallocate(&file, FallocateFlags::ZERO_RANGE, 2 * MIB + 100, MIB).unwrap();
+        file.set_len(4 * MIB + 100).unwrap();
+        file.write_all_at(b"end", 40 * MIB).unwrap();
+        assert!(contents(&mut client, &volume)[1].1 == fs::read(&path).unwrap());
     });
 }
 

@@ -1,0 +1,157 @@
+//! Copies blocks of a volume while pods write to it, so that little is left to copy while it is frozen.
+//!
+//! A copy is a sparse file in which each block has the offset that it has in the volume. So it does not matter to which
+//! file a block belonged when it was read: it is current until the device writes it again.
+
+use std::fs::File;
+use std::io::{self, ErrorKind};
+use std::ops::Range;
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use super::changes::{BlockSet, Reader, Tracker};
+use super::{LoopVolume, extents};
+use crate::loop_device::LoopDevice;
+
+const CHUNK: usize = 1 << 20;
+/// Interval at which the events of writes are read, so that the buffer of the kernel does not overflow.
+const DRAIN_INTERVAL: Duration = Duration::from_millis(50);
+/// Maximum number of rounds before the freeze. A pod that writes as fast as the node copies would never let them end.
+const MAX_ROUNDS: usize = 8;
+/// A round that has copied at most this much is the last one before the freeze.
+const SMALL_ROUND_BYTES: u64 = 8 << 20;
+
+/// Returns whether a copy is no longer needed.
+type Cancel<'a> = &'a dyn Fn() -> bool;
+
+/// Copy of some blocks of a volume.
+pub(super) struct BlockCopy {
+    /// File of the volume.
+    pub source: File,
+    reader: Reader,
+    pub target: File,
+    /// Without it, all blocks count as written in each round.
+    writes: Option<Arc<Mutex<Writes>>>,
+    /// Ranges that the last round has left in the target. The rest of it is holes.
+    pub copied: Vec<Range<u64>>,
+}
+
+/// Writes to a device.
+struct Writes {
+    tracker: Tracker,
+    /// Blocks that were written since the last round began. `None` if events were lost.
+    blocks: Option<BlockSet>,
+}
+
+/// Repeats `round`, which returns how many bytes it has copied, until the file systems with these root directories can be
+/// frozen for a last one.
+pub(super) fn until_small(roots: &[OwnedFd], mut round: impl FnMut() -> io::Result<u64>) -> io::Result<()> {
+    for _ in 0..MAX_ROUNDS {
+        roots.iter().try_for_each(rustix::fs::syncfs)?;
+        if round()? <= SMALL_ROUND_BYTES {
+            break;
+        }
+    }
+    Ok(())
+}
+
+// === impl BlockCopy ===
+
+impl BlockCopy {
+    /// Begins a copy of a volume in a file that contains only zeros. The volume must keep its `device`, if it has one.
+    pub fn new(volume: &LoopVolume, device: Option<&LoopDevice>, target: File) -> io::Result<Self> {
+        let source = volume.open()?;
+        let inode = source.metadata()?.ino();
+        // Error ignored: without tracefs, or beside another copy of the volume, everything is copied during the freeze.
+        let writes = device.and_then(|device| Writes::start(device, inode).ok());
+        Ok(Self { source, reader: Reader::open(volume.path())?, target, writes, copied: Vec::new() })
+    }
+
+    /// Returns whether a round before the freeze shortens it.
+    pub fn is_tracked(&self) -> bool {
+        self.writes.is_some()
+    }
+
+    /// Like [`BlockCopy::update`], and then writes the target to the disk, so that this does not delay the last round.
+    pub fn prepare(&mut self, needed: Vec<Range<u64>>, is_cancelled: Cancel<'_>) -> io::Result<u64> {
+        let bytes = self.update(needed, is_cancelled)?;
+        self.target.sync_data()?;
+        Ok(bytes)
+    }
+
+    /// Makes the target hold exactly the `needed` ranges, and returns how many bytes were read for that. They are those of
+    /// one point in time only if the volume is frozen or not attached.
+    pub fn update(&mut self, needed: Vec<Range<u64>>, is_cancelled: Cancel<'_>) -> io::Result<u64> {
+        // A write that completes after this line is part of the next round.
+        let written = self.writes.as_ref().and_then(|writes| writes.lock().take());
+        let current = written.map_or_else(Vec::new, |written| extents::subtract(&self.copied, &written));
+        let added = extents::subtract(&needed, &self.copied);
+        let outdated = extents::subtract(&extents::subtract(&needed, &added), &current);
+
+        // The volume may have been expanded.
+        self.target.set_len(self.source.metadata()?.len().max(self.target.metadata()?.len()))?;
+        extents::punch(&self.target, &extents::subtract(&self.copied, &needed))?;
+        self.copy(&added, true, is_cancelled)?;
+        self.copy(&outdated, false, is_cancelled)?;
+        self.copied = needed;
+
+        let bytes = extents::total(&added) + extents::total(&outdated);
+        #[cfg(test)]
+        super::tests::LAST_ROUNDS.lock().insert(rustix::fs::fstat(&self.source)?.st_ino, bytes);
+        Ok(bytes)
+    }
+
+    /// Copies ranges. `are_holes` says that the target has only zeros there. Unlike `io::copy`, it never shares blocks
+    /// between both files, which would need free space when they are overwritten.
+    fn copy(&mut self, ranges: &[Range<u64>], are_holes: bool, is_cancelled: Cancel<'_>) -> io::Result<()> {
+        let zeros = vec![0; CHUNK];
+        for range in ranges {
+            for offset in range.clone().step_by(CHUNK) {
+                if is_cancelled() {
+                    return Err(ErrorKind::Interrupted.into());
+                }
+                let chunk = self.reader.read(offset..range.end.min(offset + CHUNK as u64))?;
+                if !(are_holes && zeros.starts_with(chunk)) {
+                    self.target.write_all_at(chunk, offset)?;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+// === impl Writes ===
+
+impl Writes {
+    /// Starts a thread that reads the events until the result is dropped, also while the caller waits or lists files.
+    fn start(device: &LoopDevice, inode: u64) -> io::Result<Arc<Mutex<Self>>> {
+        // Two copies of a volume use the same name, and the kernel protects an instance only when its pipe is open.
+        static STARTING: Mutex<()> = Mutex::new(());
+        let _starting = STARTING.lock();
+        let writes =
+            Arc::new(Mutex::new(Self { tracker: Tracker::start(device, inode, "copy")?, blocks: None }));
+
+        let weak = Arc::downgrade(&writes);
+        std::thread::Builder::new().spawn(move || {
+            while weak.upgrade().map(|writes| writes.lock().drain()).is_some() {
+                std::thread::sleep(DRAIN_INTERVAL);
+            }
+        })?;
+        Ok(writes)
+    }
+
+    fn drain(&mut self) {
+        let drained = self.tracker.drain(self.blocks.as_mut().unwrap_or(&mut BlockSet::default()));
+        self.blocks.take_if(|_| !matches!(drained, Ok(true)));
+    }
+
+    /// Returns the ranges that were written since the last call. `None` if they are not known.
+    fn take(&mut self) -> Option<Vec<Range<u64>>> {
+        self.drain();
+        Some(self.blocks.replace(BlockSet::default())?.ranges(u64::MAX).collect())
+    }
+}
