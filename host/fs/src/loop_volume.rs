@@ -8,6 +8,7 @@ pub mod changes;
 mod extents;
 mod freezer;
 pub mod replaced;
+pub mod replication;
 pub mod snapshot;
 mod thin;
 pub mod transfer;

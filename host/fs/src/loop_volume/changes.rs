@@ -121,13 +121,11 @@ impl Changes {
         self.state.lock().known.is_incomplete
     }
 
-    /// Forgets all changes, and returns [`Changes::is_incomplete`], if that is true. The caller must then find them.
-    pub fn take_incomplete(&self) -> bool {
+    /// Forgets all changes, also the unknown ones. The caller must then find the blocks that it needs.
+    pub fn clear(&self) {
         let known = &mut self.state.lock().known;
-        if known.is_incomplete {
-            known.blocks = BlockSet::default();
-        }
-        std::mem::take(&mut known.is_incomplete)
+        known.blocks = BlockSet::default();
+        known.is_incomplete = false;
     }
 
     /// Stops, and forgets everything. Changes count from the next [`Changes::drain`].

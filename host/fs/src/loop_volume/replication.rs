@@ -1,0 +1,110 @@
+//! Keeps the replica of a volume on another node current: `docs/adr/076-replicated-volumes.md`. All functions block.
+//!
+//! A process has at most one [`Source`] and one [`Replica`] for each volume. One node calls [`send_cut`] repeatedly on a
+//! stream, for which the other one runs [`serve`]. After an error, both close the stream. Timeouts are up to the stream.
+
+mod protocol;
+mod receiver;
+mod replica;
+mod sender;
+mod source;
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Write};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+pub use ::transfer::VolumeId;
+use parking_lot::{Mutex, MutexGuard};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::LoopVolume;
+pub use protocol::Stream;
+pub use receiver::{Receiver, serve};
+pub use replica::{Replica, State, Status};
+pub use sender::send_cut;
+pub use source::Source;
+
+/// Directory within that of the volumes, and so on the same file system.
+const REPLICAS_DIR: &str = "replicas";
+const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Files of a replicated volume on one node.
+struct Files {
+    node_dir: PathBuf,
+    id: VolumeId,
+    /// File that pods mount.
+    volume: LoopVolume,
+    /// File of the replica. The other files are beside it, and have other extensions.
+    replica: LoopVolume,
+}
+
+impl Files {
+    fn new(node_dir: &Path, id: VolumeId) -> io::Result<Self> {
+        let volume = LoopVolume::new(node_dir, &id.name, id.content)?;
+        let replica = LoopVolume::in_dir(&volume.dir().join(REPLICAS_DIR), &id.name, id.content)?;
+        Ok(Self { node_dir: node_dir.to_owned(), id, volume, replica })
+    }
+
+    fn path(&self, extension: &str) -> PathBuf {
+        self.replica.path.with_extension(extension)
+    }
+
+    /// Reads a file. `None` if it does not exist.
+    fn read<T: DeserializeOwned>(&self, extension: &str) -> io::Result<Option<T>> {
+        let path = self.path(extension);
+        let decoded = match fs::read(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            bytes => serde_json::from_slice(&bytes?),
+        };
+        decoded.map_err(|error| io::Error::other(format!("cannot read {}: {error}", path.display())))
+    }
+
+    /// Replaces a file atomically and durably.
+    fn write(&self, extension: &str, value: &impl Serialize) -> io::Result<()> {
+        self.replica.create_dir()?;
+        let temporary = self.path(&format!("{extension}-{}", super::PARTIAL));
+        let written = File::create(&temporary).and_then(|mut file| {
+            file.write_all(&serde_json::to_vec(value)?)?;
+            file.sync_all()?;
+            fs::rename(&temporary, self.path(extension))
+        });
+        written.inspect_err(|_| drop(fs::remove_file(&temporary)))?;
+        self.replica.sync_dirs()
+    }
+
+    /// Deletes a file durably. It writes nothing if the file does not exist.
+    fn remove(&self, extension: &str) -> io::Result<()> {
+        match fs::remove_file(self.path(extension)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            removed => removed.and_then(|()| self.replica.sync_dirs()),
+        }
+    }
+
+    /// Gives a file a name under which it stays until a user deletes it, and returns its number.
+    fn keep(&self, file: &LoopVolume) -> io::Result<u64> {
+        let mut number = SystemTime::UNIX_EPOCH.elapsed().map_err(io::Error::other)?.as_secs();
+        loop {
+            match file.rename(&LoopVolume::new(&self.node_dir, &self.id.kept(number).name, self.id.content)?)
+            {
+                Err(error) if error.kind() == ErrorKind::AlreadyExists => number += 1,
+                renamed => return renamed.map(|()| number),
+            }
+        }
+    }
+}
+
+/// Locks the state of a volume. The timeout also resolves deadlocks between groups that overlap.
+fn acquire<T>(state: &Mutex<T>) -> io::Result<MutexGuard<'_, T>> {
+    let busy = || io::Error::new(ErrorKind::ResourceBusy, "the volume is still being copied");
+    state.try_lock_for(LOCK_TIMEOUT).ok_or_else(busy)
+}
+
+fn random() -> io::Result<u64> {
+    let generated = ring::rand::generate(&ring::rand::SystemRandom::new());
+    Ok(u64::from_le_bytes(generated.map_err(|_| io::Error::other("cannot get a random number"))?.expose()))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,127 @@
+//! Messages between the source and the replica. Each request gets one response.
+//!
+//! A frame is JSON and then data that is compressed with zstd, each after its length in 4 bytes.
+
+use std::io::{self, ErrorKind, Read, Write};
+use std::ops::Range;
+use std::time::Duration;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::VolumeId;
+
+/// Number of bytes that one hash covers.
+pub(super) const CHUNK: u64 = 128 << 10;
+/// Maximum number of hashes in a request.
+pub(super) const MAX_HASHES: usize = 256;
+/// Maximum number of extents in a request.
+pub(super) const MAX_EXTENTS: usize = 4096;
+/// Maximum size of the data of a request.
+pub(super) const MAX_DATA_BYTES: usize = 4 << 20;
+const MAX_JSON_BYTES: usize = 1 << 20;
+
+/// Connection between two nodes.
+pub trait Stream: Read + Write + Send {}
+
+impl<T: Read + Write + Send> Stream for T {}
+
+/// State of a volume that a replica has had.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Cut {
+    /// Increases with each cut, also across promotions.
+    pub number: u64,
+    /// Random, because a restored disk uses a number twice.
+    pub id: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum Request {
+    /// Begins a cut of a group. Later requests name a volume by its index. If the group is idle, and the replicas have
+    /// the cuts that their sources expect, this is the whole cut.
+    Begin { volumes: Vec<Offer>, idle_for: Option<Duration> },
+    /// Asks which chunks, given by their offsets, have another hash.
+    Compare { index: usize, hashes: Vec<(u64, u128)> },
+    /// Stages blocks, in this order.
+    Write(Vec<Extent>),
+    /// Makes the staged blocks of all volumes a cut.
+    Commit { cuts: Vec<Cut>, age: Duration },
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum Response {
+    Begun(Vec<Holding>),
+    Differing(Vec<u64>),
+    Written,
+    Acknowledged,
+    Failed { is_full: bool, message: String },
+}
+
+/// What a source says about its volume.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Offer {
+    pub volume: VolumeId,
+    pub size: u64,
+    pub is_thin: bool,
+    /// Highest number that the source has given to a cut.
+    pub number: u64,
+    pub base: Option<Cut>,
+    pub staging: Option<u64>,
+}
+
+/// What a replica has.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Holding {
+    pub cut: Option<Cut>,
+    /// Random number that changes whenever staged blocks are dropped.
+    pub staging: u64,
+}
+
+/// Whole blocks of a volume. Unless they are a hole, they are the next bytes of the frame's data.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Extent {
+    pub index: usize,
+    pub range: Range<u64>,
+    pub is_hole: bool,
+}
+
+pub(super) fn hash(chunk: &[u8]) -> u128 {
+    let digest = ring::digest::digest(&ring::digest::SHA256, chunk);
+    digest.as_ref().first_chunk().map_or(0, |bytes| u128::from_le_bytes(*bytes))
+}
+
+pub(super) fn invalid() -> io::Error {
+    io::Error::new(ErrorKind::InvalidData, "the other node has sent an invalid message")
+}
+
+pub(super) fn send(stream: &mut dyn Stream, message: &impl Serialize, data: &[u8]) -> io::Result<()> {
+    let compressed = if data.is_empty() { Vec::new() } else { zstd::bulk::compress(data, 1)? };
+    let mut frame = Vec::new();
+    for part in [serde_json::to_vec(message)?, compressed] {
+        frame.extend((part.len() as u32).to_be_bytes());
+        frame.extend(part);
+    }
+    stream.write_all(&frame)?;
+    stream.flush()
+}
+
+pub(super) fn receive<T: DeserializeOwned>(stream: &mut dyn Stream) -> io::Result<(T, Vec<u8>)> {
+    let message = serde_json::from_slice(&receive_part(stream, MAX_JSON_BYTES)?)?;
+    let compressed = receive_part(stream, zstd::zstd_safe::compress_bound(MAX_DATA_BYTES))?;
+    let data =
+        if compressed.is_empty() { compressed } else { zstd::bulk::decompress(&compressed, MAX_DATA_BYTES)? };
+    Ok((message, data))
+}
+
+fn receive_part(stream: &mut dyn Stream, max_bytes: usize) -> io::Result<Vec<u8>> {
+    let mut length = [0; 4];
+    stream.read_exact(&mut length)?;
+    let length = u32::from_be_bytes(length) as usize;
+    if length > max_bytes {
+        return Err(invalid());
+    }
+
+    let mut part = vec![0; length];
+    stream.read_exact(&mut part)?;
+    Ok(part)
+}

@@ -1,0 +1,135 @@
+//! Serves the requests of a source.
+
+use std::collections::BTreeSet;
+use std::io::{self, ErrorKind};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use super::VolumeId;
+use super::protocol::{self, Extent, MAX_EXTENTS, MAX_HASHES, Offer, Request, Response, Stream, invalid};
+use super::replica::{self, Locked, Replica};
+
+/// Maximum number of volumes in a group.
+const MAX_VOLUMES: usize = 256;
+/// Maximum size of a volume, which is that of its file system.
+const MAX_SIZE: u64 = 1 << 44;
+
+/// Decisions of the node, for one peer. No replica is locked during a call, except during `require_space`.
+pub trait Receiver {
+    /// Returns the replica of a volume, if the peer may write it now. It is called for each request.
+    fn replica(&self, volume: &VolumeId) -> io::Result<Arc<Replica>>;
+
+    /// Fails with `StorageFull` unless the replica of a volume may take this much more of the disk.
+    fn require_space(&self, bytes: u64) -> io::Result<()>;
+
+    /// Returns whether a cut of these volumes, which is on the disk, may be acknowledged.
+    fn acknowledge(&self, volumes: &[VolumeId]) -> bool;
+}
+
+struct Connection<'a> {
+    receiver: &'a dyn Receiver,
+    /// Higher for later connections.
+    number: u64,
+    group: Vec<Offer>,
+}
+
+/// Serves a stream until the peer closes it. An error of a request is also sent to the peer.
+pub fn serve(stream: &mut dyn Stream, receiver: &dyn Receiver) -> io::Result<()> {
+    static NEXT: AtomicU64 = AtomicU64::new(0);
+    let mut connection =
+        Connection { receiver, number: NEXT.fetch_add(1, Ordering::Relaxed), group: Vec::new() };
+    loop {
+        let (request, data) = match protocol::receive(stream) {
+            Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Ok(()),
+            received => received?,
+        };
+        match connection.handle(request, &data) {
+            Ok(response) => protocol::send(stream, &response, &[])?,
+            Err(error) => {
+                let is_full = error.kind() == ErrorKind::StorageFull;
+                protocol::send(stream, &Response::Failed { is_full, message: error.to_string() }, &[])?;
+                return Err(error);
+            }
+        }
+    }
+}
+
+impl Connection<'_> {
+    fn handle(&mut self, mut request: Request, data: &[u8]) -> io::Result<Response> {
+        if let Request::Begin { volumes, .. } = &mut request {
+            let names: BTreeSet<_> = volumes.iter().map(|offer| &offer.volume.name).collect();
+            let has_valid_sizes = volumes.iter().all(|offer| (1..=MAX_SIZE).contains(&offer.size));
+            if names.len() != volumes.len() || volumes.len() > MAX_VOLUMES || !has_valid_sizes {
+                return Err(invalid());
+            }
+            self.group = std::mem::take(volumes);
+        }
+
+        let volumes: Vec<_> = self.group.iter().map(|offer| offer.volume.clone()).collect();
+        let replicas = volumes.iter().map(|it| self.receiver.replica(it)).collect::<io::Result<Vec<_>>>()?;
+        let mut locked =
+            replicas.iter().map(|it| it.lock_for(self.number)).collect::<io::Result<Vec<_>>>()?;
+        let response = self.execute(&mut locked, request, data);
+        if let Err(error) = &response {
+            locked.iter_mut().for_each(|replica| replica.handle_error(error));
+        }
+        drop(locked);
+
+        if matches!(response, Ok(Response::Acknowledged)) && !self.receiver.acknowledge(&volumes) {
+            return Err(io::Error::other("it no longer accepts blocks from this node"));
+        }
+        response
+    }
+
+    fn execute(&self, group: &mut [Locked<'_>], request: Request, data: &[u8]) -> io::Result<Response> {
+        match request {
+            _ if group.is_empty() => Err(invalid()),
+            Request::Begin { idle_for, .. } => self.begin(group, idle_for),
+            Request::Compare { index, hashes } if index < group.len() && hashes.len() <= MAX_HASHES => {
+                Ok(Response::Differing(group[index].differing(self.group[index].size, &hashes)?))
+            }
+            Request::Write(extents) if extents.len() <= MAX_EXTENTS => self.write(group, &extents, data),
+            Request::Commit { cuts, age } if cuts.len() == group.len() => {
+                let needed =
+                    group.iter().zip(&self.group).map(|(replica, offer)| replica.bytes_to_apply(offer));
+                self.require_space(needed.sum::<io::Result<u64>>()?)?;
+                replica::commit(group, &self.group, &cuts, age)?;
+                Ok(Response::Acknowledged)
+            }
+            _ => Err(invalid()),
+        }
+    }
+
+    fn begin(&self, group: &mut [Locked<'_>], idle_for: Option<Duration>) -> io::Result<Response> {
+        let mut holdings = Vec::new();
+        let mut is_current = true;
+        for (replica, offer) in group.iter_mut().zip(&self.group) {
+            let holding = replica.begin(offer, &|bytes| self.require_space(bytes))?;
+            is_current &= holding.cut.is_some() && holding.cut == offer.base;
+            holdings.push(holding);
+        }
+
+        let Some(age) = idle_for.filter(|_| is_current) else { return Ok(Response::Begun(holdings)) };
+        group.iter_mut().try_for_each(|replica| replica.confirm(age))?;
+        Ok(Response::Acknowledged)
+    }
+
+    fn write(&self, group: &mut [Locked<'_>], extents: &[Extent], mut data: &[u8]) -> io::Result<Response> {
+        let mut pieces = vec![Vec::new(); group.len()];
+        for Extent { index, range, is_hole } in extents {
+            replica::check_range(range, self.group.get(*index).ok_or_else(invalid)?.size)?;
+            let length = if *is_hole { 0 } else { (range.end - range.start) as usize };
+            pieces[*index].push((range.clone(), data.split_off(..length).ok_or_else(invalid)?));
+        }
+
+        for (replica, pieces) in group.iter_mut().zip(pieces).filter(|(_, pieces)| !pieces.is_empty()) {
+            replica.stage(&pieces, &|bytes| self.require_space(bytes))?;
+        }
+        Ok(Response::Written)
+    }
+
+    fn require_space(&self, bytes: u64) -> io::Result<()> {
+        if bytes > 0 { self.receiver.require_space(bytes) } else { Ok(()) }
+    }
+}

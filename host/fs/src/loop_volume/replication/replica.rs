@@ -1,0 +1,485 @@
+//! The files of a replica.
+//!
+//! The first copy is written to the replica's file itself. Later blocks are staged at their offsets in a sparse file.
+//! To commit a cut, each volume of the group writes its [`Record`] to the file `prepared`. One empty file then commits all
+//! of them. Each volume applies its staged blocks, and renames `prepared` to `cut`. After a crash, it does that again if
+//! the empty file exists, and otherwise drops the blocks.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::ops::Range;
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::slice;
+use std::time::{Duration, Instant, SystemTime};
+
+use parking_lot::{Mutex, MutexGuard};
+use rustix::fs::{Advice, fadvise};
+use serde::{Deserialize, Serialize};
+
+use super::protocol::{self, CHUNK, Cut, Holding, Offer, invalid};
+use super::{Files, Source, VolumeId, acquire, random};
+use crate::loop_volume::changes::{BLOCK, BlockSet, Reader};
+use crate::loop_volume::{disable_copy_on_write, extents};
+
+const STAGED: &str = "staged";
+const PREPARED: &str = "prepared";
+const COMMITTED: &str = "committed";
+/// Extension of the file with the record of the last cut. A replica without it is partial.
+const CUT: &str = "cut";
+
+/// Replica of a volume on this node. Its files need not exist.
+pub struct Replica {
+    files: Files,
+    inner: Mutex<Inner>,
+    /// Status as of the last request, which can be read during the next one.
+    status: Mutex<Option<Status>>,
+}
+
+/// How much a replica has of its volume.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum State {
+    /// It does not exist.
+    Missing,
+    /// Its first copy is not finished.
+    Partial,
+    /// It has a cut.
+    Complete,
+}
+
+/// Status of a replica.
+#[derive(Clone, Copy, Debug)]
+pub struct Status {
+    /// How much it has.
+    pub state: State,
+    /// Time of its last cut, by the clock of this node. After a restart, it is that of the last cut with changes.
+    pub cut_time: Option<SystemTime>,
+    /// The same by the monotonic clock, if this process has received the cut.
+    pub cut_at: Option<Instant>,
+}
+
+#[derive(Default)]
+struct Inner {
+    /// Whether `cut` was read from the disk, and no commit is unfinished.
+    is_recovered: bool,
+    exists: bool,
+    cut: Option<(Cut, SystemTime)>,
+    cut_at: Option<Instant>,
+    /// Number of the latest connection.
+    connection: u64,
+    /// See [`Holding::staging`]. `None` until a source begins a cut.
+    staging: Option<u64>,
+    staged: BlockSet,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Record {
+    cut: Cut,
+    time: SystemTime,
+    /// Name of the file that commits the cut.
+    commit: u64,
+    size: u64,
+    is_thin: bool,
+    staged: Vec<Range<u64>>,
+}
+
+/// Replica that no other thread changes.
+pub(super) struct Locked<'a> {
+    replica: &'a Replica,
+    files: &'a Files,
+    inner: MutexGuard<'a, Inner>,
+}
+
+type RequireSpace<'a> = &'a dyn Fn(u64) -> io::Result<()>;
+
+/// Checks that a range from a peer consists of blocks of a volume with this size.
+pub(super) fn check_range(range: &Range<u64>, size: u64) -> io::Result<()> {
+    let is_aligned = range.start.is_multiple_of(BLOCK) && range.end.is_multiple_of(BLOCK);
+    if is_aligned && !range.is_empty() && range.end <= size.next_multiple_of(BLOCK) {
+        Ok(())
+    } else {
+        Err(invalid())
+    }
+}
+
+/// Makes the staged blocks of a group its next cut, atomically.
+pub(super) fn commit(
+    group: &mut [Locked<'_>],
+    offers: &[Offer],
+    cuts: &[Cut],
+    age: Duration,
+) -> io::Result<()> {
+    let files = group.first().ok_or_else(invalid)?.files;
+    let time = SystemTime::now().checked_sub(age).ok_or_else(invalid)?;
+    let cut_at = Instant::now().checked_sub(age);
+    let commit = random()?;
+
+    let mut records = Vec::new();
+    for ((replica, offer), cut) in group.iter_mut().zip(offers).zip(cuts) {
+        replica.require_begun()?;
+        let staged = replica.inner.staged.ranges(u64::MAX).collect();
+        let record = Record { cut: *cut, time, commit, size: offer.size, is_thin: offer.is_thin, staged };
+        replica.inner.is_recovered = false;
+        replica.files.write(PREPARED, &record)?;
+        records.push(record);
+        crash_point()?;
+    }
+    File::create(commit_path(files, commit))?;
+    files.replica.sync_dirs()?;
+
+    for (replica, record) in group.iter_mut().zip(&records) {
+        replica.apply(record)?;
+        replica.load()?;
+        replica.inner.cut_at = cut_at;
+    }
+    fs::remove_file(commit_path(files, commit))
+}
+
+fn commit_path(files: &Files, commit: u64) -> PathBuf {
+    files.replica.dir().join(format!("{commit}.{COMMITTED}"))
+}
+
+/// Deletes the files that commit cuts, if no replica needs them.
+fn remove_finished_commits(dir: &Path) -> io::Result<()> {
+    let list = |extension: &str| -> io::Result<Vec<PathBuf>> {
+        let mut paths = fs::read_dir(dir)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
+        paths.retain(|path| path.extension() == Some(extension.as_ref()));
+        Ok(paths)
+    };
+    // In this order, because other groups go on committing.
+    let commits = list(COMMITTED)?;
+    if list(PREPARED)?.is_empty() { commits.iter().try_for_each(fs::remove_file) } else { Ok(()) }
+}
+
+fn create(path: &Path) -> io::Result<File> {
+    File::options().read(true).write(true).create(true).truncate(false).mode(0o600).open(path)
+}
+
+/// Writes a file to the disk, and removes it from the page cache.
+fn flush(file: &File) -> io::Result<()> {
+    file.sync_all()?;
+    Ok(fadvise(file, 0, None, Advice::DontNeed)?)
+}
+
+/// Gives the file of a replica the size of its volume. That of a fully allocated volume is allocated too.
+fn fit(file: &File, size: u64, is_thin: bool) -> io::Result<()> {
+    if file.metadata()?.len() != size {
+        file.set_len(size)?;
+    }
+    if !is_thin && missing_bytes(file, size)? > 0 {
+        extents::allocate(file, slice::from_ref(&(0..size)))
+    } else {
+        Ok(())
+    }
+}
+
+fn missing_bytes(file: &File, size: u64) -> io::Result<u64> {
+    Ok(size.saturating_sub(file.metadata()?.blocks() * 512))
+}
+
+#[cfg(not(test))]
+fn crash_point() -> io::Result<()> {
+    Ok(())
+}
+
+#[cfg(test)]
+use super::tests::crash_point;
+
+// === impl Replica ===
+
+impl Replica {
+    /// Returns the replica of a volume on the node whose directory is `node_dir`.
+    pub fn new(node_dir: &Path, volume: VolumeId) -> io::Result<Self> {
+        Ok(Self { files: Files::new(node_dir, volume)?, inner: Mutex::default(), status: Mutex::default() })
+    }
+
+    /// Returns the status. The first call finishes a cut that a crash has interrupted; later ones do not wait.
+    ///
+    /// # Errors
+    /// If such a cut cannot be finished, for example on a full disk.
+    pub fn status(&self) -> io::Result<Status> {
+        let known = *self.status.lock();
+        known.map_or_else(|| Ok(self.lock()?.status()), Ok)
+    }
+
+    /// Makes the replica the file that pods mount, and returns the time of its cut. `source` goes on from that cut.
+    pub fn promote(&self, source: &Source) -> io::Result<SystemTime> {
+        let mut locked = self.lock()?;
+        let (cut, time) = locked.inner.cut.ok_or_else(|| io::Error::other("the replica is not complete"))?;
+        locked.drop_staged()?;
+
+        // The journal is replayed before the balloon allocates the rest, which it does before pods get the volume.
+        let replica = &self.files.replica;
+        if let Some(layout) = replica.thin_layout()? {
+            let file = replica.open()?;
+            extents::allocate(&file, &layout.metadata(0, file.metadata()?.len())?)?;
+        }
+
+        locked.inner.is_recovered = false;
+        source.begin_at(cut)?;
+        locked.recover()?;
+        Ok(time)
+    }
+
+    /// Makes the file of the volume the replica.
+    ///
+    /// # Errors
+    /// Unless the file is detached, and has not changed since its last acknowledged cut.
+    pub fn demote(&self, source: &Source) -> io::Result<()> {
+        let mut locked = self.lock()?;
+        if locked.inner.exists {
+            return Err(ErrorKind::AlreadyExists.into());
+        }
+
+        let Files { volume, replica, .. } = &self.files;
+        locked.inner.is_recovered = false;
+        source.end(&|cut| {
+            let size = fs::metadata(&volume.path)?.len();
+            let is_thin = volume.is_thin()?;
+            let record =
+                Record { cut, time: SystemTime::now(), commit: 0, size, is_thin, staged: Vec::new() };
+            self.files.write(CUT, &record)?;
+            fs::rename(&volume.path, &replica.path)?;
+            replica.sync_dirs()
+        })?;
+        locked.recover()
+    }
+
+    /// Keeps the replica for the user under `VolumeId::kept`, and returns its number.
+    pub fn keep(&self) -> io::Result<u64> {
+        self.lock()?.keep()
+    }
+
+    /// Deletes the replica. Succeeds if it does not exist.
+    pub fn delete(&self) -> io::Result<()> {
+        let mut locked = Locked { replica: self, files: &self.files, inner: acquire(&self.inner)? };
+        locked.inner.is_recovered = false;
+        // In this order, a crash leaves no file that only seems complete.
+        [CUT, PREPARED].into_iter().try_for_each(|extension| self.files.remove(extension))?;
+        self.files.replica.delete()?;
+        locked.recover()
+    }
+
+    fn lock(&self) -> io::Result<Locked<'_>> {
+        let mut locked = Locked { replica: self, files: &self.files, inner: acquire(&self.inner)? };
+        if !locked.inner.is_recovered {
+            locked.recover()?;
+        }
+        Ok(locked)
+    }
+
+    /// Locks the replica for a request of a connection.
+    pub(super) fn lock_for(&self, connection: u64) -> io::Result<Locked<'_>> {
+        let mut locked = self.lock()?;
+        if connection < locked.inner.connection {
+            return Err(io::Error::other("a later connection writes the replica"));
+        }
+        if self.files.volume.size()?.is_some() {
+            return Err(io::Error::other("it has the volume itself"));
+        }
+        locked.inner.connection = connection;
+        Ok(locked)
+    }
+}
+
+// === impl Locked ===
+
+impl Locked<'_> {
+    /// Prepares for the blocks of a source. It writes nothing if the replica is complete.
+    pub fn begin(&mut self, offer: &Offer, require_space: RequireSpace<'_>) -> io::Result<Holding> {
+        if self.inner.cut.is_some_and(|(cut, _)| cut.number > offer.number) {
+            self.keep()?;
+        }
+        let staging = match self.inner.staging.filter(|staging| Some(*staging) == offer.staging) {
+            Some(staging) => staging,
+            None => self.drop_staged().and_then(|()| random())?,
+        };
+
+        if self.inner.cut.is_none() {
+            self.files.replica.create_dir()?;
+            let file = create(&self.files.replica.path)?;
+            self.inner.exists = true;
+            disable_copy_on_write(&file);
+            require_space(if offer.is_thin { 0 } else { missing_bytes(&file, offer.size)? })?;
+            fit(&file, offer.size, offer.is_thin)?;
+        }
+        self.inner.staging = Some(staging);
+        Ok(Holding { cut: self.inner.cut.map(|(cut, _)| cut), staging })
+    }
+
+    /// Notes that the last cut was still current some time ago.
+    pub fn confirm(&mut self, age: Duration) -> io::Result<()> {
+        let time = SystemTime::now().checked_sub(age).ok_or_else(invalid)?;
+        self.inner.cut = self.inner.cut.map(|(cut, _)| (cut, time));
+        self.inner.cut_at = Instant::now().checked_sub(age);
+        Ok(())
+    }
+
+    /// Returns the offsets of the chunks that have another hash, with their staged blocks.
+    pub fn differing(&self, size: u64, hashes: &[(u64, u128)]) -> io::Result<Vec<u64>> {
+        self.require_begun()?;
+        let mut replica = Reader::open(&self.files.replica.path)?;
+        let has_staged = self.inner.staged.bytes() > 0;
+        let mut staged = has_staged.then(|| Reader::open(&self.files.path(STAGED))).transpose()?;
+
+        let mut differing = Vec::new();
+        for &(start, hash) in hashes {
+            let range = start..start.saturating_add(CHUNK).min(size.next_multiple_of(BLOCK));
+            check_range(&range, size)?;
+            let chunk = replica.read(range.clone())?;
+            for (offset, block) in range.step_by(BLOCK as usize).zip(chunk.chunks_mut(BLOCK as usize)) {
+                if let Some(staged) = staged.as_mut().filter(|_| self.inner.staged.contains(offset)) {
+                    block.copy_from_slice(staged.read(offset..offset + BLOCK)?);
+                }
+            }
+            differing.extend((protocol::hash(chunk) != hash).then_some(start));
+        }
+        Ok(differing)
+    }
+
+    /// Stages blocks durably. Those without data are holes.
+    pub fn stage(
+        &mut self,
+        pieces: &[(Range<u64>, &[u8])],
+        require_space: RequireSpace<'_>,
+    ) -> io::Result<()> {
+        self.require_begun()?;
+        let replica = self.files.replica.open()?;
+        let staged = self.inner.cut.map(|_| create(&self.files.path(STAGED))).transpose()?;
+        let bytes: u64 = pieces.iter().map(|(_, data)| data.len() as u64).sum();
+        require_space(if staged.is_some() {
+            bytes
+        } else {
+            bytes.min(missing_bytes(&replica, replica.metadata()?.len())?)
+        })?;
+
+        let target = staged.as_ref().unwrap_or(&replica);
+        for (range, data) in pieces {
+            let changed = if data.is_empty() {
+                extents::punch(target, &extents::data_within(target, range.clone())?)?;
+                extents::data_within(&replica, range.clone())?
+            } else {
+                target.write_all_at(data, range.start)?;
+                vec![range.clone()]
+            };
+            if staged.is_some() {
+                changed.into_iter().for_each(|range| self.inner.staged.insert(range));
+            }
+        }
+        flush(target)
+    }
+
+    /// Returns the disk space that the replica takes in addition when the staged blocks are applied.
+    pub fn bytes_to_apply(&self, offer: &Offer) -> io::Result<u64> {
+        self.require_begun()?;
+        let replica = self.files.replica.open()?;
+        if !offer.is_thin {
+            return missing_bytes(&replica, offer.size);
+        }
+        let holes = |range: Range<u64>| {
+            Ok(range.end - range.start - extents::total(&extents::data_within(&replica, range)?))
+        };
+        self.inner.staged.ranges(u64::MAX).map(holes).sum()
+    }
+
+    /// Frees the staged blocks after a request has failed, possibly in the middle.
+    pub fn handle_error(&mut self, error: &io::Error) {
+        // A first copy that lacks space goes on without comparing hashes again.
+        if self.inner.cut.is_some() || error.kind() != ErrorKind::StorageFull || !self.inner.is_recovered {
+            // The next request or status tries again, and returns the error.
+            let _ = self.recover();
+        }
+    }
+
+    fn require_begun(&self) -> io::Result<()> {
+        self.inner
+            .staging
+            .map(drop)
+            .ok_or_else(|| io::Error::other("the replica has changed during the copy"))
+    }
+
+    fn keep(&mut self) -> io::Result<u64> {
+        self.inner.is_recovered = false;
+        let number = self.files.keep(&self.files.replica)?;
+        self.recover()?;
+        Ok(number)
+    }
+
+    /// Finishes or drops an interrupted cut, and reads the state from the disk.
+    fn recover(&mut self) -> io::Result<()> {
+        self.inner.is_recovered = false;
+        if let Some(record) = self.files.read::<Record>(PREPARED)? {
+            if commit_path(self.files, record.commit).try_exists()? {
+                self.apply(&record)?;
+            }
+            self.files.remove(PREPARED)?;
+            // Another thread may delete them too. The next recovery deletes what remains.
+            let _ = remove_finished_commits(self.files.replica.dir());
+        }
+        self.drop_staged()?;
+        self.load()
+    }
+
+    fn drop_staged(&mut self) -> io::Result<()> {
+        self.inner.staging = None;
+        self.inner.staged = BlockSet::default();
+        self.files.remove(STAGED)
+    }
+
+    fn load(&mut self) -> io::Result<()> {
+        self.inner.exists = self.files.replica.size()?.is_some();
+        if !self.inner.exists {
+            self.files.remove(CUT)?;
+        }
+
+        // The time of an idle volume is later in memory.
+        let record = self.files.read::<Record>(CUT)?;
+        if self.inner.cut.map(|(cut, _)| cut) != record.as_ref().map(|record| record.cut) {
+            self.inner.cut = record.map(|record| (record.cut, record.time));
+            self.inner.cut_at = None;
+        }
+        self.inner.is_recovered = true;
+        Ok(())
+    }
+
+    fn apply(&mut self, record: &Record) -> io::Result<()> {
+        let replica = self.files.replica.open()?;
+        if !record.staged.is_empty() {
+            let mut staged = Reader::open(&self.files.path(STAGED))?;
+            for range in &record.staged {
+                let data = extents::data_within(&staged.file, range.clone())?;
+                extents::punch(&replica, &extents::subtract(slice::from_ref(range), &data))?;
+                for range in data {
+                    for start in range.clone().step_by(CHUNK as usize) {
+                        replica.write_all_at(staged.read(start..range.end.min(start + CHUNK))?, start)?;
+                    }
+                }
+            }
+        }
+        crash_point()?;
+        fit(&replica, record.size, record.is_thin)?;
+        flush(&replica)?;
+
+        fs::rename(self.files.path(PREPARED), self.files.path(CUT))?;
+        self.files.replica.sync_dirs()?;
+        crash_point()?;
+        self.inner.staged = BlockSet::default();
+        self.files.remove(STAGED)
+    }
+
+    fn status(&self) -> Status {
+        let Inner { exists, cut, cut_at, .. } = *self.inner;
+        let state = match (exists, cut) {
+            (false, _) => State::Missing,
+            (true, None) => State::Partial,
+            (true, Some(_)) => State::Complete,
+        };
+        Status { state, cut_time: cut.map(|(_, time)| time), cut_at }
+    }
+}
+
+impl Drop for Locked<'_> {
+    fn drop(&mut self) {
+        *self.replica.status.lock() = self.inner.is_recovered.then(|| self.status());
+    }
+}

@@ -1,0 +1,266 @@
+//! Sends a cut of a group of volumes.
+
+use std::io::{self, ErrorKind};
+use std::ops::Range;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Instant;
+
+use rustix::fs::{SeekFrom, seek};
+
+use super::protocol::{
+    self, CHUNK, Cut, Extent, MAX_DATA_BYTES, MAX_EXTENTS, MAX_HASHES, Offer, Request, Response, Stream,
+    invalid,
+};
+use super::source::{Progress, Source};
+use super::{acquire, random};
+use crate::loop_volume::changes::{self, BLOCK, Changes, End, Options, Reader};
+use crate::loop_volume::{Freezer, extents};
+
+/// Maximum number of holes of a volume that one cut sends.
+const HOLES_PER_CUT: usize = 128;
+/// Maximum length of the other node's error message.
+const MAX_MESSAGE_CHARS: usize = 500;
+
+struct Sender<'a> {
+    stream: &'a mut dyn Stream,
+    members: Vec<Member<'a>>,
+    /// Blocks that the replica does not have yet.
+    extents: Vec<Extent>,
+    data: Vec<u8>,
+}
+
+struct Member<'a> {
+    source: &'a Source,
+    progress: &'a mut Progress,
+    reader: Reader,
+    size: u64,
+}
+
+/// Sends one cut of a group to the node `peer`, and waits for its acknowledgement. The replicas then have all that pods
+/// have written before the returned time. After an error, the next call goes on where this one has ended.
+///
+/// # Errors
+/// `Unsupported` if the kernel cannot record writes. `StorageFull` if a disk is full. `TimedOut` if the volumes are
+/// written too fast. `Interrupted` once `is_cancelled` is set.
+pub fn send_cut(
+    group: &[&Source],
+    peer: &str,
+    stream: &mut dyn Stream,
+    freezer: &Freezer,
+    is_cancelled: &AtomicBool,
+) -> io::Result<Instant> {
+    let node_dir: &Path = &group.first().ok_or(ErrorKind::InvalidInput)?.files.node_dir;
+    let mut locked = group.iter().map(|source| acquire(&source.progress)).collect::<io::Result<Vec<_>>>()?;
+    let mut members = Vec::new();
+    for (source, progress) in group.iter().zip(&mut locked) {
+        source.changes.track()?;
+        let reader = Reader::open(&source.files.volume.path)?;
+        members.push(Member { source, progress, size: reader.file.metadata()?.len(), reader });
+    }
+
+    let mut sender = Sender { stream, members, extents: Vec::new(), data: Vec::new() };
+    let sent = sender.send(Options { node_dir, freezer, end: End::Quiet, is_cancelled });
+    for extent in sender.extents.into_iter().filter(|extent| !extent.is_hole) {
+        group[extent.index].changes.mark(extent.range);
+    }
+
+    let began = sent?;
+    for member in sender.members {
+        member.progress.acknowledged = Some((peer.to_owned(), member.size));
+    }
+    Ok(began)
+}
+
+impl Sender<'_> {
+    fn send(&mut self, options: Options<'_>) -> io::Result<Instant> {
+        let volumes: Vec<&Changes> = self.members.iter().map(|member| &member.source.changes).collect();
+        let synced = changes::sync(&volumes)?;
+        if self.begin(synced)? {
+            return Ok(synced);
+        }
+
+        for index in 0..self.members.len() {
+            if self.members[index].progress.base.is_none() {
+                self.compare_all(index, options.is_cancelled)?;
+            } else {
+                // A chunk at random finds differences that no write explains.
+                let offset = random()? % self.members[index].size.max(1) / CHUNK * CHUNK;
+                self.compare(index, offset, 1)?;
+                self.send_holes(index)?;
+            }
+        }
+
+        let mut sink = |index, offset, data: &[u8]| self.add(index, offset..offset + data.len() as u64, data);
+        let began = changes::copy(&volumes, &mut sink, options)?;
+        self.flush()?;
+        self.commit(began)?;
+        Ok(began)
+    }
+
+    /// Returns whether the cut is complete, because nothing has changed.
+    fn begin(&mut self, synced: Instant) -> io::Result<bool> {
+        let mut volumes = Vec::new();
+        let mut is_idle = true;
+        for Member { source, progress, size, .. } in &mut self.members {
+            is_idle &= source.unchanged_since(progress)?.is_some();
+            if source.changes.is_incomplete() {
+                source.start_comparison(progress);
+            }
+            volumes.push(Offer {
+                volume: source.files.id.clone(),
+                size: *size,
+                is_thin: source.files.volume.is_thin()?,
+                number: source.number()?,
+                base: progress.base,
+                staging: progress.staging,
+            });
+        }
+
+        match self.call(&Request::Begin { volumes, idle_for: is_idle.then(|| synced.elapsed()) }, &[])? {
+            Response::Acknowledged if is_idle => Ok(true),
+            Response::Begun(holdings) if holdings.len() == self.members.len() => {
+                for (member, holding) in self.members.iter_mut().zip(&holdings) {
+                    member.source.handle_holding(member.progress, holding);
+                }
+                Ok(false)
+            }
+            _ => Err(invalid()),
+        }
+    }
+
+    fn compare_all(&mut self, index: usize, is_cancelled: &AtomicBool) -> io::Result<()> {
+        loop {
+            let Member { source, progress, reader, size } = &self.members[index];
+            let rest = size.saturating_sub(progress.compared);
+            let allocated = reader.file.metadata()?.blocks() * 512;
+            source.uncompared_bytes.store(rest.min(allocated), Ordering::Relaxed);
+            if rest == 0 {
+                return Ok(());
+            }
+            if is_cancelled.load(Ordering::Relaxed) {
+                return Err(ErrorKind::Interrupted.into());
+            }
+
+            source.drain()?;
+            self.members[index].progress.compared = self.compare(index, progress.compared, MAX_HASHES)?;
+        }
+    }
+
+    /// Marks those of the next chunks with data that differ, and sends the holes between them. Returns the next offset.
+    fn compare(&mut self, index: usize, mut offset: u64, chunks: usize) -> io::Result<u64> {
+        let end = self.members[index].size.next_multiple_of(BLOCK);
+        let mut hashes = Vec::new();
+        while offset < end && hashes.len() < chunks {
+            let data = extents::next_data(&self.members[index].reader.file, offset)?;
+            let start = data.map_or(end, |data| end.min(data / CHUNK * CHUNK)).max(offset);
+            self.add(index, offset..start, &[])?;
+            offset = end.min(start + CHUNK);
+            if start < end {
+                hashes.push((start, protocol::hash(self.members[index].reader.read(start..offset)?)));
+            }
+        }
+
+        self.flush()?;
+        let Response::Differing(differing) =
+            self.call(&Request::Compare { index, hashes: hashes.clone() }, &[])?
+        else {
+            return Err(invalid());
+        };
+        for (start, _) in hashes.into_iter().filter(|(start, _)| differing.contains(start)) {
+            self.members[index].source.changes.mark(start..end.min(start + CHUNK));
+        }
+        Ok(offset)
+    }
+
+    /// Sends the next holes, in rotation. The balloon punches them without a write to the device.
+    fn send_holes(&mut self, index: usize) -> io::Result<()> {
+        for _ in 0..HOLES_PER_CUT {
+            let Member { progress, reader, size, .. } = &mut self.members[index];
+            if progress.next_hole >= *size {
+                progress.next_hole = 0;
+            }
+            let start = seek(&reader.file, SeekFrom::Hole(progress.next_hole))?;
+            let end = extents::next_data(&reader.file, start)?.map_or(*size, |data| data.min(*size));
+            let is_last = end == *size;
+            progress.next_hole = end;
+
+            self.add(index, start.next_multiple_of(BLOCK)..end / BLOCK * BLOCK, &[])?;
+            if is_last {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds blocks to the next request. Without data, they are a hole.
+    fn add(&mut self, index: usize, range: Range<u64>, data: &[u8]) -> io::Result<()> {
+        if range.is_empty() {
+            return Ok(());
+        }
+        if range.end > self.members[index].size.next_multiple_of(BLOCK) {
+            return Err(grown());
+        }
+        if self.extents.len() == MAX_EXTENTS || self.data.len() + data.len() > MAX_DATA_BYTES {
+            self.flush()?;
+        }
+
+        if !data.is_empty() {
+            self.members[index].progress.sent.insert(range.clone());
+        }
+        self.extents.push(Extent { index, range, is_hole: data.is_empty() });
+        self.data.extend_from_slice(data);
+        Ok(())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        if !self.extents.is_empty() {
+            let data = std::mem::take(&mut self.data);
+            let Response::Written = self.call(&Request::Write(self.extents.clone()), &data)? else {
+                return Err(invalid());
+            };
+            self.extents.clear();
+        }
+        Ok(())
+    }
+
+    fn commit(&mut self, began: Instant) -> io::Result<()> {
+        let mut cuts = Vec::new();
+        for Member { source, progress, reader, size } in &mut self.members {
+            if reader.file.metadata()?.len() != *size {
+                return Err(grown());
+            }
+            let cut = Cut { number: source.number()?.saturating_add(1), id: random()? };
+            source.set_number(cut.number)?;
+            progress.pending = Some(cut);
+            cuts.push(cut);
+        }
+
+        let Response::Acknowledged = self.call(&Request::Commit { cuts, age: began.elapsed() }, &[])? else {
+            return Err(invalid());
+        };
+        for Member { progress, .. } in &mut self.members {
+            progress.base = progress.pending.take();
+            progress.sent = changes::BlockSet::default();
+        }
+        Ok(())
+    }
+
+    fn call(&mut self, request: &Request, data: &[u8]) -> io::Result<Response> {
+        protocol::send(self.stream, request, data)?;
+        match protocol::receive(self.stream)?.0 {
+            Response::Failed { is_full, message } => {
+                let kind = if is_full { ErrorKind::StorageFull } else { ErrorKind::Other };
+                let message: String =
+                    message.chars().filter(|it| !it.is_control()).take(MAX_MESSAGE_CHARS).collect();
+                Err(io::Error::new(kind, format!("the node of the replica has failed: {message}")))
+            }
+            response => Ok(response),
+        }
+    }
+}
+
+fn grown() -> io::Error {
+    io::Error::other("the volume was expanded while it was copied")
+}

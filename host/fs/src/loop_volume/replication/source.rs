@@ -1,0 +1,240 @@
+//! What the primary of a volume knows about the differences between its file and the replica.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+use super::protocol::{Cut, Holding};
+use super::{Files, VolumeId, acquire};
+use crate::loop_device::LoopDevice;
+use crate::loop_volume::changes::{BlockSet, Changes, Suspended};
+use crate::loop_volume::lock;
+
+/// Extension of the file with the highest number of a cut.
+const NUMBER: &str = "number";
+/// Extension of the file that [`Source::save`] writes.
+const SAVED: &str = "source";
+
+/// Source of the cuts of a volume. It outlives connections and mounts. Its file need not exist.
+pub struct Source {
+    pub(super) files: Files,
+    pub(super) changes: Changes,
+    /// Locked during a cut.
+    pub(super) progress: Mutex<Progress>,
+    /// Estimate of the data that remains to be compared.
+    pub(super) uncompared_bytes: AtomicU64,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Progress {
+    /// Cut from which the volume differs only in its changes and in `sent`. Without one, hashes are compared.
+    pub base: Option<Cut>,
+    /// Cut that was sent, but not acknowledged.
+    pub pending: Option<Cut>,
+    /// Node that has acknowledged `base`, and the size of the volume then.
+    pub acknowledged: Option<(String, u64)>,
+    /// See [`Holding::staging`].
+    pub staging: Option<u64>,
+    /// Blocks that were staged since `base`.
+    pub sent: BlockSet,
+    /// Offset of the next chunk to compare.
+    pub compared: u64,
+    /// Offset from which the next cut sends holes.
+    pub next_hole: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Saved {
+    boot_id: String,
+    changes: Suspended,
+    progress: Progress,
+}
+
+fn boot_id() -> io::Result<String> {
+    fs::read_to_string("/proc/sys/kernel/random/boot_id")
+}
+
+// === impl Source ===
+
+impl Source {
+    /// Returns the source of a volume of the node whose directory is `node_dir`. It goes on from [`Source::save`].
+    pub fn open(node_dir: &Path, volume: VolumeId) -> io::Result<Self> {
+        let files = Files::new(node_dir, volume)?;
+        let changes = Changes::new(files.volume.clone(), "replica");
+        let saved = files.read::<Saved>(SAVED);
+        files.remove(SAVED)?;
+
+        // Without a usable file, hashes are compared.
+        let mut progress = Progress::default();
+        if let Ok(Some(saved)) = saved
+            && saved.boot_id == boot_id()?
+        {
+            changes.resume(saved.changes);
+            progress = saved.progress;
+        }
+        Ok(Self { files, changes, progress: Mutex::new(progress), uncompared_bytes: AtomicU64::new(0) })
+    }
+
+    /// Leaves the state to the next process, which then need not compare hashes. Cancel the cut in progress first.
+    pub fn save(&self) -> io::Result<()> {
+        let mut progress = acquire(&self.progress)?;
+        let boot_id = boot_id()?;
+        let saved =
+            Saved { boot_id, changes: self.changes.suspend(), progress: std::mem::take(&mut progress) };
+        self.files.write(SAVED, &saved)
+    }
+
+    /// Reads the kernel's list of writes. It must be called about every 250 ms, also during a cut.
+    ///
+    /// # Errors
+    /// `NotFound` if the node does not have the file. The next cut deals with any error.
+    pub fn drain(&self) -> io::Result<()> {
+        self.changes.drain()
+    }
+
+    /// Runs `mount`, which calls `LoopVolume::mount` or `LoopVolume::attach_block`, and records its writes.
+    pub fn around_mount(&self, mount: &mut dyn FnMut() -> io::Result<()>) -> io::Result<()> {
+        self.while_attached(Some(self.files.volume.attach()?), mount)
+    }
+
+    /// Runs `release`, which calls `LoopVolume::release`, and records its writes.
+    pub fn around_release(&self, release: &mut dyn FnMut() -> io::Result<()>) -> io::Result<()> {
+        let volume = &self.files.volume;
+        self.while_attached(
+            if volume.size()?.is_some() { LoopDevice::find(&volume.path)? } else { None },
+            release,
+        )
+    }
+
+    fn while_attached(
+        &self,
+        _device: Option<LoopDevice>,
+        work: &mut dyn FnMut() -> io::Result<()>,
+    ) -> io::Result<()> {
+        // Pods do not depend on the replica. The next cut reports these errors, or compares hashes.
+        let _ = self.changes.track();
+        let result = work();
+        let _ = self.changes.drain();
+        result
+    }
+
+    /// Estimates the data that remains to be compared or sent.
+    pub fn remaining_bytes(&self) -> u64 {
+        self.changes.bytes() + self.uncompared_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether the file is detached, and has not changed since the last cut that `peer` has acknowledged. It is
+    /// `false` during a cut.
+    pub fn is_copied_to(&self, peer: &str) -> io::Result<bool> {
+        let Some(progress) = self.progress.try_lock() else { return Ok(false) };
+        let is_peer = progress.acknowledged.as_ref().is_some_and(|(node, _)| node == peer);
+        let volume = &self.files.volume;
+        Ok(is_peer
+            && volume.size()?.is_some()
+            && !volume.is_attached()?
+            && self.unchanged_since(&progress)?.is_some())
+    }
+
+    /// Keeps the file for the user under `VolumeId::kept`, and returns its number.
+    ///
+    /// # Errors
+    /// `ResourceBusy` while it is attached.
+    pub fn keep(&self) -> io::Result<u64> {
+        let number = self.files.keep(&self.files.volume)?;
+        self.forget()?;
+        Ok(number)
+    }
+
+    /// Deletes all that the node has for the copy, when it is no longer the source. The volume stays.
+    pub fn forget(&self) -> io::Result<()> {
+        let mut progress = acquire(&self.progress)?;
+        self.reset(&mut progress)
+    }
+
+    fn reset(&self, progress: &mut Progress) -> io::Result<()> {
+        *progress = Progress::default();
+        self.changes.reset();
+        self.uncompared_bytes.store(0, Ordering::Relaxed);
+        [SAVED, NUMBER].into_iter().try_for_each(|extension| self.files.remove(extension))
+    }
+
+    /// Returns the last acknowledged cut, if the file still has that state.
+    pub(super) fn unchanged_since(&self, progress: &Progress) -> io::Result<Option<Cut>> {
+        self.changes.drain()?;
+        let has_size = progress.acknowledged.as_ref().map(|(_, size)| *size) == self.files.volume.size()?;
+        let has_changes = self.changes.is_incomplete() || self.changes.bytes() + progress.sent.bytes() > 0;
+        Ok(progress.base.filter(|_| has_size && !has_changes && progress.pending.is_none()))
+    }
+
+    /// Begins to compare hashes from the start.
+    pub(super) fn start_comparison(&self, progress: &mut Progress) {
+        *progress = Progress { staging: progress.staging, ..Progress::default() };
+        self.changes.clear();
+    }
+
+    /// Goes on from what the replica has.
+    pub(super) fn handle_holding(&self, progress: &mut Progress, holding: &Holding) {
+        if holding.cut.is_some() && holding.cut == progress.pending {
+            progress.base = holding.cut;
+        }
+        let has_staged = progress.staging.replace(holding.staging) == Some(holding.staging);
+        let can_go_on = if progress.base.is_some() { progress.base == holding.cut } else { has_staged };
+
+        if !can_go_on {
+            self.start_comparison(progress);
+        } else if !has_staged {
+            std::mem::take(&mut progress.sent).ranges(u64::MAX).for_each(|range| self.changes.mark(range));
+        }
+    }
+
+    /// Makes a replica, which has the state of a cut, the file of the volume.
+    pub(super) fn begin_at(&self, cut: Cut) -> io::Result<()> {
+        let Files { volume, replica, .. } = &self.files;
+        let mut progress = acquire(&self.progress)?;
+        // Nothing mounts the file before its fingerprint is known.
+        let locked = lock(replica.open()?)?;
+        if volume.size()?.is_some() {
+            return Err(ErrorKind::AlreadyExists.into());
+        }
+        self.set_number(cut.number)?;
+        fs::rename(&replica.path, &volume.path)?;
+
+        self.changes.reset();
+        self.changes.drain()?;
+        let acknowledged = Some((String::new(), locked.metadata()?.len()));
+        *progress = Progress { base: Some(cut), acknowledged, ..Progress::default() };
+        replica.sync_dirs()
+    }
+
+    /// Runs `demote`, which takes the file away, with the cut whose state the file has.
+    pub(super) fn end(&self, demote: &dyn Fn(Cut) -> io::Result<()>) -> io::Result<()> {
+        let mut progress = acquire(&self.progress)?;
+        let _locked = lock(self.files.volume.open()?)?;
+        let changed = || io::Error::other("the volume has changed since it was last copied");
+        demote(self.unchanged_since(&progress)?.ok_or_else(changed)?)?;
+        self.reset(&mut progress)
+    }
+
+    pub(super) fn number(&self) -> io::Result<u64> {
+        match fs::read(self.files.path(NUMBER)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(0),
+            // The file is empty after a crash during its creation.
+            bytes => Ok(bytes?.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes))),
+        }
+    }
+
+    /// Overwrites the file in place, which works on a full disk.
+    pub(super) fn set_number(&self, number: u64) -> io::Result<()> {
+        self.files.replica.create_dir()?;
+        let file = File::options().write(true).create(true).truncate(false).open(self.files.path(NUMBER))?;
+        let is_created = file.metadata()?.len() == 0;
+        file.write_all_at(&number.to_le_bytes(), 0)?;
+        file.sync_data()?;
+        if is_created { self.files.replica.sync_dirs() } else { Ok(()) }
+    }
+}
