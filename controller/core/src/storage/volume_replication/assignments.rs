@@ -43,11 +43,13 @@ pub(super) fn writes(
         }
     };
 
-    // A record whose epoch is about to change may be older than the assignments.
-    for volume in volumes {
-        let Some(record) = volume.stored.as_ref().filter(|it| it.epoch == volume.record.epoch) else {
-            continue;
-        };
+    // A record whose epoch is about to change may be older than the assignments. Its whole group waits: a node that saw
+    // the takeover of only one volume would still copy the others, and they would no longer have the same cut.
+    let changing =
+        volumes.iter().filter(|it| it.stored.as_ref().is_some_and(|stored| stored.epoch != it.record.epoch));
+    let changing: BTreeSet<&str> = changing.map(|volume| volume.record.group.as_str()).collect();
+    for volume in volumes.iter().filter(|it| !changing.contains(it.record.group.as_str())) {
+        let Some(record) = &volume.stored else { continue };
         for node in record.nodes().filter_map(|name| nodes.get(name)) {
             let assignment = assignment(volume, record, node.name(), nodes);
             set(node, format!("{ASSIGNMENT_PREFIX}{}", volume.object.name()), encode(&assignment));

@@ -161,6 +161,22 @@ fn new_leader_counts_from_the_last_heartbeat_and_finishes_an_interrupted_failove
 }
 
 #[test]
+fn nodes_see_the_takeover_of_a_group_at_once() {
+    let mut it = Fixture::new(&["v", "w"]);
+    let request = encode(&json!({"to": "b", "abandon": "a"}));
+    it.cluster.patch(VOLUMES, "v", json!({"metadata": {"annotations": {MOVE_REQUEST: request}}}));
+
+    for _ in 0..4 {
+        it.cluster.restart_after::<VolumeReplicationController>(&keys(true)[0], 1);
+        for node in ["a", "b"] {
+            let [v, w] = ["v", "w"].map(|volume| it.assignment(node, volume).unwrap().record.takeover);
+            assert_eq!(v, w, "{node}");
+        }
+    }
+    assert_eq!(it.state(), "b - (a) Failover");
+}
+
+#[test]
 fn replica_that_is_no_standby_takes_over_only_on_request() {
     let mut it = Fixture::new(&["v"]);
     it.report("a", File::Volume, Fence::Releasing);
