@@ -35,7 +35,7 @@ impl Group<'_> {
         // After a crash, only the stored name tells which volumes must follow a takeover.
         let is_renamed =
             |it: &Volume| it.stored.as_ref().is_none_or(|stored| stored.group != it.record.group);
-        if self.volumes.iter().any(is_renamed) || self.finish_interrupted_step() || self.abandon(nodes) {
+        if self.volumes.iter().any(is_renamed) || self.finish_interrupted_step(nodes) || self.abandon(nodes) {
             return;
         }
         if self.volumes.iter().any(|volume| volume.record.takeover.is_some()) {
@@ -67,15 +67,23 @@ impl Group<'_> {
     }
 
     /// Repeats a takeover for the volumes whose write has failed. Returns whether there are any.
-    fn finish_interrupted_step(&mut self) -> bool {
-        let records = self.volumes.iter().map(|volume| &volume.record);
-        let Some(first) = records.max_by_key(|record| rank(record.takeover)).cloned() else { return false };
+    fn finish_interrupted_step(&mut self, nodes: &Nodes) -> bool {
+        // With a stale cache, one volume is given back while another is released. The release wins, because its node may
+        // have acted on it. Only its epoch has a report.
+        let leading = self
+            .volumes
+            .iter()
+            .max_by_key(|it| (rank(it.record.takeover), it.report(nodes, &it.record.primary).is_some()));
+        let Some(first) = leading.map(|volume| volume.record.clone()) else { return false };
 
         let mut is_interrupted = false;
         for record in self.volumes.iter_mut().map(|volume| &mut volume.record) {
             let can_follow = record.replica.as_ref() == Some(&first.primary)
                 || record.primary == first.primary && record.takeover.is_some();
-            if can_follow && rank(record.takeover) < rank(first.takeover) {
+            let is_given_back = record.takeover == Some(Takeover::Released)
+                && record.takeover == first.takeover
+                && record.primary != first.primary;
+            if can_follow && (is_given_back || rank(record.takeover) < rank(first.takeover)) {
                 set_primary(record, &first.primary, first.takeover);
                 is_interrupted = true;
             }

@@ -3,7 +3,7 @@ use api_typed::heartbeat::SilenceReport;
 use api_typed::local_volume::{MOVING_FROM, SPACE, encode, node_of};
 use api_typed::replication::{
     ASSIGNMENT_PREFIX, Assignment, FAILOVER, Fence, File, MOVE_REQUEST, Obstacle, RECORD, REPLICATE,
-    REPORT_PREFIX, Record, Report,
+    REPORT_PREFIX, Record, Report, Takeover,
 };
 use serde_json::{Value, json};
 
@@ -223,6 +223,27 @@ fn drain_switches_over_and_a_failed_target_gives_the_volume_back() {
     assert_eq!(it.state(), "b a Switchover");
     it.set_ready("b", "Unknown");
     assert_eq!(it.state(), "a b Released");
+}
+
+#[test]
+fn volume_that_was_given_back_follows_one_that_was_released() {
+    let mut it = Fixture::new(&["v", "w"]);
+    it.request(json!({"to": "b"}));
+    it.report("b", File::Replica, Fence::Off);
+
+    let [mut released, mut given_back] = ["v", "w"].map(|name| it.record(name).unwrap());
+    transition::set_primary(&mut released, "b", Some(Takeover::Released));
+    transition::set_primary(&mut given_back, "a", Some(Takeover::Released));
+    for (name, record) in [("v", released), ("w", given_back)] {
+        let spec = json!({"csi": {"volumeAttributes": {"node": record.primary}}});
+        it.cluster.patch(
+            VOLUMES,
+            name,
+            json!({"metadata": {"annotations": {RECORD: encode(&record)}}, "spec": spec}),
+        );
+    }
+    it.cluster.settle();
+    assert_eq!(it.state(), "b a Released");
 }
 
 #[test]
