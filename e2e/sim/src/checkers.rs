@@ -12,6 +12,7 @@ pub mod pods;
 pub mod preemptions;
 pub mod replacements;
 pub mod replicas;
+pub mod replicated_files;
 pub mod services;
 pub mod stateful_sets;
 pub mod volumes;

@@ -171,7 +171,8 @@ pub fn heal(targets: &FaultTargets) {
     targets.agents.iter().for_each(|agent| agent.start());
 }
 
-fn inject(targets: &FaultTargets, process_id: ProcessId, fault: Fault, server: Rc<SimServer>) {
+/// Injects one fault. If it affects a server, then this one.
+pub(crate) fn inject(targets: &FaultTargets, process_id: ProcessId, fault: Fault, server: Rc<SimServer>) {
     let cluster = &targets.cluster;
     let sim = &cluster.sim;
     sim.trace(format_args!("fault {fault:?}, server {}", server.member));

@@ -16,6 +16,7 @@ pub mod faults;
 pub mod informer;
 pub mod manager;
 pub mod network;
+pub mod replication;
 pub mod run;
 pub mod runtime;
 pub mod scheduler;

@@ -6,6 +6,7 @@ mod clock_steps;
 mod full_cluster;
 mod node_failures;
 pub mod plans;
+mod replication;
 
 use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -33,6 +34,8 @@ pub enum Level {
     ClockSteps,
     /// Whole cluster, in which a user deploys good and broken revisions of an App.
     Apps,
+    /// Whole cluster with replicated volumes, in which faults are aimed at their nodes.
+    Replication,
 }
 
 impl Level {
@@ -45,6 +48,7 @@ impl Level {
             Level::Stalls => "stalls",
             Level::ClockSteps => "clock-steps",
             Level::Apps => "apps",
+            Level::Replication => "replication",
         }
     }
 }
@@ -95,6 +99,7 @@ pub fn run(options: Options) -> Report {
         Level::Stalls => node_failures::stalls(&sim, options),
         Level::ClockSteps => clock_steps::run(&sim, options),
         Level::Apps => apps::run(&sim, options),
+        Level::Replication => replication::run(&sim, options),
     };
     // A panic in a core crate is a bug too.
     let operations = catch_unwind(AssertUnwindSafe(simulate)).unwrap_or_else(|panic| {

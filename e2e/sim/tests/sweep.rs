@@ -53,6 +53,12 @@ fn apps_end_on_one_revision() {
     sweep(Level::Apps, 100..101, 60);
 }
 
+/// These seeds isolate the primary, and drain it.
+#[test]
+fn replicated_volumes_fail_over_and_switch_over() {
+    sweep(Level::Replication, 0..2, 1);
+}
+
 /// `ORLOP_PLAN_SEEDS=10000` runs more seeds, from `ORLOP_PLAN_FIRST_SEED` on. At most one in a thousand may differ.
 #[test]
 fn plans_predict_the_simulated_cluster() {

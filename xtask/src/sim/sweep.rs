@@ -17,7 +17,7 @@ const BATCH: u64 = 20;
 /// Default first seed. The tests use other seeds.
 const FIRST_SEED: u64 = 1_000_000;
 /// Flags of the simulator. Each batch uses the next element.
-const FLAGS: [&[&str]; 7] = [
+const FLAGS: [&[&str]; 8] = [
     &["--level", "store", "--duration", "60"],
     &["--level", "cluster", "--duration", "60"],
     &["--level", "cluster", "--duration", "200"],
@@ -25,6 +25,7 @@ const FLAGS: [&[&str]; 7] = [
     &["--level", "stalls", "--duration", "600"],
     &["--level", "clock-steps", "--duration", "600"],
     &["--level", "apps", "--duration", "120"],
+    &["--level", "replication", "--duration", "900"],
 ];
 
 /// Results of the seeds `first` to `first + BATCH - 1`.
