@@ -3,7 +3,7 @@ use api_typed::heartbeat::SilenceReport;
 use api_typed::local_volume::{MOVING_FROM, SPACE, encode, node_of};
 use api_typed::replication::{
     ASSIGNMENT_PREFIX, Assignment, FAILOVER, Fence, File, MOVE_REQUEST, Obstacle, RECORD, REPLICATE,
-    REPORT_PREFIX, Record, Report,
+    REPORT_PREFIX, Record, Report, Takeover,
 };
 use serde_json::{Value, json};
 
@@ -161,6 +161,22 @@ fn new_leader_counts_from_the_last_heartbeat_and_finishes_an_interrupted_failove
 }
 
 #[test]
+fn nodes_see_the_takeover_of_a_group_at_once() {
+    let mut it = Fixture::new(&["v", "w"]);
+    let request = encode(&json!({"to": "b", "abandon": "a"}));
+    it.cluster.patch(VOLUMES, "v", json!({"metadata": {"annotations": {MOVE_REQUEST: request}}}));
+
+    for _ in 0..4 {
+        it.cluster.restart_after::<VolumeReplicationController>(&keys(true)[0], 1);
+        for node in ["a", "b"] {
+            let [v, w] = ["v", "w"].map(|volume| it.assignment(node, volume).unwrap().record.takeover);
+            assert_eq!(v, w, "{node}");
+        }
+    }
+    assert_eq!(it.state(), "b - (a) Failover");
+}
+
+#[test]
 fn replica_that_is_no_standby_takes_over_only_on_request() {
     let mut it = Fixture::new(&["v"]);
     it.report("a", File::Volume, Fence::Releasing);
@@ -207,6 +223,27 @@ fn drain_switches_over_and_a_failed_target_gives_the_volume_back() {
     assert_eq!(it.state(), "b a Switchover");
     it.set_ready("b", "Unknown");
     assert_eq!(it.state(), "a b Released");
+}
+
+#[test]
+fn volume_that_was_given_back_follows_one_that_was_released() {
+    let mut it = Fixture::new(&["v", "w"]);
+    it.request(json!({"to": "b"}));
+    it.report("b", File::Replica, Fence::Off);
+
+    let [mut released, mut given_back] = ["v", "w"].map(|name| it.record(name).unwrap());
+    transition::set_primary(&mut released, "b", Some(Takeover::Released));
+    transition::set_primary(&mut given_back, "a", Some(Takeover::Released));
+    for (name, record) in [("v", released), ("w", given_back)] {
+        let spec = json!({"csi": {"volumeAttributes": {"node": record.primary}}});
+        it.cluster.patch(
+            VOLUMES,
+            name,
+            json!({"metadata": {"annotations": {RECORD: encode(&record)}}, "spec": spec}),
+        );
+    }
+    it.cluster.settle();
+    assert_eq!(it.state(), "b a Released");
 }
 
 #[test]
