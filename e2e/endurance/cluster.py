@@ -14,6 +14,8 @@ LAPTOPS = ('laptop', 'laptop2')
 BEHIND_NAT = ('home', 'symmetric')
 BACKUP_KEY = '/var/lib/backup.key'
 STATEFUL = ('db', 'web', 'cache', 'worker')
+# Reasons of findings about a node that still takes pods.
+ABOUT_REPLICAS = ('FailoverBlocked', 'ReplicaBehind', 'ReplicaUnsupported')
 
 # What a host runs besides Orlop, as its /etc/rc.local. The firewall lets in the documented ports.
 OTHER_SOFTWARE = {
@@ -69,6 +71,8 @@ class Cluster:
         self.provider = provider
         self.hosts = {host.name: host for host in hosts}
         self.placement = {}
+        # The host that had the replica of the database after the last recovery.
+        self.database_replica = None
         # The server whose address is in the kubeconfig of the laptop.
         self.entry = hosts[0].name
 
@@ -98,9 +102,9 @@ class Cluster:
         """Returns those of the hosts that accept connections from the internet."""
         return [name for name in names if self.kind_of_network(name) not in BEHIND_NAT]
 
-    def has_quorum(self):
+    def has_quorum(self, without=None):
         """Returns whether most servers run, and the laptop and the hosts behind NAT can reach one of them."""
-        servers = self.running('server')
+        servers = [name for name in self.running('server') if name != without]
         return 2 * len(servers) > len(self.members('server')) and bool(self.public(servers))
 
     def services_with_data(self, name, project):
@@ -126,7 +130,8 @@ class Cluster:
         host = self.hosts[name]
         holds = [f'@{service}' for service in STATEFUL[:3] if name in self.placement.get(service, ())]
         entry = ['@entry'] if name == self.entry else []
-        return [*holds, *entry, name, host.role, self.kind_of_network(name)]
+        replica = ['@replica'] if name == self.database_replica else []
+        return [*holds, *replica, *entry, name, host.role, self.kind_of_network(name)]
 
     def resolve(self, word):
         """Returns the name of the host that a script means, or None."""
@@ -144,6 +149,14 @@ class Cluster:
         self.network.must(name, '/etc/rc.local')
 
     def configure(self, name, has_schedule, backup_key):
+        """Writes the files that Orlop reads on a new host."""
+        # The hosts of the lab share /tmp, and a power cut would leave files there.
+        for role in ('server', 'agent'):
+            self.network.write(name, f'/etc/orlop/{role}.env', 'TMPDIR=/run\n')
+        self.network.write(name, BACKUP_KEY, backup_key, '600')
+        self.write_settings(name, has_schedule)
+
+    def write_settings(self, name, has_schedule):
         """Writes the settings of a host. Only a server can have the schedule of the backups."""
         total = int(re.search(r'MemTotal: +(\d+)', Path('/proc/meminfo').read_text())[1]) // 1024
         settings = {'system-reserved': f'memory={total - int(self.hosts[name].memory)}Mi',
@@ -151,10 +164,6 @@ class Cluster:
         if has_schedule:
             settings |= {'backup-repository': REPOSITORY, 'backup-key-file': BACKUP_KEY, 'backup-schedule': '* * * * *'}
 
-        # The hosts of the lab share /tmp, and a power cut would leave files there.
-        for role in ('server', 'agent'):
-            self.network.write(name, f'/etc/orlop/{role}.env', 'TMPDIR=/run\n')
-        self.network.write(name, BACKUP_KEY, backup_key, '600')
         text = ''.join(f'{key}: {json.dumps(value)}\n' for key, value in settings.items())
         self.network.write(name, '/etc/orlop/config.yaml', text)
 
@@ -188,6 +197,11 @@ class Cluster:
         pods = self.ask(f'get pods -n {NAME}')['items']
         return [pod for pod in pods if pod['status'].get('phase') in ('Pending', 'Running')]
 
+    def claims_on(self, name):
+        """Returns the names of the claims whose volumes are on a host, also those that no service uses any more."""
+        volumes = [volume['spec'] for volume in self.ask('get persistentvolumes')['items']]
+        return [spec['claimRef']['name'] for spec in volumes if spec['csi']['volumeAttributes']['node'] == name]
+
     def read_placement(self, project):
         """Updates `placement`. A service whose pods wait for a host that is down keeps that host."""
         pods = [pod for pod in self.pods() if 'nodeName' in pod['spec'] and 'deletionTimestamp' not in pod['metadata']]
@@ -209,7 +223,8 @@ class Cluster:
 
         # A Node stays ready for some seconds after its host has stopped.
         findings = self.ask('status')['sections']['nodes']['findings']
-        silent = {it['name']: it['message'] for it in findings if it['health'] in ('problem', 'unknown')}
+        silent = {it['name']: it['message'] for it in findings
+                  if it['health'] in ('problem', 'unknown') and it['reason'] not in ABOUT_REPLICAS}
 
         def reasons(name):
             if name not in nodes:

@@ -4,6 +4,7 @@ import traceback
 
 import catalog
 import operations
+import replicas
 from checkers import access, advice, alarm, data, growth, result, uptime
 from cluster import Unavailable
 from history import Ended, History, wait_until
@@ -57,6 +58,7 @@ class Execution:
         operations.found_cluster(team, self.script.setup('host'))
         team.clients.start()
         data.watch_writers(team)
+        replicas.watch_queue(team)
         self.recover_and_check()
 
         while line := self.source.next_step(team):
@@ -70,6 +72,8 @@ class Execution:
 
             for thread in threads:
                 thread.join()
+            if team.is_disturbed:
+                self.history.lift_limits()
             if self.has_ended:
                 return uptime.check(team)
             team.is_disturbed = False
@@ -120,6 +124,7 @@ class Execution:
             cluster.read_placement(team.project)
             self.history.log('recovered: ' + ', '.join(f'{service} on {"+".join(sorted(nodes))}'
                                                        for service, nodes in cluster.placement.items()))
+        replicas.settle(team)
         for checker in CHECKERS:
             checker.check(team)
         self.note_failures()
@@ -139,6 +144,6 @@ class Execution:
             if journal := network.run(host, 'journalctl').stdout:
                 (self.folder / f'{host}.log').write_text(journal)
         for server in self.team.cluster.running('server')[:1]:
-            commands = ('status', 'why', 'get pods,pvc -A -o wide', 'events -A')
+            commands = ('status', 'why', 'get pods,pvc -A -o wide', 'events -A', 'get pv -o yaml')
             script = '; '.join(f'orlop {command} --request-timeout 5s 2>&1' for command in commands)
             (self.folder / 'cluster.log').write_text(network.run(server, script).stdout)

@@ -1,14 +1,17 @@
 """How the world breaks hosts, and what `docs/promises.md` allows meanwhile."""
 import time
 
+import replicas
 from checkers import alarm
 from clients import CLIENTS
-from history import now
+from history import TIMEOUT_FACTOR, now
 
 # Time in which any request may fail after a host has failed or returned.
 FAILOVER_SECONDS = 15
 # The same if the host had all pods of a stateless service, which start again elsewhere.
 REPLACEMENT_SECONDS = 60
+# The same if its volumes fail over automatically: the documented time, and more because three runs share two processors.
+AUTOMATIC_FAILOVER_SECONDS = 90 + 30
 
 
 def choose_host(team, random):
@@ -26,9 +29,10 @@ def is_only_fault(team, host, **_):
     return team.is_complete() and host in team.cluster.running()
 
 
-def lose(team, host, reason):
+def lose(team, host, reason, is_long=False):
     """Records that a host is about to fail. Returns the periods of the outage and the problem that this causes."""
     cluster = team.cluster
+    replicas.before_fault(team, host, is_long)
     has_all_proxies = cluster.placement['proxy'] == {host} or team.is_disturbed
     team.history.allow_outage(CLIENTS, reason, REPLACEMENT_SECONDS if has_all_proxies else FAILOVER_SECONDS)
 
@@ -48,6 +52,7 @@ def interrupt(team, host, reason, stop, seconds, start):
     """Takes a host away with the command `stop` of the lab, and brings it back with `start`."""
     lose(team, host, reason)
     team.network.lab(*stop)
+    team.faults[host].end = now()
     team.history.allow_outage(CLIENTS, f'{host} is gone', FAILOVER_SECONDS)
     time.sleep(int(seconds))
 
@@ -56,16 +61,43 @@ def interrupt(team, host, reason, stop, seconds, start):
 
 
 def switch_off(team, host):
-    """Cuts the power of a host until `end_absence`. If the cluster can send alerts without it, it must."""
-    periods = lose(team, host, f'{host} has lost power')
-    for period in periods:
-        period.is_lasting = True
-    team.notes['absence'] = periods
+    """Cuts the power of a host until `end_absence`."""
+    take_away(team, host, f'{host} has lost power', ('power', host, 'off'))
+
+
+def take_away(team, host, reason, stop):
+    """Takes a host away until `end_absence`, with the command `stop` of the lab.
+
+    If the cluster has a quorum without it, it must send an alert, and make the failovers that it has shown as automatic.
+    """
+    outage, problem = team.notes['absence'] = lose(team, host, reason, is_long=True)
+    outage.is_lasting = problem.is_lasting = True
+    automatic = [claim for claim in replicas.usable(team, host) if team.replicas[claim]['isAutomatic']]
 
     since = now()
-    team.network.lab('power', host, 'off')
-    if team.cluster.has_quorum():
-        alarm.expect_alert(team, since, rf'node/{host}\b', f'{host} is off')
+    team.network.lab(*stop)
+    team.faults[host].end = now()
+    if not team.cluster.has_quorum():
+        return
+
+    if automatic and has_all_data(team, host, automatic):
+        outage.is_lasting = False
+        outage.end = now() + AUTOMATIC_FAILOVER_SECONDS * TIMEOUT_FACTOR
+    alarm.expect_alert(team, since, rf'node/{host}\b', reason)
+    if automatic:
+        replicas.wait_for_failover(team, host, automatic, AUTOMATIC_FAILOVER_SECONDS)
+
+
+def has_all_data(team, host, claims):
+    """Returns whether these claims have all files that the services have on a host."""
+    services = team.cluster.services_with_data(host, team.project)
+    return all(team.project.claims().get(service) in claims for service in services)
+
+
+def end_outage(team):
+    """Lets the outage of a host that stays off end with the next recovery, because its volumes have moved."""
+    outage, _ = team.notes['absence']
+    outage.is_lasting = False
 
 
 def end_absence(team):

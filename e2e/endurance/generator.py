@@ -4,6 +4,7 @@ import random as randomness
 
 import catalog
 from cluster import OTHER_SOFTWARE
+from replicas import MIN_SERVERS
 from script import Line
 
 # A third of the steps begin while another one runs, if half of those that could are followed by one.
@@ -69,7 +70,8 @@ class Generator:
     def setup(self):
         """Returns the lines that describe the hosts, the project and the backups."""
         while True:
-            lines = [*self.hosts(), self.project(), self.backups()]
+            hosts = self.hosts()
+            lines = [*hosts, self.project(hosts), self.backups()]
             if not any(self.is_avoided(lines[:end + 1]) for end in range(len(lines))):
                 self.lines = lines
                 return list(lines)
@@ -93,7 +95,7 @@ class Generator:
 
         return [host(index) for index in range(count)]
 
-    def project(self):
+    def project(self, hosts):
         """Returns the shape of the project. Manifests say explicitly what is not kept, so theirs have only claims."""
         choice = self.random.choice
         # Each release of manifests is observed for a minute.
@@ -101,6 +103,9 @@ class Generator:
                  'order': choice(['start-first', 'default']), 'size': choice(['small', 'large'])}
         if shape['format'] == 'compose':
             shape |= {'database': choice(['volume', 'path']), 'cache': choice(['volume', 'anonymous'])}
+
+        servers = sum(host.arguments['role'] == 'server' for host in hosts)
+        shape['replicas'] = choice(['off', 'manual', 'manual', *['automatic'] * (3 if servers >= MIN_SERVERS else 0)])
         return Line('project', shape)
 
     def backups(self):

@@ -47,6 +47,8 @@ class Outage(Period):
     """A period in which the requests of some clients may fail."""
 
     clients: frozenset = frozenset()
+    # Seconds for which requests may fail without a break. A plan does not say when in its command that begins.
+    longest: float = math.inf
 
 
 @dataclass
@@ -102,22 +104,29 @@ class History:
         self.fail(promise, text)
         raise Ended()
 
-    def allow_outage(self, clients, reason, seconds=math.inf):
+    def allow_outage(self, clients, reason, seconds=math.inf, longest=math.inf):
         """Lets the requests of these clients fail from now on."""
-        outage = Outage(reason, now(), now() + seconds * TIMEOUT_FACTOR, clients=frozenset(clients))
+        outage = Outage(reason, now(), now() + seconds * TIMEOUT_FACTOR, clients=frozenset(clients),
+                        longest=longest * TIMEOUT_FACTOR)
         self.outages.append(outage)
         if clients:
-            limit = f' for {seconds} s' if seconds < math.inf else ''
+            limit = f' for {min(seconds, longest)} s' if min(seconds, longest) < math.inf else ''
             self.log(f'requests for {", ".join(sorted(clients))} may fail{limit}: {reason}')
             self.add_problem(reason)
         return outage
 
-    def allow_loss(self, clients, reason, times=None):
+    def allow_loss(self, clients, reason, times=None, until=math.inf):
         """Lets these clients lose all writes, or those that were acknowledged after their time in `times`."""
         for client in sorted(clients):
             since = times[client] if times else -math.inf
-            self.losses.append(Loss(client, since, reason))
+            self.losses.append(Loss(client, since, reason, until))
             self.log(f'{client} may be lost' + (f' since {since:.1f}' if since > 0 else '') + f': {reason}')
+
+    def lift_limits(self):
+        """Lets the open outages last until the recovery, because another step may have held up their commands."""
+        for outage in self.outages:
+            if outage.end == math.inf:
+                outage.longest = math.inf
 
     def end_losses(self):
         """Records that the command which has announced losses has ended, so that later writes must stay."""

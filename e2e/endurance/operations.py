@@ -1,8 +1,12 @@
 """What administrators do in more than one step."""
 import json
+import math
 
 import backups
+import faults
 import releases
+import replicas
+from checkers import advice
 from history import TIMEOUT_FACTOR, now
 from project import NAME, NEEDED_BY
 from provider import ALERTS, ISSUER
@@ -46,26 +50,41 @@ def can_remove(team, name):
     return not is_needed and not has_host_path(team, name)
 
 
-def move_volumes(team, name, target):
-    """Moves the volumes of a host, if it has any."""
-    if claims := claims_on(team, name):
-        team.history.add_problem(f'the volumes of {name} are moved')
-        result = team.run_with_plan(f'orlop volume move {" ".join(claims)} -n {NAME} --to-node {target}')
-        if left := set(claims) & set(claims_on(team, name)):
+def move_volumes(team, name, target, staying=()):
+    """Moves the volumes of a host, except those in `staying`. If the target has no room, one goes to its replica."""
+    cluster = team.cluster
+    claims = [claim for claim in cluster.claims_on(name) if claim not in staying]
+    if not claims:
+        return
+
+    # One command moves either replicated volumes or others.
+    records = replicas.records(team)
+    is_full = bool(records) and not replicas.has_room(team, target)
+    commands = {}
+    for claim in claims:
+        replica = records.get(claim, {}).get('replica')
+        commands.setdefault((claim in records, replica if replica and is_full else target), []).append(claim)
+
+    team.history.add_problem(f'the volumes of {name} are moved')
+    for (is_replicated, node), names in commands.items():
+        result = team.run_with_plan(f'orlop volume move {" ".join(names)} -n {NAME} --to-node {node}',
+                                    longest=replicas.SWITCHOVER_SECONDS if is_replicated else math.inf)
+        if left := set(names) & set(cluster.claims_on(name)):
             team.history.fail('Result', f'{", ".join(sorted(left))} are still on {name}, although {result}')
 
 
 def remove_host(team, name):
-    """Takes a running host out of the DNS, moves its volumes, and removes it."""
+    """Takes a running host out of the DNS, moves its volumes that have no current replica, and removes it."""
     cluster = team.cluster
     team.history.add_problem(f'{name} is being removed')
     cluster.update_dns(without=name)
 
     def remove():
-        move_volumes(team, name, next(other for other in cluster.members() if other != name))
+        target = next(other for other in cluster.members() if other != name)
+        move_volumes(team, name, target, staying=replicas.current(team, name))
         allow_eviction(team, name)
         command = f'orlop node remove {name} --ssh root@{team.network.public[name]} --delete-emptydir-data'
-        plan = team.read_plan(command)
+        plan = read_removal_plan(team, command)
         return team.attempt(command) if plan.status == 0 else plan
 
     result = team.insist(remove)
@@ -73,6 +92,31 @@ def remove_host(team, name):
     note_entry(team)
     if processes := team.network.run(name, 'pgrep --list-full orlop').stdout:
         team.history.fail('Result', f'{name} still runs {processes.strip()}, although {result}')
+
+
+def read_removal_plan(team, command):
+    """Reads the plan of `node remove`. If the host has kept files, deletes them as that advises, and tries again."""
+    deleted = set()
+    while True:
+        plan = team.read_plan(command, longest=replicas.SWITCHOVER_SECONDS)
+        deletion = next((it for it in advice.commands(plan.stderr) if it.endswith(' --delete')), None)
+        if plan.status == 0 or not deletion or deletion in deleted:
+            return plan
+
+        # The files of one restore are only of use together.
+        if backups.has_kept_files(team):
+            backups.delete_kept_files(team)
+        else:
+            deleted.add(deletion)
+            team.run(deletion)
+
+
+def give_up_host(team, name):
+    """Records that a host which is off has been taken out of the cluster."""
+    team.cluster.hosts[name].role = None
+    team.cluster.hosts[name].is_retired = True
+    team.cluster.update_dns()
+    faults.end_absence(team)
 
 
 def rotate_key(team, key):
@@ -101,12 +145,6 @@ def other_server(team, name=None):
     return next((server for server in servers if server != name), None)
 
 
-def claims_on(team, name):
-    """Returns the names of the claims whose volumes are on a host, also those that no service uses any more."""
-    volumes = [volume['spec'] for volume in team.cluster.ask('get persistentvolumes')['items']]
-    return [spec['claimRef']['name'] for spec in volumes if spec['csi']['volumeAttributes']['node'] == name]
-
-
 def has_host_path(team, name):
     """Returns whether the database has its files in a path of this host, which no command moves or backs up."""
     return team.project.database == 'path' and name in team.cluster.placement['db']
@@ -115,10 +153,14 @@ def has_host_path(team, name):
 def allow_eviction(team, name):
     """Reads the plan for the drain of a node, and accepts the harm that it announces."""
     team.notes['evicted'] = True
+    moving = replicas.current(team, name)
+    switched = [team.project.name(service) for service, claim in team.project.claims().items() if claim in moving]
     result = team.attempt(f'orlop plan --drain {name} -o json')
     if result.stdout.startswith('{'):
         plan = json.loads(result.stdout)
         for effect in plan['services']:
             if effect['fewest'] == 0:
                 clients = team.clients_of(effect['service'], NEEDED_BY, [])
-                team.history.allow_outage(clients, f'the plan leaves {effect["service"]["name"]} without an endpoint')
+                service = effect['service']['name']
+                longest = replicas.SWITCHOVER_SECONDS if service in switched else math.inf
+                team.history.allow_outage(clients, f'the plan leaves {service} without an endpoint', longest=longest)

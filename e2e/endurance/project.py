@@ -24,7 +24,7 @@ LARGE_TABLE = ('CREATE UNLOGGED TABLE IF NOT EXISTS catalog (text text)',
 
 @dataclass(frozen=True)
 class Project:
-    """The first five fields are the arguments of the line `project`. Services are identified by their first names."""
+    """The first six fields are the arguments of the line `project`. Services are identified by their first names."""
 
     # `compose` or `manifests`.
     format: str = 'compose'
@@ -36,6 +36,8 @@ class Project:
     order: str = 'start-first'
     # Whether the database is `small` or `large`.
     size: str = 'small'
+    # Whether volumes have replicas: `off`, `manual`, which is what Orlop does by default, or with `automatic` failover.
+    replicas: str = 'off'
 
     version: int = 1
     greeting: str = 'hello'
@@ -46,7 +48,7 @@ class Project:
     # MiB of memory that the build needs.
     build_memory: int = 0
     postgres: int = 15
-    replicas: int = 2
+    web_replicas: int = 2
     # How often each service was renamed, each service's volume was renamed, and each service's settings were changed.
     service_renames: dict = field(default_factory=dict)
     volume_renames: dict = field(default_factory=dict)
@@ -150,7 +152,7 @@ class Project:
             'proxy': {'image': 'nginx:1', 'volumes': ['./site.conf:/etc/nginx/conf.d/default.conf:ro'],
                       'deploy': {'replicas': 2}, 'depends_on': after(web='healthy'), 'x-orlop': {'host': [SITE]}},
             'web': {**app, 'command': ['serve'], 'environment': {**self.variables(), 'GREETING': self.greeting},
-                    'volumes': mount('web', '/uploads'), 'deploy': {'replicas': self.replicas, **update},
+                    'volumes': mount('web', '/uploads'), 'deploy': {'replicas': self.web_replicas, **update},
                     'healthcheck': health(['CMD', 'bash', '-c', ': </dev/tcp/127.0.0.1/8000'])},
             'worker': {**app, 'command': ['work'], 'volumes': mount('worker', '/reports')},
             'db': {'image': f'postgres:{self.postgres}', 'command': self.arguments('db'),
@@ -167,8 +169,9 @@ class Project:
         # Errors are only noticed after enough requests.
         rollout = {'observation': '30s' if self.defect == 'errors' else '2s',
                    'progressDeadline': '30s' if self.defect == 'hang' else '2m'}
+        replication = {'off': {'replicate': False}, 'manual': {}, 'automatic': {'failover': 'automatic'}}[self.replicas]
         return {'name': NAME, 'services': services, 'volumes': {name: {} for name in volumes.values()},
-                'x-orlop': {'rollout': rollout}}
+                'x-orlop': {'rollout': rollout, **replication}}
 
     # === manifests ===
 
@@ -188,14 +191,17 @@ class Project:
                     'env': [{'name': 'POSTGRES_PASSWORD', 'value': PASSWORD}]}
         migration = {'restartPolicy': 'OnFailure', 'containers': [{'name': 'migrate', **app('migrate')}]}
         size = {'accessModes': ['ReadWriteOnce'], 'resources': {'requests': {'storage': '1Gi'}}}
+        replication = {'off': {'annotations': {'orlop.dev/replicate': 'false'}}, 'manual': {},
+                       'automatic': {'annotations': {'orlop.dev/failover': 'automatic'}}}[self.replicas]
         return [
-            *(manifest('v1', 'PersistentVolumeClaim', name, spec=size) for name in volumes.values()),
+            *(manifest('v1', 'PersistentVolumeClaim', name, metadata={'name': name, **replication}, spec=size)
+              for name in volumes.values()),
             manifest('v1', 'ConfigMap', proxy_conf, data={'default.conf': self.site_conf()}),
             manifest('batch/v1', 'Job', 'migrate', spec={'template': {'spec': migration}}),
             *workload('Deployment', self.name('proxy'), {'image': 'nginx:1'}, 80,
                       ({'configMap': {'name': proxy_conf}}, '/etc/nginx/conf.d'), replicas=2),
             *workload('Deployment', self.name('web'), app('serve', GREETING=self.greeting), 8000,
-                      claim('web', '/uploads'), replicas=self.replicas,
+                      claim('web', '/uploads'), replicas=self.web_replicas,
                       strategy={'type': 'RollingUpdate' if self.order == 'start-first' else 'Recreate'}),
             *workload('Deployment', self.name('worker'), app('work'), None, claim('worker', '/reports'),
                       strategy={'type': 'Recreate'}),

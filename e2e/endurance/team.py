@@ -1,6 +1,7 @@
 """The team: all that a step can use, and the way in which people run commands."""
 import contextlib
 import json
+import math
 import os
 import threading
 from pathlib import Path
@@ -59,6 +60,17 @@ class Team:
         self.recovery_file = None
         # The files that the last restore in place has replaced.
         self.kept = None
+        # Whether volumes can have replicas. A claim that has left the project keeps its own.
+        self.has_had_replicas = self.project.replicas != 'off'
+        # By claim: its replica in the last `orlop status`, the time until which that has all writes, and the former
+        # primary that has yet to report its kept file.
+        self.replicas = {}
+        self.copied = {}
+        self.diverged = {}
+        # The `replicas.Fault` of each host that has failed since the last check, or is still down.
+        self.faults = {}
+        # Readings of the queue: their times, and since when it had jobs.
+        self.queued = []
         # What steps remember for later steps, and checkers for their next check.
         self.notes = {}
         # Results of all commands, and identities whose access has been revoked, for the checkers.
@@ -123,10 +135,11 @@ class Team:
 
     # === plans ===
 
-    def read_plan(self, command, *projects, times=None, **options):
+    def read_plan(self, command, *projects, times=None, longest=math.inf, **options):
         """Reads the plan of a command, and accepts the harm that it announces. Returns the result of the dry run.
 
         `projects` have the names that the plan may use. With the `times` of a backup, only later writes are meant.
+        No interruption may last for more than `longest` seconds.
         """
         result = self.attempt(f'{command} --dry-run -o json', **options)
         if result.status != 0:
@@ -135,7 +148,7 @@ class Team:
         plan = json.loads(result.stdout)
         for entry in plan['interruptions']:
             clients = self.clients_of(entry, NEEDED_BY, projects)
-            self.history.allow_outage(clients, f'the plan says of {entry["name"]}: {entry["reason"]}')
+            self.history.allow_outage(clients, f'the plan says of {entry["name"]}: {entry["reason"]}', longest=longest)
         for entry in plan['dataLoss']:
             reason = f'the plan says of {entry["name"]}: {entry["reason"]}'
             self.history.allow_loss(self.clients_of(entry, HAS_DATA_OF, projects), reason, times)

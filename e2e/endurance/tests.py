@@ -6,6 +6,7 @@ from pathlib import Path
 
 import catalog
 import known
+import replicas
 import shortening
 from checkers import advice, alarm, data, uptime
 from clients import Write
@@ -81,6 +82,11 @@ class Setups(unittest.TestCase):
         self.assertEqual(self.setup(7), self.setup(7))
         self.assertEqual({len(self.setup(seed).setup('host')) for seed in range(50)}, {1, 3, 4})
 
+    def test_automatic_failover_has_three_servers(self):
+        setups = [self.setup(seed) for seed in range(50)]
+        automatic = [setup for setup in setups if setup.setup('project')[0]['replicas'] == 'automatic']
+        self.assertEqual({sum(host['role'] == 'server' for host in it.setup('host')) for it in automatic}, {3})
+
     def test_avoided_setup_is_not_generated(self):
         roles = {host['role'] for seed in range(50) for host in self.setup(seed, 'host role=node').setup('host')}
         self.assertEqual(roles, {'server'})
@@ -118,6 +124,16 @@ class Checkers(unittest.TestCase):
         outage = Outage('a plan', 2.5, 4, clients=frozenset(['rows']))
         self.assertEqual(failed('rows', outage), [3])
         self.assertEqual(failed('jobs', outage), [1, 3])
+
+    def test_switchover_excuses_only_the_beginning_of_each_series_of_failures(self):
+        writes = [Write(number, number, number + 0.5, None if number == 4 else 'refused') for number in range(7)]
+        outage = Outage('a plan', 0, clients=frozenset(['rows']), longest=2)
+        self.assertEqual([write.number for write in uptime.unexcused(writes, 'rows', [outage])], [3])
+
+    def test_failover_loses_the_jobs_that_were_queued_at_the_last_copy(self):
+        readings = [(30, 10), (33, 13), (36, 16)]
+        self.assertEqual(replicas.oldest_queued(readings, replicas.copied_until(40, lag=2)), 13)
+        self.assertEqual(replicas.oldest_queued(readings, 29), -math.inf)
 
     def test_problem_justifies_alerts_only_for_a_time(self):
         problems = [Period('a reboot', 100, 110)]

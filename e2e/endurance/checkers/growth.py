@@ -10,6 +10,8 @@ MAX_OBJECTS = {'Build': 20, 'ConfigMap': 15, 'ControllerRevision': 25, 'Image': 
 MAX_OBJECT_KIB = 256
 # The images of the application, two copies of the large table, and what the volumes keep allocated.
 MAX_DISK_MIB = 3300
+# A host has each volume once, as the primary or as the replica. A replica also stages the blocks that it receives.
+STAGING_MIB = 300
 MAX_MEMORY_MIB = 400
 MEMORY_OF_ORLOP = r'''for pid in $(pgrep orlop); do grep -s RssAnon /proc/$pid/status || true; done'''
 
@@ -28,10 +30,11 @@ def check(team):
             if len(json.dumps(item)) > MAX_OBJECT_KIB * 1024:
                 fail('Growth', f'{item["kind"]} {item["metadata"]["name"]} is larger than {MAX_OBJECT_KIB} KiB')
 
+    max_disk = MAX_DISK_MIB + (STAGING_MIB if team.replicas else 0)
     for host in team.cluster.running():
         disk = int(team.network.must(host, 'df --output=used -m /var/lib/orlop*/ | tail -n 1'))
-        if disk > MAX_DISK_MIB:
-            fail('Growth', f'Orlop uses more than {MAX_DISK_MIB} MiB of the disk of {host}')
+        if disk > max_disk:
+            fail('Growth', f'Orlop uses more than {max_disk} MiB of the disk of {host}')
 
         memory = sum(int(row.split()[1]) for row in team.network.must(host, MEMORY_OF_ORLOP).splitlines()) // 1024
         if memory > MAX_MEMORY_MIB:

@@ -1,11 +1,18 @@
 """Uptime: a request fails only in an outage that a plan has announced, or within the bounds of a fault."""
+import itertools
 
 
 def unexcused(writes, client, outages):
-    """Returns the failed writes of a client that overlap none of its outages."""
-    own = [outage for outage in outages if client in outage.clients]
-    failed = [write for write in writes if write.error]
-    return [write for write in failed if not any(outage.overlaps(write.start, write.end) for outage in own)]
+    """Returns the failed writes of a client that none of its outages covers."""
+    def is_covered(write, first):
+        return any(client in outage.clients and outage.overlaps(write.start, write.end)
+                   and write.start - first.start <= outage.longest for outage in outages)
+
+    found = []
+    for _, group in itertools.groupby(writes, lambda write: bool(write.error)):
+        series = [write for write in group if write.error]
+        found += [write for write in series if not is_covered(write, series[0])]
+    return found
 
 
 def check(team):

@@ -1,7 +1,7 @@
-"""Gives up the host that is off: restores its volumes with the command that `orlop why` advises, and removes it."""
+"""Gives up the host that is off: uses replicas or backups of its volumes, as `orlop why` advises, and removes it."""
 import backups
-import faults
 import operations
+import replicas
 from checkers import advice
 
 EXCLUDES = ['everything']
@@ -14,7 +14,11 @@ def precondition(team):
     if not cluster.down() or not cluster.has_quorum() or operations.has_host_path(team, cluster.down()[0]):
         return False
     has_backup = bool(team.backups) and backups.fits(team, team.backups[-1])
-    return (has_backup and backups.is_reachable(team)) or not operations.claims_on(team, cluster.down()[0])
+    return (has_backup and backups.is_reachable(team)) or not unreplicated(team, cluster.down()[0])
+
+
+def unreplicated(team, host):
+    return [claim for claim in team.cluster.claims_on(host) if claim not in replicas.usable(team, host)]
 
 
 def advised_command(team, host):
@@ -30,13 +34,11 @@ def advised_command(team, host):
 def run(team):
     cluster = team.cluster
     host, = cluster.down()
-    if operations.claims_on(team, host):
+    if replicas.usable(team, host):
+        replicas.fail_over(team, host, unreplicated(team, host))
+    if cluster.claims_on(host):
         # The command takes the newest backup, which has at least the writes of the last one that the test knows.
         team.run_with_plan(advised_command(team, host), times=team.backups[-1].times)
         team.history.end_losses()
     team.run_with_plan(f'orlop node remove {host} --dead')
-
-    cluster.hosts[host].role = None
-    cluster.hosts[host].is_retired = True
-    cluster.update_dns()
-    faults.end_absence(team)
+    operations.give_up_host(team, host)

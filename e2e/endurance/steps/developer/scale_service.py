@@ -9,8 +9,8 @@ def choose(team, random):
 
 
 def precondition(team, replicas):
-    return team.can_work() and team.project.replicas != int(replicas)
+    return team.can_work() and team.project.web_replicas != int(replicas)
 
 
 def run(team, replicas):
-    releases.release(team, lambda project: replace(project, replicas=int(replicas)))
+    releases.release(team, lambda project: replace(project, web_replicas=int(replicas)))

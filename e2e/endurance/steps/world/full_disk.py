@@ -2,6 +2,7 @@
 import time
 
 import faults
+import replicas
 from clients import CLIENTS
 
 EXCLUDES = ['hosts']
@@ -17,6 +18,7 @@ precondition = faults.is_only_fault
 def run(team, host, seconds):
     directory = '/var/lib/orlop' if team.cluster.hosts[host].role == 'server' else '/var/lib/orlop-agent'
     file = team.network.must(host, f'realpath {directory}/..').strip() + '/filler'
+    replicas.before_fault(team, host)
     # The node evicts its pods, and takes none until there is space again.
     team.history.allow_outage(CLIENTS, f'the disk of {host} is full')
 
