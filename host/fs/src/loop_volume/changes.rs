@@ -1,7 +1,5 @@
 //! Finds the blocks of volumes that were written, and copies them up to one point in time while pods go on writing.
 //! See `docs/adr/076-replicated-volumes.md`.
-//!
-//! For a complete copy, call [`Changes::track`], then [`Changes::mark`] for all data of the file, and then [`copy`].
 
 mod block_set;
 mod rounds;
@@ -21,14 +19,14 @@ use serde::{Deserialize, Serialize};
 use super::LoopVolume;
 use crate::loop_device::LoopDevice;
 pub use block_set::{BLOCK, BlockSet};
-pub use rounds::{End, Options, Sink, copy, sync};
+pub use rounds::{Options, Sink, copy, sync};
+use tracker::Position;
+pub(super) use tracker::Tracker;
 pub use tracker::probe;
-use tracker::{Position, Tracker};
 
 /// Blocks of a volume that remain to be copied. It neither keeps the volume attached nor locks its file.
 pub struct Changes {
     volume: LoopVolume,
-    purpose: &'static str,
     state: Mutex<State>,
 }
 
@@ -71,15 +69,9 @@ pub(super) struct Reader {
 // === impl Changes ===
 
 impl Changes {
-    /// Returns an empty set for a volume. `purpose` names the trace instance, and must differ between the values that a
-    /// volume has at the same time.
-    pub fn new(volume: LoopVolume, purpose: &'static str) -> Self {
-        Self { volume, purpose, state: Mutex::default() }
-    }
-
-    /// Returns the volume.
-    pub fn volume(&self) -> &LoopVolume {
-        &self.volume
+    /// Returns an empty set for a volume, which must have no other one.
+    pub fn new(volume: LoopVolume) -> Self {
+        Self { volume, state: Mutex::default() }
     }
 
     /// Records the writes from now on, if the volume is attached. It can be repeated.
@@ -92,7 +84,7 @@ impl Changes {
         if state.tracker.is_none()
             && let Some(device) = LoopDevice::find(&self.volume.path)?
         {
-            let tracker = Tracker::start(&device, fs::metadata(&self.volume.path)?.ino(), self.purpose)?;
+            let tracker = Tracker::start(&device, fs::metadata(&self.volume.path)?.ino(), "replica")?;
             // Notices the writes before the start of the tracker.
             state.drain(&self.volume.path)?;
             state.tracker = Some(tracker);

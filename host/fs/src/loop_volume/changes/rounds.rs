@@ -15,8 +15,10 @@ use crate::loop_volume::{Content, Freezer, snapshot};
 const READ_BYTES: u64 = 1 << 20;
 /// Remaining bytes at which the last rounds begin.
 const LAST_ROUNDS_BYTES: u64 = 4 << 20;
-/// Maximum size of the last rounds, if they are held in memory.
+/// Maximum size of the last rounds.
 const MAX_HELD_BYTES: u64 = 32 << 20;
+/// Part of it for the rounds without a freeze.
+const MAX_QUIET_BYTES: u64 = 8 << 20;
 const ATTEMPTS: usize = 3;
 /// Duration of the early rounds after which the file systems are synced again, so that the copy is recent.
 const MAX_SYNC_AGE: Duration = Duration::from_secs(2);
@@ -27,16 +29,6 @@ const FREEZE_TIMEOUT: Duration = Duration::from_millis(700);
 /// the size of a file is no multiple of the block size, zeros follow its end.
 pub type Sink<'a> = dyn FnMut(usize, u64, &[u8]) -> io::Result<()> + Send + 'a;
 
-/// State at which a copy ends.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum End {
-    /// One that a power cut could have left. The file systems are frozen only if no moment without writes comes, and for
-    /// less than a second. The sink may be slow: the last rounds are held in memory.
-    Quiet,
-    /// That of frozen file systems, which need no recovery. The last round goes to the sink within this freeze timeout.
-    Frozen(Duration),
-}
-
 /// Arguments of [`copy`].
 #[derive(Clone, Copy)]
 pub struct Options<'a> {
@@ -44,8 +36,6 @@ pub struct Options<'a> {
     pub node_dir: &'a Path,
     /// Freezer of the node.
     pub freezer: &'a Freezer,
-    /// State at which the copy ends.
-    pub end: End,
     /// Makes the copy fail with `Interrupted`.
     pub is_cancelled: &'a AtomicBool,
 }
@@ -56,8 +46,11 @@ struct Rounds<'a> {
     options: Options<'a>,
 }
 
-/// Copies the changes of several volumes up to one point in time. The copy has all that pods have written before the
-/// returned time. After an error, the changes still have each block that the sink has not accepted.
+/// Copies the changes of several volumes up to a state that a power cut could have left. The file systems are frozen only
+/// if no moment without writes comes, and never while the sink is called.
+///
+/// The copy has all that pods have written before the returned time. After an error, the changes still have each block
+/// that the sink has not accepted.
 ///
 /// # Errors
 /// `TimedOut` if the volumes are written too fast. `InvalidData` if [`Changes::is_incomplete`].
@@ -78,12 +71,8 @@ pub fn copy(volumes: &[&Changes], sink: &mut Sink<'_>, options: Options<'_>) -> 
             continue;
         }
 
-        let finished = match options.end {
-            End::Quiet => rounds.finish_in_memory(sink),
-            End::Frozen(timeout) => rounds.finish_frozen(sink, timeout),
-        };
-        match finished {
-            Err(error) if error.kind() == ErrorKind::TimedOut && attempt + 1 < ATTEMPTS => {}
+        match rounds.finish(sink) {
+            Err(error) if error.kind() == ErrorKind::TimedOut => {}
             finished => return finished.map(|()| began),
         }
     }
@@ -194,29 +183,32 @@ impl Rounds<'_> {
         }
     }
 
-    fn finish_frozen(&mut self, sink: &mut Sink<'_>, timeout: Duration) -> io::Result<()> {
+    fn freeze(&mut self, sink: &mut Sink<'_>) -> io::Result<()> {
+        // A freeze is useless if its blocks would not fit.
+        sync(self.volumes)?;
+        if self.remaining()? > MAX_HELD_BYTES - MAX_QUIET_BYTES {
+            return Err(too_fast());
+        }
+
         let Options { node_dir, freezer, .. } = self.options;
         with_roots(self.volumes, |roots| {
             let (_, marker) = snapshot::create_freeze_marker(node_dir)?;
-            let copied = freezer.while_frozen(roots, timeout, |_| self.until_quiet(sink, timeout));
+            let copied =
+                freezer.while_frozen(roots, FREEZE_TIMEOUT, |_| self.until_quiet(sink, FREEZE_TIMEOUT));
             fs::remove_file(marker).and(copied)
         })
     }
 
-    fn finish_in_memory(&mut self, sink: &mut Sink<'_>) -> io::Result<()> {
+    /// Runs the last rounds. They are held in memory, so that a slow sink does not prolong them.
+    fn finish(&mut self, sink: &mut Sink<'_>) -> io::Result<()> {
         let mut held = Vec::new();
-        let mut finished = self.until_quiet(&mut hold(&mut held, MAX_HELD_BYTES / 2), QUIET_TIMEOUT);
+        let mut finished = self.until_quiet(&mut hold(&mut held, MAX_QUIET_BYTES), QUIET_TIMEOUT);
 
-        // A freeze is useless if its blocks would not fit. A backup can have the freezer for minutes.
+        // A backup can have the freezer for minutes.
         if finished.as_ref().is_err_and(|error| error.kind() == ErrorKind::TimedOut)
             && let Some(_reserved) = self.options.freezer.try_reserve()
         {
-            finished = sync(self.volumes).and_then(|_| self.remaining()).and_then(|remaining| {
-                if remaining > MAX_HELD_BYTES / 2 {
-                    return Err(too_fast());
-                }
-                self.finish_frozen(&mut hold(&mut held, MAX_HELD_BYTES), FREEZE_TIMEOUT)
-            });
+            finished = self.freeze(&mut hold(&mut held, MAX_HELD_BYTES));
         }
 
         let mut sent = Ok(());

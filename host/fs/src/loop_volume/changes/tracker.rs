@@ -20,7 +20,7 @@ const SECTOR: u64 = 512;
 const BUFFERS_KIB: usize = 4096;
 
 /// Trace instance for a device. It is removed when this value is dropped.
-pub(super) struct Tracker {
+pub(in crate::loop_volume) struct Tracker {
     position: Position,
     /// Declared before `instance`: the kernel does not remove an instance whose pipe is open.
     pipe: File,
@@ -29,7 +29,7 @@ pub(super) struct Tracker {
 
 /// What another process needs to go on with a tracker.
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct Position {
+pub(in crate::loop_volume) struct Position {
     /// `orlop-DEVICE-INODE-PURPOSE`.
     name: String,
     /// Directory of the device in sysfs.

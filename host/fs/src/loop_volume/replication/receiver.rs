@@ -12,7 +12,7 @@ use super::replica::{self, Locked, Replica};
 
 /// Maximum number of volumes in a group.
 const MAX_VOLUMES: usize = 256;
-/// Maximum size of a volume, which is that of its file system.
+/// Maximum size of a volume, which is that of ext4 with 32-bit block numbers.
 const MAX_SIZE: u64 = 1 << 44;
 
 /// Decisions of the node, for one peer. No replica is locked during a call, except during `require_space`.
@@ -20,7 +20,7 @@ pub trait Receiver {
     /// Returns the replica of a volume, if the peer may write it now. It is called for each request.
     fn replica(&self, volume: &VolumeId) -> io::Result<Arc<Replica>>;
 
-    /// Fails with `StorageFull` unless the replica of a volume may take this much more of the disk.
+    /// Fails with `StorageFull` unless replicas may take this much more of the disk.
     fn require_space(&self, bytes: u64) -> io::Result<()>;
 
     /// Returns whether a cut of these volumes, which is on the disk, may be acknowledged.

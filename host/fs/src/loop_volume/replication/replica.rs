@@ -347,11 +347,8 @@ impl Locked<'_> {
         let replica = self.files.replica.open()?;
         let staged = self.inner.cut.map(|_| create(&self.files.path(STAGED))).transpose()?;
         let bytes: u64 = pieces.iter().map(|(_, data)| data.len() as u64).sum();
-        require_space(if staged.is_some() {
-            bytes
-        } else {
-            bytes.min(missing_bytes(&replica, replica.metadata()?.len())?)
-        })?;
+        let missing = missing_bytes(&replica, replica.metadata()?.len())?;
+        require_space(if staged.is_some() { bytes } else { bytes.min(missing) })?;
 
         let target = staged.as_ref().unwrap_or(&replica);
         for (range, data) in pieces {
@@ -369,17 +366,11 @@ impl Locked<'_> {
         flush(target)
     }
 
-    /// Returns the disk space that the replica takes in addition when the staged blocks are applied.
+    /// Returns the disk space that applying the staged blocks takes at most.
     pub fn bytes_to_apply(&self, offer: &Offer) -> io::Result<u64> {
         self.require_begun()?;
-        let replica = self.files.replica.open()?;
-        if !offer.is_thin {
-            return missing_bytes(&replica, offer.size);
-        }
-        let holes = |range: Range<u64>| {
-            Ok(range.end - range.start - extents::total(&extents::data_within(&replica, range)?))
-        };
-        self.inner.staged.ranges(u64::MAX).map(holes).sum()
+        let missing = missing_bytes(&self.files.replica.open()?, offer.size)?;
+        Ok(if offer.is_thin { missing.min(self.inner.staged.bytes()) } else { missing })
     }
 
     /// Frees the staged blocks after a request has failed, possibly in the middle.

@@ -3,7 +3,6 @@
 use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
@@ -15,7 +14,7 @@ use super::protocol::{
 };
 use super::source::{Progress, Source};
 use super::{acquire, random};
-use crate::loop_volume::changes::{self, BLOCK, Changes, End, Options, Reader};
+use crate::loop_volume::changes::{self, BLOCK, Changes, Options, Reader};
 use crate::loop_volume::{Freezer, extents};
 
 /// Maximum number of holes of a volume that one cut sends.
@@ -51,7 +50,7 @@ pub fn send_cut(
     freezer: &Freezer,
     is_cancelled: &AtomicBool,
 ) -> io::Result<Instant> {
-    let node_dir: &Path = &group.first().ok_or(ErrorKind::InvalidInput)?.files.node_dir;
+    let node_dir = &group.first().ok_or(ErrorKind::InvalidInput)?.files.node_dir;
     let mut locked = group.iter().map(|source| acquire(&source.progress)).collect::<io::Result<Vec<_>>>()?;
     let mut members = Vec::new();
     for (source, progress) in group.iter().zip(&mut locked) {
@@ -61,7 +60,7 @@ pub fn send_cut(
     }
 
     let mut sender = Sender { stream, members, extents: Vec::new(), data: Vec::new() };
-    let sent = sender.send(Options { node_dir, freezer, end: End::Quiet, is_cancelled });
+    let sent = sender.send(Options { node_dir, freezer, is_cancelled });
     for extent in sender.extents.into_iter().filter(|extent| !extent.is_hole) {
         group[extent.index].changes.mark(extent.range);
     }

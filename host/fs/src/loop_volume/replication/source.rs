@@ -65,7 +65,7 @@ impl Source {
     /// Returns the source of a volume of the node whose directory is `node_dir`. It goes on from [`Source::save`].
     pub fn open(node_dir: &Path, volume: VolumeId) -> io::Result<Self> {
         let files = Files::new(node_dir, volume)?;
-        let changes = Changes::new(files.volume.clone(), "replica");
+        let changes = Changes::new(files.volume.clone());
         let saved = files.read::<Saved>(SAVED);
         files.remove(SAVED)?;
 

@@ -179,9 +179,8 @@ impl Drop for Node {
 #[test]
 #[ignore = "needs root, loop devices"]
 fn ordered_writer_has_no_gap_in_any_cut() {
-    const SLOTS: u64 = 512;
-    // The writer jumps around, so that a pass over the blocks does not follow it.
-    let place = |number: u64| ((number % 2) as usize, number / 2 * 197 % SLOTS * BLOCK);
+    const SLOTS: u64 = 4;
+    let place = |number: u64| ((number % 2) as usize, number / 2 % SLOTS * BLOCK);
     let [a, b] = Node::pair(Content::Ext4, 2, 16);
     let files = [0, 1].map(|index| {
         fs::write(a.mount_point(index).join("data"), vec![0; (SLOTS * BLOCK) as usize]).unwrap();
@@ -200,11 +199,15 @@ fn ordered_writer_has_no_gap_in_any_cut() {
             }
         });
         let copy = |_| {
+            // Other blocks make a round take as long as several writes.
+            for index in 0..2 {
+                fs::write(a.mount_point(index).join("other"), vec![1; 3 * MIB as usize / 2])?;
+            }
             let before = written.load(Ordering::Relaxed);
             a.cut(&b)?;
             Ok((before, [fs::read(b.image(0))?, fs::read(b.image(1))?]))
         };
-        let copies: Vec<io::Result<_>> = (0..5).map(copy).collect();
+        let copies: Vec<io::Result<_>> = (0..6).map(copy).collect();
         is_done.store(true, Ordering::Relaxed);
         copies
     });
@@ -437,4 +440,34 @@ fn silent_difference_is_repaired() {
     File::options().write(true).open(b.image(0)).unwrap().write_all_at(b"damage", 9 * BLOCK).unwrap();
     a.write(0, BLOCK);
     assert!(a.has_base() && a.cut(&b).is_ok() && a.is_equal(&b));
+}
+
+#[test]
+#[ignore = "needs root, loop devices"]
+fn invalid_requests_leave_the_replica_unchanged() {
+    use protocol::{Extent, Offer, Request, Response};
+
+    let [a, b] = Node::pair(Content::Block, 1, 1);
+    let write = |index, range| Request::Write(vec![Extent { index, range, is_hole: false }]);
+    let requests = [
+        write(1, 0..BLOCK),
+        write(0, 1..BLOCK + 1),
+        write(0, 0..2 * BLOCK),
+        write(0, MIB..MIB + BLOCK),
+        Request::Compare { index: 0, hashes: vec![(u64::MAX, 0)] },
+        Request::Commit { cuts: Vec::new(), age: Duration::ZERO },
+        Request::Begin { volumes: Vec::new(), idle_for: None },
+    ];
+    for request in requests {
+        let volume = a.ids[0].clone();
+        let offer = Offer { volume, size: MIB, is_thin: false, number: 9, base: None, staging: None };
+        let (mut ours, mut theirs) = UnixStream::pair().unwrap();
+        protocol::send(&mut ours, &Request::Begin { volumes: vec![offer], idle_for: None }, &[]).unwrap();
+        protocol::send(&mut ours, &request, &[1; BLOCK as usize]).unwrap();
+        assert_eq!(serve(&mut theirs, &b).unwrap_err().kind(), ErrorKind::InvalidData);
+        assert!(matches!(protocol::receive(&mut ours).unwrap().0, Response::Begun(_)) && a.is_equal(&b));
+    }
+
+    // All these connections were later ones.
+    assert!(b.replicas[0].lock_for(0).is_err());
 }
