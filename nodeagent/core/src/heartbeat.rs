@@ -82,6 +82,11 @@ impl Acks {
         self.0.contains_key(address)
     }
 
+    /// Returns the number of servers in the cluster. `None` while none of them hears the node.
+    pub fn cluster_size(&self) -> Option<u64> {
+        self.0.values().map(|ack| ack.servers).min()
+    }
+
     fn servers(&self) -> BTreeSet<u64> {
         self.0.values().map(|ack| ack.server).collect()
     }

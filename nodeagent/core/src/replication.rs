@@ -54,8 +54,8 @@ pub enum Step {
     DeleteReplica,
 }
 
-/// Whether the pods of a volume may send and receive packets.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// Whether the pods of a volume may send and receive packets. The most restrictive value is the least.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Access {
     /// They may not.
     Denied,
@@ -77,6 +77,14 @@ pub struct ReplicatedVolume {
     /// Time at which this node has last acknowledged a cut, or may have.
     acknowledged_at: Duration,
     is_current: bool,
+}
+
+/// Returns whether a report must replace the one that the Node has. The message of a problem changes with the free space
+/// and with each attempt, so only its reason counts.
+pub fn must_report(reported: Option<&Report>, current: &Report) -> bool {
+    let essence =
+        |it: &Report| (it.problem.as_ref().map(|it| it.reason), Report { problem: None, ..it.clone() });
+    reported.map(essence) != Some(essence(current))
 }
 
 // === impl ReplicatedVolume ===
@@ -113,6 +121,12 @@ impl ReplicatedVolume {
         if (record.source(), record.target()) != (self.record().source(), self.record().target()) {
             self.cut_at = None;
             self.is_current = false;
+        }
+
+        // The node has lost its promise, with a damaged or restored disk, but the replica still relies on it.
+        let has_standby = record.is_standby && record.takeover.is_none() && record.primary == self.node;
+        if has_standby && self.saved.fence == Fence::Off {
+            self.saved.fence = Fence::Releasing;
         }
         self.saved.assignment = assignment;
     }
@@ -228,6 +242,8 @@ impl ReplicatedVolume {
 
 #[cfg(test)]
 mod tests {
+    use api_typed::replication::{Problem, Reason};
+
     use super::*;
 
     const VOLUME: Files = Files { has_volume: true, is_copied: false, replica: File::Missing };
@@ -273,6 +289,37 @@ mod tests {
         primary.handle_assignment(assignment(2, ["a", "b"], None));
         primary.handle_tick(true, at(41));
         assert_eq!(primary.access(), Access::Unlimited);
+    }
+
+    #[test]
+    fn primary_that_has_lost_its_promise_keeps_it_for_the_standby() {
+        let mut with_standby = assignment(1, ["a", "b"], None);
+        with_standby.record.is_standby = true;
+        let mut primary = ReplicatedVolume::new("a", Saved::default(), at(0));
+        primary.handle_assignment(with_standby);
+        assert_eq!(
+            (primary.access(), primary.report(VOLUME).fence),
+            (Access::Leased(None), Fence::Releasing)
+        );
+    }
+
+    #[test]
+    fn least_access_is_the_most_restrictive() {
+        let leases = [None, Some(at(1)), Some(at(2))].map(Access::Leased);
+        assert!([&[Access::Denied][..], &leases[..], &[Access::Unlimited][..]].concat().is_sorted());
+    }
+
+    #[test]
+    fn other_message_of_a_problem_is_not_reported() {
+        let report = |reason, message: &str| Report {
+            problem: Some(Problem { reason, message: message.into() }),
+            ..Report::default()
+        };
+        let reported = report(Reason::NoSpace, "5Mi");
+        assert!(!must_report(Some(&reported), &report(Reason::NoSpace, "4Mi")));
+        assert!(must_report(Some(&reported), &report(Reason::Failed, "5Mi")));
+        assert!(must_report(Some(&reported), &Report { epoch: 1, ..reported.clone() }));
+        assert!(must_report(None, &Report::default()));
     }
 
     #[test]
