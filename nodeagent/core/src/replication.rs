@@ -4,6 +4,8 @@
 //! Times are monotonic. After each call that takes `&mut self`, the caller writes [`ReplicatedVolume::saved`] to the disk
 //! if it has changed, and enforces [`ReplicatedVolume::access`]. Only then does it report, or take a step.
 
+pub mod assignments;
+
 use std::time::Duration;
 
 use api_typed::replication::{Assignment, Fence, File, LEASE, MAX_LAG, Record, Report, Takeover};
@@ -26,6 +28,8 @@ pub struct Saved {
     pub assignment: Assignment,
     /// Promise for its epoch.
     pub fence: Fence,
+    /// UID of the Node that had the assignment.
+    pub node_uid: String,
 }
 
 /// Files that a node has of a volume.
@@ -267,7 +271,7 @@ mod tests {
 
     /// Returns a node of a volume with the primary `a` and the replica `b`.
     fn node(name: &str) -> ReplicatedVolume {
-        let saved = Saved { assignment: assignment(1, ["a", "b"], None), fence: Fence::Off };
+        let saved = Saved { assignment: assignment(1, ["a", "b"], None), ..Saved::default() };
         ReplicatedVolume::new(name, saved, at(0))
     }
 

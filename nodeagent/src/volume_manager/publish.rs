@@ -96,6 +96,7 @@ impl VolumeManager {
             handle: volume.handle.clone(),
             paths: volume.paths(uid, driver.capabilities().stage),
             attach: policy.attach && !volume.is_inline,
+            is_host_network: pod::host_network(at.pod),
             phase: Phase::InUse,
         };
         self.update_table(|table| table.add(record.clone()))?;

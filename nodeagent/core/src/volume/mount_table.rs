@@ -40,6 +40,9 @@ pub struct Record {
     pub paths: VolumePaths,
     /// Whether the volume is attached to the node, so that it belongs in `volumesInUse`.
     pub attach: bool,
+    /// Whether the pod has `hostNetwork`.
+    #[serde(default)]
+    pub is_host_network: bool,
     /// Progress.
     pub phase: Phase,
 }
@@ -136,7 +139,15 @@ mod tests {
 
     fn record(pod: &str, phase: Phase) -> Record {
         let paths = VolumePaths { staging: Some("staging".into()), target: pod.into() };
-        Record { pod_uid: pod.into(), driver: "d".into(), handle: "h".into(), paths, attach: true, phase }
+        Record {
+            pod_uid: pod.into(),
+            driver: "d".into(),
+            handle: "h".into(),
+            paths,
+            attach: true,
+            is_host_network: false,
+            phase,
+        }
     }
 
     #[test]
