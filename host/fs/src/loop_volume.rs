@@ -30,6 +30,8 @@ pub use freezer::Freezer;
 
 /// Directory of the volumes in the directory of a node.
 const VOLUMES_DIR: &str = "local-volumes";
+/// Directory of the replicas in that of the volumes.
+pub const REPLICAS_DIR: &str = "replicas";
 /// Extension of the file of a volume that is being created.
 const PARTIAL: &str = "partial";
 /// The kernel releases the file of a device only when its last user, for example udev, has closed it.
@@ -50,7 +52,16 @@ pub fn directory(node_dir: &Path) -> PathBuf {
 
 /// Returns the volumes of the node whose directory is `node_dir`.
 pub fn list(node_dir: &Path) -> io::Result<Vec<LoopVolume>> {
-    let entries = match fs::read_dir(directory(node_dir)) {
+    list_in(&directory(node_dir))
+}
+
+/// Returns the replicas that this node has of the volumes of other nodes.
+pub fn list_replicas(node_dir: &Path) -> io::Result<Vec<LoopVolume>> {
+    list_in(&directory(node_dir).join(REPLICAS_DIR))
+}
+
+fn list_in(dir: &Path) -> io::Result<Vec<LoopVolume>> {
+    let entries = match fs::read_dir(dir) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?,
     };
@@ -80,6 +91,12 @@ impl LoopVolume {
             return Err(io::Error::other(format!("{name:?} is not the name of a local volume")));
         }
         Ok(Self { path: dir.join(name).with_extension(content.extension()), content })
+    }
+
+    /// Returns the name and the content.
+    pub fn id(&self) -> ::transfer::VolumeId {
+        let name = self.path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
+        ::transfer::VolumeId { name, content: self.content }
     }
 
     /// Returns the path of the file.
