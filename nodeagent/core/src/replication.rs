@@ -140,6 +140,16 @@ impl ReplicatedVolume {
         self.record().target().filter(|_| self.record().source() == self.node)
     }
 
+    /// Returns whether this node receives the cuts.
+    pub fn is_target(&self) -> bool {
+        self.record().target() == Some(self.node.as_str())
+    }
+
+    /// Returns whether this node should promise to fence itself.
+    pub fn wants_fence(&self) -> bool {
+        self.record().is_automatic && self.record().takeover.is_none() && self.is_current
+    }
+
     /// Processes the acknowledgement of the cut that began at `cut_at`, by `peer`.
     pub fn handle_acknowledgement(&mut self, peer: &str, cut_at: Duration, now: Duration) {
         if self.sends_to() == Some(peer) {
@@ -150,8 +160,7 @@ impl ReplicatedVolume {
 
     /// Returns whether the replica may be changed by the blocks of `peer`.
     pub fn accepts(&self, peer: &str, files: Files) -> bool {
-        let record = self.record();
-        record.source() == peer && record.target() == Some(&self.node) && !files.has_volume
+        self.record().source() == peer && self.is_target() && !files.has_volume
     }
 
     /// Returns whether a cut of `peer`, which is on the disk, may be acknowledged now. That grants a lease.
@@ -168,8 +177,7 @@ impl ReplicatedVolume {
     pub fn handle_tick(&mut self, can_fence: bool, now: Duration) {
         self.is_current &= self.lag(now).is_some_and(|lag| lag < MAX_LAG);
 
-        let record = self.record();
-        let is_wanted = record.is_automatic && record.takeover.is_none() && can_fence && self.is_current;
+        let is_wanted = self.wants_fence() && can_fence;
         let is_starting = self.cut_at.is_none() && now < self.started + FIRST_CUT_TIMEOUT;
         self.saved.fence = match self.saved.fence {
             Fence::Off if is_wanted => Fence::On,
@@ -208,8 +216,8 @@ impl ReplicatedVolume {
     pub fn next_step(&self, files: Files, now: Duration) -> Option<Step> {
         let record = self.record();
         if record.source() != self.node {
-            let is_former = record.target() != Some(&self.node);
-            let deletion = (is_former && files.replica != File::Missing).then_some(Step::DeleteReplica);
+            let deletion =
+                (!self.is_target() && files.replica != File::Missing).then_some(Step::DeleteReplica);
             return if files.has_volume { Some(Step::KeepVolume) } else { deletion };
         }
 

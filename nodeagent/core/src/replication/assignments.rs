@@ -1,6 +1,7 @@
 //! All replicated volumes of a node, and what follows from them for its pods.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::time::Duration;
 
 use api_typed::local_volume::DRIVER;
@@ -40,15 +41,17 @@ pub enum MountRefusal {
     HostNetwork,
 }
 
-/// Reason why a primary cannot promise to fence itself.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Unfenced {
-    /// The cluster has this number of servers.
-    #[error("automatic failover needs {MIN_SERVERS} servers, but the cluster has {0}")]
-    Servers(u64),
-    /// A pod of the volume has `hostNetwork`.
-    #[error("a pod of the volume has hostNetwork, so it cannot be isolated")]
-    HostNetwork,
+/// Volumes that are cut together.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Group {
+    /// Node that receives them.
+    pub peer: String,
+    /// Its first address.
+    pub address: Option<IpAddr>,
+    /// Whether it waits for their last writes.
+    pub is_switchover: bool,
+    /// Their names.
+    pub volumes: BTreeSet<String>,
 }
 
 /// Returns the uses of a local volume by pods.
@@ -56,22 +59,16 @@ fn uses<'a>(mounts: &'a MountTable, volume: &'a str) -> impl Iterator<Item = &'a
     mounts.records().filter(move |record| record.driver == DRIVER && record.handle == volume)
 }
 
-/// Checks that a primary may make its promise. `servers` is `None` until a server has answered this agent.
-///
-/// # Errors
-/// Returns the first obstacle.
-pub fn check_fence(volume: &str, mounts: &MountTable, servers: Option<u64>) -> Result<(), Unfenced> {
-    match servers {
-        Some(count) if count < MIN_SERVERS => Err(Unfenced::Servers(count)),
-        _ if uses(mounts, volume).any(|record| record.is_host_network) => Err(Unfenced::HostNetwork),
-        _ => Ok(()),
-    }
-}
-
 impl Assignments {
-    /// Returns what must be on the disk.
-    pub fn saved(&self) -> BTreeMap<String, Saved> {
-        self.volumes.iter().map(|(name, volume)| (name.clone(), volume.saved().clone())).collect()
+    /// Returns what must be on the disk. `None` while that is unknown.
+    pub fn saved(&self) -> Option<BTreeMap<String, Saved>> {
+        let saved = self.volumes.iter().map(|(name, volume)| (name.clone(), volume.saved().clone()));
+        (!self.is_unknown).then(|| saved.collect())
+    }
+
+    /// Returns the images that pods would need after a failover to this node.
+    pub fn images(&self) -> BTreeSet<String> {
+        self.volumes.values().flat_map(|volume| &volume.saved().assignment.images).cloned().collect()
     }
 
     /// Processes the Node with this name, as a server has listed it.
@@ -94,6 +91,56 @@ impl Assignments {
             state.saved.node_uid = node.uid().to_owned();
             state.handle_assignment(assignment);
         }
+    }
+
+    /// Makes and releases promises, and returns why each primary that should make one cannot. `servers` is `None` until a
+    /// server has answered this agent. `obstacle` says why the node cannot isolate pods.
+    pub fn handle_tick(
+        &mut self,
+        mounts: &MountTable,
+        servers: Option<u64>,
+        obstacle: Option<String>,
+        now: Duration,
+    ) -> BTreeMap<String, String> {
+        let too_few = servers.filter(|count| *count < MIN_SERVERS);
+        let too_few = too_few
+            .map(|it| format!("automatic failover needs {MIN_SERVERS} servers, but the cluster has {it}"));
+
+        let mut unfenced = BTreeMap::new();
+        for (name, state) in &mut self.volumes {
+            let host_pod = uses(mounts, name).find(|record| record.is_host_network);
+            let own =
+                host_pod.map(|_| "a pod of the volume has hostNetwork, and cannot be isolated".to_owned());
+            let cause = too_few.clone().or(own).or(obstacle.clone());
+
+            // A restarted agent keeps a promise while no server answers, but makes none.
+            state.handle_tick(cause.is_none() && (servers.is_some() || state.saved.fence != Fence::Off), now);
+            unfenced.extend(cause.filter(|_| state.wants_fence()).map(|cause| (name.clone(), cause)));
+        }
+        unfenced
+    }
+
+    /// Returns the groups that the node sends. `has_file` tells whether it has the file of a volume.
+    ///
+    /// Volumes without a cut form a group of their own, so that their first copy does not delay the others. A new primary
+    /// sends nothing until it has all volumes.
+    pub fn groups(&self, has_file: &dyn Fn(&str) -> bool) -> Vec<Group> {
+        let mut groups = BTreeMap::new();
+        for (name, state) in self.volumes.iter().filter(|(name, _)| has_file(name.as_str())) {
+            let Assignment { record, peer_address, .. } = &state.saved.assignment;
+            let is_switchover = record.takeover == Some(Takeover::Switchover);
+            if let Some(peer) = state.sends_to().filter(|_| is_switchover || record.takeover.is_none()) {
+                let empty = Group {
+                    peer: peer.to_owned(),
+                    address: *peer_address,
+                    is_switchover,
+                    volumes: BTreeSet::new(),
+                };
+                let group = groups.entry((&record.group, peer, state.cut_at.is_some())).or_insert(empty);
+                group.volumes.insert(name.clone());
+            }
+        }
+        groups.into_values().collect()
     }
 
     /// Returns the access of each pod that has a replicated volume, or waits for one, by its uid.
@@ -141,8 +188,9 @@ mod tests {
     use crate::volume::spec::VolumePaths;
 
     const NOW: Duration = Duration::ZERO;
-    const OWN: &str = r#"{"record": {"epoch": 1, "primary": "a", "replica": "b"}}"#;
-    const STANDBY: &str = r#"{"record": {"epoch": 1, "primary": "a", "replica": "b", "isStandby": true}}"#;
+    const OWN: &str = r#"{"record": {"epoch": 1, "primary": "a", "replica": "b", "isAutomatic": true}}"#;
+    const STANDBY: &str =
+        r#"{"record": {"epoch": 1, "primary": "a", "replica": "b", "isAutomatic": true, "isStandby": true}}"#;
 
     fn mount(pod: &str, volume: &str) -> Record {
         Record {
@@ -211,8 +259,32 @@ mod tests {
 
         let mut mounts = mounts();
         mounts.add(waiting);
-        assert_eq!(check_fence("v", &mounts, Some(3)), Err(Unfenced::HostNetwork));
-        assert_eq!(check_fence("w", &mounts, Some(3)), Ok(()));
-        assert_eq!(check_fence("w", &mounts, Some(2)), Err(Unfenced::Servers(2)));
+        assert!(assignments.handle_tick(&mounts, Some(3), None, NOW)["v"].contains("hostNetwork"));
+    }
+
+    #[test]
+    fn promise_needs_enough_servers_and_a_working_fence() {
+        let tick = |servers: Option<u64>, obstacle: Option<&str>| {
+            let mut assignments = Assignments::default();
+            list(&mut assignments, "1", &[("v", OWN)]);
+            assignments.volumes.get_mut("v").unwrap().handle_acknowledgement("b", NOW, NOW);
+            let unfenced = assignments.handle_tick(&mounts(), servers, obstacle.map(str::to_owned), NOW);
+            (assignments.volumes["v"].saved().fence, unfenced.len())
+        };
+        assert_eq!(tick(Some(3), None), (Fence::On, 0));
+        assert_eq!(tick(None, None), (Fence::Off, 0));
+        assert_eq!([tick(Some(2), None), tick(Some(3), Some("no nf_tables"))], [(Fence::Off, 1); 2]);
+    }
+
+    #[test]
+    fn volume_joins_its_group_after_its_first_copy() {
+        let mut assignments = Assignments::default();
+        list(&mut assignments, "1", &[("v", OWN), ("w", OWN)]);
+        assert_eq!(assignments.groups(&|_| true).len(), 1);
+        let counts = ["v", "w"].map(|name| {
+            assignments.volumes.get_mut(name).unwrap().handle_acknowledgement("b", NOW, NOW);
+            assignments.groups(&|_| true).len()
+        });
+        assert_eq!(counts, [2, 1]);
     }
 }
