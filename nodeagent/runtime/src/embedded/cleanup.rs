@@ -7,6 +7,7 @@ use super::metadata::{RuntimePaths, read};
 use super::{RuntimeStateFile, STATE_FILE};
 use crate::cgroup::CgroupManager;
 use crate::shim::{bundle, sys_start_time};
+use hostfs::loop_volume::{self, replication::Source};
 use network::NetworkError;
 
 /// Directory of the pods' volumes, below the state directory. Some volumes are mounts.
@@ -63,7 +64,15 @@ pub fn purge(state_dir: &Path) -> Result<(), PurgeError> {
 /// Unmounts the volumes of a node that shares its host, and detaches the loop devices of local volumes.
 fn release_volumes(state_dir: &Path) -> io::Result<()> {
     // This comes first: after the unmount, a device could not get its settings back.
-    hostfs::loop_volume::list(state_dir)?.iter().try_for_each(|volume| volume.release(None))?;
+    let is_replicating = loop_volume::directory(state_dir).join(loop_volume::REPLICAS_DIR).exists();
+    for volume in loop_volume::list(state_dir)? {
+        if is_replicating && volume.is_attached()? {
+            // A source takes over the trace instance of an agent, and removes it when it is dropped. After a failure,
+            // the next agent does that.
+            let _ = Source::open(state_dir, volume.id()).and_then(|it| it.around_release(&mut || Ok(())));
+        }
+        volume.release(None)?;
+    }
     match state_dir.join(KUBELET_DIR).canonicalize() {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         dir => hostfs::mounts::unmount_below(&dir?),
