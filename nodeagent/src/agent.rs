@@ -12,6 +12,7 @@ use futures::future::BoxFuture;
 use hostfs::blocking::may_block;
 use nodeagent_core::reservation::ReservationTooLarge;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::config::KubeletConfig;
 use crate::context::KubeletContext;
@@ -88,6 +89,9 @@ async fn run_kubelet(
         tracing::warn!(%error, "cannot look for plugins");
     }
     let pods = pod_manager::PodManager::new(node.clone());
+    let stop_replication = CancellationToken::new();
+    let replication =
+        AbortOnDropHandle::new(tokio::spawn(pods.replication.clone().run(stop_replication.clone())));
     let mut tasks = tokio::task::JoinSet::new();
     tasks.spawn(node_status::run_node_status_loop(node.clone()));
     tasks.spawn(disk_check::run(node.clone()));
@@ -117,6 +121,11 @@ async fn run_kubelet(
         () = stop_pods => {}
         () = shutdown.cancelled() => {}
     }
+    // This comes first: the last cut may have to freeze a volume.
+    stop_replication.cancel();
+    // An error is a panic, which has been logged.
+    let _ = replication.await;
+
     tasks.shutdown().await;
     if node.stop_reason().is_none() {
         node_lease::renew_before_exit(&node).await;

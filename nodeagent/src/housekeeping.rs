@@ -95,10 +95,14 @@ fn refresh_volumes(pods: &PodManager, round: u32) {
     }
 }
 
-/// Returns the image names in the `image` volumes of all pods.
+/// Returns the image names in the `image` volumes of all pods, and those for the pods of replicas unless the node is
+/// under pressure.
 fn volume_images(pods: &PodManager) -> BTreeSet<String> {
     let handles: Vec<_> = pods.workers().values().cloned().collect();
     let mut names = BTreeSet::new();
+    if pods.node.pressure.borrow().is_empty() {
+        names = pods.node.volumes.with_assignments(|all, _, _| all.images());
+    }
     for handle in handles {
         let machine = handle.state_machine();
         let volumes = pod::spec(machine.pod()).volumes.iter().flatten();

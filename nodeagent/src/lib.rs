@@ -39,6 +39,7 @@ mod pod_logs;
 mod pod_manager;
 mod pod_worker;
 mod prober;
+mod replication;
 mod saved_objects;
 mod server;
 mod server_connector;

@@ -16,6 +16,7 @@ use client::core::reflector::CacheChange;
 use client::core::writes::PatchType;
 use client::params::Patch;
 use hostfs::ext4::Identity;
+use hostfs::loop_volume::replication::Source;
 use hostfs::loop_volume::snapshot::{self, Snapshot};
 use hostfs::loop_volume::{self, Content, Freezer, LoopVolume};
 use jiff::Timestamp;
@@ -138,7 +139,8 @@ async fn report_space(node: &Arc<KubeletContext>) {
     }
 }
 
-async fn patch_node(node: &KubeletContext, body: Value) {
+/// Sends a merge patch for the Node. A failure is only logged: callers compare the Node again later.
+pub(crate) async fn patch_node(node: &KubeletContext, body: Value) {
     let patch = Patch::new(PatchType::Merge, body);
     let sent =
         timeout(RESPONSE_TIMEOUT, node.client.patch::<Node>(None, &node.config.node_name, &patch)).await;
@@ -171,7 +173,11 @@ fn execute(node: &KubeletContext, name: &str, request: &Request) -> io::Result<(
                 if file_system.size()?.is_some() { file_system } else { volume(name, Content::Block)? };
             extend(node, &found, *bytes)
         }
-        Request::Delete => Content::ALL.into_iter().try_for_each(|content| volume(name, content)?.delete()),
+        Request::Delete => {
+            Content::ALL.into_iter().try_for_each(|content| volume(name, content)?.delete())?;
+            // The state of the replication has the same name for either content.
+            Source::open(&config.data_dir, volume(name, Content::Ext4)?.id())?.forget()
+        }
         Request::Snapshot(_) => Err(io::Error::other("snapshots are taken in groups")),
     }
 }

@@ -25,6 +25,7 @@ use crate::context::{KubeletContext, until_listed};
 use crate::executor::{NodePods, PodActionExecutor, clean_up_pod, empty_runtime_status, release};
 use crate::history::NodeHistory;
 use crate::pod_worker::PodHandle;
+use crate::replication::Replication;
 
 /// Maximum length of a termination message. The rest is cut off.
 const MAX_TERMINATION_MESSAGE_BYTES: u64 = 4096;
@@ -40,6 +41,7 @@ pub(crate) struct PodManager {
     /// Permits for following logs.
     pub(crate) log_followers: Arc<Semaphore>,
     pub(crate) history: NodeHistory,
+    pub(crate) replication: Arc<Replication>,
     /// Pod workers by pod uid.
     workers: Mutex<BTreeMap<String, PodHandle>>,
     weak_self: std::sync::Weak<PodManager>,
@@ -55,6 +57,7 @@ fn is_saved(pod: &Pod) -> bool {
 impl PodManager {
     pub(crate) fn new(node: Arc<KubeletContext>) -> Arc<Self> {
         Arc::new_cyclic(|weak_self| Self {
+            replication: Replication::new(node.clone()),
             node,
             log_followers: Arc::new(Semaphore::new(MAX_LOG_FOLLOWERS)),
             history: NodeHistory::new(),

@@ -170,5 +170,6 @@ async fn agent_metrics(pods: &PodManager) -> Result<String, cri::RuntimeError> {
     Ok(metrics::kubelet(&pods.node.config.node_name, active, containers)
         + &starts
         + &pods.node.volumes.metrics()
+        + &pods.replication.metrics()
         + &::metrics::text())
 }

@@ -14,6 +14,7 @@ mod nfs;
 mod ownership;
 mod publish;
 mod refresh;
+pub(crate) mod replicated;
 mod unpublish;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,11 +22,12 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use api_typed::local_volume;
 use api_typed::object::ObjectKey;
 use hostfile::{Access, Durability};
+use nodeagent_core::replication::assignments::Assignments;
 use nodeagent_core::volume::auto_expand::FullnessWatch;
 use nodeagent_core::volume::mount_table::MountTable;
 use nodeagent_core::volume::policy::{DriverPolicy, UnsupportedMode};
@@ -36,6 +38,7 @@ use tokio::sync::{Notify, OwnedMutexGuard};
 use tokio_util::task::TaskTracker;
 
 use self::driver::{DriverError, NodeDriver, Request};
+use self::loop_volume::Sources;
 pub(crate) use self::publish::PodVolume;
 pub use self::unpublish::unmount_volumes;
 use crate::config::KubeletConfig;
@@ -55,6 +58,10 @@ const REGISTRATION_WAIT: Duration = Duration::from_secs(10);
 pub(crate) struct VolumeManager {
     /// Disk of the volumes of the built-in provisioner.
     pub(crate) local_disk: Arc<LocalDisk>,
+    /// Volumes that the node sends to their replicas.
+    pub(crate) sources: Sources,
+    /// Origin of the times of replicated volumes.
+    pub(crate) started: Instant,
     config: KubeletConfig,
     client: client::Client,
     informers: client::InformerFactory,
@@ -63,10 +70,14 @@ pub(crate) struct VolumeManager {
     state: Mutex<State>,
     /// Locked while the table is saved. `state` is not, so that a stalled disk does not block its readers.
     table_file: Mutex<()>,
+    /// Serializes the calls to the fence, so that the last one has the latest leases.
+    fence_update: Mutex<()>,
     /// Serializes the updates of the Node and the CSINode.
     node_update: tokio::sync::Mutex<()>,
     /// Notified when a driver has registered, or a volume was attached, restored or released.
     pub(crate) became_available: Notify,
+    /// Notified when a volume was released, or the copy of a replicated one has a result.
+    pub(crate) replication_changed: Notify,
     /// Notified when `volumesInUse` of the node may be outdated.
     released: Notify,
     /// Notified when a claim asks to be expanded when it fills.
@@ -78,6 +89,7 @@ pub(crate) struct VolumeManager {
 #[derive(Default)]
 struct State {
     table: MountTable,
+    assignments: Assignments,
     built_in: BTreeMap<&'static str, Arc<dyn NodeDriver>>,
     /// CSI drivers in the order of their registration. During an upgrade, a driver can have two sockets.
     plugins: Vec<csi::Plugin>,
@@ -138,6 +150,7 @@ pub(crate) enum MountError {
 fn built_in_drivers(
     config: &KubeletConfig,
     disk: Arc<LocalDisk>,
+    sources: Sources,
 ) -> BTreeMap<&'static str, Arc<dyn NodeDriver>> {
     let mut drivers = BTreeMap::<_, Arc<dyn NodeDriver>>::new();
     drivers.insert(HOST_PATH_DRIVER, Arc::new(host_path::HostPathDriver(config.clone())));
@@ -148,7 +161,7 @@ fn built_in_drivers(
     );
     drivers.insert(
         local_volume::DRIVER,
-        Arc::new(loop_volume::LoopVolumeDriver { node_dir: config.data_dir.clone(), disk }),
+        Arc::new(loop_volume::LoopVolumeDriver { node_dir: config.data_dir.clone(), disk, sources }),
     );
     drivers
 }
@@ -172,19 +185,25 @@ impl VolumeManager {
         dir: Arc<KubeletDir>,
     ) -> Self {
         let table = load_table(&config.data_dir);
+        let assignments = replicated::load(config);
         let local_disk = Arc::new(LocalDisk::new(&config.data_dir));
-        let built_in = built_in_drivers(config, local_disk.clone());
+        let sources = Sources::default();
+        let built_in = built_in_drivers(config, local_disk.clone(), sources.clone());
         Self {
             local_disk,
+            sources,
+            started: Instant::now(),
             config: config.clone(),
             client: informers.client().clone(),
             informers: informers.clone(),
             recorder,
             dir,
-            state: Mutex::new(State { table, built_in, ..State::default() }),
+            state: Mutex::new(State { table, assignments, built_in, ..State::default() }),
             table_file: Mutex::default(),
+            fence_update: Mutex::default(),
             node_update: tokio::sync::Mutex::default(),
             became_available: Notify::new(),
+            replication_changed: Notify::new(),
             released: Notify::new(),
             auto_expand_requested: Notify::new(),
             registering: TaskTracker::new(),

@@ -37,9 +37,9 @@ pub const ALLOCATION_THIN: &str = "thin";
 pub const ALLOCATION_FULL: &str = "full";
 /// Start of the name of a snapshot. Requests use these names like those of volumes.
 pub const SNAPSHOT_PREFIX: &str = "snapshot-";
-
 /// Attribute of a volume: the name of its node.
-const NODE_ATTRIBUTE: &str = "node";
+pub const NODE_ATTRIBUTE: &str = "node";
+
 const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
 
 /// What a node must do with a volume. It may do so more than once.

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -206,30 +205,40 @@ async fn storage(pods: &PodManager) -> Result<NodeStorage, ObserveError> {
     // The semaphore is never closed.
     let permit = LISTINGS.acquire().await;
     let shared = pods.node.clone();
+    let replication = pods.replication.clone();
     let read = move || -> io::Result<_> {
         let _permit = permit;
-        Ok((shared.volumes.local_disk.measure()?, volume_files(&shared.config.data_dir)?))
+        Ok((shared.volumes.local_disk.measure()?, volume_files(&shared)?, replication.progress()))
     };
-    let (disk, files) = tokio::task::spawn_blocking(read).await??;
+    let (disk, files, replicas) = tokio::task::spawn_blocking(read).await??;
 
     // Writes to volumes fail before pods are evicted.
     let node: &KubeletContext = &pods.node;
     let eviction = node.config.eviction.hard.amount(Signal::NodeFsAvailable, disk.capacity);
-    let reserve = if files.is_empty() { eviction } else { eviction.max(volume_reserve(disk.capacity)) };
+    let has_volumes = !files.is_empty() || !replicas.is_empty();
+    let reserve = if has_volumes { eviction.max(volume_reserve(disk.capacity)) } else { eviction };
 
     Ok(NodeStorage {
         directory: loop_volume::directory(&node.config.data_dir).display().to_string(),
         has_more_files: files.len() > MAX_FILES,
         files: files.into_iter().take(MAX_FILES).collect(),
         is_transferring: !node.transfers.is_empty(),
+        replicas,
         ..pods.history.shortages(node, disk, reserve)
     })
 }
 
-/// Returns the seconds since the last write to each local volume, by its name.
-fn volume_files(node_dir: &Path) -> io::Result<BTreeMap<String, u64>> {
+/// Returns the seconds since the last write to each local volume, by its name. A replica without an assignment belongs to
+/// nothing, and is listed with its directory.
+fn volume_files(node: &KubeletContext) -> io::Result<BTreeMap<String, u64>> {
+    let volumes = loop_volume::list(&node.config.data_dir)?.into_iter().map(|it| (it.id().name, it));
+    let mut replicas = loop_volume::list_replicas(&node.config.data_dir)?;
+    node.volumes.with_assignments(|all, _, _| replicas.retain(|it| !all.volumes.contains_key(&it.id().name)));
+    let replicas =
+        replicas.into_iter().map(|it| (format!("{}/{}", loop_volume::REPLICAS_DIR, it.id().name), it));
+
     let mut files = BTreeMap::new();
-    for volume in loop_volume::list(node_dir)? {
+    for (name, volume) in volumes.chain(replicas) {
         let modified = match volume.path().metadata() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             metadata => metadata?.modified()?,
@@ -237,7 +246,7 @@ fn volume_files(node_dir: &Path) -> io::Result<BTreeMap<String, u64>> {
 
         // The time is in the future if the clock was set back.
         let age = modified.elapsed().map_or(0, |age| age.as_secs());
-        files.extend(volume.path().file_stem().map(|name| (name.to_string_lossy().into_owned(), age)));
+        files.insert(name, age);
     }
     Ok(files)
 }

@@ -1,23 +1,30 @@
 //! Driver of the volumes that [`crate::local_provisioner`] creates: attaches their files to loop devices.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use api_typed::local_volume::has_full_allocation;
+use hostfs::loop_volume::replication::Source;
 use hostfs::loop_volume::{Content, LoopVolume};
 use hostfs::mounts::is_mount_point;
 use nodeagent_core::volume::usage::VolumeUsage;
+use parking_lot::Mutex;
 
 use super::driver::{Capabilities, DriverFuture, NodeDriver, Request, blocking, file_system_usage};
 use super::mount;
 use crate::local_disk::LocalDisk;
+
+/// Sources of replicas, by the names of their volumes. They must see the writes of a mount and of an unmount.
+pub(crate) type Sources = Arc<Mutex<BTreeMap<String, Arc<Source>>>>;
 
 /// Driver `local.orlop.dev`.
 pub(super) struct LoopVolumeDriver {
     /// State directory of the node.
     pub(super) node_dir: PathBuf,
     pub(super) disk: Arc<LocalDisk>,
+    pub(super) sources: Sources,
 }
 
 impl LoopVolumeDriver {
@@ -52,12 +59,25 @@ impl NodeDriver for LoopVolumeDriver {
 
     fn stage<'a>(&'a self, request: &'a Request) -> DriverFuture<'a, ()> {
         let disk = self.disk.clone();
+        let source = self.sources.lock().get(&request.volume.handle).cloned();
         self.with_volume(request, move |volume, request, staging| {
-            if request.volume.is_block {
-                return volume.attach_block().map(drop);
-            }
             let (flags, options) = mount::parse_options(&request.volume.mount_options);
-            volume.mount(staging, flags, &options)?;
+            let is_block = request.volume.is_block;
+            let mut attach = || {
+                if is_block {
+                    volume.attach_block().map(drop)
+                } else {
+                    volume.mount(staging, flags, &options)
+                }
+            };
+            match source {
+                Some(source) => source.around_mount(&mut attach)?,
+                None => attach()?,
+            }
+            if is_block {
+                return Ok(());
+            }
+
             let Some(balloon) = volume.balloon()? else { return Ok(()) };
             // A restore or a copy has made a thin volume, whatever its class is.
             let is_full = has_full_allocation(Some(&request.volume.attributes));
@@ -78,9 +98,11 @@ impl NodeDriver for LoopVolumeDriver {
         let volumes = Content::ALL.map(|content| LoopVolume::new(&self.node_dir, handle, content).ok());
         let path = staging.to_owned();
         let disk = self.disk.clone();
+        let source = self.sources.lock().get(handle).cloned();
         blocking(staging, move || {
             volumes.iter().flatten().for_each(|volume| disk.release(volume));
-            Ok(volumes.iter().flatten().try_for_each(|volume| volume.release(Some(&path)))?)
+            let mut release = || volumes.iter().flatten().try_for_each(|volume| volume.release(Some(&path)));
+            Ok(if let Some(source) = source { source.around_release(&mut release) } else { release() }?)
         })
     }
 

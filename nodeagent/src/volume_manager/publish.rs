@@ -114,6 +114,7 @@ impl VolumeManager {
         };
         let _lock = self.lock_volume(record.unique_name()).await?;
         self.check_access_mode(&request.volume, &record)?;
+        self.check_local_volume(&request.volume, &record)?;
         if claim.as_ref().is_some_and(|it| !policy::only_reads(at.pod, &it.key.name)) {
             self.check_stopping_writers(&request.volume, &record)?;
         }
@@ -222,7 +223,7 @@ impl VolumeManager {
         Ok(self.update_table(|table| table.set_phase(&record.paths.target, Phase::Ready))?)
     }
 
-    fn phase(&self, record: &Record) -> Phase {
+    pub(super) fn phase(&self, record: &Record) -> Phase {
         self.state().table.get(&record.paths.target).map_or(Phase::InUse, |record| record.phase)
     }
 

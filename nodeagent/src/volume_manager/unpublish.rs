@@ -37,6 +37,7 @@ impl VolumeManager {
         if targets.iter().any(|record| self.state().table.is_awaited_by_another_pod(record)) {
             self.became_available.notify_one();
         }
+        self.replication_changed.notify_one();
         outcome
     }
 
@@ -81,11 +82,13 @@ impl VolumeManager {
 }
 
 /// Unmounts the volumes that the node with this state directory has on a host of its own, without their drivers.
-/// Deletes none of their data. Blocks.
+/// Forgets which volumes are replicated, but deletes none of their data. Blocks.
 ///
 /// # Errors
 /// If a volume cannot be unmounted.
 pub fn unmount_volumes(state_dir: &Path) -> io::Result<()> {
+    super::replicated::save(state_dir, &Default::default())?;
+
     // The runtime unmounts the directory of a node that shares its host.
     if state_dir.join(crate::config::OWN_KUBELET_DIR).exists() {
         return Ok(());

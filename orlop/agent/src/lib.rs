@@ -75,8 +75,8 @@ pub const DEMO_IMAGE: &str = "orlop.dev/demo";
 pub const DEMO_RELEASES: [&str; 2] = ["v1", "v2"];
 /// Maximum number of image layers to download at the same time.
 const PARALLEL_LAYERS: usize = 3;
-/// Time that the node agent has to exit while its pods continue to run.
-const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time that the node agent has to exit while its pods continue to run. It updates the replicas of their volumes first.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// File with mirrors, TLS settings and credentials of image registries.
 const REGISTRIES_FILE: &str = "/etc/orlop/registries.yaml";
 /// Environment variable with another path for [`REGISTRIES_FILE`].

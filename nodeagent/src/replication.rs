@@ -1,0 +1,113 @@
+//! Does this node's part in the replication of local volumes: `docs/adr/076-replicated-volumes.md`.
+//!
+//! The volume manager has the assignments, behind a lock that is never held during I/O. One task applies them, and does
+//! the work that takes time on other threads: copies, and changes of the files.
+
+mod images;
+mod receiver;
+mod reconciler;
+mod reports;
+mod sender;
+mod transport;
+mod volume;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+
+use api_typed::observation::ReplicaProgress;
+use api_typed::replication::{Problem, Reason, Record};
+use hostfs::blocking::may_block;
+use hostfs::loop_volume::replication::VolumeId;
+use hostfs::loop_volume::{self, LoopVolume};
+use metrics::{Labels, Snapshot};
+use nodeagent_core::replication::Saved;
+use parking_lot::Mutex;
+use tokio_util::sync::CancellationToken;
+
+use self::reconciler::Reconciler;
+use self::volume::Volume;
+use crate::context::KubeletContext;
+
+/// Replicated volumes of a node.
+pub(crate) struct Replication {
+    node: Arc<KubeletContext>,
+    /// Assigned volumes of which the node has had a file, by their names.
+    volumes: Mutex<BTreeMap<String, Arc<Volume>>>,
+    /// Assignments on the disk. `None` if they are damaged.
+    on_disk: Mutex<Option<BTreeMap<String, Saved>>>,
+}
+
+fn problem(error: &io::Error) -> Problem {
+    use io::ErrorKind::{BrokenPipe, ConnectionRefused, ConnectionReset, NotConnected, UnexpectedEof};
+    let reason = match error.kind() {
+        io::ErrorKind::Unsupported => Reason::Unsupported,
+        io::ErrorKind::StorageFull => Reason::NoSpace,
+        BrokenPipe | ConnectionRefused | ConnectionReset | NotConnected | UnexpectedEof => {
+            Reason::Unreachable
+        }
+        _ => Reason::Failed,
+    };
+    Problem { reason, message: error.to_string() }
+}
+
+impl Replication {
+    pub(crate) fn new(node: Arc<KubeletContext>) -> Arc<Self> {
+        let on_disk = node.volumes.with_assignments(|all, _, _| all.saved());
+        Arc::new(Self { node, volumes: Mutex::default(), on_disk: Mutex::new(on_disk) })
+    }
+
+    /// Runs until `stop` is cancelled, and then sends a last cut of each volume.
+    pub(crate) async fn run(self: Arc<Self>, stop: CancellationToken) {
+        let reconciler = Reconciler::new(self.clone());
+        let reports = reports::run(&self.node, reconciler.reports.subscribe());
+        let images = images::run(&self.node, reconciler.images.subscribe());
+        tokio::select! {
+            () = may_block(reconciler.run(stop)) => {}
+            () = reports => {}
+            () = images => {}
+        }
+    }
+
+    /// Returns the progress of each volume that the node sends or receives. Blocks.
+    pub(crate) fn progress(&self) -> BTreeMap<String, ReplicaProgress> {
+        let (states, now) = self.node.volumes.with_assignments(|all, _, now| (all.volumes.clone(), now));
+        let volumes = self.volumes.lock().clone();
+        let copied = states.into_iter().filter(|(_, it)| it.sends_to().is_some() || it.is_target());
+        let known =
+            copied.filter_map(|(name, it)| Some((name.clone(), volumes.get(&name)?.progress(&it, now))));
+        known.collect()
+    }
+
+    /// Returns the lag of the volumes that the node sends, in the Prometheus text format.
+    pub(crate) fn metrics(&self) -> String {
+        let (states, now) = self.node.volumes.with_assignments(|all, _, now| (all.volumes.clone(), now));
+        let lags = states.iter().filter(|(_, state)| state.sends_to().is_some()).map(|(name, state)| {
+            let seconds = state.lag(now).map_or(f64::INFINITY, |lag| lag.as_secs_f64());
+            (Labels::new([("persistentvolume", name.as_str())]), seconds)
+        });
+        let mut snapshot = Snapshot::default();
+        snapshot.add("orlop_volume_replica_lag_seconds", "Age of the data in the replica of a volume", lags);
+        snapshot.text()
+    }
+
+    /// Returns a volume. `None` if neither a file nor the other node has told whether it is a block device.
+    fn volume(&self, name: &str, offered: Option<&VolumeId>) -> io::Result<Option<Arc<Volume>>> {
+        let mut volumes = self.volumes.lock();
+        if !volumes.contains_key(name) {
+            let dir = &self.node.config.data_dir;
+            let files = [loop_volume::list(dir)?, loop_volume::list_replicas(dir)?].concat();
+            let found = files.iter().map(LoopVolume::id).find(|id| id.name == name);
+            let Some(id) = found.or_else(|| offered.cloned()) else { return Ok(None) };
+            volumes.insert(name.to_owned(), Arc::new(Volume::open(dir, id)?));
+        }
+        Ok(volumes.get(name).cloned())
+    }
+
+    /// Returns whether the roles of a record are on the disk. After a reboot, other roles would undo a change of the files.
+    fn is_saved(&self, name: &str, record: &Record) -> bool {
+        let on_disk = self.on_disk.lock();
+        let saved = on_disk.as_ref().and_then(|all| all.get(name)).map(|it| &it.assignment.record);
+        saved.is_some_and(|it| (it.epoch, it.takeover) == (record.epoch, record.takeover))
+    }
+}

@@ -1,0 +1,34 @@
+//! Pulls the images of the pods of replicas in advance, so that a failover needs no registry.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use crate::context::KubeletContext;
+
+/// Interval at which missing images are tried again.
+const RETRY_INTERVAL: Duration = Duration::from_secs(3600);
+
+/// Pulls the missing ones of `images`, one at a time. Those that need a pull secret are left to their pods.
+pub(super) async fn run(node: &KubeletContext, mut images: watch::Receiver<BTreeSet<String>>) {
+    loop {
+        let wanted = images.borrow_and_update().clone();
+        for image in &wanted {
+            let is_missing = matches!(node.runtime.image_status(image).await, Ok(None));
+            let has_pressure = !node.pressure.borrow().is_empty();
+            if is_missing
+                && !has_pressure
+                && let Err(error) = node.runtime.pull_image(image, None).await
+            {
+                tracing::debug!(image, %error, "cannot pull the image of a replica in advance");
+            }
+        }
+
+        tokio::select! {
+            Ok(()) = images.changed() => {}
+            () = tokio::time::sleep(RETRY_INTERVAL), if !wanted.is_empty() => {}
+            else => return,
+        }
+    }
+}

@@ -1,0 +1,63 @@
+//! Receives the cuts of the volumes whose replicas this node has.
+
+use std::io::{self, ErrorKind};
+use std::sync::Arc;
+
+use hostfs::loop_volume::replication::{Receiver, Replica, VolumeId, serve};
+use nodeagent_core::replication::Files;
+use parking_lot::Mutex;
+
+use super::Replication;
+use super::transport::Connection;
+use super::volume::Volume;
+
+/// Connection of another node. The replica itself refuses blocks while this node has the volume, so [`Files`] are not read.
+struct Peer<'a> {
+    replication: &'a Replication,
+    name: &'a str,
+    /// Volumes that it has written since the last acknowledgement.
+    written: Mutex<Vec<Arc<Volume>>>,
+}
+
+/// Serves a connection of the node `name`.
+pub(super) fn run(replication: &Replication, name: &str, mut connection: Box<dyn Connection>) {
+    let peer = Peer { replication, name, written: Mutex::default() };
+    // The other node reports all errors. For a full disk, the controller chooses another node.
+    if let Some(error) = serve(&mut connection, &peer).err().filter(|it| it.kind() == ErrorKind::StorageFull)
+    {
+        peer.written.lock().iter().for_each(|volume| volume.record_copy(Some(&error)));
+    }
+}
+
+impl Receiver for Peer<'_> {
+    fn replica(&self, id: &VolumeId) -> io::Result<Arc<Replica>> {
+        let refused = || io::Error::other(format!("it does not expect {} from node {}", id.name, self.name));
+        let state =
+            self.replication.node.volumes.with_assignments(|all, _, _| all.volumes.get(&id.name).cloned());
+        let state = state.filter(|state| state.accepts(self.name, Files::default())).ok_or_else(refused)?;
+        let volume = self.replication.volume(&id.name, Some(id))?;
+        let volume = volume.filter(|volume| volume.file.id() == *id).ok_or_else(refused)?;
+
+        let mut written = self.written.lock();
+        written.retain(|other| !Arc::ptr_eq(other, &volume));
+        written.push(volume.clone());
+        let is_saved = self.replication.is_saved(&id.name, state.record());
+        is_saved.then(|| volume.replica.clone()).ok_or_else(refused)
+    }
+
+    fn require_space(&self, bytes: u64) -> io::Result<()> {
+        let required = self.replication.node.volumes.local_disk.require_space(bytes);
+        required.map_err(|error| io::Error::new(ErrorKind::StorageFull, error))
+    }
+
+    fn acknowledge(&self, volumes: &[VolumeId]) -> bool {
+        self.written.lock().drain(..).for_each(|volume| volume.record_copy(None));
+        self.replication.node.volumes.with_assignments(|all, _, now| {
+            volumes.iter().all(|id| {
+                all.volumes
+                    .get_mut(&id.name)
+                    .is_some_and(|it| it.acknowledge(self.name, Files::default(), now))
+            })
+        })
+    }
+}

@@ -1,0 +1,153 @@
+//! Sends the cuts of one group of volumes, on a thread of its own.
+
+use std::io::{self, ErrorKind};
+use std::net::{Shutdown, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use api_typed::replication::CUT_INTERVAL;
+use hostfs::loop_volume::changes;
+use hostfs::loop_volume::replication::{Source, send_cut};
+use nodeagent_core::replication::assignments::Group;
+use parking_lot::Mutex;
+
+use super::transport::{self, Connection};
+use super::volume::Volume;
+use crate::context::KubeletContext;
+
+/// Delay after a first failure, which doubles up to [`CUT_INTERVAL`].
+const MIN_BACKOFF: Duration = Duration::from_millis(100);
+/// Interval at which a switchover checks whether the kernel has detached a volume.
+const DETACH_INTERVAL: Duration = Duration::from_millis(50);
+/// Maximum time for a response. The other node may have to write a large cut first.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// Thread that sends the cuts of a group. Dropping it cancels the cut in progress, which the next thread goes on with.
+pub(super) struct Sender {
+    task: Arc<Task>,
+    thread: thread::JoinHandle<()>,
+}
+
+struct Task {
+    node: Arc<KubeletContext>,
+    group: Group,
+    volumes: Vec<Arc<Volume>>,
+    socket: Mutex<Option<TcpStream>>,
+    /// Whether the next cut is the last one.
+    is_finishing: AtomicBool,
+    is_cancelled: AtomicBool,
+}
+
+// === impl Sender ===
+
+impl Sender {
+    pub(super) fn start(
+        node: Arc<KubeletContext>,
+        group: Group,
+        volumes: Vec<Arc<Volume>>,
+    ) -> io::Result<Self> {
+        let is_finishing = AtomicBool::new(false);
+        let is_cancelled = AtomicBool::new(false);
+        let task =
+            Arc::new(Task { node, group, volumes, socket: Mutex::default(), is_finishing, is_cancelled });
+        let running = task.clone();
+        let thread = thread::Builder::new().name("replica-send".into()).spawn(move || running.run())?;
+        Ok(Self { task, thread })
+    }
+
+    /// Asks for a last cut. Returns whether the thread has ended.
+    pub(super) fn finish(&self) -> bool {
+        self.task.is_finishing.store(true, Ordering::Relaxed);
+        self.thread.thread().unpark();
+        self.thread.is_finished()
+    }
+}
+
+impl Drop for Sender {
+    fn drop(&mut self) {
+        self.task.is_cancelled.store(true, Ordering::Relaxed);
+        self.finish();
+        // Fails if the connection has ended.
+        let _ = self.task.socket.lock().take().map(|socket| socket.shutdown(Shutdown::Both));
+    }
+}
+
+// === impl Task ===
+
+impl Task {
+    fn run(&self) {
+        let mut connection = None;
+        let mut backoff = MIN_BACKOFF;
+        loop {
+            let is_last = self.is_finishing.load(Ordering::Relaxed);
+            let started = Instant::now();
+            let sent = self.send(&mut connection);
+            if is_last || self.is_cancelled.load(Ordering::Relaxed) {
+                return;
+            }
+            self.volumes.iter().for_each(|volume| volume.record_copy(sent.as_ref().err()));
+
+            if sent.is_ok() {
+                backoff = MIN_BACKOFF;
+                self.wait(started + CUT_INTERVAL);
+            } else {
+                self.socket.lock().take();
+                thread::park_timeout(backoff);
+                backoff = CUT_INTERVAL.min(backoff * 2);
+            }
+        }
+    }
+
+    /// Waits until the next cut is due. In a switchover, that is as soon as the last pod has released a volume.
+    fn wait(&self, until: Instant) {
+        let is_released = |it: &Arc<Volume>| {
+            matches!(
+                (it.file.is_attached(), it.source.is_copied_to(&self.group.peer)),
+                (Ok(false), Ok(false))
+            )
+        };
+        let interval = if self.group.is_switchover { DETACH_INTERVAL } else { CUT_INTERVAL };
+        while !self.is_finishing.load(Ordering::Relaxed) && Instant::now() < until {
+            thread::park_timeout(interval.min(until.saturating_duration_since(Instant::now())));
+            if self.group.is_switchover && self.volumes.iter().any(is_released) {
+                return;
+            }
+        }
+    }
+
+    /// Sends a cut, and renews the leases. The connection is kept only after a success.
+    fn send(&self, connection: &mut Option<Box<dyn Connection>>) -> io::Result<()> {
+        let Self { node, group, is_cancelled, .. } = self;
+        let mut stream = connection.take().map_or_else(|| self.connect(), Ok)?;
+        if is_cancelled.load(Ordering::Relaxed) {
+            return Err(ErrorKind::Interrupted.into());
+        }
+        let sources: Vec<&Source> = self.volumes.iter().map(|volume| volume.source.as_ref()).collect();
+        let cut_at = send_cut(&sources, &group.peer, &mut stream, &node.freezer, is_cancelled)?;
+        *connection = Some(stream);
+
+        let cut_at = cut_at.saturating_duration_since(node.volumes.started);
+        node.volumes.with_assignments(|all, _, now| {
+            let sent = all.volumes.iter_mut().filter(|(name, _)| group.volumes.contains(*name));
+            sent.for_each(|(_, state)| state.handle_acknowledgement(&group.peer, cut_at, now));
+        });
+        // The reconciler repeats this and reports its error, but may be waiting for the disk.
+        let _ = node.volumes.enforce_access();
+        node.volumes.replication_changed.notify_one();
+        Ok(())
+    }
+
+    fn connect(&self) -> io::Result<Box<dyn Connection>> {
+        // Without this, a volume that no pod uses would seem protected.
+        changes::probe()?;
+        let address =
+            self.group.address.ok_or_else(|| io::Error::other("the node of the replica has no address"))?;
+        let connection = transport::connect(&self.node.config, address, &self.group.peer)
+            .map_err(|error| io::Error::new(ErrorKind::NotConnected, error))?;
+        connection.socket().set_read_timeout(Some(RESPONSE_TIMEOUT))?;
+        *self.socket.lock() = Some(connection.socket().try_clone()?);
+        Ok(connection)
+    }
+}

@@ -1,0 +1,153 @@
+//! Files of one replicated volume: their state, the steps that change them, and the failures of their copy.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use api_typed::observation::ReplicaProgress;
+use api_typed::replication::{File, MAX_LAG, Problem, Reason, Report, Takeover};
+use hostfs::loop_volume::LoopVolume;
+use hostfs::loop_volume::balloon::MIN_FREE_BYTES;
+use hostfs::loop_volume::replication::{Replica, Source, State, VolumeId};
+use jiff::Timestamp;
+use nodeagent_core::replication::{Files, ReplicatedVolume, Step};
+use parking_lot::Mutex;
+
+use super::problem;
+use crate::context::KubeletContext;
+
+const STEP_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Time without another failure after which a copy works again. A first copy has no other success for a long time.
+const FAILURE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Replicated volume of which the node has, or gets, a file.
+pub(super) struct Volume {
+    /// File that pods mount.
+    pub(super) file: LoopVolume,
+    pub(super) source: Arc<Source>,
+    pub(super) replica: Arc<Replica>,
+    activity: Mutex<Activity>,
+}
+
+#[derive(Default)]
+struct Activity {
+    is_stepping: bool,
+    step_failure: Option<(Instant, Problem)>,
+    /// Times of the first and the last of consecutive failures of the copy, and the last cause.
+    copy_failure: Option<(Instant, Instant, Problem)>,
+    /// Epoch of the last promotion, and the time of its cut.
+    promoted: Option<(u64, Timestamp)>,
+}
+
+impl Volume {
+    pub(super) fn open(node_dir: &Path, id: VolumeId) -> io::Result<Self> {
+        Ok(Self {
+            file: LoopVolume::new(node_dir, &id.name, id.content)?,
+            source: Arc::new(Source::open(node_dir, id.clone())?),
+            replica: Arc::new(Replica::new(node_dir, id)?),
+            activity: Mutex::default(),
+        })
+    }
+
+    /// Starts the next step, if it may. Returns the report, or `None` while a step changes the files.
+    pub(super) fn advance(
+        self: &Arc<Self>,
+        node: &Arc<KubeletContext>,
+        state: &ReplicatedVolume,
+        may_step: bool,
+    ) -> io::Result<Option<Report>> {
+        if self.activity.lock().is_stepping {
+            return Ok(None);
+        }
+        let files = self.files(state)?;
+        let step = state.next_step(files, node.volumes.started.elapsed());
+        let waits_for_pods = step == Some(Step::KeepVolume) && self.file.is_attached()?;
+        let epoch = state.record().epoch;
+
+        let mut activity = self.activity.lock();
+        activity.step_failure.take_if(|_| step.is_none());
+        let is_due = activity.step_failure.as_ref().is_none_or(|(at, _)| at.elapsed() >= STEP_RETRY_INTERVAL);
+        if let Some(step) = step.filter(|_| may_step && is_due && !waits_for_pods) {
+            activity.is_stepping = true;
+            let this = self.clone();
+            let node = node.clone();
+            tokio::task::spawn_blocking(move || {
+                let failure = this.execute(&node, step, epoch).err().map(|it| (Instant::now(), problem(&it)));
+                let mut activity = this.activity.lock();
+                activity.step_failure = failure;
+                activity.is_stepping = false;
+                node.volumes.replication_changed.notify_one();
+            });
+        }
+
+        // A short failure, such as a restart of the other agent, is not reported.
+        activity.copy_failure.take_if(|(_, last, _)| last.elapsed() >= FAILURE_TIMEOUT);
+        let lasting = (activity.copy_failure.clone())
+            .filter(|(first, _, it)| first.elapsed() >= MAX_LAG || it.reason == Reason::Unsupported);
+        Ok(Some(Report {
+            problem: activity.step_failure.clone().map(|(_, it)| it).or(lasting.map(|(_, _, it)| it)),
+            promoted_cut: activity.promoted.filter(|(at, _)| *at == epoch).map(|(_, time)| time),
+            ..state.report(files)
+        }))
+    }
+
+    /// Records the result of an attempt to copy the volume.
+    pub(super) fn record_copy(&self, error: Option<&io::Error>) {
+        let failure = &mut self.activity.lock().copy_failure;
+        let first = failure.as_ref().map_or_else(Instant::now, |(first, ..)| *first);
+        *failure = error.map(|error| (first, Instant::now(), problem(error)));
+    }
+
+    /// Returns how far the replica is behind.
+    pub(super) fn progress(&self, state: &ReplicatedVolume, now: Duration) -> ReplicaProgress {
+        if state.is_target() {
+            // Error ignored: the report has it, and the lag is unknown. So it is if the clock was set back.
+            let status = self.replica.status().ok();
+            let lag = status
+                .and_then(|it| it.cut_at.map(|at| at.elapsed()).or_else(|| it.cut_time?.elapsed().ok()));
+            return ReplicaProgress {
+                lag_seconds: lag.map(|lag| lag.as_secs()),
+                ..ReplicaProgress::default()
+            };
+        }
+        let failing_for = self.activity.lock().copy_failure.as_ref().map(|(first, ..)| first.elapsed());
+        ReplicaProgress {
+            lag_seconds: state.lag(now).map(|lag| lag.as_secs()),
+            remaining_bytes: self.source.remaining_bytes(),
+            stalled_seconds: failing_for.map_or(0, |time| time.as_secs()),
+        }
+    }
+
+    fn files(&self, state: &ReplicatedVolume) -> io::Result<Files> {
+        let successor = state.sends_to().filter(|_| state.record().takeover == Some(Takeover::Switchover));
+        Ok(Files {
+            has_volume: self.file.size()?.is_some(),
+            is_copied: successor.map_or(Ok(false), |peer| self.source.is_copied_to(peer))?,
+            replica: match self.replica.status()?.state {
+                State::Missing => File::Missing,
+                State::Partial => File::Partial,
+                State::Complete => File::Replica,
+            },
+        })
+    }
+
+    /// Changes the files. The replica is locked meanwhile, so it receives nothing.
+    fn execute(&self, node: &KubeletContext, step: Step, epoch: u64) -> io::Result<()> {
+        tracing::info!(path = ?self.file.path(), ?step, "changing the file of a replicated volume");
+        match step {
+            Step::Promote => {
+                // A failover may use a part of the disk's reserve.
+                node.volumes.local_disk.require_copy_space(MIN_FREE_BYTES)?;
+                let time =
+                    Timestamp::try_from(self.replica.promote(&self.source)?).map_err(io::Error::other)?;
+                self.activity.lock().promoted = Some((epoch, time));
+                Ok(())
+            }
+            Step::Demote => self.replica.demote(&self.source),
+            Step::KeepVolume => self.source.keep().map(drop),
+            Step::KeepReplica => self.replica.keep().map(drop),
+            Step::DeleteReplica => self.replica.delete(),
+        }
+    }
+}
