@@ -4,6 +4,8 @@
 //! Times are monotonic. After each call that takes `&mut self`, the caller writes [`ReplicatedVolume::saved`] to the disk
 //! if it has changed, and enforces [`ReplicatedVolume::access`]. Only then does it report, or take a step.
 
+pub mod assignments;
+
 use std::time::Duration;
 
 use api_typed::replication::{Assignment, Fence, File, LEASE, MAX_LAG, Record, Report, Takeover};
@@ -26,6 +28,8 @@ pub struct Saved {
     pub assignment: Assignment,
     /// Promise for its epoch.
     pub fence: Fence,
+    /// UID of the Node that had the assignment.
+    pub node_uid: String,
 }
 
 /// Files that a node has of a volume.
@@ -54,8 +58,8 @@ pub enum Step {
     DeleteReplica,
 }
 
-/// Whether the pods of a volume may send and receive packets.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// Whether the pods of a volume may send and receive packets. The most restrictive value is the least.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Access {
     /// They may not.
     Denied,
@@ -77,6 +81,14 @@ pub struct ReplicatedVolume {
     /// Time at which this node has last acknowledged a cut, or may have.
     acknowledged_at: Duration,
     is_current: bool,
+}
+
+/// Returns whether a report must replace the one that the Node has. The message of a problem changes with the free space
+/// and with each attempt, so only its reason counts.
+pub fn must_report(reported: Option<&Report>, current: &Report) -> bool {
+    let essence =
+        |it: &Report| (it.problem.as_ref().map(|it| it.reason), Report { problem: None, ..it.clone() });
+    reported.map(essence) != Some(essence(current))
 }
 
 // === impl ReplicatedVolume ===
@@ -114,12 +126,28 @@ impl ReplicatedVolume {
             self.cut_at = None;
             self.is_current = false;
         }
+
+        // The node has lost its promise, with a damaged or restored disk, but the replica still relies on it.
+        let has_standby = record.is_standby && record.takeover.is_none() && record.primary == self.node;
+        if has_standby && self.saved.fence == Fence::Off {
+            self.saved.fence = Fence::Releasing;
+        }
         self.saved.assignment = assignment;
     }
 
     /// Returns the node to which this one sends cuts, if it has the file.
     pub fn sends_to(&self) -> Option<&str> {
         self.record().target().filter(|_| self.record().source() == self.node)
+    }
+
+    /// Returns whether this node receives the cuts.
+    pub fn is_target(&self) -> bool {
+        self.record().target() == Some(self.node.as_str())
+    }
+
+    /// Returns whether this node should promise to fence itself.
+    pub fn wants_fence(&self) -> bool {
+        self.record().is_automatic && self.record().takeover.is_none() && self.is_current
     }
 
     /// Processes the acknowledgement of the cut that began at `cut_at`, by `peer`.
@@ -132,8 +160,7 @@ impl ReplicatedVolume {
 
     /// Returns whether the replica may be changed by the blocks of `peer`.
     pub fn accepts(&self, peer: &str, files: Files) -> bool {
-        let record = self.record();
-        record.source() == peer && record.target() == Some(&self.node) && !files.has_volume
+        self.record().source() == peer && self.is_target() && !files.has_volume
     }
 
     /// Returns whether a cut of `peer`, which is on the disk, may be acknowledged now. That grants a lease.
@@ -150,8 +177,7 @@ impl ReplicatedVolume {
     pub fn handle_tick(&mut self, can_fence: bool, now: Duration) {
         self.is_current &= self.lag(now).is_some_and(|lag| lag < MAX_LAG);
 
-        let record = self.record();
-        let is_wanted = record.is_automatic && record.takeover.is_none() && can_fence && self.is_current;
+        let is_wanted = self.wants_fence() && can_fence;
         let is_starting = self.cut_at.is_none() && now < self.started + FIRST_CUT_TIMEOUT;
         self.saved.fence = match self.saved.fence {
             Fence::Off if is_wanted => Fence::On,
@@ -190,8 +216,8 @@ impl ReplicatedVolume {
     pub fn next_step(&self, files: Files, now: Duration) -> Option<Step> {
         let record = self.record();
         if record.source() != self.node {
-            let is_former = record.target() != Some(&self.node);
-            let deletion = (is_former && files.replica != File::Missing).then_some(Step::DeleteReplica);
+            let deletion =
+                (!self.is_target() && files.replica != File::Missing).then_some(Step::DeleteReplica);
             return if files.has_volume { Some(Step::KeepVolume) } else { deletion };
         }
 
@@ -228,6 +254,8 @@ impl ReplicatedVolume {
 
 #[cfg(test)]
 mod tests {
+    use api_typed::replication::{Problem, Reason};
+
     use super::*;
 
     const VOLUME: Files = Files { has_volume: true, is_copied: false, replica: File::Missing };
@@ -251,7 +279,7 @@ mod tests {
 
     /// Returns a node of a volume with the primary `a` and the replica `b`.
     fn node(name: &str) -> ReplicatedVolume {
-        let saved = Saved { assignment: assignment(1, ["a", "b"], None), fence: Fence::Off };
+        let saved = Saved { assignment: assignment(1, ["a", "b"], None), ..Saved::default() };
         ReplicatedVolume::new(name, saved, at(0))
     }
 
@@ -273,6 +301,37 @@ mod tests {
         primary.handle_assignment(assignment(2, ["a", "b"], None));
         primary.handle_tick(true, at(41));
         assert_eq!(primary.access(), Access::Unlimited);
+    }
+
+    #[test]
+    fn primary_that_has_lost_its_promise_keeps_it_for_the_standby() {
+        let mut with_standby = assignment(1, ["a", "b"], None);
+        with_standby.record.is_standby = true;
+        let mut primary = ReplicatedVolume::new("a", Saved::default(), at(0));
+        primary.handle_assignment(with_standby);
+        assert_eq!(
+            (primary.access(), primary.report(VOLUME).fence),
+            (Access::Leased(None), Fence::Releasing)
+        );
+    }
+
+    #[test]
+    fn least_access_is_the_most_restrictive() {
+        let leases = [None, Some(at(1)), Some(at(2))].map(Access::Leased);
+        assert!([&[Access::Denied][..], &leases[..], &[Access::Unlimited][..]].concat().is_sorted());
+    }
+
+    #[test]
+    fn other_message_of_a_problem_is_not_reported() {
+        let report = |reason, message: &str| Report {
+            problem: Some(Problem { reason, message: message.into() }),
+            ..Report::default()
+        };
+        let reported = report(Reason::NoSpace, "5Mi");
+        assert!(!must_report(Some(&reported), &report(Reason::NoSpace, "4Mi")));
+        assert!(must_report(Some(&reported), &report(Reason::Failed, "5Mi")));
+        assert!(must_report(Some(&reported), &Report { epoch: 1, ..reported.clone() }));
+        assert!(must_report(None, &Report::default()));
     }
 
     #[test]

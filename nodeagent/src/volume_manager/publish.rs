@@ -102,6 +102,7 @@ impl VolumeManager {
             handle: volume.handle.clone(),
             paths: volume.paths(uid, driver.capabilities().stage),
             attach: policy.attach && !volume.is_inline,
+            is_host_network: pod::host_network(at.pod),
             phase: Phase::InUse,
         };
         self.update_table(|table| table.add(record.clone()))?;
@@ -119,6 +120,7 @@ impl VolumeManager {
         };
         let _lock = self.lock_volume(record.unique_name()).await?;
         self.check_access_mode(&request.volume, &record)?;
+        self.check_local_volume(&request.volume, &record)?;
         if claim.as_ref().is_some_and(|it| !policy::only_reads(at.pod, &it.key.name)) {
             self.check_stopping_writers(&request.volume, &record)?;
         }
@@ -227,7 +229,7 @@ impl VolumeManager {
         Ok(self.update_table(|table| table.set_phase(&record.paths.target, Phase::Ready))?)
     }
 
-    fn phase(&self, record: &Record) -> Phase {
+    pub(super) fn phase(&self, record: &Record) -> Phase {
         self.state().table.get(&record.paths.target).map_or(Phase::InUse, |record| record.phase)
     }
 

@@ -26,8 +26,6 @@ pub use replica::{Replica, State, Status};
 pub use sender::send_cut;
 pub use source::Source;
 
-/// Directory within that of the volumes, and so on the same file system.
-const REPLICAS_DIR: &str = "replicas";
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Files of a replicated volume on one node.
@@ -43,7 +41,7 @@ struct Files {
 impl Files {
     fn new(node_dir: &Path, id: VolumeId) -> io::Result<Self> {
         let volume = LoopVolume::new(node_dir, &id.name, id.content)?;
-        let replica = LoopVolume::in_dir(&volume.dir().join(REPLICAS_DIR), &id.name, id.content)?;
+        let replica = LoopVolume::in_dir(&volume.dir().join(super::REPLICAS_DIR), &id.name, id.content)?;
         Ok(Self { node_dir: node_dir.to_owned(), id, volume, replica })
     }
 

@@ -177,7 +177,7 @@ impl Drop for Node {
 }
 
 #[test]
-#[ignore = "needs root, loop devices"]
+#[ignore = "needs root, loop devices, tracefs"]
 fn ordered_writer_has_no_gap_in_any_cut() {
     const SLOTS: u64 = 4;
     let place = |number: u64| ((number % 2) as usize, number / 2 % SLOTS * BLOCK);
@@ -234,7 +234,7 @@ fn ordered_writer_has_no_gap_in_any_cut() {
 }
 
 #[test]
-#[ignore = "needs root, loop devices"]
+#[ignore = "needs root, loop devices, tracefs"]
 fn idle_volume_sends_little_and_writes_nothing() {
     let [a, b] = Node::pair(Content::Ext4, 1, 16);
     let times = || {
@@ -252,7 +252,7 @@ fn idle_volume_sends_little_and_writes_nothing() {
 }
 
 #[test]
-#[ignore = "needs root, loop devices"]
+#[ignore = "needs root, loop devices, tracefs"]
 fn restarts_of_pods_and_agents_send_only_changes() {
     let [mut a, mut b] = Node::pair(Content::Ext4, 1, 16);
     a.write(0, 4 * MIB);
@@ -284,7 +284,7 @@ fn restarts_of_pods_and_agents_send_only_changes() {
 }
 
 #[test]
-#[ignore = "needs root, loop devices"]
+#[ignore = "needs root, loop devices, tracefs"]
 fn lost_events_are_noticed_and_zeroing_is_recorded() {
     let [a, b] = Node::pair(Content::Block, 1, 8);
     let device = a.write(0, 2 * MIB);
@@ -316,7 +316,7 @@ fn lost_events_are_noticed_and_zeroing_is_recorded() {
 }
 
 #[test]
-#[ignore = "needs root, loop devices"]
+#[ignore = "needs root, loop devices, tracefs"]
 fn group_has_one_cut_after_a_crash_at_each_step() {
     let [a, mut b] = Node::pair(Content::Block, 2, 1);
     for steps in 0..6 {
@@ -335,7 +335,7 @@ fn group_has_one_cut_after_a_crash_at_each_step() {
 }
 
 #[test]
-#[ignore = "needs root, loop devices"]
+#[ignore = "needs root, loop devices, tracefs"]
 fn broken_connection_does_not_restart_a_copy() {
     let [a, mut b] = Node::pair(Content::Block, 1, 24);
     for is_first_copy in [false, true] {
@@ -351,7 +351,7 @@ fn broken_connection_does_not_restart_a_copy() {
 }
 
 #[test]
-#[ignore = "needs root, loop devices"]
+#[ignore = "needs root, loop devices, tracefs"]
 fn full_disk_keeps_the_last_cut_and_frees_the_staged_blocks() {
     let [a, b] = Node::pair(Content::Block, 1, 4);
     let before = fs::read(b.image(0)).unwrap();
@@ -369,7 +369,7 @@ fn full_disk_keeps_the_last_cut_and_frees_the_staged_blocks() {
 }
 
 #[test]
-#[ignore = "needs root, loop devices"]
+#[ignore = "needs root, loop devices, tracefs"]
 fn thin_replica_follows_the_balloon_and_can_be_promoted_while_mounted() {
     let [a, b] = Node::pair(Content::Ext4, 1, 256);
     let allocated = |path: &Path| fs::metadata(path).unwrap().blocks() * 512;
@@ -393,7 +393,7 @@ fn thin_replica_follows_the_balloon_and_can_be_promoted_while_mounted() {
 }
 
 #[test]
-#[ignore = "needs root, loop devices"]
+#[ignore = "needs root, loop devices, tracefs"]
 fn switchover_goes_on_without_comparing() {
     let [a, b] = Node::pair(Content::Ext4, 1, 16);
     for [from, to] in [[&a, &b], [&b, &a]] {
@@ -414,7 +414,7 @@ fn switchover_goes_on_without_comparing() {
 }
 
 #[test]
-#[ignore = "needs root, loop devices"]
+#[ignore = "needs root, loop devices, tracefs"]
 fn replica_that_is_ahead_is_kept() {
     let [mut a, b] = Node::pair(Content::Block, 1, 1);
     a.write(0, BLOCK);
@@ -431,7 +431,7 @@ fn replica_that_is_ahead_is_kept() {
 }
 
 #[test]
-#[ignore = "needs root, loop devices"]
+#[ignore = "needs root, loop devices, tracefs"]
 fn silent_difference_is_repaired() {
     let [a, b] = [(); 2].map(|()| Node::new(Content::Block, 1));
     a.volume(0).create(protocol::CHUNK, &IDENTITY).unwrap();
@@ -443,7 +443,7 @@ fn silent_difference_is_repaired() {
 }
 
 #[test]
-#[ignore = "needs root, loop devices"]
+#[ignore = "needs root, loop devices, tracefs"]
 fn invalid_requests_leave_the_replica_unchanged() {
     use protocol::{Extent, Offer, Request, Response};
 

@@ -1,0 +1,290 @@
+//! All replicated volumes of a node, and what follows from them for its pods.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::time::Duration;
+
+use api_typed::local_volume::DRIVER;
+use api_typed::object::Object as _;
+use api_typed::replication::{Assignment, Fence, MIN_SERVERS, Takeover};
+use k8s_openapi::api::core::v1::Node;
+
+use super::{Access, ReplicatedVolume, Saved};
+use crate::volume::mount_table::{MountTable, Phase, Record};
+
+/// Replicated volumes of a node.
+#[derive(Clone, Debug, Default)]
+pub struct Assignments {
+    /// Volumes, by their names.
+    pub volumes: BTreeMap<String, ReplicatedVolume>,
+    /// Whether the saved assignments are damaged, and no server has listed them since.
+    pub is_unknown: bool,
+}
+
+/// Reason why a pod does not get a local volume.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum MountRefusal {
+    /// See [`Assignments::is_unknown`].
+    #[error("the node cannot read which of its volumes are replicated; waiting for a server")]
+    Unknown,
+    /// A switchover to this node has not ended.
+    #[error("the volume is being moved to node {0}; waiting until its last writes are there")]
+    Moving(String),
+    /// This other node is the primary.
+    #[error("the volume is on node {0} now; delete the pod, so that it is created there")]
+    Elsewhere(String),
+    /// The primary has made its promise, and has no lease.
+    #[error("the volume may have failed over to its replica; waiting for the replica's node or a server")]
+    NoLease,
+    /// The primary has made a promise that it could not keep for the pod.
+    #[error("a pod with hostNetwork cannot be isolated; waiting until automatic failover is suspended")]
+    HostNetwork,
+}
+
+/// Volumes that are cut together.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Group {
+    /// Node that receives them.
+    pub peer: String,
+    /// Its first address.
+    pub address: Option<IpAddr>,
+    /// Whether it waits for their last writes.
+    pub is_switchover: bool,
+    /// Their names.
+    pub volumes: BTreeSet<String>,
+}
+
+/// Returns the uses of a local volume by pods.
+fn uses<'a>(mounts: &'a MountTable, volume: &'a str) -> impl Iterator<Item = &'a Record> {
+    mounts.records().filter(move |record| record.driver == DRIVER && record.handle == volume)
+}
+
+impl Assignments {
+    /// Returns what must be on the disk. `None` while that is unknown.
+    pub fn saved(&self) -> Option<BTreeMap<String, Saved>> {
+        let saved = self.volumes.iter().map(|(name, volume)| (name.clone(), volume.saved().clone()));
+        (!self.is_unknown).then(|| saved.collect())
+    }
+
+    /// Returns the images that pods would need after a failover to this node.
+    pub fn images(&self) -> BTreeSet<String> {
+        self.volumes.values().flat_map(|volume| &volume.saved().assignment.images).cloned().collect()
+    }
+
+    /// Processes the Node with this name, as a server has listed it.
+    pub fn handle_node(&mut self, name: &str, node: &Node, mounts: &MountTable, now: Duration) {
+        let assignments = Assignment::all(node);
+        self.is_unknown = false;
+
+        // A Node that was deleted and registered again has no assignments at first. That releases no pod from its fence.
+        self.volumes.retain(|volume, state| {
+            let is_fenced = state.access() != Access::Unlimited
+                && uses(mounts, volume).any(|record| record.phase >= Phase::Published);
+            assignments.contains_key(volume) || (is_fenced && state.saved.node_uid != node.uid())
+        });
+
+        for (volume, assignment) in assignments {
+            // An invalid assignment changes nothing. The controller writes it again.
+            let Ok(assignment) = assignment else { continue };
+            let create = || ReplicatedVolume::new(name, Saved::default(), now);
+            let state = self.volumes.entry(volume).or_insert_with(create);
+            state.saved.node_uid = node.uid().to_owned();
+            state.handle_assignment(assignment);
+        }
+    }
+
+    /// Makes and releases promises, and returns why each primary that should make one cannot. `servers` is `None` until a
+    /// server has answered this agent. `obstacle` says why the node cannot isolate pods.
+    pub fn handle_tick(
+        &mut self,
+        mounts: &MountTable,
+        servers: Option<u64>,
+        obstacle: Option<String>,
+        now: Duration,
+    ) -> BTreeMap<String, String> {
+        let too_few = servers.filter(|count| *count < MIN_SERVERS);
+        let too_few = too_few
+            .map(|it| format!("automatic failover needs {MIN_SERVERS} servers, but the cluster has {it}"));
+
+        let mut unfenced = BTreeMap::new();
+        for (name, state) in &mut self.volumes {
+            let host_pod = uses(mounts, name).find(|record| record.is_host_network);
+            let own =
+                host_pod.map(|_| "a pod of the volume has hostNetwork, and cannot be isolated".to_owned());
+            let cause = too_few.clone().or(own).or(obstacle.clone());
+
+            // A restarted agent keeps a promise while no server answers, but makes none.
+            state.handle_tick(cause.is_none() && (servers.is_some() || state.saved.fence != Fence::Off), now);
+            unfenced.extend(cause.filter(|_| state.wants_fence()).map(|cause| (name.clone(), cause)));
+        }
+        unfenced
+    }
+
+    /// Returns the groups that the node sends. `has_file` tells whether it has the file of a volume.
+    ///
+    /// Volumes without a cut form a group of their own, so that their first copy does not delay the others. A new primary
+    /// sends nothing until it has all volumes.
+    pub fn groups(&self, has_file: &dyn Fn(&str) -> bool) -> Vec<Group> {
+        let mut groups = BTreeMap::new();
+        for (name, state) in self.volumes.iter().filter(|(name, _)| has_file(name.as_str())) {
+            let Assignment { record, peer_address, .. } = &state.saved.assignment;
+            let is_switchover = record.takeover == Some(Takeover::Switchover);
+            if let Some(peer) = state.sends_to().filter(|_| is_switchover || record.takeover.is_none()) {
+                let empty = Group {
+                    peer: peer.to_owned(),
+                    address: *peer_address,
+                    is_switchover,
+                    volumes: BTreeSet::new(),
+                };
+                let group = groups.entry((&record.group, peer, state.cut_at.is_some())).or_insert(empty);
+                group.volumes.insert(name.clone());
+            }
+        }
+        groups.into_values().collect()
+    }
+
+    /// Returns the access of each pod that has a replicated volume, or waits for one, by its uid.
+    pub fn pod_access(&self, mounts: &MountTable) -> BTreeMap<String, Access> {
+        let mut pods = BTreeMap::new();
+        for (name, volume) in &self.volumes {
+            for record in uses(mounts, name) {
+                let access = pods.entry(record.pod_uid.clone()).or_insert(Access::Unlimited);
+                *access = volume.access().min(*access);
+            }
+        }
+        pods
+    }
+
+    /// Checks that a pod may get a local volume.
+    ///
+    /// # Errors
+    /// Returns what it must wait for.
+    pub fn check_mount(&self, mount: &Record, now: Duration) -> Result<(), MountRefusal> {
+        let Some(volume) = self.volumes.get(&mount.handle) else {
+            return if self.is_unknown { Err(MountRefusal::Unknown) } else { Ok(()) };
+        };
+
+        let record = volume.record();
+        if record.primary != volume.node {
+            Err(MountRefusal::Elsewhere(record.primary.clone()))
+        } else if record.takeover == Some(Takeover::Switchover) {
+            Err(MountRefusal::Moving(record.primary.clone()))
+        } else if !volume.may_mount(now) {
+            Err(MountRefusal::NoLease)
+        } else if mount.is_host_network && volume.saved().fence != Fence::Off {
+            Err(MountRefusal::HostNetwork)
+        } else {
+            Ok(())
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use api_typed::replication::ASSIGNMENT_PREFIX;
+    use serde_json::json;
+
+    use super::*;
+    use crate::volume::spec::VolumePaths;
+
+    const NOW: Duration = Duration::ZERO;
+    const OWN: &str = r#"{"record": {"epoch": 1, "primary": "a", "replica": "b", "isAutomatic": true}}"#;
+    const STANDBY: &str =
+        r#"{"record": {"epoch": 1, "primary": "a", "replica": "b", "isAutomatic": true, "isStandby": true}}"#;
+
+    fn mount(pod: &str, volume: &str) -> Record {
+        Record {
+            pod_uid: pod.into(),
+            driver: DRIVER.into(),
+            handle: volume.into(),
+            paths: VolumePaths { staging: None, target: format!("{pod}/{volume}").into() },
+            attach: false,
+            is_host_network: false,
+            phase: Phase::Ready,
+        }
+    }
+
+    /// Returns the mounts of a pod `p` with the volumes `v` and `w`, and a pod `q` with `w`.
+    fn mounts() -> MountTable {
+        let mut table = MountTable::default();
+        [("p", "v"), ("p", "w"), ("q", "w")].into_iter().for_each(|(pod, it)| table.add(mount(pod, it)));
+        table
+    }
+
+    /// Lists the Node `a` with a UID, and with an assignment for each of some volumes.
+    fn list(assignments: &mut Assignments, uid: &str, values: &[(&str, &str)]) {
+        let annotations: BTreeMap<String, &str> =
+            values.iter().map(|(volume, value)| (format!("{ASSIGNMENT_PREFIX}{volume}"), *value)).collect();
+        let node = json!({"metadata": {"uid": uid, "annotations": annotations}});
+        assignments.handle_node("a", &serde_json::from_value(node).unwrap(), &mounts(), NOW);
+    }
+
+    #[test]
+    fn pod_has_the_least_access_of_its_volumes() {
+        let mut assignments = Assignments::default();
+        list(&mut assignments, "1", &[("v", STANDBY), ("w", OWN)]);
+        let access = assignments.pod_access(&mounts());
+        assert_eq!([access["p"], access["q"]], [Access::Leased(None), Access::Unlimited]);
+        assert_eq!(assignments.check_mount(&mount("r", "v"), NOW), Err(MountRefusal::NoLease));
+        assert_eq!(assignments.check_mount(&mount("r", "w"), NOW), Ok(()));
+    }
+
+    #[test]
+    fn neither_an_invalid_assignment_nor_a_new_node_ends_a_promise() {
+        let mut assignments = Assignments::default();
+        list(&mut assignments, "1", &[("v", STANDBY), ("w", OWN)]);
+        list(&mut assignments, "1", &[("v", "invalid")]);
+        list(&mut assignments, "2", &[]);
+        assert_eq!(Vec::from_iter(assignments.volumes.keys()), ["v"]);
+
+        list(&mut assignments, "1", &[]);
+        assert!(assignments.volumes.is_empty());
+    }
+
+    #[test]
+    fn damaged_assignments_allow_no_mount_until_the_node_is_listed() {
+        let mut assignments = Assignments { is_unknown: true, ..Assignments::default() };
+        assert_eq!(assignments.check_mount(&mount("p", "v"), NOW), Err(MountRefusal::Unknown));
+        list(&mut assignments, "1", &[]);
+        assert_eq!(assignments.check_mount(&mount("p", "v"), NOW), Ok(()));
+    }
+
+    #[test]
+    fn pod_with_the_network_of_the_host_waits_for_the_end_of_the_promise() {
+        let mut assignments = Assignments::default();
+        list(&mut assignments, "1", &[("v", STANDBY)]);
+        assignments.volumes.get_mut("v").unwrap().handle_acknowledgement("b", NOW, NOW);
+        let waiting = Record { is_host_network: true, phase: Phase::InUse, ..mount("r", "v") };
+        assert_eq!(assignments.check_mount(&waiting, NOW), Err(MountRefusal::HostNetwork));
+
+        let mut mounts = mounts();
+        mounts.add(waiting);
+        assert!(assignments.handle_tick(&mounts, Some(3), None, NOW)["v"].contains("hostNetwork"));
+    }
+
+    #[test]
+    fn promise_needs_enough_servers_and_a_working_fence() {
+        let tick = |servers: Option<u64>, obstacle: Option<&str>| {
+            let mut assignments = Assignments::default();
+            list(&mut assignments, "1", &[("v", OWN)]);
+            assignments.volumes.get_mut("v").unwrap().handle_acknowledgement("b", NOW, NOW);
+            let unfenced = assignments.handle_tick(&mounts(), servers, obstacle.map(str::to_owned), NOW);
+            (assignments.volumes["v"].saved().fence, unfenced.len())
+        };
+        assert_eq!(tick(Some(3), None), (Fence::On, 0));
+        assert_eq!(tick(None, None), (Fence::Off, 0));
+        assert_eq!([tick(Some(2), None), tick(Some(3), Some("no nf_tables"))], [(Fence::Off, 1); 2]);
+    }
+
+    #[test]
+    fn volume_joins_its_group_after_its_first_copy() {
+        let mut assignments = Assignments::default();
+        list(&mut assignments, "1", &[("v", OWN), ("w", OWN)]);
+        assert_eq!(assignments.groups(&|_| true).len(), 1);
+        let counts = ["v", "w"].map(|name| {
+            assignments.volumes.get_mut(name).unwrap().handle_acknowledgement("b", NOW, NOW);
+            assignments.groups(&|_| true).len()
+        });
+        assert_eq!(counts, [2, 1]);
+    }
+}
