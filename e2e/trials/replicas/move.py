@@ -1,6 +1,7 @@
 """A replicated volume is moved after each thing that changes its file."""
 from replicas import support as s
-from status.support import apply, manifest, volume_name
+from status import support as objects
+from status.support import apply, volume_name
 from storage.support import backup, must
 
 own = True
@@ -8,20 +9,20 @@ SNAPSHOTS = 'snapshot.storage.k8s.io'
 
 
 def trials():
-    yield 'nodes', '`volume move` to the replica, back, and to a third node loses nothing, and leaves two files', nodes
+    yield 'nodes', '`volume move` to the replica, back, and to a third node loses nothing, and leaves two files', between_nodes
     yield 'expanded', 'the replica grows with its volume, and has all data (longhorn#4679)', expanded
     yield 'restored', 'snapshots and backups work beside a replica, and the replica follows a restore in place', restored
 
 
-def start(t, count):
+def start_protected(t, count):
     t.start(nodes=count)
     s.start_app(t, 'node-1')
     s.write(t, 'orders', 4)
     return s.protected(t)
 
 
-def nodes(t):
-    primary, replica = start(t, 3)
+def between_nodes(t):
+    primary, replica = start_protected(t, 3)
     third, = {'node-1', 'node-2', 'node-3'} - {primary, replica}
     for node, role in (replica, 'the replica'), (primary, 'the former primary'), (third, 'a third node'):
         s.figure(t, f'the move to {role} took {s.move(t, node):.1f} s')
@@ -35,7 +36,7 @@ def nodes(t):
 
 
 def expanded(t):
-    _, replica = start(t, 2)
+    _, replica = start_protected(t, 2)
     s.ok(t, f"""patch pvc data -n {t.ns} -p '{{"spec": {{"resources": {{"requests": {{"storage": "128Mi"}}}}}}}}'""")
 
     def has_grown():
@@ -56,12 +57,12 @@ def expanded(t):
 
 
 def restored(t):
-    start(t, 2)
+    start_protected(t, 2)
     saved = s.contents(t)
     apply(t, definition('VolumeSnapshotClass', 'volumesnapshotclasses', 'Cluster'),
           definition('VolumeSnapshotContent', 'volumesnapshotcontents', 'Cluster'), definition('VolumeSnapshot', 'volumesnapshots', 'Namespaced'))
     t.until(lambda: t.api('GET', f'/apis/{SNAPSHOTS}/v1/volumesnapshotclasses/local')[0] == 200)
-    apply(t, manifest(f'{SNAPSHOTS}/v1', 'VolumeSnapshot', 'saved', {'source': {'persistentVolumeClaimName': 'data'}}))
+    apply(t, objects.manifest(f'{SNAPSHOTS}/v1', 'VolumeSnapshot', 'saved', {'source': {'persistentVolumeClaimName': 'data'}}))
     s.ok(t, f'wait volumesnapshot/saved -n {t.ns} --for=jsonpath={{.status.readyToUse}}=true')
     must(t, backup(t, 'create'))
 
@@ -85,5 +86,5 @@ def definition(kind, plural, scope):
     schema = {'openAPIV3Schema': {'type': 'object', 'x-kubernetes-preserve-unknown-fields': True}}
     version = {'name': 'v1', 'served': True, 'storage': True, 'schema': schema, 'subresources': {'status': {}}}
     spec = {'group': SNAPSHOTS, 'scope': scope, 'names': {'kind': kind, 'plural': plural}, 'versions': [version]}
-    return manifest('apiextensions.k8s.io/v1', 'CustomResourceDefinition', f'{plural}.{SNAPSHOTS}', spec,
+    return objects.manifest('apiextensions.k8s.io/v1', 'CustomResourceDefinition', f'{plural}.{SNAPSHOTS}', spec,
                     annotations={'api-approved.kubernetes.io': 'unapproved, for a test'})

@@ -18,11 +18,13 @@ def check(t):
 
     with machines.cluster(t, 2) as network:
         primary = network.hosts[1]
+        # The runtime needs fsopen too, so the pod starts first.
+        s.start_app(t, primary.name, annotations={})
+        s.write(t, 'orders')
         primary.stop('agent')
         primary.wrapper = f'{sys.executable} {__file__}'
         primary.start('agent')
-        s.start_app(t, primary.name)
-        s.write(t, 'orders')
+        s.ok(t, f'annotate pvc data -n {t.ns} orlop.dev/replicate=true')
 
         s.finding(t, 'ReplicaUnsupported', 40)
         t.want(any('tracefs' in it for it in s.findings(t)), f'no finding names tracefs: {s.findings(t)}')

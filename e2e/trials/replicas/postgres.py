@@ -144,7 +144,7 @@ class Database:
             return connection.query(text)
 
     def command(self, host, program, *arguments):
-        return [programs() / program, '-h', host.address, '-p', str(self.port), '-U', 'postgres', *arguments]
+        return [programs() / program, '-h', host.address, '-p', str(self.port), '-U', 'postgres', *arguments, *(['postgres'] if program == 'pgbench' else [])]
 
     def run(self, host, program, *arguments):
         done = subprocess.run(self.command(host, program, *arguments), capture_output=True, text=True, timeout=120)

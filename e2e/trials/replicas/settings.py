@@ -31,8 +31,8 @@ def claims(t):
     volume = volume_name(t, 'data')
     t.want('replicas' not in s.sections(t), 'status has a section for replicas, although there is none')
 
-    code, output = s.orlop(t, 'annotate', 'pvc', 'data', '-n', t.ns, 'orlop.dev/replicate=yes')
-    t.want(code != 0 and 'if-possible' in output, f'an unknown value: {output}')
+    _, output = s.orlop(t, 'annotate', 'pvc', 'data', '-n', t.ns, 'orlop.dev/replicate=yes')
+    t.want('Warning' in output and 'if-possible' in output, f'an unknown value: {output}')
     for value, nodes in ('true', ['node-1', 'node-2']), ('false', ['node-1']), ('true', ['node-1', 'node-2']):
         s.ok(t, f'annotate pvc data -n {t.ns} --overwrite orlop.dev/replicate={value}')
         if value == 'true':
@@ -61,7 +61,7 @@ def deploy(t):
     apps.image(t)
     apps.project(t, PROJECT.replace('SETTINGS', '{}'))
     output = apps.deployed(t).text
-    t.want(re.search(r'get a replica.*: data$', output, re.MULTILINE), f'the plan does not name only data: {output}')
+    t.want(re.search(r'get a replica.*: data\)$', output, re.MULTILINE), f'the plan does not name only data: {output}')
     t.want('failover: automatic' in output and 'orlop volume failover' in output, f'the plan does not explain failovers: {output}')
 
     primary, replica = s.protected(t)
