@@ -20,8 +20,6 @@ const MAX_HELD_BYTES: u64 = 32 << 20;
 /// Part of it for the rounds without a freeze.
 const MAX_QUIET_BYTES: u64 = 8 << 20;
 const ATTEMPTS: usize = 3;
-/// Duration of the early rounds after which the file systems are synced again, so that the copy is recent.
-const MAX_SYNC_AGE: Duration = Duration::from_secs(2);
 const QUIET_TIMEOUT: Duration = Duration::from_millis(200);
 const FREEZE_TIMEOUT: Duration = Duration::from_millis(700);
 
@@ -58,17 +56,16 @@ pub fn copy(volumes: &[&Changes], sink: &mut Sink<'_>, options: Options<'_>) -> 
     let readers = volumes.iter().map(|it| Reader::open(&it.volume.path)).collect::<io::Result<_>>()?;
     let mut rounds = Rounds { volumes, readers, options };
 
-    for attempt in 0..ATTEMPTS {
-        let began = sync(volumes)?;
+    for _ in 0..ATTEMPTS {
+        let mut began = sync(volumes)?;
         let mut limit = u64::MAX;
         while let remaining = rounds.remaining()?
             && (LAST_ROUNDS_BYTES..limit).contains(&remaining)
         {
             rounds.round(sink, &|| false)?;
             limit = remaining / 10 * 9;
-        }
-        if attempt == 0 && began.elapsed() > MAX_SYNC_AGE {
-            continue;
+            // Otherwise, the page cache collects more than the last rounds can hold.
+            began = sync(volumes)?;
         }
 
         match rounds.finish(sink) {
