@@ -35,6 +35,7 @@ struct Member<'a> {
     progress: &'a mut Progress,
     reader: Reader,
     size: u64,
+    is_thin: bool,
 }
 
 /// Sends one cut of a group to the node `peer`, and waits for its acknowledgement. The replicas then have all that pods
@@ -56,7 +57,8 @@ pub fn send_cut(
     for (source, progress) in group.iter().zip(&mut locked) {
         source.changes.track()?;
         let reader = Reader::open(&source.files.volume.path)?;
-        members.push(Member { source, progress, size: reader.file.metadata()?.len(), reader });
+        let is_thin = source.files.volume.is_thin()?;
+        members.push(Member { source, progress, size: reader.file.metadata()?.len(), reader, is_thin });
     }
 
     let mut sender = Sender { stream, members, extents: Vec::new(), data: Vec::new() };
@@ -87,7 +89,9 @@ impl Sender<'_> {
                 // A chunk at random finds differences that no write explains.
                 let offset = random()? % self.members[index].size.max(1) / CHUNK * CHUNK;
                 self.compare(index, offset, 1)?;
-                self.send_holes(index)?;
+                if self.members[index].is_thin {
+                    self.send_holes(index)?;
+                }
             }
         }
 
@@ -102,7 +106,7 @@ impl Sender<'_> {
     fn begin(&mut self, synced: Instant) -> io::Result<bool> {
         let mut volumes = Vec::new();
         let mut is_idle = true;
-        for Member { source, progress, size, .. } in &mut self.members {
+        for Member { source, progress, size, is_thin, .. } in &mut self.members {
             is_idle &= source.unchanged_since(progress)?.is_some();
             if source.changes.is_incomplete() {
                 source.start_comparison(progress);
@@ -110,7 +114,7 @@ impl Sender<'_> {
             volumes.push(Offer {
                 volume: source.files.id.clone(),
                 size: *size,
-                is_thin: source.files.volume.is_thin()?,
+                is_thin: *is_thin,
                 number: source.number()?,
                 base: progress.base,
                 staging: progress.staging,
@@ -131,7 +135,7 @@ impl Sender<'_> {
 
     fn compare_all(&mut self, index: usize, is_cancelled: &AtomicBool) -> io::Result<()> {
         loop {
-            let Member { source, progress, reader, size } = &self.members[index];
+            let Member { source, progress, reader, size, .. } = &self.members[index];
             let rest = size.saturating_sub(progress.compared);
             let allocated = reader.file.metadata()?.blocks() * 512;
             source.uncompared_bytes.store(rest.min(allocated), Ordering::Relaxed);
@@ -226,7 +230,7 @@ impl Sender<'_> {
 
     fn commit(&mut self, began: Instant) -> io::Result<()> {
         let mut cuts = Vec::new();
-        for Member { source, progress, reader, size } in &mut self.members {
+        for Member { source, progress, reader, size, .. } in &mut self.members {
             if reader.file.metadata()?.len() != *size {
                 return Err(grown());
             }
