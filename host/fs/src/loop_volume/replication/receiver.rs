@@ -111,7 +111,7 @@ impl Connection<'_> {
         }
 
         let Some(age) = idle_for.filter(|_| is_current) else { return Ok(Response::Begun(holdings)) };
-        group.iter_mut().try_for_each(|replica| replica.confirm(age))?;
+        group.iter_mut().for_each(|replica| replica.confirm(age));
         Ok(Response::Acknowledged)
     }
 

@@ -11,7 +11,7 @@ use std::ops::Range;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::slice;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::{Advice, fadvise};
@@ -110,7 +110,7 @@ pub(super) fn commit(
     age: Duration,
 ) -> io::Result<()> {
     let files = group.first().ok_or_else(invalid)?.files;
-    let time = SystemTime::now().checked_sub(age).ok_or_else(invalid)?;
+    let time = time_before(age);
     let cut_at = Instant::now().checked_sub(age);
     let commit = random()?;
 
@@ -133,6 +133,11 @@ pub(super) fn commit(
         replica.inner.cut_at = cut_at;
     }
     fs::remove_file(commit_path(files, commit))
+}
+
+/// Returns the time of a cut with an age that a peer has sent. Times before 1970 can be neither saved nor reported.
+fn time_before(age: Duration) -> SystemTime {
+    SystemTime::now().checked_sub(age).map_or(UNIX_EPOCH, |time| time.max(UNIX_EPOCH))
 }
 
 fn commit_path(files: &Files, commit: u64) -> PathBuf {
@@ -308,11 +313,9 @@ impl Locked<'_> {
     }
 
     /// Notes that the last cut was still current some time ago.
-    pub fn confirm(&mut self, age: Duration) -> io::Result<()> {
-        let time = SystemTime::now().checked_sub(age).ok_or_else(invalid)?;
-        self.inner.cut = self.inner.cut.map(|(cut, _)| (cut, time));
+    pub fn confirm(&mut self, age: Duration) {
+        self.inner.cut = self.inner.cut.map(|(cut, _)| (cut, time_before(age)));
         self.inner.cut_at = Instant::now().checked_sub(age);
-        Ok(())
     }
 
     /// Returns the offsets of the chunks that have another hash, with their staged blocks.
