@@ -3,12 +3,11 @@
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 
-use hostfs::loop_volume::replication::{Receiver, Replica, VolumeId, serve};
+use hostfs::loop_volume::replication::{Receiver, Replica, Stream, VolumeId, serve};
 use nodeagent_core::replication::Files;
 use parking_lot::Mutex;
 
 use super::Replication;
-use super::transport::Connection;
 use super::volume::Volume;
 
 /// Connection of another node. The replica itself refuses blocks while this node has the volume, so [`Files`] are not read.
@@ -20,11 +19,10 @@ struct Peer<'a> {
 }
 
 /// Serves a connection of the node `name`.
-pub(super) fn run(replication: &Replication, name: &str, mut connection: Box<dyn Connection>) {
+pub(super) fn run(replication: &Replication, name: &str, stream: &mut dyn Stream) {
     let peer = Peer { replication, name, written: Mutex::default() };
     // The other node reports all errors. For a full disk, the controller chooses another node.
-    if let Some(error) = serve(&mut connection, &peer).err().filter(|it| it.kind() == ErrorKind::StorageFull)
-    {
+    if let Some(error) = serve(stream, &peer).err().filter(|it| it.kind() == ErrorKind::StorageFull) {
         peer.written.lock().iter().for_each(|volume| volume.record_copy(Some(&error)));
     }
 }

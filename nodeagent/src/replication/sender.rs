@@ -118,7 +118,7 @@ impl Task {
     }
 
     /// Sends a cut, and renews the leases. The connection is kept only after a success.
-    fn send(&self, connection: &mut Option<Box<dyn Connection>>) -> io::Result<()> {
+    fn send(&self, connection: &mut Option<Connection>) -> io::Result<()> {
         let Self { node, group, is_cancelled, .. } = self;
         let mut stream = connection.take().map_or_else(|| self.connect(), Ok)?;
         if is_cancelled.load(Ordering::Relaxed) {
@@ -139,15 +139,15 @@ impl Task {
         Ok(())
     }
 
-    fn connect(&self) -> io::Result<Box<dyn Connection>> {
+    fn connect(&self) -> io::Result<Connection> {
         // Without this, a volume that no pod uses would seem protected.
         changes::probe()?;
         let address =
             self.group.address.ok_or_else(|| io::Error::other("the node of the replica has no address"))?;
         let connection = transport::connect(&self.node.config, address, &self.group.peer)
             .map_err(|error| io::Error::new(ErrorKind::NotConnected, error))?;
-        connection.socket().set_read_timeout(Some(RESPONSE_TIMEOUT))?;
-        *self.socket.lock() = Some(connection.socket().try_clone()?);
+        connection.sock.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
+        *self.socket.lock() = Some(connection.sock.try_clone()?);
         Ok(connection)
     }
 }

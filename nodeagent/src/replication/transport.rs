@@ -2,15 +2,16 @@
 
 mod tls;
 
-use std::io::{self, Read, Write};
+use std::io;
 use std::net::{IpAddr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Weak};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use api_typed::replication::PORT;
+use hostfs::loop_volume::replication::Stream;
 use parking_lot::Mutex;
-use rustls::StreamOwned;
+use rustls::{ClientConnection, StreamOwned};
 use socket2::{Domain, SockRef, Socket, TcpKeepalive, Type};
 
 use crate::config::KubeletConfig;
@@ -25,10 +26,7 @@ const MAX_HANDSHAKES: usize = 128;
 const MAX_PER_NODE: usize = 256;
 
 /// Connection to another node. A read waits for as long as the kernel of that node answers.
-pub(crate) trait Connection: Read + Write + Send {
-    /// Returns the socket. With a clone of it, another thread can shut the connection down.
-    fn socket(&self) -> &TcpStream;
-}
+pub(crate) type Connection = StreamOwned<ClientConnection, TcpStream>;
 
 /// Open port of this node. When it is dropped, it shuts down all its connections, but does not wait for their handlers.
 pub(crate) struct Listener {
@@ -37,7 +35,7 @@ pub(crate) struct Listener {
 }
 
 /// Serves one connection, given the name of the other node.
-pub(crate) type Handler = Box<dyn Fn(&str, Box<dyn Connection>) + Send + Sync>;
+pub(crate) type Handler = Box<dyn Fn(&str, &mut dyn Stream) + Send + Sync>;
 
 struct Acceptor {
     config: KubeletConfig,
@@ -55,11 +53,7 @@ struct Accepted {
 }
 
 /// Connects to `node` at its first `address`. If that node refuses this one, the first read fails.
-pub(crate) fn connect(
-    config: &KubeletConfig,
-    address: IpAddr,
-    node: &str,
-) -> io::Result<Box<dyn Connection>> {
+pub(crate) fn connect(config: &KubeletConfig, address: IpAddr, node: &str) -> io::Result<Connection> {
     let address = SocketAddr::new(address, PORT);
     let connect = || {
         let socket = open_socket(config, address)?;
@@ -72,9 +66,7 @@ pub(crate) fn connect(
         socket.set_read_timeout(None)?;
         io::Result::Ok(StreamOwned::new(tls, socket))
     };
-    let stream =
-        connect().map_err(|error| failed(&format!("connect to node {node} at {address}"), &error))?;
-    Ok(Box::new(stream))
+    connect().map_err(|error| failed(&format!("connect to node {node} at {address}"), &error))
 }
 
 /// Listens on the first address of this node, and runs `handler` on a thread for each connection of a node.
@@ -111,15 +103,6 @@ fn configure(socket: &TcpStream) -> io::Result<()> {
 
 fn failed(what: &str, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("cannot {what}: {error}"))
-}
-
-impl<C> Connection for StreamOwned<C, TcpStream>
-where
-    Self: Read + Write + Send,
-{
-    fn socket(&self) -> &TcpStream {
-        &self.sock
-    }
 }
 
 impl Drop for Listener {
@@ -179,7 +162,7 @@ impl Acceptor {
         own.ok_or_else(|| io::Error::other("too many connections"))?.node = Some(node.clone());
         drop(accepted);
 
-        (self.handler)(&node, Box::new(StreamOwned::new(tls, socket)));
+        (self.handler)(&node, &mut StreamOwned::new(tls, socket));
         Ok(())
     }
 }

@@ -1,3 +1,4 @@
+use std::io::Read as _;
 use std::path::PathBuf;
 
 use preconditions::timeouts::default_timeout;
@@ -55,7 +56,7 @@ impl Cluster {
 
     /// Starts the node `b`, which answers with the name of its peer, and then waits.
     fn listen(&self) -> Listener {
-        let handler = |peer: &str, mut connection: Box<dyn Connection>| {
+        let handler = |peer: &str, connection: &mut dyn Stream| {
             connection.write_all(peer.as_bytes()).unwrap();
             connection.flush().unwrap();
             let _ = connection.read(&mut [0]);
@@ -63,9 +64,9 @@ impl Cluster {
         listen(&self.node("b", |_| {}), Box::new(handler)).unwrap()
     }
 
-    fn greet(&self, from: &KubeletConfig, to: &str) -> io::Result<Box<dyn Connection>> {
+    fn greet(&self, from: &KubeletConfig, to: &str) -> io::Result<Connection> {
         let mut connection = connect(from, self.address, to)?;
-        connection.socket().set_read_timeout(Some(default_timeout()))?;
+        connection.sock.set_read_timeout(Some(default_timeout()))?;
         let mut name = [0];
         connection.read_exact(&mut name)?;
         assert_eq!(&name, b"a");
