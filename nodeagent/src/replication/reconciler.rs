@@ -105,7 +105,10 @@ impl Reconciler {
         let enforced = node.volumes.enforce_access();
         let saved = self.save();
         if let Some(error) = saved.as_ref().err().or(enforced.as_ref().err()) {
-            self.memory.failure = Some((Instant::now(), error.to_string()));
+            let previous = self.memory.failure.replace((Instant::now(), error.to_string()));
+            if previous.is_none() && !is_empty {
+                tracing::warn!(%error, "cannot apply the roles of replicated volumes, will retry");
+            }
             unfenced = self.tick();
         }
 
