@@ -84,6 +84,8 @@ impl Reconciler {
         for error in sources.values().filter_map(|source| source.save().err()) {
             tracing::warn!(%error, "cannot save the changed blocks of a volume; it is compared with its replica");
         }
+        // A volume whose replica has ended may still have a trace instance, which would outlive the process.
+        self.replication.volumes.lock().clear();
     }
 
     /// Returns the time until the next call.
