@@ -84,6 +84,8 @@ impl Reconciler {
         for error in sources.values().filter_map(|source| source.save().err()) {
             tracing::warn!(%error, "cannot save the changed blocks of a volume; it is compared with its replica");
         }
+        // A volume whose replica has ended may still have a trace instance, which would outlive the process.
+        self.replication.volumes.lock().clear();
     }
 
     /// Returns the time until the next call.
@@ -105,7 +107,10 @@ impl Reconciler {
         let enforced = node.volumes.enforce_access();
         let saved = self.save();
         if let Some(error) = saved.as_ref().err().or(enforced.as_ref().err()) {
-            self.memory.failure = Some((Instant::now(), error.to_string()));
+            let previous = self.memory.failure.replace((Instant::now(), error.to_string()));
+            if previous.is_none() && !is_empty {
+                tracing::warn!(%error, "cannot apply the roles of replicated volumes, will retry");
+            }
             unfenced = self.tick();
         }
 
