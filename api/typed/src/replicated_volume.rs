@@ -92,7 +92,8 @@ impl<'a> Replicated<'a> {
             return Progress::Waiting(reason.clone());
         }
 
-        let problem = [to, record.source()].into_iter().find_map(|node| self.report(node)?.problem);
+        let problem =
+            [to, record.source()].into_iter().find_map(|node| self.report(node)?.failure().cloned());
         let is_receiving = record.target() == Some(to) && self.report(to).is_some();
         match problem {
             Some(problem) => Progress::Waiting(problem.message),

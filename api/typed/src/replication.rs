@@ -390,6 +390,11 @@ impl Report {
         // Error ignored: an invalid report confirms nothing, like a missing one.
         serde_json::from_str(node.annotation(&format!("{REPORT_PREFIX}{volume}"))?).ok()
     }
+
+    /// Returns the problem, if it keeps the volume from being copied.
+    pub fn failure(&self) -> Option<&Problem> {
+        self.problem.as_ref().filter(|problem| problem.reason != Reason::Unfenced)
+    }
 }
 
 #[cfg(test)]

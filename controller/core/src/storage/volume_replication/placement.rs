@@ -131,7 +131,7 @@ impl Group<'_> {
         let primary = &self.record().primary;
         let cannot_send = self.volumes.iter().any(|volume| {
             let report = volume.report(nodes, primary);
-            report.is_none_or(|it| it.file != File::Volume || !it.is_current && it.problem.is_some())
+            report.is_none_or(|it| it.file != File::Volume || !it.is_current && it.failure().is_some())
         });
         let condition = format!("source/{}", self.record().group);
         (!nodes.is_ready(primary) || cannot_send && nodes.has_lasted(condition, FAILURE_TIMEOUT)).then(|| {

@@ -158,8 +158,8 @@ impl Group<'_> {
         let lacks_replica = |it: &Volume| it.file(nodes, target).is_some_and(|file| file != File::Replica);
         let has_failed = !nodes.is_ready(target) || self.volumes.iter().any(lacks_replica);
         let is_stuck = self.volumes.iter().any(|volume| {
-            volume.report(nodes, target).is_none_or(|report| report.problem.is_some())
-                || volume.report(nodes, source).is_some_and(|report| report.problem.is_some())
+            volume.report(nodes, target).is_none_or(|report| report.failure().is_some())
+                || volume.report(nodes, source).is_some_and(|report| report.failure().is_some())
         });
         if has_failed
             || is_stuck && nodes.has_lasted(format!("switchover/{}", record.group), TAKEOVER_TIMEOUT)
