@@ -49,7 +49,8 @@ impl<'a> Replicated<'a> {
 
     /// Returns the node that is ready and has a complete replica, however old that is.
     pub fn usable_replica(&self) -> Option<&str> {
-        self.record.target().filter(|node| self.report(node).is_some_and(|it| it.file == File::Replica))
+        let node = self.ready_node(self.record.target()?)?;
+        self.record.has_usable_replica(node, self.volume.name()).then(|| node.name())
     }
 
     /// Returns whether the node that has the volume is ready, and does not lack its file.
@@ -66,9 +67,9 @@ impl<'a> Replicated<'a> {
     /// Returns the node to which the volume and its pods can move at once, without losing a write.
     pub fn switchover_target(&self) -> Option<&str> {
         let is_movable = !matches!(self.record.obstacle, Some(Obstacle::Immovable(_)));
-        let is_cordoned = |node: &Node| node.spec.as_ref().is_some_and(|it| it.unschedulable == Some(true));
-        let is_open = |name: &&str| self.ready_node(name).is_some_and(|node| !is_cordoned(node));
-        self.record.target().filter(|_| is_movable && self.is_current()).filter(is_open)
+        let source = self.ready_node(self.record.source())?;
+        let target = self.ready_node(self.record.target()?)?;
+        (is_movable && self.record.can_switch_over(source, target, self.volume.name())).then(|| target.name())
     }
 
     /// Returns whether another volume moves together with this one.
@@ -108,7 +109,7 @@ impl<'a> Replicated<'a> {
 
     /// Returns the report of a node that is ready, if it is about the present epoch.
     fn report(&self, node: &str) -> Option<Report> {
-        Report::of(self.ready_node(node)?, self.volume.name()).filter(|it| it.epoch == self.record.epoch)
+        self.record.report(self.ready_node(node)?, self.volume.name())
     }
 }
 

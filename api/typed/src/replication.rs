@@ -14,6 +14,7 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::node::is_node_ready;
 use crate::object::Object;
 
 /// Annotation of a claim: a [`Replicate`].
@@ -336,6 +337,27 @@ impl Record {
         }
     }
 
+    /// Returns the report of a node about a volume, if it is about the epoch of this record.
+    pub fn report(&self, node: &Node, volume: &str) -> Option<Report> {
+        Report::of(node, volume).filter(|report| report.epoch == self.epoch)
+    }
+
+    /// Returns whether a node is ready and the target, and has a complete replica of a volume, however old that is.
+    pub fn has_usable_replica(&self, node: &Node, volume: &str) -> bool {
+        self.target() == Some(node.name())
+            && is_node_ready(node)
+            && self.report(node, volume).is_some_and(|report| report.file == File::Replica)
+    }
+
+    /// Returns whether a volume can move from its source to its target at once, without losing a write.
+    pub fn can_switch_over(&self, source: &Node, target: &Node, volume: &str) -> bool {
+        is_node_ready(source)
+            && self.report(source, volume).is_some_and(|it| it.file == File::Volume && it.is_current)
+            && self.has_usable_replica(target, volume)
+            && self.report(target, volume).is_some_and(|report| report.failure().is_none())
+            && target.spec.as_ref().is_none_or(|spec| spec.unschedulable != Some(true))
+    }
+
     /// Returns the nodes that get an [`Assignment`].
     pub fn nodes(&self) -> impl Iterator<Item = &str> {
         [&self.primary].into_iter().chain(&self.replica).chain(&self.former).map(String::as_str)
@@ -346,12 +368,11 @@ impl Record {
 
 impl MoveRequest {
     /// Returns the request that moves a volume from the node `lost` to `replica`, without its last writes. `None` unless
-    /// `lost` has the volume, and `replica` has a complete replica of it.
+    /// `lost` has the volume, and `replica` is ready and has a complete replica of it.
     pub fn failover(volume: &PersistentVolume, lost: &str, replica: &Node) -> Option<Self> {
-        let record =
-            Record::of(volume).filter(|it| it.source() == lost && it.target() == Some(replica.name()))?;
-        let report = Report::of(replica, volume.name()).filter(|it| it.epoch == record.epoch)?;
-        (report.file == File::Replica)
+        let record = Record::of(volume).filter(|it| it.source() == lost)?;
+        record
+            .has_usable_replica(replica, volume.name())
             .then(|| Self { to: replica.name().to_owned(), abandon: Some(lost.to_owned()) })
     }
 

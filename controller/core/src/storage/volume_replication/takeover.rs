@@ -188,13 +188,10 @@ impl Group<'_> {
             None => self.is_drained(nodes),
         };
 
-        let is_current = |volume: &Volume| {
-            volume.is_intact(nodes)
-                && volume.report(nodes, &record.primary).is_some_and(|report| report.is_current)
-                && volume.report(nodes, target).is_some_and(|report| report.problem.is_none())
-        };
-        let is_possible = !nodes.is_cordoned(target) && self.has_files(nodes, target, &[File::Replica]);
-        (is_wanted && is_possible && self.volumes.iter().all(is_current)).then(|| target.clone())
+        let source = nodes.get(&record.primary)?;
+        let replica = nodes.get(target)?;
+        let is_possible = |it: &Volume| it.record.can_switch_over(source, replica, it.object.name());
+        (is_wanted && self.volumes.iter().all(is_possible)).then(|| target.clone())
     }
 
     /// Returns whether the pods are leaving a cordoned primary, and can follow the volumes.

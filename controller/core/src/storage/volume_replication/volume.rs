@@ -124,7 +124,7 @@ impl<'a> Volume<'a> {
 
     /// Returns the report of a node for the epoch of the record.
     pub fn report(&self, nodes: &Nodes, node: &str) -> Option<Report> {
-        Report::of(nodes.get(node)?, self.object.name()).filter(|report| report.epoch == self.record.epoch)
+        self.record.report(nodes.get(node)?, self.object.name())
     }
 
     /// Returns the file that a node has reported for the epoch of the record.
