@@ -105,8 +105,8 @@ impl Controller for VolumeReplicationController {
             Err(live_reads) => return Plan::with_live_reads(live_reads),
         };
         writes.extend(volumes.iter().filter_map(|volume| volume.write(&nodes)));
-        writes
-            .extend(volumes.iter().flat_map(Volume::pod_deletions).collect::<BTreeMap<_, _>>().into_values());
+        let deletions: BTreeMap<_, _> = volumes.iter().flat_map(|it| it.pod_deletions(&nodes)).collect();
+        writes.extend(deletions.into_values());
 
         let requeue_at = nodes.is_waiting.then(|| after(cx.now, 1));
         let mut plan = Plan { has_next_stage: !writes.is_empty(), requeue_at, ..Plan::default() };

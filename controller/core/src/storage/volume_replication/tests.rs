@@ -221,8 +221,10 @@ fn drain_switches_over_and_a_failed_target_gives_the_volume_back() {
     assert_eq!(it.state(), "a b standby");
     it.patch("pods", "db", json!({"spec": {"nodeName": null}}));
     assert_eq!(it.state(), "b a Switchover");
+    it.patch("pods", "db", json!({"spec": {"nodeName": "b"}}));
     it.set_ready("b", "Unknown");
     assert_eq!(it.state(), "a b Released");
+    assert_eq!(it.cluster.names("pods"), "");
 }
 
 #[test]

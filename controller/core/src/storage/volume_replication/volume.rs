@@ -7,6 +7,7 @@ use api_typed::replication::{
     Assignment, File, InvalidSetting, MOVE_REQUEST, MoveRequest, RECORD, REPLICATE, Record, Replicate,
     Report, Settings, Takeover,
 };
+use api_typed::shared_volume::is_shared;
 use api_typed::storage;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
@@ -214,11 +215,16 @@ impl<'a> Volume<'a> {
     }
 
     /// Returns the deletions of the pods on the previous primary, by their keys.
-    pub fn pod_deletions(&self) -> Vec<(Key, PlannedWrite)> {
+    pub fn pod_deletions(&self, nodes: &Nodes) -> Vec<(Key, PlannedWrite)> {
         let Some(stored) = &self.stored else { return Vec::new() };
         // A lost node confirms no deletion, and StatefulSets would wait for that.
         let (previous, grace) = match (stored.takeover, &stored.last_failover) {
             (Some(Takeover::Switchover), _) => (stored.source(), None),
+            // If the volume was given back, pods wait for it on the node that has failed to take it.
+            (Some(Takeover::Released), _) if !is_shared(self.object) => {
+                let Some(replica) = stored.replica.as_deref() else { return Vec::new() };
+                (replica, (!nodes.is_ready(replica)).then_some(0))
+            }
             (Some(Takeover::Failover | Takeover::Forced), Some(failover)) => {
                 (failover.from.as_str(), Some(0))
             }
