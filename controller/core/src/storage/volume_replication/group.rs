@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use api_typed::object::Object as _;
 use api_typed::pod::node_name;
 use api_typed::replication::{MoveRequest, Record};
+use api_typed::shared_volume::is_shared;
 use k8s_openapi::api::core::v1::Pod;
 
 use super::volume::Volume;
@@ -93,7 +94,13 @@ impl<'a> Group<'a> {
 
     /// Returns the pods that must follow the volumes. Those on other nodes use them through the network.
     pub fn pods(&self) -> Vec<&'a Pod> {
-        let pods = self.volumes.iter().flat_map(|volume| volume.pods.iter().copied());
-        pods.filter(|pod| node_name(pod).is_none_or(|node| node == self.record().primary)).collect()
+        let primary = self.record().primary.as_str();
+        let pods = self.volumes.iter().flat_map(|volume| {
+            // A pod of a shared volume that is not scheduled yet can go to any node.
+            let is_exclusive = !is_shared(volume.object);
+            let pods = volume.pods.iter().copied();
+            pods.filter(move |pod| node_name(pod).map_or(is_exclusive, |node| node == primary))
+        });
+        pods.collect()
     }
 }
