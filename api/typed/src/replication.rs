@@ -358,7 +358,12 @@ impl Record {
             && target.spec.as_ref().is_none_or(|spec| spec.unschedulable != Some(true))
     }
 
-    /// Returns the nodes that get an [`Assignment`].
+    /// Returns whether the nodes get an [`Assignment`]. They get none until the volume has its first replica.
+    pub fn is_assigned(&self) -> bool {
+        self.epoch > 1 || self.replica.is_some()
+    }
+
+    /// Returns the nodes that have a role, or must clean up.
     pub fn nodes(&self) -> impl Iterator<Item = &str> {
         [&self.primary].into_iter().chain(&self.replica).chain(&self.former).map(String::as_str)
     }

@@ -94,6 +94,8 @@ impl Controller for VolumeReplicationController {
         let (mut volumes, replicated): (Vec<Volume>, Vec<Volume>) =
             objects.filter_map(|it| Volume::read(it, &nodes)).partition(|it| it.is_ending(&nodes));
         volumes.iter_mut().for_each(|volume| volume.end_replication(&nodes));
+        let records = volumes.iter().chain(&replicated).map(|it| &it.record).filter(|it| it.is_assigned());
+        records.flat_map(|record| record.nodes()).for_each(|node| nodes.assign(node));
         for mut group in group::groups(replicated) {
             group.advance(&mut nodes);
             volumes.append(&mut group.volumes);

@@ -49,7 +49,7 @@ pub(super) fn writes(
         volumes.iter().filter(|it| it.stored.as_ref().is_some_and(|stored| stored.epoch != it.record.epoch));
     let changing: BTreeSet<&str> = changing.map(|volume| volume.record.group.as_str()).collect();
     for volume in volumes.iter().filter(|it| !changing.contains(it.record.group.as_str())) {
-        let Some(record) = &volume.stored else { continue };
+        let Some(record) = volume.stored.as_ref().filter(|it| it.is_assigned()) else { continue };
         for node in record.nodes().filter_map(|name| nodes.get(name)) {
             let assignment = assignment(volume, record, node.name(), nodes);
             set(node, format!("{ASSIGNMENT_PREFIX}{}", volume.object.name()), encode(&assignment));

@@ -12,6 +12,8 @@ use crate::framework::cache::{Cache, Key};
 
 /// Time for which a node that has failed to take a replica gets no other one of that group.
 const REJECTION_PERIOD: Duration = Duration::from_secs(3600);
+/// Maximum number of primaries and replicas on a node, because the size of its annotations is limited.
+pub(super) const MAX_VOLUMES: usize = 100;
 
 /// Monotonic times that outlive a reconcile. A new leader begins without them, which only delays a decision.
 #[derive(Default)]
@@ -29,6 +31,8 @@ pub(super) struct Nodes<'a> {
     pub timers: Timers,
     /// Space that the replicas need which this reconcile has placed, by node.
     pub placed_bytes: BTreeMap<String, u64>,
+    /// Number of volumes that are assigned to each node, with those that this reconcile has placed.
+    assigned: BTreeMap<String, usize>,
     /// Whether time alone can change a decision.
     pub is_waiting: bool,
     silence: BTreeMap<Key, Duration>,
@@ -46,7 +50,26 @@ impl<'a> Nodes<'a> {
     ) -> Self {
         timers.rejected.retain(|_, at| now < *at + REJECTION_PERIOD);
         let previous_since = std::mem::take(&mut timers.since);
-        Self { cache, now, timers, placed_bytes: BTreeMap::new(), is_waiting: false, silence, previous_since }
+        Self {
+            cache,
+            now,
+            timers,
+            placed_bytes: BTreeMap::new(),
+            assigned: BTreeMap::new(),
+            is_waiting: false,
+            silence,
+            previous_since,
+        }
+    }
+
+    /// Counts a volume for a node.
+    pub fn assign(&mut self, name: &str) {
+        *self.assigned.entry(name.to_owned()).or_default() += 1;
+    }
+
+    /// Returns whether a node can have the assignments of so many further volumes.
+    pub fn can_assign(&self, name: &str, count: usize) -> bool {
+        count == 0 || self.assigned.get(name).unwrap_or(&0) + count <= MAX_VOLUMES
     }
 
     /// Returns the timers for the next reconcile. Those of conditions that this one has not found have ended.

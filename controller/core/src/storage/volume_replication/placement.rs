@@ -12,9 +12,8 @@ use api_typed::replication::{File, Obstacle, Reason};
 use api_typed::storage;
 use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod};
 
-use super::assignments::annotations;
 use super::group::Group;
-use super::nodes::Nodes;
+use super::nodes::{MAX_VOLUMES, Nodes};
 use super::transition::set_replica;
 use super::volume::{Volume, volume_of};
 
@@ -24,8 +23,6 @@ const LOST_TIMEOUT: Duration = Duration::from_secs(600);
 const FAILURE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Assumed usage of a thin volume, which only its node knows. A node that it does not fit on reports that.
 const THIN_BYTES: u64 = 1 << 30;
-/// Number of assignments and reports from which a Node gets no further replica, because annotations are limited.
-const MAX_ANNOTATIONS: usize = 200;
 /// Prefix of the taints for the conditions of a node.
 const CONDITION_TAINTS: &str = "node.kubernetes.io/";
 const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
@@ -58,9 +55,17 @@ impl Group<'_> {
         let chosen = self.choose_replica(nodes);
         for volume in &mut self.volumes {
             let replica = chosen.as_deref().ok();
+            // Without another node, a replica stays for as long as its Node exists.
+            let stays =
+                replica.is_none() && volume.record.replica.as_ref().is_some_and(|it| nodes.get(it).is_some());
             if volume.record.replica.as_deref() != replica
+                && !stays
                 && (volume.record.replica.is_none() || volume.is_intact(nodes))
             {
+                if !volume.record.is_assigned() {
+                    nodes.assign(&volume.record.primary);
+                }
+                replica.into_iter().for_each(|node| nodes.assign(node));
                 set_replica(&mut volume.record, replica);
                 let placed = nodes.placed_bytes.entry(replica.unwrap_or_default().to_owned()).or_default();
                 *placed = placed.saturating_add(needed_bytes(volume));
@@ -69,7 +74,7 @@ impl Group<'_> {
 
         let immovable = self.immovable(nodes).map(Obstacle::Immovable);
         let not_automatic = self.not_automatic().map(Obstacle::NotAutomatic);
-        let is_automatic = immovable.is_none() && not_automatic.is_none();
+        let is_automatic = chosen.is_ok() && immovable.is_none() && not_automatic.is_none();
         for volume in &mut self.volumes {
             let invalid = volume.invalid_setting.as_ref().map(|it| Obstacle::InvalidSetting(it.to_string()));
             let obstacle = invalid.or(chosen.clone().err()).or(immovable.clone());
@@ -80,6 +85,14 @@ impl Group<'_> {
 
     /// Returns the node that should have the replica. It refuses a request that cannot be met.
     fn choose_replica(&mut self, nodes: &mut Nodes) -> Result<String, Obstacle> {
+        let unassigned = self.volumes.iter().filter(|volume| !volume.record.is_assigned()).count();
+        if !nodes.can_assign(&self.record().primary, unassigned) && nodes.cache.all::<Node>().count() > 1 {
+            let why =
+                format!("{}: a node has at most {MAX_VOLUMES} replicated volumes", self.record().primary);
+            self.refuse(&why);
+            return Err(Obstacle::Unplaced(why));
+        }
+
         // When groups merge, the largest complete replica stays.
         let replicas = self.volumes.iter().filter_map(|it| Some((it, it.record.replica.as_ref()?)));
         let best = replicas.max_by_key(|(it, node)| {
@@ -142,10 +155,10 @@ impl Group<'_> {
     /// Returns the space that a node would have left with the replica. `None` if that does not fit.
     fn remaining_bytes(&self, nodes: &Nodes, node: &Node) -> Option<u64> {
         let missing = self.volumes.iter().filter(|it| it.record.replica.as_deref() != Some(node.name()));
-        let needed = missing.map(needed_bytes).fold(0, u64::saturating_add);
+        let needed = missing.clone().map(needed_bytes).fold(0, u64::saturating_add);
         let placed = nodes.placed_bytes.get(node.name()).copied().unwrap_or(0);
         let remaining = Space::of(node)?.available_bytes.saturating_sub(placed).checked_sub(needed);
-        remaining.filter(|_| needed == 0 || annotations(node).count() < MAX_ANNOTATIONS)
+        remaining.filter(|_| nodes.can_assign(node.name(), missing.count()))
     }
 
     /// Returns why a node cannot take the replica.

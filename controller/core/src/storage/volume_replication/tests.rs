@@ -325,3 +325,22 @@ fn record_follows_a_restore_and_a_copy_of_the_file() {
     it.patch(VOLUMES, "v", json!({"metadata": {"annotations": {MOVING_FROM: "a"}}, "spec": spec}));
     assert_eq!((it.state().as_str(), it.assignment("a", "v")), ("c b", None));
 }
+
+#[test]
+fn volume_that_exceeds_the_limit_of_its_node_is_not_assigned() {
+    let mut it = Fixture::new(&["v"]);
+    let names = Vec::from_iter((0..nodes::MAX_VOLUMES).map(|index| format!("x{index}")));
+    for name in &names {
+        let metadata = json!({"name": name, "uid": name, "annotations": {REPLICATE: "true"}});
+        it.cluster.put(CLAIMS, json!({"metadata": metadata, "spec": {"volumeName": name}}));
+        let mut spec = it.cluster.get(VOLUMES, "v")["spec"].clone();
+        spec["claimRef"] = json!({"namespace": "default", "name": name, "uid": name});
+        let metadata = json!({"name": name, "annotations": {PROVISIONED_BY: DRIVER}});
+        it.cluster.put(VOLUMES, json!({"metadata": metadata, "spec": spec}));
+    }
+    it.cluster.settle();
+
+    let unassigned = Vec::from_iter(names.iter().filter(|name| it.assignment("a", name).is_none()));
+    assert_eq!(unassigned.len(), 1);
+    assert!(matches!(it.record(unassigned[0]).unwrap().obstacle, Some(Obstacle::Unplaced(_))));
+}

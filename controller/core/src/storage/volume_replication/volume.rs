@@ -171,7 +171,8 @@ impl<'a> Volume<'a> {
         self.record.takeover = self.record.takeover.filter(|_| !is_settled).map(|_| Takeover::Forced);
 
         let is_acknowledged = (is_gone || file.is_some()) && self.record.takeover.is_none();
-        self.has_ended = self.stored.is_none() || is_acknowledged && self.record.former.is_empty();
+        let is_unassigned = self.stored.is_none() || !self.record.is_assigned();
+        self.has_ended = is_unassigned || is_acknowledged && self.record.former.is_empty();
     }
 
     /// Returns the write that stores the record, together with the node of the volume.
