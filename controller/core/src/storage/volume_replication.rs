@@ -94,6 +94,8 @@ impl Controller for VolumeReplicationController {
         let (mut volumes, replicated): (Vec<Volume>, Vec<Volume>) =
             objects.filter_map(|it| Volume::read(it, &nodes)).partition(|it| it.is_ending(&nodes));
         volumes.iter_mut().for_each(|volume| volume.end_replication(&nodes));
+        let records = volumes.iter().chain(&replicated).map(|it| &it.record).filter(|it| it.is_assigned());
+        records.flat_map(|record| record.nodes()).for_each(|node| nodes.assign(node));
         for mut group in group::groups(replicated) {
             group.advance(&mut nodes);
             volumes.append(&mut group.volumes);
@@ -105,8 +107,8 @@ impl Controller for VolumeReplicationController {
             Err(live_reads) => return Plan::with_live_reads(live_reads),
         };
         writes.extend(volumes.iter().filter_map(|volume| volume.write(&nodes)));
-        writes
-            .extend(volumes.iter().flat_map(Volume::pod_deletions).collect::<BTreeMap<_, _>>().into_values());
+        let deletions: BTreeMap<_, _> = volumes.iter().flat_map(|it| it.pod_deletions(&nodes)).collect();
+        writes.extend(deletions.into_values());
 
         let requeue_at = nodes.is_waiting.then(|| after(cx.now, 1));
         let mut plan = Plan { has_next_stage: !writes.is_empty(), requeue_at, ..Plan::default() };

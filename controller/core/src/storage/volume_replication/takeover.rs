@@ -158,8 +158,8 @@ impl Group<'_> {
         let lacks_replica = |it: &Volume| it.file(nodes, target).is_some_and(|file| file != File::Replica);
         let has_failed = !nodes.is_ready(target) || self.volumes.iter().any(lacks_replica);
         let is_stuck = self.volumes.iter().any(|volume| {
-            volume.report(nodes, target).is_none_or(|report| report.problem.is_some())
-                || volume.report(nodes, source).is_some_and(|report| report.problem.is_some())
+            volume.report(nodes, target).is_none_or(|report| report.failure().is_some())
+                || volume.report(nodes, source).is_some_and(|report| report.failure().is_some())
         });
         if has_failed
             || is_stuck && nodes.has_lasted(format!("switchover/{}", record.group), TAKEOVER_TIMEOUT)
@@ -188,13 +188,10 @@ impl Group<'_> {
             None => self.is_drained(nodes),
         };
 
-        let is_current = |volume: &Volume| {
-            volume.is_intact(nodes)
-                && volume.report(nodes, &record.primary).is_some_and(|report| report.is_current)
-                && volume.report(nodes, target).is_some_and(|report| report.problem.is_none())
-        };
-        let is_possible = !nodes.is_cordoned(target) && self.has_files(nodes, target, &[File::Replica]);
-        (is_wanted && is_possible && self.volumes.iter().all(is_current)).then(|| target.clone())
+        let source = nodes.get(&record.primary)?;
+        let replica = nodes.get(target)?;
+        let is_possible = |it: &Volume| it.record.can_switch_over(source, replica, it.object.name());
+        (is_wanted && self.volumes.iter().all(is_possible)).then(|| target.clone())
     }
 
     /// Returns whether the pods are leaving a cordoned primary, and can follow the volumes.

@@ -7,6 +7,7 @@ use api_typed::replication::{
     Assignment, File, InvalidSetting, MOVE_REQUEST, MoveRequest, RECORD, REPLICATE, Record, Replicate,
     Report, Settings, Takeover,
 };
+use api_typed::shared_volume::is_shared;
 use api_typed::storage;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
@@ -124,7 +125,7 @@ impl<'a> Volume<'a> {
 
     /// Returns the report of a node for the epoch of the record.
     pub fn report(&self, nodes: &Nodes, node: &str) -> Option<Report> {
-        Report::of(nodes.get(node)?, self.object.name()).filter(|report| report.epoch == self.record.epoch)
+        self.record.report(nodes.get(node)?, self.object.name())
     }
 
     /// Returns the file that a node has reported for the epoch of the record.
@@ -170,7 +171,8 @@ impl<'a> Volume<'a> {
         self.record.takeover = self.record.takeover.filter(|_| !is_settled).map(|_| Takeover::Forced);
 
         let is_acknowledged = (is_gone || file.is_some()) && self.record.takeover.is_none();
-        self.has_ended = self.stored.is_none() || is_acknowledged && self.record.former.is_empty();
+        let is_unassigned = self.stored.is_none() || !self.record.is_assigned();
+        self.has_ended = is_unassigned || is_acknowledged && self.record.former.is_empty();
     }
 
     /// Returns the write that stores the record, together with the node of the volume.
@@ -214,11 +216,16 @@ impl<'a> Volume<'a> {
     }
 
     /// Returns the deletions of the pods on the previous primary, by their keys.
-    pub fn pod_deletions(&self) -> Vec<(Key, PlannedWrite)> {
+    pub fn pod_deletions(&self, nodes: &Nodes) -> Vec<(Key, PlannedWrite)> {
         let Some(stored) = &self.stored else { return Vec::new() };
         // A lost node confirms no deletion, and StatefulSets would wait for that.
         let (previous, grace) = match (stored.takeover, &stored.last_failover) {
             (Some(Takeover::Switchover), _) => (stored.source(), None),
+            // If the volume was given back, pods wait for it on the node that has failed to take it.
+            (Some(Takeover::Released), _) if !is_shared(self.object) => {
+                let Some(replica) = stored.replica.as_deref() else { return Vec::new() };
+                (replica, (!nodes.is_ready(replica)).then_some(0))
+            }
             (Some(Takeover::Failover | Takeover::Forced), Some(failover)) => {
                 (failover.from.as_str(), Some(0))
             }
