@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use api_typed::object::ObjectKey;
 use api_typed::replication::{MOVE_REQUEST, RECORD};
+use api_typed::shared_volume::{EXPORT, SERVER_POD_LABEL};
 use client_core::object::{ObjectRef, RestMapping};
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::batch::v1::Job;
@@ -180,6 +181,12 @@ impl StoredObject {
             {
                 DERIVED
             }
+            ("networking.k8s.io/v1", _)
+                if is_controlled
+                    && self.object["spec"]["podSelector"]["matchLabels"][SERVER_POD_LABEL].is_string() =>
+            {
+                DERIVED
+            }
             (ConfigMap::API_VERSION, ConfigMap::KIND) if self.name() == "kube-root-ca.crt" => DERIVED,
             ("snapshot.storage.k8s.io/v1", _) => Some("backups do not contain the data of snapshots"),
             _ => self.is_terminating().then_some("it was being deleted"),
@@ -281,8 +288,8 @@ impl StoredObject {
             }
             (PersistentVolume::API_VERSION, PersistentVolume::KIND) => {
                 remove(&mut object, "/spec/claimRef", &["uid", "resourceVersion"]);
-                // No node has a replica of the new file.
-                remove(&mut object, "/metadata/annotations", &[RECORD, MOVE_REQUEST]);
+                // No node has a replica of the new file, or serves it.
+                remove(&mut object, "/metadata/annotations", &[RECORD, MOVE_REQUEST, EXPORT]);
             }
             (PersistentVolumeClaim::API_VERSION, PersistentVolumeClaim::KIND) => {
                 let binding = [
@@ -375,6 +382,15 @@ mod tests {
         pod.object["metadata"]["labels"] = json!({BUILD_LABEL: "b"});
         assert!(image.for_creation()["status"].is_null());
         assert!(creation_order(&[stored("orlop.dev/v1", "Build", "b", None), pod], "shop").is_empty());
+    }
+
+    #[test]
+    fn server_of_a_shared_volume_is_left_out() {
+        let mut policy = stored("networking.k8s.io/v1", "NetworkPolicy", "nfs-v", Some("claim"));
+        assert_eq!(policy.why_left_out(), None);
+
+        policy.object["spec"] = json!({"podSelector": {"matchLabels": {SERVER_POD_LABEL: "claim"}}});
+        assert!(creation_order(&[stored("v1", "Pod", "nfs-v", Some("claim")), policy], "shop").is_empty());
     }
 
     #[test]
