@@ -15,6 +15,7 @@ use api_typed::backup::DATA_REPLACED;
 use api_typed::local_volume::node_of;
 use api_typed::object::Object as _;
 use api_typed::pod::{is_ready, is_terminal};
+use api_typed::shared_volume::is_server;
 use api_typed::storage::pod_claims;
 use backup_core::data_request::uses_claim;
 use backup_core::switch_steps::{self, Step, SwitchState};
@@ -128,7 +129,11 @@ pub(crate) fn delete_pods(
 ) -> Result<Option<String>> {
     let mut pods = cluster.list::<Pod>(Some(namespace))?;
     pods.retain(|pod| !is_terminal(pod) && pod_claims(pod).any(|claim| claims.contains(&*claim.name)));
-    for pod in pods.iter().filter(|pod| pod.controller().is_some() && !pod.is_terminating()) {
+
+    // The server of a shared volume must outlast its clients. Its controller deletes it after them.
+    for pod in
+        pods.iter().filter(|pod| pod.controller().is_some() && !pod.is_terminating() && !is_server(pod))
+    {
         cluster.delete_pod(pod, None)?;
     }
     Ok(pods.first().map(|pod| pod.name().to_owned()))
