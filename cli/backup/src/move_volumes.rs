@@ -12,6 +12,7 @@ use api_typed::local_volume::node_of;
 use api_typed::node::is_node_ready;
 use api_typed::object::Object as _;
 use api_typed::pod::is_terminal;
+use api_typed::shared_volume::Export;
 use api_typed::storage;
 use backup_core::move_steps::{self, MoveState, SourceFile, Start, Step};
 use backup_core::volume_file::{Choice, FoundFile};
@@ -201,11 +202,19 @@ impl Cluster {
         ensure!(!is_cordoned, "node {to} is cordoned, so no pod could use the volume there");
         ensure!(is_node_ready(node), "node {to} is not ready");
         self.require_controllers(volume)?;
-        for pod in self.pods_using(volume)?.iter().filter(|pod| !is_terminal(pod)) {
+
+        // A pod need not be on the node of a volume that it mounts through NFS.
+        let is_client =
+            |uid: &str, volume: &PersistentVolume| Export::of(volume).is_some_and(|it| it.pods.contains(uid));
+        for pod in
+            self.pods_using(volume)?.iter().filter(|pod| !is_terminal(pod) && !is_client(pod.uid(), volume))
+        {
             let mut selector = pod.spec.iter().flat_map(|spec| spec.node_selector.iter().flatten());
             let is_selected = selector.all(|(key, value)| node.label(key) == Some(value.as_str()));
             ensure!(is_selected, "the nodeSelector of pod {} does not select node {to}", pod.name());
-            for other in others.iter().filter(|other| node_of(other) != Some(to)) {
+            for other in
+                others.iter().filter(|other| node_of(other) != Some(to) && !is_client(pod.uid(), other))
+            {
                 let is_used = storage::pod_claim_keys(pod).any(|key| Some(key) == storage::claim_key(other));
                 ensure!(
                     !is_used,
