@@ -39,7 +39,7 @@ pub struct ReplicaMoves {
     is_failover: bool,
 }
 
-/// Checks the move of claims to the node `to`. Returns `None` if none of them is replicated.
+/// Checks the move of claims to the node `to`. Returns `None` if none is replicated, or a file of that node is adopted.
 ///
 /// # Errors
 /// When only some are replicated, or one cannot be moved.
@@ -57,6 +57,14 @@ pub fn check_replica_moves(
     let mut named = Replicated::all(&volumes, &nodes);
     named.retain(|it| keys.contains(&it.claim()));
     let Some(first) = named.first() else { return Ok(None) };
+
+    // The controller knows only the files of the nodes in the record, and follows a volume that is assigned to another.
+    let is_outside =
+        |it: &Replicated| it.record.takeover.is_none() && it.record.nodes().all(|node| node != to);
+    if adopt && named.iter().all(is_outside) && cluster.has_file(to, first.volume)? {
+        return Ok(None);
+    }
+
     if let Some(other) = keys.iter().find(|key| named.iter().all(|it| it.claim() != **key)) {
         bail!(
             "{} is replicated, but {other} is not, or is not bound to a local volume; move them with two commands, or \
@@ -224,7 +232,8 @@ fn wait_for_move(cluster: &Cluster, volume: &PersistentVolume, request: &MoveReq
         let is_requested = MoveRequest::of(&volume).is_some_and(|it| it.to == *to);
         ensure!(
             is_requested || state.record.primary == *to,
-            "the move was refused or cancelled; see the events of the claim in `orlop describe pvc`"
+            "the move was refused or cancelled; see the events of the claim in `orlop describe pvc`. With the \
+             annotation {REPLICATE}=false, a claim is moved without a replica"
         );
 
         let (text, limit) = match state.progress(to) {
