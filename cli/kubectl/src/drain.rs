@@ -342,7 +342,7 @@ impl DrainArgs {
             delete::wait_until_deleted(session, &pod_lookup::target(pod), Some(uid), remaining).await?;
             print_line(&format!("pod/{} evicted", text_at(pod, "/metadata/name")))?;
         }
-        volumes::wait(&session.client, &switchovers).await
+        volumes::wait(&session.client, &switchovers, deadline).await
     }
 
     /// Sends each eviction as a dry run. Fails with the pods that cannot be evicted now.

@@ -15,7 +15,7 @@ use crate::error::{Result, message};
 use crate::rollout::unless_forbidden;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Time limit for the switchovers, from the end of the pods.
+/// Time limit for the switchovers, from the end of the pods, in a drain without `--timeout`.
 const SWITCHOVER_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Volume that follows its pods to the node of its replica.
@@ -56,8 +56,12 @@ pub(super) async fn announce(client: &Client, node: &str, pods: &[Value]) -> Res
 }
 
 /// Waits until the volumes are on their new nodes.
-pub(super) async fn wait(client: &Client, switchovers: &[Switchover]) -> Result<()> {
-    let deadline = Instant::now() + SWITCHOVER_TIMEOUT;
+pub(super) async fn wait(
+    client: &Client,
+    switchovers: &[Switchover],
+    deadline: Option<Instant>,
+) -> Result<()> {
+    let deadline = deadline.unwrap_or_else(|| Instant::now() + SWITCHOVER_TIMEOUT);
     for Switchover { claim, to } in switchovers {
         while !has_moved(client, claim, to).await? {
             if Instant::now() >= deadline {
