@@ -6,8 +6,6 @@ use client::{Client, ClientError};
 use explain_types::ObjectId;
 use explain_types::fix::WriteRequest;
 use explain_types::plan::{PATH, PlanSpec, Report, render};
-use explain_types::replica::Replica;
-use explain_types::review::Question;
 use futures::future::BoxFuture;
 use http::Method;
 use kubectl::client_config::{CliSession, GlobalArgs};
@@ -135,22 +133,13 @@ pub fn ask<'a>(client: &'a Client, spec: &'a PlanSpec) -> BoxFuture<'a, Result<R
         let status = plan.get_mut("status").map(Value::take).unwrap_or_default();
         let mut report: Report = serde_json::from_value(status).map_err(ClientError::Decode)?;
         if !report.failovers.is_empty() {
-            add_lag(client, &mut report.failovers).await;
+            let lags = crate::volume::lags(client).await;
+            for replica in &mut report.failovers {
+                replica.lag_seconds = lags.get(&format!("{}/{}", replica.namespace, replica.name)).copied();
+            }
         }
         Ok(report)
     })
-}
-
-/// Adds how far each replica is behind. If the server does not say, the plan shows the lag as unknown.
-async fn add_lag(client: &Client, replicas: &mut [Replica]) {
-    let question = Question { with_summary: true, without_logs: true, ..Question::default() };
-    let Ok(answer) = crate::why::ask(client, &question).await else { return };
-
-    let observed = answer.summary.unwrap_or_default().replicas;
-    for replica in replicas {
-        let same = observed.iter().find(|it| it.namespace == replica.namespace && it.name == replica.name);
-        replica.lag_seconds = same.and_then(|it| it.lag_seconds);
-    }
 }
 
 #[cfg(test)]

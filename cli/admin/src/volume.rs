@@ -6,6 +6,7 @@ use std::io::Write as _;
 use backup::{Cluster, Lags};
 use backup_core::volume_file::Choice;
 use clap::{Args, Subcommand};
+use client::Client;
 use explain_types::review::Question;
 use jiff::Timestamp;
 use kubectl::client_config::{CliSession, GlobalArgs};
@@ -88,12 +89,12 @@ pub fn run(arguments: &VolumeArgs) -> RunningCommand<'_> {
         let namespace = session.namespace.clone();
         match &arguments.command {
             VolumeCommand::Move(arguments) => {
-                let lags = if arguments.adopt { lags(&session).await } else { Lags::new() };
+                let lags = if arguments.adopt { lags(&session.client).await } else { Lags::new() };
                 blocking(arguments, move |arguments| move_volumes(&cluster, &namespace, arguments, &lags))
                     .await
             }
             VolumeCommand::Failover(arguments) => {
-                let lags = lags(&session).await;
+                let lags = lags(&session.client).await;
                 blocking(arguments, move |arguments| fail_over(&cluster, &arguments, &lags)).await
             }
             VolumeCommand::Recover(arguments) => {
@@ -104,9 +105,9 @@ pub fn run(arguments: &VolumeArgs) -> RunningCommand<'_> {
 }
 
 /// Asks how far the replicas are behind. A failover must also work without an answer: its plan then calls that unknown.
-async fn lags(session: &CliSession) -> Lags {
+pub(crate) async fn lags(client: &Client) -> Lags {
     let question = Question { with_summary: true, without_logs: true, ..Question::default() };
-    let Ok(answer) = kubectl::explanation::ask(&session.client, &question).await else { return Lags::new() };
+    let Ok(answer) = kubectl::explanation::ask(client, &question).await else { return Lags::new() };
     let replicas = answer.summary.into_iter().flat_map(|summary| summary.replicas);
     replicas.filter_map(|it| Some((format!("{}/{}", it.namespace, it.name), it.lag_seconds?))).collect()
 }
