@@ -84,6 +84,24 @@ fn replaced_claim_is_noticed(dir: &ClusterDir, shop: &Kubectl, restore: &str, no
     shop.ok(&["uncordon", other]).map(drop)
 }
 
+/// Gives the volume a replica, switches over to it, and ends the replication.
+fn switch_over(dir: &ClusterDir, shop: &Kubectl, to: &str) -> Result<()> {
+    let set_replicated = |wanted: bool| {
+        shop.ok(&["annotate", "--overwrite", "pvc/data-db-0", &format!("orlop.dev/replicate={wanted}")])?;
+        eventually("the volume follows the annotation of its claim", || {
+            let annotations = shop.path("pv", "{.items[0].metadata.annotations}")?;
+            ensure!(annotations.contains("local.orlop.dev/replication") == wanted, "{annotations}");
+            Ok(())
+        })
+    };
+
+    set_replicated(true)?;
+    exec(shop, "db-0", &["write", "/data/row", "replicated"])?;
+    orlop(dir, &format!("-n shop volume move data-db-0 --to-node {to}"))?;
+    expect(shop, to, "replicated").context("after the switchover")?;
+    set_replicated(false)
+}
+
 pub fn moved_backed_up_and_restored() -> Result<()> {
     let dir = ClusterDir::new(2)?;
     let (cluster, kubectl) = start(&dir)?;
@@ -122,6 +140,8 @@ pub fn moved_backed_up_and_restored() -> Result<()> {
     orlop(&dir, &moving)?;
     expect(&shop, second, "changed").context("after the move")?;
     ensure!(files(&dir)?.iter().filter(|path| path.is_file()).count() == 1);
+    switch_over(&dir, &shop, &first)?;
+    let (first, second) = (second.to_owned(), first.as_str());
     backup(&dir, "create")?;
     exec(&shop, "db-0", &["write", "/data/row", "newer"])?;
 
