@@ -37,6 +37,8 @@ const MOVE_UNFINISHED: &str = "MoveUnfinished";
 const MOVING_SUFFIX: &str = "-moving";
 /// Part of the name of a file that a restore has kept, between the name of its volume and its number.
 const KEPT_INFIX: &str = "-kept-";
+/// Start of the name under which a node lists a replica without an assignment.
+const REPLICA_PREFIX: &str = "replicas/";
 
 /// Answers of the nodes that are ready, by their names.
 struct Reports(BTreeMap<String, NodeStorage>);
@@ -107,8 +109,7 @@ pub fn missing(
         let summary = format!(
             "mount the disk of {name} again; if it is lost, use the file on {other}, which may be older"
         );
-        let fix =
-            Fix::guess(summary).command(move_command(claim, &other) + " --adopt").risk(Risk::DeletesData);
+        let fix = Fix::guess(summary).command(adopt_command(claim, volume, &other)).risk(Risk::DeletesData);
         let evidence = format!("{other} has a file of the volume, last written {} ago", describe_age(age));
         return Some(finding.evidence(evidence).fix(fix));
     }
@@ -174,10 +175,14 @@ pub fn second_file(
     );
 
     let delete = format!("if its writes are not needed, delete {}/{name}* on {other}", storage.directory);
-    let adopt =
-        Fix::guess(format!("use the file on {other} instead; the present one can be recovered for a day"))
-            .command(move_command(claim, &other) + " --adopt")
-            .risk(Risk::RestartsPods);
+    let how = if Record::of(volume).is_some() {
+        "list it, and use it with --file"
+    } else {
+        "the present one can be recovered for a day"
+    };
+    let adopt = Fix::guess(format!("use the file on {other} instead; {how}"))
+        .command(adopt_command(claim, volume, &other))
+        .risk(Risk::RestartsPods);
     let finding = Finding::notice("SecondVolumeFile", ObjectId::of(claim), message).evidence(evidence);
     Some(finding.fix(Fix::guess(delete).risk(Risk::DeletesData)).fix(adopt.risk(Risk::DeletesData)))
 }
@@ -235,6 +240,13 @@ pub fn without_claim(cx: &Context<'_>, node: &Node, storage: &NodeStorage) -> Op
     }
     let requests = NodeRequests::of(node).requests;
     let is_unclaimed = |file: &&str| {
+        // A node that has lost its assignments gets them again.
+        if let Some(name) = file.strip_prefix(REPLICA_PREFIX) {
+            let Ok(volume) = cx.get::<PersistentVolume>("", name) else { return false };
+            let record = volume.as_deref().and_then(Record::of);
+            return record.is_none_or(|record| record.nodes().all(|it| it != node.name()));
+        }
+
         let name = file.strip_suffix(MOVING_SUFFIX).unwrap_or(*file);
         let name = split_kept(name).map_or(name, |(volume, _)| volume);
         match cx.get::<PersistentVolume>("", name) {
@@ -372,6 +384,15 @@ fn moving(claim: &PersistentVolumeClaim, from: &str, to: &str, is_running: bool)
     Finding::broken(MOVE_UNFINISHED, id, message)
         .fix(Fix::observed("finish the move").command(move_command(claim, to)))
         .fix(Fix::observed("cancel the move").command(move_command(claim, from)))
+}
+
+/// Returns the command for the use of a plain file on another node. For a replicated volume, `--adopt` means the replica.
+fn adopt_command(claim: &PersistentVolumeClaim, volume: &PersistentVolume, node: &str) -> String {
+    if Record::of(volume).is_some() {
+        format!("orlop volume recover {} -n {}", claim.name(), claim.namespace())
+    } else {
+        move_command(claim, node) + " --adopt"
+    }
 }
 
 fn move_command(claim: &PersistentVolumeClaim, node: &str) -> String {
