@@ -158,9 +158,21 @@ impl Replicated {
             return Some(Finding::starting(TAKING_OVER, id, format!("is being taken over by {primary}")));
         }
 
-        let mut finding = Finding::broken(TAKEOVER_STUCK, id, format!("is stuck in its move to {primary}"));
+        // No standby exists during a takeover, so only a user can end one whose source is lost.
+        let source = self.record.source();
+        let mut message = format!("is stuck in its move to {primary}");
+        let fix = if causes.is_empty() {
+            Fix::guess("stop the pods that still use it, and read the logs of both agents")
+        } else if let Some(request) = failover(cx, &self.volume, source) {
+            let command = format!("orlop volume failover {}", quote(source));
+            message += &format!("; if {source} is lost, `{command}` uses the replica on {}", request.to);
+            Fix::guess("if the host is lost, use the replica").command(command).risk(Risk::DeletesData)
+        } else {
+            Fix::guess(format!("bring back {source}; no ready node has a replica"))
+        };
+
+        let mut finding = Finding::broken(TAKEOVER_STUCK, id, message);
         finding.evidence.extend(self.problems(cx).iter().map(|(node, it)| format!("{node}: {}", it.message)));
-        let fix = Fix::guess("stop the pods that still use it, and read the logs of both agents");
         Some(finding.because(causes).fix(fix))
     }
 
