@@ -182,8 +182,13 @@ impl Replicated {
         let classes = cx.list::<StorageClass>("").unwrap_or_default();
         let class = claim_class(claim).and_then(|name| find_class(name, classes.iter().map(AsRef::as_ref)));
         let id = ObjectId::of(claim);
-        // Error ignored: admission refuses unknown values.
-        let settings = Settings::of(claim, class).ok().filter(|it| it.replicate != Replicate::No)?;
+        // Error ignored: the controller keeps the previous settings, and the record has that obstacle.
+        let previous = Settings { replicate: Replicate::IfPossible, is_automatic: self.record.is_automatic };
+        let settings = Settings::of(claim, class).unwrap_or(previous);
+        if settings.replicate == Replicate::No {
+            return None;
+        }
+
         let is_required = settings.replicate == Replicate::Yes || settings.is_automatic;
         if let Some(finding) = self.failing_copy(cx, &id, broken_if(is_required)) {
             return Some(finding);
@@ -197,6 +202,10 @@ impl Replicated {
                 let message = format!("cannot fail over{how}: {why}");
                 let finding = Finding::new(broken_if(settings.is_automatic), BLOCKED, id, message);
                 return Some(finding.fix(Fix::guess("remove that cause, or change the claim's annotations")));
+            }
+            Obstacle::InvalidSetting(why) => {
+                let message = format!("keeps its previous settings, because {why}");
+                return Some(Finding::notice("ReplicaSettingInvalid", id, message));
             }
             _ => return None,
         };
@@ -241,6 +250,8 @@ impl Replicated {
         let behind = |verdict, how: &str| {
             Finding::new(verdict, BEHIND, id.clone(), format!("has a replica on {target} that {how}"))
         };
+        // The lag grows while the primary is down, which has its own finding.
+        running(cx, self.record.source())?;
         let causes = outage(cx, target);
         if !causes.is_empty() {
             return Some(behind(Verdict::Notice, "is not available").because(causes));
