@@ -81,10 +81,12 @@ impl Replica {
         format!("{namespace}/{name}: {primary} → {replica}, {progress}, {mode} failover")
     }
 
-    /// Returns what a failover does: `shop/data moves to node-2, and loses the writes of the last 3 s`.
+    /// Returns what a failover does: `shop/data moves to node-2, and loses at most the writes of the last 3 s`.
     pub fn failover_line(&self) -> String {
-        let time = self.lag_seconds.map_or("an unknown time".to_owned(), |it| format!("the last {it} s"));
+        let lost = self.lag_seconds.map_or("the writes of an unknown time".to_owned(), |it| {
+            format!("at most the writes of the last {it} s")
+        });
         let node = self.replica.as_deref().unwrap_or("its replica");
-        format!("{}/{} moves to {node}, and loses the writes of {time}", self.namespace, self.name)
+        format!("{}/{} moves to {node}, and loses {lost}", self.namespace, self.name)
     }
 }

@@ -26,7 +26,7 @@ const serviceEffect = ({ before, after, fewest }) =>
   `${before} → ${count(after, "ready endpoint")}, at least ${fewest} meanwhile`;
 
 const failoverEffect = ({ replica, lagSeconds }) =>
-  `Moves to ${replica}, and loses the writes of ${lagSeconds === null ? "an unknown time" : `the last ${lagSeconds} s`}`;
+  `Moves to ${replica}, and loses ${lagSeconds === null ? "the writes of an unknown time" : `at most the writes of the last ${lagSeconds} s`}`;
 
 export function Plan({ plan, hasRisk }) {
   const { verdict, incomplete, quorum, omitted, problems = [], assumptions = [] } = plan;

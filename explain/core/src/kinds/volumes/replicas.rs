@@ -72,7 +72,7 @@ pub fn with_failover(cx: &Context<'_>, mut finding: Finding) -> Finding {
         let id = ObjectId::of::<PersistentVolume>(&replicated.volume);
         fix.writes.push(Write::set(id, field, api_typed::local_volume::encode(&request)));
         // The page identifies a fix by its summary, which therefore has no time.
-        fix.changes.extend(replicated.state(cx).map(|it| it.failover_line()));
+        fix.changes.extend(replicated.state(cx).map(|it| loss(cx, &it)));
         automatic += usize::from(replicated.record.is_standby);
     }
 
@@ -92,6 +92,17 @@ pub fn failover(cx: &Context<'_>, volume: &PersistentVolume, from: &str) -> Opti
     let record = Record::of(volume).filter(|record| record.source() == from)?;
     let replica = running(cx, record.target()?)?;
     MoveRequest::failover(volume, from, &replica)
+}
+
+/// Returns what a failover from a lost node does. The lag grows with the outage, so it also says from when writes are lost.
+fn loss(cx: &Context<'_>, replica: &Replica) -> String {
+    // The lag is rounded down.
+    let since =
+        replica.lag_seconds.and_then(|lag| cx.now().as_second().checked_sub_unsigned(lag.saturating_add(1)));
+    match since.map(Timestamp::from_second) {
+        Some(Ok(time)) => format!("{}: those since {time}", replica.failover_line()),
+        _ => replica.failover_line(),
+    }
 }
 
 /// Returns a node that is ready and sends heartbeats. The answer names a permission that is missing.
