@@ -8,7 +8,7 @@ use api_typed::local_volume;
 use api_typed::node::is_node_ready;
 use api_typed::object::{Object as _, ObjectKey};
 use api_typed::pod::{is_terminal, node_name};
-use api_typed::replication::{MOVE_REQUEST, MoveRequest, Record};
+use api_typed::replication::{MOVE_REQUEST, MoveRequest, Obstacle, Record};
 use api_typed::storage;
 use apiserver_core::authz::{self, AuthzAttributes};
 use apiserver_core::storage_keys;
@@ -66,7 +66,7 @@ pub(super) fn run(
         report
             .problems
             .insert(0, "the servers lose their quorum: no pod is replaced, and the API stops".into());
-        report.failovers.clear();
+        report.stranded_volumes.extend(report.failovers.drain(..).map(|replica| claim_of(&replica)));
         return Ok(());
     }
     report.assumptions.push("the node controller has its default thresholds".into());
@@ -93,10 +93,12 @@ fn replicated_volumes(
     let node = spec.node().unwrap_or_default();
     let mut requests = Vec::new();
     for volume in view.list::<PersistentVolume>("")? {
-        let Some(record) = Record::of(&volume) else { continue };
+        let Some(record) = Record::of(&volume).filter(|_| storage::volume_phase(&volume) == "Bound") else {
+            continue;
+        };
         let Some(replica) = Replica::of(&volume, &record) else { continue };
         let Some(target) = record.target() else { continue };
-        let claim = ObjectId::named::<PersistentVolumeClaim>(&replica.namespace, &replica.name);
+        let claim = claim_of(&replica);
         if target == spec.lose {
             report.lost_replicas.push(claim);
             continue;
@@ -104,6 +106,12 @@ fn replicated_volumes(
 
         let Some(target) = view.get::<Node>("", target)?.filter(|it| is_node_ready(it)) else { continue };
         let Some(request) = MoveRequest::failover(&volume, node, &target) else { continue };
+
+        // Unlike a failover, a drain moves a volume only if its pods can follow.
+        let is_cordoned = target.spec.as_ref().is_some_and(|it| it.unschedulable == Some(true));
+        if spec.lose.is_empty() && (is_cordoned || matches!(record.obstacle, Some(Obstacle::Immovable(_)))) {
+            continue;
+        }
         report.stranded_volumes.retain(|stranded| *stranded != claim);
         report.failovers.extend((!spec.lose.is_empty()).then_some(replica));
         if !record.is_standby {
@@ -112,6 +120,10 @@ fn replicated_volumes(
         }
     }
     Ok(requests)
+}
+
+fn claim_of(replica: &Replica) -> ObjectId {
+    ObjectId::named::<PersistentVolumeClaim>(&replica.namespace, &replica.name)
 }
 
 /// Cordons the node and evicts its pods, as the caller. Gives up when no pod has left for a long time.
