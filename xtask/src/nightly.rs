@@ -71,7 +71,7 @@ const STAGES: &[Stage] = &[
         name: "trials",
         needs: &[
             CONTAINERS,
-            &[BASH, BUSYBOX, CURL, IP, KUBECTL, LOOP_DEVICES, NFT, OPENSSL, PYTHON, UNSHARE],
+            &[BASH, BUSYBOX, CURL, E2FSCK, IP, KUBECTL, LOOP_DEVICES, NFT, OPENSSL, PGBENCH, PYTHON, UNSHARE],
         ],
         run: trials,
     },
@@ -87,6 +87,8 @@ const STALLED_DOWNLOADS: &str = "e2e/vm/stalled-downloads";
 const NODE_ADD: &str = "e2e/vm/node-add";
 /// Script that shares and moves volumes, in the virtual machine.
 const SHARED_VOLUMES: &str = "e2e/vm/shared-volumes";
+/// Trials with time limits, which need an idle host.
+const TIMED_TRIALS: &str = "replicas/drain,replicas/fencing,replicas/pgbench,replicas/power-cuts";
 
 /// Subcommands of `cargo benchmark`.
 const BENCHMARKS: &[&str] = &[
@@ -344,7 +346,12 @@ fn trials() -> Result<()> {
     let orlop = cargo::build_orlop("release")?;
     let kubectl = programs::kubectl().context("kubectl is not installed")?;
 
-    execute(script("e2e/trials/run").arg("--orlop").arg(orlop).arg("--kubectl").arg(kubectl))
+    let run = |flags: &[&str]| {
+        execute(
+            script("e2e/trials/run").arg("--orlop").arg(&orlop).arg("--kubectl").arg(&kubectl).args(flags),
+        )
+    };
+    all([run(&["--skip", TIMED_TRIALS]), run(&["--only", TIMED_TRIALS, "--jobs", "1"])])
 }
 
 fn certificates() -> Result<()> {
