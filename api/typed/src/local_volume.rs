@@ -31,6 +31,8 @@ pub const PLACEMENT: &str = "local.orlop.dev/placement";
 pub const SPACE: &str = "local.orlop.dev/space";
 /// Annotation of a PersistentVolume that is being moved: the node that still has its data.
 pub const MOVING_FROM: &str = "local.orlop.dev/moving-from";
+/// Annotation of a PersistentVolume: the volume of a backup whose data was written to it.
+pub const RESTORED_FROM: &str = "backup.orlop.dev/restored-from";
 /// Parameter of a StorageClass, and attribute of its volumes: [`ALLOCATION_THIN`] or [`ALLOCATION_FULL`].
 pub const ALLOCATION: &str = "allocation";
 /// Default value of [`ALLOCATION`]: a file system uses the disk of its node as it fills.

@@ -1,5 +1,6 @@
 //! Decides how a claim of a backup gets its data, given the claim and the volumes that the cluster has.
 
+pub use api_typed::local_volume::RESTORED_FROM;
 use api_typed::local_volume::{is_local_claim, node_of};
 use api_typed::object::Object as _;
 use api_typed::storage;
@@ -7,9 +8,6 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 
 use crate::selection::{self, is_being_deleted};
 use crate::volume_file::Choice;
-
-/// Annotation of a PersistentVolume: the volume of a backup whose data was written to it.
-pub const RESTORED_FROM: &str = "backup.orlop.dev/restored-from";
 
 /// Facts about one claim that is restored.
 #[derive(Clone, Copy, Debug)]

@@ -198,7 +198,19 @@ pub fn kept_data(
     let files = reports.0.values().flat_map(|storage| storage.files.keys());
     let kept: Vec<(&str, u64)> = files.filter_map(|file| split_kept(file)).collect();
     let own: BTreeSet<u64> = kept.iter().filter(|it| it.0 == volume.name()).map(|it| it.1).collect();
-    let number = *own.last()?;
+    let last = *own.last()?;
+
+    // A later restore must not hide a file with lost writes.
+    let replicated = Replicated::of(cx, claim);
+    let diverged = own.iter().rev().find_map(|&number| {
+        let name = format!("{}{KEPT_INFIX}{number}", volume.name());
+        let mut holders = reports.0.iter().filter(|(_, storage)| storage.files.contains_key(&name));
+        let finding = holders
+            .find_map(|(node, _)| replicated.as_ref()?.diverged(cx, ObjectId::of(claim), node, number))?;
+        Some((number, finding))
+    });
+    let (number, diverged) = diverged.unzip();
+    let number = number.unwrap_or(last);
 
     let mut claims = BTreeSet::new();
     for (name, _) in kept.iter().filter(|it| it.1 == number) {
@@ -216,11 +228,6 @@ pub fn kept_data(
     let delete = Fix::guess("if it is no longer needed, delete it").command(format!("{command} --delete"));
     let recover = Fix::guess("use it again; the present data is kept then").command(&command);
 
-    let replicated = Replicated::of(cx, claim);
-    let name = format!("{}{KEPT_INFIX}{number}", volume.name());
-    let mut holders = reports.0.iter().filter(|(_, storage)| storage.files.contains_key(&name));
-    let diverged =
-        holders.find_map(|(node, _)| replicated.as_ref()?.diverged(ObjectId::of(claim), node, number));
     let mut finding = diverged.unwrap_or_else(|| {
         let event = if replicated.is_some() { "a restore or failover" } else { "a restore" };
         let message = format!("has {} with its data from before {event}", counted(own.len(), "kept file"));

@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use api_typed::local_volume::RESTORED_FROM;
 use api_typed::node::is_node_ready;
 use api_typed::object::Object as _;
 use api_typed::observation::ReplicaProgress;
@@ -226,13 +227,23 @@ impl Replicated {
         Some(finding.because(self.record.former.iter().flat_map(|node| outage(cx, node))).fix(fix))
     }
 
-    /// Returns the finding about a file that a former primary has kept, with its `number`.
-    pub fn diverged(&self, id: ObjectId, node: &str, number: u64) -> Option<Finding> {
-        let failover = self.record.last_failover.as_ref().filter(|it| it.from == node)?;
-        // An earlier file is that of a restore.
-        let since = failover.lost_since.filter(|it| it.as_second().unsigned_abs() <= number)?;
+    /// Returns the finding about the file with a `number` that a node has kept, unless a restore has left it.
+    pub fn diverged(&self, cx: &Context<'_>, id: ObjectId, node: &str, number: u64) -> Option<Finding> {
+        let failover = self.record.last_failover.as_ref().filter(|it| it.from == node);
+        let since =
+            failover.and_then(|it| it.lost_since).filter(|it| it.as_second().unsigned_abs() <= number);
+        // A restore keeps its file on the primary, which only a later write of the record makes the replica.
+        let age = cx.now().as_second().unsigned_abs().saturating_sub(number);
+        let may_be_restore =
+            self.volume.annotation(RESTORED_FROM).is_some() && !self.is_unchanged_for(cx, age);
 
-        let message = format!("has failed over, and writes since {since:.0} may be only in a file on {node}");
+        let message = if let Some(since) = since {
+            format!("has failed over, and writes since {since:.0} may be only in a file on {node}")
+        } else if self.record.target() == Some(node) && !may_be_restore {
+            format!("may lack writes that are only in a file on {node}, the node of its replica")
+        } else {
+            return None;
+        };
         let fix = Fix::guess("check whether the application misses these writes; if not, delete the file");
         Some(Finding::broken("ReplicaDiverged", id, message).fix(fix))
     }
