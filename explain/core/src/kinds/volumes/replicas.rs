@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use api_typed::local_volume::RESTORED_FROM;
 use api_typed::node::is_node_ready;
 use api_typed::object::Object as _;
 use api_typed::observation::ReplicaProgress;
@@ -72,7 +73,7 @@ pub fn with_failover(cx: &Context<'_>, mut finding: Finding) -> Finding {
         let id = ObjectId::of::<PersistentVolume>(&replicated.volume);
         fix.writes.push(Write::set(id, field, api_typed::local_volume::encode(&request)));
         // The page identifies a fix by its summary, which therefore has no time.
-        fix.changes.extend(replicated.state(cx).map(|it| it.failover_line()));
+        fix.changes.extend(replicated.state(cx).map(|it| loss(cx, &it)));
         automatic += usize::from(replicated.record.is_standby);
     }
 
@@ -92,6 +93,17 @@ pub fn failover(cx: &Context<'_>, volume: &PersistentVolume, from: &str) -> Opti
     let record = Record::of(volume).filter(|record| record.source() == from)?;
     let replica = running(cx, record.target()?)?;
     MoveRequest::failover(volume, from, &replica)
+}
+
+/// Returns what a failover from a lost node does. The lag grows with the outage, so it also says from when writes are lost.
+fn loss(cx: &Context<'_>, replica: &Replica) -> String {
+    // The lag is rounded down.
+    let since =
+        replica.lag_seconds.and_then(|lag| cx.now().as_second().checked_sub_unsigned(lag.saturating_add(1)));
+    match since.map(Timestamp::from_second) {
+        Some(Ok(time)) => format!("{}: those since {time}", replica.failover_line()),
+        _ => replica.failover_line(),
+    }
 }
 
 /// Returns a node that is ready and sends heartbeats. The answer names a permission that is missing.
@@ -158,9 +170,21 @@ impl Replicated {
             return Some(Finding::starting(TAKING_OVER, id, format!("is being taken over by {primary}")));
         }
 
-        let mut finding = Finding::broken(TAKEOVER_STUCK, id, format!("is stuck in its move to {primary}"));
+        // No standby exists during a takeover, so only a user can end one whose source is lost.
+        let source = self.record.source();
+        let mut message = format!("is stuck in its move to {primary}");
+        let fix = if causes.is_empty() {
+            Fix::guess("stop the pods that still use it, and read the logs of both agents")
+        } else if let Some(request) = failover(cx, &self.volume, source) {
+            let command = format!("orlop volume failover {}", quote(source));
+            message += &format!("; if {source} is lost, `{command}` uses the replica on {}", request.to);
+            Fix::guess("if the host is lost, use the replica").command(command).risk(Risk::DeletesData)
+        } else {
+            Fix::guess(format!("bring back {source}; no ready node has a replica"))
+        };
+
+        let mut finding = Finding::broken(TAKEOVER_STUCK, id, message);
         finding.evidence.extend(self.problems(cx).iter().map(|(node, it)| format!("{node}: {}", it.message)));
-        let fix = Fix::guess("stop the pods that still use it, and read the logs of both agents");
         Some(finding.because(causes).fix(fix))
     }
 
@@ -170,8 +194,13 @@ impl Replicated {
         let classes = cx.list::<StorageClass>("").unwrap_or_default();
         let class = claim_class(claim).and_then(|name| find_class(name, classes.iter().map(AsRef::as_ref)));
         let id = ObjectId::of(claim);
-        // Error ignored: admission refuses unknown values.
-        let settings = Settings::of(claim, class).ok().filter(|it| it.replicate != Replicate::No)?;
+        // Error ignored: the controller keeps the previous settings, and the record has that obstacle.
+        let previous = Settings { replicate: Replicate::IfPossible, is_automatic: self.record.is_automatic };
+        let settings = Settings::of(claim, class).unwrap_or(previous);
+        if settings.replicate == Replicate::No {
+            return None;
+        }
+
         let is_required = settings.replicate == Replicate::Yes || settings.is_automatic;
         if let Some(finding) = self.failing_copy(cx, &id, broken_if(is_required)) {
             return Some(finding);
@@ -186,6 +215,10 @@ impl Replicated {
                 let finding = Finding::new(broken_if(settings.is_automatic), BLOCKED, id, message);
                 return Some(finding.fix(Fix::guess("remove that cause, or change the claim's annotations")));
             }
+            Obstacle::InvalidSetting(why) => {
+                let message = format!("keeps its previous settings, because {why}");
+                return Some(Finding::notice("ReplicaSettingInvalid", id, message));
+            }
             _ => return None,
         };
         let message = format!("has no replica: {why}");
@@ -194,13 +227,23 @@ impl Replicated {
         Some(finding.because(self.record.former.iter().flat_map(|node| outage(cx, node))).fix(fix))
     }
 
-    /// Returns the finding about a file that a former primary has kept, with its `number`.
-    pub fn diverged(&self, id: ObjectId, node: &str, number: u64) -> Option<Finding> {
-        let failover = self.record.last_failover.as_ref().filter(|it| it.from == node)?;
-        // An earlier file is that of a restore.
-        let since = failover.lost_since.filter(|it| it.as_second().unsigned_abs() <= number)?;
+    /// Returns the finding about the file with a `number` that a node has kept, unless a restore has left it.
+    pub fn diverged(&self, cx: &Context<'_>, id: ObjectId, node: &str, number: u64) -> Option<Finding> {
+        let failover = self.record.last_failover.as_ref().filter(|it| it.from == node);
+        let since =
+            failover.and_then(|it| it.lost_since).filter(|it| it.as_second().unsigned_abs() <= number);
+        // A restore keeps its file on the primary, which only a later write of the record makes the replica.
+        let age = cx.now().as_second().unsigned_abs().saturating_sub(number);
+        let may_be_restore =
+            self.volume.annotation(RESTORED_FROM).is_some() && !self.is_unchanged_for(cx, age);
 
-        let message = format!("has failed over, and writes since {since:.0} may be only in a file on {node}");
+        let message = if let Some(since) = since {
+            format!("has failed over, and writes since {since:.0} may be only in a file on {node}")
+        } else if self.record.target() == Some(node) && !may_be_restore {
+            format!("may lack writes that are only in a file on {node}, the node of its replica")
+        } else {
+            return None;
+        };
         let fix = Fix::guess("check whether the application misses these writes; if not, delete the file");
         Some(Finding::broken("ReplicaDiverged", id, message).fix(fix))
     }
@@ -229,6 +272,8 @@ impl Replicated {
         let behind = |verdict, how: &str| {
             Finding::new(verdict, BEHIND, id.clone(), format!("has a replica on {target} that {how}"))
         };
+        // The lag grows while the primary is down, which has its own finding.
+        running(cx, self.record.source())?;
         let causes = outage(cx, target);
         if !causes.is_empty() {
             return Some(behind(Verdict::Notice, "is not available").because(causes));
