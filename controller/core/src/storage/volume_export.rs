@@ -12,7 +12,7 @@ use api_typed::object::{Object as _, TypedObject, controller_reference};
 use api_typed::pod::{addresses, is_terminal, node_name};
 use api_typed::replication::Record;
 use api_typed::service::cluster_ips;
-use api_typed::shared_volume::{EXPORT, Export, PORT, SERVER_LABEL, SERVER_POD_LABEL, is_server, is_shared};
+use api_typed::shared_volume::{EXPORT, Export, PORT, SERVER_LABEL, SERVER_POD_LABEL, is_shared};
 use api_typed::storage;
 use cidr_core::{IpFamily, IpNet};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod, Service};
@@ -145,7 +145,7 @@ impl<'a> Reconciler<'a> {
     fn update_export(&mut self, cx: &mut Context) {
         let pods = self.cache.referring_to::<Pod>(&self.claim.key()).map(|pod| -> &Pod { pod });
         let (servers, mut users): (Vec<&Pod>, Vec<&Pod>) =
-            pods.filter(|pod| storage::uses_claim(pod, self.claim)).partition(|pod| is_server(pod));
+            pods.filter(|pod| storage::uses_claim(pod, self.claim)).partition(|pod| pod.name() == self.name);
         let previous = Export::of(self.volume);
         let was_client = |pod: &Pod| previous.as_ref().is_some_and(|it| it.pods.contains(pod.uid()));
         users.retain(|pod| !is_terminal(pod));
@@ -263,8 +263,8 @@ impl<'a> Reconciler<'a> {
         self.ensure::<NetworkPolicy>(namespace, policy, "spec");
     }
 
-    /// Returns the server pod. Replaces it if it is missing, has ended, or is on another node. One that was deleted
-    /// first serves the clients that are stopping.
+    /// Returns the server pod. Replaces it if it is missing, has ended, is on another node, or lacks its label. One that
+    /// was deleted first serves the clients that are stopping.
     fn server(&mut self, are_clients_stopping: bool) -> Option<&'a Pod> {
         let namespace = self.claim.namespace();
         let Some(pod) = self.cache.named::<Pod>(namespace, &self.name) else {
@@ -276,6 +276,7 @@ impl<'a> Reconciler<'a> {
         };
         if is_terminal(pod)
             || node_name(pod) != Some(self.node)
+            || pod.label(SERVER_POD_LABEL) != Some(self.claim.uid())
             || (pod.is_terminating() && !are_clients_stopping)
         {
             self.stop_server(pod);

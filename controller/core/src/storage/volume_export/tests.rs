@@ -67,6 +67,14 @@ fn volume_is_served_to_the_nodes_of_its_pods_while_there_are_any() {
 }
 
 #[test]
+fn server_without_its_label_is_replaced() {
+    let mut cluster = cluster();
+    cluster.patch("pods", "nfs-v", json!({"metadata": {"labels": {SERVER_POD_LABEL: null}}}));
+    cluster.settle();
+    assert!(is_deleted(&cluster, "nfs-v"));
+}
+
+#[test]
 fn other_nodes_are_admitted_only_while_the_node_can_serve() {
     let mut cluster = cluster();
     let terms = |cluster: &FakeCluster| {
