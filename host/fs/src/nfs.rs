@@ -134,9 +134,10 @@ pub fn mount(host: Host<'_>, server: IpAddr, key: u128, target: &Path, flags: Ms
         if server.is_ipv6() { (format!("[{server}]"), "tcp6") } else { (server.to_string(), "tcp") };
     let source = format!("{name}:/{key:032x}");
     // With its own superblock, a mount can be aborted alone. Without cached failures of lookups, a file that another node
-    // has just created is found.
-    let options =
-        format!("vers=4.2,addr={server},port={PORT},proto={protocol},hard,nosharecache,lookupcache=positive");
+    // has just created is found. `timeo` ends the connection to a server that has vanished after 30 seconds, not 180.
+    let options = format!(
+        "vers=4.2,addr={server},port={PORT},proto={protocol},hard,timeo=100,nosharecache,lookupcache=positive"
+    );
 
     host.run(|| {
         // The kernel would try for minutes.
