@@ -71,11 +71,14 @@ impl MountTable {
         self.0.get(target)
     }
 
-    /// Adds a record. If its target has one already, the later phase stays, and so does a staging path.
+    /// Adds a record. If its target has one already, the later phase stays, and so does a staging path of the same
+    /// driver.
     pub fn add(&mut self, mut record: Record) {
         if let Some(known) = self.0.remove(&record.paths.target) {
             record.phase = record.phase.max(known.phase);
-            record.paths.staging = record.paths.staging.or(known.paths.staging);
+            if record.driver == known.driver {
+                record.paths.staging = record.paths.staging.or(known.paths.staging);
+            }
         }
         self.0.insert(record.paths.target.clone(), record);
     }
