@@ -38,21 +38,8 @@ enum ServeError {
     Kernel(#[from] crate::volume_manager::driver::DriverError),
 }
 
-/// Runs until the task is dropped. Does nothing periodically until a pod has used a claim.
+/// Runs until the task is dropped. Does nothing periodically without NFS, or until a pod has used a claim.
 pub(crate) async fn run(pods: Arc<PodManager>) {
-    let follow_pods = async {
-        pods.node.kubelet_dir.prepared().await;
-        let mut tasks = BTreeMap::new();
-        loop {
-            start_tasks(&pods, &mut tasks);
-            tokio::time::sleep(INTERVAL).await;
-        }
-    };
-    tokio::join!(keep_labels(&pods.node), follow_pods);
-}
-
-/// Keeps the Node labeled with what its kernel supports.
-async fn keep_labels(node: &KubeletContext) {
     let supported = hostfs::blocking::run(|| {
         [(CLIENT_LABEL, Role::Client), (SERVER_LABEL, Role::Server)].map(|(label, role)| {
             let log =
@@ -61,6 +48,22 @@ async fn keep_labels(node: &KubeletContext) {
         })
     });
 
+    let follow_pods = async {
+        if !supported.iter().any(|(_, is_supported)| *is_supported) {
+            return;
+        }
+        pods.node.kubelet_dir.prepared().await;
+        let mut tasks = BTreeMap::new();
+        loop {
+            start_tasks(&pods, &mut tasks);
+            tokio::time::sleep(INTERVAL).await;
+        }
+    };
+    tokio::join!(keep_labels(&pods.node, supported), follow_pods);
+}
+
+/// Keeps the Node labeled with what its kernel supports.
+async fn keep_labels(node: &KubeletContext, supported: [(&'static str, bool); 2]) {
     let mut changes = node.own_node_informer().subscribe();
     loop {
         if !label_node(node, supported).await {
