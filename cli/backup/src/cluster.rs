@@ -11,6 +11,7 @@ use api_typed::node::is_node_ready;
 use api_typed::object::{Object as _, TypedObject};
 use api_typed::pod::{is_terminal, node_name};
 use api_typed::replication::{MOVE_REQUEST, Record};
+use api_typed::shared_volume::Export;
 use api_typed::storage::{self, is_block};
 use client::Client;
 use client::core::writes::{PatchType, Precondition};
@@ -197,9 +198,12 @@ impl Cluster {
         Ok(())
     }
 
-    /// Deletes the pods that use a volume on other nodes than its own, where they cannot run.
+    /// Deletes the pods that use a volume on other nodes than its own, unless that serves it to them.
     pub(crate) fn delete_pods_elsewhere(&self, volume: &PersistentVolume, own: &str) -> Result<()> {
-        let pods = self.pods_using(volume)?;
+        let export = Export::of(volume).filter(|export| export.node == own);
+        let mut pods = self.pods_using(volume)?;
+        pods.retain(|pod| !export.as_ref().is_some_and(|export| export.pods.contains(pod.uid())));
+
         let nodes: BTreeSet<_> = pods.iter().filter(|pod| !is_terminal(pod)).filter_map(node_name).collect();
         for other in nodes.into_iter().filter(|node| *node != own) {
             // A lost node cannot confirm that they have stopped.
