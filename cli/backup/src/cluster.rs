@@ -198,13 +198,12 @@ impl Cluster {
         Ok(())
     }
 
-    /// Deletes the pods that use a volume on other nodes than its own, unless it is served to them.
+    /// Deletes the pods that use a volume on other nodes than its own, unless that serves it to them.
     pub(crate) fn delete_pods_elsewhere(&self, volume: &PersistentVolume, own: &str) -> Result<()> {
-        if Export::of(volume).is_some_and(|export| export.node == own) {
-            return Ok(());
-        }
+        let export = Export::of(volume).filter(|export| export.node == own);
+        let mut pods = self.pods_using(volume)?;
+        pods.retain(|pod| !export.as_ref().is_some_and(|export| export.pods.contains(pod.uid())));
 
-        let pods = self.pods_using(volume)?;
         let nodes: BTreeSet<_> = pods.iter().filter(|pod| !is_terminal(pod)).filter_map(node_name).collect();
         for other in nodes.into_iter().filter(|node| *node != own) {
             // A lost node cannot confirm that they have stopped.
