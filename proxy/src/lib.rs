@@ -23,6 +23,7 @@ mod sync_metrics;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::mem::take;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -280,9 +281,6 @@ struct ProxyServer {
     synced_revision: tokio::sync::watch::Sender<u64>,
 }
 
-/// Namespace and name of an object.
-type Key = (String, String);
-
 impl ProxyServer {
     /// Applies changes as they arrive, together if several are waiting.
     ///
@@ -315,10 +313,7 @@ impl ProxyServer {
             changes.services.extend(self.update_unreachable_nodes());
             self.update_port_owners(&mut changes);
             let synced_revision = changes.latest_revision;
-            if !self
-                .sync_proxy_rules(std::mem::take(&mut changes.services), std::mem::take(&mut changes.pods))
-                .await
-            {
+            if !self.sync_proxy_rules(take(&mut changes.services), take(&mut changes.pods)).await {
                 tokio::time::sleep(RETRY_INTERVAL).await;
                 continue;
             }
@@ -379,35 +374,27 @@ impl ProxyServer {
 
     /// Records who wants which port of the node. After a change, adds all users of ports to `changes`.
     fn update_port_owners(&mut self, changes: &mut ChangeTracker) {
-        let mut has_changed = std::mem::take(&mut changes.gateway_ports);
+        let mut has_changed = take(&mut changes.gateway_ports);
         if has_changed {
             self.port_owners.set_gateway(self.gateway_ports.borrow_and_update().clone());
         }
         let services = self.services.store();
         let pods = self.pods.store();
-        for (namespace, name) in &changes.services {
-            let service = services.get_by_name(namespace, name);
-            has_changed |= self.port_owners.set_service(
-                ObjectKey::new(namespace.as_str(), name.as_str()),
-                service,
-                &self.node,
-            );
+        for key in &changes.services {
+            has_changed |= self.port_owners.set_service(key.clone(), services.get(key), &self.node);
         }
-        for (namespace, name) in &changes.pods {
-            let pod = pods.get_by_name(namespace, name);
-            has_changed |= self.port_owners.set_pod(ObjectKey::new(namespace.as_str(), name.as_str()), pod);
+        for key in &changes.pods {
+            has_changed |= self.port_owners.set_pod(key.clone(), pods.get(key));
         }
         if has_changed {
             changes.services.extend(self.load_balancers.services());
-            changes
-                .pods
-                .extend(self.port_owners.pods().map(|pod| (pod.namespace.to_string(), pod.name.to_string())));
+            changes.pods.extend(self.port_owners.pods().cloned());
             self.conflicts.report(self.port_owners.conflicts());
         }
     }
 
     /// Reads the Node object of this node and the sockets of its gateway. Returns the Services that a change affects.
-    fn update_node(&mut self) -> Vec<Key> {
+    fn update_node(&mut self) -> Vec<ObjectKey> {
         let name = &self.node.name;
         let node = LocalNode::new(name, self.nodes.store().get_by_name("", name));
         let node = LocalNode { host_addresses: self.host_addresses.borrow_and_update().clone(), ..node };
@@ -421,11 +408,11 @@ impl ProxyServer {
         }
         let services = self.services.store();
         let affected = services.iter().filter(|service| affects_all || is_gateway(service));
-        affected.map(key).collect()
+        affected.map(Object::key).collect()
     }
 
     /// Reads the results of the probes. Returns the Services with endpoints on a node whose state has changed.
-    fn update_unreachable_nodes(&mut self) -> Vec<Key> {
+    fn update_unreachable_nodes(&mut self) -> Vec<ObjectKey> {
         let current = self.unreachable_nodes.borrow_and_update().clone();
         let previous = std::mem::replace(&mut self.node.unreachable_nodes, current.clone());
         if previous == current {
@@ -457,7 +444,7 @@ impl ProxyServer {
 
     /// Applies changed services and pods. Returns `false` on failure; then it must be called again, even without new
     /// changes.
-    async fn sync_proxy_rules(&mut self, dirty: BTreeSet<Key>, pods: BTreeSet<Key>) -> bool {
+    async fn sync_proxy_rules(&mut self, dirty: BTreeSet<ObjectKey>, pods: BTreeSet<ObjectKey>) -> bool {
         if dirty.is_empty() && pods.is_empty() && self.proxiers.iter().all(Proxier::is_synced) {
             return true;
         }
@@ -466,18 +453,22 @@ impl ProxyServer {
         let slices = self.slices.store();
         let local_pods = self.pods.store();
         // A port can move from one Service to another.
-        for key @ (namespace, name) in &dirty {
-            self.load_balancers.release(key, services.get_by_name(namespace, name), &self.node);
+        for key in &dirty {
+            self.load_balancers.release(key, services.get(key), &self.node);
         }
         let mut zone = ClusterZone::clone(&self.zone.load());
         let mut updates = Vec::with_capacity(dirty.len());
-        for (namespace, name) in dirty {
-            let index = format!("{namespace}/{name}");
+        for key in dirty {
+            let index = format!("{}/{}", key.namespace, key.name);
             let service_slices: Vec<_> = slices.by_index(BY_SERVICE, &index).collect();
-            let service = services.get_shared(&ObjectKey::new(namespace.as_str(), name.as_str()));
+            let service = services.get_shared(&key);
             let service = service.as_ref();
             let mut slice_refs = service_slices.iter().copied();
-            zone.set(&namespace, &name, service.map(|service| (service.as_ref(), &mut slice_refs as _)));
+            zone.set(
+                &key.namespace,
+                &key.name,
+                service.map(|service| (service.as_ref(), &mut slice_refs as _)),
+            );
             let mut rules = service
                 .map(|service| build_service_rules(service, &service_slices, &self.node))
                 .unwrap_or_default();
@@ -498,38 +489,30 @@ impl ProxyServer {
                 self.events.event(service, EventType::Warning, "InvalidDNSConfig", problem.clone());
             }
         }
-        for (namespace, name) in &pods {
-            zone.set_pod(namespace, name, local_pods.get_by_name(namespace, name));
+        for key in &pods {
+            zone.set_pod(&key.namespace, &key.name, local_pods.get(key));
         }
         zone.mark_synced();
         self.zone.store(Arc::new(zone));
-        updates.extend(pods.into_iter().map(|(namespace, name)| {
-            let rules =
-                local_pods.get_by_name(&namespace, &name).map(|pod| self.port_owners.host_port_rules(pod));
+        updates.extend(pods.into_iter().map(|key| {
+            let rules = local_pods.get(&key).map(|pod| self.port_owners.host_port_rules(pod));
             // Cannot collide with the key of a service, which has only one slash.
-            (format!("pod/{namespace}/{name}"), rules.unwrap_or_default())
+            (format!("pod/{}/{}", key.namespace, key.name), rules.unwrap_or_default())
         }));
         let result = proxier::apply_all(&mut self.proxiers, updates).await;
         sync_metrics::record_sync(start.elapsed(), result.is_ok());
-        match result {
-            Ok(()) => true,
-            Err(error) => {
-                warn!(error = &error as &dyn std::error::Error, "failed to apply service rules, will retry");
-                false
-            }
+        if let Err(error) = &result {
+            warn!(error = error as &dyn std::error::Error, "failed to apply service rules, will retry");
         }
+        result.is_ok()
     }
-}
-
-fn key<T: Object>(object: &T) -> Key {
-    (object.namespace().to_owned(), object.name().to_owned())
 }
 
 /// Changes that are not applied yet.
 #[derive(Default)]
 struct ChangeTracker {
-    services: BTreeSet<Key>,
-    pods: BTreeSet<Key>,
+    services: BTreeSet<ObjectKey>,
+    pods: BTreeSet<ObjectKey>,
     /// Whether the users of the gateway's ports have changed.
     gateway_ports: bool,
     /// Highest resource version of Services and EndpointSlices received so far.
@@ -540,7 +523,7 @@ struct ChangeTracker {
 impl ChangeTracker {
     fn service(&mut self, change: &CacheChange<Service>) {
         for service in affected_objects(change) {
-            self.services.insert(key(service));
+            self.services.insert(service.key());
             self.record_revision(service);
         }
     }
@@ -554,7 +537,7 @@ impl ChangeTracker {
     }
 
     fn pod(&mut self, change: &CacheChange<Pod>) {
-        self.pods.extend(affected_objects(change).map(key));
+        self.pods.extend(affected_objects(change).map(Object::key));
     }
 
     fn record_revision(&mut self, object: &impl Object) {

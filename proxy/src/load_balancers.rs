@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_typed::object::Object;
+use api_typed::object::{Object, ObjectKey};
 use cidr_core::IpFamily;
 use client::event_recorder::EventRecorder;
 use client_core::event_correlator::EventType;
@@ -38,9 +38,6 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// Time between two events about the same port. Events expire after an hour.
 pub(crate) const REPORT_INTERVAL: Duration = Duration::from_secs(600);
 
-/// Namespace and name of a Service.
-type Key = (String, String);
-
 /// State of a port that a Service needs on this node.
 enum Port {
     /// The socket keeps other programs from binding the port. It gets no traffic, because the rules redirect it.
@@ -58,7 +55,7 @@ pub struct LoadBalancers {
     node_name: String,
     netns: Option<PathBuf>,
     events: EventRecorder,
-    ports: BTreeMap<Key, BTreeMap<Frontend, Port>>,
+    ports: BTreeMap<ObjectKey, BTreeMap<Frontend, Port>>,
     /// Time of the next attempt to bind the unavailable ports.
     retry_at: Option<Instant>,
     /// Announcer of each IP family of the cluster, with its input.
@@ -86,25 +83,23 @@ impl LoadBalancers {
     }
 
     /// Returns the Services that need ports.
-    pub fn services(&self) -> impl Iterator<Item = Key> {
+    pub fn services(&self) -> impl Iterator<Item = ObjectKey> {
         self.ports.keys().cloned()
     }
 
     /// Waits until unavailable ports should be tried again, and returns their Services.
-    pub async fn retry_due(&mut self) -> Vec<Key> {
+    pub async fn retry_due(&mut self) -> Vec<ObjectKey> {
         let Some(due) = self.retry_at else { return std::future::pending().await };
         tokio::time::sleep_until(due).await;
         self.retry_at = None;
 
-        let waiting = self
-            .ports
-            .iter()
-            .filter(|(_, ports)| ports.values().any(|port| matches!(port, Port::Unavailable(_))));
+        let is_unavailable = |port: &Port| matches!(port, Port::Unavailable(_));
+        let waiting = self.ports.iter().filter(|(_, ports)| ports.values().any(is_unavailable));
         waiting.map(|(key, _)| key.clone()).collect()
     }
 
     /// Closes the ports and withdraws the addresses that a changed or deleted Service does not need any more.
-    pub fn release(&mut self, key: &Key, service: Option<&Service>, node: &LocalNode) {
+    pub fn release(&mut self, key: &ObjectKey, service: Option<&Service>, node: &LocalNode) {
         if let Some(ports) = self.ports.get_mut(key) {
             let needed = service.map(|service| needed_ports(service, node)).unwrap_or_default();
             ports.retain(|frontend, _| needed.contains(frontend));
@@ -126,7 +121,7 @@ impl LoadBalancers {
         node: &LocalNode,
         owners: &PortOwners,
     ) -> Vec<Frontend> {
-        let key = (service.namespace().to_owned(), service.name().to_owned());
+        let key = service.key();
         let addresses = announceable_addresses(service, slices, node);
         self.set_candidate(&key, Some((&addresses, service)), node);
 
@@ -155,7 +150,7 @@ impl LoadBalancers {
         unavailable
     }
 
-    fn set_candidate(&self, key: &Key, offer: Option<(&[IpAddr], &Arc<Service>)>, node: &LocalNode) {
+    fn set_candidate(&self, key: &ObjectKey, offer: Option<(&[IpAddr], &Arc<Service>)>, node: &LocalNode) {
         for (family, sender, _) in &self.announcers {
             let candidate = offer.and_then(|(addresses, service)| Some((family.first(addresses)?, service)));
             // A host can be in an IPv6 network without having an address in it.
@@ -167,7 +162,9 @@ impl LoadBalancers {
                 let count = candidates.services.len();
                 candidates.node_addresses = node_addresses;
                 candidates.services.retain(|_, services| {
-                    services.retain(|service| service.namespace() != key.0 || service.name() != key.1);
+                    services.retain(|service| {
+                        service.namespace() != &*key.namespace || service.name() != &*key.name
+                    });
                     !services.is_empty()
                 });
                 if let Some((address, service)) = candidate {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use api_typed::object::Object;
+use api_typed::object::{Object, ObjectKey};
 use client_core::reflector::CacheChange;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 
@@ -12,13 +12,13 @@ const SERVICE_LABEL: &str = "kubernetes.io/service-name";
 pub const BY_SERVICE: &str = "service";
 
 /// Returns namespace and name of an EndpointSlice's Service, if it has one.
-pub fn slice_key(slice: &EndpointSlice) -> Option<(String, String)> {
-    Some((slice.namespace().to_owned(), slice.label(SERVICE_LABEL)?.to_owned()))
+pub fn slice_key(slice: &EndpointSlice) -> Option<ObjectKey> {
+    Some(ObjectKey::new(slice.namespace(), slice.label(SERVICE_LABEL)?))
 }
 
 /// Returns the Service of an EndpointSlice as `NAMESPACE/NAME`, if it has one.
 pub fn service_of(slice: &EndpointSlice) -> Vec<Arc<str>> {
-    slice_key(slice).map(|(namespace, name)| format!("{namespace}/{name}").into()).into_iter().collect()
+    slice_key(slice).map(|key| format!("{}/{}", key.namespace, key.name).into()).into_iter().collect()
 }
 
 /// Returns the old and the new version of a changed object.
