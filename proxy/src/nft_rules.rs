@@ -25,9 +25,11 @@ use proxy_core::services::Protocol;
 
 use crate::icmp_protocol;
 
-use self::chains::{dispatch, frontend_key, reject_rules};
+pub(crate) use self::chains::frontend_key;
+use self::chains::{dispatch, reject_rules};
+pub(crate) use self::elements::Scope;
 use self::elements::{
-    FRONTENDS, HAIRPINS, HOST_PORTS, LOCAL_BACKENDS, POOL_ADDRESSES, RESTRICTED, SOURCE_RANGES, Scope,
+    FRONTENDS, HAIRPINS, HOST_PORTS, LOCAL_BACKENDS, POOL_ADDRESSES, RESTRICTED, SOURCE_RANGES,
 };
 
 const TABLE: &str = "orlop";
@@ -231,10 +233,8 @@ fn add_dispatch_chain(
         NftExpr::Equal { register: REGISTER, value: RTN_LOCAL.to_ne_bytes().to_vec() },
     ]);
     for clients in clients {
-        transaction.add_rule(
-            chain,
-            &[&is_node[..], &dispatch(family, FRONTENDS, Scope::new(FrontendKey::Port, *clients))].concat(),
-        );
+        let node_ports = dispatch(family, FRONTENDS, Scope::new(FrontendKey::Port, *clients));
+        transaction.add_rule(chain, &[&is_node[..], &node_ports].concat());
     }
     transaction.add_rule(chain, &[is_node, dispatch(family, HOST_PORTS, Scope::default())].concat());
 }

@@ -26,6 +26,7 @@ use proxy_core::network_policy::{
 use proxy_core::services::Protocol;
 
 use crate::icmp_protocol;
+use crate::nft_rules::{Scope, frontend_key};
 
 const TABLE: &str = "orlop-policy";
 /// Copy of the table that filters while the table is replaced.
@@ -137,12 +138,10 @@ fn add_base_chains(transaction: &mut NftTransaction, family: IpFamily, dns: IpAd
     transaction.add_chain(FROM_GATEWAY, None);
 
     let is_dns = NftExpr::Equal { register: REGISTER, value: address_bytes(dns) };
-    let [from, to] = [Source, Destination].map(|side| load_address(family, REGISTER, side));
-    let egress = Direction::Egress.name().to_owned();
-    let check = NftExpr::Lookup { set: egress, key: REGISTER, into: Some(VERDICT) };
+    let to_dns = [load_address(family, REGISTER, Destination), is_dns.clone()];
     transaction.add_chain(DNS_EGRESS, Some(DNS_EGRESS_HOOK));
     transaction.add_rule(DNS_EGRESS, &nftables::accept_established());
-    transaction.add_rule(DNS_EGRESS, &[to, is_dns.clone(), from, check]);
+    transaction.add_rule(DNS_EGRESS, &[to_dns, go_to_pod_chain(family, Direction::Egress)].concat());
 
     for (name, number, direction) in BASE_CHAINS {
         transaction.add_chain(name, Some(Hook { kind: "filter", number, priority: 0 }));
@@ -160,15 +159,7 @@ fn add_base_chains(transaction: &mut NftTransaction, family: IpFamily, dns: IpAd
                 .add_rule(name, &[&from_gateway()[..], &[NftExpr::Jump(FROM_GATEWAY.to_owned())]].concat());
         }
         let name = if number == OUTPUT { FROM_GATEWAY } else { name };
-        let pod = load_address(
-            family,
-            REGISTER,
-            if direction == Direction::Ingress { Destination } else { Source },
-        );
-        transaction.add_rule(
-            name,
-            &[pod, NftExpr::Lookup { set: direction.name().to_owned(), key: REGISTER, into: Some(VERDICT) }],
-        );
+        transaction.add_rule(name, &go_to_pod_chain(family, direction));
     }
 }
 
@@ -196,13 +187,8 @@ fn add_changes(transaction: &mut NftTransaction, family: IpFamily, old: &PolicyR
             transaction.add_set(&drop_set(pod), &key, MapType::Recorded(MAX_DROPS));
         }
         reset_chain(transaction, &name, is_isolated);
-        transaction.add_rule(
-            &name,
-            &expressions(
-                family,
-                &AllowRule { direction, peer: PeerMatch::Address(ip), port: PortMatch::Any },
-            ),
-        );
+        let own_address = AllowRule { direction, peer: PeerMatch::Address(ip), port: PortMatch::Any };
+        transaction.add_rule(&name, &expressions(family, &own_address));
         policies.iter().for_each(|policy| transaction.add_rule(&name, &[NftExpr::Jump(policy.clone())]));
         // Two rules, because the first one ends early if the set is full.
         transaction.add_rule(&name, &record_drop(pod));
@@ -216,14 +202,12 @@ fn add_changes(transaction: &mut NftTransaction, family: IpFamily, old: &PolicyR
         transaction.delete_chain(&pod_chain(pod));
         transaction.delete_set(&drop_set(pod));
     }
-    old.chains
-        .keys()
-        .filter(|name| !new.chains.contains_key(*name))
-        .for_each(|name| transaction.delete_chain(name));
-    old.sets
-        .keys()
-        .filter(|name| !new.sets.contains_key(*name))
-        .for_each(|name| transaction.delete_set(name));
+    for name in old.chains.keys().filter(|name| !new.chains.contains_key(*name)) {
+        transaction.delete_chain(name);
+    }
+    for name in old.sets.keys().filter(|name| !new.sets.contains_key(*name)) {
+        transaction.delete_set(name);
+    }
 }
 
 fn change_gateway_source(
@@ -260,6 +244,17 @@ fn accept_neighbour_discovery() -> [NftExpr; 5] {
         },
         NftExpr::Accept,
     ]
+}
+
+/// Continues in the chain of the packet's pod, if that is isolated in this direction.
+fn go_to_pod_chain(family: IpFamily, direction: Direction) -> [NftExpr; 2] {
+    let side = if direction == Direction::Ingress { Destination } else { Source };
+    let lookup = NftExpr::Lookup { set: direction.name().to_owned(), key: REGISTER, into: Some(VERDICT) };
+    [load_address(family, REGISTER, side), lookup]
+}
+
+fn load_peer(family: IpFamily, direction: Direction) -> NftExpr {
+    load_address(family, REGISTER, if direction == Direction::Ingress { Source } else { Destination })
 }
 
 fn from_gateway() -> [NftExpr; 2] {
@@ -317,7 +312,7 @@ fn record_drop(pod: &(Direction, IpAddr)) -> [NftExpr; 6] {
         // ICMP has its checksum in place of a port, so each packet would take an element.
         NftExpr::Protocol { register: REGISTER },
         NftExpr::NotEqual { register: REGISTER, value: vec![icmp_protocol(family)] },
-        load_address(family, REGISTER, if pod.0 == Direction::Ingress { Source } else { Destination }),
+        load_peer(family, pod.0),
         NftExpr::Protocol { register: REGISTER + address_registers(family) },
         NftExpr::TransportHeader { register: REGISTER + address_registers(family) + 1, offset: 2, length: 2 },
         NftExpr::RecordKey { set: drop_set(pod), key: REGISTER, timeout_seconds: DROP_SECONDS },
@@ -329,11 +324,7 @@ fn pod_element(pod: &(Direction, IpAddr)) -> Element {
 }
 
 fn expressions(family: IpFamily, rule: &AllowRule) -> Vec<NftExpr> {
-    let peer = load_address(
-        family,
-        REGISTER,
-        if rule.direction == Direction::Ingress { Source } else { Destination },
-    );
+    let peer = load_peer(family, rule.direction);
     let mut list = match &rule.peer {
         PeerMatch::Any => Vec::new(),
         PeerMatch::LocalGateway => from_gateway().into(),
@@ -347,16 +338,10 @@ fn expressions(family: IpFamily, rule: &AllowRule) -> Vec<NftExpr> {
         PortMatch::Range(protocol, ports) => {
             list.extend(nftables::match_ports(protocol.number(), ports.clone()))
         }
-        PortMatch::Set(set) => list.extend([
-            load_address(family, REGISTER, Destination),
-            NftExpr::Protocol { register: REGISTER + address_registers(family) },
-            NftExpr::TransportHeader {
-                register: REGISTER + address_registers(family) + 1,
-                offset: 2,
-                length: 2,
-            },
-            NftExpr::Lookup { set: set.clone(), key: REGISTER, into: None },
-        ]),
+        PortMatch::Set(set) => {
+            list.extend(frontend_key(family, REGISTER, Scope::default()));
+            list.push(NftExpr::Lookup { set: set.clone(), key: REGISTER, into: None });
+        }
     }
     list.push(NftExpr::Accept);
     list
