@@ -8,7 +8,7 @@ use std::sync::Arc;
 use cidr_core::{DNS_LISTEN_PORT, IpFamily, IpNet};
 use futures::future::BoxFuture;
 use hostnet::netns;
-use hostnet::nfnetlink::{self, Socket};
+use hostnet::nfnetlink::{NetlinkError, Socket};
 use hostnet::nftables::Fingerprint;
 use proxy_core::ruleset::Ruleset;
 use proxy_core::services::{Backend, Frontend, Protocol, ServiceRules};
@@ -52,7 +52,7 @@ pub(crate) fn open_socket(netns: Option<&Path>) -> Result<Socket, Error> {
 pub(crate) async fn apply_all(
     proxiers: &mut [Proxier],
     services: Vec<(String, ServiceRules)>,
-) -> Result<(), nfnetlink::NetlinkError> {
+) -> Result<(), NetlinkError> {
     let mut result = Ok(());
     for (services, proxier) in std::iter::repeat_n(services, proxiers.len()).zip(proxiers) {
         result = result.and(proxier.apply(services).await);
@@ -100,13 +100,13 @@ impl Proxier {
 
     /// Sends DNS queries to the node's server already before the first [`Proxier::apply`]. After a reboot, they would
     /// otherwise be refused, or go to a DNS server of the host.
-    pub(crate) async fn redirect_dns(&self) -> Result<(), nfnetlink::NetlinkError> {
+    pub(crate) async fn redirect_dns(&self) -> Result<(), NetlinkError> {
         let dns = self.cidrs.dns;
         self.blocking(move |socket, _| nft_rules::create_for_dns(socket, dns)).await
     }
 
     /// Checks that the kernel supports everything that the service rules use.
-    pub fn check_kernel_support(&self) -> BoxFuture<'_, Result<(), nfnetlink::NetlinkError>> {
+    pub fn check_kernel_support(&self) -> BoxFuture<'_, Result<(), NetlinkError>> {
         Box::pin(async move {
             let cidrs = self.cidrs;
             self.blocking(move |socket, _| nft_rules::check_kernel_support(socket, &cidrs)).await
@@ -115,7 +115,7 @@ impl Proxier {
 
     /// Checks that the nftables table was neither removed by `nft flush ruleset`, nor replaced with a saved copy.
     /// Otherwise the next [`Proxier::apply`] restores it.
-    pub fn check(&mut self) -> BoxFuture<'_, Result<(), nfnetlink::NetlinkError>> {
+    pub fn check(&mut self) -> BoxFuture<'_, Result<(), NetlinkError>> {
         Box::pin(async move {
             let found = self.blocking(nft_rules::fingerprint).await?;
             self.in_sync &= found.is_some() && found == self.fingerprint;
@@ -125,10 +125,7 @@ impl Proxier {
 
     /// Sets the rules of several services, each with its key, in one transaction. After a failure, the next call sends
     /// all rules again and retries deleting conntrack entries.
-    pub async fn apply(
-        &mut self,
-        services: Vec<(String, ServiceRules)>,
-    ) -> Result<(), nfnetlink::NetlinkError> {
+    pub async fn apply(&mut self, services: Vec<(String, ServiceRules)>) -> Result<(), NetlinkError> {
         let mut changes = Vec::new();
         for (key, mut rules) in services {
             rules.retain(|frontend, _| self.cidrs.family().has(frontend.address));
@@ -163,11 +160,11 @@ impl Proxier {
     }
 
     /// Removes the nftables table.
-    pub fn remove(&self) -> BoxFuture<'_, Result<(), nfnetlink::NetlinkError>> {
-        Box::pin(async move { self.blocking(nft_rules::remove).await })
+    pub fn remove(&self) -> BoxFuture<'_, Result<(), NetlinkError>> {
+        Box::pin(self.blocking(nft_rules::remove))
     }
 
-    async fn delete_stale_entries(&mut self) -> Result<(), nfnetlink::NetlinkError> {
+    async fn delete_stale_entries(&mut self) -> Result<(), NetlinkError> {
         // An unanswered entry lasts two minutes. A later connection from the same port would follow it to the removed
         // backend, and time out.
         let removed = self.fallback_backends.iter().filter(|it| !self.ruleset.has_backend(**it));
@@ -208,12 +205,12 @@ impl Proxier {
 
     async fn blocking<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&Socket, IpFamily) -> Result<T, nfnetlink::NetlinkError> + Send + 'static,
-    ) -> Result<T, nfnetlink::NetlinkError> {
+        work: impl FnOnce(&Socket, IpFamily) -> Result<T, NetlinkError> + Send + 'static,
+    ) -> Result<T, NetlinkError> {
         let socket = self.socket.clone();
         let family = self.cidrs.family();
         let done = tokio::task::spawn_blocking(move || work(&socket, family)).await;
         // `work` does not panic, but a runtime that is shutting down drops it.
-        done.unwrap_or(Err(nfnetlink::NetlinkError::Socket(nix::errno::Errno::ECANCELED)))
+        done.unwrap_or(Err(NetlinkError::Socket(nix::errno::Errno::ECANCELED)))
     }
 }

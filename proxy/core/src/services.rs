@@ -43,6 +43,9 @@ pub enum Protocol {
 }
 
 impl Protocol {
+    /// All protocols that a Service can have.
+    pub const ALL: [Protocol; 3] = [Protocol::Tcp, Protocol::Udp, Protocol::Sctp];
+
     /// Protocol number in the IP header.
     pub fn number(self) -> u8 {
         match self {
@@ -63,12 +66,7 @@ impl Protocol {
 
     /// Returns the protocol with this name in the API; TCP by default.
     pub fn parse(name: Option<&str>) -> Option<Protocol> {
-        match name.unwrap_or("TCP") {
-            "TCP" => Some(Protocol::Tcp),
-            "UDP" => Some(Protocol::Udp),
-            "SCTP" => Some(Protocol::Sctp),
-            _ => None,
-        }
+        Protocol::ALL.into_iter().find(|protocol| protocol.name() == name.unwrap_or("TCP"))
     }
 }
 

@@ -17,6 +17,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use self::aliases::ShortNameClients;
 pub use self::aliases::{ALIAS_SUBDOMAIN, MAX_DNS_ALIASES, dns_aliases, first_excess_alias};
 pub use self::custom::CustomRecords;
+use crate::services::backends::is_ready;
 
 /// Namespace and name of the Service of the cluster DNS.
 pub const DNS_SERVICE: (&str, &str) = ("kube-system", "kube-dns");
@@ -96,7 +97,7 @@ struct ReverseName {
 }
 
 /// All DNS names of the cluster.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct ClusterZone {
     domain: String,
     /// Each change clones the zone, so clones share their memory.
@@ -114,16 +115,7 @@ pub struct ClusterZone {
 impl ClusterZone {
     /// Creates a zone without services. `domain` is the cluster domain, for instance `cluster.local`.
     pub fn new(domain: &str) -> ClusterZone {
-        let domain = domain.trim_matches('.').to_ascii_lowercase();
-        ClusterZone {
-            domain,
-            services: OrdMap::new(),
-            addresses: OrdMap::new(),
-            aliases: OrdSet::new(),
-            short_name_clients: ShortNameClients::default(),
-            custom: Arc::default(),
-            is_partial: false,
-        }
+        ClusterZone { domain: domain.trim_matches('.').to_ascii_lowercase(), ..ClusterZone::default() }
     }
 
     /// Creates a zone whose services are not complete yet: until [`ClusterZone::mark_synced`], names in the cluster
@@ -346,8 +338,7 @@ fn names(service: &Service, slices: &mut dyn Iterator<Item = &EndpointSlice>) ->
     let publish_not_ready = spec.publish_not_ready_addresses == Some(true);
     for slice in slices {
         for endpoint in slice.endpoints.iter().flatten() {
-            let ready = endpoint.conditions.as_ref().and_then(|conditions| conditions.ready).unwrap_or(true);
-            if !ready && !publish_not_ready {
+            if !is_ready(endpoint) && !publish_not_ready {
                 continue;
             }
 
@@ -430,12 +421,9 @@ fn ptr(names: &BTreeSet<ReverseName>) -> Vec<Record> {
 }
 
 fn pod(label: &str, query_type: QueryType) -> LookupResult {
-    if let Ok(address) = label.replace('-', ".").parse::<Ipv4Addr>() {
-        return LookupResult::Records(addresses(&BTreeSet::from([IpAddr::V4(address)]), query_type));
-    }
-
-    match label.replace('-', ":").parse::<Ipv6Addr>() {
-        Ok(address) => LookupResult::Records(addresses(&BTreeSet::from([IpAddr::V6(address)]), query_type)),
+    let ipv4 = label.replace('-', ".").parse().map(IpAddr::V4);
+    match ipv4.or_else(|_| label.replace('-', ":").parse().map(IpAddr::V6)) {
+        Ok(address) => LookupResult::Records(addresses(&BTreeSet::from([address]), query_type)),
         Err(_) => LookupResult::NxDomain,
     }
 }

@@ -118,8 +118,7 @@ fn parse_drop(direction: Direction, key: &[u8], time_left: Duration) -> Option<P
     let (peer, &[number, _, _, _, high, low, _, _]) = key.split_last_chunk::<8>()?;
     let ipv6 = || <[u8; 16]>::try_from(peer).map(IpAddr::from);
     let peer = <[u8; 4]>::try_from(peer).map(IpAddr::from).or_else(|_| ipv6()).ok()?;
-    let protocol =
-        [Protocol::Tcp, Protocol::Udp, Protocol::Sctp].into_iter().find(|it| it.number() == number)?;
+    let protocol = Protocol::ALL.into_iter().find(|it| it.number() == number)?;
     Some(PolicyDrop {
         egress: direction == Direction::Egress,
         peer,
