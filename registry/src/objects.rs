@@ -117,9 +117,19 @@ impl Objects {
         Err(Error::new(status, code, message))
     }
 
+    /// Reads an object or a list as the registry.
+    pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
+        self.send(Actor::Registry, Method::GET, path, None).await
+    }
+
+    /// Writes as the registry, and discards the returned object.
+    pub(crate) async fn submit(&self, method: Method, path: &str, body: &Value) -> Result<(), Error> {
+        self.send::<IgnoredAny>(Actor::Registry, method, path, Some(body)).await.map(drop)
+    }
+
     /// Returns a Namespace.
     pub(crate) async fn namespace(&self, name: &str) -> Result<Value, Error> {
-        self.send(Actor::Registry, Method::GET, &format!("/api/v1/namespaces/{name}"), None).await
+        self.get(&format!("/api/v1/namespaces/{name}")).await
     }
 
     /// Returns the UID of a namespace, which tells it from earlier ones with its name.
@@ -136,15 +146,11 @@ impl Objects {
     ) -> Result<(), Error> {
         let mut next = String::new();
         loop {
-            let page: Page<T> = self
-                .send(Actor::Registry, Method::GET, &format!("{path}?limit={PAGE_SIZE}{next}"), None)
-                .await?;
+            let page: Page<T> = self.get(&format!("{path}?limit={PAGE_SIZE}{next}")).await?;
             page.items.into_iter().for_each(&mut visit);
             let Some(token) = page.metadata.next.filter(|token| !token.is_empty()) else { return Ok(()) };
-            next = format!(
-                "&continue={}",
-                url::form_urlencoded::byte_serialize(token.as_bytes()).collect::<String>()
-            );
+            let token: String = url::form_urlencoded::byte_serialize(token.as_bytes()).collect();
+            next = format!("&continue={token}");
         }
     }
 
@@ -158,7 +164,7 @@ impl Objects {
     /// Deletes an object if it fulfils the preconditions. It is no error if the object is gone.
     pub(crate) async fn delete(&self, path: &str, preconditions: Value) -> Result<(), Error> {
         let options = json!({"apiVersion": "v1", "kind": "DeleteOptions", "preconditions": preconditions});
-        match self.send::<IgnoredAny>(Actor::Registry, Method::DELETE, path, Some(&options)).await {
+        match self.submit(Method::DELETE, path, &options).await {
             Err(error) if !error.is_not_found() => Err(error),
             _ => Ok(()),
         }
@@ -166,16 +172,13 @@ impl Objects {
 
     /// Deletes an Image, unless it has changed since it was read.
     pub(crate) async fn delete_image(&self, name: &ImageName, metadata: &Metadata) -> Result<(), Error> {
-        self.delete(
-            &image_path(name),
-            json!({"uid": metadata.uid, "resourceVersion": metadata.resource_version}),
-        )
-        .await
+        let preconditions = json!({"uid": metadata.uid, "resourceVersion": metadata.resource_version});
+        self.delete(&image_path(name), preconditions).await
     }
 
     /// Returns a repository. One that does not exist is empty, and has no resource version.
     pub(crate) async fn image(&self, name: &ImageName) -> Result<Image, Error> {
-        match self.send::<Image>(Actor::Registry, Method::GET, &image_path(name), None).await {
+        match self.get::<Image>(&image_path(name)).await {
             Ok(image) if image.spec.repository == name.repository => Ok(image),
             Ok(image) => Err(Error::denied(format!(
                 "the Image {} has another spec.repository than {:?}; delete it",
@@ -191,7 +194,7 @@ impl Objects {
         let image = self.image(name).await?;
         if image.metadata.resource_version.is_empty() {
             let path = format!("{}?dryRun=All", images_path(name));
-            match self.send::<IgnoredAny>(Actor::Registry, Method::POST, &path, Some(&json!(image))).await {
+            match self.submit(Method::POST, &path, &json!(image)).await {
                 Err(error) if error.status != StatusCode::CONFLICT => return Err(error),
                 _ => {}
             }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use bytes::Bytes;
-use http::{Method, Request};
+use http::Request;
 use http_body_util::BodyExt as _;
 use registry_core::build::pod::PodState;
 use serde_json::Value;
@@ -46,7 +46,7 @@ struct PodWatcher<'a> {
 impl PodWatcher<'_> {
     /// Returns when the pod or the watch has ended.
     async fn list_and_watch(&self) -> io::Result<()> {
-        let list = self.registry.objects.send::<Value>(Actor::Registry, Method::GET, &self.path, None).await;
+        let list = self.registry.objects.get::<Value>(&self.path).await;
         let list = list.map_err(|error| io::Error::other(error.to_string()))?;
         if self.publish(&list["items"][0]) {
             return Ok(());

@@ -8,7 +8,6 @@ use oci::ImageName;
 use registry_core::build::output::printable;
 use registry_core::build::{BuildSpec, BuildStatus, pod};
 use registry_core::{Build, Metadata};
-use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
@@ -101,7 +100,7 @@ impl<'a> BuildRecord<'a> {
             (format!("/api/v1/namespaces/{namespace}"), Abort::Cancelled("its namespace was deleted")),
             (format!("{}/{name}", builds_path(namespace)), Abort::BUILD_DELETED),
         ] {
-            match self.registry.objects.send::<Value>(Actor::Registry, Method::GET, &path, None).await {
+            match self.registry.objects.get::<Value>(&path).await {
                 Ok(object) if !object["metadata"]["deletionTimestamp"].is_null() => return Some(abort),
                 Err(error) if error.status == StatusCode::NOT_FOUND => return Some(abort),
                 _ => {}
@@ -143,9 +142,7 @@ impl<'a> BuildRecord<'a> {
                 json!({"metadata": {"resourceVersion": known.metadata.resource_version}, "status": status});
             match objects.send(Actor::Registry, Method::PATCH, &path, Some(&patch)).await {
                 Err(error) if error.status == StatusCode::CONFLICT && attempt < ATTEMPTS => {
-                    *known = objects
-                        .send(Actor::Registry, Method::GET, path.trim_end_matches("/status"), None)
-                        .await?;
+                    *known = objects.get(path.trim_end_matches("/status")).await?;
                     attempt += 1;
                 }
                 result => return result.map(|written| *known = written),
@@ -168,7 +165,9 @@ impl<'a> BuildRecord<'a> {
     async fn write_with_retries(&self, method: Method, path: &str, body: &Value) -> Result<(), Error> {
         let mut attempt = 1;
         loop {
-            let Err(error) = self.write(method.clone(), path, body).await else { return Ok(()) };
+            let Err(error) = self.registry.objects.submit(method.clone(), path, body).await else {
+                return Ok(());
+            };
             if error.status == StatusCode::NOT_FOUND {
                 return Ok(());
             }
@@ -180,10 +179,6 @@ impl<'a> BuildRecord<'a> {
             attempt += 1;
             sleep(RETRY_INTERVAL).await;
         }
-    }
-
-    async fn write(&self, method: Method, path: &str, body: &Value) -> Result<(), Error> {
-        self.registry.objects.send::<IgnoredAny>(Actor::Registry, method, path, Some(body)).await.map(drop)
     }
 
     fn pods_path(&self) -> String {

@@ -3,12 +3,10 @@
 use http::{Method, StatusCode};
 use registry_core::Build;
 use registry_core::build_history::{self, Action, BuildHistory};
-use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 
 use super::{FailureLog, ROUND_INTERVAL, unreadable};
 use crate::clock::{Instant, sleep};
-use crate::cluster::Actor;
 use crate::error::Error;
 use crate::objects::{GROUP, Objects, now};
 use crate::registry::Registry;
@@ -46,9 +44,7 @@ async fn execute(objects: &Objects, action: Action, build: &Build) -> Result<(),
         Action::DeletePods => delete_pods(objects, build).await,
         Action::Fail => {
             let patch = build_history::failure_patch(build, now());
-            objects
-                .send::<IgnoredAny>(Actor::Registry, Method::PATCH, &format!("{path}/status"), Some(&patch))
-                .await?;
+            objects.submit(Method::PATCH, &format!("{path}/status"), &patch).await?;
             delete_pods(objects, build).await
         }
     }

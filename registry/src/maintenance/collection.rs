@@ -10,11 +10,9 @@ use registry_core::sweep::{self, File, Sweeper};
 use registry_core::workloads::Uses;
 use registry_core::{Image, Metadata};
 use serde::Deserialize;
-use serde::de::IgnoredAny;
 use serde_json::json;
 
 use crate::clock::Instant;
-use crate::cluster::Actor;
 use crate::error::Error;
 use crate::objects::{Objects, now};
 use crate::registry::Registry;
@@ -132,7 +130,7 @@ impl Collection {
 }
 
 async fn read_mark(objects: &Objects) -> Result<Option<Mark>, Error> {
-    match objects.send(Actor::Registry, Method::GET, &format!("{LEASES}/{MARK}"), None).await {
+    match objects.get(&format!("{LEASES}/{MARK}")).await {
         Err(error) if error.is_not_found() => Ok(None),
         result => result.map(Some),
     }
@@ -143,7 +141,7 @@ async fn write_mark(objects: &Objects, mark: Option<Mark>, is_needed: bool) -> R
         None if is_needed => {
             let lease =
                 json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {"name": MARK}});
-            objects.send::<IgnoredAny>(Actor::Registry, Method::POST, LEASES, Some(&lease)).await.map(drop)
+            objects.submit(Method::POST, LEASES, &lease).await
         }
         Some(mark) if !is_needed => {
             objects.delete(&format!("{LEASES}/{MARK}"), json!({"uid": mark.metadata.uid})).await

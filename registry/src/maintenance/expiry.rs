@@ -7,10 +7,8 @@ use registry_core::placement::list;
 use registry_core::retention::{self, KEEP_LAST, KEEP_TAGS, Policy};
 use registry_core::workloads::Uses;
 use registry_core::{API_VERSION, Image, Metadata};
-use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 
-use crate::cluster::Actor;
 use crate::error::Error;
 use crate::objects::now;
 use crate::registry::Registry;
@@ -41,7 +39,7 @@ pub(super) async fn run(registry: &Registry, images: &[Image], policy: Policy) -
         let tags = list(names.filter_map(|name| name.tag.as_ref()));
         if !tags.is_empty() {
             let event = event(&image.metadata, &tags);
-            registry.objects.send::<IgnoredAny>(Actor::Registry, Method::POST, &path, Some(&event)).await?;
+            registry.objects.submit(Method::POST, &path, &event).await?;
         }
     }
     Ok(())

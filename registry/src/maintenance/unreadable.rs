@@ -6,10 +6,9 @@ use api::component::condition;
 use http::Method;
 use registry_core::image::{AVAILABLE, REPLICATED};
 use registry_core::placement;
-use serde::de::{DeserializeOwned, IgnoredAny};
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use crate::cluster::Actor;
 use crate::error::Error;
 use crate::objects::{GROUP, Objects, now};
 
@@ -78,9 +77,7 @@ impl Unreadable {
                     metadata(image, "namespace"),
                     metadata(image, "name")
                 );
-                if let Err(error) =
-                    objects.send::<IgnoredAny>(Actor::Registry, Method::PATCH, &path, Some(&patch)).await
-                {
+                if let Err(error) = objects.submit(Method::PATCH, &path, &patch).await {
                     tracing::debug!(%error, "cannot write the conditions of an invalid Image");
                 }
             }
