@@ -75,11 +75,7 @@ impl Builds {
         let (parts, _) = request.into_parts();
         let namespace = parts.uri.path().strip_prefix(PATH).unwrap_or_default().to_owned();
         if !is_namespace(&namespace) {
-            return Err(Error::new(
-                StatusCode::BAD_REQUEST,
-                "NAME_INVALID",
-                "invalid name of a namespace".to_owned(),
-            ));
+            return Err(Error::invalid("NAME_INVALID", "invalid name of a namespace"));
         }
         let is_upgrade = parts.headers.get(header::UPGRADE).is_some_and(|it| it == UPGRADE_PROTOCOL);
         if parts.method != Method::POST || !is_upgrade {
@@ -87,7 +83,7 @@ impl Builds {
                 "a build needs a POST over HTTP/1.1 with `Upgrade: {UPGRADE_PROTOCOL}`; use the same version of orlop as \
                  the cluster, and no proxy that removes the header"
             );
-            return Err(Error::new(StatusCode::BAD_REQUEST, "UNSUPPORTED", message));
+            return Err(Error::invalid("UNSUPPORTED", message));
         }
         self.authorize(&caller, &namespace).await?;
         let permit = self.acquire(&namespace, &caller.name)?;
@@ -134,12 +130,9 @@ impl Builds {
                     "user {:?} cannot create builds.orlop.dev in the namespace {namespace:?}; the role edit allows it",
                     caller.name
                 );
-                Err(Error::new(StatusCode::FORBIDDEN, "DENIED", message))
+                Err(Error::denied(message))
             }
-            Err(error) => {
-                let message = format!("cannot authorize the build: {error}");
-                Err(Error::new(StatusCode::SERVICE_UNAVAILABLE, "UNAVAILABLE", message))
-            }
+            Err(error) => Err(Error::unavailable(format!("cannot authorize the build: {error}"))),
         }
     }
 

@@ -63,20 +63,8 @@ impl Registry {
         if verb == "get" && self.is_node_of(caller, namespace).await? {
             return Ok(());
         }
-        if self
-            .allows(
-                caller,
-                Access { verb, resource: "images", namespace: Some(namespace), name: Some(&object) },
-            )
-            .await?
-        {
-            return Ok(());
-        }
-        Err(Error::denied(format!(
-            "user {:?} cannot {verb} resource \"images\" named {object:?} in API group \"orlop.dev\" in the namespace \
-             {namespace:?}",
-            caller.name
-        )))
+        let access = Access { verb, resource: "images", namespace: Some(namespace), name: Some(&object) };
+        self.require(caller, access).await
     }
 
     /// Fails unless the caller may use this verb on all Images of a namespace, or of the cluster.
@@ -86,13 +74,20 @@ impl Registry {
         verb: &str,
         namespace: Option<&str>,
     ) -> Result<(), Error> {
-        if self.allows(caller, Access { verb, resource: "images", namespace, name: None }).await? {
+        self.require(caller, Access { verb, resource: "images", namespace, name: None }).await
+    }
+
+    async fn require(&self, caller: &Caller, access: Access<'_>) -> Result<(), Error> {
+        if self.cluster.authorize(caller, access).await.map_err(undecided)? {
             return Ok(());
         }
+
+        let Access { verb, resource, namespace, name } = access;
+        let named = name.map(|name| format!(" named {name:?}")).unwrap_or_default();
         let scope =
             namespace.map_or("at the cluster scope".to_owned(), |it| format!("in the namespace {it:?}"));
         Err(Error::denied(format!(
-            "user {:?} cannot {verb} resource \"images\" in API group \"orlop.dev\" {scope}",
+            "user {:?} cannot {verb} resource {resource:?}{named} in API group \"orlop.dev\" {scope}",
             caller.name
         )))
     }
@@ -101,10 +96,6 @@ impl Registry {
     pub(crate) async fn is_node_of(&self, caller: &Caller, namespace: &str) -> Result<bool, Error> {
         let Some(node) = &caller.node else { return Ok(false) };
         self.cluster.has_pod(node, namespace).await.map_err(undecided)
-    }
-
-    pub(crate) async fn allows(&self, caller: &Caller, access: Access<'_>) -> Result<bool, Error> {
-        self.cluster.authorize(caller, access).await.map_err(undecided)
     }
 }
 
