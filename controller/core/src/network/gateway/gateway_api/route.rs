@@ -170,13 +170,6 @@ impl<'a> RouteTranslator<'a> {
         let parent_namespace = reference.namespace_or(namespace);
         let found = self.parents.get(&(&*reference.kind, parent_namespace, &*reference.name));
         let &(gateway, parent) = found.filter(|_| reference.group == GROUP)?;
-        let select = |mut listeners: Vec<&'a Listener<'a>>,
-                      is_kept: &dyn Fn(&Listener<'_>) -> bool,
-                      reason,
-                      message| {
-            listeners.retain(|listener| is_kept(listener));
-            if listeners.is_empty() { Err(Problem::new(reason, message)) } else { Ok(listeners) }
-        };
         let is_named = |listener: &Listener<'_>| names_listener(reference, listener.spec);
         let allows = |listener: &Listener<'_>| {
             let allowed = &listener.spec.allowed_routes.namespaces;
@@ -184,25 +177,18 @@ impl<'a> RouteTranslator<'a> {
                 && self.resolver.allows(allowed, "Same", parent_namespace, namespace)
         };
         let has_hostname = |listener: &Listener<'_>| shares_hostname(spec, listener.spec);
-        let all = parent.listeners.iter().collect();
-        let listeners =
-            select(all, &is_named, "NoMatchingParent", "the parent has no listener with this name and port")
-                .and_then(|named| {
-                    select(
-                        named,
-                        &allows,
-                        "NotAllowedByListeners",
-                        "no listener allows routes of this kind and namespace",
-                    )
-                })
-                .and_then(|allowing| {
-                    select(
-                        allowing,
-                        &has_hostname,
-                        "NoMatchingListenerHostname",
-                        "no listener has a matching hostname",
-                    )
-                });
+
+        let mut listeners: Vec<&'a Listener<'a>> = parent.listeners.iter().collect();
+        let mut keep = |is_kept: &dyn Fn(&Listener<'_>) -> bool, reason: &'static str, message: &str| {
+            listeners.retain(|listener| is_kept(listener));
+            if listeners.is_empty() { Err(Problem::new(reason, message)) } else { Ok(()) }
+        };
+        let mut select = || -> Result<(), Problem> {
+            keep(&is_named, "NoMatchingParent", "the parent has no listener with this name and port")?;
+            keep(&allows, "NotAllowedByListeners", "no listener allows routes of this kind and namespace")?;
+            keep(&has_hostname, "NoMatchingListenerHostname", "no listener has a matching hostname")
+        };
+        let listeners = select().map(|()| listeners);
         Some(Binding { reference, gateway, listeners, refused: BTreeSet::new() })
     }
 
