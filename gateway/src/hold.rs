@@ -18,7 +18,7 @@ const MAX_TURN: Duration = Duration::from_millis(25);
 /// A request asks for its turn after this fraction of the time that it may still wait, which is at most 30 ms.
 const ORDER_DIVISOR: u32 = 1000;
 
-/// Origin of the times of all gates and holds.
+/// Origin of the times of all gates, holds and rate limits.
 pub(crate) static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
 
 /// [`Replacement`] of one service. Its snapshots and its requests share it.

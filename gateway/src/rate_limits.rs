@@ -2,15 +2,16 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Instant;
 
 use gateway_core::limiter::Limiter;
 use gateway_core::model::{Limit, Quota};
 use parking_lot::Mutex;
 
+use crate::hold::ORIGIN;
+
+#[derive(Default)]
 pub(crate) struct RateLimits {
     limiter: Arc<Mutex<Limiter>>,
-    started: Instant,
 }
 
 /// Counts a request as in flight while it exists.
@@ -20,16 +21,10 @@ pub(crate) struct InFlight {
     client: IpAddr,
 }
 
-impl Default for RateLimits {
-    fn default() -> RateLimits {
-        RateLimits { limiter: Arc::default(), started: Instant::now() }
-    }
-}
-
 impl RateLimits {
     /// Returns whether a request is within a limit. If that is one of requests in flight, adds an item to `in_flight`.
     pub(crate) fn admit(&self, limit: &Limit, client: IpAddr, in_flight: &mut Vec<InFlight>) -> bool {
-        let is_admitted = self.limiter.lock().admit(limit, client, self.started.elapsed());
+        let is_admitted = self.limiter.lock().admit(limit, client, ORIGIN.elapsed());
         if is_admitted && matches!(limit.quota, Quota::InFlight(_)) {
             in_flight.push(InFlight { limiter: self.limiter.clone(), zone: limit.zone.clone(), client });
         }
@@ -38,7 +33,7 @@ impl RateLimits {
 
     /// Removes the counters that have no effect any more.
     pub(crate) fn sweep(&self) {
-        self.limiter.lock().sweep(self.started.elapsed());
+        self.limiter.lock().sweep(ORIGIN.elapsed());
     }
 }
 
