@@ -3,7 +3,7 @@
 use std::io::Write;
 
 use serde::Serialize as _;
-use serde_json::ser::{Formatter, PrettyFormatter};
+use serde_json::ser::PrettyFormatter;
 use serde_json::{Value, json};
 
 use super::client_config::text_at;
@@ -251,70 +251,21 @@ fn column_text(value: &Value) -> String {
 
 /// Writes JSON like kubectl: indented by four blanks, and with escaped HTML characters.
 pub fn write_json(value: &Value, out: &mut impl Write) -> Result<()> {
-    let formatter = HtmlEscapingFormatter(PrettyFormatter::with_indent(b"    "));
-    let mut serializer = serde_json::Serializer::with_formatter(&mut *out, formatter);
+    let mut json = Vec::new();
+    let formatter = PrettyFormatter::with_indent(b"    ");
+    let mut serializer = serde_json::Serializer::with_formatter(&mut json, formatter);
     value.serialize(&mut serializer).map_err(std::io::Error::from)?;
-    writeln!(out)?;
-    Ok(())
-}
 
-/// JSON formatter that escapes HTML characters, and the control characters that JSON allows in strings.
-struct HtmlEscapingFormatter<'a>(PrettyFormatter<'a>);
-
-// === impl HtmlEscapingFormatter ===
-
-impl Formatter for HtmlEscapingFormatter<'_> {
-    fn write_string_fragment<W: ?Sized + Write>(&mut self, out: &mut W, text: &str) -> std::io::Result<()> {
-        let mut rest = text;
-        while let Some(at) =
-            rest.find(|c: char| c.is_control() || matches!(c, '<' | '>' | '&' | '\u{2028}' | '\u{2029}'))
-        {
-            let (before, from) = rest.split_at(at);
-            out.write_all(before.as_bytes())?;
-            let mut more = from.chars();
-            if let Some(c) = more.next() {
-                write!(out, "\\u{:04x}", c as u32)?;
-            }
-            rest = more.as_str();
+    // Also escapes the control characters that JSON allows in strings. None of these occur outside of strings.
+    let mut escaped = String::with_capacity(json.len());
+    for c in String::from_utf8_lossy(&json).chars() {
+        if (c.is_control() && c != '\n') || matches!(c, '<' | '>' | '&' | '\u{2028}' | '\u{2029}') {
+            escaped.push_str(&format!("\\u{:04x}", u32::from(c)));
+        } else {
+            escaped.push(c);
         }
-        out.write_all(rest.as_bytes())
     }
-
-    fn begin_array<W: ?Sized + Write>(&mut self, out: &mut W) -> std::io::Result<()> {
-        self.0.begin_array(out)
-    }
-
-    fn end_array<W: ?Sized + Write>(&mut self, out: &mut W) -> std::io::Result<()> {
-        self.0.end_array(out)
-    }
-
-    fn begin_array_value<W: ?Sized + Write>(&mut self, out: &mut W, first: bool) -> std::io::Result<()> {
-        self.0.begin_array_value(out, first)
-    }
-
-    fn end_array_value<W: ?Sized + Write>(&mut self, out: &mut W) -> std::io::Result<()> {
-        self.0.end_array_value(out)
-    }
-
-    fn begin_object<W: ?Sized + Write>(&mut self, out: &mut W) -> std::io::Result<()> {
-        self.0.begin_object(out)
-    }
-
-    fn end_object<W: ?Sized + Write>(&mut self, out: &mut W) -> std::io::Result<()> {
-        self.0.end_object(out)
-    }
-
-    fn begin_object_key<W: ?Sized + Write>(&mut self, out: &mut W, first: bool) -> std::io::Result<()> {
-        self.0.begin_object_key(out, first)
-    }
-
-    fn begin_object_value<W: ?Sized + Write>(&mut self, out: &mut W) -> std::io::Result<()> {
-        self.0.begin_object_value(out)
-    }
-
-    fn end_object_value<W: ?Sized + Write>(&mut self, out: &mut W) -> std::io::Result<()> {
-        self.0.end_object_value(out)
-    }
+    Ok(writeln!(out, "{escaped}")?)
 }
 
 #[cfg(test)]
