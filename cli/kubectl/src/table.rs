@@ -129,45 +129,26 @@ impl TablePrinter {
         }
         let mut out = String::new();
         for row in &rows {
-            for (at, cell) in row.iter().enumerate() {
-                out.push_str(cell);
-                if at + 1 < row.len() {
-                    let width = self.widths.get(at).copied().unwrap_or_default();
-                    out.extend(std::iter::repeat_n(' ', width.saturating_sub(tabwriter::width(cell))));
-                }
-            }
-            out.push('\n');
+            let cells: Vec<&str> = row.iter().map(String::as_str).collect();
+            tabwriter::write_line(&cells, &self.widths, &mut out);
         }
         out
     }
 }
 
 /// Sorts rows by a field. The rows must contain the whole objects.
-pub fn sort(rows: &mut [Row], path: &Template) -> Result<(), jsonpath::Error> {
-    let mut found_any = rows.is_empty();
-    let mut keyed = Vec::with_capacity(rows.len());
-    for (at, row) in rows.iter().enumerate() {
-        let key = path.find(&row.object)?.first().map(|value| (*value).clone());
-        found_any |= key.is_some();
-        keyed.push((key, at));
+pub fn sort(rows: &mut Vec<Row>, path: &Template) -> Result<(), jsonpath::Error> {
+    let mut keys = Vec::with_capacity(rows.len());
+    for row in rows.iter() {
+        keys.push(path.find(&row.object)?.first().copied().cloned());
     }
-    if !found_any {
+    if !keys.is_empty() && keys.iter().all(Option::is_none) {
         return Err(jsonpath::Error::Eval(jsonpath::EvalError::NotFound));
     }
+
+    let mut keyed: Vec<(Option<Value>, Row)> = keys.into_iter().zip(rows.drain(..)).collect();
     keyed.sort_by(|(left, _), (right, _)| compare(left.as_ref(), right.as_ref()));
-    let mut order: Vec<usize> = vec![0; rows.len()];
-    for (position, (_, at)) in keyed.iter().enumerate() {
-        if let Some(slot) = order.get_mut(*at) {
-            *slot = position;
-        }
-    }
-    // Moves the rows in place, along the cycles of the permutation.
-    for at in 0..rows.len() {
-        while let Some(position) = order.get(at).copied().filter(|position| *position != at) {
-            rows.swap(at, position);
-            order.swap(at, position);
-        }
-    }
+    rows.extend(keyed.into_iter().map(|(_, row)| row));
     Ok(())
 }
 

@@ -50,7 +50,8 @@ fn align_block(lines: &[Vec<&str>], options: TabwriterOptions, widths: &mut Vec<
     }
 }
 
-fn write_line(cells: &[&str], widths: &[usize], out: &mut String) {
+/// Writes a line, with all cells but the last padded to the width of their column.
+pub(crate) fn write_line(cells: &[&str], widths: &[usize], out: &mut String) {
     for (at, cell) in cells.iter().enumerate() {
         out.push_str(cell);
         if at + 1 < cells.len() {
