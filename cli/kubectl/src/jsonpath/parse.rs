@@ -84,20 +84,24 @@ pub(super) fn template(text: &str) -> Parsed<Vec<TemplateNode>> {
 
 /// Returns the position of the brace that closes the action at the start of `text`. Ignores braces in quotes.
 fn action_end(text: &str) -> Option<usize> {
+    unquoted(text).find(|(_, c)| *c == '}').map(|(at, _)| at)
+}
+
+/// Iterates over the characters that are neither quoted nor escaped, with their positions.
+fn unquoted(text: &str) -> impl Iterator<Item = (usize, char)> {
     let mut quote = None;
     let mut escaped = false;
-    for (at, c) in text.char_indices() {
+    text.char_indices().filter(move |&(_, c)| {
         match (quote, c) {
             _ if escaped => escaped = false,
             (_, '\\') => escaped = true,
             (Some(open), c) if c == open => quote = None,
             (Some(_), _) => {}
             (None, '"' | '\'') => quote = Some(c),
-            (None, '}') => return Some(at),
-            (None, _) => {}
+            (None, _) => return true,
         }
-    }
-    None
+        false
+    })
 }
 
 /// Parses the quoted texts and paths of one action.
@@ -131,13 +135,9 @@ impl<'a> Cursor<'a> {
     }
 
     fn consume(&mut self, prefix: &str) -> bool {
-        match self.rest.strip_prefix(prefix) {
-            Some(rest) => {
-                self.rest = rest;
-                true
-            }
-            None => false,
-        }
+        let Some(rest) = self.rest.strip_prefix(prefix) else { return false };
+        self.rest = rest;
+        true
     }
 
     fn skip_blanks(&mut self) {
@@ -164,8 +164,6 @@ impl<'a> Cursor<'a> {
                 // A dot without a field name is the value itself.
                 if self.peek().is_some_and(|c| !terminates(c)) {
                     steps.push(self.field()?);
-                } else if self.peek() == Some('[') {
-                    continue;
                 }
             } else if self.peek() == Some('[') {
                 steps.push(self.bracket()?);
@@ -297,23 +295,12 @@ fn terminates(c: char) -> bool {
 /// Returns the position of the bracket that closes the one at the start of `text`.
 fn bracket_end(text: &str) -> Option<usize> {
     let mut depth = 0_usize;
-    let mut quote = None;
-    let mut escaped = false;
-    for (at, c) in text.char_indices() {
-        match (quote, c) {
-            _ if escaped => escaped = false,
-            (_, '\\') => escaped = true,
-            (Some(open), c) if c == open => quote = None,
-            (Some(_), _) => {}
-            (None, '"' | '\'') => quote = Some(c),
-            (None, '[') => depth += 1,
-            (None, ']') => {
-                depth -= 1;
-                if depth == 0 {
-                    return Some(at);
-                }
-            }
-            (None, _) => {}
+    for (at, c) in unquoted(text) {
+        match c {
+            '[' => depth += 1,
+            ']' if depth == 1 => return Some(at),
+            ']' => depth -= 1,
+            _ => {}
         }
     }
     None
