@@ -6,13 +6,14 @@ use client::params::{Patch, WriteParams};
 use serde_json::{Value, json};
 
 use super::client_config::{CliSession, GlobalArgs, text_at};
+use super::discovery::ApiResource;
 use super::error::{Error, Result, message};
 use super::flag_help;
 use super::manifest::{FilenameArgs, ManifestObject};
 use super::new_kinds::NewKinds;
 use super::print_flags::PrintArgs;
 use super::printers::{name_of, print_line};
-use super::resource_builder::{DryRun, is_builtin_group};
+use super::resource_builder::DryRun;
 use super::three_way_merge::{self, MergeInput};
 use crate::help::examples;
 
@@ -377,20 +378,22 @@ fn overwritten_field(resolved: &ManifestObject, body: &Value, live: &Value) -> O
     let mut live = live.clone();
     annotations_of(&mut live)?.remove(LAST_APPLIED);
     let (_, theirs) =
-        merge(resolved, MergeInput { original: &original, modified: &live, current: &original })?;
+        merge(&resolved.api, MergeInput { original: &original, modified: &live, current: &original })?;
     three_way_merge::conflict(body, &theirs)
 }
 
 /// Computes the patch from `live` to the manifest. Returns `None` if nothing changes.
 pub fn patch(resolved: &ManifestObject, modified: &Value, live: &Value) -> Option<(PatchType, Value)> {
-    merge(resolved, MergeInput { original: &original_of(live), modified, current: live })
+    merge(&resolved.api, MergeInput { original: &original_of(live), modified, current: live })
 }
 
-fn merge(resolved: &ManifestObject, documents: MergeInput<'_>) -> Option<(PatchType, Value)> {
-    let resource = &resolved.api.resource;
+pub(crate) fn merge(api: &ApiResource, documents: MergeInput<'_>) -> Option<(PatchType, Value)> {
+    let resource = &api.resource;
     let schemas = api::schema::builtin();
     let id = schemas.type_of(&resource.group, &resource.version, &resource.kind);
-    match id.filter(|_| is_builtin_group(&resource.group)) {
+    // Custom resources do not support strategic merge patches.
+    let is_builtin = !resource.group.contains('.') || resource.group.ends_with(".k8s.io");
+    match id.filter(|_| is_builtin) {
         Some(id) => Some((PatchType::Strategic, three_way_merge::strategic(schemas, id, documents)?)),
         None => Some((PatchType::Merge, three_way_merge::json_merge(documents)?)),
     }

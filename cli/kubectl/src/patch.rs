@@ -5,7 +5,7 @@ use client::core::writes::PatchType;
 use client::params::{Patch as Request, WriteParams};
 use serde_json::Value;
 
-use super::apply::{field_validation, with_last_applied, without_server_fields};
+use super::apply::{field_validation, merge, with_last_applied, without_server_fields};
 use super::client_config::{CliSession, GlobalArgs, text_at};
 use super::discovery::ApiResource;
 use super::editor::{edit_text, with_line_endings};
@@ -14,7 +14,8 @@ use super::flag_help;
 use super::manifest::{self, FilenameArgs};
 use super::print_flags::PrintArgs;
 use super::printers::{name_of, print_line, without_managed_fields};
-use super::resource_builder::{DryRun, ResourceInfo, ResourceNameArgs, merge_kind};
+use super::resource_builder::{DryRun, ResourceInfo, ResourceNameArgs};
+use super::three_way_merge::MergeInput;
 use super::yaml;
 
 /// Update fields of a resource with a patch
@@ -269,13 +270,5 @@ pub async fn edit(arguments: &EditArgs) -> Result<()> {
 
 /// Returns the patch that turns `original` into `edited`; `None` if they are equal.
 pub fn edit_patch(api: &ApiResource, original: &Value, edited: &Value) -> Option<(PatchType, Value)> {
-    let documents = super::three_way_merge::MergeInput { original, modified: edited, current: original };
-    let resource = &api.resource;
-    let schemas = api::schema::builtin();
-    let kind = merge_kind(api);
-    let body = match (kind, schemas.type_of(&resource.group, &resource.version, &resource.kind)) {
-        (PatchType::Strategic, Some(id)) => super::three_way_merge::strategic(schemas, id, documents),
-        _ => super::three_way_merge::json_merge(documents),
-    };
-    Some((kind, body?))
+    merge(api, MergeInput { original, modified: edited, current: original })
 }

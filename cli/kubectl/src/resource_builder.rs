@@ -354,17 +354,3 @@ impl ResourceInfo {
         result.map(|()| value).or_else(|error| message(format!("cannot apply the patch: {error}")))
     }
 }
-
-/// Returns the merge patch type for a kind: strategic for built-in kinds, JSON merge patch for others.
-pub fn merge_kind(api: &ApiResource) -> PatchType {
-    let resource = &api.resource;
-    match api::schema::builtin().type_of(&resource.group, &resource.version, &resource.kind) {
-        Some(_) if is_builtin_group(&resource.group) => PatchType::Strategic,
-        _ => PatchType::Merge,
-    }
-}
-
-/// Whether an API group is built in: these have no dot, or end in `.k8s.io`.
-pub fn is_builtin_group(group: &str) -> bool {
-    !group.contains('.') || group.ends_with(".k8s.io")
-}
