@@ -394,24 +394,21 @@ impl CliSession {
                 client = client.with_request_timeout(connection.request_timeout);
             }
             login_renewal::check_at_start(&selected, &client, is_refreshed).await;
+            let namespace = client.default_namespace().to_owned();
             Ok(Self {
-                namespace: client.default_namespace().to_owned(),
                 namespace_given: connection.namespace.is_some(),
-                client: client.with_field_manager(field_manager),
-                is_local: false,
                 context: context.unwrap_or_default(),
                 servers,
-                discovery: OnceCell::new(),
+                ..Self::with_client(client.with_field_manager(field_manager), &namespace)
             })
         })
     }
 
     /// Returns a session with an existing client. `namespace` is the default for objects that name none.
     pub fn with_client(client: Client, namespace: &str) -> Self {
-        let namespace = namespace.to_owned();
         Self {
             client,
-            namespace,
+            namespace: namespace.to_owned(),
             namespace_given: false,
             is_local: false,
             context: String::new(),
@@ -431,15 +428,9 @@ impl CliSession {
         }
         let mut config = kube::Config::new(parse_url("https://local.invalid")?);
         config.root_cert = Some(Vec::new());
-        Ok(Self {
-            client: Client::from_config(config)?,
-            namespace: connection.namespace.clone().unwrap_or_else(|| "default".to_owned()),
-            namespace_given: connection.namespace.is_some(),
-            is_local,
-            context: String::new(),
-            servers: None,
-            discovery: OnceCell::new(),
-        })
+        let namespace = connection.namespace.as_deref().unwrap_or("default");
+        let session = Self::with_client(Client::from_config(config)?, namespace);
+        Ok(Self { namespace_given: connection.namespace.is_some(), is_local, ..session })
     }
 
     /// Returns the context and the server, for a plan.

@@ -39,6 +39,18 @@ pub struct Discovery {
 // === impl ApiResource ===
 
 impl ApiResource {
+    /// Returns a resource that discovery has not described: it has no short names, categories or verbs.
+    pub(crate) fn new(resource: RestMapping) -> Self {
+        Self {
+            singular: resource.kind.to_lowercase(),
+            resource,
+            short_names: Vec::new(),
+            categories: Vec::new(),
+            verbs: Vec::new(),
+            preferred: true,
+        }
+    }
+
     /// Returns the plural name with its group: `deployments.apps`, or `pods`.
     pub fn qualified_plural(&self) -> String {
         qualified(&self.resource.plural, &self.resource.group)

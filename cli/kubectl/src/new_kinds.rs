@@ -133,13 +133,7 @@ fn defined_by(object: &Value) -> Vec<ApiResource> {
     let versions = object["spec"]["versions"].as_array().into_iter().flatten();
     versions
         .filter(|version| version["served"] == true)
-        .map(|version| ApiResource {
-            resource: RestMapping::new(group, text_at(version, "/name"), kind, plural, namespaced),
-            singular: kind.to_lowercase(),
-            short_names: Vec::new(),
-            categories: Vec::new(),
-            verbs: Vec::new(),
-            preferred: true,
-        })
+        .map(|version| RestMapping::new(group, text_at(version, "/name"), kind, plural, namespaced))
+        .map(ApiResource::new)
         .collect()
 }

@@ -207,14 +207,7 @@ impl ResourceArgs {
             let (group, version) = api::registry::split_api_version(text_at(&value, "/apiVersion"));
             let kind = text_at(&value, "/kind");
             // Only API discovery knows the plural. It appears in messages, but in no request.
-            let api = ApiResource {
-                resource: RestMapping::new(group, version, kind, kind.to_lowercase(), true),
-                singular: kind.to_lowercase(),
-                short_names: Vec::new(),
-                categories: Vec::new(),
-                verbs: Vec::new(),
-                preferred: true,
-            };
+            let api = ApiResource::new(RestMapping::new(group, version, kind, kind.to_lowercase(), true));
             ResourceInfo::new(&api, value)
         };
         Ok(self.names.files.read()?.into_iter().map(info).collect())
