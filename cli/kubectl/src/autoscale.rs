@@ -46,8 +46,7 @@ pub struct AutoscaleArgs {
 pub async fn run(arguments: &AutoscaleArgs) -> Result<()> {
     let mut spec = spec(arguments)?;
     let session = CliSession::open(&arguments.options.connection, "kubectl-autoscale").await?;
-    let workloads =
-        arguments.workloads.find(&session).await.map_err(|error| session.connection_error(error))?;
+    let workloads = arguments.workloads.find(&session).await?;
     if workloads.is_empty() {
         return message("no objects passed to autoscale");
     }

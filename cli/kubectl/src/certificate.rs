@@ -60,9 +60,7 @@ pub async fn run(arguments: &CertificateArgs) -> Result<()> {
         words: decision.names.iter().map(qualify).collect(),
         files: decision.files.clone(),
     };
-    for ResourceInfo { target, mut value, .. } in
-        names.find(&session).await.map_err(|error| session.connection_error(error))?
-    {
+    for ResourceInfo { target, mut value, .. } in names.find(&session).await? {
         if value["kind"] != "CertificateSigningRequest" {
             return message(format!("{} is not a CertificateSigningRequest", target.key.name));
         }

@@ -135,7 +135,7 @@ pub async fn run(arguments: &DebugArgs) -> Result<()> {
         words: arguments.names.iter().map(qualify).collect(),
         files: FilenameArgs { filename: arguments.filename.clone(), recursive: false, kustomize: None },
     };
-    let resources = resources.find(&session).await.map_err(|error| session.connection_error(error))?;
+    let resources = resources.find(&session).await?;
     for ResourceInfo { target, value, .. } in resources {
         let (pod, container) =
             match (&*target.resource.group, &*target.resource.kind, &arguments.copy.copy_to) {

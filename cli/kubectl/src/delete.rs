@@ -75,8 +75,7 @@ pub async fn run(arguments: &DeleteArgs) -> Result<()> {
             "Warning: Immediate deletion does not wait for confirmation that the running resource has been terminated. The resource may continue to run on the cluster indefinitely."
         );
     }
-    let targets =
-        arguments.selection.targets(&session).await.map_err(|error| session.connection_error(error))?;
+    let targets = arguments.selection.targets(&session).await?;
     if targets.is_empty() {
         print_line("No resources found")?;
         return Ok(());

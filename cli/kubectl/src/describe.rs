@@ -107,7 +107,7 @@ async fn find(
 ) -> Result<Vec<ResourceInfo>> {
     let selection = &arguments.selection;
     if !selection.names.files.is_empty() {
-        return selection.find(session).await.map_err(|error| session.connection_error(error));
+        return selection.find(session).await;
     }
     let words = resource_builder::parse_resources(session.discovery().await?, &selection.names.words)?;
     let scope = session.scope(selection.selectors.all_namespaces).map(str::to_owned);

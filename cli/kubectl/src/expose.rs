@@ -72,8 +72,7 @@ pub async fn run(arguments: &ExposeArgs) -> Result<()> {
     let session = CliSession::open(&arguments.connection, &arguments.field_manager).await?;
     // The objects of manifests need not exist yet.
     let objects: Vec<Value> = if resources.files.is_empty() {
-        let found = resources.find(&session).await.map_err(|error| session.connection_error(error))?;
-        found.into_iter().map(|found| found.value).collect()
+        resources.find(&session).await?.into_iter().map(|found| found.value).collect()
     } else {
         manifest::resolve(&session, resources.files.read()?)
             .await?

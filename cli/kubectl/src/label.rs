@@ -97,7 +97,7 @@ async fn run(arguments: &MetadataArgs, kind: MetadataField) -> Result<()> {
     let session = CliSession::open_unless_local(&arguments.connection, manager, arguments.local).await?;
     let selection = arguments.selection.with_words(words);
     let mut errors = Vec::new();
-    for found in selection.find(&session).await.map_err(|error| session.connection_error(error))? {
+    for found in selection.find(&session).await? {
         if let Err(error) = change(arguments, kind, &session, &found, &changes, &output).await {
             errors.push(session.connection_error(error));
         }

@@ -142,7 +142,7 @@ pub async fn run(arguments: &PatchArgs) -> Result<()> {
             .await?;
     let mut errors = Vec::new();
     let mut patched = Vec::new();
-    for found in arguments.resources.find(&session).await.map_err(|error| session.connection_error(error))? {
+    for found in arguments.resources.find(&session).await? {
         let ResourceInfo { api, target, value } = &found;
         let mut patch = Request { params: arguments.dry_run.params(), ..Request::new(kind, body.clone()) };
         patch.subresource.clone_from(&arguments.subresource);
@@ -179,9 +179,7 @@ pub async fn replace(arguments: &ReplaceArgs) -> Result<()> {
     };
     let mut errors = Vec::new();
     let mut replaced = Vec::new();
-    for mut manifest in
-        manifest::resolve(&session, documents).await.map_err(|error| session.connection_error(error))?
-    {
+    for mut manifest in manifest::resolve(&session, documents).await? {
         if arguments.save_config {
             manifest.value = with_last_applied(&manifest.value);
         }
@@ -222,7 +220,7 @@ pub async fn replace(arguments: &ReplaceArgs) -> Result<()> {
 pub async fn edit(arguments: &EditArgs) -> Result<()> {
     let validation = field_validation(&arguments.validate)?;
     let session = CliSession::open(&arguments.connection, &arguments.field_manager).await?;
-    for found in arguments.resources.find(&session).await.map_err(|error| session.connection_error(error))? {
+    for found in arguments.resources.find(&session).await? {
         let mut original: Value = match &arguments.subresource {
             Some(name) => session.client.get_path(&found.target.path(Some(name.as_str()))).await?,
             None => found.value.clone(),

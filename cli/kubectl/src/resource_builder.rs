@@ -188,7 +188,8 @@ impl ResourceArgs {
         }
         let mut found = Vec::new();
         for (api, target) in self.targets(session).await? {
-            let value = session.client.get_object(&target).await?;
+            let value = session.client.get_object(&target).await;
+            let value = value.map_err(|error| session.connection_error(error.into()))?;
             found.push(ResourceInfo { api, target, value });
         }
         Ok(found)
@@ -232,7 +233,9 @@ impl ResourceArgs {
         let namespace = session.scope(self.selectors.all_namespaces);
         for api in types {
             let add = |value: Value| callback(ResourceInfo::new(api, value));
-            visit_list(session, &api.resource, namespace, self.selectors.list_params(), add).await?;
+            let listed =
+                visit_list(session, &api.resource, namespace, self.selectors.list_params(), add).await;
+            listed.map_err(|error| session.connection_error(error))?;
         }
         Ok(())
     }

@@ -51,8 +51,7 @@ pub async fn run(arguments: &ScaleArgs) -> Result<()> {
     let output = arguments.print.printer()?;
     let session = CliSession::open(&arguments.connection, "kubectl").await?;
     let mut errors = Vec::new();
-    let targets =
-        arguments.selection.targets(&session).await.map_err(|error| session.connection_error(error))?;
+    let targets = arguments.selection.targets(&session).await?;
     if targets.is_empty() {
         return message("no objects passed to scale");
     }

@@ -159,7 +159,7 @@ async fn patch_each(
     let output = options.print.printer()?;
     let dry_run = options.dry_run;
     let mut errors = Vec::new();
-    for found in selection.find(session).await.map_err(|error| session.connection_error(error))? {
+    for found in selection.find(session).await? {
         let result = async {
             let Some(body) = change(&found.value)? else { return Ok(None) };
             found.patch(session, &dry_run.patch(PatchType::Strategic, body), dry_run).await.map(Some)

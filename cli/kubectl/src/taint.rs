@@ -57,7 +57,7 @@ pub async fn run(arguments: &TaintArgs) -> Result<()> {
     let session = CliSession::open(&arguments.connection, &arguments.field_manager).await?;
     let selection = arguments.selection.with_words(words);
     let mut errors = Vec::new();
-    for found in selection.find(&session).await.map_err(|error| session.connection_error(error))? {
+    for found in selection.find(&session).await? {
         if let Err(error) = taint(arguments, &session, &found, &changes).await {
             errors.push(session.connection_error(error));
         }

@@ -62,8 +62,7 @@ pub async fn run(arguments: &WaitArgs) -> Result<()> {
     };
     let output = arguments.print.printer()?;
     let session = CliSession::open(&arguments.connection, "kubectl").await?;
-    let targets =
-        arguments.selection.targets(&session).await.map_err(|error| session.connection_error(error))?;
+    let targets = arguments.selection.targets(&session).await?;
     if targets.is_empty() {
         if condition == WaitCondition::Deleted {
             return Ok(());

@@ -140,9 +140,7 @@ async fn update(
     let printer = arguments.print.printer()?;
     let session = CliSession::open_unless_local(connection, &arguments.field_manager, local).await?;
     let mut errors = Vec::new();
-    for ResourceInfo { target, value, .. } in
-        selection.find(&session).await.map_err(|error| session.connection_error(error))?
-    {
+    for ResourceInfo { target, value, .. } in selection.find(&session).await? {
         let result = async {
             let mut changed = value.clone();
             change(&mut changed, &session.namespace)?;
