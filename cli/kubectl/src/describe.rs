@@ -244,10 +244,7 @@ async fn list(
     params: ListParams,
 ) -> Vec<Value> {
     match session.client.list_page(resource, namespace, &params).await {
-        Ok(mut page) => match page.get_mut("items").map(Value::take) {
-            Some(Value::Array(items)) => items,
-            _ => Vec::new(),
-        },
+        Ok(mut page) => resource_builder::take_items(&mut page),
         Err(error) => {
             report!("Warning: the description lacks {}: {error}", resource.plural);
             Vec::new()

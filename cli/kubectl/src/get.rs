@@ -429,10 +429,7 @@ impl GetOperation<'_> {
     }
 
     fn print_object(&self, mut item: Value, api: &ApiResource, change: &str) -> Result<()> {
-        if let Value::Object(map) = &mut item {
-            map.entry("apiVersion").or_insert_with(|| Value::String(api.resource.api_version()));
-            map.entry("kind").or_insert_with(|| Value::String(api.resource.kind.to_string()));
-        }
+        resource_builder::set_type(&mut item, &api.resource);
         if !self.show_managed_fields {
             without_managed_fields(&mut item);
         }

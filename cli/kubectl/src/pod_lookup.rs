@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use super::client_config::{CliSession, text_at};
 use super::error::{Result, message};
+use super::resource_builder::take_items;
 
 /// Annotation with the name of a pod's default container.
 const DEFAULT_CONTAINER: &str = "/metadata/annotations/kubectl.kubernetes.io~1default-container";
@@ -114,10 +115,7 @@ pub fn list<'a>(
     Box::pin(async move {
         let page = session.client.list_page(&resource(), namespace, &params).await;
         let mut page = page.map_err(|error| session.connection_error(error.into()))?;
-        match page.get_mut("items").map(Value::take) {
-            Some(Value::Array(items)) => Ok(items),
-            _ => Ok(Vec::new()),
-        }
+        Ok(take_items(&mut page))
     })
 }
 

@@ -241,6 +241,19 @@ impl ResourceArgs {
     }
 }
 
+/// Takes the items out of a list.
+pub(crate) fn take_items(list: &mut Value) -> Vec<Value> {
+    list.get_mut("items").and_then(Value::as_array_mut).map(std::mem::take).unwrap_or_default()
+}
+
+/// Adds `apiVersion` and `kind`, which the items of a list can lack.
+pub(crate) fn set_type(item: &mut Value, resource: &RestMapping) {
+    if let Value::Object(map) = item {
+        map.entry("apiVersion").or_insert_with(|| Value::String(resource.api_version()));
+        map.entry("kind").or_insert_with(|| Value::String(resource.kind.to_string()));
+    }
+}
+
 /// Returns all objects and the resource version of their list. A `chunk_size` of 0 disables paging.
 pub async fn list_in_chunks(
     session: &CliSession,
@@ -267,14 +280,9 @@ pub async fn visit_list(
     loop {
         let mut page = session.client.list_page(resource, namespace, &params).await?;
         let token = text_at(&page, "/metadata/continue").to_owned();
-        if let Some(Value::Array(items)) = page.get_mut("items").map(Value::take) {
-            for mut item in items {
-                if let Value::Object(map) = &mut item {
-                    map.entry("apiVersion").or_insert_with(|| Value::String(resource.api_version()));
-                    map.entry("kind").or_insert_with(|| Value::String(resource.kind.to_string()));
-                }
-                callback(item);
-            }
+        for mut item in take_items(&mut page) {
+            set_type(&mut item, resource);
+            callback(item);
         }
         if token.is_empty() {
             return Ok(text_at(&page, "/metadata/resourceVersion").to_owned());

@@ -14,6 +14,7 @@ use serde_json::Value;
 
 use super::client_config::{CliSession, GlobalArgs, text_at};
 use super::error::{Error, Result, message};
+use super::resource_builder::take_items;
 use super::{flag_help, tabwriter};
 use crate::help::examples;
 
@@ -255,11 +256,7 @@ impl TopCommonArgs {
         };
         let response: Result<Value, ClientError> = session.client.get_path(&path).await;
         let mut response = response.map_err(|error| session.connection_error(Error::Server(error)))?;
-        Ok(match (name, response.get_mut("items").map(Value::take)) {
-            (Some(_), _) => vec![response],
-            (None, Some(Value::Array(items))) => items,
-            _ => Vec::new(),
-        })
+        Ok(if name.is_some() { vec![response] } else { take_items(&mut response) })
     }
 
     fn sort(&self, rows: &mut [(Usage, Vec<String>)]) {

@@ -19,6 +19,7 @@ use super::follower::{Follower, Instance, retry_delay};
 use crate::client_config::{CliSession, text_at};
 use crate::error::{Error, Result, message};
 use crate::pod_lookup;
+use crate::resource_builder::take_items;
 use crate::terminal_text::escape;
 
 /// ANSI codes of the colours of prefixes. Red is left out, because it suggests an error.
@@ -168,7 +169,7 @@ async fn list(
     events: &mpsc::Sender<PodEvent>,
 ) -> Result<String, ClientError> {
     let mut page = session.client.list_page(&pod_lookup::resource(), session.scope(false), params).await?;
-    let pods = page.get_mut("items").and_then(Value::as_array_mut).map(std::mem::take).unwrap_or_default();
+    let pods = take_items(&mut page);
     // The receiver outlives this future.
     let _ = events.send(PodEvent::Listed(pods)).await;
     Ok(text_at(&page, "/metadata/resourceVersion").to_owned())
