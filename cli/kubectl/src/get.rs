@@ -2,7 +2,6 @@
 
 use std::io::Write as _;
 
-use api::url_encoding;
 use clap::Args;
 use client::Client;
 use client::params::ListParams;
@@ -16,6 +15,7 @@ use super::error::{Error, Result, message};
 use super::jsonpath::Template;
 use super::print_flags::PrintArgs;
 use super::printers::{OutputFormat, in_columns, list_of, without_managed_fields, write_json};
+use super::raw_request::query_suffix;
 use super::resource_builder::{self, PAGE_SIZE, ParsedResources, ResourceArgs, visit_list};
 use super::table::{self, PrintOptions, Table, TablePrinter};
 use super::terminal_text::StreamFilter;
@@ -285,18 +285,13 @@ impl GetOperation<'_> {
                 resource.object_path(namespace, name, self.arguments.subresource.as_deref())
             ),
             None => {
-                let mut path = format!("{}?includeObject={include}", resource.collection_path(namespace));
-                for (name, value) in [
+                let query = query_suffix(&[
                     ("labelSelector", params.label_selector.clone()),
                     ("fieldSelector", params.field_selector.clone()),
                     ("limit", params.limit.map(|limit| limit.to_string())),
                     ("continue", params.continue_token.clone()),
-                ] {
-                    if let Some(value) = value {
-                        path.push_str(&format!("&{name}={}", url_encoding::encode(&value)));
-                    }
-                }
-                path
+                ]);
+                format!("{}?includeObject={include}{query}", resource.collection_path(namespace))
             }
         };
         let mut request = Client::new_request(Method::GET, &path)?;

@@ -24,6 +24,7 @@ use self::container_stream::StreamOptions;
 use self::pod_set::Selection;
 use super::client_config::{CliSession, GlobalArgs, text_at};
 use super::error::{Error, Result, message};
+use super::raw_request::query_suffix;
 use super::terminal_text::StreamFilter;
 use super::{flag_help, pod_lookup};
 use crate::RunningCommand;
@@ -253,33 +254,24 @@ impl LogsArgs {
         } else {
             vec![pod_lookup::container(pod, self.container.as_deref())?]
         };
-        let target = pod_lookup::target(pod);
-        let tail = self.tail_lines();
-        Ok(names
-            .into_iter()
-            .map(|name| {
-                let mut query = log_path(pod, &name);
-                let mut add = |key: &str, value: Option<String>| {
-                    if let Some(value) = value {
-                        query.push_str(&format!("&{key}={}", url_encoding::encode(&value)));
-                    }
-                };
-                add("follow", self.follow.then(|| "true".to_owned()));
-                add("previous", self.previous.then(|| "true".to_owned()));
-                add("timestamps", self.timestamps.then(|| "true".to_owned()));
-                add(
-                    "insecureSkipTLSVerifyBackend",
-                    self.insecure_skip_tls_verify_backend.then(|| "true".to_owned()),
-                );
-                add("sinceSeconds", self.since.map(|since| since.as_secs().max(1).to_string()));
-                add("sinceTime", self.since_time.clone());
-                add("tailLines", tail.map(|tail| tail.to_string()));
-                add("limitBytes", self.limit_bytes.map(|limit| limit.to_string()));
-                let prefix =
-                    if self.prefix { format!("[pod/{}/{name}] ", target.key.name) } else { String::new() };
-                ContainerLog { path: query, prefix }
-            })
-            .collect())
+        let flag = |is_set: bool| is_set.then(|| "true".to_owned());
+        let query = query_suffix(&[
+            ("follow", flag(self.follow)),
+            ("previous", flag(self.previous)),
+            ("timestamps", flag(self.timestamps)),
+            ("insecureSkipTLSVerifyBackend", flag(self.insecure_skip_tls_verify_backend)),
+            ("sinceSeconds", self.since.map(|since| since.as_secs().max(1).to_string())),
+            ("sinceTime", self.since_time.clone()),
+            ("tailLines", self.tail_lines().map(|tail| tail.to_string())),
+            ("limitBytes", self.limit_bytes.map(|limit| limit.to_string())),
+        ]);
+
+        let pod_name = text_at(pod, "/metadata/name");
+        let logs = names.into_iter().map(|name| ContainerLog {
+            path: format!("{}{query}", log_path(pod, &name)),
+            prefix: if self.prefix { format!("[pod/{pod_name}/{name}] ") } else { String::new() },
+        });
+        Ok(logs.collect())
     }
 }
 

@@ -3,7 +3,6 @@
 use std::io::Write as _;
 use std::time::{Duration, Instant};
 
-use api::url_encoding;
 use client::core::object::ObjectRef;
 use client::{Client, ClientError, ResponseBody};
 use http::Method;
@@ -13,6 +12,7 @@ use tokio::sync::{mpsc, watch};
 use super::follower::{Action, Attempt, Follower, Instance, Outcome};
 use crate::client_config::text_at;
 use crate::error::{Error, Result};
+use crate::raw_request::query_suffix;
 use crate::terminal_text::StreamFilter;
 
 /// Flags that apply to all containers.
@@ -155,12 +155,7 @@ impl ContainerStream<'_> {
             ("sinceTime", attempt.since.map(|time| time.to_string()).or_else(|| options.since_time.clone())),
             ("tailLines", attempt.tail.map(|lines| lines.to_string())),
         ];
-        let mut path = format!("{}?timestamps=true", self.pod.path(Some("log")));
-        for (key, value) in parameters {
-            if let Some(value) = value {
-                path.push_str(&format!("&{key}={}", url_encoding::encode(&value)));
-            }
-        }
+        let path = format!("{}?timestamps=true{}", self.pod.path(Some("log")), query_suffix(&parameters));
         Ok(self.client.stream(Client::new_request(Method::GET, &path)?).await?.into_body())
     }
 
