@@ -204,7 +204,7 @@ async fn attach(session: &CliSession, arguments: &DebugArgs, pod: &Value, contai
     let target = pod_lookup::target(pod);
     let is_running = watch_until(&session.client, &target, None, |pod| {
         let Some(pod) = pod else { return message("the pod was deleted before its container started") };
-        let state = container_state(pod, &container);
+        let state = &pod_lookup::container_status(pod, &container)["state"];
         let warning = text_at(state, "/waiting/message");
         if !arguments.quiet && !warning.is_empty() && warning != last_warning {
             report!("Warning: container {container}: {warning}");
@@ -230,12 +230,6 @@ async fn attach(session: &CliSession, arguments: &DebugArgs, pod: &Value, contai
         }
     }
     logs::print_container(session, pod, &container).await
-}
-
-fn container_state<'a>(pod: &'a Value, container: &str) -> &'a Value {
-    let lists = ["initContainerStatuses", "containerStatuses", "ephemeralContainerStatuses"];
-    let mut statuses = lists.into_iter().filter_map(|list| pod["status"][list].as_array()).flatten();
-    statuses.find(|status| status["name"] == container).map_or(&Value::Null, |status| &status["state"])
 }
 
 /// Warns if the container has privileges that only root can use, but gets another user from the pod.

@@ -9,6 +9,7 @@ use crate::RunningCommand;
 use crate::client_config::{CliSession, text_at};
 use crate::error::{Error, Result, message};
 use crate::exec::{self, DetachKeys, StreamArgs};
+use crate::pod_lookup::container_status;
 use crate::watch_until::watch_until;
 use crate::{logs, pod_lookup};
 
@@ -132,10 +133,4 @@ pub fn wait_for_exit<'a>(session: &'a CliSession, pod: &'a Value, container: &'a
         let code = terminated["exitCode"].as_u64().and_then(|code| u8::try_from(code).ok());
         Err(Error::Exit(code.unwrap_or(1).max(1)))
     })
-}
-
-/// Returns the status of a container or an init container; null if it has none yet.
-pub fn container_status<'a>(pod: &'a Value, container: &str) -> &'a Value {
-    let lists = ["containerStatuses", "initContainerStatuses"].map(|list| pod["status"][list].as_array());
-    lists.into_iter().flatten().flatten().find(|status| status["name"] == container).unwrap_or(&Value::Null)
 }

@@ -137,6 +137,13 @@ pub fn containers(pod: &Value) -> Vec<(&str, &'static str)> {
         .collect()
 }
 
+/// Returns the status of a container of any type, or null if it has none.
+pub fn container_status<'a>(pod: &'a Value, container: &str) -> &'a Value {
+    let lists = ["containerStatuses", "initContainerStatuses", "ephemeralContainerStatuses"];
+    let mut statuses = lists.into_iter().filter_map(|list| pod["status"][list].as_array()).flatten();
+    statuses.find(|status| status["name"] == container).unwrap_or(&Value::Null)
+}
+
 /// Returns the container to use: the requested one, the default one, or the first one. Prints a message if it is the
 /// first of several.
 pub fn container(pod: &Value, requested: Option<&str>) -> Result<String> {

@@ -5,8 +5,8 @@ use cri::ExecOptions;
 use kubectl::client_config::{GlobalArgs, text_at};
 use kubectl::error::{Result, message};
 use kubectl::exec::{self, StreamArgs};
-use kubectl::foreground::container_status;
 use kubectl::help::examples;
+use kubectl::pod_lookup::container_status;
 use serde_json::Value;
 
 use super::deployed::{

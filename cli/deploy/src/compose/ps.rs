@@ -15,7 +15,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::Deployment;
 use kubectl::client_config::{GlobalArgs, text_at};
 use kubectl::error::Result;
-use kubectl::foreground::container_status;
+use kubectl::pod_lookup::container_status;
 use kubectl::{pod_lookup, tabwriter};
 use serde::Serialize;
 use serde_json::Value;

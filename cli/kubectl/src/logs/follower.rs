@@ -12,6 +12,7 @@ use serde_json::Value;
 
 use super::cursor::{Cursor, Line};
 use crate::client_config::text_at;
+use crate::pod_lookup::container_status;
 
 #[cfg(test)]
 mod tests;
@@ -103,11 +104,7 @@ pub(super) fn retry_delay(retries: u32) -> Duration {
 impl Instance {
     /// Returns the state of a container of a pod; `None` if it has no log yet.
     pub fn of(pod: &Value, container: &str) -> Option<Self> {
-        let status = ["containerStatuses", "initContainerStatuses", "ephemeralContainerStatuses"]
-            .into_iter()
-            .filter_map(|list| pod["status"][list].as_array())
-            .flatten()
-            .find(|status| text_at(status, "/name") == container)?;
+        let status = container_status(pod, container);
         let is_running = status["state"]["running"].is_object();
         let exited = status.pointer("/state/terminated").or_else(|| status.pointer("/lastState/terminated"));
         // A pod that is deleted before its start has terminated containers without an ID.
