@@ -202,7 +202,10 @@ async fn related_objects(
             related.objects = pods;
         }
         "Deployment" => {
-            related.objects = list_owned(session, namespace, "apps", "ReplicaSet", "replicasets", value).await
+            let sets = RestMapping::new("apps", "v1", "ReplicaSet", "replicasets", true);
+            let params = ListParams { label_selector: pod_lookup::selector_of(value), ..ListParams::all() };
+            related.objects = list(session, &sets, namespace, params).await;
+            related.objects.retain(|set| owned_by(set, value));
         }
         "PersistentVolumeClaim" => {
             related.objects =
@@ -217,23 +220,6 @@ async fn related_objects(
         _ => {}
     }
     Ok(related)
-}
-
-/// Lists the objects of a kind that `owner` selects and owns.
-async fn list_owned(
-    session: &CliSession,
-    namespace: Option<&str>,
-    group: &str,
-    kind: &str,
-    plural: &str,
-    owner: &Value,
-) -> Vec<Value> {
-    let resource = RestMapping::new(group, "v1", kind, plural, true);
-    let selector = super::pod_lookup::selector_of(owner);
-    let params = ListParams { label_selector: selector, ..ListParams::all() };
-    let mut found = list(session, &resource, namespace, params).await;
-    found.retain(|object| owned_by(object, owner));
-    found
 }
 
 /// Lists objects. If that fails, prints a warning and returns none: the description is then shown without them.

@@ -3,7 +3,7 @@
 use api::json::fields::{items, number_at};
 use serde_json::Value;
 
-use super::text::{PrefixWriter, long_time, pairs, plain};
+use super::text::{PrefixWriter, long_time, pairs, plain, plain_or};
 use crate::client_config::text_at;
 
 /// Writes a list of containers. `level` is 0 for a pod, and 1 for a pod template.
@@ -43,27 +43,20 @@ fn image_and_ports(text: &mut PrefixWriter, container: &Value, status: Option<&V
     if let Some(status) = status {
         text.field(level, "Image ID", text_at(status, "/imageID"));
     }
+
     let ports = items(&container["ports"]);
-    let protocol = |port: &Value| match text_at(port, "/protocol") {
-        "" => "TCP".to_owned(),
-        protocol => protocol.to_owned(),
+    let number = |port: &Value, pointer: &str| {
+        format!("{}/{}", number_at(port, pointer), plain_or(&port["protocol"], "TCP"))
     };
-    let list = |name: &str| {
-        let port_text = |port: &Value| format!("{}/{}", number_at(port, &format!("/{name}")), protocol(port));
-        let all: Vec<String> = ports.iter().map(port_text).collect();
-        all.join(", ")
+    let with_name = |port: &Value| match text_at(port, "/name") {
+        "" => number(port, "/containerPort"),
+        name => format!("{} ({name})", number(port, "/containerPort")),
     };
-    let with_names: Vec<String> = ports
-        .iter()
-        .map(|port| match text_at(port, "/name") {
-            "" => format!("{}/{}", number_at(port, "/containerPort"), protocol(port)),
-            name => format!("{}/{} ({name})", number_at(port, "/containerPort"), protocol(port)),
-        })
-        .collect();
-    let (port_title, host_port_title) =
-        if ports.len() > 1 { ("Ports", "Host Ports") } else { ("Port", "Host Port") };
-    text.field_or_none(level, port_title, &with_names.join(", "));
-    text.field_or_none(level, host_port_title, &list("hostPort"));
+    let container_ports: Vec<String> = ports.iter().map(with_name).collect();
+    let host_ports: Vec<String> = ports.iter().map(|port| number(port, "/hostPort")).collect();
+    let title = if ports.len() > 1 { "Ports" } else { "Port" };
+    text.field_or_none(level, title, &container_ports.join(", "));
+    text.field_or_none(level, &format!("Host {title}"), &host_ports.join(", "));
     text.unless_empty(level, "SeccompProfile", text_at(container, "/securityContext/seccompProfile/type"));
 }
 
@@ -86,8 +79,7 @@ fn states(text: &mut PrefixWriter, status: &Value, level: usize) {
     if status.get("lastState").and_then(|state| state.get("terminated")).is_some() {
         state(text, "Last State", status.get("lastState"), level);
     }
-    let ready = status.get("ready").and_then(Value::as_bool).unwrap_or(false);
-    text.field(level, "Ready", if ready { "True" } else { "False" });
+    text.field(level, "Ready", if status["ready"] == true { "True" } else { "False" });
     text.field(level, "Restart Count", number_at(status, "/restartCount"));
 }
 
@@ -149,15 +141,11 @@ fn probe_text(probe: &Value) -> String {
         let words: Vec<String> = items(&exec["command"]).iter().map(plain).collect();
         format!("exec [{}]", words.join(" "))
     } else if let Some(get) = probe.get("httpGet") {
-        let scheme = match text_at(get, "/scheme") {
-            "" => "http".to_owned(),
-            scheme => scheme.to_lowercase(),
-        };
-        let port = get.get("port").map(plain).unwrap_or_default();
+        let scheme = plain_or(&get["scheme"], "http").to_lowercase();
+        let port = plain(&get["port"]);
         format!("http-get {scheme}://{}:{port}{}", text_at(get, "/host"), text_at(get, "/path"))
     } else if let Some(socket) = probe.get("tcpSocket") {
-        let port = socket.get("port").map(plain).unwrap_or_default();
-        format!("tcp-socket {}:{port}", text_at(socket, "/host"))
+        format!("tcp-socket {}:{}", text_at(socket, "/host"), plain(&socket["port"]))
     } else if let Some(grpc) = probe.get("grpc") {
         format!("grpc <pod>:{} {}", number_at(grpc, "/port"), text_at(grpc, "/service"))
     } else {
@@ -198,29 +186,18 @@ fn variable_text(variable: &Value) -> String {
     let Some(from) = variable.get("valueFrom") else {
         return text_at(variable, "/value").replace('\n', "\n\t");
     };
-    let optional = |reference: &Value| reference.get("optional").and_then(Value::as_bool).unwrap_or(false);
+    let from_key = |key: &Value, source: &str| {
+        let [name, object] = ["/key", "/name"].map(|pointer| text_at(key, pointer));
+        format!("<set to the key '{name}' {source} '{object}'>\tOptional: {}", key["optional"] == true)
+    };
     if let Some(field) = from.get("fieldRef") {
-        let version = match text_at(field, "/apiVersion") {
-            "" => "v1",
-            version => version,
-        };
-        format!(" ({version}:{})", text_at(field, "/fieldPath"))
+        format!(" ({}:{})", plain_or(&field["apiVersion"], "v1"), text_at(field, "/fieldPath"))
     } else if let Some(resource) = from.get("resourceFieldRef") {
         format!(" ({})", text_at(resource, "/resource"))
     } else if let Some(key) = from.get("secretKeyRef") {
-        format!(
-            "<set to the key '{}' in secret '{}'>\tOptional: {}",
-            text_at(key, "/key"),
-            text_at(key, "/name"),
-            optional(key)
-        )
+        from_key(key, "in secret")
     } else if let Some(key) = from.get("configMapKeyRef") {
-        format!(
-            "<set to the key '{}' of config map '{}'>\tOptional: {}",
-            text_at(key, "/key"),
-            text_at(key, "/name"),
-            optional(key)
-        )
+        from_key(key, "of config map")
     } else {
         String::new()
     }
@@ -234,17 +211,12 @@ fn mounts(text: &mut PrefixWriter, container: &Value, level: usize) {
     mounts.sort_by_key(|mount| text_at(mount, "/mountPath"));
     text.line(level, "Mounts:");
     for mount in mounts {
-        let read_only = mount.get("readOnly").and_then(Value::as_bool).unwrap_or(false);
-        let mut flags = vec![if read_only { "ro".to_owned() } else { "rw".to_owned() }];
-        if let path @ [_, ..] = text_at(mount, "/subPath").as_bytes() {
-            flags.push(format!("path=\"{}\"", String::from_utf8_lossy(path)));
-        }
-        let row = format!(
-            "{} from {} ({})",
-            text_at(mount, "/mountPath"),
-            text_at(mount, "/name"),
-            flags.join(",")
-        );
-        text.line(level + 1, row);
+        let mode = if mount["readOnly"] == true { "ro" } else { "rw" };
+        let flags = match text_at(mount, "/subPath") {
+            "" => mode.to_owned(),
+            path => format!("{mode},path=\"{path}\""),
+        };
+        let path = text_at(mount, "/mountPath");
+        text.line(level + 1, format!("{path} from {} ({flags})", text_at(mount, "/name")));
     }
 }

@@ -34,20 +34,18 @@ pub async fn of(session: &CliSession, info: &ResourceInfo) -> Vec<Value> {
 
 /// Returns the time of the last occurrence.
 pub fn last_seen(event: &Value) -> &str {
-    ["/series/lastObservedTime", "/lastTimestamp", "/eventTime", "/metadata/creationTimestamp"]
-        .into_iter()
-        .map(|pointer| text_at(event, pointer))
-        .find(|time| !time.is_empty())
-        .unwrap_or_default()
+    first_time(event, &["/series/lastObservedTime", "/lastTimestamp", "/eventTime"])
 }
 
 /// Returns the time of the first occurrence.
 pub fn first_seen(event: &Value) -> &str {
-    ["/firstTimestamp", "/eventTime", "/metadata/creationTimestamp"]
-        .into_iter()
-        .map(|pointer| text_at(event, pointer))
-        .find(|time| !time.is_empty())
-        .unwrap_or_default()
+    first_time(event, &["/firstTimestamp", "/eventTime"])
+}
+
+/// Returns the first of the times that is set, or else the time of creation.
+fn first_time<'a>(event: &'a Value, pointers: &[&str]) -> &'a str {
+    let time = pointers.iter().map(|pointer| text_at(event, pointer)).find(|time| !time.is_empty());
+    time.unwrap_or_else(|| text_at(event, "/metadata/creationTimestamp"))
 }
 
 /// Returns the number of occurrences.
@@ -83,13 +81,8 @@ pub fn write(text: &mut PrefixWriter, events: &[Value], now: Timestamp) {
     text.line(1, "----\t------\t----\t----\t-------");
     for event in events {
         let message = text_at(event, "/message").trim().replace('\n', " ");
-        let row = format!(
-            "{}\t{}\t{}\t{}\t{message}",
-            text_at(event, "/type"),
-            text_at(event, "/reason"),
-            age(event, now),
-            source(event)
-        );
-        text.line(1, row);
+        let age = age(event, now);
+        let cells = [text_at(event, "/type"), text_at(event, "/reason"), &age, source(event)];
+        text.line(1, format!("{}\t{message}", cells.join("\t")));
     }
 }

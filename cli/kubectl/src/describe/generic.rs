@@ -108,8 +108,7 @@ pub fn role(text: &mut PrefixWriter, object: &Value) {
     text.field(0, "Name", text_at(object, "/metadata/name"));
     text.labels_and_annotations(object);
     text.line(0, "PolicyRule:");
-    text.line(1, "Resources\tNon-Resource URLs\tResource Names\tVerbs");
-    text.line(1, "---------\t-----------------\t--------------\t-----");
+    text.titles(1, &["Resources", "Non-Resource URLs", "Resource Names", "Verbs"]);
     let words = |rule: &Value, name: &str| -> Vec<String> { items(&rule[name]).iter().map(plain).collect() };
     for rule in items(&object["rules"]) {
         let verbs = words(rule, "verbs").join(" ");
@@ -134,12 +133,9 @@ pub fn binding(text: &mut PrefixWriter, object: &Value) {
     text.field(1, "Kind", text_at(object, "/roleRef/kind"));
     text.field(1, "Name", text_at(object, "/roleRef/name"));
     text.line(0, "Subjects:");
-    text.line(1, "Kind\tName\tNamespace");
-    text.line(1, "----\t----\t---------");
+    text.titles(1, &["Kind", "Name", "Namespace"]);
     for subject in items(&object["subjects"]) {
-        let kind = text_at(subject, "/kind");
-        let name = text_at(subject, "/name");
-        text.line(1, format!("{kind}\t{name}\t{}", text_at(subject, "/namespace")));
+        text.line(1, ["/kind", "/name", "/namespace"].map(|pointer| text_at(subject, pointer)).join("\t"));
     }
 }
 

@@ -25,13 +25,9 @@ pub fn ingress(text: &mut PrefixWriter, object: &Value, related: &[Value]) {
     text.titles(1, &["Host", "Path", "Backends"]);
     for rule in items(&spec["rules"]) {
         for path in items(&rule["http"]["paths"]) {
-            let row = format!(
-                "{}\t{}\t{}",
-                plain_or(&rule["host"], "*"),
-                text_at(path, "/path"),
-                backend(&path["backend"], related)
-            );
-            text.line(1, row);
+            let host = plain_or(&rule["host"], "*");
+            let backend = backend(&path["backend"], related);
+            text.line(1, format!("{host}\t{}\t{backend}", text_at(path, "/path")));
         }
     }
 }

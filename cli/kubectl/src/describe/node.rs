@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use super::RelatedObjects;
-use super::text::{PrefixWriter, age_of, long_time, pairs};
+use super::text::{PrefixWriter, age_of, long_time, pairs, plain_or};
 use crate::client_config::text_at;
 
 /// Requests and limits for one resource, such as `cpu`.
@@ -30,22 +30,24 @@ pub(super) fn write(text: &mut PrefixWriter, node: &Value, related: &RelatedObje
     text.lines(0, "Taints", &taints);
     text.field(0, "Unschedulable", node["spec"]["unschedulable"] == true);
     lease(text, related.lease.as_ref());
-    let conditions = node.pointer("/status/conditions").and_then(Value::as_array);
-    if let Some(conditions) = conditions.filter(|conditions| !conditions.is_empty()) {
+    let conditions = items(&node["status"]["conditions"]);
+    if !conditions.is_empty() {
         text.line(0, "Conditions:");
         text.line(1, "Type\tStatus\tLastHeartbeatTime\tLastTransitionTime\tReason\tMessage");
         text.line(1, "----\t------\t-----------------\t------------------\t------\t-------");
         for condition in conditions {
-            let row = format!(
-                "{} \t{} \t{} \t{} \t{} \t{}",
-                text_at(condition, "/type"),
-                text_at(condition, "/status"),
-                long_time(text_at(condition, "/lastHeartbeatTime")),
-                long_time(text_at(condition, "/lastTransitionTime")),
-                text_at(condition, "/reason"),
-                text_at(condition, "/message")
-            );
-            text.line(1, row);
+            let field = |pointer: &str| text_at(condition, pointer);
+            let heartbeat = long_time(field("/lastHeartbeatTime"));
+            let transition = long_time(field("/lastTransitionTime"));
+            let cells = [
+                field("/type"),
+                field("/status"),
+                &heartbeat,
+                &transition,
+                field("/reason"),
+                field("/message"),
+            ];
+            text.line(1, cells.join(" \t"));
         }
     }
     text.line(0, "Addresses:");
@@ -70,8 +72,7 @@ pub(super) fn write(text: &mut PrefixWriter, node: &Value, related: &RelatedObje
 fn lease(text: &mut PrefixWriter, lease: Option<&Value>) {
     text.line(0, "Lease:");
     let Some(lease) = lease else { return text.line(1, "Failed to get lease") };
-    let or_unset = |value: &str| if value.is_empty() { "<unset>".to_owned() } else { value.to_owned() };
-    text.field(1, "HolderIdentity", or_unset(text_at(lease, "/spec/holderIdentity")));
+    text.field(1, "HolderIdentity", plain_or(&lease["spec"]["holderIdentity"], "<unset>"));
     text.field(1, "AcquireTime", long_time(text_at(lease, "/spec/acquireTime")));
     text.field(1, "RenewTime", long_time(text_at(lease, "/spec/renewTime")));
 }
@@ -155,12 +156,8 @@ fn pods(text: &mut PrefixWriter, node: &Value, pods: &[Value], now: Timestamp) {
     let others = others.filter(|name| *name != "pods" && !FIRST.contains(name));
     for resource in FIRST.into_iter().chain(others) {
         let total = sum(pods.iter().map(|pod| pod_totals(pod, resource)));
-        let row = format!(
-            "{resource}\t{}\t{}",
-            with_percentage(total.requests, resource),
-            with_percentage(total.limits, resource)
-        );
-        text.line(1, row);
+        let [requests, limits] = [total.requests, total.limits].map(|sum| with_percentage(sum, resource));
+        text.line(1, format!("{resource}\t{requests}\t{limits}"));
     }
 }
 

@@ -36,20 +36,13 @@ fn usage(text: &mut PrefixWriter, level: usize, quota: &Value) {
     let spec = &quota["spec"];
     text.optional(level, "Scopes", spec.get("scopes").map(joined));
     for scope in items(&spec["scopeSelector"]["matchExpressions"]) {
-        let requirement = format!(
-            "{} {} {}",
-            text_at(scope, "/scopeName"),
-            text_at(scope, "/operator"),
-            joined(&scope["values"])
-        );
-        text.field(level, "Scope", requirement);
+        let [name, operator] = ["/scopeName", "/operator"].map(|pointer| text_at(scope, pointer));
+        text.field(level, "Scope", format!("{name} {operator} {}", joined(&scope["values"])));
     }
     text.titles(level, &["Resource", "Used", "Hard"]);
     for (name, hard) in spec["hard"].as_object().into_iter().flatten() {
-        text.line(
-            level,
-            format!("{name}\t{}\t{}", plain_or(&quota["status"]["used"][name], "<unknown>"), plain(hard)),
-        );
+        let used = plain_or(&quota["status"]["used"][name], "<unknown>");
+        text.line(level, format!("{name}\t{used}\t{}", plain(hard)));
     }
 }
 

@@ -56,10 +56,8 @@ fn port_lines(text: &mut PrefixWriter, port: &Value, slices: &[Value]) {
     let name_or_unset = if name.is_empty() { "<unset>" } else { name };
     text.line(0, format!("Port:\t{name_or_unset}\t{}/{protocol}", number_at(port, "/port")));
     let target = port.get("targetPort").map(plain).filter(|target| target != "0");
-    text.line(
-        0,
-        format!("TargetPort:\t{}/{protocol}", target.unwrap_or_else(|| number_at(port, "/port").to_string())),
-    );
+    let target = target.unwrap_or_else(|| number_at(port, "/port").to_string());
+    text.field(0, "TargetPort", format!("{target}/{protocol}"));
     text.optional(0, "AppProtocol", port.get("appProtocol").map(plain));
     if let node_port @ 1.. = number_at(port, "/nodePort") {
         text.line(0, format!("NodePort:\t{name_or_unset}\t{node_port}/{protocol}"));

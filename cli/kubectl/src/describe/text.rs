@@ -5,6 +5,7 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use crate::client_config::text_at;
+pub use crate::jsonpath::text_of as plain;
 
 /// Annotations longer than this are written on separate lines.
 const ANNOTATION_WIDTH: usize = 140;
@@ -117,16 +118,16 @@ impl PrefixWriter {
 
     /// Writes the conditions of an object. Each column has a title and a JSON pointer.
     pub fn conditions(&mut self, object: &Value, columns: &[(&str, &str)]) {
-        let Some(conditions) = object.pointer("/status/conditions").and_then(Value::as_array) else { return };
+        let conditions = items(&object["status"]["conditions"]);
         if conditions.is_empty() {
             return;
         }
         self.line(0, "Conditions:");
         let titles: Vec<&str> = columns.iter().map(|(title, _)| *title).collect();
-        let dashes: Vec<String> = titles.iter().map(|title| "-".repeat(title.len())).collect();
-        self.line(1, titles.join("\t"));
         if columns.len() > 2 {
-            self.line(1, dashes.join("\t"));
+            self.titles(1, &titles);
+        } else {
+            self.line(1, titles.join("\t"));
         }
         for condition in conditions {
             let cells: Vec<&str> = columns.iter().map(|(_, pointer)| text_at(condition, pointer)).collect();
@@ -147,15 +148,6 @@ impl PrefixWriter {
 pub fn pairs(map: Option<&Value>, separator: &str) -> Vec<String> {
     let map = map.and_then(Value::as_object);
     map.into_iter().flatten().map(|(key, value)| format!("{key}{separator}{}", plain(value))).collect()
-}
-
-/// Formats a scalar without quotes.
-pub fn plain(value: &Value) -> String {
-    match value {
-        Value::String(text) => text.clone(),
-        Value::Null => String::new(),
-        other => other.to_string(),
-    }
 }
 
 /// Formats a scalar, or returns `default` if it is missing or empty.

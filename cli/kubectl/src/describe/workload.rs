@@ -38,20 +38,12 @@ pub fn deployment(text: &mut PrefixWriter, object: &Value, replica_sets: &[Value
     let revision = text_at(object, REVISION);
     let (new, old): (Vec<&Value>, Vec<&Value>) =
         replica_sets.iter().partition(|set| text_at(set, REVISION) == revision);
-    let line = |sets: &[&Value]| {
-        let all: Vec<String> = sets
-            .iter()
-            .map(|set| {
-                format!(
-                    "{} ({}/{} replicas created)",
-                    text_at(set, "/metadata/name"),
-                    number_at(set, "/status/replicas"),
-                    number_at(set, "/spec/replicas")
-                )
-            })
-            .collect();
-        all.join(", ")
+    let summary = |set: &Value| {
+        let [current, desired] =
+            ["/status/replicas", "/spec/replicas"].map(|pointer| number_at(set, pointer));
+        format!("{} ({current}/{desired} replicas created)", text_at(set, "/metadata/name"))
     };
+    let line = |sets: &[&Value]| sets.iter().copied().map(summary).collect::<Vec<_>>().join(", ");
     text.field_or_none(0, "OldReplicaSets", &line(&old));
     text.field_or_none(0, "NewReplicaSet", &line(&new));
 }
@@ -64,12 +56,9 @@ pub fn replica_set(text: &mut PrefixWriter, object: &Value, pods: &[Value]) {
     text.field(0, "Selector", selector_of(object).unwrap_or_default());
     text.labels_and_annotations(object);
     controlled_by(text, object);
-    let replicas = format!(
-        "{} current / {} desired",
-        number_at(object, "/status/replicas"),
-        object.pointer("/spec/replicas").and_then(Value::as_i64).unwrap_or(1)
-    );
-    text.field(0, "Replicas", replicas);
+    let desired = object.pointer("/spec/replicas").and_then(Value::as_i64).unwrap_or(1);
+    let current = number_at(object, "/status/replicas");
+    text.field(0, "Replicas", format!("{current} current / {desired} desired"));
     pods_status(text, pods);
     write_template(text, object.pointer("/spec/template"));
     text.conditions(object, CONDITIONS);
@@ -144,12 +133,7 @@ pub fn controlled_by(text: &mut PrefixWriter, object: &Value) {
 
 fn pods_status(text: &mut PrefixWriter, pods: &[Value]) {
     let count = |phase: &str| pods.iter().filter(|pod| text_at(pod, "/status/phase") == phase).count();
-    let counts = format!(
-        "{} Running / {} Waiting / {} Succeeded / {} Failed",
-        count("Running"),
-        count("Pending"),
-        count("Succeeded"),
-        count("Failed")
-    );
+    let [running, waiting, succeeded, failed] = ["Running", "Pending", "Succeeded", "Failed"].map(count);
+    let counts = format!("{running} Running / {waiting} Waiting / {succeeded} Succeeded / {failed} Failed");
     text.field(0, "Pods Status", counts);
 }
