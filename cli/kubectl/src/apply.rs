@@ -1,5 +1,6 @@
 //! `apply`: creates or updates resources from manifests, without touching fields that the manifests do not contain.
 
+use api::json::fields::{entries, text};
 use clap::Args;
 use client::core::writes::PatchType;
 use client::params::{Patch, WriteParams};
@@ -192,14 +193,9 @@ impl ApplyArgs {
 }
 
 fn matches_labels(selector: &api::selector::LabelSelector, value: &Value) -> bool {
-    let labels: std::collections::BTreeMap<String, String> = value
-        .pointer("/metadata/labels")
-        .and_then(Value::as_object)
-        .into_iter()
-        .flatten()
-        .map(|(key, value)| (key.clone(), value.as_str().unwrap_or_default().to_owned()))
-        .collect();
-    selector.matches(&labels)
+    let labels =
+        entries(&value["metadata"]["labels"]).map(|(key, value)| (key.to_owned(), text(value).to_owned()));
+    selector.matches(&labels.collect::<std::collections::BTreeMap<String, String>>())
 }
 
 struct Applier<'a> {
@@ -234,11 +230,7 @@ impl Applier<'_> {
                     error_with_source("retrieving current configuration of", resolved, source)
                 })?,
             };
-            if live
-                .pointer("/metadata/annotations")
-                .and_then(|annotations| annotations.get(LAST_APPLIED))
-                .is_none()
-            {
+            if live["metadata"]["annotations"].get(LAST_APPLIED).is_none() {
                 report!(
                     "Warning: resource {}/{} is missing the {LAST_APPLIED} annotation which is required by orlop apply. orlop apply should only be used on resources created declaratively by either orlop create --save-config or orlop apply. The missing annotation will be patched automatically.",
                     resolved.api.resource.plural,

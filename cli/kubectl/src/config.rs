@@ -60,10 +60,6 @@ enum ConfigCommand {
     Change(change::ChangeCommand),
 }
 
-/// Fields that are hidden without `--raw`.
-const SECRET_FIELDS: [&str; 5] =
-    ["certificate-authority-data", "client-certificate-data", "client-key-data", "token", "password"];
-
 /// Runs `config`.
 pub async fn run(arguments: &ConfigArgs) -> Result<()> {
     let connection = &arguments.connection;
@@ -112,10 +108,6 @@ fn current(config: &Value) -> &str {
     text_at(config, "/current-context")
 }
 
-fn contexts(config: &Value) -> Vec<&Value> {
-    config.get("contexts").and_then(Value::as_array).into_iter().flatten().collect()
-}
-
 fn view(connection: &GlobalArgs, raw: bool, minify: bool, flatten: bool, print: &PrintArgs) -> Result<()> {
     let mut output = print.printer()?;
     if output.is_table() {
@@ -160,7 +152,8 @@ fn embed_files(config: &mut Value) -> Result<()> {
 
 /// Removes everything except one context with its cluster and user.
 fn minify_config(config: &mut Value, name: &str) -> Result<()> {
-    let found = contexts(config).into_iter().find(|context| text_at(context, "/name") == name).cloned();
+    let found =
+        file::entries(config, "contexts").iter().find(|context| text_at(context, "/name") == name).cloned();
     let Some(context) = found else { return message("current-context must exist in order to minify") };
     let retained = [
         ("contexts", name),
@@ -184,7 +177,7 @@ fn redact(value: &mut Value) {
                     "certificate-authority-data" | "client-certificate-data" | "client-key-data" => {
                         *value = Value::from("DATA+OMITTED");
                     }
-                    name if SECRET_FIELDS.contains(&name) => *value = Value::from("REDACTED"),
+                    "token" | "password" => *value = Value::from("REDACTED"),
                     _ => redact(value),
                 }
             }
@@ -206,8 +199,8 @@ fn get_contexts(
     if !no_headers {
         text.push_str("CURRENT\tNAME\tCLUSTER\tAUTHINFO\tNAMESPACE\n");
     }
-    let all = contexts(&config);
-    for context in &all {
+    let all = file::entries(&config, "contexts");
+    for context in all {
         let name = text_at(context, "/name");
         if !names.is_empty() && !names.iter().any(|wanted| wanted == name) {
             continue;
@@ -217,12 +210,9 @@ fn get_contexts(
             continue;
         }
         let mark = if name == current { "*" } else { "" };
-        text.push_str(&format!(
-            "{mark}\t{name}\t{}\t{}\t{}\n",
-            text_at(context, "/context/cluster"),
-            text_at(context, "/context/user"),
-            text_at(context, "/context/namespace")
-        ));
+        let cells =
+            ["cluster", "user", "namespace"].map(|field| text_at(context, &format!("/context/{field}")));
+        text.push_str(&format!("{mark}\t{name}\t{}\n", cells.join("\t")));
     }
     if output != Some("name") {
         std::io::stdout().write_all(tabwriter::align(&text, tabwriter::TABLE).as_bytes())?;
@@ -233,8 +223,6 @@ fn get_contexts(
 
 fn print_names(connection: &GlobalArgs, list: &str) -> Result<()> {
     let config = merged(connection)?;
-    let mut names: Vec<&str> =
-        file::entries(&config, list).iter().map(|entry| text_at(entry, "/name")).collect();
-    names.sort_unstable();
+    let names = file::entries(&config, list).iter().map(|entry| text_at(entry, "/name"));
     ["NAME"].into_iter().chain(names).try_for_each(print_line)
 }

@@ -242,10 +242,7 @@ pub(crate) async fn create_all(
             errors.push(session.connection_error(error));
             continue;
         }
-        let has_last_applied = resolved
-            .value
-            .pointer("/metadata/annotations")
-            .is_some_and(|all| all.get(LAST_APPLIED).is_some());
+        let has_last_applied = resolved.value["metadata"]["annotations"].get(LAST_APPLIED).is_some();
         let value = if options.save_config || has_last_applied {
             with_last_applied(&resolved.value)
         } else {

@@ -121,7 +121,7 @@ fn confirm(targets: &[(ApiResource, ObjectRef)]) -> Result<bool> {
     Ok(answer.trim().eq_ignore_ascii_case("y"))
 }
 
-fn parse_cascade(text: &str) -> Result<Propagation> {
+pub(crate) fn parse_cascade(text: &str) -> Result<Propagation> {
     match text {
         "background" | "true" => Ok(Propagation::Background),
         "orphan" | "false" => Ok(Propagation::Orphan),

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use api::json::fields::{entries, text};
 use api_typed::object::ObjectKey;
 use client::core::object::{ObjectRef, RestMapping};
 use client::params::ListParams;
@@ -27,10 +28,7 @@ pub fn one<'a>(session: &'a CliSession, word: &'a str) -> LocalBoxFuture<'a, Res
 
 /// Like [`one`], but waits up to `timeout` until a workload or service has a pod.
 pub async fn one_within(session: &CliSession, word: &str, timeout: Duration) -> Result<Value> {
-    let (kind, name) = match word.split_once('/') {
-        Some((kind, name)) => (kind, name),
-        None => ("pods", word),
-    };
+    let (kind, name) = word.split_once('/').unwrap_or(("pods", word));
     let api = session.find(kind).await?;
     let target = session.target(&api, name);
     let object =
@@ -74,33 +72,22 @@ pub async fn of(session: &CliSession, object: &Value) -> Result<Vec<Value>> {
 
 /// Returns the selector of a workload or service as text, or an error if it has none.
 pub fn required_selector(object: &Value) -> Result<String> {
-    let service = text_at(object, "/kind") == "Service";
-    let selector = if service {
-        let labels = object.pointer("/spec/selector").and_then(Value::as_object);
-        labels.filter(|labels| !labels.is_empty()).map(|labels| {
-            let pairs: Vec<String> = labels
-                .iter()
-                .map(|(key, value)| format!("{key}={}", value.as_str().unwrap_or_default()))
-                .collect();
-            pairs.join(",")
-        })
+    let kind = text_at(object, "/kind");
+    let selector = if kind == "Service" {
+        let labels = entries(&object["spec"]["selector"]);
+        let pairs: Vec<String> = labels.map(|(key, value)| format!("{key}={}", text(value))).collect();
+        (!pairs.is_empty()).then(|| pairs.join(","))
     } else {
         selector_of(object)
     };
-    let Some(selector) = selector else {
-        return message(format!("{} has no selector for pods", text_at(object, "/kind").to_lowercase()));
-    };
-    Ok(selector)
+    selector.map_or_else(|| message(format!("{} has no selector for pods", kind.to_lowercase())), Ok)
 }
 
 /// Returns the selector of a workload as text.
 pub fn selector_of(object: &Value) -> Option<String> {
     let selector = object.pointer("/spec/selector")?;
     if text_at(object, "/kind") == "ReplicationController" {
-        let labels = selector
-            .as_object()?
-            .iter()
-            .map(|(key, value)| (key.as_str(), value.as_str().unwrap_or_default()));
+        let labels = selector.as_object()?.iter().map(|(key, value)| (key.as_str(), text(value)));
         return Some(api::selector::LabelSelector::from_map(labels).to_string());
     }
     api::selector::LabelSelector::from_object(selector).ok().map(|selector| selector.to_string())

@@ -246,17 +246,12 @@ fn target_port(service: &Value, pod: &Value, port: &str) -> Result<u16> {
         let name = text_at(service, "/metadata/name");
         return message(format!("Service {name} does not have a service port {port}"));
     };
-    match declared.pointer("/targetPort") {
-        Some(Value::String(name)) => container_port(pod, name),
-        _ if text_at(service, "/spec/clusterIP") == "None" => match number(declared, "/port") {
-            Some(port) => Ok(port),
-            None => container_port(pod, port),
-        },
-        _ => match number(declared, "/targetPort").or(number(declared, "/port")) {
-            Some(port) => Ok(port),
-            None => container_port(pod, port),
-        },
-    }
+    let target = match declared.pointer("/targetPort") {
+        Some(Value::String(name)) => return container_port(pod, name),
+        _ if text_at(service, "/spec/clusterIP") == "None" => None,
+        _ => number(declared, "/targetPort"),
+    };
+    target.or(number(declared, "/port")).map_or_else(|| container_port(pod, port), Ok)
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use api_typed::annotations::CONTAINER_OPTIONS;
 use api_typed::container_options::{ContainerOptions, PodOptions};
 use clap::Args;
 use client::core::object::ObjectRef;
-use client::core::writes::{Precondition, Propagation};
+use client::core::writes::Precondition;
 use client::params::DeleteOptions;
 use serde_json::Value;
 
@@ -222,11 +222,7 @@ async fn attach(session: &CliSession, arguments: &RunArgs, pod: &Value) -> Resul
 /// Deletes the created objects, but no others that have replaced them.
 async fn remove(session: &CliSession, arguments: &RunArgs, created: &[(ObjectRef, Value)]) -> Result<()> {
     let removal = &arguments.removal;
-    let propagation = match &*removal.cascade {
-        "foreground" => Propagation::Foreground,
-        "orphan" => Propagation::Orphan,
-        _ => Propagation::Background,
-    };
+    let propagation = delete::parse_cascade(&removal.cascade)?;
     // As in `delete`, a grace period of 0 needs --force.
     let grace_period = (removal.grace_period >= 0).then_some(removal.grace_period.max(1));
     let mut errors = Vec::new();

@@ -154,7 +154,6 @@ fn apply_changes(
     }
     let result = match (added, replaced, removed) {
         (false, false, true) => "untainted",
-        (false, true, false) => "modified",
         (true, false, false) => "tainted",
         _ => "modified",
     };

@@ -145,11 +145,9 @@ impl WaitCondition {
             Self::Created => Ok(true),
             Self::Condition(name, value) => {
                 let generation = object.pointer("/metadata/generation").and_then(Value::as_i64).unwrap_or(0);
-                let conditions = object.pointer("/status/conditions").and_then(Value::as_array);
-                let condition = conditions
-                    .into_iter()
-                    .flatten()
-                    .find(|condition| text_at(condition, "/type").eq_ignore_ascii_case(name));
+                let mut conditions = api::json::fields::items(&object["status"]["conditions"]).iter();
+                let condition =
+                    conditions.find(|condition| text_at(condition, "/type").eq_ignore_ascii_case(name));
                 let Some(condition) = condition else { return Ok(false) };
                 let observed = condition
                     .get("observedGeneration")

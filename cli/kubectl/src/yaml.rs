@@ -58,11 +58,9 @@ pub fn parse_within(text: &str, max_nodes: usize, max_bytes: usize) -> Result<Ve
 
 /// Parses concatenated JSON documents. Returns `None` for invalid JSON: the YAML parser then reports the error.
 fn json_documents(text: &str) -> Option<Vec<Value>> {
-    let mut documents = Vec::new();
-    for document in serde_json::Deserializer::from_str(text).into_iter::<Value>() {
-        documents.push(document.ok()?);
-    }
-    Some(documents)
+    let documents: Result<Vec<Value>, _> = serde_json::Deserializer::from_str(text).into_iter().collect();
+    // Error ignored: the text is then parsed as YAML.
+    documents.ok()
 }
 
 fn parse_error(error: &serde_saphyr::Error) -> ParseError {

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use api::flag_duration::parse_duration;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use clap::{Args, Subcommand};
 use client::core::object::RestMapping;
 use serde_json::{Map, Value, json};
@@ -256,10 +258,8 @@ impl DataSourceArgs {
             let (key, path) = match source.split_once('=') {
                 Some((key, path)) if !key.is_empty() => (Some(key), path),
                 Some(_) => {
-                    return message(format!(
-                        "key name for file path {} missing",
-                        source.trim_start_matches('=')
-                    ));
+                    let path = source.trim_start_matches('=');
+                    return message(format!("key name for file path {path} missing"));
                 }
                 None => (None, source.as_str()),
             };
@@ -279,11 +279,9 @@ impl DataSourceArgs {
             }
         }
         for key in data.keys() {
-            if !api::names::config_map_key(key).is_empty() {
-                return message(format!(
-                    "\"{key}\" is not a valid key name: {}",
-                    api::names::config_map_key(key).join("; ")
-                ));
+            let problems = api::names::config_map_key(key);
+            if !problems.is_empty() {
+                return message(format!("\"{key}\" is not a valid key name: {}", problems.join("; ")));
             }
         }
         Ok(data)
@@ -336,15 +334,12 @@ impl CreateConfigMapArgs {
         for (key, bytes) in self.data.read()? {
             match String::from_utf8(bytes) {
                 Ok(value) => text.insert(key, Value::String(value)),
-                Err(error) => binary.insert(key, Value::String(base64(error.as_bytes()))),
+                Err(error) => binary.insert(key, Value::String(STANDARD.encode(error.as_bytes()))),
             };
         }
-        if let Value::Object(map) = &mut object {
-            if !text.is_empty() {
-                map.insert("data".to_owned(), Value::Object(text));
-            }
-            if !binary.is_empty() {
-                map.insert("binaryData".to_owned(), Value::Object(binary));
+        for (field, data) in [("data", text), ("binaryData", binary)] {
+            if !data.is_empty() {
+                object[field] = Value::Object(data);
             }
         }
         if self.data.append_hash {
@@ -383,7 +378,7 @@ impl CreateSecretCommand {
             } => {
                 let [user, password, email] = [docker_username, docker_password, docker_email]
                     .map(|flag| flag.as_deref().unwrap_or_default());
-                let auth = base64(format!("{user}:{password}").as_bytes());
+                let auth = STANDARD.encode(format!("{user}:{password}"));
                 // The order of the fields is that of kubectl, because it affects --append-hash.
                 let fields: Vec<String> =
                     [("username", user), ("password", password), ("email", email), ("auth", auth.as_str())]
@@ -398,15 +393,11 @@ impl CreateSecretCommand {
             }
         };
         let mut object = named_object("v1", "Secret", name);
-        if let Value::Object(map) = &mut object {
-            if !data.is_empty() {
-                let data: Map<String, Value> =
-                    data.into_iter().map(|(key, bytes)| (key, Value::String(base64(&bytes)))).collect();
-                map.insert("data".to_owned(), Value::Object(data));
-            }
-            if let Some(kind) = kind {
-                map.insert("type".to_owned(), Value::String(kind));
-            }
+        for (key, bytes) in data {
+            object["data"][key] = json!(STANDARD.encode(bytes));
+        }
+        if let Some(kind) = kind {
+            object["type"] = json!(kind);
         }
         let (Self::Generic { data: DataSourceArgs { append_hash, .. }, .. }
         | Self::Tls { append_hash, .. }
@@ -416,12 +407,6 @@ impl CreateSecretCommand {
         }
         Ok(object)
     }
-}
-
-/// Encodes bytes as base64, as in the data of a Secret.
-pub fn base64(bytes: &[u8]) -> String {
-    let bytes = k8s_openapi::ByteString(bytes.to_vec());
-    serde_json::to_value(bytes).ok().and_then(|value| value.as_str().map(str::to_owned)).unwrap_or_default()
 }
 
 // === impl CreateServiceCommand ===

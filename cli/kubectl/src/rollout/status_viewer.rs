@@ -54,9 +54,7 @@ fn deployment(object: &Value, revision: i64) -> Result<Progress> {
     if !is_observed(object) {
         return waiting("Waiting for deployment spec update to be observed...".to_owned());
     }
-    let conditions = object.pointer("/status/conditions").and_then(Value::as_array);
-    let progressing =
-        conditions.into_iter().flatten().find(|condition| text_at(condition, "/type") == "Progressing");
+    let progressing = api::component::json::condition(object, "Progressing");
     if progressing.is_some_and(|condition| text_at(condition, "/reason") == "ProgressDeadlineExceeded") {
         return message(format!("deployment \"{name}\" exceeded its progress deadline"));
     }
