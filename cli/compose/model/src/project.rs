@@ -57,8 +57,6 @@ pub struct Network {
     pub external: bool,
     /// Whether the network has no route to the outside.
     pub internal: bool,
-    /// Whether containers get IPv6 addresses.
-    pub enable_ipv6: Option<bool>,
     /// Labels.
     pub labels: BTreeMap<String, String>,
 }
@@ -102,8 +100,6 @@ pub struct FileObject {
     pub external: bool,
     /// Secret driver.
     pub driver: Option<String>,
-    /// Driver that expands the content as a template.
-    pub template_driver: Option<String>,
     /// Labels.
     pub labels: BTreeMap<String, String>,
 }

@@ -137,7 +137,6 @@ pub struct Build {
     pub additional_contexts: BTreeMap<String, String>,
     /// Arguments without a value are left out.
     pub args: BTreeMap<String, String>,
-    pub entitlements: Vec<String>,
     #[serde(deserialize_with = "de::hosts")]
     pub extra_hosts: Vec<(String, String)>,
     pub labels: BTreeMap<String, String>,
@@ -199,7 +198,6 @@ pub struct Deploy {
     pub placement: Placement,
     pub resources: Resources,
     pub restart_policy: Option<RestartPolicy>,
-    pub rollback_config: Option<UpdateConfig>,
     pub update_config: Option<UpdateConfig>,
 }
 
@@ -246,7 +244,6 @@ pub struct DeviceRequest {
     pub driver: Option<String>,
     /// -1 means all.
     pub count: i64,
-    pub device_ids: Vec<String>,
     pub options: BTreeMap<String, String>,
 }
 
@@ -255,14 +252,10 @@ pub struct DeviceRequest {
 #[serde(default)]
 pub struct RestartPolicy {
     pub condition: Option<String>,
-    #[serde(deserialize_with = "de::duration")]
-    pub delay: Option<Duration>,
     pub max_attempts: Option<u64>,
-    #[serde(deserialize_with = "de::duration")]
-    pub window: Option<Duration>,
 }
 
-/// `deploy.update_config` or `deploy.rollback_config`.
+/// `deploy.update_config`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
 pub struct UpdateConfig {
@@ -272,7 +265,6 @@ pub struct UpdateConfig {
     pub failure_action: Option<String>,
     #[serde(deserialize_with = "de::duration")]
     pub monitor: Option<Duration>,
-    pub max_failure_ratio: Option<f64>,
     /// `start-first` or `stop-first`.
     pub order: Option<String>,
 }
@@ -315,10 +307,6 @@ pub struct Hook {
 #[serde(default)]
 pub struct ServiceNetwork {
     pub aliases: Vec<String>,
-    pub ipv4_address: Option<String>,
-    pub ipv6_address: Option<String>,
-    pub link_local_ips: Vec<String>,
-    pub mac_address: Option<String>,
 }
 
 /// An item of `ports`.
@@ -402,7 +390,6 @@ pub struct BindOptions {
     pub create_host_path: Option<bool>,
     pub propagation: Option<String>,
     pub recursive: Option<String>,
-    pub selinux: Option<String>,
 }
 
 /// `volume` of a mount.
