@@ -1,6 +1,5 @@
 //! `port-forward`: forwards local ports to a pod.
 
-use std::io::Write as _;
 use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
 
@@ -15,6 +14,7 @@ use tokio::task::JoinSet;
 
 use super::client_config::{CliSession, GlobalArgs, text_at};
 use super::error::{Error, Result, message};
+use super::printers::print_line;
 use super::{flag_help, pod_lookup};
 use crate::help::examples;
 
@@ -79,7 +79,7 @@ pub async fn run(arguments: &PortForwardArgs) -> Result<()> {
         };
         let local = mapping.local.unwrap_or_else(|| mapping.remote.parse().unwrap_or(remote));
         for listener in listeners(&arguments.address, local).await? {
-            print_and_flush(&format!("Forwarding from {} -> {remote}", listener.local_addr()?))?;
+            print_line(&format!("Forwarding from {} -> {remote}", listener.local_addr()?))?;
             let target = ForwardTarget { pods: pods.clone(), name: name.to_owned(), remote };
             forwards.spawn(accept(listener, target));
         }
@@ -134,19 +134,13 @@ async fn listeners(addresses: &[String], port: u16) -> Result<Vec<TcpListener>> 
     Ok(out)
 }
 
-fn print_and_flush(line: &str) -> std::io::Result<()> {
-    let mut out = std::io::stdout();
-    writeln!(out, "{line}")?;
-    out.flush()
-}
-
 async fn accept(listener: TcpListener, target: ForwardTarget) -> Result<()> {
     let mut connections = JoinSet::new();
     loop {
         let (stream, _) = listener.accept().await?;
         while connections.try_join_next().is_some() {}
         let local = listener.local_addr()?.port();
-        print_and_flush(&format!("Handling connection for {local}"))?;
+        print_line(&format!("Handling connection for {local}"))?;
         let target = target.clone();
         connections.spawn(async move {
             if let Err(error) = forward(stream, &target).await {
