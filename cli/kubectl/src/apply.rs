@@ -1,18 +1,20 @@
 //! `apply`: creates or updates resources from manifests, without touching fields that the manifests do not contain.
 
+use api::json::fields::{entries, text};
 use clap::Args;
 use client::core::writes::PatchType;
 use client::params::{Patch, WriteParams};
 use serde_json::{Value, json};
 
 use super::client_config::{CliSession, GlobalArgs, text_at};
+use super::discovery::ApiResource;
 use super::error::{Error, Result, message};
 use super::flag_help;
 use super::manifest::{FilenameArgs, ManifestObject};
 use super::new_kinds::NewKinds;
 use super::print_flags::PrintArgs;
 use super::printers::{name_of, print_line};
-use super::resource_builder::{DryRun, is_builtin_group};
+use super::resource_builder::DryRun;
 use super::three_way_merge::{self, MergeInput};
 use crate::help::examples;
 
@@ -191,14 +193,9 @@ impl ApplyArgs {
 }
 
 fn matches_labels(selector: &api::selector::LabelSelector, value: &Value) -> bool {
-    let labels: std::collections::BTreeMap<String, String> = value
-        .pointer("/metadata/labels")
-        .and_then(Value::as_object)
-        .into_iter()
-        .flatten()
-        .map(|(key, value)| (key.clone(), value.as_str().unwrap_or_default().to_owned()))
-        .collect();
-    selector.matches(&labels)
+    let labels =
+        entries(&value["metadata"]["labels"]).map(|(key, value)| (key.to_owned(), text(value).to_owned()));
+    selector.matches(&labels.collect::<std::collections::BTreeMap<String, String>>())
 }
 
 struct Applier<'a> {
@@ -233,11 +230,7 @@ impl Applier<'_> {
                     error_with_source("retrieving current configuration of", resolved, source)
                 })?,
             };
-            if live
-                .pointer("/metadata/annotations")
-                .and_then(|annotations| annotations.get(LAST_APPLIED))
-                .is_none()
-            {
+            if live["metadata"]["annotations"].get(LAST_APPLIED).is_none() {
                 report!(
                     "Warning: resource {}/{} is missing the {LAST_APPLIED} annotation which is required by orlop apply. orlop apply should only be used on resources created declaratively by either orlop create --save-config or orlop apply. The missing annotation will be patched automatically.",
                     resolved.api.resource.plural,
@@ -377,20 +370,22 @@ fn overwritten_field(resolved: &ManifestObject, body: &Value, live: &Value) -> O
     let mut live = live.clone();
     annotations_of(&mut live)?.remove(LAST_APPLIED);
     let (_, theirs) =
-        merge(resolved, MergeInput { original: &original, modified: &live, current: &original })?;
+        merge(&resolved.api, MergeInput { original: &original, modified: &live, current: &original })?;
     three_way_merge::conflict(body, &theirs)
 }
 
 /// Computes the patch from `live` to the manifest. Returns `None` if nothing changes.
 pub fn patch(resolved: &ManifestObject, modified: &Value, live: &Value) -> Option<(PatchType, Value)> {
-    merge(resolved, MergeInput { original: &original_of(live), modified, current: live })
+    merge(&resolved.api, MergeInput { original: &original_of(live), modified, current: live })
 }
 
-fn merge(resolved: &ManifestObject, documents: MergeInput<'_>) -> Option<(PatchType, Value)> {
-    let resource = &resolved.api.resource;
+pub(crate) fn merge(api: &ApiResource, documents: MergeInput<'_>) -> Option<(PatchType, Value)> {
+    let resource = &api.resource;
     let schemas = api::schema::builtin();
     let id = schemas.type_of(&resource.group, &resource.version, &resource.kind);
-    match id.filter(|_| is_builtin_group(&resource.group)) {
+    // Custom resources do not support strategic merge patches.
+    let is_builtin = !resource.group.contains('.') || resource.group.ends_with(".k8s.io");
+    match id.filter(|_| is_builtin) {
         Some(id) => Some((PatchType::Strategic, three_way_merge::strategic(schemas, id, documents)?)),
         None => Some((PatchType::Merge, three_way_merge::json_merge(documents)?)),
     }

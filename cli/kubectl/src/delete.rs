@@ -75,8 +75,7 @@ pub async fn run(arguments: &DeleteArgs) -> Result<()> {
             "Warning: Immediate deletion does not wait for confirmation that the running resource has been terminated. The resource may continue to run on the cluster indefinitely."
         );
     }
-    let targets =
-        arguments.selection.targets(&session).await.map_err(|error| session.connection_error(error))?;
+    let targets = arguments.selection.targets(&session).await?;
     if targets.is_empty() {
         print_line("No resources found")?;
         return Ok(());
@@ -122,7 +121,7 @@ fn confirm(targets: &[(ApiResource, ObjectRef)]) -> Result<bool> {
     Ok(answer.trim().eq_ignore_ascii_case("y"))
 }
 
-fn parse_cascade(text: &str) -> Result<Propagation> {
+pub(crate) fn parse_cascade(text: &str) -> Result<Propagation> {
     match text {
         "background" | "true" => Ok(Propagation::Background),
         "orphan" | "false" => Ok(Propagation::Orphan),

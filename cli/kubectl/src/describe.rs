@@ -107,7 +107,7 @@ async fn find(
 ) -> Result<Vec<ResourceInfo>> {
     let selection = &arguments.selection;
     if !selection.names.files.is_empty() {
-        return selection.find(session).await.map_err(|error| session.connection_error(error));
+        return selection.find(session).await;
     }
     let words = resource_builder::parse_resources(session.discovery().await?, &selection.names.words)?;
     let scope = session.scope(selection.selectors.all_namespaces).map(str::to_owned);
@@ -202,7 +202,10 @@ async fn related_objects(
             related.objects = pods;
         }
         "Deployment" => {
-            related.objects = list_owned(session, namespace, "apps", "ReplicaSet", "replicasets", value).await
+            let sets = RestMapping::new("apps", "v1", "ReplicaSet", "replicasets", true);
+            let params = ListParams { label_selector: pod_lookup::selector_of(value), ..ListParams::all() };
+            related.objects = list(session, &sets, namespace, params).await;
+            related.objects.retain(|set| owned_by(set, value));
         }
         "PersistentVolumeClaim" => {
             related.objects =
@@ -219,23 +222,6 @@ async fn related_objects(
     Ok(related)
 }
 
-/// Lists the objects of a kind that `owner` selects and owns.
-async fn list_owned(
-    session: &CliSession,
-    namespace: Option<&str>,
-    group: &str,
-    kind: &str,
-    plural: &str,
-    owner: &Value,
-) -> Vec<Value> {
-    let resource = RestMapping::new(group, "v1", kind, plural, true);
-    let selector = super::pod_lookup::selector_of(owner);
-    let params = ListParams { label_selector: selector, ..ListParams::all() };
-    let mut found = list(session, &resource, namespace, params).await;
-    found.retain(|object| owned_by(object, owner));
-    found
-}
-
 /// Lists objects. If that fails, prints a warning and returns none: the description is then shown without them.
 async fn list(
     session: &CliSession,
@@ -244,10 +230,7 @@ async fn list(
     params: ListParams,
 ) -> Vec<Value> {
     match session.client.list_page(resource, namespace, &params).await {
-        Ok(mut page) => match page.get_mut("items").map(Value::take) {
-            Some(Value::Array(items)) => items,
-            _ => Vec::new(),
-        },
+        Ok(mut page) => resource_builder::take_items(&mut page),
         Err(error) => {
             report!("Warning: the description lacks {}: {error}", resource.plural);
             Vec::new()

@@ -188,7 +188,8 @@ impl ResourceArgs {
         }
         let mut found = Vec::new();
         for (api, target) in self.targets(session).await? {
-            let value = session.client.get_object(&target).await?;
+            let value = session.client.get_object(&target).await;
+            let value = value.map_err(|error| session.connection_error(error.into()))?;
             found.push(ResourceInfo { api, target, value });
         }
         Ok(found)
@@ -207,14 +208,7 @@ impl ResourceArgs {
             let (group, version) = api::registry::split_api_version(text_at(&value, "/apiVersion"));
             let kind = text_at(&value, "/kind");
             // Only API discovery knows the plural. It appears in messages, but in no request.
-            let api = ApiResource {
-                resource: RestMapping::new(group, version, kind, kind.to_lowercase(), true),
-                singular: kind.to_lowercase(),
-                short_names: Vec::new(),
-                categories: Vec::new(),
-                verbs: Vec::new(),
-                preferred: true,
-            };
+            let api = ApiResource::new(RestMapping::new(group, version, kind, kind.to_lowercase(), true));
             ResourceInfo::new(&api, value)
         };
         Ok(self.names.files.read()?.into_iter().map(info).collect())
@@ -239,9 +233,24 @@ impl ResourceArgs {
         let namespace = session.scope(self.selectors.all_namespaces);
         for api in types {
             let add = |value: Value| callback(ResourceInfo::new(api, value));
-            visit_list(session, &api.resource, namespace, self.selectors.list_params(), add).await?;
+            let listed =
+                visit_list(session, &api.resource, namespace, self.selectors.list_params(), add).await;
+            listed.map_err(|error| session.connection_error(error))?;
         }
         Ok(())
+    }
+}
+
+/// Takes the items out of a list.
+pub(crate) fn take_items(list: &mut Value) -> Vec<Value> {
+    list.get_mut("items").and_then(Value::as_array_mut).map(std::mem::take).unwrap_or_default()
+}
+
+/// Adds `apiVersion` and `kind`, which the items of a list can lack.
+pub(crate) fn set_type(item: &mut Value, resource: &RestMapping) {
+    if let Value::Object(map) = item {
+        map.entry("apiVersion").or_insert_with(|| Value::String(resource.api_version()));
+        map.entry("kind").or_insert_with(|| Value::String(resource.kind.to_string()));
     }
 }
 
@@ -271,14 +280,9 @@ pub async fn visit_list(
     loop {
         let mut page = session.client.list_page(resource, namespace, &params).await?;
         let token = text_at(&page, "/metadata/continue").to_owned();
-        if let Some(Value::Array(items)) = page.get_mut("items").map(Value::take) {
-            for mut item in items {
-                if let Value::Object(map) = &mut item {
-                    map.entry("apiVersion").or_insert_with(|| Value::String(resource.api_version()));
-                    map.entry("kind").or_insert_with(|| Value::String(resource.kind.to_string()));
-                }
-                callback(item);
-            }
+        for mut item in take_items(&mut page) {
+            set_type(&mut item, resource);
+            callback(item);
         }
         if token.is_empty() {
             return Ok(text_at(&page, "/metadata/resourceVersion").to_owned());
@@ -353,18 +357,4 @@ impl ResourceInfo {
         };
         result.map(|()| value).or_else(|error| message(format!("cannot apply the patch: {error}")))
     }
-}
-
-/// Returns the merge patch type for a kind: strategic for built-in kinds, JSON merge patch for others.
-pub fn merge_kind(api: &ApiResource) -> PatchType {
-    let resource = &api.resource;
-    match api::schema::builtin().type_of(&resource.group, &resource.version, &resource.kind) {
-        Some(_) if is_builtin_group(&resource.group) => PatchType::Strategic,
-        _ => PatchType::Merge,
-    }
-}
-
-/// Whether an API group is built in: these have no dot, or end in `.k8s.io`.
-pub fn is_builtin_group(group: &str) -> bool {
-    !group.contains('.') || group.ends_with(".k8s.io")
 }
