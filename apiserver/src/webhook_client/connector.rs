@@ -14,10 +14,9 @@ use proto::tunnel::{Connect, session_request};
 use rand::seq::SliceRandom as _;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
-use tokio_rustls::client::TlsStream;
 
 use crate::tunnel::TunnelRegistry;
 
@@ -29,13 +28,13 @@ pub(crate) struct WebhookConnector {
     tls: Arc<ClientConfig>,
 }
 
-/// Transport below TLS.
-trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
+/// Connection, with or without TLS.
+pub(crate) trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for T {}
 
 /// Open connection to a webhook.
-pub(crate) struct WebhookStream(TlsStream<Box<dyn ByteStream>>);
+type WebhookStream = Box<dyn ByteStream>;
 
 // === impl WebhookConnector ===
 
@@ -58,8 +57,8 @@ impl WebhookConnector {
             WebhookRoute::Endpoints(endpoints) => self.connect_to_any(endpoints).await?,
         };
         let name = ServerName::try_from(host).map_err(io::Error::other)?;
-        let stream = TlsConnector::from(self.tls).connect(name, transport).await?;
-        Ok(TokioIo::new(WebhookStream(stream)))
+        let stream: WebhookStream = Box::new(TlsConnector::from(self.tls).connect(name, transport).await?);
+        Ok(TokioIo::new(stream))
     }
 
     /// Connects to a random endpoint, or to another one if it is unreachable.
@@ -103,36 +102,8 @@ impl tower::Service<Uri> for WebhookConnector {
 
 // === impl WebhookStream ===
 
-impl Connection for WebhookStream {
+impl Connection for Box<dyn ByteStream + '_> {
     fn connected(&self) -> Connected {
         Connected::new()
-    }
-}
-
-impl AsyncRead for WebhookStream {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_read(context, buffer)
-    }
-}
-
-impl AsyncWrite for WebhookStream {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write(context, bytes)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(context)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_shutdown(context)
     }
 }
