@@ -15,12 +15,12 @@ use rustls::ClientConfig;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio::sync::watch;
 
-use crate::cert_verifier::{self, AnyCertificate};
+use crate::cert_verifier;
 use crate::pki::CertificateAuthority;
 use crate::response_body::{BodyError, ServerBody};
 use crate::tunnel::TunnelRegistry;
 use crate::webhook_client::connector::WebhookConnector;
-use crate::webhook_client::{IDLE_TIMEOUT, ca_bundle, error_chain};
+use crate::webhook_client::{IDLE_TIMEOUT, error_chain};
 
 /// Connection pools by the name of the APIService.
 #[derive(Default)]
@@ -82,8 +82,8 @@ impl AggregatorClients {
 
 fn tls_config(ca: &CertificateAuthority, service: &ServiceBackend) -> Result<ClientConfig, BodyError> {
     let mut config = match &service.ca_bundle {
-        Some(bundle) => Arc::unwrap_or_clone(ca_bundle::client_config(bundle)?),
-        None => cert_verifier::client_config(AnyCertificate)?,
+        Some(bundle) => cert_verifier::for_ca_bundle(bundle)?,
+        None => cert_verifier::for_any_certificate()?,
     };
     let (certificate, key) = ca.issue_front_proxy()?;
     let identity = CertifiedKey::from_der(vec![certificate], key, config.crypto_provider())?;

@@ -1,66 +1,104 @@
 //! TLS client configuration with a custom check of the server's certificate. The handshake signature is verified as
 //! usual, so the server must own the certificate's private key.
+//!
+//! As in Go, a certificate that is itself in a `caBundle` is accepted too: many webhooks have self-signed certificates
+//! and configure them as their CA.
 
-use std::fmt::Debug;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
+use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, ring};
+use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
+use rustls::server::ParsedCertificate;
+use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use x509_parser::time::ASN1Time;
 
-/// Certificate that a server presented, with the context of the check.
-pub(crate) struct ServerCert<'a> {
-    /// End-entity certificate of the server.
-    pub(crate) certificate: &'a CertificateDer<'a>,
-    /// Intermediate certificates that the server sent.
-    pub(crate) intermediates: &'a [CertificateDer<'a>],
-    /// Name that the client connects to.
-    pub(crate) name: &'a ServerName<'a>,
-    /// Stapled OCSP response; empty if there is none.
-    pub(crate) ocsp_response: &'a [u8],
-    /// Current time.
-    pub(crate) now: UnixTime,
-}
-
-/// Decides whether a server's certificate is accepted.
-pub(crate) trait CertVerifier: Debug + Send + Sync + 'static {
-    /// Checks a certificate.
-    ///
-    /// # Errors
-    /// If the certificate is rejected.
-    fn verify(&self, cert: &ServerCert<'_>) -> Result<ServerCertVerified, Error>;
-}
-
-/// Accepts all certificates.
+/// Certificates that a client accepts.
 #[derive(Debug)]
-pub(crate) struct AnyCertificate;
-
-impl CertVerifier for AnyCertificate {
-    fn verify(&self, _: &ServerCert<'_>) -> Result<ServerCertVerified, Error> {
-        Ok(ServerCertVerified::assertion())
-    }
+enum Trust {
+    Any,
+    Bundle {
+        /// Certificates in the bundle. The webhook may present one of them.
+        pinned: Vec<CertificateDer<'static>>,
+        /// Verifies certificates that a trusted CA has signed.
+        verifier: Option<Arc<WebPkiServerVerifier>>,
+    },
 }
 
-/// Returns a TLS client configuration that accepts the certificates that `verifier` accepts.
-pub(crate) fn client_config(verifier: impl CertVerifier) -> Result<ClientConfig, Error> {
+#[derive(Debug)]
+struct Verifier {
+    trust: Trust,
+    provider: Arc<CryptoProvider>,
+}
+
+/// Returns a TLS configuration that accepts all certificates.
+pub(crate) fn for_any_certificate() -> Result<ClientConfig, Error> {
+    client_config(Trust::Any)
+}
+
+/// Returns the TLS configuration for a webhook. The bundle is PEM; if it is empty, the machine's trusted CAs are used.
+pub(crate) fn for_ca_bundle(ca_bundle: &[u8]) -> Result<ClientConfig, Error> {
+    let pinned: Vec<CertificateDer<'static>> =
+        CertificateDer::pem_slice_iter(ca_bundle).filter_map(Result::ok).collect();
+    let roots = match ca_bundle.is_empty() {
+        true => system_roots(),
+        false => {
+            let mut roots = RootCertStore::empty();
+            // Certificates that are not valid CAs are skipped here, but can still match the webhook's own certificate.
+            roots.add_parsable_certificates(pinned.iter().cloned());
+            Arc::new(roots)
+        }
+    };
+    let verifier = match roots.is_empty() {
+        true => None,
+        false => {
+            let provider = Arc::new(ring::default_provider());
+            let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider).build();
+            Some(verifier.map_err(|error| Error::General(error.to_string()))?)
+        }
+    };
+    client_config(Trust::Bundle { pinned, verifier })
+}
+
+fn client_config(trust: Trust) -> Result<ClientConfig, Error> {
     let provider = Arc::new(ring::default_provider());
-    let adapter = VerifierAdapter { verifier, provider: provider.clone() };
+    let verifier = Verifier { trust, provider: provider.clone() };
     let config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(adapter))
+        .with_custom_certificate_verifier(Arc::new(verifier))
         .with_no_client_auth();
     Ok(config)
 }
 
-#[derive(Debug)]
-struct VerifierAdapter<V> {
-    verifier: V,
-    provider: Arc<CryptoProvider>,
+/// Returns the CAs that this machine trusts. They are read once.
+fn system_roots() -> Arc<RootCertStore> {
+    static ROOTS: OnceLock<Arc<RootCertStore>> = OnceLock::new();
+    let load = || {
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+        Arc::new(roots)
+    };
+    ROOTS.get_or_init(load).clone()
 }
 
-impl<V: CertVerifier> ServerCertVerifier for VerifierAdapter<V> {
+/// Checks the name and the validity period of a certificate that is in the bundle.
+fn check_pinned(certificate: &CertificateDer<'_>, name: &ServerName<'_>, now: UnixTime) -> Result<(), Error> {
+    rustls::client::verify_server_name(&ParsedCertificate::try_from(certificate)?, name)?;
+    let (_, parsed) = x509_parser::parse_x509_certificate(certificate)
+        .map_err(|_| Error::InvalidCertificate(CertificateError::BadEncoding))?;
+    let now = i64::try_from(now.as_secs()).ok().and_then(|now| ASN1Time::from_timestamp(now).ok());
+    match now.is_some_and(|now| parsed.validity().is_valid_at(now)) {
+        true => Ok(()),
+        false => Err(Error::InvalidCertificate(CertificateError::Expired)),
+    }
+}
+
+// === impl Verifier ===
+
+impl ServerCertVerifier for Verifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
@@ -69,7 +107,18 @@ impl<V: CertVerifier> ServerCertVerifier for VerifierAdapter<V> {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.verifier.verify(&ServerCert { certificate, intermediates, name, ocsp_response, now })
+        match &self.trust {
+            Trust::Any => Ok(ServerCertVerified::assertion()),
+            Trust::Bundle { pinned, .. } if pinned.iter().any(|pinned| pinned == certificate) => {
+                check_pinned(certificate, name, now).map(|()| ServerCertVerified::assertion())
+            }
+            Trust::Bundle { verifier: Some(verifier), .. } => {
+                verifier.verify_server_cert(certificate, intermediates, name, ocsp_response, now)
+            }
+            Trust::Bundle { verifier: None, .. } => {
+                Err(Error::InvalidCertificate(CertificateError::UnknownIssuer))
+            }
+        }
     }
 
     fn verify_tls12_signature(

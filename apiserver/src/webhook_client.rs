@@ -18,10 +18,10 @@ use hyper_util::client::legacy::Client;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use parking_lot::Mutex;
 
+use crate::cert_verifier;
 use crate::tunnel::TunnelRegistry;
 use connector::WebhookConnector;
 
-pub(crate) mod ca_bundle;
 pub(crate) mod connector;
 
 /// Maximum number of concurrent webhook calls per API request.
@@ -132,7 +132,7 @@ impl WebhookClients {
             clients.clear();
         }
         let route = Arc::new(ArcSwap::from_pointee(call.route.clone()));
-        let tls = ca_bundle::client_config(&call.ca_bundle)?;
+        let tls = Arc::new(cert_verifier::for_ca_bundle(&call.ca_bundle)?);
         let connector = WebhookConnector::new(tunnels.clone(), route.clone(), tls);
         let client = Client::builder(TokioExecutor::new())
             .pool_idle_timeout(IDLE_TIMEOUT)

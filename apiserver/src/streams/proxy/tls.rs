@@ -9,13 +9,13 @@ use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
-use crate::cert_verifier::{self, AnyCertificate};
+use crate::cert_verifier;
 
 /// Performs the TLS handshake over `io`.
 pub(super) async fn connect<S>(io: S, ip: IpAddr) -> io::Result<TlsStream<S>>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    let config = cert_verifier::client_config(AnyCertificate).map_err(io::Error::other)?;
+    let config = cert_verifier::for_any_certificate().map_err(io::Error::other)?;
     TlsConnector::from(Arc::new(config)).connect(ServerName::IpAddress(ip.into()), io).await
 }
