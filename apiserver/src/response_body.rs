@@ -8,6 +8,7 @@ use std::{
 
 use apiserver_core::BodyChunk;
 use bytes::{Bytes, BytesMut};
+use futures::StreamExt as _;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 
 use crate::inflight_limit::InflightPermit;
@@ -40,7 +41,7 @@ enum BodySource {
         next: usize,
         remaining: u64,
     },
-    Gzip(Box<GzipStream>),
+    Gzip(GzipStream),
     Stream(Pin<Box<dyn HttpBody<Data = Bytes, Error = BodyError> + Send>>),
 }
 
@@ -73,7 +74,7 @@ impl ServerBody {
 
     /// Returns a body that is compressed while it is sent.
     pub(crate) fn gzip(stream: GzipStream) -> ServerBody {
-        ServerBody::from_source(BodySource::Gzip(Box::new(stream)))
+        ServerBody::from_source(BodySource::Gzip(stream))
     }
 
     /// Whether the body is produced while it is sent.
@@ -140,7 +141,7 @@ impl HttpBody for ServerBody {
                 Poll::Ready(chunk.map(|bytes| Ok(Frame::data(bytes))))
             }
             BodySource::Gzip(stream) => {
-                stream.poll_next(context).map(|chunk| chunk.map(|bytes| Ok(Frame::data(bytes?))))
+                stream.poll_next_unpin(context).map(|chunk| chunk.map(|bytes| Ok(Frame::data(bytes?))))
             }
             BodySource::Stream(body) => body.as_mut().poll_frame(context),
         }

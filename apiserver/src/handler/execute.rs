@@ -25,7 +25,7 @@ use store::{CommitError, ReadError, Snapshot, TxnOutcome};
 use crate::http_response::{IntoHttp as _, commit_failure};
 use crate::inflight_limit::InflightPermit;
 use crate::response_body::ServerBody;
-use crate::response_body::compression::{self, GzipStream};
+use crate::response_body::compression;
 use crate::server_state::{AuthenticatedUser, ServerState};
 use crate::streams::aggregated;
 use crate::watch_hub::WatchError;
@@ -449,7 +449,7 @@ impl ServerState {
 
         let response = if compressed {
             let body = std::mem::replace(&mut response.body, BodyChunks::One(Bytes::new()));
-            let stream = GzipStream::new(body, self.workers.clone(), caller.limit.clone());
+            let stream = compression::gzip_stream(body, self.workers.clone(), caller.limit.clone());
             let mut response = response.into_http().map(|_| ServerBody::gzip(stream));
             response.headers_mut().insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
             response.headers_mut().insert(header::VARY, HeaderValue::from_static("Accept-Encoding"));

@@ -1,20 +1,16 @@
 //! Gzip compression of large responses, for clients that accept it.
 
-use std::{
-    io::Write as _,
-    sync::Arc,
-    task::{Context, Poll},
-};
+use std::{io::Write as _, sync::Arc};
 
 use apiserver_core::{BodyChunk, BodyChunks};
 use bytes::Bytes;
 use flate2::{Compression, write::GzEncoder};
-use futures::future::BoxFuture;
+use futures::{TryStreamExt as _, future, stream::BoxStream};
 use http::{HeaderMap, header};
 
 use crate::inflight_limit::UserLimit;
 use crate::response_body::{self, BodyError};
-use crate::worker_pool::{Aborted, WorkerPool};
+use crate::worker_pool::WorkerPool;
 
 /// Responses up to this size are not compressed.
 const MIN_COMPRESSED_BYTES: usize = 128 * 1024;
@@ -48,21 +44,8 @@ pub(crate) fn gzip(body: &[u8]) -> Option<Bytes> {
     Some(encoder.finish().ok()?.into())
 }
 
-/// Compresses a body while it is sent, so that slow clients do not need a copy each. The threads for expensive requests
-/// do the work, one part at a time.
-pub(crate) struct GzipStream {
-    pool: Arc<WorkerPool>,
-    user: UserLimit,
-    state: GzipState,
-}
-
-enum GzipState {
-    /// Waits until the client has received the previous part.
-    Ready(Box<CompressionState>),
-    /// The next part is being compressed.
-    Working(BoxFuture<'static, Result<CompressedPart, Aborted>>),
-    Ended,
-}
+/// Parts of a compressed body.
+pub(crate) type GzipStream = BoxStream<'static, Result<Bytes, BodyError>>;
 
 /// Progress of a compression.
 struct CompressionState {
@@ -75,53 +58,32 @@ struct CompressionState {
 /// A compressed part, and what follows; `None` at the end.
 type CompressedPart = (Bytes, Option<Box<CompressionState>>);
 
-// === impl GzipStream ===
-
-impl GzipStream {
-    /// Creates the stream for a body.
-    pub(crate) fn new(body: BodyChunks, pool: Arc<WorkerPool>, user: UserLimit) -> GzipStream {
-        let chunks = match body {
-            BodyChunks::One(bytes) => {
-                let part = |at: usize| bytes.slice(at..bytes.len().min(at + PART_BYTES));
-                (0..bytes.len()).step_by(PART_BYTES).map(part).map(BodyChunk::from).collect()
-            }
-            BodyChunks::Many(chunks) => chunks,
-        };
-        let encoder = GzEncoder::new(Vec::new(), Compression::fast());
-        GzipStream {
-            pool,
-            user,
-            state: GzipState::Ready(Box::new(CompressionState { chunks, next: 0, encoder })),
+/// Compresses a body while it is sent, so that slow clients do not need a copy each. The threads for expensive requests
+/// do the work, one part at a time, when the client has received the previous part.
+pub(crate) fn gzip_stream(body: BodyChunks, pool: Arc<WorkerPool>, user: UserLimit) -> GzipStream {
+    let chunks = match body {
+        BodyChunks::One(bytes) => {
+            let part = |at: usize| bytes.slice(at..bytes.len().min(at + PART_BYTES));
+            (0..bytes.len()).step_by(PART_BYTES).map(part).map(BodyChunk::from).collect()
         }
-    }
+        BodyChunks::Many(chunks) => chunks,
+    };
+    let encoder = GzEncoder::new(Vec::new(), Compression::fast());
+    let start = Some(Box::new(CompressionState { chunks, next: 0, encoder }));
 
-    /// Returns the next part; `None` at the end.
-    pub(crate) fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, BodyError>>> {
-        loop {
-            match std::mem::replace(&mut self.state, GzipState::Ended) {
-                GzipState::Ended => return Poll::Ready(None),
-                GzipState::Ready(state) => {
-                    let pool = self.pool.clone();
-                    let user = self.user.clone();
-                    let work = async move { pool.run(user.user_key(), move || state.next_part()).await };
-                    self.state = GzipState::Working(Box::pin(work));
-                }
-                GzipState::Working(mut work) => match work.as_mut().poll(context) {
-                    Poll::Pending => {
-                        self.state = GzipState::Working(work);
-                        return Poll::Pending;
-                    }
-                    Poll::Ready(Ok((part, rest))) => {
-                        self.state = rest.map_or(GzipState::Ended, GzipState::Ready);
-                        if !part.is_empty() {
-                            return Poll::Ready(Some(Ok(part)));
-                        }
-                    }
-                    Poll::Ready(Err(aborted)) => return Poll::Ready(Some(Err(aborted.into()))),
-                },
-            }
-        }
-    }
+    let parts =
+        futures::stream::try_unfold(start, move |state| compress_part(state, pool.clone(), user.clone()));
+    Box::pin(parts.try_filter(|part| future::ready(!part.is_empty())))
+}
+
+/// Returns the next part; `None` at the end.
+async fn compress_part(
+    state: Option<Box<CompressionState>>,
+    pool: Arc<WorkerPool>,
+    user: UserLimit,
+) -> Result<Option<CompressedPart>, BodyError> {
+    let Some(state) = state else { return Ok(None) };
+    Ok(Some(pool.run(user.user_key(), move || state.next_part()).await?))
 }
 
 // === impl CompressionState ===
@@ -158,11 +120,11 @@ mod tests {
         let body = BodyChunks::Many(chunks.map(Bytes::from).map(BodyChunk::from).into());
         let pool = Arc::default();
         let user = InflightLimiter::default().user_limit(&User::anonymous());
-        let mut stream = GzipStream::new(body.clone(), pool, user);
+        let mut stream = gzip_stream(body.clone(), pool, user);
         let mut compressed = Vec::new();
         let mut parts = 0;
-        while let Some(part) = std::future::poll_fn(|context| stream.poll_next(context)).await {
-            compressed.extend_from_slice(&part.expect("compressed"));
+        while let Some(part) = stream.try_next().await.expect("compressed") {
+            compressed.extend_from_slice(&part);
             parts += 1;
         }
         assert!(parts > 1 && compressed.len() < 10_000, "{parts} parts, {} bytes", compressed.len());
