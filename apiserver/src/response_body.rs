@@ -72,6 +72,18 @@ impl ServerBody {
         ServerBody::from_source(BodySource::Stream(Box::pin(body)))
     }
 
+    /// Returns a stream that holds `guard` until it is dropped.
+    pub(crate) fn guarded_stream<B>(body: B, guard: impl Send + 'static) -> ServerBody
+    where
+        B: HttpBody<Data = Bytes, Error = BodyError> + Send + 'static,
+    {
+        let hold_guard = move |error: BodyError| {
+            let _owned_by_the_body = &guard;
+            error
+        };
+        ServerBody::stream(http_body_util::BodyExt::map_err(body, hold_guard))
+    }
+
     /// Returns a body that is compressed while it is sent.
     pub(crate) fn gzip(stream: GzipStream) -> ServerBody {
         ServerBody::from_source(BodySource::Gzip(stream))

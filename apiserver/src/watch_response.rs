@@ -1,22 +1,16 @@
 //! HTTP responses of watches.
 
-use std::{
-    pin::Pin,
-    task::{Context, Poll},
-};
-
 use bytes::Bytes;
 use http::{HeaderValue, Response, header};
-use hyper::body::{Body as HttpBody, Frame};
 
 use crate::metrics::LongRunningGuard;
-use crate::response_body::{BodyError, ServerBody};
+use crate::response_body::ServerBody;
 use crate::watch_hub::WatchStream;
 
-/// Returns the response that streams a watch.
+/// Returns the response that streams a watch. It counts as a long-running request until its body is dropped.
 pub(crate) fn respond(watcher: WatchStream, guard: LongRunningGuard) -> Response<ServerBody> {
     let content_type = watcher.content_type();
-    stream_response(content_type, ServerBody::stream(CountedWatch { watcher, _guard: guard }))
+    stream_response(content_type, ServerBody::guarded_stream(watcher, guard))
 }
 
 /// Returns the response for a watch whose start revision is too old. It consists of one line with the error.
@@ -30,22 +24,4 @@ fn stream_response(content_type: &'static str, body: ServerBody) -> Response<Ser
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache, private"));
     response
-}
-
-/// Body of a watch. It counts as a long-running request until it is dropped.
-struct CountedWatch {
-    watcher: WatchStream,
-    _guard: LongRunningGuard,
-}
-
-impl HttpBody for CountedWatch {
-    type Data = Bytes;
-    type Error = BodyError;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        Pin::new(&mut self.watcher).poll_frame(context)
-    }
 }

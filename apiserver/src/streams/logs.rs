@@ -1,16 +1,14 @@
 //! Streams a container's log as plain text, or over a WebSocket.
 
-use std::{
-    pin::Pin,
-    task::{Context, Poll},
-};
+use std::pin::Pin;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
-use futures::{SinkExt as _, StreamExt as _};
+use futures::{SinkExt as _, StreamExt as _, TryStreamExt as _, future};
 use http::{HeaderValue, Response, header, request::Parts};
-use hyper::body::{Body as HttpBody, Frame};
+use http_body_util::StreamBody;
+use hyper::body::Frame;
 use hyper::upgrade::Upgraded;
 use proto::tunnel::{Logs, frame, session_request};
 use tokio_tungstenite::tungstenite::Message;
@@ -89,8 +87,9 @@ pub(super) async fn serve_logs(
     }
     // A stopping server ends followed logs.
     let lines = lines.take_until(state.stop.clone().cancelled_owned());
-    let body = LogStream { lines: Box::pin(lines), _session: sender, _guard: guard };
-    let mut response = Response::new(ServerBody::stream(body));
+    let frames = lines.try_filter(|bytes| future::ready(!bytes.is_empty())).map_ok(Frame::data);
+    // Dropping the body closes the session.
+    let mut response = Response::new(ServerBody::guarded_stream(StreamBody::new(frames), (sender, guard)));
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain"));
     response
 }
@@ -118,28 +117,4 @@ async fn send_messages(upgraded: Upgraded, mut lines: Lines, as_base64: bool, _s
         () = receive => {}
     }
     websocket::close(sink).await;
-}
-
-/// Body with the bytes of a log. Dropping it closes the session.
-struct LogStream {
-    lines: Lines,
-    _session: SessionSender,
-    _guard: LongRunningGuard,
-}
-
-impl HttpBody for LogStream {
-    type Data = Bytes;
-    type Error = BodyError;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        loop {
-            match self.lines.poll_next_unpin(context) {
-                Poll::Ready(Some(Ok(bytes))) if bytes.is_empty() => {}
-                other => return other.map(|item| item.map(|item| item.map(Frame::data))),
-            }
-        }
-    }
 }
