@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
-use apiserver_core::ConnectPlan;
+use apiserver_core::errors::ApiError;
 use apiserver_core::plan_types::connect_plan::ConnectKind;
+use apiserver_core::{ConnectPlan, Response as CoreResponse};
 use http::{HeaderValue, Response, StatusCode, header, request::Parts};
 use hyper::upgrade::Upgraded;
 use proto::tunnel::{Attach, Exec, session_request};
 
-use crate::http_response::failure;
+use crate::http_response::IntoHttp as _;
 use crate::metrics::LongRunningGuard;
 use crate::response_body::ServerBody;
 use crate::server_state::ServerState;
@@ -35,7 +36,7 @@ pub(crate) async fn serve_stream(
     guard: LongRunningGuard,
 ) -> Response<ServerBody> {
     let ConnectPlan { node, namespace, name, uid, stream } = plan;
-    match stream {
+    let response = match stream {
         ConnectKind::Logs(logs) => {
             logs::serve_logs(state, &node, logs::request(namespace, name, uid, logs), parts, guard).await
         }
@@ -70,8 +71,11 @@ pub(crate) async fn serve_stream(
             let pod = port_forward::PodTarget { node, namespace, name, uid };
             port_forward::serve_port_forward(state, pod, &ports, parts, guard)
         }
-        ConnectKind::Proxy(request) => proxy::serve_proxy(state, &node, request, parts, body, guard).await,
-    }
+        ConnectKind::Proxy(request) => {
+            Ok(proxy::serve_proxy(state, &node, request, parts, body, guard).await)
+        }
+    };
+    response.unwrap_or_else(|error| error.into_http())
 }
 
 /// Waits for the client's protocol upgrade, then calls `run`. Stops when the server stops, or the access is revoked.
@@ -105,7 +109,7 @@ fn upgrade<F>(
 }
 
 /// Returns the response if a session cannot be opened.
-fn open_failure(error: &SessionOpenError) -> Response<ServerBody> {
+fn open_failure(error: SessionOpenError) -> ApiError {
     let status = StatusCode::from_u16(error.code()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let reason = match status {
         StatusCode::BAD_REQUEST => "BadRequest",
@@ -114,7 +118,7 @@ fn open_failure(error: &SessionOpenError) -> Response<ServerBody> {
         StatusCode::CONFLICT => "Conflict",
         _ => "InternalError",
     };
-    failure(status, reason, &error.to_string())
+    Box::new(CoreResponse::failure(status, reason, &error.to_string()))
 }
 
 fn switching_protocols(protocol: &'static str) -> Response<ServerBody> {

@@ -2,6 +2,7 @@
 
 use std::pin::Pin;
 
+use apiserver_core::errors::ApiError;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
@@ -14,7 +15,6 @@ use proto::tunnel::{Logs, frame, session_request};
 use tokio_tungstenite::tungstenite::Message;
 
 use super::{open_failure, upgrade, websocket};
-use crate::http_response::IntoHttp as _;
 use crate::metrics::LongRunningGuard;
 use crate::response_body::{BodyError, ServerBody};
 use crate::server_state::ServerState;
@@ -56,17 +56,11 @@ pub(super) async fn serve_logs(
     request: session_request::Request,
     parts: Parts,
     guard: LongRunningGuard,
-) -> Response<ServerBody> {
+) -> Result<Response<ServerBody>, ApiError> {
     let handshake =
         websocket::is_requested(&parts.headers).then(|| websocket::accept(&parts.headers, PROTOCOLS));
-    let handshake = match handshake.transpose() {
-        Ok(handshake) => handshake,
-        Err(error) => return error.into_http(),
-    };
-    let session = match state.tunnels.open(node, request).await {
-        Ok(session) => session,
-        Err(error) => return open_failure(&error),
-    };
+    let handshake = handshake.transpose()?;
+    let session = state.tunnels.open(node, request).await.map_err(open_failure)?;
     let (sender, receiver) = session.split();
     let lines = futures::stream::unfold(receiver, |mut receiver| async move {
         let item = match receiver.next().await {
@@ -83,7 +77,7 @@ pub(super) async fn serve_logs(
         upgrade(state, parts, guard, move |upgraded| {
             send_messages(upgraded, Box::pin(lines), as_base64, sender)
         });
-        return handshake.response();
+        return Ok(handshake.response);
     }
     // A stopping server ends followed logs.
     let lines = lines.take_until(state.stop.clone().cancelled_owned());
@@ -91,7 +85,7 @@ pub(super) async fn serve_logs(
     // Dropping the body closes the session.
     let mut response = Response::new(ServerBody::guarded_stream(StreamBody::new(frames), (sender, guard)));
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain"));
-    response
+    Ok(response)
 }
 
 /// Sends the log over a WebSocket, until it ends or the client disconnects.

@@ -14,7 +14,6 @@ use tokio_util::io::StreamReader;
 
 use super::channel_protocol::ChannelEncoding;
 use super::{spdy as spdy_connection, websocket};
-use crate::http_response::IntoHttp as _;
 use crate::metrics::LongRunningGuard;
 use crate::response_body::ServerBody;
 use crate::server_state::ServerState;
@@ -41,9 +40,9 @@ pub(super) struct PodTarget {
 
 /// Transport that the client has requested.
 enum ForwardTransport {
-    Spdy(spdy_connection::SpdyHandshake),
-    Tunnel(websocket::WebSocketHandshake),
-    Channels(websocket::WebSocketHandshake),
+    Spdy,
+    Tunnel,
+    Channels(ChannelEncoding),
 }
 
 /// Opens connections to the ports of a pod.
@@ -78,56 +77,48 @@ pub(super) fn serve_port_forward(
     ports: &[u16],
     parts: Parts,
     guard: LongRunningGuard,
-) -> Response<ServerBody> {
-    let transport = match ForwardTransport::accept(&parts.headers, ports) {
-        Ok(transport) => transport,
-        Err(error) => return error.into_http(),
-    };
-    let response = transport.response();
+) -> Result<Response<ServerBody>, ApiError> {
+    let (transport, response) = ForwardTransport::accept(&parts.headers, ports)?;
     let connector = PodConnector { tunnels: state.tunnels.clone(), pod: Arc::new(pod) };
     let ports = ports.to_vec();
     super::upgrade(state, parts, guard, move |upgraded| transport.run(upgraded, connector, ports));
-    response
+    Ok(response)
 }
 
 // === impl ForwardTransport ===
 
 impl ForwardTransport {
-    fn accept(headers: &HeaderMap, ports: &[u16]) -> Result<ForwardTransport, ApiError> {
+    /// Validates the handshake, and returns the transport with the response that completes it.
+    fn accept(headers: &HeaderMap, ports: &[u16]) -> Result<(Self, Response<ServerBody>), ApiError> {
         if spdy_connection::is_requested(headers) {
-            return spdy_connection::accept(headers, PROTOCOL).map(ForwardTransport::Spdy);
+            return Ok((ForwardTransport::Spdy, spdy_connection::accept(headers, PROTOCOL)?));
         }
         let protocols = [&[TUNNEL_PROTOCOL], &websocket_channels::PROTOCOLS[..], &[PROTOCOL]].concat();
         let accepted = websocket::accept(headers, &protocols)?;
         if accepted.protocol == TUNNEL_PROTOCOL {
-            return Ok(ForwardTransport::Tunnel(accepted));
+            return Ok((ForwardTransport::Tunnel, accepted.response));
         }
+        let encoding = ChannelEncoding::from_protocol(accepted.protocol);
         match ports.len() {
             0 => Err(errors::bad_request("query parameter \"port\" is required")),
-            1..=websocket_channels::MAX_PORTS => Ok(ForwardTransport::Channels(accepted)),
+            1..=websocket_channels::MAX_PORTS => {
+                Ok((ForwardTransport::Channels(encoding), accepted.response))
+            }
             _ => Err(errors::bad_request("too many ports")),
-        }
-    }
-
-    fn response(&self) -> Response<ServerBody> {
-        match self {
-            ForwardTransport::Spdy(accepted) => accepted.response(),
-            ForwardTransport::Tunnel(accepted) | ForwardTransport::Channels(accepted) => accepted.response(),
         }
     }
 
     async fn run(self, upgraded: Upgraded, connector: PodConnector, ports: Vec<u16>) {
         match self {
-            ForwardTransport::Spdy(_) => {
+            ForwardTransport::Spdy => {
                 let (read, write) = spdy_connection::split(upgraded);
                 spdy::run(read, write, connector).await;
             }
-            ForwardTransport::Tunnel(_) => {
+            ForwardTransport::Tunnel => {
                 let (write, read) = websocket::bytes(websocket::socket(upgraded).await);
                 spdy::run(BufReader::new(StreamReader::new(read)), write, connector).await;
             }
-            ForwardTransport::Channels(accepted) => {
-                let encoding = ChannelEncoding::from_protocol(accepted.protocol);
+            ForwardTransport::Channels(encoding) => {
                 websocket_channels::run(websocket::socket(upgraded).await, encoding, connector, ports).await;
             }
         }

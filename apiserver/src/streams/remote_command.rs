@@ -5,27 +5,19 @@
 use apiserver_core::errors::ApiError;
 use apiserver_core::plan_types::connect_plan::StdioFlags;
 use bytes::Bytes;
-use http::{HeaderMap, Response, request::Parts};
-use hyper::upgrade::Upgraded;
+use http::{Response, request::Parts};
 use proto::tunnel::{Resize, frame, session_request};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{open_failure, spdy as spdy_connection, websocket as socket};
-use crate::http_response::IntoHttp as _;
 use crate::metrics::LongRunningGuard;
 use crate::response_body::ServerBody;
 use crate::server_state::ServerState;
-use crate::tunnel::{SessionReceiver, TunnelSession};
+use crate::tunnel::SessionReceiver;
 
 mod spdy;
 mod websocket;
-
-/// Transport that the client has requested.
-enum CommandTransport {
-    WebSocket(socket::WebSocketHandshake),
-    Spdy(spdy_connection::SpdyHandshake),
-}
 
 /// Opens the session and responds to the client. The streams continue in a background task.
 pub(super) async fn serve_command(
@@ -35,45 +27,22 @@ pub(super) async fn serve_command(
     streams: StdioFlags,
     parts: Parts,
     guard: LongRunningGuard,
-) -> Response<ServerBody> {
-    let transport = match CommandTransport::accept(&parts.headers) {
-        Ok(transport) => transport,
-        Err(error) => return error.into_http(),
+) -> Result<Response<ServerBody>, ApiError> {
+    let (websocket_protocol, response) = if spdy_connection::is_requested(&parts.headers) {
+        (None, spdy_connection::accept(&parts.headers, spdy::PROTOCOL)?)
+    } else {
+        let accepted = socket::accept(&parts.headers, &websocket::PROTOCOLS)?;
+        (Some(accepted.protocol), accepted.response)
     };
-    let session = match state.tunnels.open(node, request).await {
-        Ok(session) => session,
-        Err(error) => return open_failure(&error),
-    };
-    let response = transport.response();
-    super::upgrade(state, parts, guard, move |upgraded| transport.run(upgraded, session, streams));
-    response
-}
+    let session = state.tunnels.open(node, request).await.map_err(open_failure)?;
 
-// === impl CommandTransport ===
-
-impl CommandTransport {
-    fn accept(headers: &HeaderMap) -> Result<CommandTransport, ApiError> {
-        if spdy_connection::is_requested(headers) {
-            return spdy_connection::accept(headers, spdy::PROTOCOL).map(CommandTransport::Spdy);
+    super::upgrade(state, parts, guard, move |upgraded| async move {
+        match websocket_protocol {
+            Some(protocol) => websocket::run(protocol, upgraded, session, streams).await,
+            None => spdy::run(upgraded, session, streams).await,
         }
-        socket::accept(headers, &websocket::PROTOCOLS).map(CommandTransport::WebSocket)
-    }
-
-    fn response(&self) -> Response<ServerBody> {
-        match self {
-            CommandTransport::WebSocket(accepted) => accepted.response(),
-            CommandTransport::Spdy(accepted) => accepted.response(),
-        }
-    }
-
-    async fn run(self, upgraded: Upgraded, session: TunnelSession, streams: StdioFlags) {
-        match self {
-            CommandTransport::WebSocket(accepted) => {
-                websocket::run(accepted, upgraded, session, streams).await
-            }
-            CommandTransport::Spdy(_) => spdy::run(upgraded, session, streams).await,
-        }
-    }
+    });
+    Ok(response)
 }
 
 /// Output of a remote command.

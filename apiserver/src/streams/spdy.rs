@@ -23,33 +23,22 @@ pub(super) use frames::{SpdyError, SpdyFrame, SpdyReader, SpdyWriter};
 
 const PROTOCOL_HEADER: HeaderName = HeaderName::from_static("x-stream-protocol-version");
 
-/// Accepted handshake.
-pub(super) struct SpdyHandshake {
-    protocol: &'static str,
-}
-
 /// Whether the client requests SPDY.
 pub(super) fn is_requested(headers: &HeaderMap) -> bool {
     header_has(headers, header::UPGRADE, "SPDY/3.1") && header_has(headers, header::CONNECTION, "upgrade")
 }
 
-/// Validates the handshake.
-pub(super) fn accept(headers: &HeaderMap, protocol: &'static str) -> Result<SpdyHandshake, ApiError> {
-    if header_has(headers, PROTOCOL_HEADER, protocol) {
-        return Ok(SpdyHandshake { protocol });
+/// Validates the handshake, and returns the response that completes it.
+pub(super) fn accept(headers: &HeaderMap, protocol: &'static str) -> Result<Response<ServerBody>, ApiError> {
+    if !header_has(headers, PROTOCOL_HEADER, protocol) {
+        return Err(errors::bad_request(&format!(
+            "unable to negotiate protocol: server supports {protocol}"
+        )));
     }
-    Err(errors::bad_request(&format!("unable to negotiate protocol: server supports {protocol}")))
-}
 
-// === impl SpdyHandshake ===
-
-impl SpdyHandshake {
-    /// Returns the response that completes the handshake.
-    pub(super) fn response(&self) -> Response<ServerBody> {
-        let mut response = switching_protocols("SPDY/3.1");
-        response.headers_mut().insert(PROTOCOL_HEADER, HeaderValue::from_static(self.protocol));
-        response
-    }
+    let mut response = switching_protocols("SPDY/3.1");
+    response.headers_mut().insert(PROTOCOL_HEADER, HeaderValue::from_static(protocol));
+    Ok(response)
 }
 
 /// Splits an upgraded connection into its reading and writing halves.

@@ -32,7 +32,8 @@ pub(super) type Socket = WebSocketStream<TokioIo<Upgraded>>;
 
 /// Accepted handshake.
 pub(super) struct WebSocketHandshake {
-    accept: HeaderValue,
+    /// Response that completes the handshake.
+    pub(super) response: Response<ServerBody>,
     /// Negotiated protocol; empty if the client named none.
     pub(super) protocol: &'static str,
 }
@@ -48,7 +49,7 @@ pub(super) fn accept(
     headers: &HeaderMap,
     protocols: &[&'static str],
 ) -> Result<WebSocketHandshake, ApiError> {
-    let accept = accept_key(headers)?;
+    let mut response = accept_key(headers)?;
     let protocol = protocols
         .iter()
         .find(|protocol| match protocol.is_empty() {
@@ -60,13 +61,17 @@ pub(super) fn accept(
             let supported = named.join(", ");
             errors::bad_request(&format!("unable to negotiate protocol: server supports {supported}"))
         })?;
-    Ok(WebSocketHandshake { accept, protocol })
+
+    if !protocol.is_empty() {
+        response.headers_mut().insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(protocol));
+    }
+    Ok(WebSocketHandshake { response, protocol })
 }
 
 /// Validates the handshake of a stream whose messages do not depend on the protocol, and returns the response. It names
 /// the client's first protocol, because browsers fail if they offer protocols and none is chosen.
 pub(super) fn accept_any(headers: &HeaderMap) -> Result<Response<ServerBody>, ApiError> {
-    let mut response = WebSocketHandshake { accept: accept_key(headers)?, protocol: "" }.response();
+    let mut response = accept_key(headers)?;
     let offered = headers.get(header::SEC_WEBSOCKET_PROTOCOL).and_then(|value| value.to_str().ok());
     let first = offered.and_then(|names| names.split(',').map(str::trim).find(|name| !name.is_empty()));
     if let Some(protocol) = first.and_then(|name| HeaderValue::from_str(name).ok()) {
@@ -75,8 +80,8 @@ pub(super) fn accept_any(headers: &HeaderMap) -> Result<Response<ServerBody>, Ap
     Ok(response)
 }
 
-/// Validates upgrade, key and version, and returns the value of `Sec-WebSocket-Accept`.
-fn accept_key(headers: &HeaderMap) -> Result<HeaderValue, ApiError> {
+/// Validates upgrade, key and version, and returns the response with `Sec-WebSocket-Accept`, but without a protocol.
+fn accept_key(headers: &HeaderMap) -> Result<Response<ServerBody>, ApiError> {
     if !is_requested(headers) {
         return Err(errors::bad_request("Upgrade request required"));
     }
@@ -86,23 +91,12 @@ fn accept_key(headers: &HeaderMap) -> Result<HeaderValue, ApiError> {
     if headers.get(header::SEC_WEBSOCKET_VERSION).is_none_or(|version| version != "13") {
         return Err(errors::bad_request("unsupported WebSocket version, only 13 is supported"));
     }
-    HeaderValue::from_str(&derive_accept_key(key.as_bytes()))
-        .map_err(|_| errors::bad_request("invalid Sec-WebSocket-Key"))
-}
+    let accept = HeaderValue::from_str(&derive_accept_key(key.as_bytes()))
+        .map_err(|_| errors::bad_request("invalid Sec-WebSocket-Key"))?;
 
-// === impl WebSocketHandshake ===
-
-impl WebSocketHandshake {
-    /// Returns the response that completes the handshake.
-    pub(super) fn response(&self) -> Response<ServerBody> {
-        let mut response = switching_protocols("websocket");
-        let headers = response.headers_mut();
-        headers.insert(header::SEC_WEBSOCKET_ACCEPT, self.accept.clone());
-        if !self.protocol.is_empty() {
-            headers.insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(self.protocol));
-        }
-        response
-    }
+    let mut response = switching_protocols("websocket");
+    response.headers_mut().insert(header::SEC_WEBSOCKET_ACCEPT, accept);
+    Ok(response)
 }
 
 /// Returns the server's side of an upgraded connection.

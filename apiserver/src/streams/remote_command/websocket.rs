@@ -17,7 +17,7 @@ use tokio_tungstenite::tungstenite::{self, Message};
 
 use super::{CommandOutput, failure_message, next_output, parse_resize};
 use crate::streams::channel_protocol::ChannelEncoding;
-use crate::streams::websocket::{self, Socket, WebSocketHandshake};
+use crate::streams::websocket::{self, Socket};
 use crate::tunnel::{SessionReceiver, SessionSender, TunnelSession};
 
 const STDIN: u8 = 0;
@@ -57,14 +57,14 @@ struct ChannelVersion {
 
 /// Transfers data until the command ends or the client disconnects.
 pub(in crate::streams) async fn run(
-    accepted: WebSocketHandshake,
+    protocol: &str,
     upgraded: Upgraded,
     session: TunnelSession,
     streams: StdioFlags,
 ) {
     let (mut sink, mut stream) = websocket::socket(upgraded).await.split();
     let (sender, receiver) = session.split();
-    let version = ChannelVersion::from_protocol(accepted.protocol);
+    let version = ChannelVersion::from_protocol(protocol);
     let (pong_sender, pong) = oneshot::channel();
     // The output ends with the command. The input ends when the client disconnects.
     tokio::select! {
