@@ -9,7 +9,7 @@ use apiserver_core::authn::impersonation;
 use apiserver_core::errors;
 use apiserver_core::keyring::KeyUsers;
 use apiserver_core::plan_types::explain_plan::ExplainPlan;
-use apiserver_core::{ClusterState, ParsedRequest, Response, User};
+use apiserver_core::{ParsedRequest, Response, User};
 use explain::{Cluster, ExplainError, Job, JobResult, Source};
 use explain_core::Unavailable;
 use explain_core::denials::{self, Denials};
@@ -79,11 +79,7 @@ pub(crate) fn record_denial(state: &ServerState, user: &User, request: &ParsedRe
     if impersonation::is_requested(&request.headers) {
         return;
     }
-    let snapshot = state.store.snapshot();
-    let derived = state.derived.load();
-    let config = state.config.load();
-    let cluster = ClusterState { snapshot: &snapshot, derived: &derived, config: &config };
-    if let Some(denied) = Denials::denied(&cluster, user, &request.info) {
+    if let Some(denied) = state.with_cluster(|cluster| Denials::denied(cluster, user, &request.info)) {
         state.denials.record(user, denied);
     }
 }
@@ -168,11 +164,9 @@ impl Source for ServerSource<'_> {
             let user = User::service_account(namespace, service_account);
             let mut denied = denials::merge(&all.answers, &user);
 
-            let snapshot = state.store.snapshot();
-            let derived = state.derived.load();
-            let config = state.config.load();
-            let cluster = ClusterState { snapshot: &snapshot, derived: &derived, config: &config };
-            denied.retain(|request| Denials::is_still_denied(&cluster, &user, request));
+            state.with_cluster(|cluster| {
+                denied.retain(|request| Denials::is_still_denied(cluster, &user, request))
+            });
             unless_partial(denied, Observation::DeniedRequests, all.answers.len(), all.servers, "servers")
         })
     }

@@ -14,7 +14,7 @@ use apiserver_core::heartbeats;
 use apiserver_core::node_keys::NodeAccess;
 use apiserver_core::request::RequestVerb;
 use apiserver_core::revocation::{Revocation, Token};
-use apiserver_core::{ClusterState, ParsedRequest, RequestInfo, Response as CoreResponse, User};
+use apiserver_core::{ParsedRequest, RequestInfo, Response as CoreResponse, User};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header, request::Parts};
 use http_body_util::BodyExt as _;
@@ -337,11 +337,8 @@ impl ServerState {
             return Ok(caller);
         }
 
-        let snapshot = self.store.snapshot();
-        let derived = self.derived.load();
-        let config = self.config.load();
-        let cluster = ClusterState { snapshot: &snapshot, derived: &derived, config: &config };
-        let user = impersonation::impersonated_user(&cluster, &caller.user, headers)?;
+        let user =
+            self.with_cluster(|cluster| impersonation::impersonated_user(cluster, &caller.user, headers))?;
 
         if let Some(audit) = &caller.audit {
             audit.event().set_impersonated_user(&user);
@@ -371,11 +368,7 @@ impl ServerState {
     ) -> Response<ServerBody> {
         let info = &request.info;
         let is_heartbeat_path = heartbeats::is_heartbeat_path(&info.path);
-        let allowed = {
-            let snapshot = self.store.snapshot();
-            let derived = self.derived.load();
-            let config = self.config.load();
-            let cluster = ClusterState { snapshot: &snapshot, derived: &derived, config: &config };
+        let allowed = self.with_cluster(|cluster| {
             let audit = caller.audit_annotations();
             let verb = info.method_verb();
             let attributes = if is_heartbeat_path {
@@ -383,8 +376,8 @@ impl ServerState {
             } else {
                 AuthzAttributes::of(info, &verb)
             };
-            check_audited(&cluster, &caller.user, &attributes, &audit)
-        };
+            check_audited(cluster, &caller.user, &attributes, &audit)
+        });
         if let Err(error) = allowed {
             return error.into_http();
         }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use apiserver_core::audit::AuditAnnotations;
 use apiserver_core::node_keys::CertifiedKey;
 use apiserver_core::revocation::Revocation;
-use apiserver_core::{ApiServerConfig, StateIndexes, User};
+use apiserver_core::{ApiServerConfig, ClusterState, StateIndexes, User};
 use arc_swap::ArcSwap;
 use registry::{Builds, Registry};
 use store::Store;
@@ -167,6 +167,16 @@ impl Default for ConnectionLimits {
 // === impl ServerState ===
 
 impl ServerState {
+    /// Calls `read` with this server's current state, which may lag behind that of the leader.
+    pub(crate) fn with_cluster<T>(&self, read: impl FnOnce(&ClusterState<'_>) -> T) -> T {
+        let snapshot = self.store.snapshot();
+        read(&ClusterState {
+            snapshot: &snapshot,
+            derived: &self.derived.load(),
+            config: &self.config.load(),
+        })
+    }
+
     /// Returns the user with the limit of its concurrent requests.
     pub(crate) fn caller(&self, user: User) -> AuthenticatedUser {
         AuthenticatedUser {

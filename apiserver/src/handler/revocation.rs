@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use api::status::Status;
+use apiserver_core::RequestInfo;
 use apiserver_core::authn::impersonation;
 use apiserver_core::errors::ApiError;
 use apiserver_core::request::RequestVerb;
 use apiserver_core::revocation::{self, Revocation};
-use apiserver_core::{ClusterState, RequestInfo};
 use http::{HeaderMap, header, request::Parts};
 use jiff::Timestamp;
 
@@ -166,10 +166,8 @@ impl ServerState {
         }
         let Some((info, headers)) = access.request.as_deref() else { return true };
 
-        let snapshot = self.store.snapshot();
-        let derived = self.derived.load();
-        let config = self.config.load();
-        let cluster = ClusterState { snapshot: &snapshot, derived: &derived, config: &config };
-        revocation::is_authorized(&cluster, &access.credential.user, info, headers)
+        self.with_cluster(|cluster| {
+            revocation::is_authorized(cluster, &access.credential.user, info, headers)
+        })
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use apiserver_core::crd_conversion::{ConversionStep, convert};
 use apiserver_core::served_resource::ConvertedObjects;
-use apiserver_core::{ClusterState, Response, WebhookResponses, errors};
+use apiserver_core::{Response, WebhookResponses, errors};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 
@@ -32,14 +32,7 @@ impl ServerState {
             stored.iter().filter(|stored| !cached.converted.contains_key(*stored)).cloned().collect();
         let mut responses = WebhookResponses::default();
         for _ in 0..MAX_WEBHOOK_CALLS {
-            let step = {
-                let snapshot = self.store.snapshot();
-                let derived = self.derived.load();
-                let config = self.config.load();
-                let cluster = ClusterState { snapshot: &snapshot, derived: &derived, config: &config };
-                convert(&cluster, path, &missing, &responses)
-            };
-            match step {
+            match self.with_cluster(|cluster| convert(cluster, path, &missing, &responses)) {
                 ConversionStep::NeedsWebhooks(calls) => {
                     self.webhooks.call_all(&self.tunnels, calls, &mut responses).await
                 }

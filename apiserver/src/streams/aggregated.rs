@@ -1,8 +1,8 @@
 //! Proxies requests to the servers of aggregated APIs, including watches and protocol upgrades.
 
+use apiserver_core::ParsedRequest;
 use apiserver_core::aggregator::{self, ForwardedRequest};
 use apiserver_core::errors::ApiError;
-use apiserver_core::{ClusterState, ParsedRequest};
 use http::{Response, header, request::Parts};
 
 use super::proxy::{relay, take_upgrade, unreachable_backend};
@@ -17,18 +17,11 @@ pub(crate) fn plan(
     request: &ParsedRequest,
     caller: &AuthenticatedUser,
 ) -> Result<Option<ForwardedRequest>, ApiError> {
-    let derived = state.derived.load();
-    if derived.aggregated().is_empty() {
+    if state.derived.load().aggregated().is_empty() {
         return Ok(None);
     }
-    let snapshot = state.store.snapshot();
-    let config = state.config.load();
-    aggregator::plan(
-        &ClusterState { snapshot: &snapshot, derived: &derived, config: &config },
-        request,
-        &caller.user,
-        &caller.audit_annotations(),
-    )
+    state
+        .with_cluster(|cluster| aggregator::plan(cluster, request, &caller.user, &caller.audit_annotations()))
 }
 
 /// Forwards the request and returns the server's response. `streamed` is the body, unless `request` contains it.
