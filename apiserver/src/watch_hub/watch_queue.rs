@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, sync::Arc, task::Waker};
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::EventBatch;
 
@@ -42,47 +42,32 @@ pub(super) enum QueueItem {
 impl WatchQueue {
     /// Adds a batch and wakes the watch.
     pub(super) fn put(&self, batch: &Arc<EventBatch>) {
-        let waker = {
-            let mut queue = self.0.lock();
-            if queue.aborted || queue.closed.is_some() {
-                return;
-            }
-            queue.events += batch.events.len();
-            queue.bytes += batch.bytes;
-            if queue.events > MAX_EVENTS || queue.bytes > MAX_BYTES {
-                queue.abort();
-            } else {
-                queue.batches.push_back(batch.clone());
-            }
-            queue.waker.take()
-        };
-        if let Some(waker) = waker {
-            waker.wake();
+        let mut queue = self.0.lock();
+        if queue.aborted || queue.closed.is_some() {
+            return;
         }
+        queue.events += batch.events.len();
+        queue.bytes += batch.bytes;
+        if queue.events > MAX_EVENTS || queue.bytes > MAX_BYTES {
+            queue.abort();
+        } else {
+            queue.batches.push_back(batch.clone());
+        }
+        wake(queue);
     }
 
     /// Accepts no more events. The watch ends after the queued ones.
     pub(super) fn close(&self, revision: u64) {
-        let waker = {
-            let mut queue = self.0.lock();
-            queue.closed.get_or_insert(revision);
-            queue.waker.take()
-        };
-        if let Some(waker) = waker {
-            waker.wake();
-        }
+        let mut queue = self.0.lock();
+        queue.closed.get_or_insert(revision);
+        wake(queue);
     }
 
     /// Drops the queued events and ends the watch.
     pub(super) fn abort(&self) {
-        let waker = {
-            let mut queue = self.0.lock();
-            queue.abort();
-            queue.waker.take()
-        };
-        if let Some(waker) = waker {
-            waker.wake();
-        }
+        let mut queue = self.0.lock();
+        queue.abort();
+        wake(queue);
     }
 
     /// Removes the oldest batch.
@@ -108,6 +93,15 @@ impl WatchQueue {
                 QueueItem::Empty
             }
         }
+    }
+}
+
+/// Releases the lock, then wakes the watch.
+fn wake(mut queue: MutexGuard<'_, QueuedEvents>) {
+    let waker = queue.waker.take();
+    drop(queue);
+    if let Some(waker) = waker {
+        waker.wake();
     }
 }
 
