@@ -23,12 +23,11 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use serde::de::DeserializeOwned;
 use serde_json::json;
-use store::{MemberStatus, MembershipError, Role, Snapshot, Txn, TxnOutcome};
+use store::{MemberStatus, MembershipError, Role, Snapshot, Txn};
 use store_core::backup::{self, BackupEncoder};
 
 use crate::client_certificate::certified_key;
 use crate::http_response::IntoHttp as _;
-use crate::http_response::commit_failure;
 use crate::key_rotation;
 use crate::pki::{PkiError, Subject};
 use crate::planned_writes::commit_until_done;
@@ -206,10 +205,10 @@ impl ServerState {
         let (login, txn) = logins::create(request, caller, uid, jiff::Timestamp::now())?;
         let response = self.certify_login(&request.csr, &login)?;
 
-        match self.store.commit(txn).await.map_err(|error| commit_failure(&error))? {
-            TxnOutcome::Committed { .. } => Ok(response),
-            TxnOutcome::Conflict { .. } => Err(errors::conflict("another login has the same ID; try again")),
+        if !self.try_commit(txn).await? {
+            return Err(errors::conflict("another login has the same ID; try again"));
         }
+        Ok(response)
     }
 
     /// Returns another certificate for the caller. This needs no quorum: a revocation that this server has not seen yet
@@ -230,15 +229,6 @@ impl ServerState {
         snapshot.map_err(|error| api::status::Status::unavailable(error.to_string()).into())
     }
 
-    async fn claim_node_name(&self, claim: Txn) -> Result<(), ApiError> {
-        match self.store.commit(claim).await.map_err(|error| commit_failure(&error))? {
-            TxnOutcome::Committed { .. } => Ok(()),
-            TxnOutcome::Conflict { .. } => Err(errors::conflict(
-                "a node with this name, or the join token, has changed right now; try again",
-            )),
-        }
-    }
-
     /// Issues the certificate of a node, and commits `txn` with the record of its key. `presented` is the key that has
     /// authenticated a renewal.
     async fn sign_node_cert(
@@ -257,7 +247,11 @@ impl ServerState {
         let certified = der.as_ref().and_then(certified_key);
         let certified = certified.ok_or_else(|| errors::internal("cannot parse the issued certificate"))?;
         txn.ops.extend(node_keys::record_certified(&request.name, uid, presented, &certified.key).ops);
-        self.claim_node_name(txn).await?;
+        if !self.try_commit(txn).await? {
+            return Err(errors::conflict(
+                "a node with this name, or the join token, has changed right now; try again",
+            ));
+        }
         let response = JoinNodeResponse {
             certificate,
             cluster: self.join_info.clone(),
@@ -303,12 +297,11 @@ impl ServerState {
             return Err(errors::conflict(&message));
         }
         // A change of the members is no transaction. The keys go only to the host that has used up the token.
-        if let Some(token) = token {
-            let outcome = self.store.commit(token).await.map_err(|error| commit_failure(&error))?;
-            if matches!(outcome, TxnOutcome::Conflict { .. }) {
-                self.store.remove_member(member).await.map_err(membership_error)?;
-                return Err(api::status::Status::unauthorized().into());
-            }
+        if let Some(token) = token
+            && !self.try_commit(token).await?
+        {
+            self.store.remove_member(member).await.map_err(membership_error)?;
+            return Err(api::status::Status::unauthorized().into());
         }
         let response =
             JoinServerResponse { member, keyring: self.ca.keyring(), cluster: self.join_info.clone() };

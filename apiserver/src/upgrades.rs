@@ -160,7 +160,7 @@ impl ServerState {
     }
 
     /// Returns whether the conditions of the transaction were met.
-    async fn try_commit(&self, txn: Txn) -> Result<bool, ApiError> {
+    pub(crate) async fn try_commit(&self, txn: Txn) -> Result<bool, ApiError> {
         let outcome = self.store.commit(txn).await.map_err(|error| commit_failure(&error))?;
         Ok(matches!(outcome, TxnOutcome::Committed { .. }))
     }
