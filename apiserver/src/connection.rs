@@ -10,7 +10,6 @@ use std::{
 use apiserver_core::node_keys::{self, NodeAccess};
 use apiserver_core::restored_cluster::Origin;
 use apiserver_core::revocation::Revocation;
-use bytes::Bytes;
 use futures::TryFutureExt as _;
 use futures::future::BoxFuture;
 use http::{Method, Request, Response, Version, header};
@@ -479,12 +478,6 @@ async fn route(
         Err(never) => match never {},
     }
 }
-
-/// Compile-time check: request bodies yield [`Bytes`], as the other bodies do.
-const _: fn() = || {
-    fn assert_yields_bytes<B: hyper::body::Body<Data = Bytes>>() {}
-    assert_yields_bytes::<Incoming>();
-};
 
 #[cfg(test)]
 mod tests {

@@ -166,38 +166,23 @@ impl Server {
     }
 
     async fn listen_and_spawn(options: ServerOptions) -> Result<Server, StartError> {
-        let ServerOptions {
-            listen,
-            store,
-            ca,
-            mut config,
-            mut tls_names,
-            join_info,
-            overlay,
-            limits,
-            issuers,
-            audit,
-            needs_node_leases,
-            binaries_dir,
-            backup_runner,
-            registry,
-        } = options;
-        let oidc = Arc::new(OidcAuthenticator::new(issuers)?);
-        let (listeners, addresses) = bind_all(listen, &mut config)?;
+        let ServerOptions { store, ca, mut config, mut tls_names, limits, .. } = options;
+        let oidc = Arc::new(OidcAuthenticator::new(options.issuers)?);
+        let (listeners, addresses) = bind_all(options.listen, &mut config)?;
         tls_names.push(peer_tls::member_name(store.leadership().borrow().member));
         let tls = Arc::new(TlsConfig::new(ca.clone(), certificate_names(&config, &addresses, tls_names))?);
 
         let stop = CancellationToken::new();
         let tasks = TaskTracker::new();
         let (derived, hub) = observe_store(&store, &stop, &tasks);
-        let audit_log = audit.map(AuditLog::open).transpose().map_err(StartError::AuditLog)?;
+        let audit_log = options.audit.map(AuditLog::open).transpose().map_err(StartError::AuditLog)?;
         let state = |registry: Arc<Registry>| ServerState {
             builds: Builds::new(registry.clone(), stop.clone(), tasks.clone()),
             registry,
             tunnels: Arc::new(TunnelRegistry::new(stop.clone())),
-            relay: Relay::new(overlay, store.clone()),
+            relay: Relay::new(options.overlay, store.clone()),
             sessions: Sessions::new(&store),
-            heartbeats: NodeHeartbeats::new(&store, needs_node_leases),
+            heartbeats: NodeHeartbeats::new(&store, options.needs_node_leases),
             stats: StatsCache::default(),
             explainer: explain::Explainer::default(),
             denials: DenialLog::new(&store),
@@ -210,7 +195,7 @@ impl Server {
             config: ArcSwap::from_pointee(config),
             tls,
             ca,
-            join_info,
+            join_info: options.join_info,
             derived,
             hub,
             metrics: &METRICS,
@@ -223,15 +208,16 @@ impl Server {
             audit_log,
             write_locks: KeyedMutex::default(),
             openapi: OpenApiCache::default(),
-            binaries_dir,
-            backup_runner,
+            binaries_dir: options.binaries_dir,
+            backup_runner: options.backup_runner,
             rollout: Default::default(),
             stop: stop.clone(),
             tasks: tasks.clone(),
             ready: AtomicBool::new(false),
         };
-        let state =
-            Arc::new_cyclic(|this| state(Registry::new(Arc::new(RegistryCluster(this.clone())), registry)));
+        let state = Arc::new_cyclic(|this| {
+            state(Registry::new(Arc::new(RegistryCluster(this.clone())), options.registry))
+        });
         let server = Server { state, addresses };
         server.listen(listeners);
         server.become_ready().await?;
