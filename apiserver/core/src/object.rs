@@ -41,14 +41,7 @@ pub fn map_of(document: &mut Value) -> &mut Map<String, Value> {
 
 /// Returns the object in `field` of a map. Creates it if it is missing or has another type.
 pub fn map_field_mut<'a>(map: &'a mut Map<String, Value>, field: &str) -> &'a mut Map<String, Value> {
-    let value = map.entry(field).or_insert_with(|| json!({}));
-    if !value.is_object() {
-        *value = json!({});
-    }
-    match value {
-        Value::Object(inner) => inner,
-        _ => unreachable!("the value is an object"),
-    }
+    map_of(map.entry(field).or_insert(Value::Null))
 }
 
 /// Sets a field, or removes it if the value is null.

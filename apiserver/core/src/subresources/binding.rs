@@ -1,6 +1,7 @@
 //! `binding` subresource: assigns a pod to a node, once.
 
 use api::component::condition;
+use api::field_error::FieldError;
 use api::kinds;
 use api::schema;
 use api::status::{GroupResource, Status};
@@ -62,19 +63,13 @@ pub(crate) fn plan(call: &RequestContext<'_>, _ids: &mut IdGenerator<'_>) -> Pla
 
 fn target(binding: &Value, name: &str) -> Result<String, ApiError> {
     let target = &binding["target"];
-    let invalid = |field: &str, error: api::field_error::FieldError| {
-        let _ = field;
-        Err(Status::invalid("", "Binding", name, &[error]).into())
-    };
+    let invalid = |error: FieldError| Err(Status::invalid("", "Binding", name, &[error]).into());
     if !["", kinds::NODE.names.kind].contains(&target["kind"].as_str().unwrap_or_default()) {
         let found = target["kind"].as_str().unwrap_or_default();
-        return invalid(
-            "target.kind",
-            api::field_error::FieldError::not_supported("target.kind", found, &["Node", "<empty>"]),
-        );
+        return invalid(FieldError::not_supported("target.kind", found, &["Node", "<empty>"]));
     }
     match target["name"].as_str().unwrap_or_default() {
-        "" => invalid("target.name", api::field_error::FieldError::required("target.name", "")),
+        "" => invalid(FieldError::required("target.name", "")),
         node => Ok(node.to_owned()),
     }
 }
