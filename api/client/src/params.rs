@@ -16,8 +16,6 @@ pub struct ListParams {
     pub continue_token: Option<String>,
     /// Minimum or exact resource version.
     pub resource_version: Option<String>,
-    /// `NotOlderThan` or `Exact`.
-    pub resource_version_match: Option<String>,
 }
 
 /// Parameters of a write.
@@ -94,7 +92,6 @@ impl ListParams {
         query.add_opt("limit", self.limit.map(|limit| limit.to_string()).as_deref());
         query.add_opt("continue", self.continue_token.as_deref());
         query.add_opt("resourceVersion", self.resource_version.as_deref());
-        query.add_opt("resourceVersionMatch", self.resource_version_match.as_deref());
     }
 }
 

@@ -106,7 +106,6 @@ impl Client {
                 };
                 params.continue_token = Some(token);
                 params.resource_version = None;
-                params.resource_version_match = None;
             }
         })
     }
