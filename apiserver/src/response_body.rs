@@ -8,6 +8,7 @@ use std::{
 
 use apiserver_core::BodyChunk;
 use bytes::{Bytes, BytesMut};
+use futures::StreamExt as _;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 
 use crate::inflight_limit::InflightPermit;
@@ -40,7 +41,7 @@ enum BodySource {
         next: usize,
         remaining: u64,
     },
-    Gzip(Box<GzipStream>),
+    Gzip(GzipStream),
     Stream(Pin<Box<dyn HttpBody<Data = Bytes, Error = BodyError> + Send>>),
 }
 
@@ -71,9 +72,21 @@ impl ServerBody {
         ServerBody::from_source(BodySource::Stream(Box::pin(body)))
     }
 
+    /// Returns a stream that holds `guard` until it is dropped.
+    pub(crate) fn guarded_stream<B>(body: B, guard: impl Send + 'static) -> ServerBody
+    where
+        B: HttpBody<Data = Bytes, Error = BodyError> + Send + 'static,
+    {
+        let hold_guard = move |error: BodyError| {
+            let _owned_by_the_body = &guard;
+            error
+        };
+        ServerBody::stream(http_body_util::BodyExt::map_err(body, hold_guard))
+    }
+
     /// Returns a body that is compressed while it is sent.
     pub(crate) fn gzip(stream: GzipStream) -> ServerBody {
-        ServerBody::from_source(BodySource::Gzip(Box::new(stream)))
+        ServerBody::from_source(BodySource::Gzip(stream))
     }
 
     /// Whether the body is produced while it is sent.
@@ -140,7 +153,7 @@ impl HttpBody for ServerBody {
                 Poll::Ready(chunk.map(|bytes| Ok(Frame::data(bytes))))
             }
             BodySource::Gzip(stream) => {
-                stream.poll_next(context).map(|chunk| chunk.map(|bytes| Ok(Frame::data(bytes?))))
+                stream.poll_next_unpin(context).map(|chunk| chunk.map(|bytes| Ok(Frame::data(bytes?))))
             }
             BodySource::Stream(body) => body.as_mut().poll_frame(context),
         }

@@ -1,22 +1,20 @@
 //! Streams a container's log as plain text, or over a WebSocket.
 
-use std::{
-    pin::Pin,
-    task::{Context, Poll},
-};
+use std::pin::Pin;
 
+use apiserver_core::errors::ApiError;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
-use futures::{SinkExt as _, StreamExt as _};
+use futures::{SinkExt as _, StreamExt as _, TryStreamExt as _, future};
 use http::{HeaderValue, Response, header, request::Parts};
-use hyper::body::{Body as HttpBody, Frame};
+use http_body_util::StreamBody;
+use hyper::body::Frame;
 use hyper::upgrade::Upgraded;
 use proto::tunnel::{Logs, frame, session_request};
 use tokio_tungstenite::tungstenite::Message;
 
 use super::{open_failure, upgrade, websocket};
-use crate::http_response::IntoHttp as _;
 use crate::metrics::LongRunningGuard;
 use crate::response_body::{BodyError, ServerBody};
 use crate::server_state::ServerState;
@@ -58,17 +56,11 @@ pub(super) async fn serve_logs(
     request: session_request::Request,
     parts: Parts,
     guard: LongRunningGuard,
-) -> Response<ServerBody> {
+) -> Result<Response<ServerBody>, ApiError> {
     let handshake =
         websocket::is_requested(&parts.headers).then(|| websocket::accept(&parts.headers, PROTOCOLS));
-    let handshake = match handshake.transpose() {
-        Ok(handshake) => handshake,
-        Err(error) => return error.into_http(),
-    };
-    let session = match state.tunnels.open(node, request).await {
-        Ok(session) => session,
-        Err(error) => return open_failure(&error),
-    };
+    let handshake = handshake.transpose()?;
+    let session = state.tunnels.open(node, request).await.map_err(open_failure)?;
     let (sender, receiver) = session.split();
     let lines = futures::stream::unfold(receiver, |mut receiver| async move {
         let item = match receiver.next().await {
@@ -85,14 +77,15 @@ pub(super) async fn serve_logs(
         upgrade(state, parts, guard, move |upgraded| {
             send_messages(upgraded, Box::pin(lines), as_base64, sender)
         });
-        return handshake.response();
+        return Ok(handshake.response);
     }
     // A stopping server ends followed logs.
     let lines = lines.take_until(state.stop.clone().cancelled_owned());
-    let body = LogStream { lines: Box::pin(lines), _session: sender, _guard: guard };
-    let mut response = Response::new(ServerBody::stream(body));
+    let frames = lines.try_filter(|bytes| future::ready(!bytes.is_empty())).map_ok(Frame::data);
+    // Dropping the body closes the session.
+    let mut response = Response::new(ServerBody::guarded_stream(StreamBody::new(frames), (sender, guard)));
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain"));
-    response
+    Ok(response)
 }
 
 /// Sends the log over a WebSocket, until it ends or the client disconnects.
@@ -118,28 +111,4 @@ async fn send_messages(upgraded: Upgraded, mut lines: Lines, as_base64: bool, _s
         () = receive => {}
     }
     websocket::close(sink).await;
-}
-
-/// Body with the bytes of a log. Dropping it closes the session.
-struct LogStream {
-    lines: Lines,
-    _session: SessionSender,
-    _guard: LongRunningGuard,
-}
-
-impl HttpBody for LogStream {
-    type Data = Bytes;
-    type Error = BodyError;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        loop {
-            match self.lines.poll_next_unpin(context) {
-                Poll::Ready(Some(Ok(bytes))) if bytes.is_empty() => {}
-                other => return other.map(|item| item.map(|item| item.map(Frame::data))),
-            }
-        }
-    }
 }
