@@ -201,12 +201,21 @@ pub struct SelectableField {
     pub default: &'static str,
 }
 
+// === impl Names ===
+
+impl Names {
+    /// Returns the names of a kind in version `v1`, without short names and categories.
+    pub(crate) const fn new(group: &'static str, kind: &'static str, plural: &'static str) -> Names {
+        Names { group, version: "v1", kind, plural, short: &[], categories: &[] }
+    }
+}
+
 // === impl Kind ===
 
 impl Kind {
     /// Plain namespaced object.
     pub const NAMESPACED: Kind = Kind {
-        names: Names { group: "", version: "v1", kind: "", plural: "", short: &[], categories: &[] },
+        names: Names::new("", "", ""),
         scope: ResourceScope::Namespaced,
         verbs: ALL_VERBS,
         subresources: &[],

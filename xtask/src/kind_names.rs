@@ -50,10 +50,17 @@ fn names(sources: &[Source]) -> BTreeSet<&str> {
         let start = source.text.find("names: Names {").unwrap_or(source.text.len());
         source.text[start..].split('}').next().unwrap_or_default().split(',')
     });
+    let arguments = sources
+        .iter()
+        .filter(|source| source.path.starts_with(KINDS))
+        .filter_map(|source| source.text.split_once("Names::new(")?.1.split_once(')'))
+        .flat_map(|(arguments, _)| arguments.split('"').skip(1).step_by(2));
+
     lines
         .filter_map(|field| field.trim().trim_start_matches("names: Names {").trim().split_once(": \""))
         .filter(|(field, _)| matches!(*field, "group" | "kind" | "plural"))
         .map(|(_, name)| name.trim_end_matches('"'))
+        .chain(arguments)
         .filter(|name| !name.is_empty())
         .collect()
 }
@@ -103,7 +110,7 @@ mod tests {
 
     #[test]
     fn each_form_of_comparison_is_found() {
-        let kind = r#"pub const KIND: Kind = Kind { names: Names { group: "apps", version: "v1", kind: "Scale", plural: "scales", short: &[] } };"#;
+        let kind = r#"pub const KIND: Kind = Kind { names: Names { plural: "scales", ..Names::new("apps", "Scale", "") } };"#;
         let code = r#"//! Code.
 if group == "apps" {}
 if "scales" != &*plural {}

@@ -6,12 +6,8 @@ use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {
-        group: "admissionregistration.k8s.io",
-        version: "v1",
-        kind: "MutatingAdmissionPolicy",
-        plural: "mutatingadmissionpolicies",
-        short: &[],
         categories: &["api-extensions"],
+        ..Names::new("admissionregistration.k8s.io", "MutatingAdmissionPolicy", "mutatingadmissionpolicies")
     },
     allows_unqualified_finalizers: true,
     requires_resource_version: true,

@@ -6,12 +6,12 @@ use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {
-        group: "admissionregistration.k8s.io",
-        version: "v1",
-        kind: "ValidatingAdmissionPolicy",
-        plural: "validatingadmissionpolicies",
-        short: &[],
         categories: &["api-extensions"],
+        ..Names::new(
+            "admissionregistration.k8s.io",
+            "ValidatingAdmissionPolicy",
+            "validatingadmissionpolicies",
+        )
     },
     allows_unqualified_finalizers: true,
     requires_resource_version: true,

@@ -8,12 +8,9 @@ use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {
-        group: "apiextensions.k8s.io",
-        version: "v1",
-        kind: "CustomResourceDefinition",
-        plural: "customresourcedefinitions",
         short: &["crd", "crds"],
         categories: &["api-extensions"],
+        ..Names::new("apiextensions.k8s.io", "CustomResourceDefinition", "customresourcedefinitions")
     },
     allows_unqualified_finalizers: true,
     requires_resource_version: true,

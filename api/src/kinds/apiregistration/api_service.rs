@@ -5,12 +5,8 @@ use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {
-        group: "apiregistration.k8s.io",
-        version: "v1",
-        kind: "APIService",
-        plural: "apiservices",
-        short: &[],
         categories: &["api-extensions"],
+        ..Names::new("apiregistration.k8s.io", "APIService", "apiservices")
     },
     allows_unqualified_finalizers: true,
     requires_resource_version: true,

@@ -4,14 +4,7 @@ use crate::component;
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        group: "apps",
-        version: "v1",
-        kind: "ControllerRevision",
-        plural: "controllerrevisions",
-        short: &[],
-        categories: &[],
-    },
+    names: Names::new("apps", "ControllerRevision", "controllerrevisions"),
     validate_update: |new, old, errors| {
         check_same(new, old, &["data"], errors);
     },

@@ -4,14 +4,7 @@ use super::workload::{check_rolling, check_selector, check_template};
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        group: "apps",
-        version: "v1",
-        kind: "DaemonSet",
-        plural: "daemonsets",
-        short: &["ds"],
-        categories: &["all"],
-    },
+    names: Names { short: &["ds"], categories: &["all"], ..Names::new("apps", "DaemonSet", "daemonsets") },
     subresources: &[WORKLOAD_STATUS],
     set_defaults,
     prepare_for_create,

@@ -6,12 +6,9 @@ use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {
-        group: "apps",
-        version: "v1",
-        kind: "Deployment",
-        plural: "deployments",
         short: &["deploy"],
         categories: &["all"],
+        ..Names::new("apps", "Deployment", "deployments")
     },
     subresources: &[SCALE, WORKLOAD_STATUS],
     set_defaults,

@@ -4,14 +4,7 @@ use super::workload::{check_selector, check_template};
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        group: "apps",
-        version: "v1",
-        kind: "ReplicaSet",
-        plural: "replicasets",
-        short: &["rs"],
-        categories: &["all"],
-    },
+    names: Names { short: &["rs"], categories: &["all"], ..Names::new("apps", "ReplicaSet", "replicasets") },
     subresources: &[SCALE, WORKLOAD_STATUS],
     set_defaults,
     validate,

@@ -6,12 +6,9 @@ use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {
-        group: "apps",
-        version: "v1",
-        kind: "StatefulSet",
-        plural: "statefulsets",
         short: &["sts"],
         categories: &["all"],
+        ..Names::new("apps", "StatefulSet", "statefulsets")
     },
     subresources: &[SCALE, WORKLOAD_STATUS],
     set_defaults,

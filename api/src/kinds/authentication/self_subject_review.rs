@@ -3,14 +3,7 @@
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        group: "authentication.k8s.io",
-        version: "v1",
-        kind: "SelfSubjectReview",
-        plural: "selfsubjectreviews",
-        short: &[],
-        categories: &[],
-    },
+    names: Names::new("authentication.k8s.io", "SelfSubjectReview", "selfsubjectreviews"),
     computed_by: Some(Action::SelfSubjectReview),
     ..Kind::COMPUTED
 };

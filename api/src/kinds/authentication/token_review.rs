@@ -3,14 +3,7 @@
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        group: "authentication.k8s.io",
-        version: "v1",
-        kind: "TokenReview",
-        plural: "tokenreviews",
-        short: &[],
-        categories: &[],
-    },
+    names: Names::new("authentication.k8s.io", "TokenReview", "tokenreviews"),
     computed_by: Some(Action::TokenReview),
     ..Kind::COMPUTED
 };

@@ -3,14 +3,7 @@
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        group: "authorization.k8s.io",
-        version: "v1",
-        kind: "LocalSubjectAccessReview",
-        plural: "localsubjectaccessreviews",
-        short: &[],
-        categories: &[],
-    },
+    names: Names::new("authorization.k8s.io", "LocalSubjectAccessReview", "localsubjectaccessreviews"),
     scope: ResourceScope::Namespaced,
     computed_by: Some(Action::LocalSubjectAccessReview),
     access: Access::ADMIN,

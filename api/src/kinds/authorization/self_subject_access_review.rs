@@ -3,14 +3,7 @@
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        group: "authorization.k8s.io",
-        version: "v1",
-        kind: "SelfSubjectAccessReview",
-        plural: "selfsubjectaccessreviews",
-        short: &[],
-        categories: &[],
-    },
+    names: Names::new("authorization.k8s.io", "SelfSubjectAccessReview", "selfsubjectaccessreviews"),
     computed_by: Some(Action::SelfSubjectAccessReview),
     ..Kind::COMPUTED
 };

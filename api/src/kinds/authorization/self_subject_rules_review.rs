@@ -3,14 +3,7 @@
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        group: "authorization.k8s.io",
-        version: "v1",
-        kind: "SelfSubjectRulesReview",
-        plural: "selfsubjectrulesreviews",
-        short: &[],
-        categories: &[],
-    },
+    names: Names::new("authorization.k8s.io", "SelfSubjectRulesReview", "selfsubjectrulesreviews"),
     computed_by: Some(Action::SelfSubjectRulesReview),
     ..Kind::COMPUTED
 };

@@ -3,14 +3,7 @@
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        group: "authorization.k8s.io",
-        version: "v1",
-        kind: "SubjectAccessReview",
-        plural: "subjectaccessreviews",
-        short: &[],
-        categories: &[],
-    },
+    names: Names::new("authorization.k8s.io", "SubjectAccessReview", "subjectaccessreviews"),
     computed_by: Some(Action::SubjectAccessReview),
     ..Kind::COMPUTED
 };

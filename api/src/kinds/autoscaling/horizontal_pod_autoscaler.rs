@@ -6,12 +6,10 @@ mod v1;
 
 pub const KIND: Kind = Kind {
     names: Names {
-        group: "autoscaling",
         version: "v2",
-        kind: "HorizontalPodAutoscaler",
-        plural: "horizontalpodautoscalers",
         short: &["hpa"],
         categories: &["all"],
+        ..Names::new("autoscaling", "HorizontalPodAutoscaler", "horizontalpodautoscalers")
     },
     subresources: &[STATUS],
     other_versions: &[V1],

@@ -5,14 +5,7 @@ use crate::component::cron_job::SCHEDULE_CHANGED_AT;
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        group: "batch",
-        version: "v1",
-        kind: "CronJob",
-        plural: "cronjobs",
-        short: &["cj"],
-        categories: &["all"],
-    },
+    names: Names { short: &["cj"], categories: &["all"], ..Names::new("batch", "CronJob", "cronjobs") },
     subresources: &[STATUS],
     set_defaults,
     set_timestamps,

@@ -5,14 +5,7 @@ mod policies;
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        group: "batch",
-        version: "v1",
-        kind: "Job",
-        plural: "jobs",
-        short: &[],
-        categories: &["all"],
-    },
+    names: Names { categories: &["all"], ..Names::new("batch", "Job", "jobs") },
     subresources: &[STATUS],
     orphans_dependents: true,
     propagation_warning: Some(

@@ -8,12 +8,8 @@ use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {
-        group: "certificates.k8s.io",
-        version: "v1",
-        kind: "CertificateSigningRequest",
-        plural: "certificatesigningrequests",
         short: &["csr"],
-        categories: &[],
+        ..Names::new("certificates.k8s.io", "CertificateSigningRequest", "certificatesigningrequests")
     },
     subresources: &[APPROVAL, CSR_STATUS],
     prepare_for_update: |request, before| restore_field(request, before, "spec"),

@@ -6,14 +6,7 @@ use crate::checks::signer::check_signer;
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        group: "certificates.k8s.io",
-        version: "v1",
-        kind: "ClusterTrustBundle",
-        plural: "clustertrustbundles",
-        short: &[],
-        categories: &[],
-    },
+    names: Names::new("certificates.k8s.io", "ClusterTrustBundle", "clustertrustbundles"),
     requires_resource_version: true,
     check_name: names::path_segment,
     validate,

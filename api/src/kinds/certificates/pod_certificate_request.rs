@@ -11,14 +11,7 @@ use crate::checks::signer::{check_signer, check_user_annotations, max_expiration
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        group: "certificates.k8s.io",
-        version: "v1",
-        kind: "PodCertificateRequest",
-        plural: "podcertificaterequests",
-        short: &[],
-        categories: &[],
-    },
+    names: Names::new("certificates.k8s.io", "PodCertificateRequest", "podcertificaterequests"),
     requires_resource_version: true,
     subresources: &[status::SUBRESOURCE],
     validate_create,

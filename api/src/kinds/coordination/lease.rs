@@ -3,14 +3,7 @@
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        group: "coordination.k8s.io",
-        version: "v1",
-        kind: "Lease",
-        plural: "leases",
-        short: &[],
-        categories: &[],
-    },
+    names: Names::new("coordination.k8s.io", "Lease", "leases"),
     allows_unqualified_finalizers: true,
     validate,
     generation: Generation::Absent,

@@ -3,14 +3,7 @@
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        group: "",
-        version: "v1",
-        kind: "Binding",
-        plural: "bindings",
-        short: &[],
-        categories: &[],
-    },
+    names: Names::new("", "Binding", "bindings"),
     scope: ResourceScope::Namespaced,
     computed_by: Some(Action::Binding),
     ..Kind::COMPUTED

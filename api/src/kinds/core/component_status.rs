@@ -3,14 +3,7 @@
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        group: "",
-        version: "v1",
-        kind: "ComponentStatus",
-        plural: "componentstatuses",
-        short: &["cs"],
-        categories: &[],
-    },
+    names: Names { short: &["cs"], ..Names::new("", "ComponentStatus", "componentstatuses") },
     verbs: &[ResourceVerb::Get, ResourceVerb::List],
     computed_by: Some(Action::ComponentStatus),
     deprecation: Some("v1 ComponentStatus is deprecated in v1.19+"),

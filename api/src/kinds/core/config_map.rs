@@ -4,14 +4,7 @@ use super::data::{MAX_DATA_BYTES, check_immutable_flag, check_key, decoded_lengt
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        group: "",
-        version: "v1",
-        kind: "ConfigMap",
-        plural: "configmaps",
-        short: &["cm"],
-        categories: &[],
-    },
+    names: Names { short: &["cm"], ..Names::new("", "ConfigMap", "configmaps") },
     validate,
     validate_update: |new, old, errors| check_immutable_flag(new, old, &["data", "binaryData"], errors),
     generation: Generation::Absent,

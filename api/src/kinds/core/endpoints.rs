@@ -3,14 +3,7 @@
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        group: "",
-        version: "v1",
-        kind: "Endpoints",
-        plural: "endpoints",
-        short: &["ep"],
-        categories: &[],
-    },
+    names: Names { short: &["ep"], ..Names::new("", "Endpoints", "endpoints") },
     deprecation: Some("v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice"),
     set_defaults,
     validate,

@@ -3,14 +3,7 @@
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        group: "",
-        version: "v1",
-        kind: "Event",
-        plural: "events",
-        short: &["ev"],
-        categories: &[],
-    },
+    names: Names { short: &["ev"], ..Names::new("", "Event", "events") },
     allows_unqualified_finalizers: true,
     other_versions: &[EVENTS_V1],
     validate,

@@ -5,14 +5,7 @@ use std::collections::BTreeSet;
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        group: "",
-        version: "v1",
-        kind: "LimitRange",
-        plural: "limitranges",
-        short: &["limits"],
-        categories: &[],
-    },
+    names: Names { short: &["limits"], ..Names::new("", "LimitRange", "limitranges") },
     create_on_update: true,
     set_defaults,
     validate,

@@ -3,14 +3,7 @@
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        group: "",
-        version: "v1",
-        kind: "Namespace",
-        plural: "namespaces",
-        short: &["ns"],
-        categories: &[],
-    },
+    names: Names { short: &["ns"], ..Names::new("", "Namespace", "namespaces") },
     verbs: &[
         ResourceVerb::Create,
         ResourceVerb::Delete,

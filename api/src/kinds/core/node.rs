@@ -3,7 +3,7 @@
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names { group: "", version: "v1", kind: "Node", plural: "nodes", short: &["no"], categories: &[] },
+    names: Names { short: &["no"], ..Names::new("", "Node", "nodes") },
     subresources: &[
         Subresource::operation("proxy", ("", "NodeProxyOptions"), PROXY_VERBS, Action::NodeProxy),
         STATUS,

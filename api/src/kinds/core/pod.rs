@@ -12,14 +12,7 @@ mod gated_updates;
 mod subresources;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        group: "",
-        version: "v1",
-        kind: "Pod",
-        plural: "pods",
-        short: &["po"],
-        categories: &["all"],
-    },
+    names: Names { short: &["po"], categories: &["all"], ..Names::new("", "Pod", "pods") },
     subresources: subresources::SUBRESOURCES,
     set_defaults,
     prepare_for_create: creation::prepare,

@@ -3,14 +3,7 @@
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        group: "",
-        version: "v1",
-        kind: "PodTemplate",
-        plural: "podtemplates",
-        short: &[],
-        categories: &[],
-    },
+    names: Names::new("", "PodTemplate", "podtemplates"),
     set_defaults,
     validate,
     columns,

@@ -4,12 +4,9 @@ use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {
-        group: "",
-        version: "v1",
-        kind: "ReplicationController",
-        plural: "replicationcontrollers",
         short: &["rc"],
         categories: &["all"],
+        ..Names::new("", "ReplicationController", "replicationcontrollers")
     },
     subresources: &[SCALE, STATUS],
     // The kind is older than the garbage collector.

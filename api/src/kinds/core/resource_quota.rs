@@ -5,14 +5,7 @@ use std::collections::BTreeSet;
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        group: "",
-        version: "v1",
-        kind: "ResourceQuota",
-        plural: "resourcequotas",
-        short: &["quota"],
-        categories: &[],
-    },
+    names: Names { short: &["quota"], ..Names::new("", "ResourceQuota", "resourcequotas") },
     subresources: &[STATUS],
     validate,
     validate_update,

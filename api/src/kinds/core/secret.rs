@@ -7,7 +7,7 @@ use crate::component::token_secret;
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names { group: "", version: "v1", kind: "Secret", plural: "secrets", short: &[], categories: &[] },
+    names: Names::new("", "Secret", "secrets"),
     set_defaults,
     validate,
     validate_update,

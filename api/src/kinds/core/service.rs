@@ -11,14 +11,7 @@ mod load_balancer;
 pub use ip_families::ip_family_errors;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        group: "",
-        version: "v1",
-        kind: "Service",
-        plural: "services",
-        short: &["svc"],
-        categories: &["all"],
-    },
+    names: Names { short: &["svc"], categories: &["all"], ..Names::new("", "Service", "services") },
     subresources: &[
         Subresource::operation("proxy", ("", "ServiceProxyOptions"), PROXY_VERBS, Action::ServiceProxy),
         STATUS,

@@ -3,14 +3,7 @@
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        group: "",
-        version: "v1",
-        kind: "ServiceAccount",
-        plural: "serviceaccounts",
-        short: &["sa"],
-        categories: &[],
-    },
+    names: Names { short: &["sa"], ..Names::new("", "ServiceAccount", "serviceaccounts") },
     subresources: &[Subresource::operation(
         "token",
         ("authentication.k8s.io", "TokenRequest"),

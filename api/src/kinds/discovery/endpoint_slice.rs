@@ -5,14 +5,7 @@ use std::net::Ipv4Addr;
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        group: "discovery.k8s.io",
-        version: "v1",
-        kind: "EndpointSlice",
-        plural: "endpointslices",
-        short: &[],
-        categories: &[],
-    },
+    names: Names::new("discovery.k8s.io", "EndpointSlice", "endpointslices"),
     set_defaults,
     validate,
     validate_update: |new, old, errors| {

@@ -3,14 +3,7 @@
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        group: "flowcontrol.apiserver.k8s.io",
-        version: "v1",
-        kind: "FlowSchema",
-        plural: "flowschemas",
-        short: &[],
-        categories: &[],
-    },
+    names: Names::new("flowcontrol.apiserver.k8s.io", "FlowSchema", "flowschemas"),
     subresources: &[STATUS_ONLY],
     set_defaults,
     validate,

@@ -3,14 +3,11 @@
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        group: "flowcontrol.apiserver.k8s.io",
-        version: "v1",
-        kind: "PriorityLevelConfiguration",
-        plural: "prioritylevelconfigurations",
-        short: &[],
-        categories: &[],
-    },
+    names: Names::new(
+        "flowcontrol.apiserver.k8s.io",
+        "PriorityLevelConfiguration",
+        "prioritylevelconfigurations",
+    ),
     subresources: &[STATUS_ONLY],
     set_defaults,
     validate,

@@ -5,14 +5,7 @@ use std::net::IpAddr;
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        group: "networking.k8s.io",
-        version: "v1",
-        kind: "Ingress",
-        plural: "ingresses",
-        short: &["ing"],
-        categories: &[],
-    },
+    names: Names { short: &["ing"], ..Names::new("networking.k8s.io", "Ingress", "ingresses") },
     subresources: &[STATUS],
     validate,
     columns,

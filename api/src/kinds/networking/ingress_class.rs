@@ -3,14 +3,7 @@
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        group: "networking.k8s.io",
-        version: "v1",
-        kind: "IngressClass",
-        plural: "ingressclasses",
-        short: &[],
-        categories: &[],
-    },
+    names: Names::new("networking.k8s.io", "IngressClass", "ingressclasses"),
     set_defaults,
     validate,
     validate_update: |new, old, errors| {

@@ -5,14 +5,7 @@ use std::net::IpAddr;
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        group: "networking.k8s.io",
-        version: "v1",
-        kind: "IPAddress",
-        plural: "ipaddresses",
-        short: &["ip"],
-        categories: &[],
-    },
+    names: Names { short: &["ip"], ..Names::new("networking.k8s.io", "IPAddress", "ipaddresses") },
     no_controller: true,
     check_name: names::path_segment,
     validate,

@@ -4,12 +4,8 @@ use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {
-        group: "networking.k8s.io",
-        version: "v1",
-        kind: "NetworkPolicy",
-        plural: "networkpolicies",
         short: &["netpol"],
-        categories: &[],
+        ..Names::new("networking.k8s.io", "NetworkPolicy", "networkpolicies")
     },
     set_defaults,
     validate,

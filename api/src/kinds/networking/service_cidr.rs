@@ -3,14 +3,7 @@
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        group: "networking.k8s.io",
-        version: "v1",
-        kind: "ServiceCIDR",
-        plural: "servicecidrs",
-        short: &[],
-        categories: &[],
-    },
+    names: Names::new("networking.k8s.io", "ServiceCIDR", "servicecidrs"),
     subresources: &[STATUS_ONLY],
     validate,
     validate_create,

@@ -3,14 +3,7 @@
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        group: "node.k8s.io",
-        version: "v1",
-        kind: "RuntimeClass",
-        plural: "runtimeclasses",
-        short: &[],
-        categories: &[],
-    },
+    names: Names::new("node.k8s.io", "RuntimeClass", "runtimeclasses"),
     allows_unqualified_finalizers: true,
     create_on_update: true,
     requires_resource_version: true,

@@ -4,14 +4,7 @@ use crate::int_or_string::IntOrString;
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        group: "policy",
-        version: "v1",
-        kind: "PodDisruptionBudget",
-        plural: "poddisruptionbudgets",
-        short: &["pdb"],
-        categories: &[],
-    },
+    names: Names { short: &["pdb"], ..Names::new("policy", "PodDisruptionBudget", "poddisruptionbudgets") },
     allows_unqualified_finalizers: true,
     requires_resource_version: true,
     subresources: &[STATUS],

@@ -4,14 +4,7 @@ use super::roles;
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        group: "rbac.authorization.k8s.io",
-        version: "v1",
-        kind: "ClusterRole",
-        plural: "clusterroles",
-        short: &[],
-        categories: &[],
-    },
+    names: Names::new("rbac.authorization.k8s.io", "ClusterRole", "clusterroles"),
     check_name: names::path_segment,
     validate: |object, errors| roles::check_role(object, false, errors),
     generation: Generation::Absent,

@@ -4,14 +4,7 @@ use super::bindings;
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        group: "rbac.authorization.k8s.io",
-        version: "v1",
-        kind: "RoleBinding",
-        plural: "rolebindings",
-        short: &[],
-        categories: &[],
-    },
+    names: Names::new("rbac.authorization.k8s.io", "RoleBinding", "rolebindings"),
     set_defaults: bindings::set_defaults,
     check_name: names::path_segment,
     validate: |object, errors| bindings::check_binding(object, true, errors),

@@ -5,14 +5,7 @@ use crate::checks::Field;
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        group: "resource.k8s.io",
-        version: "v1",
-        kind: "DeviceClass",
-        plural: "deviceclasses",
-        short: &[],
-        categories: &[],
-    },
+    names: Names::new("resource.k8s.io", "DeviceClass", "deviceclasses"),
     validate,
     columns: Column::name_and_age,
     returns_deleted: true,

@@ -5,14 +5,7 @@ use crate::checks::Field;
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        group: "resource.k8s.io",
-        version: "v1",
-        kind: "DeviceTaintRule",
-        plural: "devicetaintrules",
-        short: &[],
-        categories: &[],
-    },
+    names: Names::new("resource.k8s.io", "DeviceTaintRule", "devicetaintrules"),
     requires_resource_version: true,
     subresources: &[STATUS_ONLY],
     validate,

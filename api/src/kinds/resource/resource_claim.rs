@@ -15,14 +15,7 @@ const MAX_CONDITIONS: usize = 8;
 const MAX_ADDRESSES: usize = 16;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        group: "resource.k8s.io",
-        version: "v1",
-        kind: "ResourceClaim",
-        plural: "resourceclaims",
-        short: &[],
-        categories: &[],
-    },
+    names: Names::new("resource.k8s.io", "ResourceClaim", "resourceclaims"),
     subresources: &[Subresource {
         prepare_for_update: drop_deallocated,
         validate_update: validate_status,

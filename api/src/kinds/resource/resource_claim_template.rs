@@ -4,14 +4,7 @@ use super::device_claims;
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        group: "resource.k8s.io",
-        version: "v1",
-        kind: "ResourceClaimTemplate",
-        plural: "resourceclaimtemplates",
-        short: &[],
-        categories: &[],
-    },
+    names: Names::new("resource.k8s.io", "ResourceClaimTemplate", "resourceclaimtemplates"),
     set_defaults: |template| {
         let claim = existing_child(template, "spec").and_then(|spec| existing_child(spec, "spec"));
         claim.into_iter().for_each(device_claims::set_defaults);

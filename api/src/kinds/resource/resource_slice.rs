@@ -21,14 +21,7 @@ const MAX_ATTRIBUTE_LENGTH: usize = 64;
 const MAX_VALID_VALUES: usize = 10;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        group: "resource.k8s.io",
-        version: "v1",
-        kind: "ResourceSlice",
-        plural: "resourceslices",
-        short: &[],
-        categories: &[],
-    },
+    names: Names::new("resource.k8s.io", "ResourceSlice", "resourceslices"),
     validate,
     validate_update: |new, old, errors| {
         check_same(new, old, &["spec", "driver"], errors);

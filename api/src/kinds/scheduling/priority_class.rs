@@ -3,14 +3,7 @@
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        group: "scheduling.k8s.io",
-        version: "v1",
-        kind: "PriorityClass",
-        plural: "priorityclasses",
-        short: &["pc"],
-        categories: &[],
-    },
+    names: Names { short: &["pc"], ..Names::new("scheduling.k8s.io", "PriorityClass", "priorityclasses") },
     set_defaults: |class| set_default(class, "preemptionPolicy", "PreemptLowerPriority"),
     validate,
     validate_update,

@@ -3,14 +3,7 @@
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        group: "storagemigration.k8s.io",
-        version: "v1",
-        kind: "StorageVersionMigration",
-        plural: "storageversionmigrations",
-        short: &[],
-        categories: &[],
-    },
+    names: Names::new("storagemigration.k8s.io", "StorageVersionMigration", "storageversionmigrations"),
     requires_resource_version: true,
     subresources: &[STATUS_ONLY],
     no_controller: true,
