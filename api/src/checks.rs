@@ -38,6 +38,8 @@ pub(crate) use field::{CONTAINER_LISTS, Field};
 /// Message for an invalid IP network.
 pub(crate) const NOT_A_CIDR: &str = "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)";
 
+const NOT_A_PERCENTAGE: &str = "a valid percent string must be a numeric string followed by an ending '%' (e.g. '1%',  or '93%', regex used for validation is '[0-9]+%')";
+
 /// Path of a field in an object. Formatted only for errors.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum FieldPath<'a> {
@@ -111,6 +113,30 @@ impl ErrorList {
     pub(crate) fn reasons(&mut self, path: &FieldPath<'_>, value: &str, reasons: Vec<String>) {
         for reason in reasons {
             self.invalid(path, value, reason);
+        }
+    }
+
+    /// Checks a required name with a function of [`crate::names`].
+    pub(crate) fn required_name(&mut self, path: &FieldPath<'_>, name: &str, rule: fn(&str) -> Vec<String>) {
+        match name {
+            "" => self.required(path, ""),
+            name => self.reasons(path, name, rule(name)),
+        }
+    }
+
+    /// Checks that `parent`, which is at `path`, has a string that is not empty in each of the `fields`.
+    pub(crate) fn required_fields(&mut self, path: &FieldPath<'_>, parent: &Value, fields: &[&str]) {
+        for field in fields.iter().filter(|field| parent[**field].as_str().is_none_or(str::is_empty)) {
+            self.required(&path.field(field), "");
+        }
+    }
+
+    /// Checks a percentage such as `25%`, and that it is at most `max`.
+    pub(crate) fn percent(&mut self, path: &FieldPath<'_>, text: &str, max: u32) {
+        match text.strip_suffix('%').map(str::parse::<u32>) {
+            Some(Ok(percent)) if percent <= max => {}
+            Some(Ok(_)) => self.invalid(path, text, format!("must not be greater than {max}%")),
+            _ => self.invalid(path, text, NOT_A_PERCENTAGE),
         }
     }
 

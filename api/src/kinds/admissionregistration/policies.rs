@@ -54,11 +54,7 @@ pub fn binding_columns(object: &Value, now: Timestamp) -> Vec<Column> {
 pub fn check_policy(spec: &Value, root: &FieldPath<'_>, errors: &mut ErrorList) {
     let kind = &spec["paramKind"];
     if !kind.is_null() {
-        for field in ["apiVersion", "kind"] {
-            if text(&kind[field]).is_empty() {
-                errors.required(&root.field("paramKind").field(field), "");
-            }
-        }
+        errors.required_fields(&root.field("paramKind"), kind, &["apiVersion", "kind"]);
     }
     let field_path = root.field("matchConstraints");
     if spec["matchConstraints"].is_null() {
@@ -81,10 +77,7 @@ pub fn check_policy(spec: &Value, root: &FieldPath<'_>, errors: &mut ErrorList) 
 pub fn check_policy_binding(object: &Value, validating: bool, errors: &mut ErrorList) {
     let root = FieldPath::root("spec");
     let spec = &object["spec"];
-    match text(&spec["policyName"]) {
-        "" => errors.required(&root.field("policyName"), ""),
-        policy => errors.reasons(&root.field("policyName"), policy, names::dns1123_subdomain(policy)),
-    }
+    errors.required_name(&root.field("policyName"), text(&spec["policyName"]), names::dns1123_subdomain);
     let parameters = &spec["paramRef"];
     let field_path = root.field("paramRef");
     if !parameters.is_null() {

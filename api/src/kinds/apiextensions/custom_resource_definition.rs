@@ -141,11 +141,7 @@ fn check_versions(spec: &Value, root: &FieldPath<'_>, errors: &mut ErrorList) {
         for (index, column) in items(&version["additionalPrinterColumns"]).iter().enumerate() {
             let field_path = field_path.field("additionalPrinterColumns");
             let field_path = field_path.index(index);
-            for field in ["name", "jsonPath"] {
-                if text(&column[field]).is_empty() {
-                    errors.required(&field_path.field(field), "");
-                }
-            }
+            errors.required_fields(&field_path, column, &["name", "jsonPath"]);
             let types = &["boolean", "date", "integer", "number", "string"];
             errors.one_of(&field_path.field("type"), &column["type"], types);
         }

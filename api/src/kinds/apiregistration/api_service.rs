@@ -86,11 +86,7 @@ fn validate(object: &Value, errors: &mut ErrorList) {
         }
         return;
     }
-    for field in ["namespace", "name"] {
-        if text(&spec["service"][field]).is_empty() {
-            errors.required(&root.field("service").field(field), "");
-        }
-    }
+    errors.required_fields(&root.field("service"), &spec["service"], &["namespace", "name"]);
     errors.port(&root.field("service").field("port"), &spec["service"]["port"]);
     if bundle && spec["insecureSkipTLSVerify"] == true {
         let detail = "may not be true if caBundle is present";

@@ -5,9 +5,7 @@ use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names::new("apps", "ControllerRevision", "controllerrevisions"),
-    validate_update: |new, old, errors| {
-        check_same(new, old, &["data"], errors);
-    },
+    validate_update: |new, old, errors| check_same(new, old, &["data"], errors),
     generation: Generation::Absent,
     columns,
     access: Access::VIEW,

@@ -10,9 +10,7 @@ pub const KIND: Kind = Kind {
     prepare_for_create,
     prepare_for_update,
     validate,
-    validate_update: |new, old, errors| {
-        check_same(new, old, &["spec", "selector"], errors);
-    },
+    validate_update: |new, old, errors| check_same(new, old, &["spec", "selector"], errors),
     columns,
     pod_template: &["spec", "template"],
     access: Access::EDIT,

@@ -14,9 +14,7 @@ pub const KIND: Kind = Kind {
     set_defaults,
     prepare_for_update: scale_up_for_rollout,
     validate,
-    validate_update: |new, old, errors| {
-        check_same(new, old, &["spec", "selector"], errors);
-    },
+    validate_update: |new, old, errors| check_same(new, old, &["spec", "selector"], errors),
     generation: Generation::ContentAndAnnotations,
     columns,
     pod_template: &["spec", "template"],

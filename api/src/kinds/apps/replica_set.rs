@@ -8,9 +8,7 @@ pub const KIND: Kind = Kind {
     subresources: &[SCALE, WORKLOAD_STATUS],
     set_defaults,
     validate,
-    validate_update: |new, old, errors| {
-        check_same(new, old, &["spec", "selector"], errors);
-    },
+    validate_update: |new, old, errors| check_same(new, old, &["spec", "selector"], errors),
     columns,
     pod_template: &["spec", "template"],
     access: Access::EDIT,

@@ -54,18 +54,8 @@ pub fn check_rolling(rolling: &Value, path: &FieldPath<'_>, is_daemon_set: bool,
             Value::Number(number) if number.as_i64().is_some_and(|number| number < 0) => {
                 errors.invalid(&field_path, value.clone(), "must be greater than or equal to 0");
             }
-            Value::String(percent) => {
-                match percent.strip_suffix('%').and_then(|digits| digits.parse::<u32>().ok()) {
-                    None => {
-                        let detail = "a valid percent string must be a numeric string followed by an ending '%' (e.g. '1%',  or '93%', regex used for validation is '[0-9]+%')";
-                        errors.invalid(&field_path, value.clone(), detail);
-                    }
-                    Some(percent) if percent > 100 && field == "maxUnavailable" => {
-                        errors.invalid(&field_path, value.clone(), "must not be greater than 100%");
-                    }
-                    Some(_) => {}
-                }
-            }
+            Value::String(percent) if field == "maxUnavailable" => errors.percent(&field_path, percent, 100),
+            Value::String(percent) => errors.percent(&field_path, percent, u32::MAX),
             _ => {}
         }
     }

@@ -126,10 +126,7 @@ fn validate(object: &Value, errors: &mut ErrorList) {
     let spec = &object["spec"];
     let target = root.field("scaleTargetRef");
     for field in ["kind", "name"] {
-        match text(&spec["scaleTargetRef"][field]) {
-            "" => errors.required(&target.field(field), ""),
-            value => errors.reasons(&target.field(field), value, names::path_segment(value)),
-        }
+        errors.required_name(&target.field(field), text(&spec["scaleTargetRef"][field]), names::path_segment);
     }
     let min = spec["minReplicas"].as_i64();
     if min.is_some_and(|min| min < 0) {

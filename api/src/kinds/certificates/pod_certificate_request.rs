@@ -15,9 +15,7 @@ pub const KIND: Kind = Kind {
     requires_resource_version: true,
     subresources: &[status::SUBRESOURCE],
     validate_create,
-    validate_update: |new, old, errors| {
-        check_same(new, old, &["spec"], errors);
-    },
+    validate_update: |new, old, errors| check_same(new, old, &["spec"], errors),
     generation: Generation::Absent,
     columns,
     selectable_fields: &[

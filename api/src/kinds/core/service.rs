@@ -131,10 +131,7 @@ fn validate(object: &Value, errors: &mut ErrorList) {
     let headless = text(&spec["clusterIP"]) == "None";
     if external {
         let name = text(&spec["externalName"]).trim_end_matches('.');
-        match name {
-            "" => errors.required(&root.field("externalName"), ""),
-            name => errors.reasons(&root.field("externalName"), name, names::dns1123_subdomain(name)),
-        }
+        errors.required_name(&root.field("externalName"), name, names::dns1123_subdomain);
         if is_set(&spec["clusterIP"]) {
             errors.forbidden(&root.field("clusterIPs"), "may not be set when `type` is 'ExternalName'");
         }

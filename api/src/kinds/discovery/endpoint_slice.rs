@@ -8,9 +8,7 @@ pub const KIND: Kind = Kind {
     names: Names::new("discovery.k8s.io", "EndpointSlice", "endpointslices"),
     set_defaults,
     validate,
-    validate_update: |new, old, errors| {
-        check_same(new, old, &["addressType"], errors);
-    },
+    validate_update: |new, old, errors| check_same(new, old, &["addressType"], errors),
     columns,
     access: Access::VIEW,
     generation: Generation::ContentAndLabels,

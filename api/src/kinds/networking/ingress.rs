@@ -142,19 +142,12 @@ fn check_backend(backend: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) 
     match (backend["resource"].is_object(), backend["service"].is_object()) {
         (true, true) => errors.invalid(path, "", "cannot set both resource and service backends"),
         (true, false) => {
-            for field in ["kind", "name"] {
-                if text(&backend["resource"][field]).is_empty() {
-                    errors.required(&path.field("resource").field(field), "");
-                }
-            }
+            errors.required_fields(&path.field("resource"), &backend["resource"], &["kind", "name"]);
         }
         (false, true) => {
             let service = &backend["service"];
             let field_path = path.field("service");
-            match text(&service["name"]) {
-                "" => errors.required(&field_path.field("name"), ""),
-                value => errors.reasons(&field_path.field("name"), value, names::dns1123_label(value)),
-            }
+            errors.required_name(&field_path.field("name"), text(&service["name"]), names::dns1123_label);
             let port = &service["port"];
             let field_path = field_path.field("port");
             match (text(&port["name"]), port["number"].as_i64().unwrap_or(0)) {

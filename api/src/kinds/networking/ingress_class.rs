@@ -6,9 +6,7 @@ pub const KIND: Kind = Kind {
     names: Names::new("networking.k8s.io", "IngressClass", "ingressclasses"),
     set_defaults,
     validate,
-    validate_update: |new, old, errors| {
-        check_same(new, old, &["spec", "controller"], errors);
-    },
+    validate_update: |new, old, errors| check_same(new, old, &["spec", "controller"], errors),
     columns,
     ..Kind::CLUSTER
 };

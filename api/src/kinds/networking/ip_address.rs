@@ -9,9 +9,7 @@ pub const KIND: Kind = Kind {
     no_controller: true,
     check_name: names::path_segment,
     validate,
-    validate_update: |new, old, errors| {
-        check_same(new, old, &["spec", "parentRef"], errors);
-    },
+    validate_update: |new, old, errors| check_same(new, old, &["spec", "parentRef"], errors),
     generation: Generation::Absent,
     columns,
     ..Kind::CLUSTER
@@ -54,9 +52,5 @@ fn validate(object: &Value, errors: &mut ErrorList) {
         errors.required(&field_path, "");
         return;
     }
-    for field in ["resource", "name"] {
-        if text(&parent[field]).is_empty() {
-            errors.required(&field_path.field(field), "");
-        }
-    }
+    errors.required_fields(&field_path, parent, &["resource", "name"]);
 }

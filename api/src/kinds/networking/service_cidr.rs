@@ -7,9 +7,7 @@ pub const KIND: Kind = Kind {
     subresources: &[STATUS_ONLY],
     validate,
     validate_create,
-    validate_update: |new, old, errors| {
-        check_same(new, old, &["spec", "cidrs"], errors);
-    },
+    validate_update: |new, old, errors| check_same(new, old, &["spec", "cidrs"], errors),
     generation: Generation::Absent,
     columns,
     ..Kind::CLUSTER

@@ -8,9 +8,7 @@ pub const KIND: Kind = Kind {
     create_on_update: true,
     requires_resource_version: true,
     validate,
-    validate_update: |new, old, errors| {
-        check_same(new, old, &["handler"], errors);
-    },
+    validate_update: |new, old, errors| check_same(new, old, &["handler"], errors),
     generation: Generation::Absent,
     columns,
     ..Kind::CLUSTER
@@ -27,10 +25,7 @@ fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
 fn validate(object: &Value, errors: &mut ErrorList) {
     let handler = text(&object["handler"]);
     let field_path = FieldPath::root("handler");
-    match handler {
-        "" => errors.required(&field_path, ""),
-        handler => errors.reasons(&field_path, handler, names::dns1123_label(handler)),
-    }
+    errors.required_name(&field_path, handler, names::dns1123_label);
     let scheduling = FieldPath::root("scheduling");
     labels::check(&object["scheduling"]["nodeSelector"], &scheduling.field("nodeSelector"), errors);
     if is_set(&object["overhead"]) && !is_set(&object["overhead"]["podFixed"]) {

@@ -35,18 +35,7 @@ fn check_count_or_percent(value: &Value, path: &FieldPath<'_>, errors: &mut Erro
         Some(IntOrString::Int(number)) if number < 0 => {
             errors.invalid(path, value.clone(), "must be greater than or equal to 0");
         }
-        Some(IntOrString::String(text)) => {
-            match text.strip_suffix('%').and_then(|digits| digits.parse::<u32>().ok()) {
-                None => {
-                    let detail = "a valid percent string must be a numeric string followed by an ending '%' (e.g. '1%',  or '93%', regex used for validation is '[0-9]+%')";
-                    errors.invalid(path, value.clone(), detail);
-                }
-                Some(percent) if percent > 100 => {
-                    errors.invalid(path, value.clone(), "must not be greater than 100%");
-                }
-                Some(_) => {}
-            }
-        }
+        Some(IntOrString::String(text)) => errors.percent(path, &text, 100),
         _ => {}
     }
 }

@@ -54,10 +54,7 @@ pub fn check_binding(object: &Value, namespaced: bool, errors: &mut ErrorList) {
     if !kinds.contains(&text(&role["kind"])) {
         errors.add(not_supported(&field_path.field("kind"), &role["kind"], kinds));
     }
-    match text(&role["name"]) {
-        "" => errors.required(&field_path.field("name"), ""),
-        name => errors.reasons(&field_path.field("name"), name, names::path_segment(name)),
-    }
+    errors.required_name(&field_path.field("name"), text(&role["name"]), names::path_segment);
     let subjects = FieldPath::root("subjects");
     for (index, subject) in items(&object["subjects"]).iter().enumerate() {
         let field_path = subjects.index(index);

@@ -27,9 +27,7 @@ pub const KIND: Kind = Kind {
     validate: |object, errors| {
         device_claims::check_device_claim(&object["spec"], &FieldPath::root("spec"), errors)
     },
-    validate_update: |new, old, errors| {
-        check_same(new, old, &["spec"], errors);
-    },
+    validate_update: |new, old, errors| check_same(new, old, &["spec"], errors),
     generation: Generation::Absent,
     columns,
     quota: QuotaUsage::Measured(MeasuredUsage { counts_as, add: add_usage, is_in_scope: |_, _| false }),

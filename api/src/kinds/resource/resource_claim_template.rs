@@ -12,9 +12,7 @@ pub const KIND: Kind = Kind {
     validate: |object, errors| {
         device_claims::check_device_claim(&object["spec"]["spec"], &FieldPath::root("spec.spec"), errors)
     },
-    validate_update: |new, old, errors| {
-        check_same(new, old, &["spec"], errors);
-    },
+    validate_update: |new, old, errors| check_same(new, old, &["spec"], errors),
     generation: Generation::Absent,
     columns: Column::name_and_age,
     access: Access::EDIT,
