@@ -169,36 +169,22 @@ impl Status {
     pub fn invalid(group: &str, kind: &str, name: &str, errors: &[FieldError]) -> Self {
         let qualified = if group.is_empty() { kind.to_owned() } else { format!("{kind}.{group}") };
         let mut message = format!("{qualified} \"{name}\" is invalid");
-        match errors {
-            [] => {}
-            [only] => message.push_str(&format!(": {only}")),
-            several => {
-                let mut unique: Vec<String> = Vec::new();
-                for text in several.iter().map(ToString::to_string) {
-                    if !unique.contains(&text) {
-                        unique.push(text);
-                    }
-                }
-                match unique.as_slice() {
-                    [only] => message.push_str(&format!(": {only}")),
-                    unique => message.push_str(&format!(": [{}]", unique.join(", "))),
-                }
+        let mut unique: Vec<String> = Vec::new();
+        for text in errors.iter().map(ToString::to_string) {
+            if !unique.contains(&text) {
+                unique.push(text);
             }
         }
-        let mut status = Self::new(422, "Invalid", message);
-        let details = status.details.get_or_insert_default();
-        details.name = name.to_owned();
-        details.group = group.to_owned();
-        details.kind = kind.to_owned();
-        details.causes = errors
+        match unique.as_slice() {
+            [] => {}
+            [only] => message.push_str(&format!(": {only}")),
+            several => message.push_str(&format!(": [{}]", several.join(", "))),
+        }
+        let status =
+            Self::new(422, "Invalid", message).with_details(GroupResource { group, resource: kind }, name);
+        errors
             .iter()
-            .map(|error| StatusCause {
-                reason: error.kind.reason().to_owned(),
-                message: error.body(),
-                field: error.path.clone(),
-            })
-            .collect();
-        status
+            .fold(status, |status, error| status.with_cause(error.kind.reason(), error.body(), &error.path))
     }
 
     /// 400: the request is malformed.

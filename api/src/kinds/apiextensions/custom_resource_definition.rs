@@ -188,11 +188,9 @@ fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
     for (at, stored) in items(&new["status"]["storedVersions"]).iter().enumerate() {
         if !versions.iter().any(|version| version["name"] == *stored) {
             let field_path = FieldPath::root("status.storedVersions");
+            let version = text(stored);
             let detail = format!(
-                "missing from spec.versions; {} was previously a storage version, and must remain in spec.versions until a storage migration ensures no data remains persisted in {} and removes {} from status.storedVersions",
-                text(stored),
-                text(stored),
-                text(stored)
+                "missing from spec.versions; {version} was previously a storage version, and must remain in spec.versions until a storage migration ensures no data remains persisted in {version} and removes {version} from status.storedVersions"
             );
             errors.invalid(&field_path.index(at), stored.clone(), detail);
         }

@@ -129,10 +129,7 @@ fn validate(object: &Value, errors: &mut ErrorList) {
         errors.required_name(&target.field(field), text(&spec["scaleTargetRef"][field]), names::path_segment);
     }
     let min = spec["minReplicas"].as_i64();
-    if min.is_some_and(|min| min < 0) {
-        let detail = "must be greater than or equal to 0";
-        errors.invalid(&root.field("minReplicas"), spec["minReplicas"].clone(), detail);
-    }
+    errors.not_negative(&root.field("minReplicas"), &spec["minReplicas"]);
     let max = spec["maxReplicas"].as_i64().unwrap_or(0);
     if max < 1 {
         errors.invalid(&root.field("maxReplicas"), max, "must be greater than 0");

@@ -72,9 +72,7 @@ fn validate(object: &Value, errors: &mut ErrorList) {
 /// Returns the name of a field in Kubernetes' error messages.
 fn field_label(field: &str) -> &str {
     match field {
-        "min" => "min",
-        "max" => "max",
-        "default" => "default",
+        "min" | "max" | "default" => field,
         _ => "default request",
     }
 }

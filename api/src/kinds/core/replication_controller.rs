@@ -69,13 +69,13 @@ fn validate(object: &Value, errors: &mut ErrorList) {
         errors.invalid(&field_path, template.clone(), "`selector` does not match template `labels`");
     }
     pod_spec::check_template(&spec["template"], &root.field("template"), errors);
-    restart_policy(&spec["template"], &["Always"], errors);
-}
 
-fn restart_policy(template: &Value, accepted: &[&str], errors: &mut ErrorList) {
-    let policy = &template["spec"]["restartPolicy"];
-    if !accepted.contains(&text(policy)) {
-        let path = "spec.template.spec.restartPolicy";
-        errors.add(FieldError::not_supported(path, policy.clone(), accepted));
+    let policy = &spec["template"]["spec"]["restartPolicy"];
+    if policy != "Always" {
+        errors.add(FieldError::not_supported(
+            "spec.template.spec.restartPolicy",
+            policy.clone(),
+            &["Always"],
+        ));
     }
 }

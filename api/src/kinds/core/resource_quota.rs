@@ -113,8 +113,5 @@ fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
         let value = new["spec"]["scopes"].clone();
         errors.add(FieldError::invalid("spec.scopes", value, "field is immutable"));
     }
-    if new["spec"]["scopeSelector"] != old["spec"]["scopeSelector"] {
-        let value = new["spec"]["scopeSelector"].clone();
-        errors.add(FieldError::invalid("spec.scopeSelector", value, "field is immutable"));
-    }
+    check_same(new, old, &["spec", "scopeSelector"], errors);
 }

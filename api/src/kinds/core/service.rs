@@ -154,10 +154,8 @@ fn validate(object: &Value, errors: &mut ErrorList) {
     load_balancer::validate(spec, &root, errors);
     let distributions = ["PreferClose", "PreferSameZone", "PreferSameNode"];
     errors.optional_one_of(&root.field("trafficDistribution"), &spec["trafficDistribution"], &distributions);
-    for (field, accepted) in
-        [("externalTrafficPolicy", ["Cluster", "Local"]), ("internalTrafficPolicy", ["Cluster", "Local"])]
-    {
-        errors.optional_one_of(&root.field(field), &spec[field], &accepted);
+    for field in ["externalTrafficPolicy", "internalTrafficPolicy"] {
+        errors.optional_one_of(&root.field(field), &spec[field], &["Cluster", "Local"]);
     }
 }
 

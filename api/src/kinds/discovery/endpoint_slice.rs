@@ -45,13 +45,7 @@ fn validate(object: &Value, errors: &mut ErrorList) {
     let root = FieldPath::root("endpoints");
     let endpoints = items(&object["endpoints"]);
     if endpoints.len() > MAX_ENDPOINTS {
-        let mut error = FieldError::invalid(
-            "endpoints",
-            endpoints.len(),
-            format!("must have at most {MAX_ENDPOINTS} items"),
-        );
-        error.kind = ErrorKind::TooMany;
-        errors.add(error);
+        errors.add(FieldError::too_many("endpoints", endpoints.len(), MAX_ENDPOINTS));
     }
     for (index, endpoint) in endpoints.iter().enumerate() {
         let field_path = root.index(index);

@@ -16,14 +16,10 @@ const TARGET_CPU: &str = "targetCPUUtilizationPercentage";
 
 const CURRENT_CPU: &str = "currentCPUUtilizationPercentage";
 
-fn object<'a>(map: &'a mut JsonObject, name: &str) -> Option<&'a mut JsonObject> {
-    map.get_mut(name)?.as_object_mut()
-}
-
 /// Removes an annotation and returns its value, parsed as JSON.
 fn take_annotation(map: &mut JsonObject, name: &str) -> Option<Value> {
-    let metadata = object(map, "metadata")?;
-    let annotations = object(metadata, "annotations")?;
+    let metadata = existing_child(map, "metadata")?;
+    let annotations = existing_child(metadata, "annotations")?;
     let text = annotations.remove(name)?;
     if annotations.is_empty() {
         metadata.remove("annotations");
@@ -33,12 +29,8 @@ fn take_annotation(map: &mut JsonObject, name: &str) -> Option<Value> {
 }
 
 fn annotate(map: &mut JsonObject, name: &str, value: &Value) {
-    let metadata = map.entry("metadata").or_insert_with(|| json!({}));
-    if let Some(metadata) = metadata.as_object_mut() {
-        let annotations = metadata.entry("annotations").or_insert_with(|| json!({}));
-        if let Some(annotations) = annotations.as_object_mut() {
-            annotations.insert(name.to_owned(), value.to_string().into());
-        }
+    if let Some(annotations) = child(map, "metadata").and_then(|metadata| child(metadata, "annotations")) {
+        annotations.insert(name.to_owned(), value.to_string().into());
     }
 }
 
@@ -48,7 +40,7 @@ pub fn to_v2(map: &mut JsonObject) {
     let behavior = take_annotation(map, BEHAVIOR);
     let current = take_annotation(map, CURRENT);
     let conditions = take_annotation(map, CONDITIONS);
-    if let Some(spec) = object(map, "spec") {
+    if let Some(spec) = existing_child(map, "spec") {
         let cpu = spec.remove(TARGET_CPU).map(|percent| {
             json!({"type": "Resource", "resource":
                 {"name": "cpu", "target": {"type": "Utilization", "averageUtilization": percent}}})
@@ -58,7 +50,7 @@ pub fn to_v2(map: &mut JsonObject) {
             spec.insert("behavior".to_owned(), behavior);
         }
     }
-    if let Some(status) = object(map, "status") {
+    if let Some(status) = existing_child(map, "status") {
         let cpu = status.remove(CURRENT_CPU).map(|percent| {
             json!({"type": "Resource", "resource": {"name": "cpu", "current": {"averageUtilization": percent}}})
         });
@@ -81,12 +73,12 @@ fn put_list(map: &mut JsonObject, name: &str, others: Option<Value>, first: Opti
 
 /// Converts from `v2` to `v1`.
 pub fn to_v1(map: &mut JsonObject) {
-    let metrics =
-        object(map, "spec").and_then(|spec| extract_cpu_metric(spec, "metrics", "target", TARGET_CPU));
-    let current = object(map, "status")
+    let metrics = existing_child(map, "spec")
+        .and_then(|spec| extract_cpu_metric(spec, "metrics", "target", TARGET_CPU));
+    let current = existing_child(map, "status")
         .and_then(|status| extract_cpu_metric(status, "currentMetrics", "current", CURRENT_CPU));
-    let behavior = object(map, "spec").and_then(|spec| spec.remove("behavior"));
-    let conditions = object(map, "status").and_then(|status| status.remove("conditions"));
+    let behavior = existing_child(map, "spec").and_then(|spec| spec.remove("behavior"));
+    let conditions = existing_child(map, "status").and_then(|status| status.remove("conditions"));
     for (name, value) in
         [(METRICS, metrics), (CURRENT, current), (BEHAVIOR, behavior), (CONDITIONS, conditions)]
     {
