@@ -292,15 +292,6 @@ impl Ulimit {
     }
 }
 
-// === impl Seed ===
-
-impl Seed {
-    /// Returns the seed of Docker's volumes: what the container's image has at the `mountPath`.
-    pub fn from_container_image() -> Seed {
-        Seed::default()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -313,7 +304,7 @@ mod tests {
             user: Some("postgres:1".to_owned()),
             ulimits: [("memlock".to_owned(), Ulimit::both(Ulimit::UNLIMITED))].into(),
             init: true,
-            seed: [("/data".to_owned(), Seed::from_container_image())].into(),
+            seed: [("/data".to_owned(), Seed::default())].into(),
             ..ContainerOptions::default()
         };
         let pod = PodOptions::default().with("db", options).with("plain", ContainerOptions::default());
