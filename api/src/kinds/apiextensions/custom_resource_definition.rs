@@ -8,12 +8,9 @@ use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {
-        group: "apiextensions.k8s.io",
-        version: "v1",
-        kind: "CustomResourceDefinition",
-        plural: "customresourcedefinitions",
         short: &["crd", "crds"],
         categories: &["api-extensions"],
+        ..Names::new("apiextensions.k8s.io", "CustomResourceDefinition", "customresourcedefinitions")
     },
     allows_unqualified_finalizers: true,
     requires_resource_version: true,
@@ -144,11 +141,7 @@ fn check_versions(spec: &Value, root: &FieldPath<'_>, errors: &mut ErrorList) {
         for (index, column) in items(&version["additionalPrinterColumns"]).iter().enumerate() {
             let field_path = field_path.field("additionalPrinterColumns");
             let field_path = field_path.index(index);
-            for field in ["name", "jsonPath"] {
-                if text(&column[field]).is_empty() {
-                    errors.required(&field_path.field(field), "");
-                }
-            }
+            errors.required_fields(&field_path, column, &["name", "jsonPath"]);
             let types = &["boolean", "date", "integer", "number", "string"];
             errors.one_of(&field_path.field("type"), &column["type"], types);
         }
@@ -195,11 +188,9 @@ fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
     for (at, stored) in items(&new["status"]["storedVersions"]).iter().enumerate() {
         if !versions.iter().any(|version| version["name"] == *stored) {
             let field_path = FieldPath::root("status.storedVersions");
+            let version = text(stored);
             let detail = format!(
-                "missing from spec.versions; {} was previously a storage version, and must remain in spec.versions until a storage migration ensures no data remains persisted in {} and removes {} from status.storedVersions",
-                text(stored),
-                text(stored),
-                text(stored)
+                "missing from spec.versions; {version} was previously a storage version, and must remain in spec.versions until a storage migration ensures no data remains persisted in {version} and removes {version} from status.storedVersions"
             );
             errors.invalid(&field_path.index(at), stored.clone(), detail);
         }

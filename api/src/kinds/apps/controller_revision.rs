@@ -4,17 +4,8 @@ use crate::component;
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        group: "apps",
-        version: "v1",
-        kind: "ControllerRevision",
-        plural: "controllerrevisions",
-        short: &[],
-        categories: &[],
-    },
-    validate_update: |new, old, errors| {
-        check_same(new, old, &["data"], errors);
-    },
+    names: Names::new("apps", "ControllerRevision", "controllerrevisions"),
+    validate_update: |new, old, errors| check_same(new, old, &["data"], errors),
     generation: Generation::Absent,
     columns,
     access: Access::VIEW,

@@ -6,20 +6,15 @@ use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {
-        group: "apps",
-        version: "v1",
-        kind: "Deployment",
-        plural: "deployments",
         short: &["deploy"],
         categories: &["all"],
+        ..Names::new("apps", "Deployment", "deployments")
     },
     subresources: &[SCALE, WORKLOAD_STATUS],
     set_defaults,
     prepare_for_update: scale_up_for_rollout,
     validate,
-    validate_update: |new, old, errors| {
-        check_same(new, old, &["spec", "selector"], errors);
-    },
+    validate_update: |new, old, errors| check_same(new, old, &["spec", "selector"], errors),
     generation: Generation::ContentAndAnnotations,
     columns,
     pod_template: &["spec", "template"],

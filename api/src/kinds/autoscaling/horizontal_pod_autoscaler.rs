@@ -6,12 +6,10 @@ mod v1;
 
 pub const KIND: Kind = Kind {
     names: Names {
-        group: "autoscaling",
         version: "v2",
-        kind: "HorizontalPodAutoscaler",
-        plural: "horizontalpodautoscalers",
         short: &["hpa"],
         categories: &["all"],
+        ..Names::new("autoscaling", "HorizontalPodAutoscaler", "horizontalpodautoscalers")
     },
     subresources: &[STATUS],
     other_versions: &[V1],
@@ -128,16 +126,10 @@ fn validate(object: &Value, errors: &mut ErrorList) {
     let spec = &object["spec"];
     let target = root.field("scaleTargetRef");
     for field in ["kind", "name"] {
-        match text(&spec["scaleTargetRef"][field]) {
-            "" => errors.required(&target.field(field), ""),
-            value => errors.reasons(&target.field(field), value, names::path_segment(value)),
-        }
+        errors.required_name(&target.field(field), text(&spec["scaleTargetRef"][field]), names::path_segment);
     }
     let min = spec["minReplicas"].as_i64();
-    if min.is_some_and(|min| min < 0) {
-        let detail = "must be greater than or equal to 0";
-        errors.invalid(&root.field("minReplicas"), spec["minReplicas"].clone(), detail);
-    }
+    errors.not_negative(&root.field("minReplicas"), &spec["minReplicas"]);
     let max = spec["maxReplicas"].as_i64().unwrap_or(0);
     if max < 1 {
         errors.invalid(&root.field("maxReplicas"), max, "must be greater than 0");

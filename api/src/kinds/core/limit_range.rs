@@ -5,14 +5,7 @@ use std::collections::BTreeSet;
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        group: "",
-        version: "v1",
-        kind: "LimitRange",
-        plural: "limitranges",
-        short: &["limits"],
-        categories: &[],
-    },
+    names: Names { short: &["limits"], ..Names::new("", "LimitRange", "limitranges") },
     create_on_update: true,
     set_defaults,
     validate,
@@ -79,9 +72,7 @@ fn validate(object: &Value, errors: &mut ErrorList) {
 /// Returns the name of a field in Kubernetes' error messages.
 fn field_label(field: &str) -> &str {
     match field {
-        "min" => "min",
-        "max" => "max",
-        "default" => "default",
+        "min" | "max" | "default" => field,
         _ => "default request",
     }
 }

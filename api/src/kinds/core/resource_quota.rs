@@ -5,14 +5,7 @@ use std::collections::BTreeSet;
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        group: "",
-        version: "v1",
-        kind: "ResourceQuota",
-        plural: "resourcequotas",
-        short: &["quota"],
-        categories: &[],
-    },
+    names: Names { short: &["quota"], ..Names::new("", "ResourceQuota", "resourcequotas") },
     subresources: &[STATUS],
     validate,
     validate_update,
@@ -120,8 +113,5 @@ fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
         let value = new["spec"]["scopes"].clone();
         errors.add(FieldError::invalid("spec.scopes", value, "field is immutable"));
     }
-    if new["spec"]["scopeSelector"] != old["spec"]["scopeSelector"] {
-        let value = new["spec"]["scopeSelector"].clone();
-        errors.add(FieldError::invalid("spec.scopeSelector", value, "field is immutable"));
-    }
+    check_same(new, old, &["spec", "scopeSelector"], errors);
 }

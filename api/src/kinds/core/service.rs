@@ -11,14 +11,7 @@ mod load_balancer;
 pub use ip_families::ip_family_errors;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        group: "",
-        version: "v1",
-        kind: "Service",
-        plural: "services",
-        short: &["svc"],
-        categories: &["all"],
-    },
+    names: Names { short: &["svc"], categories: &["all"], ..Names::new("", "Service", "services") },
     subresources: &[
         Subresource::operation("proxy", ("", "ServiceProxyOptions"), PROXY_VERBS, Action::ServiceProxy),
         STATUS,
@@ -138,10 +131,7 @@ fn validate(object: &Value, errors: &mut ErrorList) {
     let headless = text(&spec["clusterIP"]) == "None";
     if external {
         let name = text(&spec["externalName"]).trim_end_matches('.');
-        match name {
-            "" => errors.required(&root.field("externalName"), ""),
-            name => errors.reasons(&root.field("externalName"), name, names::dns1123_subdomain(name)),
-        }
+        errors.required_name(&root.field("externalName"), name, names::dns1123_subdomain);
         if is_set(&spec["clusterIP"]) {
             errors.forbidden(&root.field("clusterIPs"), "may not be set when `type` is 'ExternalName'");
         }
@@ -164,10 +154,8 @@ fn validate(object: &Value, errors: &mut ErrorList) {
     load_balancer::validate(spec, &root, errors);
     let distributions = ["PreferClose", "PreferSameZone", "PreferSameNode"];
     errors.optional_one_of(&root.field("trafficDistribution"), &spec["trafficDistribution"], &distributions);
-    for (field, accepted) in
-        [("externalTrafficPolicy", ["Cluster", "Local"]), ("internalTrafficPolicy", ["Cluster", "Local"])]
-    {
-        errors.optional_one_of(&root.field(field), &spec[field], &accepted);
+    for field in ["externalTrafficPolicy", "internalTrafficPolicy"] {
+        errors.optional_one_of(&root.field(field), &spec[field], &["Cluster", "Local"]);
     }
 }
 

@@ -5,19 +5,10 @@ use std::net::Ipv4Addr;
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        group: "discovery.k8s.io",
-        version: "v1",
-        kind: "EndpointSlice",
-        plural: "endpointslices",
-        short: &[],
-        categories: &[],
-    },
+    names: Names::new("discovery.k8s.io", "EndpointSlice", "endpointslices"),
     set_defaults,
     validate,
-    validate_update: |new, old, errors| {
-        check_same(new, old, &["addressType"], errors);
-    },
+    validate_update: |new, old, errors| check_same(new, old, &["addressType"], errors),
     columns,
     access: Access::VIEW,
     generation: Generation::ContentAndLabels,
@@ -54,13 +45,7 @@ fn validate(object: &Value, errors: &mut ErrorList) {
     let root = FieldPath::root("endpoints");
     let endpoints = items(&object["endpoints"]);
     if endpoints.len() > MAX_ENDPOINTS {
-        let mut error = FieldError::invalid(
-            "endpoints",
-            endpoints.len(),
-            format!("must have at most {MAX_ENDPOINTS} items"),
-        );
-        error.kind = ErrorKind::TooMany;
-        errors.add(error);
+        errors.add(FieldError::too_many("endpoints", endpoints.len(), MAX_ENDPOINTS));
     }
     for (index, endpoint) in endpoints.iter().enumerate() {
         let field_path = root.index(index);

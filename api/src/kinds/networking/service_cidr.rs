@@ -3,20 +3,11 @@
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        group: "networking.k8s.io",
-        version: "v1",
-        kind: "ServiceCIDR",
-        plural: "servicecidrs",
-        short: &[],
-        categories: &[],
-    },
+    names: Names::new("networking.k8s.io", "ServiceCIDR", "servicecidrs"),
     subresources: &[STATUS_ONLY],
     validate,
     validate_create,
-    validate_update: |new, old, errors| {
-        check_same(new, old, &["spec", "cidrs"], errors);
-    },
+    validate_update: |new, old, errors| check_same(new, old, &["spec", "cidrs"], errors),
     generation: Generation::Absent,
     columns,
     ..Kind::CLUSTER

@@ -3,21 +3,12 @@
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        group: "node.k8s.io",
-        version: "v1",
-        kind: "RuntimeClass",
-        plural: "runtimeclasses",
-        short: &[],
-        categories: &[],
-    },
+    names: Names::new("node.k8s.io", "RuntimeClass", "runtimeclasses"),
     allows_unqualified_finalizers: true,
     create_on_update: true,
     requires_resource_version: true,
     validate,
-    validate_update: |new, old, errors| {
-        check_same(new, old, &["handler"], errors);
-    },
+    validate_update: |new, old, errors| check_same(new, old, &["handler"], errors),
     generation: Generation::Absent,
     columns,
     ..Kind::CLUSTER
@@ -34,10 +25,7 @@ fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
 fn validate(object: &Value, errors: &mut ErrorList) {
     let handler = text(&object["handler"]);
     let field_path = FieldPath::root("handler");
-    match handler {
-        "" => errors.required(&field_path, ""),
-        handler => errors.reasons(&field_path, handler, names::dns1123_label(handler)),
-    }
+    errors.required_name(&field_path, handler, names::dns1123_label);
     let scheduling = FieldPath::root("scheduling");
     labels::check(&object["scheduling"]["nodeSelector"], &scheduling.field("nodeSelector"), errors);
     if is_set(&object["overhead"]) && !is_set(&object["overhead"]["podFixed"]) {
