@@ -14,7 +14,6 @@ use std::time::Duration;
 use api_typed::object::Object as _;
 use client::core::reflector::CacheChange;
 use client::core::transform::{self, Transform};
-use client::event_recorder::EventRecorder;
 use client::{Client, InformerFactory, ListScope};
 use cri::{ContainerId, ContainerState, ContainerStatus, Image, SandboxId, SandboxStatus};
 use futures::future::BoxFuture;
@@ -29,7 +28,6 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio_util::sync::CancellationToken;
 
-use crate::agent::KubeletError;
 use crate::executor;
 use crate::pod_worker::{ActionExecutor, EventQueue, PodHandle};
 
@@ -37,42 +35,8 @@ use crate::pod_worker::{ActionExecutor, EventQueue, PodHandle};
 /// than many writes.
 const MAX_PARALLEL_WRITES: usize = 32;
 
-/// Configuration of hollow nodes.
-#[derive(Clone, Debug)]
-pub struct HollowConfig {
-    /// Names of the nodes.
-    pub nodes: Vec<String>,
-    /// CPU capacity of each node in millicores.
-    pub cpu_milli: i64,
-    /// Memory capacity of each node in bytes.
-    pub memory_bytes: i64,
-    /// Maximum number of pods per node.
-    pub max_pods: i64,
-    /// Simulated start time of a container.
-    pub start_delay: Duration,
-    /// Whether to send events, like a kubelet.
-    pub events: bool,
-}
-
-impl HollowConfig {
-    /// Creates the configuration with default capacities and no start delay.
-    pub fn new(nodes: Vec<String>) -> Self {
-        Self {
-            nodes,
-            cpu_milli: 32_000,
-            memory_bytes: 64 << 30,
-            max_pods: 110,
-            start_delay: Duration::ZERO,
-            events: false,
-        }
-    }
-}
-
-/// State that all hollow nodes share.
-struct HollowContext {
-    config: HollowConfig,
-    client: Client,
-    recorder: EventRecorder,
+/// Executor of the pod actions of all hollow nodes.
+struct HollowExecutor {
     next_ip: AtomicU32,
     writes: UnboundedSender<QueuedWrite>,
 }
@@ -91,24 +55,9 @@ enum PodWrite {
     Delete(String),
 }
 
-struct HollowExecutor(Arc<HollowContext>);
-
-/// Runs hollow nodes until `shutdown` is cancelled.
-///
-/// # Errors
-/// Currently none. If the API server is not available, the nodes wait for it.
-pub fn run(
-    config: HollowConfig,
-    client: Client,
-    shutdown: CancellationToken,
-) -> BoxFuture<'static, Result<(), KubeletError>> {
+/// Runs the hollow nodes `names` until `shutdown` is cancelled. If the API server is not available, they wait for it.
+pub fn run(names: Vec<String>, client: Client, shutdown: CancellationToken) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let recorder = if config.events {
-            EventRecorder::new(&client, "kubelet", None)
-        } else {
-            EventRecorder::disabled()
-        };
-
         let (writes, queue) = unbounded_channel();
         let mut tasks = tokio::task::JoinSet::new();
         let queue = Arc::new(tokio::sync::Mutex::new(queue));
@@ -116,14 +65,12 @@ pub fn run(
             tasks.spawn(run_write_worker(client.clone(), queue.clone()));
         }
 
-        let hollow = Arc::new(HollowContext { config, client, recorder, next_ip: AtomicU32::new(1), writes });
-        let shared = hollow.clone();
-        tasks.spawn(async move { nodes::run(&shared.config, &shared.client).await });
-        tasks.spawn(run_pods(hollow));
+        let executor = Arc::new(HollowExecutor { next_ip: AtomicU32::new(1), writes });
+        tasks.spawn(run_pods(names.clone(), client.clone(), executor));
+        tasks.spawn(async move { nodes::run(&names, &client).await });
 
         shutdown.cancelled().await;
         tasks.shutdown().await;
-        Ok(())
     })
 }
 
@@ -147,17 +94,15 @@ fn node_ip(index: usize) -> IpAddr {
 }
 
 /// Runs the pods of all hollow nodes. Uses a single watch of all scheduled pods.
-async fn run_pods(hollow: Arc<HollowContext>) {
-    let informers = InformerFactory::new(hollow.client.clone()).with_transform(&TRIM);
+async fn run_pods(names: Vec<String>, client: Client, executor: Arc<dyn ActionExecutor>) {
+    let informers = InformerFactory::new(client).with_transform(&TRIM);
     let settings_of = |index: usize| {
         Arc::new(NodeSettings { host_ips: vec![node_ip(index)], endpoint_drain_timeout: Duration::ZERO })
     };
-    let nodes = hollow.config.nodes.iter().enumerate();
     let settings: BTreeMap<String, Arc<NodeSettings>> =
-        nodes.map(|(index, name)| (name.clone(), settings_of(index))).collect();
+        names.into_iter().enumerate().map(|(index, name)| (name, settings_of(index))).collect();
 
     let workers: Arc<Mutex<BTreeMap<String, PodHandle>>> = Arc::default();
-    let executor: Arc<dyn ActionExecutor> = Arc::new(HollowExecutor(hollow));
     let mut changes = informers.get::<Pod>(ListScope::fields("spec.nodeName!=")).subscribe();
     while let Some(change) = changes.next().await {
         match change {
@@ -243,11 +188,11 @@ fn exited_status(container: &str, id: ContainerId) -> PodEvent {
 impl HollowExecutor {
     fn write(&self, pod: &Arc<Pod>, action: PodWrite, events: &EventQueue) {
         // Fails only during shutdown.
-        let _ = self.0.writes.send(QueuedWrite { pod: pod.clone(), action, events: events.clone() });
+        let _ = self.writes.send(QueuedWrite { pod: pod.clone(), action, events: events.clone() });
     }
 
     fn sandbox(&self, pod: &Pod, attempt: u32) -> SandboxStatus {
-        let number = self.0.next_ip.fetch_add(1, Ordering::Relaxed) & 0x003f_ffff;
+        let number = self.next_ip.fetch_add(1, Ordering::Relaxed) & 0x003f_ffff;
         SandboxStatus {
             id: SandboxId(format!("{}-{attempt}", pod.uid())),
             pod_uid: pod.uid().to_owned(),
@@ -269,7 +214,6 @@ impl HollowExecutor {
 
 impl ActionExecutor for HollowExecutor {
     fn perform(&self, pod: &Arc<Pod>, action: PodAction, events: &EventQueue) {
-        let hollow = &self.0;
         let event = match action {
             PodAction::MountVolumes => PodEvent::VolumesMounted(Ok(())),
             PodAction::ReleaseVolumes => PodEvent::VolumesReleased(Ok(())),
@@ -287,28 +231,18 @@ impl ActionExecutor for HollowExecutor {
             }
             PodAction::StartContainer { container, id } => {
                 let exited = exits_by_itself(pod, &container).then(|| exited_status(&container, id));
-                let started = PodEvent::Started { container, outcome: Ok(()) };
-                let delay = hollow.config.start_delay;
-                let events = events.clone();
-
-                if delay.is_zero() {
-                    return [started].into_iter().chain(exited).for_each(|event| events.send(event));
-                }
-                tokio::spawn(async move {
-                    tokio::time::sleep(delay).await;
-                    [started].into_iter().chain(exited).for_each(|event| events.send(event));
-                });
-                return;
+                events.send(PodEvent::Started { container, outcome: Ok(()) });
+                let Some(exited) = exited else { return };
+                exited
             }
             PodAction::StopContainer { id, .. } => PodEvent::Stopped { id, outcome: Ok(()) },
-            PodAction::RemoveContainer { .. } => return,
+            PodAction::RemoveContainer { .. } | PodAction::RecordEvent(_) => return,
             PodAction::RunHook { id, hook, .. } => PodEvent::HookFinished { id, hook, outcome: Ok(()) },
             PodAction::Probe { id, kind, .. } => {
                 PodEvent::ProbeFinished { id, kind, outcome: ProbeResult::Success }
             }
             PodAction::Resize { id, .. } => PodEvent::Resized { id, outcome: Ok(()) },
             PodAction::WaitForEndpointDrain => PodEvent::EndpointsDrained,
-            PodAction::RecordEvent(note) => return executor::record_event(&hollow.recorder, pod, note),
             PodAction::PatchStatus(body) => {
                 return self.write(pod, PodWrite::Status(body.to_string()), events);
             }
@@ -321,25 +255,11 @@ impl ActionExecutor for HollowExecutor {
 
 #[cfg(test)]
 mod tests {
-    use client::kube::client::Body;
-
     use super::*;
 
     /// Runs a pod on a hollow node until it has nothing more to do, and returns its phase.
     fn phase(pod: serde_json::Value) -> Option<String> {
-        let service = tower::service_fn(|_: http::Request<Body>| {
-            std::future::pending::<
-                Result<http::Response<http_body_util::Empty<bytes::Bytes>>, std::convert::Infallible>,
-            >()
-        });
-        let hollow = HollowContext {
-            config: HollowConfig::new(Vec::new()),
-            client: Client::in_process(service, |_| {}),
-            recorder: EventRecorder::disabled(),
-            next_ip: AtomicU32::new(1),
-            writes: unbounded_channel().0,
-        };
-        let executor = HollowExecutor(Arc::new(hollow));
+        let executor = HollowExecutor { next_ip: AtomicU32::new(1), writes: unbounded_channel().0 };
         let pod = Arc::new(serde_json::from_value(pod).unwrap());
         let mut machine = PodStateMachine::new(pod, Arc::default(), Timestamp::now());
         let events = EventQueue::default();

@@ -14,7 +14,7 @@ use nodeagent_core::node_status::{MachineInfo, NodeHealth};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use super::{HollowConfig, node_ip};
+use super::node_ip;
 use crate::config::KubeletConfig;
 use crate::node_status::{self, STATUS_UPDATE_INTERVAL};
 use crate::{machine, node_lease};
@@ -28,7 +28,7 @@ const MAX_RENEWAL_GAP: Duration = Duration::from_secs(30);
 
 /// Hollow nodes of this process.
 struct Nodes<'a> {
-    config: &'a HollowConfig,
+    count: usize,
     client: &'a Client,
     updates: Semaphore,
     renewals: Semaphore,
@@ -41,11 +41,11 @@ struct StatusSchedule {
 }
 
 /// Registers all nodes and keeps them ready, until the future is dropped.
-pub(super) async fn run(config: &HollowConfig, client: &Client) {
+pub(super) async fn run(names: &[String], client: &Client) {
     let updates = Semaphore::new(MAX_PARALLEL_UPDATES);
     let renewals = Semaphore::new(MAX_PARALLEL_RENEWALS);
-    let nodes = Nodes { config, client, updates, renewals };
-    let all = config.nodes.iter().enumerate().map(|(index, name)| nodes.run_node(index, name));
+    let nodes = Nodes { count: names.len(), client, updates, renewals };
+    let all = names.iter().enumerate().map(|(index, name)| nodes.run_node(index, name));
     futures::stream::FuturesUnordered::from_iter(all).count().await;
 }
 
@@ -62,7 +62,7 @@ impl Nodes<'_> {
     async fn run_node(&self, index: usize, name: &str) {
         let uid = limited(&self.updates, || self.register(index, name)).await;
         // The writes of all nodes are evenly spread over their intervals.
-        let share = (index + 1) as f64 / self.config.nodes.len() as f64;
+        let share = (index + 1) as f64 / self.count as f64;
         let renewed_at = Instant::now();
         let mut delay = LEASE_RENEW_INTERVAL.mul_f64(share);
         let update_at = renewed_at + STATUS_UPDATE_INTERVAL.mul_f64(1.0 + share);
@@ -83,14 +83,14 @@ impl Nodes<'_> {
 
     /// Creates or updates a Node, and returns its UID.
     async fn register(&self, index: usize, name: &str) -> Option<String> {
-        let (config, machine) = self.describe(index, name);
+        let (config, machine) = Self::describe(index, name);
         node_status::register(self.client, &machine, &config, &NodeHealth::default(), &[]).await.metadata.uid
     }
 
     /// Returns whether the status was written. A deleted Node is not created again.
     async fn update_status(&self, index: usize, name: &str) -> bool {
         let Ok(node) = self.client.get::<Node>(None, name).await else { return false };
-        let machine = self.describe(index, name).1;
+        let machine = Self::describe(index, name).1;
         let health = NodeHealth::default();
         let stored = node.status.as_ref();
         let status = nodeagent_core::node_status::status(&machine, &health, &[], stored, Timestamp::now());
@@ -102,11 +102,11 @@ impl Nodes<'_> {
         node_lease::renew(self.client, name, uid, HeartbeatReach::NoServer, LEASE_RENEW_INTERVAL).await
     }
 
-    fn describe(&self, index: usize, name: &str) -> (KubeletConfig, MachineInfo) {
+    fn describe(index: usize, name: &str) -> (KubeletConfig, MachineInfo) {
         let mut config = KubeletConfig::new(name, PathBuf::from("/"), vec![node_ip(index)]);
-        config.cpu_milli = Some(self.config.cpu_milli);
-        config.memory_bytes = Some(self.config.memory_bytes);
-        config.max_pods = self.config.max_pods;
+        config.cpu_milli = Some(32_000);
+        config.memory_bytes = Some(64 << 30);
+        config.max_pods = 110;
         let machine = machine::machine_info(&config, HOLLOW_RUNTIME);
         (config, machine)
     }

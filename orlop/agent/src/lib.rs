@@ -199,10 +199,9 @@ async fn run_hollow(
     shutdown: CancellationToken,
     mut requests: StopRequests,
 ) -> Result<()> {
-    let config = nodeagent::hollow::HollowConfig::new(names.to_vec());
-    let hollow = nodeagent::hollow::run(config, client, shutdown.clone());
+    let hollow = nodeagent::hollow::run(names.to_vec(), client, shutdown.clone());
     tokio::select! {
-        ended = hollow => ended.context("the hollow nodes exited"),
+        () = hollow => Ok(()),
         _ = requests.stop() => {
             shutdown.cancel();
             Ok(())
