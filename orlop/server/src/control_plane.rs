@@ -102,36 +102,16 @@ impl ControlPlane {
     }
 
     async fn start_components(options: ControlPlaneConfig) -> Result<ControlPlane> {
-        let ControlPlaneConfig {
-            layout,
-            member,
-            start,
-            listen,
-            advertise,
-            discovery,
-            member_addresses,
-            url,
-            tls_names,
-            networks,
-            services,
-            tolerations,
-            issuers,
-            audit,
-            node_lifecycle,
-            disabled,
-            scheduling,
-            manifests,
-            backups,
-        } = options;
-        let load_balancer = services.load_balancer.options(&networks)?;
+        let ControlPlaneConfig { layout, member, networks, disabled, manifests, .. } = options;
+        let load_balancer = options.services.load_balancer.options(&networks)?;
 
         let ca = load_ca(&layout, &networks)?;
-        let (InitialCluster::New { name, .. } | InitialCluster::Join { name, .. }) = &start;
+        let (InitialCluster::New { name, .. } | InitialCluster::Join { name, .. }) = &options.start;
         let identity = format!("{name}_{member}");
-        let mut backups = backups.commands(name, member, layout.kubeconfig());
+        let mut backups = options.backups.commands(name, member, layout.kubeconfig());
         backups.is_read_only = networks.is_test();
-        let store = open_store(&layout, &ca, member, start, member_addresses).await?;
-        if let Some(discovery) = discovery {
+        let store = open_store(&layout, &ca, member, options.start, options.member_addresses).await?;
+        if let Some(discovery) = options.discovery {
             tokio::spawn(discovery.run(store.clone()));
         }
 
@@ -140,14 +120,14 @@ impl ControlPlane {
         let guard = stopping.clone().drop_guard();
         crate::quorum_alert::spawn(&store, &networks, &stopping);
 
-        let mut server_options = apiserver::ServerOptions::new(listen, store.clone(), ca.clone());
-        server_options.config.advertise = advertise.iter().map(|at| (at.ip(), at.port())).collect();
-        server_options.tls_names = [tls_names, vec![url.ip().to_string()]].concat();
+        let mut server_options = apiserver::ServerOptions::new(options.listen, store.clone(), ca.clone());
+        server_options.config.advertise = options.advertise.iter().map(|at| (at.ip(), at.port())).collect();
+        server_options.tls_names = [options.tls_names, vec![options.url.ip().to_string()]].concat();
         set_networks(&mut server_options, &networks)?;
-        server_options.config.allowed_external_ips = services.allow_external_ips;
-        tolerations.apply(&mut server_options.config);
-        server_options.issuers = issuers;
-        server_options.audit = audit;
+        server_options.config.allowed_external_ips = options.services.allow_external_ips;
+        options.tolerations.apply(&mut server_options.config);
+        server_options.issuers = options.issuers;
+        server_options.audit = options.audit;
         server_options.needs_node_leases = disabled.disable_controller;
         server_options.binaries_dir = Some(upgrade::binaries_dir(layout.root()));
         server_options.backup_runner = Some(backups.runner());
@@ -157,7 +137,7 @@ impl ControlPlane {
         upgrade::check_cluster_version(apiserver::cluster_version(&store.snapshot()))?;
         create_store_marker(&layout)?;
         std::fs::create_dir_all(&manifests).with_context(|| format!("creating {}", manifests.display()))?;
-        let url = format!("https://{url}");
+        let url = format!("https://{}", options.url);
         write_kubeconfig(&layout, &url, &ca)?;
 
         let components = LeaderComponents {
@@ -165,12 +145,12 @@ impl ControlPlane {
             registry: server.registry().clone(),
             ca: ca.clone(),
             networks,
-            node_lifecycle,
+            node_lifecycle: options.node_lifecycle,
             load_balancer,
             identity,
             raft_leader: store.leadership(),
             disabled,
-            scheduling,
+            scheduling: options.scheduling,
             manifests,
             backups,
         };
