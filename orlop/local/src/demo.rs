@@ -58,7 +58,8 @@ async fn run_demo() -> Result<bool> {
     let before = HostSnapshot::now()?;
     let mut report = DemoReport::new();
     let mut signals = StopSignals::new()?;
-    let cluster = report.step("start a cluster with 3 nodes", start(&arguments)).await;
+    let mut cluster = None;
+    report.step("start a cluster with 3 nodes", start(&arguments, &mut cluster)).await;
     let Some(cluster) = cluster else {
         report.finish();
         return Ok(false);
@@ -87,19 +88,16 @@ async fn run_demo() -> Result<bool> {
     Ok(succeeded)
 }
 
-async fn start(arguments: &UpArgs) -> Result<(LocalCluster, String)> {
+/// Starts the cluster, and puts it into `ready` when all its nodes are Ready.
+async fn start(arguments: &UpArgs, ready: &mut Option<LocalCluster>) -> Result<String> {
     let cluster = LocalCluster::start(arguments).await?;
-    match cluster.wait_until_ready().await {
-        Ok(_) => {
-            let summary =
-                format!("{NODES} nodes Ready; KUBECONFIG={}", cluster.layout().kubeconfig().display());
-            Ok((cluster, summary))
-        }
-        Err(error) => {
-            stop_at_once(cluster).await?;
-            Err(error)
-        }
+    if let Err(error) = cluster.wait_until_ready().await {
+        stop_at_once(cluster).await?;
+        return Err(error);
     }
+
+    let kubeconfig = ready.insert(cluster).layout().kubeconfig();
+    Ok(format!("{NODES} nodes Ready; KUBECONFIG={}", kubeconfig.display()))
 }
 
 /// Stops the cluster without a grace period for its containers.

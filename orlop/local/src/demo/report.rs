@@ -18,62 +18,32 @@ struct Row {
     duration: Duration,
 }
 
-/// Result of a step: a summary for the report and, optionally, a value for later steps.
-pub trait StepResult {
-    /// Value for later steps.
-    type Value;
-    /// Returns value and summary.
-    fn split(self) -> (Self::Value, String);
-}
-
-impl StepResult for String {
-    type Value = ();
-
-    fn split(self) -> ((), String) {
-        ((), self)
-    }
-}
-
-impl<T> StepResult for (T, String) {
-    type Value = T;
-
-    fn split(self) -> (T, String) {
-        self
-    }
-}
-
 impl DemoReport {
     /// Returns an empty report. Progress is written to stderr, the final table to stdout.
     pub fn new() -> DemoReport {
         DemoReport { rows: Vec::new(), colours: std::io::stdout().is_terminal() }
     }
 
-    /// Runs one step and records its result. Returns `None` if it failed.
-    pub async fn step<T: StepResult>(
-        &mut self,
-        step: &'static str,
-        work: impl Future<Output = Result<T>>,
-    ) -> Option<T::Value> {
+    /// Runs one step, which returns a summary, and records its result. Returns whether it passed.
+    pub async fn step(&mut self, step: &'static str, work: impl Future<Output = Result<String>>) -> bool {
         let spinner = std::io::stderr().is_terminal().then(|| spinner(step));
         if spinner.is_none() {
             eprintln!("… {step}");
         }
         let started = Instant::now();
-        let result = work.await;
+        let outcome = work.await.map_err(|error| format!("{error:#}"));
         let duration = started.elapsed();
         if let Some(spinner) = spinner {
             spinner.finish_and_clear();
         }
-        let (value, outcome) = match result.map(StepResult::split) {
-            Ok((value, summary)) => (Some(value), Ok(summary)),
-            Err(error) => (None, Err(format!("{error:#}"))),
-        };
+
         match &outcome {
             Ok(summary) => eprintln!("✓ {step}: {summary} ({:.1} s)", duration.as_secs_f64()),
             Err(error) => eprintln!("✗ {step}: {error} ({:.1} s)", duration.as_secs_f64()),
         }
+        let has_passed = outcome.is_ok();
         self.rows.push(Row { step, outcome, duration });
-        value
+        has_passed
     }
 
     /// Prints the table. Returns whether all steps passed.

@@ -32,7 +32,7 @@ const VERDICT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs all steps. If one fails, the next ones still run, except after the first.
 pub async fn run_all(demo: &DemoCluster, report: &mut DemoReport) {
-    if report.step("run a pod on each node", spread_over_nodes(demo)).await.is_none() {
+    if !report.step("run a pod on each node", spread_over_nodes(demo)).await {
         return;
     }
     report.step("send requests to a service", service(demo)).await;
