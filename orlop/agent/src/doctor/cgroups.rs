@@ -90,7 +90,7 @@ fn run_probe_process(cgroup: &[impl AsRef<Path>]) -> io::Result<ProbeReport> {
     }
     process.wait()?;
     finished?;
-    ProbeReport::parse(&output).ok_or_else(|| io::Error::other("the process was killed"))
+    serde_json::from_str(&output).map_err(|_| io::Error::other("the process was killed"))
 }
 
 #[cfg(test)]

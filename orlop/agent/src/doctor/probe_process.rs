@@ -5,12 +5,13 @@ use std::process::ExitCode;
 
 use nix::sched::{CloneFlags, unshare};
 use seccompiler::{SeccompAction, SeccompFilter};
+use serde::{Deserialize, Serialize};
 
 /// Command line arguments of the process.
 pub const ARGV: [&str; 2] = ["internal", "probe-host"];
 
 /// What the process has found. Errors say what failed.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct ProbeReport {
     /// Whether it is the first process of a PID namespace.
     pub pid_namespace: Result<(), String>,
@@ -33,7 +34,7 @@ pub fn run() -> ExitCode {
     let user_namespace = unshare(CloneFlags::CLONE_NEWUSER)
         .map_err(|error| format!("cannot create a user namespace ({error})"));
     let report = ProbeReport { pid_namespace, user_namespace, seccomp: block_system_call() };
-    print!("{}", report.to_text());
+    print!("{}", serde_json::json!(report));
     ExitCode::SUCCESS
 }
 
@@ -50,38 +51,5 @@ fn block_system_call() -> Result<(), String> {
     match std::env::current_dir() {
         Ok(_) => Err("seccomp filters have no effect".to_owned()),
         Err(_) => Ok(()),
-    }
-}
-
-// === impl ProbeReport ===
-
-impl ProbeReport {
-    /// One line for each result: empty, or the error.
-    fn to_text(&self) -> String {
-        let results = [&self.pid_namespace, &self.user_namespace, &self.seccomp];
-        results.map(|result| format!("{}\n", result.as_ref().err().map_or("", String::as_str))).concat()
-    }
-
-    /// Parses the output of the process. `None` if it is incomplete.
-    pub fn parse(text: &str) -> Option<ProbeReport> {
-        let mut lines = text.lines().map(|line| if line.is_empty() { Ok(()) } else { Err(line.to_owned()) });
-        let pid_namespace = lines.next()?;
-        let user_namespace = lines.next()?;
-        let seccomp = lines.next()?;
-        Some(ProbeReport { pid_namespace, user_namespace, seccomp })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn report_is_parsed() {
-        let error = "cannot create a user namespace (EPERM)";
-        let report =
-            ProbeReport { pid_namespace: Ok(()), user_namespace: Err(error.to_owned()), seccomp: Ok(()) };
-        assert_eq!(ProbeReport::parse(&report.to_text()), Some(report));
-        assert_eq!(ProbeReport::parse(""), None);
     }
 }
