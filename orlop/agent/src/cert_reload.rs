@@ -7,11 +7,10 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Context, Result};
 use api_admin::certificates;
 use api_admin::keys::{ANNOTATION, KeyReport};
-use api_typed::object::ObjectKey;
 use client::Client;
-use client::core::object::{ObjectRef, RestMapping};
 use client::core::writes::PatchType;
-use client::params::{Patch, WriteParams};
+use client::params::Patch;
+use k8s_openapi::api::core::v1::Node;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
@@ -79,17 +78,8 @@ async fn annotate_node(file: &AgentConfig, client: &Client) -> Result<()> {
 
 /// Merges `metadata` into that of the Node `name`.
 pub(crate) async fn patch_node(client: &Client, name: &str, metadata: serde_json::Value) -> Result<()> {
-    let target = ObjectRef {
-        resource: RestMapping::new("", "v1", "Node", "nodes", false),
-        key: ObjectKey::cluster(name),
-    };
-    let patch = Patch {
-        kind: PatchType::Merge,
-        body: json!({"metadata": metadata}),
-        subresource: None,
-        params: WriteParams::default(),
-    };
-    client.patch_object(&target, &patch).await?;
+    let patch = Patch::new(PatchType::Merge, json!({"metadata": metadata}));
+    client.patch::<Node>(None, name, &patch).await?;
     Ok(())
 }
 
