@@ -109,20 +109,10 @@ impl KeptLogs {
 
     /// Returns name and path of the files with a prefix.
     fn files(&self, prefix: &str) -> io::Result<Vec<(String, PathBuf)>> {
-        let entries = match fs::read_dir(&self.0) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-            entries => entries?,
-        };
-
-        let mut files = Vec::new();
-        for entry in entries {
-            let entry = entry?;
-            let name = entry.file_name().to_string_lossy().into_owned();
-            if name.starts_with(prefix) {
-                files.push((name, entry.path()));
-            }
-        }
-        Ok(files)
+        let entries = hostfile::entries(&self.0)?;
+        let files =
+            entries.iter().map(|entry| (entry.file_name().to_string_lossy().into_owned(), entry.path()));
+        Ok(files.filter(|(name, _)| name.starts_with(prefix)).collect())
     }
 }
 

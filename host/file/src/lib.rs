@@ -75,6 +75,17 @@ pub fn ignore_not_found(outcome: io::Result<()>) -> io::Result<()> {
     outcome.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }
 
+/// Returns the entries of a directory; none if it does not exist.
+///
+/// # Errors
+/// When the directory cannot be read.
+pub fn entries(dir: &Path) -> io::Result<Vec<std::fs::DirEntry>> {
+    match std::fs::read_dir(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        entries => entries?.collect(),
+    }
+}
+
 // === impl AtomicFile ===
 
 impl AtomicFile {

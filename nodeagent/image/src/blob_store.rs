@@ -16,6 +16,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use futures::future::BoxFuture;
+use hostfile::entries;
 use oci::{Digest, name};
 use parking_lot::Mutex;
 use registry_core::node_api::{Inventory, StoredBlob};
@@ -278,14 +279,6 @@ impl BlobStore {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
         self.written.notify_one();
         Ok(())
-    }
-}
-
-/// Returns the entries of a directory that may be missing.
-fn entries(dir: &Path) -> io::Result<Vec<fs::DirEntry>> {
-    match fs::read_dir(dir) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        entries => entries?.collect(),
     }
 }
 

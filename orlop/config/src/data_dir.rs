@@ -134,13 +134,8 @@ impl DataDir {
     /// When the directory cannot be read.
     pub fn holds_store(&self) -> Result<bool> {
         let store = self.store();
-        let entries = match std::fs::read_dir(&store) {
-            Ok(entries) => entries,
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(false),
-            Err(error) => return Err(error).with_context(|| format!("reading {}", store.display())),
-        };
-        for entry in entries {
-            let name = entry.with_context(|| format!("reading {}", store.display()))?.file_name();
+        for entry in hostfile::entries(&store).with_context(|| format!("reading {}", store.display()))? {
+            let name = entry.file_name();
             let name = name.to_string_lossy();
             if (name.starts_with("checkpoint-") || name.starts_with("log-")) && !name.ends_with(".partial") {
                 return Ok(true);

@@ -508,12 +508,8 @@ fn clear_leftovers(layout: &DataDir) -> Result<()> {
 
 /// Returns the entries of a directory; none if it does not exist.
 fn dir_entries(path: &Path) -> Result<Vec<PathBuf>> {
-    let entries = match std::fs::read_dir(path) {
-        Ok(entries) => entries,
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
-        Err(error) => return Err(error).with_context(|| format!("reading {}", path.display())),
-    };
-    entries.map(|entry| Ok(entry.with_context(|| format!("reading {}", path.display()))?.path())).collect()
+    let entries = hostfile::entries(path).with_context(|| format!("reading {}", path.display()))?;
+    Ok(entries.iter().map(std::fs::DirEntry::path).collect())
 }
 
 async fn delete_network(local_network: &LocalNetwork) {
