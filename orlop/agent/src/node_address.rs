@@ -67,12 +67,7 @@ fn policy(file: &AgentConfig, flags: &NodeArgs, previous: IpAddr) -> Result<Addr
         preferred: own_server.filter(|ip| !ip.is_loopback()),
         peers: servers.map(|server| server.ip()).collect(),
         previous: Some(previous),
-        excluded: [
-            file.networks.pod_cidrs()?,
-            file.networks.service_cidrs()?,
-            file.networks.overlay_cidrs()?,
-        ]
-        .concat(),
+        excluded: file.networks.all_cidrs()?,
     })
 }
 

@@ -187,6 +187,14 @@ impl ClusterNetwork {
         Ok(self.families()?.into_iter().filter_map(|family| family.first(&cidrs)).collect())
     }
 
+    /// Returns the pod, service and overlay CIDRs.
+    ///
+    /// # Errors
+    /// When one is invalid.
+    pub fn all_cidrs(&self) -> Result<Vec<IpNet>> {
+        Ok([self.pod_cidrs()?, self.service_cidrs()?, self.overlay_cidrs()?].concat())
+    }
+
     /// Returns the Service IPs of the cluster DNS, in the order of [`Self::pod_cidrs`].
     pub fn dns_ips(&self) -> Vec<IpAddr> {
         // Invalid CIDRs are reported by `service_cidrs`, without which no component starts.

@@ -33,12 +33,7 @@ pub fn update(layout: &DataDir, file: &mut ServerConfig, flags: AddressFlags) ->
         preferred: flags.implied,
         peers: Vec::new(),
         previous: Some(previous.ip()),
-        excluded: [
-            file.networks.pod_cidrs()?,
-            file.networks.service_cidrs()?,
-            file.networks.overlay_cidrs()?,
-        ]
-        .concat(),
+        excluded: file.networks.all_cidrs()?,
     };
     let history = stored.clone().unwrap_or_else(|| AddressHistory::announced(previous.ip()));
     let mut selector = AddressSelector { policy, history };
