@@ -230,20 +230,13 @@ pub fn image_record(
     let layers = if layers.is_empty() { vec![EMPTY_LAYER.to_owned()] } else { layers };
     Ok(ImageRecord {
         id,
-        config: None,
-        owner: None,
         manifest: image_names.manifest,
         tags: image_names.tags,
         digests: image_names.digests,
         layers,
-        replaced_layers: Vec::new(),
-        cached_layers: Vec::new(),
         size,
         run: configuration.config,
-        packed_from: None,
-        local: false,
-        unpinned: false,
-        last_used: None,
+        ..ImageRecord::default()
     })
 }
 

@@ -135,7 +135,7 @@ impl ImageError {
 }
 
 /// Stored metadata of one image.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImageRecord {
     /// Image id: digest of the image configuration, unless `config` is set.
     pub id: String,
