@@ -43,18 +43,7 @@ impl DetachedMount {
             propagation: 0,
             userns_fd: user_namespace.as_raw_fd() as u64,
         };
-        // SAFETY: a valid descriptor, an empty C string, and a struct of the given size.
-        let result = unsafe {
-            libc::syscall(
-                libc::SYS_mount_setattr,
-                self.0.as_raw_fd(),
-                c"".as_ptr(),
-                libc::AT_EMPTY_PATH | flags,
-                &attributes,
-                size_of::<libc::mount_attr>(),
-            )
-        };
-        if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
+        mounts::mount_setattr(self.0.as_raw_fd(), c"", flags, &attributes)
     }
 
     /// Makes the copy read-only, without the mounts below it. A user namespace that gets the copy cannot revert that.

@@ -44,11 +44,16 @@ pub fn make_read_only(dir: RawFd, path: &CStr) -> io::Result<()> {
 /// Adds `MOUNT_ATTR_*` flags to one mount. An empty path means `dir` itself.
 pub fn set_attributes(dir: RawFd, path: &CStr, flags: u64) -> io::Result<()> {
     let attributes = libc::mount_attr { attr_set: flags, attr_clr: 0, propagation: 0, userns_fd: 0 };
+    mount_setattr(dir, path, 0, &attributes)
+}
+
+/// Calls mount_setattr(2) with the `AT_*` flags. An empty path means `dir` itself.
+pub fn mount_setattr(dir: RawFd, path: &CStr, flags: i32, attributes: &libc::mount_attr) -> io::Result<()> {
+    let flags = libc::AT_EMPTY_PATH | flags;
     let size = size_of::<libc::mount_attr>();
     // SAFETY: path and attributes are valid during the call.
-    let result = unsafe {
-        libc::syscall(libc::SYS_mount_setattr, dir, path.as_ptr(), libc::AT_EMPTY_PATH, &attributes, size)
-    };
+    let result =
+        unsafe { libc::syscall(libc::SYS_mount_setattr, dir, path.as_ptr(), flags, attributes, size) };
     check(result as libc::c_int).map(drop)
 }
 
