@@ -28,7 +28,7 @@ impl Stream {
 /// Open CRI log file.
 pub struct CriLogWriter {
     path: PathBuf,
-    file: Option<File>,
+    file: File,
     partial: [Vec<u8>; 2],
     out: Vec<u8>,
 }
@@ -37,12 +37,12 @@ impl CriLogWriter {
     /// Opens the file for appending.
     pub fn open(path: PathBuf) -> io::Result<CriLogWriter> {
         let file = open(&path)?;
-        Ok(CriLogWriter { path, file: Some(file), partial: [Vec::new(), Vec::new()], out: Vec::new() })
+        Ok(CriLogWriter { path, file, partial: [Vec::new(), Vec::new()], out: Vec::new() })
     }
 
     /// Opens a new file at the same path, after log rotation has renamed the old one.
     pub fn reopen(&mut self) -> io::Result<()> {
-        self.file = Some(open(&self.path)?);
+        self.file = open(&self.path)?;
         Ok(())
     }
 
@@ -52,10 +52,8 @@ impl CriLogWriter {
         let partial = &mut self.partial[stream as usize];
         let mut rest = bytes;
         while let Some(end) = rest.iter().position(|byte| *byte == b'\n') {
-            let line = &rest[..end];
-            let after = &rest[end + 1..];
-            rest = after;
-            let mut line = line;
+            let mut line = &rest[..end];
+            rest = &rest[end + 1..];
             while partial.len() + line.len() > MAX_LINE {
                 let (part, tail) = line.split_at(MAX_LINE - partial.len());
                 append_entry(&mut self.out, &time, stream, b'P', partial, part);
@@ -85,10 +83,8 @@ impl CriLogWriter {
     }
 
     fn flush(&mut self) {
-        if let Some(file) = &mut self.file {
-            // On errors such as a full disk, log lines are lost, but the container continues.
-            let _ = file.write_all(&self.out);
-        }
+        // On errors such as a full disk, log lines are lost, but the container continues.
+        let _ = self.file.write_all(&self.out);
         self.out.clear();
         if self.out.capacity() > 64 * 1024 {
             self.out.shrink_to(MAX_LINE);
