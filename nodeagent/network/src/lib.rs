@@ -392,12 +392,12 @@ impl PodNetwork {
             // Attempt every change, and return the first error.
             let mut outcome = Ok(());
             for route in installed.difference(&wanted) {
-                outcome = outcome.and(routes::delete(&self.netlink, *route).await);
+                outcome = outcome.and(self.netlink.delete_route(route.cidr, route.via, ROUTE_PROTOCOL).await);
             }
             for route in wanted.difference(&installed) {
-                outcome = outcome.and(routes::add(&self.netlink, *route).await);
+                outcome = outcome.and(self.netlink.add_route(route.cidr, route.via, ROUTE_PROTOCOL).await);
             }
-            outcome
+            Ok(outcome?)
         })
     }
 
@@ -449,7 +449,7 @@ async fn delete_leftovers(netns: Option<&Path>) -> Result<(), NetworkError> {
 
 async fn remove_exceptions_and_routes(netns: Option<&Path>, netlink: &Netlink) -> Result<(), NetworkError> {
     for route in routes::installed(netlink).await? {
-        routes::delete(netlink, route).await?;
+        netlink.delete_route(route.cidr, route.via, ROUTE_PROTOCOL).await?;
     }
     netlink.delete_link(probes::DEVICE).await?;
     let firewall = firewall::exceptions(netns, &[]);

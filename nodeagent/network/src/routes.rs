@@ -34,16 +34,6 @@ pub(crate) async fn foreign(netlink: &Netlink) -> Result<Vec<HostNetwork>, NetEr
     Ok(foreign.map(|it| HostNetwork { cidr: it.network, device: it.link }).collect())
 }
 
-/// Adds a route. Succeeds if it exists.
-pub(crate) async fn add(netlink: &Netlink, route: PodRoute) -> Result<(), NetworkError> {
-    Ok(netlink.add_route(route.cidr, route.via, ROUTE_PROTOCOL).await?)
-}
-
-/// Deletes a route. Succeeds if it does not exist.
-pub(crate) async fn delete(netlink: &Netlink, route: PodRoute) -> Result<(), NetworkError> {
-    Ok(netlink.delete_route(route.cidr, route.via, ROUTE_PROTOCOL).await?)
-}
-
 // === impl RouteProbes ===
 
 impl RouteProbes {
