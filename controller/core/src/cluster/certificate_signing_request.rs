@@ -16,7 +16,7 @@ use k8s_openapi::api::certificates::v1::{CertificateSigningRequest, CertificateS
 use serde_json::{Value, json};
 
 use crate::framework::cache::{Cache, Key};
-use crate::framework::controller::{Context, Controller};
+use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::plan::{LiveRead, LiveReadResult, Plan, PlannedWrite, delete, merge_patch_at_revision};
 use crate::framework::settings::{CertificateIssuer, ControllerSettings, IssueError};
 use crate::framework::time::after;
@@ -60,17 +60,13 @@ impl Controller for CertificateController {
     const NAME: &'static str = "certificate-controller";
     /// The permissions for single signers are among the default roles of the API server.
     const RULES: &'static [Rule] = &[
-        Rule {
-            group: GROUP,
-            resources: &["certificatesigningrequests"],
-            verbs: &["delete", "get", "list", "watch"],
-        },
-        Rule {
-            group: GROUP,
-            resources: &["certificatesigningrequests/approval", "certificatesigningrequests/status"],
-            verbs: &["patch", "update"],
-        },
-        Rule { group: "authorization.k8s.io", resources: &["subjectaccessreviews"], verbs: &["create"] },
+        rule(GROUP, &["certificatesigningrequests"], &["delete", "get", "list", "watch"]),
+        rule(
+            GROUP,
+            &["certificatesigningrequests/approval", "certificatesigningrequests/status"],
+            &["patch", "update"],
+        ),
+        rule("authorization.k8s.io", &["subjectaccessreviews"], &["create"]),
     ];
 
     fn watches(w: &mut impl Watches<Self>) {

@@ -12,7 +12,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::Value;
 
 use crate::framework::cache::{Cache, Key};
-use crate::framework::controller::{Context, Controller, ControllerState};
+use crate::framework::controller::{Context, Controller, ControllerState, rule};
 use crate::framework::plan::{LiveRead, LiveReadResult, LiveReadResults, Plan, PlannedWrite};
 use crate::framework::time::after;
 use crate::framework::watches::{ChangeKind, MetadataChange, Watches};
@@ -47,8 +47,8 @@ struct TerminatingDefinition {
 impl Controller for CrdFinalizer {
     const NAME: &'static str = "custom-resource-definition-controller";
     const RULES: &'static [Rule] = &[
-        Rule { group: GROUP, resources: &[PLURAL], verbs: &["get", "list", "patch", "update", "watch"] },
-        Rule { group: "*", resources: &["*"], verbs: &["delete", "get", "list"] },
+        rule(GROUP, &[PLURAL], &["get", "list", "patch", "update", "watch"]),
+        rule("*", &["*"], &["delete", "get", "list"]),
     ];
 
     fn watches(w: &mut impl Watches<Self>) {

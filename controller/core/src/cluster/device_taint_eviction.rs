@@ -18,7 +18,7 @@ use serde_json::Value;
 
 use super::taint_eviction::add_disruption_target;
 use crate::framework::cache::{Cache, Key};
-use crate::framework::controller::{Context, Controller, ControllerState};
+use crate::framework::controller::{Context, Controller, ControllerState, rule};
 use crate::framework::merge_patch::to_json;
 use crate::framework::plan::{EventInfo, InvolvedObject, Plan, delete};
 use crate::framework::time::after;
@@ -39,13 +39,9 @@ pub struct DeviceTaintEvictionController {
 impl Controller for DeviceTaintEvictionController {
     const NAME: &'static str = "device-taint-eviction-controller";
     const RULES: &'static [Rule] = &[
-        Rule { group: "", resources: &["pods"], verbs: &["delete", "get", "list", "watch"] },
-        Rule { group: "", resources: &["pods/status"], verbs: &["patch"] },
-        Rule {
-            group: "resource.k8s.io",
-            resources: &["devicetaintrules", "resourceclaims", "resourceslices"],
-            verbs: READ,
-        },
+        rule("", &["pods"], &["delete", "get", "list", "watch"]),
+        rule("", &["pods/status"], &["patch"]),
+        rule("resource.k8s.io", &["devicetaintrules", "resourceclaims", "resourceslices"], READ),
     ];
 
     fn watches(w: &mut impl Watches<Self>) {

@@ -15,7 +15,7 @@ use serde_json::json;
 use self::graph::{DependencyGraph, FOREGROUND, GraphNode, ORPHAN, OwnerRef};
 use crate::framework::api_resources::ApiResources;
 use crate::framework::cache::{Cache, Key};
-use crate::framework::controller::{Context, Controller, ControllerState};
+use crate::framework::controller::{Context, Controller, ControllerState, rule};
 use crate::framework::plan::{LiveRead, LiveReadResult, LiveReadResults, Plan, PlannedWrite};
 use crate::framework::time::after;
 use crate::framework::watches::{MetadataChange, Watches};
@@ -49,11 +49,8 @@ enum OwnerState {
 
 impl Controller for GarbageCollector {
     const NAME: &'static str = "generic-garbage-collector";
-    const RULES: &'static [Rule] = &[Rule {
-        group: "*",
-        resources: &["*"],
-        verbs: &["delete", "get", "list", "patch", "update", "watch"],
-    }];
+    const RULES: &'static [Rule] =
+        &[rule("*", &["*"], &["delete", "get", "list", "patch", "update", "watch"])];
 
     fn watches(w: &mut impl Watches<Self>) {
         w.all_metadata(|this, change: &MetadataChange| {

@@ -12,7 +12,7 @@ use serde_json::json;
 
 use crate::framework::api_resources::ApiResources;
 use crate::framework::cache::{Cache, Key};
-use crate::framework::controller::{Context, Controller};
+use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::merge_patch::{diff_field, to_json};
 use crate::framework::plan::{
     LiveRead, LiveReadResult, LiveReadResults, Plan, PlannedWrite, merge_patch_at_revision, target_of,
@@ -38,17 +38,9 @@ struct RemainingObjects<'a> {
 impl Controller for NamespaceController {
     const NAME: &'static str = "namespace-controller";
     const RULES: &'static [Rule] = &[
-        Rule { group: "", resources: &["namespaces"], verbs: &["delete", "get", "list", "watch"] },
-        Rule {
-            group: "",
-            resources: &["namespaces/finalize", "namespaces/status"],
-            verbs: &["patch", "update"],
-        },
-        Rule {
-            group: "*",
-            resources: &["*"],
-            verbs: &["delete", "deletecollection", "get", "list", "watch"],
-        },
+        rule("", &["namespaces"], &["delete", "get", "list", "watch"]),
+        rule("", &["namespaces/finalize", "namespaces/status"], &["patch", "update"]),
+        rule("*", &["*"], &["delete", "deletecollection", "get", "list", "watch"]),
     ];
 
     fn watches(w: &mut impl Watches<Self>) {

@@ -23,7 +23,7 @@ use serde_json::json;
 use self::liveness::Responsiveness;
 use self::node_health::{Denial, NodeHealthTracker};
 use crate::framework::cache::{Cache, Key};
-use crate::framework::controller::{Context, Controller, ControllerState};
+use crate::framework::controller::{Context, Controller, ControllerState, rule};
 use crate::framework::merge_patch::to_json;
 use crate::framework::node::lifecycle_state;
 use crate::framework::plan::{EventInfo, InvolvedObject, Plan, PlannedWrite, patch_with_uid};
@@ -52,16 +52,12 @@ struct NodeLifecycleInput<'a> {
 impl Controller for NodeLifecycleController {
     const NAME: &'static str = "node-controller";
     const RULES: &'static [Rule] = &[
-        Rule {
-            group: "",
-            resources: &["nodes"],
-            verbs: &["delete", "get", "list", "patch", "update", "watch"],
-        },
-        Rule { group: "", resources: &["nodes/status"], verbs: &["patch", "update"] },
-        Rule { group: "", resources: &["pods"], verbs: &["delete", "get", "list", "watch"] },
-        Rule { group: "", resources: &["pods/status"], verbs: &["patch", "update"] },
-        Rule { group: "coordination.k8s.io", resources: &["leases"], verbs: READ },
-        Rule { group: "apps", resources: &["daemonsets"], verbs: READ },
+        rule("", &["nodes"], &["delete", "get", "list", "patch", "update", "watch"]),
+        rule("", &["nodes/status"], &["patch", "update"]),
+        rule("", &["pods"], &["delete", "get", "list", "watch"]),
+        rule("", &["pods/status"], &["patch", "update"]),
+        rule("coordination.k8s.io", &["leases"], READ),
+        rule("apps", &["daemonsets"], READ),
     ];
 
     fn watches(w: &mut impl Watches<Self>) {

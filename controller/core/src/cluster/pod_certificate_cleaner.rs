@@ -5,7 +5,7 @@ use api_typed::object::Object as _;
 use k8s_openapi::api::certificates::v1::PodCertificateRequest;
 
 use crate::framework::cache::{Cache, Key};
-use crate::framework::controller::{Context, Controller};
+use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::plan::{Plan, delete};
 use crate::framework::time::after;
 use crate::framework::watches::Watches;
@@ -18,11 +18,8 @@ pub struct PodCertificateCleaner;
 
 impl Controller for PodCertificateCleaner {
     const NAME: &'static str = "podcertificaterequestcleaner";
-    const RULES: &'static [Rule] = &[Rule {
-        group: "certificates.k8s.io",
-        resources: &["podcertificaterequests"],
-        verbs: &["delete", "get", "list", "watch"],
-    }];
+    const RULES: &'static [Rule] =
+        &[rule("certificates.k8s.io", &["podcertificaterequests"], &["delete", "get", "list", "watch"])];
 
     fn watches(w: &mut impl Watches<Self>) {
         w.reconciles::<PodCertificateRequest>();

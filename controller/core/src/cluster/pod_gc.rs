@@ -16,7 +16,7 @@ use k8s_openapi::api::core::v1::{Node, Pod, PodCondition};
 use serde_json::json;
 
 use crate::framework::cache::{Cache, Key};
-use crate::framework::controller::{Context, Controller, ControllerState};
+use crate::framework::controller::{Context, Controller, ControllerState, rule};
 use crate::framework::node::lifecycle_state;
 use crate::framework::plan::{
     LiveRead, LiveReadResult, LiveReadResults, Plan, PlannedWrite, delete_with, patch_with_uid, target_of,
@@ -51,9 +51,9 @@ type MissingNodes = BTreeMap<String, Timestamp>;
 impl Controller for PodGarbageCollector {
     const NAME: &'static str = "pod-garbage-collector";
     const RULES: &'static [Rule] = &[
-        Rule { group: "", resources: &["pods"], verbs: &["delete", "list", "get", "watch"] },
-        Rule { group: "", resources: &["nodes"], verbs: READ },
-        Rule { group: "", resources: &["pods/status"], verbs: &["patch"] },
+        rule("", &["pods"], &["delete", "list", "get", "watch"]),
+        rule("", &["nodes"], READ),
+        rule("", &["pods/status"], &["patch"]),
     ];
 
     fn watches(w: &mut impl Watches<Self>) {

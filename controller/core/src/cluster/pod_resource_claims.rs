@@ -14,7 +14,7 @@ use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceClaimTemplate};
 use serde_json::json;
 
 use crate::framework::cache::{Cache, Key, resource_claim_reference};
-use crate::framework::controller::{Context, Controller};
+use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::plan::{
     EventInfo, InvolvedObject, LiveRead, LiveReadResult, Plan, PlannedWrite, create, merge_patch_at_revision,
     patch_with_uid,
@@ -33,20 +33,12 @@ impl Controller for PodResourceClaimsController {
     const NAME: &'static str = "pod-resource-claims-controller";
     const EVENT_SOURCE: &'static str = "resource_claim";
     const RULES: &'static [Rule] = &[
-        Rule { group: "", resources: &["pods"], verbs: READ },
-        Rule { group: "", resources: &["pods/finalizers"], verbs: &["update"] },
-        Rule { group: "", resources: &["pods/status"], verbs: &["patch"] },
-        Rule {
-            group: "resource.k8s.io",
-            resources: &["resourceclaims"],
-            verbs: &["create", "get", "list", "watch"],
-        },
-        Rule {
-            group: "resource.k8s.io",
-            resources: &["resourceclaims/binding", "resourceclaims/status"],
-            verbs: &["patch"],
-        },
-        Rule { group: "resource.k8s.io", resources: &["resourceclaimtemplates"], verbs: READ },
+        rule("", &["pods"], READ),
+        rule("", &["pods/finalizers"], &["update"]),
+        rule("", &["pods/status"], &["patch"]),
+        rule("resource.k8s.io", &["resourceclaims"], &["create", "get", "list", "watch"]),
+        rule("resource.k8s.io", &["resourceclaims/binding", "resourceclaims/status"], &["patch"]),
+        rule("resource.k8s.io", &["resourceclaimtemplates"], READ),
     ];
 
     fn watches(w: &mut impl Watches<Self>) {

@@ -15,7 +15,7 @@ use k8s_openapi::api::resource::v1::ResourceClaim;
 use serde_json::json;
 
 use crate::framework::cache::{Cache, Key};
-use crate::framework::controller::{Context, Controller};
+use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::plan::{
     LiveRead, LiveReadResult, Plan, delete, merge_patch_at_revision, set_finalizer,
 };
@@ -32,17 +32,9 @@ pub struct ResourceClaimController;
 impl Controller for ResourceClaimController {
     const NAME: &'static str = "resource-claim-controller";
     const RULES: &'static [Rule] = &[
-        Rule { group: "", resources: &["pods"], verbs: READ },
-        Rule {
-            group: "resource.k8s.io",
-            resources: &["resourceclaims"],
-            verbs: &["delete", "get", "list", "patch", "watch"],
-        },
-        Rule {
-            group: "resource.k8s.io",
-            resources: &["resourceclaims/binding", "resourceclaims/status"],
-            verbs: &["patch"],
-        },
+        rule("", &["pods"], READ),
+        rule("resource.k8s.io", &["resourceclaims"], &["delete", "get", "list", "patch", "watch"]),
+        rule("resource.k8s.io", &["resourceclaims/binding", "resourceclaims/status"], &["patch"]),
     ];
 
     fn watches(w: &mut impl Watches<Self>) {

@@ -21,7 +21,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::{Value, json};
 
 use crate::framework::cache::{Cache, Key};
-use crate::framework::controller::{Context, Controller};
+use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::merge_patch::{diff, to_json};
 use crate::framework::plan::{LiveRead, LiveReadResult, LiveReadResults, Plan, merge_patch_at_revision};
 use crate::framework::time::after;
@@ -62,10 +62,8 @@ struct CachedObject {
 
 impl Controller for ResourceQuotaController {
     const NAME: &'static str = "resourcequota-controller";
-    const RULES: &'static [Rule] = &[
-        Rule { group: "*", resources: &["*"], verbs: &["list", "watch"] },
-        Rule { group: "", resources: &["resourcequotas/status"], verbs: &["patch", "update"] },
-    ];
+    const RULES: &'static [Rule] =
+        &[rule("*", &["*"], &["list", "watch"]), rule("", &["resourcequotas/status"], &["patch", "update"])];
     // A reconcile converts and lists the pods of a whole namespace. Admission counts new objects without waiting for it.
     const MAX_COOLDOWN: Duration = Duration::from_secs(1);
 

@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::{ConfigMap, Namespace};
 use serde_json::json;
 
 use crate::framework::cache::{Cache, Key};
-use crate::framework::controller::{Context, Controller};
+use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::merge_patch::diff_field;
 use crate::framework::plan::{Plan, create, merge_patch_at_revision};
 use crate::framework::settings::ControllerSettings;
@@ -34,12 +34,8 @@ impl RootCaPublisher {
 impl Controller for RootCaPublisher {
     const NAME: &'static str = "root-ca-cert-publisher";
     const RULES: &'static [Rule] = &[
-        Rule {
-            group: "",
-            resources: &["configmaps"],
-            verbs: &["create", "get", "list", "update", "patch", "watch"],
-        },
-        Rule { group: "", resources: &["namespaces"], verbs: READ },
+        rule("", &["configmaps"], &["create", "get", "list", "update", "patch", "watch"]),
+        rule("", &["namespaces"], READ),
     ];
 
     fn watches(w: &mut impl Watches<Self>) {

@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::{Namespace, ServiceAccount};
 use serde_json::json;
 
 use crate::framework::cache::{Cache, Key};
-use crate::framework::controller::{Context, Controller};
+use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::plan::{Plan, create};
 use crate::framework::watches::Watches;
 
@@ -19,8 +19,8 @@ pub struct ServiceAccountController;
 impl Controller for ServiceAccountController {
     const NAME: &'static str = "service-account-controller";
     const RULES: &'static [Rule] = &[
-        Rule { group: "", resources: &["serviceaccounts"], verbs: &["create", "get", "list", "watch"] },
-        Rule { group: "", resources: &["namespaces"], verbs: READ },
+        rule("", &["serviceaccounts"], &["create", "get", "list", "watch"]),
+        rule("", &["namespaces"], READ),
     ];
 
     fn watches(w: &mut impl Watches<Self>) {

@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::{Secret, ServiceAccount};
 use serde_json::json;
 
 use crate::framework::cache::{Cache, Key};
-use crate::framework::controller::{Context, Controller};
+use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::plan::{
     EventInfo, InvolvedObject, LiveRead, LiveReadResult, Plan, delete, merge_patch_at_revision,
 };
@@ -32,8 +32,8 @@ pub struct TokenController {
 impl Controller for TokenController {
     const NAME: &'static str = CONTROLLER;
     const RULES: &'static [Rule] = &[
-        Rule { group: "", resources: &["secrets"], verbs: &["delete", "list", "patch", "watch"] },
-        Rule { group: "", resources: &["serviceaccounts"], verbs: &["get", "list", "watch"] },
+        rule("", &["secrets"], &["delete", "list", "patch", "watch"]),
+        rule("", &["serviceaccounts"], &["get", "list", "watch"]),
     ];
 
     fn watches(w: &mut impl Watches<Self>) {

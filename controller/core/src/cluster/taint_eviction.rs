@@ -17,7 +17,7 @@ use k8s_openapi::api::core::v1::{Node, Pod, Taint, Toleration};
 use serde_json::json;
 
 use crate::framework::cache::{Cache, Key};
-use crate::framework::controller::{Context, Controller, ControllerState};
+use crate::framework::controller::{Context, Controller, ControllerState, rule};
 use crate::framework::plan::{EventInfo, InvolvedObject, Plan, PlannedWrite, delete, patch_with_uid};
 use crate::framework::watches::Watches;
 use crate::framework::write::PatchType;
@@ -50,9 +50,9 @@ struct NodeTimers {
 impl Controller for TaintEvictionController {
     const NAME: &'static str = "taint-eviction-controller";
     const RULES: &'static [Rule] = &[
-        Rule { group: "", resources: &["nodes"], verbs: READ },
-        Rule { group: "", resources: &["pods"], verbs: &["delete", "get", "list", "watch"] },
-        Rule { group: "", resources: &["pods/status"], verbs: &["patch"] },
+        rule("", &["nodes"], READ),
+        rule("", &["pods"], &["delete", "get", "list", "watch"]),
+        rule("", &["pods/status"], &["patch"]),
     ];
 
     fn watches(w: &mut impl Watches<Self>) {

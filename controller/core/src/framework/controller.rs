@@ -77,3 +77,12 @@ impl<T> ControllerState<T> {
         self.0.lock()
     }
 }
+
+/// Returns the rule that allows `verbs` on `resources` of an API group, for [`Controller::RULES`].
+pub const fn rule(
+    group: &'static str,
+    resources: &'static [&'static str],
+    verbs: &'static [&'static str],
+) -> Rule {
+    Rule { group, resources, verbs }
+}

@@ -30,7 +30,7 @@ use serde_json::{Value, json};
 
 use self::rollout::Rollout;
 use crate::framework::cache::{Cache, Key};
-use crate::framework::controller::{Context, Controller};
+use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::plan::{EventInfo, InvolvedObject, Plan, PlannedWrite, merge_patch_at_revision};
 use crate::framework::time::ClockSteps;
 use crate::framework::watches::Watches;
@@ -54,15 +54,11 @@ type Report = (&'static str, String, String);
 impl Controller for AutoRollbackController {
     const NAME: &'static str = "auto-rollback-controller";
     const RULES: &'static [Rule] = &[
-        Rule {
-            group: "apps",
-            resources: &["deployments", "replicasets"],
-            verbs: &["get", "list", "patch", "watch"],
-        },
-        Rule { group: "apps", resources: &["deployments/status"], verbs: &["patch"] },
-        Rule { group: "", resources: &["pods", "services"], verbs: READ },
-        Rule { group: "networking.k8s.io", resources: &["ingresses"], verbs: READ },
-        Rule { group: gateway_api::GROUP, resources: &["grpcroutes", "httproutes"], verbs: READ },
+        rule("apps", &["deployments", "replicasets"], &["get", "list", "patch", "watch"]),
+        rule("apps", &["deployments/status"], &["patch"]),
+        rule("", &["pods", "services"], READ),
+        rule("networking.k8s.io", &["ingresses"], READ),
+        rule(gateway_api::GROUP, &["grpcroutes", "httproutes"], READ),
         release_health::RULE,
     ];
 

@@ -18,7 +18,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde_json::json;
 
 use crate::framework::cache::{Cache, Key};
-use crate::framework::controller::{Context, Controller};
+use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::merge_patch::diff_field;
 use crate::framework::plan::{
     EventInfo, InvolvedObject, Plan, PlannedWrite, create, delete_with, merge_patch_at_revision,
@@ -49,10 +49,10 @@ pub struct CronJobController {
 impl Controller for CronJobController {
     const NAME: &'static str = "cronjob-controller";
     const RULES: &'static [Rule] = &[
-        Rule { group: "batch", resources: &["cronjobs"], verbs: READ },
-        Rule { group: "batch", resources: &["cronjobs/status"], verbs: &["patch", "update"] },
-        Rule { group: "batch", resources: &["cronjobs/finalizers"], verbs: &["update"] },
-        Rule { group: "batch", resources: &["jobs"], verbs: &["create", "delete", "get", "list", "watch"] },
+        rule("batch", &["cronjobs"], READ),
+        rule("batch", &["cronjobs/status"], &["patch", "update"]),
+        rule("batch", &["cronjobs/finalizers"], &["update"]),
+        rule("batch", &["jobs"], &["create", "delete", "get", "list", "watch"]),
         quota_wait::RULE,
     ];
 

@@ -23,7 +23,7 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use rand::RngCore;
 
 use crate::framework::cache::{Cache, Key};
-use crate::framework::controller::{Context, Controller, ControllerState};
+use crate::framework::controller::{Context, Controller, ControllerState, rule};
 use crate::framework::plan::{EventInfo, InvolvedObject, Plan};
 use crate::framework::pod::next_available;
 use crate::framework::selector;
@@ -71,21 +71,17 @@ impl Controller for DaemonSetController {
     const NAME: &'static str = "daemon-set-controller";
     const EVENT_SOURCE: &'static str = "daemonset-controller";
     const RULES: &'static [Rule] = &[
-        Rule { group: "apps", resources: &["daemonsets"], verbs: READ },
-        Rule { group: "apps", resources: &["daemonsets/status"], verbs: &["patch", "update"] },
-        Rule { group: "apps", resources: &["daemonsets/finalizers"], verbs: &["update"] },
-        Rule { group: "", resources: &["nodes"], verbs: READ },
-        Rule {
-            group: "",
-            resources: &["pods"],
-            verbs: &["create", "delete", "get", "list", "patch", "watch"],
-        },
-        Rule { group: "", resources: &["pods/binding"], verbs: &["create"] },
-        Rule {
-            group: "apps",
-            resources: &["controllerrevisions"],
-            verbs: &["create", "delete", "get", "list", "patch", "update", "watch"],
-        },
+        rule("apps", &["daemonsets"], READ),
+        rule("apps", &["daemonsets/status"], &["patch", "update"]),
+        rule("apps", &["daemonsets/finalizers"], &["update"]),
+        rule("", &["nodes"], READ),
+        rule("", &["pods"], &["create", "delete", "get", "list", "patch", "watch"]),
+        rule("", &["pods/binding"], &["create"]),
+        rule(
+            "apps",
+            &["controllerrevisions"],
+            &["create", "delete", "get", "list", "patch", "update", "watch"],
+        ),
         quota_wait::RULE,
     ];
 

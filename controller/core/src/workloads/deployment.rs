@@ -26,7 +26,7 @@ use serde_json::json;
 
 use self::replica_sets::PlannedReplicaSets;
 use crate::framework::cache::{Cache, Key};
-use crate::framework::controller::{Context, Controller};
+use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::merge_patch::diff_field;
 use crate::framework::plan::{EventInfo, InvolvedObject, Plan, ReconcileFailure, merge_patch_at_revision};
 use crate::framework::selector;
@@ -61,19 +61,11 @@ pub struct DeploymentInput<'a> {
 impl Controller for DeploymentController {
     const NAME: &'static str = "deployment-controller";
     const RULES: &'static [Rule] = &[
-        Rule {
-            group: "apps",
-            resources: &["deployments"],
-            verbs: &["get", "list", "patch", "update", "watch"],
-        },
-        Rule { group: "apps", resources: &["deployments/status"], verbs: &["patch", "update"] },
-        Rule { group: "apps", resources: &["deployments/finalizers"], verbs: &["update"] },
-        Rule {
-            group: "apps",
-            resources: &["replicasets"],
-            verbs: &["create", "delete", "get", "list", "patch", "update", "watch"],
-        },
-        Rule { group: "", resources: &["pods"], verbs: &["get", "list", "update", "watch"] },
+        rule("apps", &["deployments"], &["get", "list", "patch", "update", "watch"]),
+        rule("apps", &["deployments/status"], &["patch", "update"]),
+        rule("apps", &["deployments/finalizers"], &["update"]),
+        rule("apps", &["replicasets"], &["create", "delete", "get", "list", "patch", "update", "watch"]),
+        rule("", &["pods"], &["get", "list", "update", "watch"]),
         quota_wait::RULE,
     ];
 

@@ -16,7 +16,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{OwnerReference, Time};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use crate::framework::cache::{Cache, Key};
-use crate::framework::controller::{Context, Controller};
+use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::merge_patch::{diff_field, to_json};
 use crate::framework::plan::{
     EventInfo, InvolvedObject, LiveRead, LiveReadResult, LiveReadResults, Plan, merge_patch_at_revision,
@@ -47,11 +47,11 @@ enum UnknownScale {
 impl Controller for DisruptionController {
     const NAME: &'static str = "disruption-controller";
     const RULES: &'static [Rule] = &[
-        Rule { group: "policy", resources: &["poddisruptionbudgets"], verbs: READ },
-        Rule { group: "policy", resources: &["poddisruptionbudgets/status"], verbs: &["patch", "update"] },
-        Rule { group: "", resources: &["pods", "replicationcontrollers"], verbs: READ },
-        Rule { group: "apps", resources: &["deployments", "replicasets", "statefulsets"], verbs: READ },
-        Rule { group: "*", resources: &["*/scale"], verbs: &["get"] },
+        rule("policy", &["poddisruptionbudgets"], READ),
+        rule("policy", &["poddisruptionbudgets/status"], &["patch", "update"]),
+        rule("", &["pods", "replicationcontrollers"], READ),
+        rule("apps", &["deployments", "replicasets", "statefulsets"], READ),
+        rule("*", &["*/scale"], &["get"]),
     ];
     // Evictions trust the status, so it must not lag.
     const MAX_COOLDOWN: std::time::Duration = std::time::Duration::ZERO;

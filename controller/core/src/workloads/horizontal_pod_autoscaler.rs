@@ -30,7 +30,7 @@ use self::metrics::{Metric, Proposal};
 use self::replica_calculator::ReplicaCalculator;
 use self::status::{ABLE_TO_SCALE, SCALED_TO_ZERO, SCALING_ACTIVE, StatusUpdate};
 use crate::framework::cache::{Cache, Key};
-use crate::framework::controller::{Context, Controller, ControllerState};
+use crate::framework::controller::{Context, Controller, ControllerState, rule};
 use crate::framework::plan::{EventInfo, InvolvedObject, LiveRead, LiveReadResult, Plan, PlannedWrite};
 use crate::framework::time::after;
 use crate::framework::watches::Watches;
@@ -80,17 +80,13 @@ enum Stop {
 impl Controller for HorizontalController {
     const NAME: &'static str = "horizontal-pod-autoscaler";
     const RULES: &'static [Rule] = &[
-        Rule { group: "autoscaling", resources: &["horizontalpodautoscalers"], verbs: READ },
-        Rule {
-            group: "autoscaling",
-            resources: &["horizontalpodautoscalers/status"],
-            verbs: &["patch", "update"],
-        },
-        Rule { group: "*", resources: &["*/scale"], verbs: &["get", "patch", "update"] },
-        Rule { group: "", resources: &["pods"], verbs: &["list", "watch"] },
-        Rule { group: metrics::RESOURCE_GROUP, resources: &["pods"], verbs: &["list"] },
-        Rule { group: metrics::CUSTOM_GROUP, resources: &["*"], verbs: READ },
-        Rule { group: metrics::EXTERNAL_GROUP, resources: &["*"], verbs: READ },
+        rule("autoscaling", &["horizontalpodautoscalers"], READ),
+        rule("autoscaling", &["horizontalpodautoscalers/status"], &["patch", "update"]),
+        rule("*", &["*/scale"], &["get", "patch", "update"]),
+        rule("", &["pods"], &["list", "watch"]),
+        rule(metrics::RESOURCE_GROUP, &["pods"], &["list"]),
+        rule(metrics::CUSTOM_GROUP, &["*"], READ),
+        rule(metrics::EXTERNAL_GROUP, &["*"], READ),
     ];
 
     fn watches(w: &mut impl Watches<Self>) {

@@ -32,7 +32,7 @@ use self::backoff::Backoff;
 use self::pods::PodChanges;
 use self::progress::Progress;
 use crate::framework::cache::{Cache, Key};
-use crate::framework::controller::{Context, Controller, ControllerState};
+use crate::framework::controller::{Context, Controller, ControllerState, rule};
 use crate::framework::plan::{InvolvedObject, Plan, PlannedWrite, merge_patch_at_revision, patch_with_uid};
 use crate::framework::selector::matches;
 use crate::framework::time::ClockSteps;
@@ -64,14 +64,10 @@ pub struct JobController {
 impl Controller for JobController {
     const NAME: &'static str = "job-controller";
     const RULES: &'static [Rule] = &[
-        Rule { group: "batch", resources: &["jobs"], verbs: READ },
-        Rule { group: "batch", resources: &["jobs/status"], verbs: &["patch", "update"] },
-        Rule { group: "batch", resources: &["jobs/finalizers"], verbs: &["update"] },
-        Rule {
-            group: "",
-            resources: &["pods"],
-            verbs: &["create", "delete", "get", "list", "patch", "watch"],
-        },
+        rule("batch", &["jobs"], READ),
+        rule("batch", &["jobs/status"], &["patch", "update"]),
+        rule("batch", &["jobs/finalizers"], &["update"]),
+        rule("", &["pods"], &["create", "delete", "get", "list", "patch", "watch"]),
         quota_wait::RULE,
     ];
 

@@ -24,7 +24,7 @@ use serde_json::Value;
 use self::lost_nodes::{LostNodeTracker, LostNodes};
 use self::scaling::{Scaling, ScalingInput};
 use crate::framework::cache::{Cache, Key};
-use crate::framework::controller::{Context, Controller};
+use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::manager::MIN_OBJECTS_FOR_COOLDOWN;
 use crate::framework::merge_patch::to_json;
 use crate::framework::plan::{
@@ -67,19 +67,11 @@ pub struct ReplicaSetInput<'a, O> {
 impl Controller for ReplicaSetController {
     const NAME: &'static str = "replicaset-controller";
     const RULES: &'static [Rule] = &[
-        Rule {
-            group: "apps",
-            resources: &["replicasets"],
-            verbs: &["get", "list", "update", "patch", "watch"],
-        },
-        Rule { group: "apps", resources: &["replicasets/status"], verbs: &["patch", "update"] },
-        Rule { group: "apps", resources: &["replicasets/finalizers"], verbs: &["update"] },
-        Rule {
-            group: "",
-            resources: &["pods"],
-            verbs: &["create", "delete", "get", "list", "patch", "update", "watch"],
-        },
-        Rule { group: "", resources: &["nodes"], verbs: READ },
+        rule("apps", &["replicasets"], &["get", "list", "update", "patch", "watch"]),
+        rule("apps", &["replicasets/status"], &["patch", "update"]),
+        rule("apps", &["replicasets/finalizers"], &["update"]),
+        rule("", &["pods"], &["create", "delete", "get", "list", "patch", "update", "watch"]),
+        rule("", &["nodes"], READ),
         quota_wait::RULE,
     ];
 

@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::{Node, Pod, ReplicationController};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
 use crate::framework::cache::{Cache, Key};
-use crate::framework::controller::{Context, Controller};
+use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::merge_patch::to_json;
 use crate::framework::plan::Plan;
 use crate::framework::selector::map_matches;
@@ -28,15 +28,11 @@ pub struct ReplicationManager {
 impl Controller for ReplicationManager {
     const NAME: &'static str = "replication-controller";
     const RULES: &'static [Rule] = &[
-        Rule {
-            group: "",
-            resources: &["replicationcontrollers"],
-            verbs: &["get", "list", "update", "watch"],
-        },
-        Rule { group: "", resources: &["replicationcontrollers/status"], verbs: &["patch", "update"] },
-        Rule { group: "", resources: &["replicationcontrollers/finalizers"], verbs: &["update"] },
-        Rule { group: "", resources: &["pods"], verbs: &["create", "delete", "list", "patch", "watch"] },
-        Rule { group: "", resources: &["nodes"], verbs: READ },
+        rule("", &["replicationcontrollers"], &["get", "list", "update", "watch"]),
+        rule("", &["replicationcontrollers/status"], &["patch", "update"]),
+        rule("", &["replicationcontrollers/finalizers"], &["update"]),
+        rule("", &["pods"], &["create", "delete", "list", "patch", "watch"]),
+        rule("", &["nodes"], READ),
         quota_wait::RULE,
     ];
 

@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::Pod;
 use serde_json::json;
 
 use crate::framework::cache::{Cache, Key};
-use crate::framework::controller::{Context, Controller};
+use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::plan::{Plan, patch_with_uid};
 use crate::framework::time::after;
 use crate::framework::watches::Watches;
@@ -25,10 +25,7 @@ pub struct StaleDisruptionController;
 
 impl Controller for StaleDisruptionController {
     const NAME: &'static str = "stale-pod-disruption-controller";
-    const RULES: &'static [Rule] = &[
-        Rule { group: "", resources: &["pods"], verbs: READ },
-        Rule { group: "", resources: &["pods/status"], verbs: &["patch"] },
-    ];
+    const RULES: &'static [Rule] = &[rule("", &["pods"], READ), rule("", &["pods/status"], &["patch"])];
 
     fn watches(w: &mut impl Watches<Self>) {
         w.reconciles::<Pod>().when(|change| stale_at(change.object).is_some());

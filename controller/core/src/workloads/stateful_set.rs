@@ -23,7 +23,7 @@ use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 
 use crate::framework::cache::{Cache, Key};
-use crate::framework::controller::{Context, Controller};
+use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::plan::{InvolvedObject, Plan};
 use crate::framework::pod::next_available;
 use crate::framework::watches::{Change, Watches};
@@ -55,25 +55,13 @@ struct SetState<'a> {
 impl Controller for StatefulSetController {
     const NAME: &'static str = "statefulset-controller";
     const RULES: &'static [Rule] = &[
-        Rule { group: "apps", resources: &["statefulsets"], verbs: READ },
-        Rule { group: "apps", resources: &["statefulsets/status"], verbs: &["patch", "update"] },
-        Rule { group: "apps", resources: &["statefulsets/finalizers"], verbs: &["update"] },
-        Rule {
-            group: "apps",
-            resources: &["controllerrevisions"],
-            verbs: &["create", "delete", "get", "list", "patch", "watch"],
-        },
-        Rule {
-            group: "",
-            resources: &["pods"],
-            verbs: &["create", "delete", "get", "list", "patch", "watch"],
-        },
-        Rule { group: "", resources: &["pods/finalizers"], verbs: &["update"] },
-        Rule {
-            group: "",
-            resources: &["persistentvolumeclaims"],
-            verbs: &["create", "get", "list", "patch", "watch"],
-        },
+        rule("apps", &["statefulsets"], READ),
+        rule("apps", &["statefulsets/status"], &["patch", "update"]),
+        rule("apps", &["statefulsets/finalizers"], &["update"]),
+        rule("apps", &["controllerrevisions"], &["create", "delete", "get", "list", "patch", "watch"]),
+        rule("", &["pods"], &["create", "delete", "get", "list", "patch", "watch"]),
+        rule("", &["pods/finalizers"], &["update"]),
+        rule("", &["persistentvolumeclaims"], &["create", "get", "list", "patch", "watch"]),
         quota_wait::RULE,
     ];
 

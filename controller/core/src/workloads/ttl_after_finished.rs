@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
 
 use crate::framework::cache::{Cache, Key};
-use crate::framework::controller::{Context, Controller};
+use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::plan::{Plan, delete_with};
 use crate::framework::time::{ClockSteps, after};
 use crate::framework::watches::Watches;
@@ -23,8 +23,7 @@ pub struct TtlAfterFinishedController {
 
 impl Controller for TtlAfterFinishedController {
     const NAME: &'static str = "ttl-after-finished-controller";
-    const RULES: &'static [Rule] =
-        &[Rule { group: "batch", resources: &["jobs"], verbs: &["delete", "get", "list", "watch"] }];
+    const RULES: &'static [Rule] = &[rule("batch", &["jobs"], &["delete", "get", "list", "watch"])];
 
     fn watches(w: &mut impl Watches<Self>) {
         w.reconciles::<Job>().when(|change| finished_with_ttl(change.object).is_some());
