@@ -15,7 +15,7 @@ use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::merge_patch::{diff_field, to_json};
 use crate::framework::plan::{
-    LiveRead, LiveReadResult, LiveReadResults, Plan, PlannedWrite, merge_patch_at_revision, target_of,
+    LiveRead, LiveReadResult, LiveReadResults, Plan, PlannedWrite, status_patch, target_of,
 };
 use crate::framework::time::after;
 use crate::framework::watches::{ChangeKind, MetadataChange, Watches};
@@ -121,7 +121,7 @@ fn reconcile(
     let mut status = namespace.status.clone().unwrap_or_default();
     status.conditions = Some(conditions);
     if let Some(body) = diff_field("status", &namespace.status, &Some(status)) {
-        plan.push_finally(merge_patch_at_revision::<Namespace>(&namespace.metadata, Some("status"), body));
+        plan.push_finally(status_patch::<Namespace>(&namespace.metadata, body));
     }
     plan.requeue_at(after(now, RETRY_SECONDS));
     plan

@@ -16,8 +16,8 @@ use serde_json::json;
 use crate::framework::cache::{Cache, Key, resource_claim_reference};
 use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::plan::{
-    EventInfo, InvolvedObject, LiveRead, LiveReadResult, Plan, PlannedWrite, create, merge_patch_at_revision,
-    patch_with_uid,
+    EventInfo, InvolvedObject, LiveRead, LiveReadResult, Plan, PlannedWrite, create, patch_with_uid,
+    status_patch,
 };
 use crate::framework::time::after;
 use crate::framework::watches::Watches;
@@ -148,11 +148,7 @@ fn reserve(pod: &Pod, claim: &ResourceClaim) -> Option<PlannedWrite> {
     (is_missing && accepts_consumer(claim)).then(|| {
         let mut all = consumers(claim).to_vec();
         all.push(pod_consumer(pod.name(), pod.uid()));
-        merge_patch_at_revision::<ResourceClaim>(
-            &claim.metadata,
-            Some("status"),
-            json!({"status": {"reservedFor": all}}),
-        )
+        status_patch::<ResourceClaim>(&claim.metadata, json!({"status": {"reservedFor": all}}))
     })
 }
 

@@ -16,9 +16,7 @@ use serde_json::json;
 
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, rule};
-use crate::framework::plan::{
-    LiveRead, LiveReadResult, Plan, delete, merge_patch_at_revision, set_finalizer,
-};
+use crate::framework::plan::{LiveRead, LiveReadResult, Plan, delete, set_finalizer, status_patch};
 use crate::framework::time::after;
 use crate::framework::watches::Watches;
 use crate::framework::write::ObjectRef;
@@ -98,11 +96,7 @@ impl Controller for ResourceClaimController {
         };
 
         let write = match status {
-            Some(status) => Some(merge_patch_at_revision::<ResourceClaim>(
-                &claim.metadata,
-                Some("status"),
-                json!({"status": status}),
-            )),
+            Some(status) => Some(status_patch::<ResourceClaim>(&claim.metadata, json!({"status": status}))),
             None if !remaining.is_empty() => None,
             // The finalizer stays until the deletion: the scheduler adds it before it writes the allocation.
             None if claim.is_terminating() => set_finalizer(claim, FINALIZER, false),

@@ -23,7 +23,7 @@ use serde_json::{Value, json};
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::merge_patch::{diff, to_json};
-use crate::framework::plan::{LiveRead, LiveReadResult, LiveReadResults, Plan, merge_patch_at_revision};
+use crate::framework::plan::{LiveRead, LiveReadResult, LiveReadResults, Plan, status_patch};
 use crate::framework::time::after;
 use crate::framework::watches::{Change, ChangeKind, MetadataChange, Watches};
 use crate::framework::write::RestMapping;
@@ -184,11 +184,7 @@ fn reconcile(input: &ResourceQuotaInput<'_>, live_read_results: &LiveReadResults
         && let Some(change) = diff(&old_status, &new_status)
     {
         let body = json!({"status": change});
-        plan.push_sequential(merge_patch_at_revision::<ResourceQuota>(
-            &input.quota.metadata,
-            Some("status"),
-            body,
-        ));
+        plan.push_sequential(status_patch::<ResourceQuota>(&input.quota.metadata, body));
     }
     plan
 }

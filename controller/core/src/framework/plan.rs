@@ -306,6 +306,11 @@ pub fn merge_patch_at_revision<K: TypedObject>(
     patch::<K>(meta, subresource, precondition, PatchType::Merge, body)
 }
 
+/// Like [`merge_patch_at_revision`], for the subresource `status`.
+pub fn status_patch<K: TypedObject>(meta: &ObjectMeta, body: Value) -> PlannedWrite {
+    merge_patch_at_revision::<K>(meta, Some("status"), body)
+}
+
 /// Returns the write that adds or removes a finalizer at the cached revision. `None` if nothing would change.
 pub fn set_finalizer<K: TypedObject>(object: &K, name: &str, is_present: bool) -> Option<PlannedWrite> {
     (object.has_finalizer(name) != is_present).then(|| {

@@ -31,7 +31,9 @@ use serde_json::{Value, json};
 use self::rollout::Rollout;
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, rule};
-use crate::framework::plan::{EventInfo, InvolvedObject, Plan, PlannedWrite, merge_patch_at_revision};
+use crate::framework::plan::{
+    EventInfo, InvolvedObject, Plan, PlannedWrite, merge_patch_at_revision, status_patch,
+};
 use crate::framework::time::ClockSteps;
 use crate::framework::watches::Watches;
 use crate::framework::write::{ApiWrite, PatchType};
@@ -217,5 +219,5 @@ fn write_condition(deployment: &Deployment, report: Option<Report>, now: Timesta
     // Through the status, a change of annotations does not increment the generation.
     let metadata: Value = json!({"annotations": {OBSERVED_GENERATION: generation}});
     let body = json!({"metadata": metadata, "status": {"conditions": conditions}});
-    plan.push_sequential(merge_patch_at_revision::<Deployment>(&deployment.metadata, Some("status"), body));
+    plan.push_sequential(status_patch::<Deployment>(&deployment.metadata, body));
 }

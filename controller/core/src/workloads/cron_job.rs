@@ -21,7 +21,7 @@ use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::merge_patch::diff_field;
 use crate::framework::plan::{
-    EventInfo, InvolvedObject, Plan, PlannedWrite, create, delete_with, merge_patch_at_revision,
+    EventInfo, InvolvedObject, Plan, PlannedWrite, create, delete_with, status_patch,
 };
 use crate::framework::time::after;
 use crate::framework::watches::Watches;
@@ -84,7 +84,7 @@ impl Controller for CronJobController {
         }
         let expired = beyond_history_limits(cron_job, &jobs, cx.now);
         if let Some(body) = diff_field("status", &stored, &status) {
-            let write = merge_patch_at_revision::<CronJob>(&cron_job.metadata, Some("status"), body);
+            let write = status_patch::<CronJob>(&cron_job.metadata, body);
             // A Job that is deleted before the status has its time would be created again.
             if run.is_some() || !expired.is_empty() {
                 plan.push_sequential(write)

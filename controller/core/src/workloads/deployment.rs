@@ -28,7 +28,7 @@ use self::replica_sets::PlannedReplicaSets;
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::merge_patch::diff_field;
-use crate::framework::plan::{EventInfo, InvolvedObject, Plan, ReconcileFailure, merge_patch_at_revision};
+use crate::framework::plan::{EventInfo, InvolvedObject, Plan, ReconcileFailure, status_patch};
 use crate::framework::selector;
 use crate::framework::time::ClockSteps;
 use crate::framework::watches::{Change, Watches};
@@ -190,11 +190,7 @@ fn reject_empty_selector(deployment: &Deployment) -> Plan {
     if next.observed_generation < deployment.metadata.generation {
         next.observed_generation = deployment.metadata.generation;
         if let Some(body) = diff_field("status", &deployment.status, &Some(next)) {
-            plan.push_finally(merge_patch_at_revision::<Deployment>(
-                &deployment.metadata,
-                Some("status"),
-                body,
-            ));
+            plan.push_finally(status_patch::<Deployment>(&deployment.metadata, body));
         }
     }
     plan

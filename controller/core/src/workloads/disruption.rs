@@ -19,7 +19,7 @@ use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::merge_patch::{diff_field, to_json};
 use crate::framework::plan::{
-    EventInfo, InvolvedObject, LiveRead, LiveReadResult, LiveReadResults, Plan, merge_patch_at_revision,
+    EventInfo, InvolvedObject, LiveRead, LiveReadResult, LiveReadResults, Plan, status_patch,
 };
 use crate::framework::pod::count;
 use crate::framework::time::after;
@@ -113,11 +113,7 @@ impl Controller for DisruptionController {
         set_disruptions_allowed(&mut status, allowed, cx.now);
         if let Some(body) = diff_field("status", &to_json(&budget.status), &status) {
             // The precondition keeps the patch from undoing a concurrent eviction.
-            plan.push_finally(merge_patch_at_revision::<PodDisruptionBudget>(
-                &budget.metadata,
-                Some("status"),
-                body,
-            ));
+            plan.push_finally(status_patch::<PodDisruptionBudget>(&budget.metadata, body));
             plan.events.extend(event);
         }
         plan

@@ -9,7 +9,7 @@ use k8s_openapi::api::apps::v1::{DaemonSet, DaemonSetStatus};
 use super::DaemonSetInput;
 use super::nodes::{ByNode, node_eligibilities};
 use crate::framework::merge_patch::{diff_field, non_zero};
-use crate::framework::plan::{Plan, merge_patch_at_revision};
+use crate::framework::plan::{Plan, status_patch};
 
 /// Adds a write for the status if it has changed.
 pub fn write(input: &DaemonSetInput, by_node: &ByNode, hash: &str, now: Timestamp, plan: &mut Plan) {
@@ -58,6 +58,6 @@ pub fn increment_collision_count(set: &DaemonSet, plan: &mut Plan) {
 
 fn store(set: &DaemonSet, next: DaemonSetStatus, plan: &mut Plan) {
     if let Some(body) = diff_field("status", &set.status, &Some(next)) {
-        plan.push_finally(merge_patch_at_revision::<DaemonSet>(&set.metadata, Some("status"), body));
+        plan.push_finally(status_patch::<DaemonSet>(&set.metadata, body));
     }
 }

@@ -8,7 +8,7 @@ use k8s_openapi::api::apps::v1::{Deployment, DeploymentCondition, DeploymentStat
 
 use super::replica_sets::{PlannedReplicaSet, PlannedReplicaSets};
 use crate::framework::merge_patch::diff_field;
-use crate::framework::plan::{Plan, ReconcileFailure, merge_patch_at_revision};
+use crate::framework::plan::{Plan, ReconcileFailure, status_patch};
 use crate::framework::time::{ClockSteps, after};
 
 const PROGRESSING: &str = "Progressing";
@@ -221,7 +221,7 @@ impl<'a> StatusBuilder<'a> {
 /// Adds a write for the status if it has changed.
 pub fn write(deployment: &Deployment, builder: StatusBuilder, plan: &mut Plan) {
     if let Some(body) = diff_field("status", &deployment.status, &Some(builder.status)) {
-        plan.push_finally(merge_patch_at_revision::<Deployment>(&deployment.metadata, Some("status"), body));
+        plan.push_finally(status_patch::<Deployment>(&deployment.metadata, body));
     }
 }
 

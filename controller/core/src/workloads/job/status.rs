@@ -16,7 +16,7 @@ use super::outcome::{FAILURE_TARGET, Outcome, SUCCESS_CRITERIA_MET};
 use super::progress::{FailureAction, Progress};
 use super::{MAX_PODS_PER_PLAN, is_tracked};
 use crate::framework::merge_patch::{diff_field, non_zero};
-use crate::framework::plan::{EventInfo, InvolvedObject, PlannedWrite, merge_patch_at_revision};
+use crate::framework::plan::{EventInfo, InvolvedObject, PlannedWrite, status_patch};
 use crate::framework::pod::count;
 
 const SUSPENDED: &str = "Suspended";
@@ -157,7 +157,7 @@ impl<'a> StatusUpdate<'a> {
     /// Returns the write, if the status has changed.
     pub fn into_write(self) -> Option<PlannedWrite> {
         let body = diff_field("status", &self.progress.status, &self.next)?;
-        let write = merge_patch_at_revision::<Job>(&self.progress.job.metadata, Some("status"), body);
+        let write = status_patch::<Job>(&self.progress.job.metadata, body);
         Some(PlannedWrite { succeeded: self.event, ..write })
     }
 }

@@ -10,7 +10,7 @@ use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetCondition, ReplicaSetStat
 use k8s_openapi::api::core::v1::Pod;
 
 use crate::framework::merge_patch::diff_field;
-use crate::framework::plan::{PlannedWrite, ReconcileFailure, merge_patch_at_revision};
+use crate::framework::plan::{PlannedWrite, ReconcileFailure, status_patch};
 use crate::framework::selector::Labels;
 
 const REPLICA_FAILURE: &str = "ReplicaFailure";
@@ -55,7 +55,7 @@ pub fn write<O: TypedObject>(
     next: &ReplicaSetStatus,
 ) -> Option<PlannedWrite> {
     let body = diff_field("status", &old, &Some(next))?;
-    Some(merge_patch_at_revision::<O>(owner.metadata(), Some("status"), body))
+    Some(status_patch::<O>(owner.metadata(), body))
 }
 
 fn condition(status: &mut ReplicaSetStatus, failure: Option<&ReconcileFailure>, now: Timestamp) {

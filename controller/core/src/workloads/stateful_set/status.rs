@@ -7,7 +7,7 @@ use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetCondition, StatefulSetS
 
 use super::{SetState, revision_of};
 use crate::framework::merge_patch::{diff_field, non_zero};
-use crate::framework::plan::{Plan, merge_patch_at_revision};
+use crate::framework::plan::{Plan, status_patch};
 use crate::framework::pod::count;
 use crate::workloads::blocker::Blocker;
 
@@ -63,6 +63,6 @@ pub(super) fn increment_collision_count(set: &StatefulSet, plan: &mut Plan) {
 
 fn store(set: &StatefulSet, next: StatefulSetStatus, plan: &mut Plan) {
     if let Some(body) = diff_field("status", &set.status, &Some(next)) {
-        plan.push_finally(merge_patch_at_revision::<StatefulSet>(&set.metadata, Some("status"), body));
+        plan.push_finally(status_patch::<StatefulSet>(&set.metadata, body));
     }
 }
