@@ -6,19 +6,15 @@ use std::collections::BTreeMap;
 
 use api::rbac::Rule;
 use api_typed::finalizer;
-use api_typed::object::Object as _;
 use jiff::Timestamp;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::Value;
 
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, ControllerState, rule};
-use crate::framework::plan::{LiveRead, LiveReadResult, LiveReadResults, Plan, PlannedWrite};
+use crate::framework::plan::{LiveRead, LiveReadResult, LiveReadResults, Plan, PlannedWrite, delete_listed};
 use crate::framework::time::after;
 use crate::framework::watches::{ChangeKind, MetadataChange, Watches};
-use crate::framework::write::{
-    ApiWrite, ObjectKey, ObjectRef, PatchType, Precondition, Propagation, RestMapping,
-};
+use crate::framework::write::{ApiWrite, ObjectRef, PatchType, Precondition, RestMapping};
 
 /// Finalizer that this controller removes.
 const FINALIZER: &str = "customresourcecleanup.apiextensions.k8s.io";
@@ -114,8 +110,7 @@ fn reconcile(
         Some(LiveReadResult::Listed(remaining)) if remaining.is_empty() => remove_finalizer(definition),
         Some(LiveReadResult::Listed(remaining)) => {
             let mut plan = Plan::default();
-            let to_delete = remaining.iter().filter(|meta| !meta.is_terminating());
-            plan.push_parallel(to_delete.map(|meta| delete_object(&served_resource, meta)).collect());
+            plan.push_parallel(delete_listed(&served_resource, remaining));
             plan.requeue_at(after(now, RETRY_SECONDS));
             plan
         }
@@ -153,16 +148,6 @@ fn served_resource(definition: &Value) -> Option<RestMapping> {
     ))
 }
 
-fn delete_object(resource: &RestMapping, meta: &ObjectMeta) -> PlannedWrite {
-    PlannedWrite::from(ApiWrite::Delete {
-        target: ObjectRef { resource: resource.clone(), key: ObjectKey::of_meta(meta) },
-        precondition: Precondition { uid: meta.uid.clone(), resource_version: None },
-        grace_period_seconds: None,
-        propagation: Some(Propagation::Background),
-    })
-    .ignore_missing_or_existing()
-}
-
 fn remove_finalizer(definition: &TerminatingDefinition) -> Plan {
     let mut plan = Plan::default();
     plan.push_sequential(
@@ -184,6 +169,7 @@ fn remove_finalizer(definition: &TerminatingDefinition) -> Plan {
 #[cfg(test)]
 mod tests {
     use api_typed::time::to_api_time;
+    use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
     use serde_json::json;
 
     use super::*;

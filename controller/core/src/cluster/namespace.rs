@@ -15,11 +15,11 @@ use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::merge_patch::{diff_field, to_json};
 use crate::framework::plan::{
-    LiveRead, LiveReadResult, LiveReadResults, Plan, PlannedWrite, status_patch, target_of,
+    LiveRead, LiveReadResult, LiveReadResults, Plan, PlannedWrite, delete_listed, status_patch, target_of,
 };
 use crate::framework::time::after;
 use crate::framework::watches::{ChangeKind, MetadataChange, Watches};
-use crate::framework::write::{ApiWrite, ObjectKey, ObjectRef, Precondition, Propagation, RestMapping};
+use crate::framework::write::{ApiWrite, RestMapping};
 
 /// Finalizer that this controller removes.
 const FINALIZER: &str = "kubernetes";
@@ -116,7 +116,7 @@ fn reconcile(
     // Delete pods first: they may need other objects while they stop.
     let pods_left = remaining.iter().any(|remaining| remaining.resource.is::<Pod>());
     let to_delete = remaining.iter().filter(|remaining| !pods_left || remaining.resource.is::<Pod>());
-    plan.push_parallel(to_delete.flat_map(delete_objects).collect());
+    plan.push_parallel(to_delete.flat_map(|it| delete_listed(it.resource, it.objects)).collect());
     let conditions = conditions(namespace, discovery, &failures, &remaining, now);
     let mut status = namespace.status.clone().unwrap_or_default();
     status.conditions = Some(conditions);
@@ -125,18 +125,6 @@ fn reconcile(
     }
     plan.requeue_at(after(now, RETRY_SECONDS));
     plan
-}
-
-fn delete_objects<'a>(remaining: &'a RemainingObjects<'a>) -> impl Iterator<Item = PlannedWrite> + 'a {
-    remaining.objects.iter().filter(|meta| !meta.is_terminating()).map(|meta| {
-        PlannedWrite::from(ApiWrite::Delete {
-            target: ObjectRef { resource: remaining.resource.clone(), key: ObjectKey::of_meta(meta) },
-            precondition: Precondition { uid: meta.uid.clone(), resource_version: None },
-            grace_period_seconds: None,
-            propagation: Some(Propagation::Background),
-        })
-        .ignore_missing_or_existing()
-    })
 }
 
 fn finalize(namespace: &Namespace, finalizers: &[String]) -> PlannedWrite {

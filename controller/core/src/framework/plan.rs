@@ -346,6 +346,17 @@ pub fn delete<K: TypedObject>(meta: &ObjectMeta) -> PlannedWrite {
     delete_with::<K>(meta, None, None)
 }
 
+/// Returns the writes that delete the objects of a [`LiveRead::List`], except those that are terminating.
+pub fn delete_listed(resource: &RestMapping, objects: &[ObjectMeta]) -> Vec<PlannedWrite> {
+    let deletions = objects.iter().filter(|meta| !meta.is_terminating()).map(|meta| ApiWrite::Delete {
+        target: ObjectRef { resource: resource.clone(), key: ObjectKey::of_meta(meta) },
+        precondition: Precondition { uid: meta.uid.clone(), resource_version: None },
+        grace_period_seconds: None,
+        propagation: Some(Propagation::Background),
+    });
+    deletions.map(|write| PlannedWrite::from(write).ignore_missing_or_existing()).collect()
+}
+
 /// Like [`delete`], with grace period and propagation policy.
 pub fn delete_with<K: TypedObject>(
     meta: &ObjectMeta,
