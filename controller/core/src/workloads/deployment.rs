@@ -142,9 +142,9 @@ pub fn reconcile(input: &DeploymentInput, now: Timestamp) -> Plan {
     if paused {
         sets.delete_old_sets();
     } else if recreate {
-        strategy::recreate(input, &mut sets, &mut next, now);
+        strategy::recreate(input, &mut sets, &mut next);
     } else {
-        strategy::rolling_update(input, &mut sets, &mut next, now);
+        strategy::rolling_update(input, &mut sets, &mut next);
     }
     sets.sync_max_surge();
     next.record_new_set(&sets, now);

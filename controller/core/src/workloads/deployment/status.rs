@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentCondition, DeploymentStatus, ReplicaSetCondition};
 
 use super::replica_sets::{PlannedReplicaSet, PlannedReplicaSets};
-use crate::framework::merge_patch::diff_field;
+use crate::framework::merge_patch::{diff_field, non_zero};
 use crate::framework::plan::{Plan, ReconcileFailure, status_patch};
 use crate::framework::time::{ClockSteps, after};
 
@@ -240,9 +240,4 @@ fn timed_out(current: &DeploymentCondition, seconds: i64, steps: &ClockSteps, no
 fn replica_failure<'s>(sets: &'s PlannedReplicaSets) -> Option<&'s ReplicaSetCondition> {
     let find = |set: &'s PlannedReplicaSet| set.object.as_ref()?.condition(REPLICA_FAILURE);
     sets.new_set().and_then(find).or_else(|| sets.iter().find_map(find))
-}
-
-/// Converts zero to `None`, because the API omits zero values.
-fn non_zero(number: i32) -> Option<i32> {
-    Some(number).filter(|number| *number != 0)
 }

@@ -1,19 +1,12 @@
 //! The update strategies `RollingUpdate` and `Recreate`.
 
-use jiff::Timestamp;
-
 use super::DeploymentInput;
 use super::replica_sets::PlannedReplicaSets;
 use super::status::StatusBuilder;
 
 /// Scales the ReplicaSets within `maxSurge` and `maxUnavailable`, as far as possible without further progress of the
 /// pods.
-pub fn rolling_update(
-    input: &DeploymentInput,
-    sets: &mut PlannedReplicaSets,
-    next: &mut StatusBuilder,
-    _now: Timestamp,
-) {
+pub fn rolling_update(input: &DeploymentInput, sets: &mut PlannedReplicaSets, next: &mut StatusBuilder) {
     sets.ensure_new(input.by_name);
     if sets.collided {
         return next.increment_collision_count();
@@ -65,12 +58,7 @@ fn scale_down_old(sets: &mut PlannedReplicaSets) -> bool {
 }
 
 /// Stops all old pods, waits until they have finished, then starts the new ones.
-pub fn recreate(
-    input: &DeploymentInput,
-    sets: &mut PlannedReplicaSets,
-    next: &mut StatusBuilder,
-    _now: Timestamp,
-) {
+pub fn recreate(input: &DeploymentInput, sets: &mut PlannedReplicaSets, next: &mut StatusBuilder) {
     sets.sync_revision();
     let old = sets.old_indices();
     let mut stopped = false;
