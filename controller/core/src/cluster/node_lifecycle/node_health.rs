@@ -31,6 +31,7 @@ const DISRUPTION_RETURN_PERIOD: Duration = Duration::from_secs(60);
 const DISRUPTION_WINDOW: Duration = Duration::from_secs(300);
 
 /// State of the node lifecycle controller.
+#[derive(Default)]
 pub struct NodeHealthTracker {
     options: NodeLifecycleOptions,
     now: Duration,
@@ -88,18 +89,7 @@ pub enum Denial {
 impl NodeHealthTracker {
     /// Creates a tracker without nodes.
     pub fn new(options: NodeLifecycleOptions) -> Self {
-        NodeHealthTracker {
-            options,
-            now: Duration::ZERO,
-            polled_at: None,
-            is_assessed: false,
-            uptime: Duration::ZERO,
-            nodes: BTreeMap::new(),
-            counts: NodeCounts::default(),
-            counts_with_late: NodeCounts::default(),
-            are_counts_outdated: false,
-            permits: BTreeMap::new(),
-        }
+        NodeHealthTracker { options, ..Self::default() }
     }
 
     /// Processes the Lease of a node.
