@@ -18,8 +18,8 @@ use super::node_eligibility::{
 use super::{DaemonSetInput, PodBackoffs, update};
 use crate::framework::controller::ControllerState;
 use crate::framework::merge_patch::to_json;
-use crate::framework::plan::{EventInfo, InvolvedObject, Plan, create, delete};
-use crate::workloads::replica_set::pod_from_template;
+use crate::framework::plan::{EventInfo, InvolvedObject, Plan, create};
+use crate::workloads::replica_set::{delete_pod, pod_from_template};
 
 /// Maximum number of pods to create or delete in one plan.
 const BURST_REPLICAS: usize = 250;
@@ -179,15 +179,7 @@ impl PodChanges {
                 .on_failure(EventInfo::warning(&subject, "FailedCreate", "Error creating: "))
         });
         plan.push_slow_start(creations.collect());
-        let deletions = self.delete.iter().take(BURST_REPLICAS).map(|pod| {
-            delete::<Pod>(&pod.metadata)
-                .on_success(EventInfo::normal(
-                    &subject,
-                    "SuccessfulDelete",
-                    format!("Deleted pod: {}", pod.name()),
-                ))
-                .on_failure(EventInfo::warning(&subject, "FailedDelete", "Error deleting: "))
-        });
+        let deletions = self.delete.iter().take(BURST_REPLICAS).map(|pod| delete_pod(pod, &subject));
         plan.push_parallel(deletions.collect());
     }
 }
