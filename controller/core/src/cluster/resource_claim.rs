@@ -15,10 +15,8 @@ use k8s_openapi::api::resource::v1::ResourceClaim;
 use serde_json::json;
 
 use crate::framework::cache::{Cache, Key};
-use crate::framework::controller::{Context, Controller};
-use crate::framework::plan::{
-    LiveRead, LiveReadResult, Plan, delete, merge_patch_at_revision, set_finalizer,
-};
+use crate::framework::controller::{Context, Controller, rule};
+use crate::framework::plan::{LiveRead, LiveReadResult, Plan, delete, set_finalizer, status_patch};
 use crate::framework::time::after;
 use crate::framework::watches::Watches;
 use crate::framework::write::ObjectRef;
@@ -32,17 +30,9 @@ pub struct ResourceClaimController;
 impl Controller for ResourceClaimController {
     const NAME: &'static str = "resource-claim-controller";
     const RULES: &'static [Rule] = &[
-        Rule { group: "", resources: &["pods"], verbs: READ },
-        Rule {
-            group: "resource.k8s.io",
-            resources: &["resourceclaims"],
-            verbs: &["delete", "get", "list", "patch", "watch"],
-        },
-        Rule {
-            group: "resource.k8s.io",
-            resources: &["resourceclaims/binding", "resourceclaims/status"],
-            verbs: &["patch"],
-        },
+        rule("", &["pods"], READ),
+        rule("resource.k8s.io", &["resourceclaims"], &["delete", "get", "list", "patch", "watch"]),
+        rule("resource.k8s.io", &["resourceclaims/binding", "resourceclaims/status"], &["patch"]),
     ];
 
     fn watches(w: &mut impl Watches<Self>) {
@@ -106,11 +96,7 @@ impl Controller for ResourceClaimController {
         };
 
         let write = match status {
-            Some(status) => Some(merge_patch_at_revision::<ResourceClaim>(
-                &claim.metadata,
-                Some("status"),
-                json!({"status": status}),
-            )),
+            Some(status) => Some(status_patch::<ResourceClaim>(&claim.metadata, json!({"status": status}))),
             None if !remaining.is_empty() => None,
             // The finalizer stays until the deletion: the scheduler adds it before it writes the allocation.
             None if claim.is_terminating() => set_finalizer(claim, FINALIZER, false),

@@ -21,9 +21,9 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::{Value, json};
 
 use crate::framework::cache::{Cache, Key};
-use crate::framework::controller::{Context, Controller};
+use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::merge_patch::{diff, to_json};
-use crate::framework::plan::{LiveRead, LiveReadResult, LiveReadResults, Plan, merge_patch_at_revision};
+use crate::framework::plan::{LiveRead, LiveReadResult, LiveReadResults, Plan, status_patch};
 use crate::framework::time::after;
 use crate::framework::watches::{Change, ChangeKind, MetadataChange, Watches};
 use crate::framework::write::RestMapping;
@@ -62,10 +62,8 @@ struct CachedObject {
 
 impl Controller for ResourceQuotaController {
     const NAME: &'static str = "resourcequota-controller";
-    const RULES: &'static [Rule] = &[
-        Rule { group: "*", resources: &["*"], verbs: &["list", "watch"] },
-        Rule { group: "", resources: &["resourcequotas/status"], verbs: &["patch", "update"] },
-    ];
+    const RULES: &'static [Rule] =
+        &[rule("*", &["*"], &["list", "watch"]), rule("", &["resourcequotas/status"], &["patch", "update"])];
     // A reconcile converts and lists the pods of a whole namespace. Admission counts new objects without waiting for it.
     const MAX_COOLDOWN: Duration = Duration::from_secs(1);
 
@@ -186,11 +184,7 @@ fn reconcile(input: &ResourceQuotaInput<'_>, live_read_results: &LiveReadResults
         && let Some(change) = diff(&old_status, &new_status)
     {
         let body = json!({"status": change});
-        plan.push_sequential(merge_patch_at_revision::<ResourceQuota>(
-            &input.quota.metadata,
-            Some("status"),
-            body,
-        ));
+        plan.push_sequential(status_patch::<ResourceQuota>(&input.quota.metadata, body));
     }
     plan
 }

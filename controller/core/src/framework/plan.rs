@@ -306,6 +306,11 @@ pub fn merge_patch_at_revision<K: TypedObject>(
     patch::<K>(meta, subresource, precondition, PatchType::Merge, body)
 }
 
+/// Like [`merge_patch_at_revision`], for the subresource `status`.
+pub fn status_patch<K: TypedObject>(meta: &ObjectMeta, body: Value) -> PlannedWrite {
+    merge_patch_at_revision::<K>(meta, Some("status"), body)
+}
+
 /// Returns the write that adds or removes a finalizer at the cached revision. `None` if nothing would change.
 pub fn set_finalizer<K: TypedObject>(object: &K, name: &str, is_present: bool) -> Option<PlannedWrite> {
     (object.has_finalizer(name) != is_present).then(|| {
@@ -339,6 +344,17 @@ fn patch<K: TypedObject>(
 /// success.
 pub fn delete<K: TypedObject>(meta: &ObjectMeta) -> PlannedWrite {
     delete_with::<K>(meta, None, None)
+}
+
+/// Returns the writes that delete the objects of a [`LiveRead::List`], except those that are terminating.
+pub fn delete_listed(resource: &RestMapping, objects: &[ObjectMeta]) -> Vec<PlannedWrite> {
+    let deletions = objects.iter().filter(|meta| !meta.is_terminating()).map(|meta| ApiWrite::Delete {
+        target: ObjectRef { resource: resource.clone(), key: ObjectKey::of_meta(meta) },
+        precondition: Precondition { uid: meta.uid.clone(), resource_version: None },
+        grace_period_seconds: None,
+        propagation: Some(Propagation::Background),
+    });
+    deletions.map(|write| PlannedWrite::from(write).ignore_missing_or_existing()).collect()
 }
 
 /// Like [`delete`], with grace period and propagation policy.

@@ -26,9 +26,9 @@ use serde_json::json;
 
 use self::replica_sets::PlannedReplicaSets;
 use crate::framework::cache::{Cache, Key};
-use crate::framework::controller::{Context, Controller};
+use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::merge_patch::diff_field;
-use crate::framework::plan::{EventInfo, InvolvedObject, Plan, ReconcileFailure, merge_patch_at_revision};
+use crate::framework::plan::{EventInfo, InvolvedObject, Plan, ReconcileFailure, status_patch};
 use crate::framework::selector;
 use crate::framework::time::ClockSteps;
 use crate::framework::watches::{Change, Watches};
@@ -61,19 +61,11 @@ pub struct DeploymentInput<'a> {
 impl Controller for DeploymentController {
     const NAME: &'static str = "deployment-controller";
     const RULES: &'static [Rule] = &[
-        Rule {
-            group: "apps",
-            resources: &["deployments"],
-            verbs: &["get", "list", "patch", "update", "watch"],
-        },
-        Rule { group: "apps", resources: &["deployments/status"], verbs: &["patch", "update"] },
-        Rule { group: "apps", resources: &["deployments/finalizers"], verbs: &["update"] },
-        Rule {
-            group: "apps",
-            resources: &["replicasets"],
-            verbs: &["create", "delete", "get", "list", "patch", "update", "watch"],
-        },
-        Rule { group: "", resources: &["pods"], verbs: &["get", "list", "update", "watch"] },
+        rule("apps", &["deployments"], &["get", "list", "patch", "update", "watch"]),
+        rule("apps", &["deployments/status"], &["patch", "update"]),
+        rule("apps", &["deployments/finalizers"], &["update"]),
+        rule("apps", &["replicasets"], &["create", "delete", "get", "list", "patch", "update", "watch"]),
+        rule("", &["pods"], &["get", "list", "update", "watch"]),
         quota_wait::RULE,
     ];
 
@@ -150,9 +142,9 @@ pub fn reconcile(input: &DeploymentInput, now: Timestamp) -> Plan {
     if paused {
         sets.delete_old_sets();
     } else if recreate {
-        strategy::recreate(input, &mut sets, &mut next, now);
+        strategy::recreate(input, &mut sets, &mut next);
     } else {
-        strategy::rolling_update(input, &mut sets, &mut next, now);
+        strategy::rolling_update(input, &mut sets, &mut next);
     }
     sets.sync_max_surge();
     next.record_new_set(&sets, now);
@@ -198,11 +190,7 @@ fn reject_empty_selector(deployment: &Deployment) -> Plan {
     if next.observed_generation < deployment.metadata.generation {
         next.observed_generation = deployment.metadata.generation;
         if let Some(body) = diff_field("status", &deployment.status, &Some(next)) {
-            plan.push_finally(merge_patch_at_revision::<Deployment>(
-                &deployment.metadata,
-                Some("status"),
-                body,
-            ));
+            plan.push_finally(status_patch::<Deployment>(&deployment.metadata, body));
         }
     }
     plan

@@ -7,8 +7,8 @@ use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentCondition, DeploymentStatus, ReplicaSetCondition};
 
 use super::replica_sets::{PlannedReplicaSet, PlannedReplicaSets};
-use crate::framework::merge_patch::diff_field;
-use crate::framework::plan::{Plan, ReconcileFailure, merge_patch_at_revision};
+use crate::framework::merge_patch::{diff_field, non_zero};
+use crate::framework::plan::{Plan, ReconcileFailure, status_patch};
 use crate::framework::time::{ClockSteps, after};
 
 const PROGRESSING: &str = "Progressing";
@@ -221,7 +221,7 @@ impl<'a> StatusBuilder<'a> {
 /// Adds a write for the status if it has changed.
 pub fn write(deployment: &Deployment, builder: StatusBuilder, plan: &mut Plan) {
     if let Some(body) = diff_field("status", &deployment.status, &Some(builder.status)) {
-        plan.push_finally(merge_patch_at_revision::<Deployment>(&deployment.metadata, Some("status"), body));
+        plan.push_finally(status_patch::<Deployment>(&deployment.metadata, body));
     }
 }
 
@@ -240,9 +240,4 @@ fn timed_out(current: &DeploymentCondition, seconds: i64, steps: &ClockSteps, no
 fn replica_failure<'s>(sets: &'s PlannedReplicaSets) -> Option<&'s ReplicaSetCondition> {
     let find = |set: &'s PlannedReplicaSet| set.object.as_ref()?.condition(REPLICA_FAILURE);
     sets.new_set().and_then(find).or_else(|| sets.iter().find_map(find))
-}
-
-/// Converts zero to `None`, because the API omits zero values.
-fn non_zero(number: i32) -> Option<i32> {
-    Some(number).filter(|number| *number != 0)
 }
