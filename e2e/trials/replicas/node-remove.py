@@ -15,7 +15,8 @@ def check(t):
         lab.ok(f'image load {t.work}/box.tar')
 
         lab.ok('cordon a')
-        manifests = [s.claim('data', s.REPLICATED), s.workload('data', ['data'], container={'image': 'box:1'})]
+        container = {'image': 'cluster.local/default/box:1'}
+        manifests = [s.claim('data', s.REPLICATED), s.workload('data', ['data'], container=container)]
         lab.ok('apply -f -', json.dumps({'apiVersion': 'v1', 'kind': 'List', 'items': manifests}))
         lab.ok('rollout status deployment/data --timeout 90s')
         lab.ok('uncordon a')
