@@ -178,6 +178,8 @@ pub struct Assignment {
     /// Images of the pods of the volume. The node of the replica pulls them in advance, if it can.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub images: BTreeSet<String>,
+    /// Maximum size of the volume's file. The node of the replica refuses a larger one.
+    pub max_bytes: u64,
 }
 
 /// State of a volume on a node. The node writes it only when it changes.

@@ -28,11 +28,16 @@ pub(super) fn run(replication: &Replication, name: &str, stream: &mut dyn Stream
 }
 
 impl Receiver for Peer<'_> {
-    fn replica(&self, id: &VolumeId) -> io::Result<Arc<Replica>> {
+    fn replica(&self, id: &VolumeId, size: u64) -> io::Result<Arc<Replica>> {
         let refused = || io::Error::other(format!("it does not expect {} from node {}", id.name, self.name));
         let state =
             self.replication.node.volumes.with_assignments(|all, _, _| all.volumes.get(&id.name).cloned());
         let state = state.filter(|state| state.accepts(self.name, Files::default())).ok_or_else(refused)?;
+        if size > state.saved().assignment.max_bytes {
+            let message = format!("{} has {size} bytes, which is more than its claim requests", id.name);
+            return Err(io::Error::other(message));
+        }
+
         let volume = self.replication.volume(&id.name, Some(id))?;
         let volume = volume.filter(|volume| volume.file.id() == *id).ok_or_else(refused)?;
 

@@ -121,6 +121,7 @@ fn assignment(volume: &Volume, record: &Record, node: &str, nodes: &Nodes) -> As
             .take(MAX_IMAGES)
             .cloned()
             .collect(),
+        max_bytes: volume.max_bytes(nodes),
     }
 }
 

@@ -275,6 +275,14 @@ fn replica_is_replaced_only_while_the_primary_has_the_volume() {
 }
 
 #[test]
+fn replica_may_grow_to_the_request_of_its_claim() {
+    let mut it = Fixture::new(&["v"]);
+    assert_eq!(it.assignment("b", "v").unwrap().max_bytes, 1 << 30);
+    it.patch(CLAIMS, "v", json!({"spec": {"resources": {"requests": {"storage": "2G"}}}}));
+    assert_eq!(it.assignment("b", "v").unwrap().max_bytes, 1908 << 20);
+}
+
+#[test]
 fn pod_that_cannot_follow_ends_the_standby() {
     let mut it = Fixture::new(&["v"]);
     it.patch("pods", "db", json!({"spec": {"hostNetwork": true}}));

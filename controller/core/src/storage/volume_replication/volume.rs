@@ -118,6 +118,13 @@ impl<'a> Volume<'a> {
         Some(this)
     }
 
+    /// Returns the maximum size of the file. In an expansion, it grows to the request before the capacity does.
+    pub fn max_bytes(&self, nodes: &Nodes) -> u64 {
+        let requested = claim_of(&nodes.cache, self.object).map_or(0, storage::requested_bytes);
+        // Files have whole MiB.
+        requested.max(storage::capacity_bytes(self.object)).unsigned_abs().next_multiple_of(1 << 20)
+    }
+
     /// Returns a name that no group has had.
     pub fn unique_group(&self) -> String {
         format!("{}-{}", self.object.name(), self.object.resource_version())

@@ -17,8 +17,8 @@ const MAX_SIZE: u64 = 1 << 44;
 
 /// Decisions of the node, for one peer. No replica is locked during a call, except during `require_space`.
 pub trait Receiver {
-    /// Returns the replica of a volume, if the peer may write it now. It is called for each request.
-    fn replica(&self, volume: &VolumeId) -> io::Result<Arc<Replica>>;
+    /// Returns the replica of a volume, if the peer may write it now, with this size. It is called for each request.
+    fn replica(&self, volume: &VolumeId, size: u64) -> io::Result<Arc<Replica>>;
 
     /// Fails with `StorageFull` unless replicas may take this much more of the disk.
     fn require_space(&self, bytes: u64) -> io::Result<()>;
@@ -67,7 +67,8 @@ impl Connection<'_> {
         }
 
         let volumes: Vec<_> = self.group.iter().map(|offer| offer.volume.clone()).collect();
-        let replicas = volumes.iter().map(|it| self.receiver.replica(it)).collect::<io::Result<Vec<_>>>()?;
+        let replicas = self.group.iter().map(|offer| self.receiver.replica(&offer.volume, offer.size));
+        let replicas = replicas.collect::<io::Result<Vec<_>>>()?;
         let mut locked =
             replicas.iter().map(|it| it.lock_for(self.number)).collect::<io::Result<Vec<_>>>()?;
         let response = self.execute(&mut locked, request, data);

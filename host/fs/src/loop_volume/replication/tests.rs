@@ -61,7 +61,7 @@ impl Write for Counted {
 }
 
 impl Receiver for Node {
-    fn replica(&self, volume: &VolumeId) -> io::Result<Arc<Replica>> {
+    fn replica(&self, volume: &VolumeId, _: u64) -> io::Result<Arc<Replica>> {
         Ok(self.replicas[self.ids.iter().position(|id| id == volume).unwrap()].clone())
     }
 
