@@ -27,6 +27,8 @@ pub use sender::send_cut;
 pub use source::Source;
 
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
+/// Number of kept files of a volume at which a peer can cause no further one.
+const MAX_KEPT: usize = 3;
 
 /// Files of a replicated volume on one node.
 struct Files {
@@ -78,6 +80,20 @@ impl Files {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
             removed => removed.and_then(|()| self.replica.sync_dirs()),
         }
+    }
+
+    /// Fails if the node has [`MAX_KEPT`] kept files of the volume.
+    fn require_few_kept(&self) -> io::Result<()> {
+        let files = super::list(&self.node_dir)?;
+        let count = files.iter().filter_map(|file| self.id.kept_number(&file.id().name)).count();
+        if count >= MAX_KEPT {
+            return Err(io::Error::other(format!(
+                "its replica of {} is ahead of the volume, and it already keeps {count} files of that volume; delete \
+                 those that are not needed with `orlop volume recover`",
+                self.id.name
+            )));
+        }
+        Ok(())
     }
 
     /// Gives a file a name under which it stays until a user deletes it, and returns its number.

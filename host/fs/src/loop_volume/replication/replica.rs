@@ -293,6 +293,7 @@ impl Locked<'_> {
     /// Prepares for the blocks of a source. It writes nothing if the replica is complete.
     pub fn begin(&mut self, offer: &Offer, require_space: RequireSpace<'_>) -> io::Result<Holding> {
         if self.inner.cut.is_some_and(|(cut, _)| cut.number > offer.number) {
+            self.files.require_few_kept()?;
             self.keep()?;
         }
         let staging = match self.inner.staging.filter(|staging| Some(*staging) == offer.staging) {

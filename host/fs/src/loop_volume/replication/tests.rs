@@ -428,6 +428,13 @@ fn replica_that_is_ahead_is_kept() {
     let kept = list(b.dir.path()).unwrap().remove(0);
     assert!(b.ids[0].kept_number(kept.path().file_stem().unwrap().to_str().unwrap()).is_some());
     assert!(fs::read(kept.path()).unwrap() == ahead);
+
+    for count in 2..=MAX_KEPT + 1 {
+        a.sources[0].set_number(0).unwrap();
+        a.restart();
+        assert_eq!(a.cut(&b).is_ok(), count <= MAX_KEPT);
+    }
+    assert_eq!(list(b.dir.path()).unwrap().len(), MAX_KEPT);
 }
 
 #[test]
