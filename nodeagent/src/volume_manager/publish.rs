@@ -219,8 +219,10 @@ impl VolumeManager {
             && policy.changes_ownership(&request.volume)
         {
             let context = pod::spec(at.pod).security_context.as_ref();
-            let trust_root =
-                context.and_then(|it| it.fs_group_change_policy.as_deref()) == Some("OnRootMismatch");
+            // Over NFS, each file takes round trips.
+            let is_remote = request.volume.driver == super::shared::DRIVER;
+            let change_policy = context.and_then(|it| it.fs_group_change_policy.as_deref());
+            let trust_root = change_policy.map_or(is_remote, |it| it == "OnRootMismatch");
             let root = request.target.clone();
             // Without a timeout: a volume can have millions of files.
             blocking(&request.target, move || Ok(ownership::give_to_group(&root, group, trust_root)?))
