@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use api::json::fields::{items, text};
 use api_typed::replicated_volume::{Progress, Replicated};
+use api_typed::shared_volume::Export;
+use api_typed::storage::claim_key;
 use client::Client;
 use client::params::ListParams;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
@@ -50,6 +52,17 @@ pub(super) async fn announce(client: &Client, node: &str, pods: &[Value]) -> Res
             } else {
                 report!("Warning: no replica of {claim} can take over now, so its pods wait for node {node}");
             }
+        }
+    }
+
+    // The server of a shared volume is created again on the node of the volume, also if that is cordoned.
+    let served = volumes.iter().filter(|volume| Export::of(volume).is_some_and(|it| it.node == node));
+    for claim in served.filter_map(claim_key).map(|key| key.to_string()) {
+        if switchovers.iter().all(|it| it.claim != claim) {
+            report!(
+                "Warning: node {node} still serves {claim} to pods on other nodes, which hang while it is down; \
+                 `orlop volume move` moves the volume"
+            );
         }
     }
     Ok(switchovers)
