@@ -284,9 +284,10 @@ impl ReplicaMoves {
         move_steps::add_to_plan(&mut self.plan, &claim, &request.to, (!is_there).then_some(Start::Copy));
 
         if request.abandon.is_some() {
-            let time =
-                lags.get(&claim).map_or("an unknown time".to_owned(), |it| format!("the last {it} seconds"));
-            let reason = format!("it gets the replica on node {}; the writes of {time} are lost", request.to);
+            let writes = lags.get(&claim).map_or("the writes of an unknown time".to_owned(), |it| {
+                format!("at most the writes of the last {it} seconds")
+            });
+            let reason = format!("it gets the replica on node {}; {writes} are lost", request.to);
             let object = Object::with_key(PersistentVolumeClaim::KIND, &claim);
             self.plan.data_loss.push(Impact::new(&object, &reason));
         }
