@@ -11,6 +11,8 @@ use crate::object::Object as _;
 pub const EXCLUDE: &str = "backup.orlop.dev/exclude";
 /// Annotation of a claim whose data was replaced in place: the number of the last such restore.
 pub const DATA_REPLACED: &str = "backup.orlop.dev/data-replaced";
+/// Annotation of such a claim: the numbers of its last restores, separated by commas. They name the files that were kept.
+pub const RESTORE_NUMBERS: &str = "backup.orlop.dev/restore-numbers";
 /// Type of the condition of a claim. Its `lastProbeTime` is the time of the newest data in a backup.
 pub const BACKED_UP: &str = "BackedUp";
 /// Reason if the last backup could not read the volume, or has failed as a whole.
@@ -32,6 +34,12 @@ pub struct ClaimState {
 /// Returns whether backups leave out the data of a claim.
 pub fn is_excluded(claim: &PersistentVolumeClaim) -> bool {
     claim.annotation(EXCLUDE) == Some("true")
+}
+
+/// Returns the numbers of the last restores that have replaced the data of a claim. The latest is the last.
+pub fn restore_numbers(claim: &ObjectMeta) -> Vec<&str> {
+    let numbers = claim.annotation(RESTORE_NUMBERS).or(claim.annotation(DATA_REPLACED));
+    numbers.into_iter().flat_map(|it| it.split(',')).collect()
 }
 
 /// Returns a text that changes when a claim is created again, or gets other data from a restore.

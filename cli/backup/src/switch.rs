@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result, anyhow, ensure};
 use api::json::fields::{items, text};
 use api_admin::restore::RestoreLock;
 use api_typed::app::{App, Phase, has_completed};
-use api_typed::backup::DATA_REPLACED;
+use api_typed::backup::{DATA_REPLACED, RESTORE_NUMBERS, restore_numbers};
 use api_typed::local_volume::node_of;
 use api_typed::object::Object as _;
 use api_typed::pod::{is_ready, is_terminal};
@@ -29,6 +29,8 @@ use transfer::VolumeId;
 use crate::cluster::{Cluster, STOP_TIMEOUT, id_of};
 use crate::namespace_lock::{self, restore_lock};
 
+/// Maximum number of restores that a claim records.
+const MAX_RESTORE_NUMBERS: usize = 64;
 /// Time limit for the pods to become ready with the new data.
 const READY_TIMEOUT: Duration = Duration::from_secs(240);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -108,8 +110,15 @@ pub(crate) fn execute(
         ensure!(state.has_present && !state.has_incoming, "claim {} has not got its new file", switch.claim);
         kept.extend(state.has_kept.then_some(switch.claim.as_str()));
 
+        let claim = cluster.get::<PersistentVolumeClaim>(Some(namespace), &switch.claim)?;
+        let latest = number.to_string();
+        let mut numbers = claim.as_ref().map_or_else(Vec::new, |it| restore_numbers(&it.metadata));
+        numbers.push(&latest);
+        numbers.dedup();
+        let numbers = numbers[numbers.len().saturating_sub(MAX_RESTORE_NUMBERS)..].join(",");
+
         let mut patch = switch.patch.clone();
-        patch["metadata"] = json!({"annotations": {DATA_REPLACED: number.to_string()}});
+        patch["metadata"] = json!({"annotations": {DATA_REPLACED: latest, RESTORE_NUMBERS: numbers}});
         cluster.patch::<PersistentVolumeClaim>(Some(namespace), &switch.claim, patch)?;
     }
     if !kept.is_empty() {

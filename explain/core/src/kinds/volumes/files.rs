@@ -202,7 +202,9 @@ pub fn kept_data(
 
     // A later restore must not hide a file with lost writes.
     let replicated = Replicated::of(cx, claim);
-    let diverged = own.iter().rev().find_map(|&number| {
+    let restores = api_typed::backup::restore_numbers(&claim.metadata);
+    let mut others = own.iter().rev().filter(|number| !restores.contains(&number.to_string().as_str()));
+    let diverged = others.find_map(|&number| {
         let name = format!("{}{KEPT_INFIX}{number}", volume.name());
         let mut holders = reports.0.iter().filter(|(_, storage)| storage.files.contains_key(&name));
         let finding = holders

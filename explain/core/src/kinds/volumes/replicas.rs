@@ -232,7 +232,7 @@ impl Replicated {
         let failover = self.record.last_failover.as_ref().filter(|it| it.from == node);
         let since =
             failover.and_then(|it| it.lost_since).filter(|it| it.as_second().unsigned_abs() <= number);
-        // A restore keeps its file on the primary, which only a later write of the record makes the replica.
+        // A node keeps its replica when a restore makes it the primary. Only a later write of the record changes that role.
         let age = cx.now().as_second().unsigned_abs().saturating_sub(number);
         let may_be_restore =
             self.volume.annotation(RESTORED_FROM).is_some() && !self.is_unchanged_for(cx, age);
