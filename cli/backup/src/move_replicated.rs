@@ -146,8 +146,8 @@ pub fn check_failover(cluster: &Cluster, lost: &str, lags: &Lags) -> Result<Repl
 /// nodes. Warns of each volume that is left with one copy.
 ///
 /// # Errors
-/// When a switchover fails.
-pub fn move_replicas_off(cluster: &Cluster, node: &str) -> Result<()> {
+/// When a switchover fails, or the copies take longer than `timeout`. Zero is no limit.
+pub fn move_replicas_off(cluster: &Cluster, node: &str, timeout: Duration) -> Result<()> {
     let volumes = cluster.list::<PersistentVolume>(None)?;
     let nodes = cluster.list::<Node>(None)?;
     let mut own = Replicated::all(&volumes, &nodes);
@@ -162,11 +162,13 @@ pub fn move_replicas_off(cluster: &Cluster, node: &str) -> Result<()> {
     moves.execute(cluster)?;
 
     // With two nodes, the controller has nothing to choose from.
-    let deadline = Instant::now() + if nodes.len() > 2 { PLACEMENT_TIMEOUT } else { Duration::ZERO };
+    let started = Instant::now();
+    let deadline = started + if nodes.len() > 2 { PLACEMENT_TIMEOUT } else { Duration::ZERO };
+    let copy_deadline = started.checked_add(timeout).filter(|_| !timeout.is_zero());
     for state in &own {
         let claim = state.claim();
         (cluster.report)(&format!("waiting until {claim} has a replica on another node"));
-        if !wait_for_replica(cluster, state.volume, node, deadline)? {
+        if !wait_for_replica(cluster, state.volume, node, deadline, copy_deadline)? {
             (cluster.report)(&format!(
                 "warning: no other node takes the replica of {claim}, so it has one copy"
             ));
@@ -175,12 +177,14 @@ pub fn move_replicas_off(cluster: &Cluster, node: &str) -> Result<()> {
     Ok(())
 }
 
-/// Returns whether a volume has got a current replica on another node than `leaving`. The `deadline` does not apply to a copy.
+/// Returns whether a volume has got a current replica on another node than `leaving`. A copy has `copy_deadline` instead of
+/// `deadline`, and is an error after that.
 fn wait_for_replica(
     cluster: &Cluster,
     volume: &PersistentVolume,
     leaving: &str,
     deadline: Instant,
+    copy_deadline: Option<Instant>,
 ) -> Result<bool> {
     loop {
         let Some(volume) = cluster.get::<PersistentVolume>(None, volume.name())? else { return Ok(true) };
@@ -188,7 +192,11 @@ fn wait_for_replica(
         let Some(state) = Replicated::of(&volume, &nodes) else { return Ok(true) };
         match state.record.target().filter(|node| *node != leaving) {
             Some(_) if state.is_current() => return Ok(true),
-            Some(node) if state.progress(node) == Progress::Copying => {}
+            Some(node) if state.progress(node) == Progress::Copying => ensure!(
+                copy_deadline.is_none_or(|it| Instant::now() < it),
+                "the replica of {} on node {node} is not current after --timeout; its copy goes on, see `orlop status`",
+                state.claim()
+            ),
             _ if Instant::now() >= deadline => return Ok(false),
             _ => {}
         }

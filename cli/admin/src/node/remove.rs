@@ -70,7 +70,7 @@ pub struct NodeRemoveArgs {
     /// Also evict pods with emptyDir volumes; their data is deleted
     #[arg(long)]
     delete_emptydir_data: bool,
-    /// Time to wait until the pods are evicted; 0 waits forever
+    /// Time to wait until the pods are evicted, and again until new replicas are current; 0 waits forever
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = parse_duration)]
     timeout: Duration,
     /// Make all checks, and only show what would be done
@@ -139,7 +139,8 @@ pub async fn run(arguments: &NodeRemoveArgs) -> Result<()> {
         let draining = async {
             drain.drain_node(&session, name, arguments.timeout).await?;
             let volumes = cluster_of(&session);
-            blocking(name, move |name| backup::move_replicas_off(&volumes, &name)).await?;
+            let timeout = arguments.timeout;
+            blocking(name, move |name| backup::move_replicas_off(&volumes, &name, timeout)).await?;
             // A drain takes long enough for a server or a node to fail, or for a volume or an image to be created.
             copy_images(client, name, false).await?;
             check(arguments, &session, host.as_ref(), &Plan::default()).await
