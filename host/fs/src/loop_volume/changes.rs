@@ -22,7 +22,7 @@ pub use block_set::{BLOCK, BlockSet};
 pub use rounds::{Options, Sink, copy, sync};
 use tracker::Position;
 pub(super) use tracker::Tracker;
-pub use tracker::probe;
+pub use tracker::{probe, remove_detached_trackers};
 
 /// Blocks of a volume that remain to be copied. It neither keeps the volume attached nor locks its file.
 pub struct Changes {

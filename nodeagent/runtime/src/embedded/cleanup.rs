@@ -65,7 +65,8 @@ pub fn purge(state_dir: &Path) -> Result<(), PurgeError> {
 fn release_volumes(state_dir: &Path) -> io::Result<()> {
     // This comes first: after the unmount, a device could not get its settings back.
     let is_replicating = loop_volume::directory(state_dir).join(loop_volume::REPLICAS_DIR).exists();
-    for volume in loop_volume::list(state_dir)? {
+    let volumes = loop_volume::list(state_dir)?;
+    for volume in &volumes {
         if is_replicating && volume.is_attached()? {
             // A source takes over the trace instance of an agent, and removes it when it is dropped. After a failure,
             // the next agent does that.
@@ -74,9 +75,15 @@ fn release_volumes(state_dir: &Path) -> io::Result<()> {
         volume.release(None)?;
     }
     match state_dir.join(KUBELET_DIR).canonicalize() {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        dir => hostfs::mounts::unmount_below(&dir?),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        dir => hostfs::mounts::unmount_below(&dir?)?,
     }
+
+    if !volumes.is_empty() {
+        // An agent that is killed during a snapshot leaves its trace instance. Without tracefs, there is none.
+        let _ = loop_volume::changes::remove_detached_trackers();
+    }
+    Ok(())
 }
 
 /// Whether a namespace is mounted at `path`. Without the mount, for example after a reboot, it is a regular file.

@@ -78,6 +78,12 @@ fn root(tracefs: &OwnedFd) -> PathBuf {
     format!("/proc/self/fd/{}", tracefs.as_raw_fd()).into()
 }
 
+/// Removes the instances of all devices that are detached.
+pub fn remove_detached_trackers() -> io::Result<()> {
+    let tracefs = mount_tracefs()?;
+    remove_leftovers(&root(&tracefs).join("instances"), "", "")
+}
+
 /// Removes the instances that killed processes have left for files that their devices no longer have.
 fn remove_leftovers(instances: &Path, device: &str, prefix: &str) -> io::Result<()> {
     for entry in fs::read_dir(instances)? {
