@@ -89,7 +89,8 @@ impl<'a> Replicated<'a> {
         if record.takeover.is_some() {
             return Progress::TakingOver;
         }
-        if let Some(Obstacle::Unplaced(reason) | Obstacle::Immovable(reason)) = &record.obstacle {
+        // The controller follows a request also if the volume is immovable.
+        if let Some(Obstacle::Unplaced(reason)) = &record.obstacle {
             return Progress::Waiting(reason.clone());
         }
 

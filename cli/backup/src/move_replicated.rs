@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use api_typed::local_volume::{encode, node_of};
 use api_typed::object::Object as _;
 use api_typed::replicated_volume::{Progress, Replicated};
-use api_typed::replication::{MOVE_REQUEST, MoveRequest, REPLICATE, Record};
+use api_typed::replication::{MOVE_REQUEST, MoveRequest, Obstacle, REPLICATE, Record};
 use api_typed::storage;
 use backup_core::move_steps::{self, Start};
 use command_plan::{Impact, Object, Plan};
@@ -291,6 +291,11 @@ impl ReplicaMoves {
         let is_there = state.record.primary == request.to && state.record.takeover.is_none();
         move_steps::add_to_plan(&mut self.plan, &claim, &request.to, (!is_there).then_some(Start::Copy));
 
+        if let Some(Obstacle::Immovable(why)) = &state.record.obstacle
+            && request.to != state.record.source()
+        {
+            self.plan.warnings.push(format!("{claim} moves although {why}"));
+        }
         if request.abandon.is_some() {
             let writes = lags.get(&claim).map_or("the writes of an unknown time".to_owned(), |it| {
                 format!("at most the writes of the last {it} seconds")

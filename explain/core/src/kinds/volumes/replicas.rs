@@ -74,6 +74,9 @@ pub fn with_failover(cx: &Context<'_>, mut finding: Finding) -> Finding {
         fix.writes.push(Write::set(id, field, api_typed::local_volume::encode(&request)));
         // The page identifies a fix by its summary, which therefore has no time.
         fix.changes.extend(replicated.state(cx).map(|it| loss(cx, &it)));
+        if let Some(Obstacle::Immovable(why)) = &replicated.record.obstacle {
+            fix.changes.push(format!("the volume moves although {why}"));
+        }
         automatic += usize::from(replicated.record.is_standby);
     }
 
