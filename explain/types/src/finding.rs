@@ -120,6 +120,12 @@ impl Finding {
         self
     }
 
+    /// Adds a [`Fix::guess`] without writes.
+    #[must_use]
+    pub fn advice(self, summary: impl Into<String>) -> Self {
+        self.fix(Fix::guess(summary))
+    }
+
     /// Adds causes. Healthy findings are ignored, and equal findings about several pods become one.
     #[must_use]
     pub fn because(mut self, causes: impl IntoIterator<Item = Finding>) -> Self {

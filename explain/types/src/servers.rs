@@ -62,11 +62,11 @@ impl Members {
                  `orlop member recover --help`"
             );
             let effect = "running pods go on, but nothing can be changed, and no failed pod is replaced";
-            return Some(Finding::broken(NO_QUORUM, id, message).evidence(effect).fix(Fix::guess(advice)));
+            return Some(Finding::broken(NO_QUORUM, id, message).evidence(effect).advice(advice));
         }
 
         let advice = "read the logs of the servers, and check that their disks accept writes";
-        let finding = Finding::broken("NoLeader", id, "has no leader").fix(Fix::guess(advice));
+        let finding = Finding::broken("NoLeader", id, "has no leader").advice(advice);
         (voters > 0 && self.leader().is_none()).then_some(finding)
     }
 
@@ -81,7 +81,7 @@ impl Members {
         if self.list.len() == 2 && self.voters() == 2 {
             let id = ObjectId::part("Cluster", "servers");
             let finding = Finding::notice("TwoVoters", id, "needs both of its servers for a quorum");
-            findings.push(finding.fix(Fix::guess("add a third server")));
+            findings.push(finding.advice("add a third server"));
         }
         findings
     }
@@ -99,15 +99,14 @@ impl Members {
                 quote(name)
             );
             let message = format!("does not answer at {}", member.address);
-            return Finding::broken(UNREACHABLE, id, message).fix(Fix::guess(advice));
+            return Finding::broken(UNREACHABLE, id, message).advice(advice);
         };
 
         if !is_voter(member) {
             Finding::starting("Learner", id, "is a learner, which does not count for the quorum yet")
         } else if self.is_lagging(member) {
             let message = format!("lags behind by {} log entries", self.expected_index - applied);
-            Finding::broken("Lagging", id, message)
-                .fix(Fix::guess(format!("check the disk and the log of {name}")))
+            Finding::broken("Lagging", id, message).advice(format!("check the disk and the log of {name}"))
         } else {
             Finding::healthy("InSync", id, "answers, and has applied the log")
         }

@@ -95,9 +95,7 @@ fn unused_claims(cx: &Context<'_>, app: &App) -> Vec<Finding> {
         let message = "has data of an earlier revision, but no service mounts it any more";
         Finding::notice("ClaimUnused", id, message)
             .field("metadata.name")
-            .fix(Fix::guess(
-                "if the volume was renamed, give it its previous name: the new one has started empty",
-            ))
+            .advice("if the volume was renamed, give it its previous name: the new one has started empty")
             .fix(delete.risk(Risk::DeletesData))
     });
     notices.collect()
@@ -116,7 +114,7 @@ fn failed_job(cx: &Context<'_>, app: &App, status: &AppStatus) -> Vec<Finding> {
 }
 
 fn with_remedy(finding: Finding, status: &AppStatus) -> Finding {
-    let finding = finding.fix(Fix::guess("remove the cause in the project, and run orlop deploy again"));
+    let finding = finding.advice("remove the cause in the project, and run orlop deploy again");
     // An undo would also return the services that the rollback has left alone because of their data.
     let earlier = status.revisions.last().and_then(|last| status.fallback(last.number));
     let Some(earlier) = earlier.filter(|_| status.kept.is_empty()) else { return finding };

@@ -65,8 +65,7 @@ pub fn explain(cx: &Context<'_>, autoscaler: &HorizontalPodAutoscaler) -> Explai
         Some(message) => {
             let mut finding = Finding::broken("NotScaling", id, format!("does not scale: {message}"));
             if reason == "AmbiguousSelector" {
-                finding =
-                    finding.fix(Fix::guess("keep one autoscaler for these pods, with the metrics of all"));
+                finding = finding.advice("keep one autoscaler for these pods, with the metrics of all");
             }
             finding.because(causes)
         }
@@ -92,7 +91,7 @@ pub fn add_to_target(cx: &Context<'_>, id: &ObjectId, workload: &dyn Object, fin
     if let Some(replicas) = applied.filter(|replicas| *replicas > 0 && !(min..=max).contains(replicas)) {
         let cause = Finding::notice("OverridesReplicas", own, format!("keeps it {}", range(autoscaler)))
             .field(if replicas < min { "spec.minReplicas" } else { "spec.maxReplicas" })
-            .fix(Fix::guess("remove replicas from the manifest, and set the range in the autoscaler"));
+            .advice("remove replicas from the manifest, and set the range in the autoscaler");
         let message = format!("does not keep the number of replicas in its manifest, which is {replicas}");
         findings.push(Finding::notice("ReplicasOverridden", id.clone(), message).because([cause]));
     } else if let Some(main) = findings.first_mut() {

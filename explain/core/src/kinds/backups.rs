@@ -149,7 +149,7 @@ fn failed_check(cx: &Context<'_>) -> Option<Finding> {
     let mut finding =
         Finding::broken("BackupRepositoryUnusable", schedule_id(), format!("cannot work {first}"));
     finding.evidence.extend(others.iter().cloned());
-    let finding = finding.fix(Fix::guess("remove the cause; each server tries again within 5 minutes"));
+    let finding = finding.advice("remove the cause; each server tries again within 5 minutes");
     let change = Fix::guess("to change the repository or its credentials, enable the backups again");
     Some(finding.fix(change.command(ENABLE)))
 }

@@ -6,7 +6,6 @@ use std::rc::Rc;
 use api_typed::object::Object as _;
 use apiserver_core::cluster_state::orlop_registry::{BUILDS, GROUP};
 use explain_types::finding::OUTPUT_PREFIX;
-use explain_types::fix::Fix;
 use explain_types::{Finding, ObjectId, Permission, Verdict};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
@@ -107,8 +106,7 @@ fn failed(id: ObjectId, build: &Build) -> Finding {
     let output = failure.output.iter().skip(failure.output.len().saturating_sub(OUTPUT_LINES));
     finding.evidence.extend(output.map(|line| format!("{OUTPUT_PREFIX}{line}")));
     let action = failure.line.map_or("remove the cause".to_owned(), |line| format!("correct line {line}"));
-    finding
-        .fix(Fix::guess(format!("{action}, and run `orlop build` again; or delete the Build to dismiss it")))
+    finding.advice(format!("{action}, and run `orlop build` again; or delete the Build to dismiss it"))
 }
 
 fn unfinished(cx: &Context<'_>, id: ObjectId, build: &Build) -> Finding {

@@ -5,7 +5,7 @@ use api_admin::leader_records::{
     CONTROLLER_LEASE, NAMESPACE, SCHEDULER_LEASE, SERVER_LEASE, STANDALONE_COMPONENTS,
 };
 use explain_types::servers::{self, Members};
-use explain_types::{Finding, Fix, ObjectId};
+use explain_types::{Finding, ObjectId};
 use jiff::SignedDuration;
 use k8s_openapi::api::coordination::v1::Lease;
 
@@ -47,7 +47,7 @@ fn component(
         "read the log of the leader".into()
     };
     let not_running = |why: String| {
-        Finding::broken("NotRunning", id.clone(), format!("is not running: {why}")).fix(Fix::guess(&advice))
+        Finding::broken("NotRunning", id.clone(), format!("is not running: {why}")).advice(&advice)
     };
 
     let lease = cx.get::<Lease>(NAMESPACE, name)?;

@@ -307,12 +307,12 @@ fn no_port(cx: &Context<'_>, found: &Service, to: &Destination) -> Result<Findin
     if let Some(port) = ports(found).iter().find(|port| port.node_port == Some(i32::from(number))) {
         return Ok(finding
             .evidence(format!("{number} is its node port, which only the addresses of nodes have"))
-            .fix(Fix::guess(format!("make the client connect to port {}", port.port))));
+            .advice(format!("make the client connect to port {}", port.port)));
     }
     if let Some(index) = ports(found).iter().position(|port| port.port == i32::from(number)) {
-        return Ok(finding.field(format!("spec.ports[{index}].protocol")).fix(Fix::guess(format!(
-            "if the pods use {protocol}, make that the protocol of port {number}"
-        ))));
+        return Ok(finding
+            .field(format!("spec.ports[{index}].protocol"))
+            .advice(format!("if the pods use {protocol}, make that the protocol of port {number}")));
     }
     let (pods, _) = service::ready_pods(cx, found)?;
     let meant = ports(found).iter().enumerate().find(|(_, port)| {
@@ -333,7 +333,7 @@ fn no_port(cx: &Context<'_>, found: &Service, to: &Destination) -> Result<Findin
         let added = json!({"name": format!("port-{number}"), "port": number, "targetPort": number, "protocol": protocol});
         finding.fixes.push(fix.write(Write::set(id, "spec.ports[-]", added)));
     }
-    Ok(finding.fix(Fix::guess(format!("make the client connect to port {}", port.port))))
+    Ok(finding.advice(format!("make the client connect to port {}", port.port)))
 }
 
 fn to_pods(cx: &Context<'_>, pods: Vec<Arc<Pod>>, to: &Destination) -> Traffic {
@@ -391,8 +391,7 @@ fn to_address(
                     "connects to {text}, which no Service has; a Service that is created again gets another address"
                 );
                 Ok(failed(
-                    Finding::broken("NoSuchAddress", id, message)
-                        .fix(Fix::guess("use the name of the Service")),
+                    Finding::broken("NoSuchAddress", id, message).advice("use the name of the Service"),
                 ))
             }
         };

@@ -179,7 +179,7 @@ fn missed(cx: &Context<'_>, cron_job: &CronJob, due: Timestamp) -> Finding {
         Some(seconds) => {
             Finding::notice("RunMissed", id, format!("{message}, which may be at most {seconds} s late"))
                 .field("spec.startingDeadlineSeconds")
-                .fix(Fix::guess("allow a later start"))
+                .advice("allow a later start")
         }
         None => Finding::broken("RunOverdue", id, format!("{message}, and no cause was found")),
     }

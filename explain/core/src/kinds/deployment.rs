@@ -132,7 +132,7 @@ fn add_failed_rollout(cx: &Context<'_>, deployment: &Deployment, findings: &mut 
     let message = "has failed in its last rollout";
     let mut finding = Finding::broken(failed_revision::ROLLOUT_FAILED, ObjectId::of(deployment), message)
         .evidence(failure.message.clone().unwrap_or_default())
-        .fix(Fix::guess("remove the cause, and roll out again"));
+        .advice("remove the cause, and roll out again");
     failed_revision::add_of_last_rollout(cx, deployment, &mut finding);
 
     findings.retain(|other| other.verdict != Verdict::Healthy);

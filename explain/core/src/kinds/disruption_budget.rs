@@ -87,7 +87,7 @@ pub fn explain(cx: &Context<'_>, budget: &PodDisruptionBudget) -> ExplainResult 
             "run more replicas, or lower minAvailable"
         };
         let message = format!("never allows an eviction, such as that of pod/{}: {counts}", first.name());
-        Finding::new(verdict, "NeverAllowsDisruption", id, message).field(field).fix(Fix::guess(summary))
+        Finding::new(verdict, "NeverAllowsDisruption", id, message).field(field).advice(summary)
     } else {
         let causes = unavailable(cx, &pods);
         let verdict = Verdict::of(&causes).max(Verdict::Starting);
@@ -167,7 +167,7 @@ fn without_pods(cx: &Context<'_>, id: ObjectId, selector: Option<&LabelSelector>
         format!("pods in namespace {namespace} match, but a budget selects only in its own namespace")
     }));
 
-    finding.fix(Fix::guess("select the labels of the pods that it is meant to protect"))
+    finding.advice("select the labels of the pods that it is meant to protect")
 }
 
 fn selector_of(budget: &PodDisruptionBudget) -> Option<&LabelSelector> {

@@ -65,7 +65,7 @@ fn single_copy(cx: &Context<'_>, id: &ObjectId, status: &ImageStatus) -> Finding
 
     Finding::new(verdict, "SingleCopy", id.clone(), "has only one copy, and is lost with its node")
         .because(causes)
-        .fix(Fix::guess("make a second node ready, with free disk space; the copy is then made for you"))
+        .advice("make a second node ready, with free disk space; the copy is then made for you")
 }
 
 /// Returns the identity of the Image of a repository.
@@ -118,9 +118,7 @@ pub fn unavailable(id: ObjectId, message: &str, holders: Vec<Finding>) -> Findin
     let node = if holders.is_empty() { "" } else { "bring back a node that has a copy, " };
     let advice =
         format!("{node}build or push the image again, or restore it with `orlop backup restore-volumes`");
-    Finding { evidence, ..Finding::broken("Unavailable", id, message) }
-        .because(holders)
-        .fix(Fix::guess(advice))
+    Finding { evidence, ..Finding::broken("Unavailable", id, message) }.because(holders).advice(advice)
 }
 
 /// Returns the finding that the repository, or else its tag or digest, does not exist.

@@ -99,9 +99,9 @@ fn has_failed(
             .evidence(format!(
                 "it may take {seconds} s, including all retries and the time until its pods start"
             ))
-            .fix(Fix::guess("create the Job again with a longer deadline"));
+            .advice("create the Job again with a longer deadline");
     }
-    let mut finding = finding.fix(Fix::guess("remove the cause, then delete the Job and create it again"));
+    let mut finding = finding.advice("remove the cause, then delete the Job and create it again");
     if causes.is_empty() {
         let line =
             "its pods are deleted, and their logs with them; with restartPolicy Never, failed pods stay";
@@ -144,11 +144,7 @@ fn lingering_container(cx: &Context<'_>, pod: &Pod) -> Option<Finding> {
         format!("is not complete while container {name} runs, although {} has succeeded", done.name);
     let summary = format!("if {name} is a sidecar, move it to initContainers, with restartPolicy: Always");
     let field = template.field(&format!("spec.containers[{index}]"));
-    Some(
-        Finding::notice("ContainerKeepsRunning", template.object, message)
-            .field(field)
-            .fix(Fix::guess(summary)),
-    )
+    Some(Finding::notice("ContainerKeepsRunning", template.object, message).field(field).advice(summary))
 }
 
 fn exit_code(status: &ContainerStatus) -> Option<i32> {

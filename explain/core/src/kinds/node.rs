@@ -56,7 +56,7 @@ pub fn explain(cx: &Context<'_>, node: &Node) -> ExplainResult {
     for (kind, verdict, message, advice) in PROBLEMS {
         if let Some(condition) = node.true_condition(kind) {
             let finding = Finding::new(verdict, kind, id.clone(), message).field("status.conditions");
-            findings.push(finding.evidence(describe(condition)).fix(Fix::guess(advice)));
+            findings.push(finding.evidence(describe(condition)).advice(advice));
         }
     }
     if node.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true)) {
@@ -94,7 +94,7 @@ fn duplicate_machine(node: &Node) -> Option<Finding> {
     let message = format!("is two machines: {holder} runs its pods, and {duplicate} runs none");
     let advice = format!("switch off {duplicate}, or switch off {holder} and restart the other agent");
     let finding = Finding::broken("DuplicateMachine", ObjectId::of(node), message);
-    Some(finding.evidence("both have its certificate, as after a disk was cloned").fix(Fix::guess(advice)))
+    Some(finding.evidence("both have its certificate, as after a disk was cloned").advice(advice))
 }
 
 /// Returns the finding that a node is cordoned. That is only broken for a pod that needs the node.
@@ -171,7 +171,7 @@ fn readiness(cx: &Context<'_>, node: &Node) -> Option<Finding> {
         }
         _ if is_new => Finding::starting("Joining", id, "has just joined, and is not ready yet"),
         Some(_) => Finding::broken("NotReady", id, "is not ready")
-            .fix(Fix::guess(format!("read the log of the agent on {name}"))),
+            .advice(format!("read the log of the agent on {name}")),
         None => Finding::broken("NeverReported", id, "is not ready: its agent has never reported")
             .fix(check_agent),
     };

@@ -118,9 +118,7 @@ fn terminating(subject: &Subject<'_>) -> Finding {
 
     let mut finding = Finding::broken("StuckTerminating", subject.id(), message)
         .evidence("its grace period has been over for more than a minute")
-        .fix(Fix::guess(
-            "read in the log of its node why a container does not stop or a volume stays mounted",
-        ));
+        .advice("read in the log of its node why a container does not stop or a volume stays mounted");
     finding.evidence.extend(last_of_node(subject).map(|event| format!("last event: {}", event.message)));
     finding
 }

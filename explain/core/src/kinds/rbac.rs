@@ -206,9 +206,7 @@ fn missing_role(cx: &Context<'_>, binding: &Value) -> Option<Finding> {
         Finding::notice("RoleMissing", id_of(binding), "grants nothing")
             .field("roleRef")
             .because([cx.not_found(&role)])
-            .fix(Fix::guess(
-                "create the role, or create the binding again with another one; roleRef cannot change",
-            ))
+            .advice("create the role, or create the binding again with another one; roleRef cannot change")
     })
 }
 

@@ -137,7 +137,7 @@ impl Refusal<'_> {
         finding
             .evidence
             .extend(self.between("with binding '", "'").map(|name| format!("its binding is {name}")));
-        Some(finding.fix(Fix::guess("change the template so that it satisfies the policy")))
+        Some(finding.advice("change the template so that it satisfies the policy"))
     }
 
     fn plugin(&self, cx: &Context<'_>) -> Option<Finding> {
@@ -153,9 +153,7 @@ impl Refusal<'_> {
             let message = format!("enforces the Pod Security level {violation}");
             let finding = Finding::broken("PodSecurity", namespace, message);
             let summary = "change these fields of the template, or use a namespace whose level allows them";
-            Some(
-                finding.field("metadata.labels[pod-security.kubernetes.io/enforce]").fix(Fix::guess(summary)),
-            )
+            Some(finding.field("metadata.labels[pod-security.kubernetes.io/enforce]").advice(summary))
         } else if let Some(name) = self.between("no PriorityClass with name ", " ") {
             let id = ObjectId::new("scheduling.k8s.io", "PriorityClass", "", name);
             Some(self.missing_class(cx, &id, "spec.priorityClassName"))
@@ -193,7 +191,7 @@ impl Refusal<'_> {
                 let write = Write::set(template.object.clone(), template.field(field), &*similar);
                 finding.fix(Fix::simulated(format!("use the {} {similar}", id.kind)).write(write))
             }
-            _ => finding.fix(Fix::guess(format!("create it, or remove {field} from the template"))),
+            _ => finding.advice(format!("create it, or remove {field} from the template")),
         }
     }
 
@@ -219,7 +217,7 @@ impl Refusal<'_> {
         if !others.is_empty() {
             finding = finding.evidence(format!("it may also be one of these: {}", others.join(", ")));
         }
-        Some(finding.fix(Fix::guess("set requests and limits in the template that are within the range")))
+        Some(finding.advice("set requests and limits in the template that are within the range"))
     }
 
     fn after(&self, start: &str) -> Option<&str> {

@@ -223,7 +223,7 @@ impl<'a> Route<'a> {
         }
         finding
             .evidence(format!("it selects namespaces with {}", json!(allowed.selector)))
-            .fix(Fix::guess(format!("give namespace {namespace} these labels, or extend the selector")))
+            .advice(format!("give namespace {namespace} these labels, or extend the selector"))
     }
 
     /// Returns the problems of the backends of the rule with this index.
@@ -241,7 +241,7 @@ impl<'a> Route<'a> {
             let message = "has a rule whose backends all have the weight 0, so none gets its requests";
             let finding =
                 Finding::broken("NoWeight", self.id.clone(), message).field(format!("{field}[0].weight"));
-            return vec![finding.fix(Fix::guess("give one backend a weight above 0"))];
+            return vec![finding.advice("give one backend a weight above 0")];
         }
         let references = rule.backend_refs.iter().enumerate();
         let used = references

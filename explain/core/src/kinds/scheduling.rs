@@ -102,7 +102,7 @@ fn explain(cx: &Context<'_>, pod: &Pod, info: &PodInfo, template: &PodTemplate) 
     };
     if reasons.is_empty() {
         let finding = Finding::broken("NoNodes", id, "cannot be scheduled, because the cluster has no nodes");
-        return finding.fix(Fix::guess("add a node"));
+        return finding.advice("add a node");
     }
     if let Some((node, _)) = reasons.iter().find(|(_, reasons)| reasons.is_empty()) {
         return if has_broken_claim {
@@ -145,7 +145,7 @@ fn other_scheduler(cx: &Context<'_>, pod: &Pod, scheduler: &str, template: &PodT
         .field(template.field("spec.schedulerName"))
         .evidence(format!("the built-in scheduler only handles pods that name {DEFAULT_SCHEDULER}"))
         .fix(fix)
-        .fix(Fix::guess(format!("install or start the scheduler {scheduler}")));
+        .advice(format!("install or start the scheduler {scheduler}"));
     Finding::broken("NotScheduled", ObjectId::of(pod), "is not scheduled").because([cause])
 }
 
@@ -191,7 +191,7 @@ fn fits(cx: &Context<'_>, cluster: &Cluster, pod: &Pod, node: &str) -> Finding {
     attempt
         .into_iter()
         .fold(finding, Finding::evidence)
-        .fix(Fix::guess("if this lasts, check the servers with: orlop status"))
+        .advice("if this lasts, check the servers with: orlop status")
 }
 
 fn last_attempt(pod: &Pod) -> Option<&str> {

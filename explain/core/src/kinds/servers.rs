@@ -1,7 +1,7 @@
 //! Servers: whether they answer, keep up and have disk space, and whether the cluster has a node.
 
 use explain_types::servers::{KIND, UNREACHABLE};
-use explain_types::{Finding, Fix, ObjectId};
+use explain_types::{Finding, ObjectId};
 use k8s_openapi::api::core::v1::Node;
 
 use crate::context::Context;
@@ -20,7 +20,7 @@ pub fn check(cx: &Context<'_>) -> Vec<Finding> {
     if has_no_node && !plane.members.list.is_empty() {
         let finding =
             Finding::broken("NoNodes", ObjectId::part("Cluster", "nodes"), "is empty, so no pod can run");
-        findings.push(finding.fix(Fix::guess("add a node with `orlop node add`")));
+        findings.push(finding.advice("add a node with `orlop node add`"));
     }
     findings
 }

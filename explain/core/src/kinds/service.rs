@@ -173,7 +173,7 @@ fn dns_problems(cx: &Context<'_>, service: &Service) -> Vec<Finding> {
         let message =
             format!("{} the address of the cluster DNS, {expected}", if is_dns { "lacks" } else { "has" });
         let finding = Finding::notice("DNSAddressConflict", id.clone(), message).field("spec.clusterIP");
-        findings.push(finding.fix(Fix::guess("delete it, so that it can be created with another address")));
+        findings.push(finding.advice("delete it, so that it can be created with another address"));
     }
     if is_dns {
         let mut zone = ClusterZone::new(&cx.config().cluster_domain);

@@ -4,7 +4,6 @@ use api::component::service_cidr::DEFAULT_NAME;
 use api_typed::object::Object as _;
 use api_typed::service::cluster_ips;
 use api_typed::service_cidr::{needs_range, served_ranges};
-use explain_types::fix::Fix;
 use explain_types::{Finding, ObjectId};
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::networking::v1::ServiceCIDR;
@@ -35,9 +34,8 @@ pub fn in_use(cx: &Context<'_>, id: &ObjectId) -> ExplainResult {
     }
     let ranges = ranges.iter().map(ToString::to_string).collect::<Vec<_>>().join(" or ");
     let message = format!("is being deleted, but stays while Services have addresses in {ranges}");
-    let mut finding = Finding::broken("RangeInUse", id.clone(), message).fix(Fix::guess(
-        "delete these Services; if you create them again, they get addresses of another range",
-    ));
+    let mut finding = Finding::broken("RangeInUse", id.clone(), message)
+        .advice("delete these Services; if you create them again, they get addresses of another range");
     let more = users.len().saturating_sub(MAX_SERVICES);
     finding.evidence.extend(users.into_iter().take(MAX_SERVICES));
     finding.evidence.extend((more > 0).then(|| format!("and {more} more")));

@@ -156,9 +156,7 @@ fn expiry_problem(
         "store a new certificate in the Secret, or order one with the annotation orlop.dev/acme-issuer"
     };
     let message = format!("has a certificate that {}", expiry::text(end, cx.now()));
-    Ok(Some(
-        Finding::new(verdict, EXPIRES, ObjectId::of(secret), message).field("data").fix(Fix::guess(advice)),
-    ))
+    Ok(Some(Finding::new(verdict, EXPIRES, ObjectId::of(secret), message).field("data").advice(advice)))
 }
 
 fn time(value: &Value) -> Option<Timestamp> {

@@ -66,7 +66,7 @@ fn version_skew(cluster: &Cluster) -> Option<Finding> {
     let message =
         format!("cannot work together: {oldest} has protocol version {lowest}, and {newest} has {highest}");
     let finding = Finding::broken("VersionSkew", ObjectId::part("Upgrade", "hosts"), message);
-    (!version::are_compatible(lowest, highest)).then(|| finding.fix(Fix::guess(format!("upgrade {oldest}"))))
+    (!version::are_compatible(lowest, highest)).then(|| finding.advice(format!("upgrade {oldest}")))
 }
 
 #[test]

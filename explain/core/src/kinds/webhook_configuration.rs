@@ -61,7 +61,7 @@ pub fn refusal(cx: &Context<'_>, name: &str, message: &str) -> Option<Finding> {
             if is_denial {
                 let finding =
                     Finding::broken("WebhookDenies", id, format!("has denied the last attempt: {message}"));
-                return Some(finding.fix(Fix::guess("change the template as the webhook demands")));
+                return Some(finding.advice("change the template as the webhook demands"));
             }
             let mut finding = unreachable(&id, index, hook, backend(cx, &id, index, hook))
                 .evidence(format!("last error: {message}"));
@@ -149,7 +149,7 @@ fn wrong_port(cx: &Context<'_>, owner: &ObjectId, field: &str, found: &Service, 
         working.extend(traffic.problems.is_empty().then_some((port.port, traffic.is_observed)));
     }
     let [(port, is_observed)] = working[..] else {
-        return finding.fix(Fix::guess(format!("set {field} to the port of the Service that serves HTTPS")));
+        return finding.advice(format!("set {field} to the port of the Service that serves HTTPS"));
     };
     let summary = format!("call port {port} of the Service");
     let fix = if is_observed { Fix::observed(summary) } else { Fix::guess(summary) };

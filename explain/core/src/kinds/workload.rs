@@ -192,7 +192,7 @@ pub fn on_delete(id: &ObjectId, outdated: usize) -> Finding {
     );
     Finding::notice("OnDelete", id.clone(), message)
         .field("spec.updateStrategy.type")
-        .fix(Fix::guess("delete the old pods one after the other, or use the strategy RollingUpdate"))
+        .advice("delete the old pods one after the other, or use the strategy RollingUpdate")
 }
 
 /// Whether a pod is terminating, and expected to be gone soon.

@@ -29,8 +29,7 @@ pub(super) fn all(reports: &Reports<'_>, pairs: &[Pair]) -> Vec<Finding> {
         } else {
             format!("check that {node} and the others reach the API port of the same server")
         };
-        findings
-            .push(with_pairs(about(node, Verdict::Broken, "NoPath", message).fix(Fix::guess(advice)), pairs));
+        findings.push(with_pairs(about(node, Verdict::Broken, "NoPath", message).advice(advice), pairs));
     }
     for host in reports.hosts.values().filter(|host| !reports.is_down(host)) {
         findings.extend(errors(host));
@@ -103,7 +102,7 @@ fn errors(host: &HostStatus) -> Option<Finding> {
     let mut errors = errors.map(|error| printable(error, MAX_ERROR_CHARS));
     let message = format!("reports an error of its network: {}", errors.next()?);
     let finding = errors.fold(about(&host.name, Verdict::Broken, "NetworkError", message), Finding::evidence);
-    Some(finding.fix(Fix::guess(format!("read the log of the agent on {}", host.name))))
+    Some(finding.advice(format!("read the log of the agent on {}", host.name)))
 }
 
 fn no_report(host: &HostStatus) -> Finding {
@@ -112,8 +111,7 @@ fn no_report(host: &HostStatus) -> Finding {
     } else {
         "has not reported its paths to this server, so they are unknown"
     };
-    about(&host.name, Verdict::Unknown, "NoNetworkReport", message.to_owned())
-        .fix(Fix::guess(check_agent(&host.name)))
+    about(&host.name, Verdict::Unknown, "NoNetworkReport", message.to_owned()).advice(check_agent(&host.name))
 }
 
 fn check_agent(node: &str) -> String {

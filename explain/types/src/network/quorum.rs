@@ -142,5 +142,5 @@ fn only_relay<'a>(reports: &Reports<'a>, voters: &[Voter<'a>], relay: Voter<'a>)
         "make the API port or the WireGuard port of {} or {} reachable for the other",
         a.name, b.name
     );
-    Some(about(&node.name, Verdict::Notice, "QuorumDependsOnRelay", message).fix(Fix::guess(advice)))
+    Some(about(&node.name, Verdict::Notice, "QuorumDependsOnRelay", message).advice(advice))
 }

@@ -99,17 +99,15 @@ fn of_error(backend: &Backend<'_>, stage: Stage, setting: Option<&Setting>, age:
                 format!("gets responses from {id} that are not HTTP/1.1, so clients get status 502");
             return Finding::broken("BackendNotHttp", owner, message)
                 .field(format!("{}.port", backend.path))
-                .fix(Fix::guess(USE_TLS))
-                .fix(Fix::guess(
-                    "if it speaks gRPC, set appProtocol of the Service's port to kubernetes.io/h2c",
-                ));
+                .advice(USE_TLS)
+                .advice("if it speaks gRPC, set appProtocol of the Service's port to kubernetes.io/h2c");
         }
         (Stage::Timeout | Stage::Other, _) => {
             let message = format!(
                 "has got no response from {id} to a request {age} s ago, and the objects do not show why"
             );
             return Finding::unknown("BackendDoesNotRespond", owner, message)
-                .fix(Fix::guess(format!("read the logs of the backend; {USE_TLS}")));
+                .advice(format!("read the logs of the backend; {USE_TLS}"));
         }
         // Sockets and policies were checked, or the error is of a setting that this object does not have.
         _ => {

@@ -117,16 +117,16 @@ pub fn redirect_loop(cx: &Context<'_>, owner: &ObjectId) -> Option<Finding> {
         .evidence(format!("{sender} sent the last redirect {} ago", duration(series.age_seconds)));
     if series.endpoint.is_none() && annotation(cx, owner, "/force-ssl-redirect").as_deref() == Some("true") {
         let evidence = "force-ssl-redirect redirects each request that arrives over HTTP, also from a proxy";
-        let finding = finding.field("metadata.annotations").evidence(evidence).fix(Fix::guess(behind_proxy));
-        return Some(finding.fix(Fix::guess("remove the annotation force-ssl-redirect")));
+        let finding = finding.field("metadata.annotations").evidence(evidence).advice(behind_proxy);
+        return Some(finding.advice("remove the annotation force-ssl-redirect"));
     }
 
-    let finding = finding.fix(Fix::guess(advice));
+    let finding = finding.advice(advice);
     let rewrite =
         "if the route rewrites the path, stop that: the program may add the prefix that the route removes";
     let has_prefix = series.endpoint.is_some() && series.scope != Scope::Loop("/".to_owned());
-    let finding = if has_prefix { finding.fix(Fix::guess(rewrite)) } else { finding };
-    Some(finding.fix(Fix::guess(behind_proxy)))
+    let finding = if has_prefix { finding.advice(rewrite) } else { finding };
+    Some(finding.advice(behind_proxy))
 }
 
 /// Returns the value of the annotation of an Ingress whose key has this end.
@@ -174,7 +174,7 @@ fn internal_redirect(
     let pod = pods.find(|pod| series.endpoint.is_some_and(|endpoint| has_address(pod, endpoint)));
     let cause = pod.and_then(|pod| compose::variable_with_url(cx, &pod, address));
     Finding::new(verdict, "RedirectsToInternalAddress", owner.clone(), message)
-        .fix(Fix::guess(advice))
+        .advice(advice)
         .because(cause.map(|cause| Finding { verdict, ..cause }))
 }
 
@@ -199,12 +199,12 @@ pub fn too_large(cx: &Context<'_>, owner: &ObjectId) -> Option<Finding> {
     let finding = Finding::notice("RequestsTooLarge", owner.clone(), message);
     if series.endpoint.is_some() {
         let advice = "raise the limit of the program, such as client_max_body_size of nginx";
-        return Some(finding.evidence("these responses are those of the backend").fix(Fix::guess(advice)));
+        return Some(finding.evidence("these responses are those of the backend").advice(advice));
     }
     let advice = "raise the limit with the annotation orlop.dev/max-body-size, or with proxy-body-size in the class \
                   nginx, where it is 1m by default";
     let finding = finding.field("metadata.annotations").evidence("the gateway has refused them");
-    Some(finding.fix(Fix::guess(advice)))
+    Some(finding.advice(advice))
 }
 
 /// Returns the notice that a route refuses requests because of their client or their rate.
@@ -224,7 +224,7 @@ pub fn refusals(cx: &Context<'_>, owner: &ObjectId) -> Option<Finding> {
     let advice = format!(
         "if they are from your visitors, {setting}; all clients of a proxy have its address, unless --gateway-forwarded-headers-from names it"
     );
-    Some(Finding::notice("RequestsRefused", owner.clone(), message).fix(Fix::guess(advice)))
+    Some(Finding::notice("RequestsRefused", owner.clone(), message).advice(advice))
 }
 
 /// Returns one series for each scope, with the requests of all gateways. The widest scope is first.
@@ -349,7 +349,7 @@ fn rejected(
         finding.evidence.extend(compose::hiding_volume(cx, pod, path));
     }
     let Some((field, prefix)) = prefix(backend, &object) else {
-        return Ok(Some(finding.fix(Fix::guess("check which paths and hostnames the program serves"))));
+        return Ok(Some(finding.advice("check which paths and hostnames the program serves")));
     };
 
     let target = annotation(cx, backend.owner, "nginx.ingress.kubernetes.io/rewrite-target");
@@ -360,13 +360,13 @@ fn rejected(
             format!("rewrite-target has no capture group, so it replaces the whole path with {target}");
         let advice =
             "end the path with (/|$)(.*), with pathType ImplementationSpecific, and rewrite-target with /$2";
-        return Ok(Some(finding.field("metadata.annotations").evidence(evidence).fix(Fix::guess(advice))));
+        return Ok(Some(finding.field("metadata.annotations").evidence(evidence).advice(advice)));
     }
 
     let rewrite = if backend.owner.is::<Ingress>() { "the annotation rewrite-target" } else { "URLRewrite" };
     let advice = format!("make the program serve the prefix {prefix}, or remove the prefix with {rewrite}");
     let evidence = format!("the backend gets the path with its prefix {prefix}, unless it is rewritten");
-    Ok(Some(finding.field(field).evidence(evidence).fix(Fix::guess(advice))))
+    Ok(Some(finding.field(field).evidence(evidence).advice(advice)))
 }
 
 /// Completes the finding about status 400, 403 or 421, with which programs reject a hostname that they do not know.

@@ -158,7 +158,7 @@ fn without_local_endpoint(
     let finding = Finding::broken("NoLocalEndpoints", id, message)
         .field(POLICY)
         .evidence(format!("its endpoints are on {}", Vec::from_iter(nodes).join(", ")));
-    Ok(Some(finding.fix(fix).fix(Fix::guess("connect to a node that has an endpoint"))))
+    Ok(Some(finding.fix(fix).advice("connect to a node that has an endpoint")))
 }
 
 /// Returns the findings of the policies. If they can see one of several addresses, the result is known only if it is the
@@ -204,7 +204,7 @@ fn dropped(
                 .evidence(
                     "a connection gets the address of each node that it leaves, and is translated by the node that it is sent to",
                 )
-                .fix(Fix::guess("add a rule with the port, and an ipBlock with these addresses")),
+                .advice("add a rule with the port, and an ipBlock with these addresses"),
         );
     }
     Ok(findings)

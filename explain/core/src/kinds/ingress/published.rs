@@ -57,7 +57,7 @@ pub(super) fn problems(
     if report.as_ref().is_some_and(|text| text.starts_with("Middleware") && text.ends_with("does not exist"))
     {
         let advice = "create it, or begin the reference with its namespace: NAMESPACE-NAME@kubernetescrd";
-        finding = finding.fix(Fix::guess(advice));
+        finding = finding.advice(advice);
     }
     finding.evidence.extend(report);
     vec![finding]

@@ -85,7 +85,7 @@ fn pod_network(cx: &Context<'_>, node: &Node) -> Option<Finding> {
     let advice = "let the firewalls of the nodes pass packets with pod addresses, including ICMP";
     let mut finding = Finding::broken(POD_NETWORK, id, format!("cannot reach the pods of {whom}"));
     finding.evidence.extend(reported.map(describe));
-    Some(finding.fix(Fix::guess(advice)))
+    Some(finding.advice(advice))
 }
 
 fn gateway(node: &Node) -> Option<Finding> {
@@ -94,7 +94,7 @@ fn gateway(node: &Node) -> Option<Finding> {
     let message = format!("does not serve all Ingresses and Gateways: {why}");
 
     let advice = "stop the program that has the port, or read the log of the node's agent";
-    Some(Finding::broken("GatewayUnavailable", ObjectId::of(node), message).fix(Fix::guess(advice)))
+    Some(Finding::broken("GatewayUnavailable", ObjectId::of(node), message).advice(advice))
 }
 
 fn certificate(cx: &Context<'_>, node: &Node) -> Option<Finding> {

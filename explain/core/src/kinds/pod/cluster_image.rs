@@ -91,7 +91,7 @@ fn of_other_namespace(
     finding.fixes.extend(own_image(subject, container, &own.to_string()));
     let copy = ImageName { digest: None, ..own };
     let command = format!("orlop image tag {} {}", quote(&name.to_string()), quote(&copy.to_string()));
-    finding.fix(Fix::guess(format!("copy the image with `{command}`, and use that name")))
+    finding.advice(format!("copy the image with `{command}`, and use that name"))
 }
 
 /// Returns the finding that the repository, or else its tag or digest, does not exist.

@@ -326,7 +326,7 @@ impl<'a> Reference<'a> {
                 let fix = Fix::guess(format!("use the {} {similar}, which has a similar name", id.kind));
                 finding = finding.fix(subject.set(fix, &self.field, similar));
             }
-            return vec![finding.fix(Fix::guess(format!("create {id} in the namespace {}", id.namespace)))];
+            return vec![finding.advice(format!("create {id} in the namespace {}", id.namespace))];
         };
         if self.keys.is_empty() {
             return Vec::new();
@@ -346,7 +346,7 @@ impl<'a> Reference<'a> {
                 Some(similar) => {
                     finding.fix(subject.set(Fix::guess(format!("use the key {similar}")), field, similar))
                 }
-                None => finding.fix(Fix::guess(format!("add the key {key} to {id}"))),
+                None => finding.advice(format!("add the key {key} to {id}")),
             }
         });
         missing.collect()

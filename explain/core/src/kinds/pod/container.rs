@@ -121,7 +121,7 @@ fn running_init(subject: &Subject<'_>, container: &PodContainer<'_>, uptime: i64
     let port = if is_unexplained && uptime >= INIT_WAIT_SECONDS { listening_port(subject) } else { None };
     finding.evidence.extend(port.map(|port| format!("it listens on port {port}, like a server")));
     if is_unexplained && (uptime > START_SECONDS || port.is_some()) {
-        finding = finding.fix(Fix::guess("if it never ends, make it a sidecar with restartPolicy: Always"));
+        finding = finding.advice("if it never ends, make it a sidecar with restartPolicy: Always");
     }
     finding.because(causes)
 }

@@ -104,7 +104,7 @@ pub fn start_error(subject: &Subject<'_>, container: &PodContainer<'_>, message:
     let mode = paths::mode_field(subject, container).filter(|_| mentions(&message, &["permission denied"]));
     let finding = match mode {
         Some(mode) => finding.fix(subject.set(Fix::guess(advice), &mode, 0o755)).field(mode),
-        None => finding.field(container.field(field)).fix(Fix::guess(advice)),
+        None => finding.field(container.field(field)).advice(advice),
     };
     if field == "command" && container.spec.command.is_none() && container.spec.args.is_some() {
         return finding
@@ -140,7 +140,7 @@ fn by_program(
         0 => subject
             .broken("ExitsWithZero", container, "exited with code 0, but has to keep running")
             .field(container.field("command"))
-            .fix(Fix::guess("run the program in the foreground; for a task that ends, use a Job")),
+            .advice("run the program in the foreground; for a task that ends, use a Job"),
         code => subject.broken(CRASHES, container, &format!("exited with code {code}{}", meaning(code))),
     };
     finding.evidence.extend(log::evidence(&lines));

@@ -2,7 +2,6 @@
 
 use api_typed::condition::HasConditions as _;
 use api_typed::pod::node_name;
-use explain_types::fix::Fix;
 use explain_types::{Finding, ObjectId, Verdict};
 use k8s_openapi::api::core::v1::Node;
 
@@ -57,11 +56,11 @@ fn evicted(subject: &Subject<'_>, message: &str) -> Finding {
         let named = containers.iter().find(|it| message.starts_with(&format!("Container {} ", it.spec.name)));
         return match named.or(containers.first().filter(|_| containers.len() == 1)) {
             Some(container) => resources::at_limit(subject, container, finding, "ephemeral-storage"),
-            None => finding.fix(Fix::guess("raise the ephemeral-storage limits, or write to a claim")),
+            None => finding.advice("raise the ephemeral-storage limits, or write to a claim"),
         };
     }
     let node = node_name(subject.pod).map(|node| subject.cx.causes(&ObjectId::named::<Node>("", node)));
     finding
-        .fix(Fix::guess("request what the pod uses: a node first evicts pods that exceed their requests"))
+        .advice("request what the pod uses: a node first evicts pods that exceed their requests")
         .because(node.into_iter().flatten().filter(|cause| cause.verdict == Verdict::Broken))
 }

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use api_typed::object::Object as _;
-use explain_types::fix::Fix;
 use explain_types::{Finding, ObjectId, Verdict};
 
 use super::subject::{PodContainer, Subject, mentions};
@@ -107,7 +106,7 @@ fn port_conflict(subject: &Subject<'_>, container: &PodContainer<'_>, line: &str
     let port = port.map_or_else(|| "a port".to_owned(), |port| format!("port {port}"));
     let finding =
         subject.broken("PortInUse", container, &format!("needs {port}, already in use by {holder}"));
-    Some(finding.fix(Fix::guess("give one of them another port: they share one network namespace")))
+    Some(finding.advice("give one of them another port: they share one network namespace"))
 }
 
 /// Returns the numbers in the spec of a container that can be ports.
@@ -146,9 +145,7 @@ fn read_only(subject: &Subject<'_>, container: &PodContainer<'_>, line: &str) ->
             subject.broken("ReadOnlyVolume", container, &format!("writes to the read-only volume {name}"));
         let advice =
             "write to an emptyDir or a claim without readOnly; ConfigMaps and Secrets are always read-only";
-        return Some(
-            finding.field(container.field(&format!("volumeMounts[{index}]"))).fix(Fix::guess(advice)),
-        );
+        return Some(finding.field(container.field(&format!("volumeMounts[{index}]"))).advice(advice));
     }
     let directory = path.and_then(|path| path.rsplit_once('/')).map(|(directory, _)| directory);
     let directory = directory.filter(|it| !it.is_empty()).unwrap_or("the directory that it writes to");
@@ -156,7 +153,7 @@ fn read_only(subject: &Subject<'_>, container: &PodContainer<'_>, line: &str) ->
         subject
             .broken("ReadOnlyRoot", container, "writes to its read-only root file system")
             .field(container.field("securityContext.readOnlyRootFilesystem"))
-            .fix(Fix::guess(format!("mount an emptyDir at {directory}")))
+            .advice(format!("mount an emptyDir at {directory}"))
     })
 }
 
@@ -182,5 +179,5 @@ fn not_permitted(subject: &Subject<'_>, container: &PodContainer<'_>, line: &str
         None => return None,
     };
     let finding = subject.broken("NotPermitted", container, &format!("lacks a permission as user {user}"));
-    Some(finding.field(container.field("securityContext.runAsUser")).fix(Fix::guess(advice)))
+    Some(finding.field(container.field("securityContext.runAsUser")).advice(advice))
 }

@@ -237,7 +237,7 @@ fn host_directory(
     }
     let advice = "replace that directory with the file, or mount a ConfigMap; in a Compose file, write a path that \
                   is relative to the project";
-    Some(finding.fix(Fix::guess(advice)))
+    Some(finding.advice(advice))
 }
 
 /// Explains a missing file below a mount.
@@ -267,9 +267,7 @@ fn covered(
                 None => other.is_init.then(|| format!("{other} does not mount it, so it cannot fill it")),
             });
         }
-        return Some(
-            finding.fix(Fix::guess("put the file into the volume, or mount the volume at another path")),
-        );
+        return Some(finding.advice("put the file into the volume, or mount the volume at another path"));
     };
     let inner = mount.sub_path().map_or_else(|| relative.to_owned(), |part| format!("{part}/{relative}"));
     if files.has(&inner) {
@@ -289,9 +287,9 @@ fn covered(
         format!("read {similar}, or rename that key to {inner}")
     } else {
         let advice = "if the image has the file, mount single files with subPath; otherwise add it as a key";
-        return Some(finding.evidence(hides).fix(Fix::guess(advice)));
+        return Some(finding.evidence(hides).advice(advice));
     };
-    Some(finding.fix(Fix::guess(advice)))
+    Some(finding.advice(advice))
 }
 
 /// Explains a missing file that the container has at another path.
@@ -334,7 +332,7 @@ fn not_mounted(subject: &Subject<'_>, container: &PodContainer<'_>, path: &str) 
     let message = format!("looks for {path}, but does not mount the volume {}", volume.name);
     let finding =
         subject.broken("VolumeNotMounted", container, &message).field(container.field("volumeMounts"));
-    Some(finding.fix(Fix::guess(format!("add {} to the volumeMounts of this container", volume.name))))
+    Some(finding.advice(format!("add {} to the volumeMounts of this container", volume.name)))
 }
 
 fn inventory(files: &Files) -> String {

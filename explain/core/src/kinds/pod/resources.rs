@@ -31,7 +31,7 @@ pub fn out_of_memory(subject: &Subject<'_>, container: &PodContainer<'_>) -> Fin
                     .evidence(format!("all containers of the pod share a limit of {}", limit.0)),
                 None => finding
                     .evidence("it has no memory limit, so the node itself was out of memory")
-                    .fix(Fix::guess("set resources.requests.memory to what it needs")),
+                    .advice("set resources.requests.memory to what it needs"),
             }
         }
     };

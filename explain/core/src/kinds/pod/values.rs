@@ -63,7 +63,7 @@ fn service_link(subject: &Subject<'_>, container: &PodContainer<'_>, line: &str)
         let fix = Fix::guess("turn off enableServiceLinks; Services are still found by DNS");
         finding = finding.fix(fix.write(Write::set(template.object, field, false)));
     }
-    Some(finding.fix(Fix::guess(format!("set {name} in the container, which overrides the service link"))))
+    Some(finding.advice(format!("set {name} in the container, which overrides the service link")))
 }
 
 /// Returns the setting with the longest value that the line contains.
@@ -101,7 +101,7 @@ fn setting(subject: &Subject<'_>, container: &PodContainer<'_>, line: &str) -> O
         }
     }
     let (_, finding) = found.into_iter().max_by_key(|(length, _)| *length)?;
-    Some(finding.fix(Fix::guess("correct that value")))
+    Some(finding.advice("correct that value"))
 }
 
 /// Whether a line contains a value as a whole, and not as its first word, which names the program or the level.

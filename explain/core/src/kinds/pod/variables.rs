@@ -181,7 +181,7 @@ fn unexpanded(subject: &Subject<'_>, container: &PodContainer<'_>, line: &str) -
     })?;
     let message = format!("refers to a variable in {key}, but values of ConfigMaps are not expanded");
     let finding = Finding::broken("NotExpanded", id, message).field(format!("data[{key}]"));
-    Some(finding.fix(Fix::guess("compose the value in env of the container, with $(NAME)")))
+    Some(finding.advice("compose the value in env of the container, with $(NAME)"))
 }
 
 /// Explains why a variable that the log asks for has no value.
@@ -199,9 +199,7 @@ fn unset(subject: &Subject<'_>, container: &PodContainer<'_>, name: &str) -> Opt
         let field = format!("env[{index}]");
         if variable.value_from.is_none() && variable.value.as_deref().is_none_or(str::is_empty) {
             let why = "its last entry in env is empty, and overrides any other value";
-            return Some(
-                lacks(why, container.field(&field)).fix(Fix::guess("give it a value, or remove the entry")),
-            );
+            return Some(lacks(why, container.field(&field)).advice("give it a value, or remove the entry"));
         }
         return optional(&field);
     }
@@ -212,7 +210,7 @@ fn unset(subject: &Subject<'_>, container: &PodContainer<'_>, name: &str) -> Opt
     if let Some(variable) = imported.iter().find(|it| it.key == name) {
         let finding =
             lacks(&format!("the prefix makes it {}", variable.name), format!("{}.prefix", variable.field));
-        return Some(finding.fix(Fix::guess("remove the prefix, or rename the key")));
+        return Some(finding.advice("remove the prefix, or rename the key"));
     }
     if let Some(finding) = contents::env_file(subject, container, name) {
         return Some(finding);
@@ -231,5 +229,5 @@ fn unset(subject: &Subject<'_>, container: &PodContainer<'_>, name: &str) -> Opt
         let names = own.iter().map(|it| it.name.as_str()).chain(imported.iter().map(|it| it.name.as_str()));
         return if near_match::closest(name, names).is_some() { None } else { optional("envFrom") };
     };
-    Some(lacks(&why, container.field("env")).fix(Fix::guess("add it to env or envFrom of this container")))
+    Some(lacks(&why, container.field("env")).advice("add it to env or envFrom of this container"))
 }

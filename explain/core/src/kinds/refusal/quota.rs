@@ -43,7 +43,7 @@ pub fn exceeded(cx: &Context<'_>, refusal: &Refusal<'_>, name: &str) -> Option<F
     for scope in &quota.scopes {
         let (why, advice) = membership(refusal, &scope.name);
         finding.evidence.push(format!("it counts only the scope {}, and {why}", scope.name));
-        finding = finding.fix(Fix::guess(format!("{advice}, so that this quota does not count them")));
+        finding = finding.advice(format!("{advice}, so that this quota does not count them"));
     }
     (!fix.writes.is_empty()).then(|| finding.fix(fix))
 }

@@ -110,10 +110,8 @@ impl Unschedulable<'_> {
             .evidence(format!(
                 "the pod runs on {common}, by its annotation {ARCHITECTURES}; its images: {images}"
             ))
-            .fix(Fix::guess(format!(
-                "build or pull the image for the platform linux/{own}, and replace the pod"
-            )))
-            .fix(Fix::guess("add a node with the architecture of the image"));
+            .advice(format!("build or pull the image for the platform linux/{own}, and replace the pod"))
+            .advice("add a node with the architecture of the image");
         Some(finding)
     }
 
@@ -158,7 +156,7 @@ impl Unschedulable<'_> {
             finding
                 .evidence(self.describe_label(key))
                 .fix(change(self.template, &summary, &field, Some(own.as_str().into())))
-                .fix(Fix::guess(format!("add a node with {key}={value}")))
+                .advice(format!("add a node with {key}={value}"))
         } else if AGENT_LABELS.contains(&key) {
             finding.evidence(self.describe_label(key)).fix(remove)
         } else {
@@ -198,7 +196,7 @@ impl Unschedulable<'_> {
                 }
             }
         }
-        finding.fix(Fix::guess("change the node affinity, or provide a node that satisfies it"))
+        finding.advice("change the node affinity, or provide a node that satisfies it")
     }
 
     pub(super) fn no_topology_label(&self, node: &NodeInfo, key: &str) -> Finding {
@@ -215,7 +213,7 @@ impl Unschedulable<'_> {
                 &format!("{path}.whenUnsatisfiable"),
                 Some("ScheduleAnyway".into()),
             ))
-            .fix(Fix::guess(format!("give the nodes the label {key}")))
+            .advice(format!("give the nodes the label {key}"))
     }
 
     /// Explains why a node cannot have the volumes of the pod.
@@ -244,15 +242,14 @@ impl Unschedulable<'_> {
             return finding;
         }
         if Obstacle::of(reason) == Obstacle::VolumeElsewhere {
-            return finding.fix(Fix::guess(
-                "bring all volumes of the pod to one node; for local ones, use: orlop volume move",
-            ));
+            return finding
+                .advice("bring all volumes of the pod to one node; for local ones, use: orlop volume move");
         }
         if let Some(space) = node.local_space {
             let free = human_size(space.available_bytes);
             finding = finding.evidence(format!("{} has about {free} free for local volumes", node.name));
         }
-        finding.fix(Fix::guess("request less storage, or provide more of it"))
+        finding.advice("request less storage, or provide more of it")
     }
 
     /// Returns the evidence that a claim for many writers keeps its pods from other nodes.
@@ -296,9 +293,7 @@ impl Unschedulable<'_> {
         let finding =
             Finding::broken("VolumeHasNoNode", ObjectId::named::<PersistentVolume>("", name), message)
                 .field("spec.nodeAffinity")
-                .fix(Fix::guess(
-                    "bring that node back, or create the volume again for the node that has its data",
-                ));
+                .advice("bring that node back, or create the volume again for the node that has its data");
         Some(Finding { evidence, ..finding })
     }
 

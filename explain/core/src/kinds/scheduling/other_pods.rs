@@ -28,10 +28,10 @@ impl Unschedulable<'_> {
             .about_template("AntiAffinity", &format!("spec.affinity.podAntiAffinity.{REQUIRED}"), message)
             .evidence(format!("it must avoid {}", self.names(&blockers)));
         let finding = self.with_fewer_replicas(finding, &blockers);
-        finding.fix(Fix::guess(format!(
+        finding.advice(format!(
             "add a node with another {topology} than {}, or make the rule a preference",
             node.name
-        )))
+        ))
     }
 
     pub(super) fn repelled(&self, node: &NodeInfo, topology: &str) -> Finding {
@@ -47,7 +47,7 @@ impl Unschedulable<'_> {
         let finding = self
             .about_template("RepelledByPods", "metadata.labels", message)
             .evidence(format!("its labels match the rule of {}", self.names(&blockers)));
-        finding.fix(Fix::guess("change the anti-affinity of those pods and replace them, or add a node"))
+        finding.advice("change the anti-affinity of those pods and replace them, or add a node")
     }
 
     pub(super) fn pod_affinity(&self, topology: &str) -> Finding {
@@ -73,7 +73,7 @@ impl Unschedulable<'_> {
         if !wanted.is_empty() {
             finding = finding.evidence(self.describe_label(topology));
         }
-        finding.fix(Fix::guess("start the pods that it needs, or correct the affinity"))
+        finding.advice("start the pods that it needs, or correct the affinity")
     }
 
     pub(super) fn spread(&self, topology: &str) -> Finding {
@@ -114,7 +114,7 @@ impl Unschedulable<'_> {
             .about_template("HostPortInUse", "spec.containers", message)
             .evidence(format!("it is used by {}", self.names(&blockers)));
         self.with_fewer_replicas(finding, &blockers)
-            .fix(Fix::guess("use a Service instead of hostPort or hostNetwork, or choose another port"))
+            .advice("use a Service instead of hostPort or hostNetwork, or choose another port")
     }
 
     pub(super) fn claim_in_use(&self) -> Finding {
@@ -132,7 +132,7 @@ impl Unschedulable<'_> {
                     Finding::broken("ClaimInUse", ObjectId::of(&*claim), message).field("spec.accessModes");
                 return self
                     .with_fewer_replicas(finding, &blockers)
-                    .fix(Fix::guess("stop the other pod, or give each pod a claim of its own"));
+                    .advice("stop the other pod, or give each pod a claim of its own");
             }
         }
         let message = "has a ReadWriteOncePod claim that is reserved for another pod";

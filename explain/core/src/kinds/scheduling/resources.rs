@@ -4,7 +4,6 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use api::quantity::{Quantity, QuantityFormat};
-use explain_types::fix::Fix;
 use explain_types::{Finding, ObjectId};
 use k8s_openapi::api::core::v1::Node;
 use scheduler_core::node::NodeInfo;
@@ -40,9 +39,9 @@ impl Unschedulable<'_> {
                     &request.field,
                     format!("{requests}, but no node has any"),
                 )
-                .fix(Fix::guess(format!(
+                .advice(format!(
                     "install the device plugin that provides {resource}, or remove the request"
-                )));
+                ));
         }
         let message = if wanted > largest {
             format!("{requests}, more than any node has: the largest has {}", show(largest, resource))
@@ -55,10 +54,9 @@ impl Unschedulable<'_> {
         let text = &request.text;
         if let Some(meant) = meant.filter(|_| wanted / 8 > largest) {
             finding = finding.evidence(format!("check the unit of {text}: {meant} may be meant"));
-            finding = finding.fix(Fix::guess(format!("request {meant} of {resource}, if that is meant")));
+            finding = finding.advice(format!("request {meant} of {resource}, if that is meant"));
         }
-        self.with_origin(finding, resource)
-            .fix(Fix::guess("request what the program needs, or add a larger node"))
+        self.with_origin(finding, resource).advice("request what the program needs, or add a larger node")
     }
 
     pub(super) fn insufficient(&self, node: &NodeInfo, resource: &str) -> Finding {
@@ -97,16 +95,15 @@ impl Unschedulable<'_> {
                 "requests count, not usage; the largest there: {}",
                 largest.collect::<Vec<_>>().join(", ")
             ));
-        self.with_origin(finding, resource).fix(Fix::guess(
-            "lower the requests of this or other workloads, run fewer replicas, or add a node",
-        ))
+        self.with_origin(finding, resource)
+            .advice("lower the requests of this or other workloads, run fewer replicas, or add a node")
     }
 
     pub(super) fn too_many_pods(&self, node: &NodeInfo) -> Finding {
         let message = format!("already runs its maximum of {} pods", node.max_pods);
         Finding::broken("TooManyPods", ObjectId::named::<Node>("", &node.name), message)
             .field("status.allocatable.pods")
-            .fix(Fix::guess("remove pods that are not needed, or add a node"))
+            .advice("remove pods that are not needed, or add a node")
     }
 
     /// Adds where a request comes from, if the template does not have it.

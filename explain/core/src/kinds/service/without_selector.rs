@@ -73,7 +73,7 @@ pub(super) fn problem(
         if is_api(service) {
             let fix = "check that a server is reachable at an address other than loopback; --advertise-address sets it";
             let message = "has no endpoints, so pods cannot reach the API";
-            return Ok(Some(Finding::broken("NoEndpoints", id, message).fix(Fix::guess(fix))));
+            return Ok(Some(Finding::broken("NoEndpoints", id, message).advice(fix)));
         }
         let fix =
             Fix::guess(format!("add a selector, or an EndpointSlice with the label {SERVICE_LABEL}={name}"));

@@ -2,7 +2,7 @@
 //!
 //! The roots of clients are unknown. So a self-signed certificate and a private CA are no finding.
 
-use explain_types::{Finding, Fix, ObjectId, Verdict};
+use explain_types::{Finding, ObjectId, Verdict};
 use jiff::Timestamp;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::ParsedExtension;
@@ -23,7 +23,7 @@ pub(super) fn problem(secret: &ObjectId, chain: &[u8], ca: &[u8], now: Timestamp
         let message =
             format!("has a certificate from {issuer}, which is for tests and which no client trusts");
         let finding = Finding::notice("CertificateForTests", secret.clone(), message).field("data");
-        return Some(finding.fix(Fix::guess("order it from the production issuer")));
+        return Some(finding.advice("order it from the production issuer"));
     }
 
     let served = others.iter().filter(|other| is_issuer(other, leaf));
@@ -42,7 +42,7 @@ pub(super) fn problem(secret: &ObjectId, chain: &[u8], ca: &[u8], now: Timestamp
     let finding = Finding::new(verdict, "CertificateChainIncomplete", secret.clone(), message)
         .field("data")
         .evidence("browsers may find the certificate of the issuer themselves; curl and most programs do not")
-        .fix(Fix::guess("store the full chain in tls.crt: the certificate first, then its intermediates"));
+        .advice("store the full chain in tls.crt: the certificate first, then its intermediates");
     Some(finding)
 }
 
