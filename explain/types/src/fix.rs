@@ -174,6 +174,12 @@ impl Fix {
         self
     }
 
+    /// Adds a write that sets a field.
+    #[must_use]
+    pub fn set(self, object: ObjectId, field: impl Into<String>, value: impl Into<Value>) -> Self {
+        self.write(Write::set(object, field, value))
+    }
+
     /// Sets the command, if there is a better one than `orlop why --fix`. It must name the namespace.
     #[must_use]
     pub fn command(mut self, command: impl Into<String>) -> Self {

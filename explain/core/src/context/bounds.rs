@@ -87,7 +87,7 @@ mod tests {
     #[test]
     fn large_values_are_not_kept() {
         let large = "ä".repeat(MAX_WRITE_BYTES);
-        let fix = Fix::guess("copy it").write(Write::set(ObjectId::default(), "data.a", large.as_str()));
+        let fix = Fix::guess("copy it").set(ObjectId::default(), "data.a", large.as_str());
         let mut findings = vec![Finding::broken("Wrong", ObjectId::default(), large).fix(fix)];
         apply(&mut findings);
         assert!(findings[0].message.len() <= MAX_TEXT_BYTES && findings[0].fixes[0].writes.is_empty());

@@ -5,7 +5,7 @@ use api_typed::condition::{Condition as _, HasConditions as _};
 use api_typed::object::Object;
 use api_typed::pod::{is_active, is_sidecar};
 use controller_core::workload_rules::missing_request;
-use explain_types::fix::{Fix, Write};
+use explain_types::fix::Fix;
 use explain_types::{Finding, ObjectId, Verdict};
 use jiff::SignedDuration;
 use k8s_openapi::api::autoscaling::v2::{HorizontalPodAutoscaler, MetricSpec};
@@ -121,22 +121,20 @@ fn no_target(cx: &Context<'_>, id: ObjectId, target: &ObjectId) -> Finding {
         let version = meant.api_version().into_owned();
         let kind = meant.kind.to_string();
         let fix = Fix::guess(format!("refer to the kind {kind} of {version}"))
-            .write(Write::set(id.clone(), "spec.scaleTargetRef.apiVersion", version))
-            .write(Write::set(id, "spec.scaleTargetRef.kind", kind));
+            .set(id.clone(), "spec.scaleTargetRef.apiVersion", version)
+            .set(id, "spec.scaleTargetRef.kind", kind);
         return finding.fix(fix);
     }
     let finding = finding.because([cx.not_found(target)]);
     // A DaemonSet cannot be scaled.
     if let Some(other) = cx.of_other_kind(target).filter(|other| other.kind != "DaemonSet") {
         let fix = Fix::guess(format!("scale {other}"));
-        return finding.fix(fix.write(Write::set(id, "spec.scaleTargetRef.kind", other.kind)));
+        return finding.fix(fix.set(id, "spec.scaleTargetRef.kind", other.kind));
     }
     match cx.similar_name(target) {
-        Some(name) => finding.fix(Fix::guess(format!("scale {name}")).write(Write::set(
-            id,
-            "spec.scaleTargetRef.name",
-            name,
-        ))),
+        Some(name) => {
+            finding.fix(Fix::guess(format!("scale {name}")).set(id, "spec.scaleTargetRef.name", name))
+        }
         None => finding,
     }
 }
@@ -174,7 +172,7 @@ fn no_request(cx: &Context<'_>, metric: &MetricSpec, pod: &Pod) -> Option<Findin
             if names.contains(&name) && only.is_none_or(|only| only == name) && lacks(name) {
                 finding.field = template.field(&format!("spec.{list}[{index}].resources"));
                 let field = format!("{}.requests.{resource}", finding.field);
-                fix = fix.write(Write::set(template.object.clone(), field, amount));
+                fix = fix.set(template.object.clone(), field, amount);
             }
         }
     }

@@ -6,7 +6,7 @@ mod responses;
 use api_typed::object::ObjectKey;
 use api_typed::service::ip_families;
 use controller_core::network_rules::{BackendError, PortRef, find_backend_port, target_port};
-use explain_types::{Finding, Fix, ObjectId, Verdict, Write};
+use explain_types::{Finding, Fix, ObjectId, Verdict};
 use k8s_openapi::api::core::v1::{Service, ServicePort};
 use proxy_core::network_policy::Direction;
 use serde_json::{Value, json};
@@ -48,9 +48,11 @@ fn check(cx: &Context<'_>, backend: &Backend<'_>) -> Result<Option<Finding>, Unr
         let mut finding = Finding::broken("BackendNotFound", owner.clone(), message).field(field.as_str());
         finding.evidence = cx.namesakes(id);
         finding.evidence.extend(alternatives::of(cx, id));
-        finding.fixes.extend(cx.similar_name(id).map(|name| {
-            Fix::simulated(format!("use the Service {name}")).write(Write::set(owner.clone(), field, name))
-        }));
+        finding.fixes.extend(
+            cx.similar_name(id).map(|name| {
+                Fix::simulated(format!("use the Service {name}")).set(owner.clone(), field, name)
+            }),
+        );
         return Ok(Some(finding));
     };
     let key = ObjectKey::new(id.namespace.as_str(), id.name.as_str());
@@ -125,11 +127,7 @@ fn no_port(
     let meant = if let [only] = tcp[..] { Some(only) } else { tcp.iter().copied().find(leads_there) };
     if let Some(ServicePort { port, .. }) = meant {
         let value: Value = if owner.kind == "Ingress" { json!({"number": port}) } else { json!(port) };
-        finding.fixes.push(Fix::simulated(format!("use port {port}")).write(Write::set(
-            owner.clone(),
-            field,
-            value,
-        )));
+        finding.fixes.push(Fix::simulated(format!("use port {port}")).set(owner.clone(), field, value));
     }
     Ok(finding)
 }

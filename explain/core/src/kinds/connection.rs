@@ -251,8 +251,7 @@ fn to_service(
     {
         let id = ObjectId::of(found);
         let field = "spec.internalTrafficPolicy";
-        let fix =
-            Fix::simulated("use the endpoints of all nodes").write(Write::set(id.clone(), field, "Cluster"));
+        let fix = Fix::simulated("use the endpoints of all nodes").set(id.clone(), field, "Cluster");
         let message =
             format!("has the internalTrafficPolicy Local, and no endpoint on the client's node {node}");
         traffic.problems.push(Finding::broken("NoLocalEndpoints", id, message).field(field).fix(fix));
@@ -331,7 +330,7 @@ fn no_port(cx: &Context<'_>, found: &Service, to: &Destination) -> Result<Findin
             fix.writes.push(Write::set(id.clone(), name_field, format!("port-{}", port.port)));
         }
         let added = json!({"name": format!("port-{number}"), "port": number, "targetPort": number, "protocol": protocol});
-        finding.fixes.push(fix.write(Write::set(id, "spec.ports[-]", added)));
+        finding.fixes.push(fix.set(id, "spec.ports[-]", added));
     }
     Ok(finding.advice(format!("make the client connect to port {}", port.port)))
 }

@@ -24,7 +24,7 @@ pub fn explain(cx: &Context<'_>, cron_job: &CronJob) -> ExplainResult {
     let id = ObjectId::of(cron_job);
     let spec = &cron_job.spec;
     if spec.suspend == Some(true) {
-        let fix = Fix::guess("resume it").write(Write::set(id.clone(), "spec.suspend", false));
+        let fix = Fix::guess("resume it").set(id.clone(), "spec.suspend", false);
         let finding = Finding::notice("Suspended", id, "is suspended, and starts no Jobs");
         return Ok(vec![finding.field("spec.suspend").fix(fix)]);
     }
@@ -163,7 +163,7 @@ fn blocked(
     }
     let seconds = allowed.unwrap_or(0).max(interval.as_secs()).max(1);
     let fix = Fix::guess(format!("end each run after {seconds} s, and delete {job_id}"))
-        .write(Write::set(id.clone(), DEADLINE, seconds))
+        .set(id.clone(), DEADLINE, seconds)
         .write(Write::delete(job_id));
     finding.field(DEADLINE).evidence("no deadline ends a run that hangs").fix(fix)
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use api_typed::condition::HasConditions as _;
 use api_typed::object::Object as _;
-use explain_types::fix::{Fix, Write};
+use explain_types::fix::Fix;
 use explain_types::{Finding, ObjectId, Verdict};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::apps::v1::Deployment;
@@ -62,13 +62,15 @@ pub fn explain_finalizers(cx: &Context<'_>, id: &ObjectId, object: &Value) -> Ex
         finding.verdict = Verdict::Broken;
         finding.evidence.push("only the controller that has added a finalizer removes it".to_owned());
         finding.evidence.extend(controllers.iter().cloned());
-        let fix =
-            if controllers.is_empty() {
-                Fix::simulated("remove the finalizer, if its controller is permanently gone")
-                    .write(Write::set(id.clone(), "metadata.finalizers", builtin))
-            } else {
-                Fix::guess("make its controller run, and read the log of that")
-            };
+        let fix = if controllers.is_empty() {
+            Fix::simulated("remove the finalizer, if its controller is permanently gone").set(
+                id.clone(),
+                "metadata.finalizers",
+                builtin,
+            )
+        } else {
+            Fix::guess("make its controller run, and read the log of that")
+        };
         finding = finding.fix(fix);
     }
     findings.push(finding);

@@ -12,7 +12,7 @@ use api_typed::idle::scaled_to_zero;
 use api_typed::object::Object as _;
 use api_typed::pod::{is_active, is_available, is_ready, is_terminal, node_name};
 use controller_core::workload_rules;
-use explain_types::fix::{Fix, Risk, Write};
+use explain_types::fix::{Fix, Risk};
 use explain_types::{Finding, ObjectId, Verdict};
 use jiff::SignedDuration;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
@@ -161,7 +161,7 @@ fn paused(id: ObjectId, has_changes: bool) -> Finding {
     };
 
     let fix = Fix::simulated("resume the rollout")
-        .write(Write::set(id.clone(), "spec.paused", false))
+        .set(id.clone(), "spec.paused", false)
         .command(format!("orlop rollout resume {}", id.arguments()));
     let fix = if has_changes { fix.risk(Risk::RestartsPods) } else { fix };
 
@@ -262,7 +262,7 @@ fn leaves_room(cx: &Context<'_>, pod: &Pod) -> bool {
 
 fn no_surge(id: ObjectId) -> Finding {
     let fix = Fix::simulated("set maxUnavailable to 1, so that an old pod stops before its successor starts")
-        .write(Write::set(id.clone(), MAX_UNAVAILABLE, 1))
+        .set(id.clone(), MAX_UNAVAILABLE, 1)
         .risk(Risk::RestartsPods);
     Finding::broken("NoRoomForSurge", id, "may stop no old pod before an additional (surge) pod is available")
         .field(MAX_UNAVAILABLE)

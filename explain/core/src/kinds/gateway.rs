@@ -7,7 +7,7 @@ use api::json::fields::items;
 use api_typed::condition::HasConditions;
 use api_typed::gateway_api::{Gateway, GatewayClass, GatewayKind};
 use api_typed::object::Object;
-use explain_types::{Finding, Fix, ObjectId, Permission, Verdict, Write};
+use explain_types::{Finding, Fix, ObjectId, Permission, Verdict};
 use k8s_openapi::api::core::v1::{Node, Secret};
 use serde_json::Value;
 
@@ -36,11 +36,11 @@ pub fn problems(cx: &Context<'_>, gateway: &Gateway, listeners: &[usize]) -> Vec
     // The status says enough if the class cannot be read.
     let found = cx.get::<GatewayClass>("", class);
     if matches!(found, Ok(None)) {
-        let fix = Fix::simulated(format!("use the class {OWN_CLASS}")).write(Write::set(
+        let fix = Fix::simulated(format!("use the class {OWN_CLASS}")).set(
             id.clone(),
             "spec.gatewayClassName",
             OWN_CLASS,
-        ));
+        );
         let message = format!("is not served: the GatewayClass {class} does not exist");
         let mut finding =
             Finding::broken("ClassNotFound", id, message).field("spec.gatewayClassName").fix(fix);

@@ -140,7 +140,7 @@ fn not_served(ingress: &Ingress, reason: &NotServed, classes: &[Class]) -> Findi
             annotation
                 .map(|_| Write::remove(id.clone(), format!("metadata.annotations[{CLASS_ANNOTATION}]"))),
         );
-        finding.fixes.push(fix.write(Write::set(id, field, own.name.as_str())));
+        finding.fixes.push(fix.set(id, field, own.name.as_str()));
     }
     finding
 }

@@ -9,7 +9,7 @@ use api_typed::component::label_selector;
 use api_typed::condition::{Condition as _, HasConditions as _};
 use api_typed::object::Object as _;
 use api_typed::pod::is_active;
-use explain_types::fix::{Fix, Write};
+use explain_types::fix::Fix;
 use explain_types::shell::quote;
 use explain_types::{Finding, ObjectId, Verdict};
 use jiff::SignedDuration;
@@ -101,7 +101,7 @@ fn duplicate_machine(node: &Node) -> Option<Finding> {
 pub(super) fn cordoned(name: &str, verdict: Verdict) -> Finding {
     let id = ObjectId::named::<Node>("", name);
     let fix = Fix::simulated(format!("uncordon {name}, if its maintenance is over"))
-        .write(Write::set(id.clone(), "spec.unschedulable", false))
+        .set(id.clone(), "spec.unschedulable", false)
         .command(format!("orlop uncordon {}", quote(name)));
     Finding::new(verdict, "Cordoned", id, "is cordoned, so it gets no new pods")
         .field("spec.unschedulable")

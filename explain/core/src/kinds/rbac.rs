@@ -3,7 +3,7 @@
 use api::json::fields::text;
 use api_typed::object::Object as _;
 use apiserver_core::User;
-use explain_types::fix::{Fix, Risk, Write};
+use explain_types::fix::{Fix, Risk};
 use explain_types::{Finding, ObjectId, Permission};
 use k8s_openapi::api::core::v1::ServiceAccount;
 use serde_json::Value;
@@ -234,7 +234,7 @@ fn missing_subject(
     let summary = format!("bind {} to {meant} in namespace {}", role_of(binding), meant.namespace);
     // A tenant can create a ServiceAccount with the name that a binding in another namespace refers to.
     let fix = if meant.namespace == id.namespace {
-        Fix::simulated(summary).write(Write::set(id, field.as_str(), value.as_str()))
+        Fix::simulated(summary).set(id, field.as_str(), value.as_str())
     } else {
         Fix::guess(format!("{summary}, if you trust that namespace")).risk(Risk::WeakensSecurity)
     };

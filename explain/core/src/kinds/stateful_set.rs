@@ -7,7 +7,7 @@ use api::component::revision::CONTROLLER_REVISION_HASH;
 use api_typed::condition::HasConditions as _;
 use api_typed::object::Object as _;
 use api_typed::pod::{is_active, is_ready};
-use explain_types::fix::{Fix, Risk, Write};
+use explain_types::fix::{Fix, Risk};
 use explain_types::{Finding, ObjectId, Verdict};
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimVolumeSource, Pod, Volume};
@@ -78,7 +78,7 @@ pub fn explain(cx: &Context<'_>, set: &StatefulSet) -> ExplainResult {
 
 fn partitioned(id: &ObjectId, held: usize, partition: i32) -> Finding {
     let fix = Fix::simulated("set the partition to 0, to update all pods")
-        .write(Write::set(id.clone(), PARTITION, 0))
+        .set(id.clone(), PARTITION, 0)
         .risk(Risk::RestartsPods);
     let message =
         format!("leaves {held} pods outdated: those below its partition of {partition} are not updated");

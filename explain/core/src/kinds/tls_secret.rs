@@ -8,7 +8,7 @@ use acme_core::tls_secret::{CERT_MANAGER_ANNOTATION, DIRECTORY_ANNOTATION};
 use api_admin::certificates::validity;
 use api_typed::object::Object;
 use controller_core::network_rules::{DEFAULT_SECRET, secret_problem};
-use explain_types::{Finding, Fix, ObjectId, Permission, Verdict, Write, expiry};
+use explain_types::{Finding, Fix, ObjectId, Permission, Verdict, expiry};
 use gateway_core::fragment::NAMESPACE;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Secret;
@@ -81,7 +81,7 @@ pub fn problem(
                 Some(name) => Fix::simulated(format!(
                     "use the Secret {name}, whose certificate is valid for the hostnames"
                 ))
-                .write(Write::set(owner.clone(), field, name)),
+                .set(owner.clone(), field, name),
                 None => Fix::guess(
                     "create the Secret, or order a certificate with the annotation orlop.dev/acme-issuer",
                 ),

@@ -1,7 +1,7 @@
 //! Mutating and validating webhook configurations: whether their webhooks can be called.
 
 use api::selector::LabelSelector;
-use explain_types::fix::{Fix, Risk, Write};
+use explain_types::fix::{Fix, Risk};
 use explain_types::{Finding, ObjectId, Verdict};
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::Service;
@@ -153,7 +153,7 @@ fn wrong_port(cx: &Context<'_>, owner: &ObjectId, field: &str, found: &Service, 
     };
     let summary = format!("call port {port} of the Service");
     let fix = if is_observed { Fix::observed(summary) } else { Fix::guess(summary) };
-    finding.fix(fix.write(Write::set(owner.clone(), field, port)))
+    finding.fix(fix.set(owner.clone(), field, port))
 }
 
 fn backend(cx: &Context<'_>, id: &ObjectId, index: usize, hook: &Value) -> Vec<Finding> {
@@ -170,6 +170,6 @@ fn scaled_to_zero(cx: &Context<'_>, service: &ObjectId) -> Option<Finding> {
         .retain(|it| it.spec.template.metadata.as_ref().is_some_and(|meta| selector.matches(&meta.labels)));
     let first = deployments.first().filter(|_| deployments.iter().all(|it| it.spec.replicas == Some(0)))?;
     let id = ObjectId::of::<Deployment>(first);
-    let fix = Fix::guess("scale it to 1 replica").write(Write::set(id.clone(), "spec.replicas", 1));
+    let fix = Fix::guess("scale it to 1 replica").set(id.clone(), "spec.replicas", 1);
     Some(Finding::broken("ScaledToZero", id, "is scaled to 0 replicas").field("spec.replicas").fix(fix))
 }

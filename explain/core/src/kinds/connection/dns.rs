@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use api_typed::object::Object;
 use controller_core::network_rules::is_headless;
-use explain_types::{Finding, Fix, ObjectId, Permission, Verdict, Write};
+use explain_types::{Finding, Fix, ObjectId, Permission, Verdict};
 use k8s_openapi::api::core::v1::{Namespace, Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use nodeagent_core::network_files::{DnsConfig, resolv_conf};
@@ -205,11 +205,11 @@ fn other_server(cx: &Context<'_>, pod: &Pod, host: &str) -> Finding {
     let is_complete = host.trim_end_matches('.').ends_with(&cx.config().cluster_domain);
     let verdict = if is_complete && policy != "None" { Verdict::Unknown } else { Verdict::Broken };
     let field = template.field("spec.dnsPolicy");
-    let fix = Fix::simulated(format!("use the dnsPolicy {wanted}")).write(Write::set(
+    let fix = Fix::simulated(format!("use the dnsPolicy {wanted}")).set(
         template.object.clone(),
         field.as_str(),
         wanted,
-    ));
+    );
     let message = format!(
         "does not ask the cluster DNS for {host}: it has the dnsPolicy {policy}{with}, and needs {wanted}"
     );

@@ -9,7 +9,7 @@ use api_typed::object::Object;
 use api_typed::pod::node_name;
 use api_typed::service::ip_families;
 use cidr_core::IpFamily;
-use explain_types::{Finding, Fix, ObjectId, Permission, Verdict, Write};
+use explain_types::{Finding, Fix, ObjectId, Permission, Verdict};
 use k8s_openapi::api::core::v1::{Node, Pod, Service, ServicePort};
 use proxy_core::network_policy::Direction;
 
@@ -154,7 +154,7 @@ fn without_local_endpoint(
     );
     let fix =
         Fix::simulated("use the endpoints of all nodes; pods then no longer see the addresses of clients")
-            .write(Write::set(id.clone(), POLICY, "Cluster"));
+            .set(id.clone(), POLICY, "Cluster");
     let finding = Finding::broken("NoLocalEndpoints", id, message)
         .field(POLICY)
         .evidence(format!("its endpoints are on {}", Vec::from_iter(nodes).join(", ")));

@@ -10,7 +10,7 @@ use client_core::object::ObjectRef;
 use controller_core::network_rules::{
     IngressObjects, dialect, ingress_host_covers, path_match_in, path_text,
 };
-use explain_types::{Finding, Fix, ObjectId, Permission, Verdict, Write};
+use explain_types::{Finding, Fix, ObjectId, Permission, Verdict};
 use gateway_core::fragment::Fragment;
 use gateway_core::model::{Filter, PathMatch, Route};
 use k8s_openapi::api::core::v1::{ConfigMap, Secret, Service};
@@ -254,8 +254,11 @@ fn no_rule(ingress: &Ingress, host: &str, request: &str) -> Finding {
         let field = format!("{}.pathType", path.field);
         let message =
             format!("responds to {request} with 404: the path {} has the type Exact", path_text(path.spec));
-        let fix = Fix::simulated("use the type Prefix, which also matches the paths below it")
-            .write(Write::set(id.clone(), field.as_str(), "Prefix"));
+        let fix = Fix::simulated("use the type Prefix, which also matches the paths below it").set(
+            id.clone(),
+            field.as_str(),
+            "Prefix",
+        );
         return Finding::broken("ExactPath", id, message).field(field).fix(fix);
     }
 

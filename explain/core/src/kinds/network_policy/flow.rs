@@ -109,11 +109,7 @@ pub fn to_dns(cx: &Context<'_>, pod: &Pod) -> Result<Option<Finding>, Unreadable
     let id = main_policy(&dropped);
     let ports = json!([{"port": 53, "protocol": "UDP"}, {"port": 53, "protocol": "TCP"}]);
     let rule = json!({"to": [pods_in("kube-system", json!({"k8s-app": "kube-dns"}))], "ports": ports});
-    let fix = Fix::simulated("allow queries to the cluster DNS").write(Write::set(
-        id.clone(),
-        "spec.egress[-]",
-        rule,
-    ));
+    let fix = Fix::simulated("allow queries to the cluster DNS").set(id.clone(), "spec.egress[-]", rule);
     let message = format!(
         "drops the DNS queries (port 53/UDP) of {}, so no name is resolved",
         cx.pod_template(pod).object

@@ -166,11 +166,7 @@ fn wrong_port(
     });
     if let Some(index) = of_service.filter(|_| client_port != port) {
         let field = format!("{path}.ports[{index}].port");
-        let fix = Fix::simulated(format!("allow port {port} instead")).write(Write::set(
-            id.clone(),
-            field.as_str(),
-            port,
-        ));
+        let fix = Fix::simulated(format!("allow port {port} instead")).set(id.clone(), field.as_str(), port);
         let message =
             format!("{drops}: it allows port {client_port} of the Service, but policies see the target port");
         return Some(Finding::broken("PortOfService", id.clone(), message).field(field).fix(fix));

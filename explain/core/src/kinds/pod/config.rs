@@ -5,7 +5,7 @@ pub mod contents;
 use std::sync::Arc;
 
 use api_typed::object::Object as _;
-use explain_types::fix::{Fix, Write};
+use explain_types::fix::Fix;
 use explain_types::{Finding, ObjectId};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, KeyToPath, Secret, Volume};
@@ -259,7 +259,7 @@ pub fn misspelled_variable(
     })?;
     if let (Source::ConfigMap(map), Some(new)) = (source, wanted.strip_prefix(reference.prefix)) {
         let value = map.data.as_ref()?.get(key)?;
-        fix = fix.write(Write::set(reference.id(subject), format!("data.{new}"), value.as_str()));
+        fix = fix.set(reference.id(subject), format!("data.{new}"), value.as_str());
         fix.writes.extend(subject.restart());
     }
     Some(

@@ -130,7 +130,7 @@ pub fn unpublished_peers(subject: &Subject<'_>, lines: &[String]) -> Option<Find
         let id = ObjectId::of::<Service>(service);
         let field = "spec.publishNotReadyAddresses";
         let summary = "set publishNotReadyAddresses, so that the pods find each other before they are ready";
-        let fix = Fix::guess(summary).write(Write::set(id.clone(), field, true)).risk(Risk::AffectsOthers);
+        let fix = Fix::guess(summary).set(id.clone(), field, true).risk(Risk::AffectsOthers);
         let finding = Finding::broken(UNPUBLISHED, id, "has DNS records only for ready pods");
         Some(
             finding

@@ -1,7 +1,7 @@
 //! Files that a container cannot open, traced to the mounts that cover or miss their paths.
 
 use api_typed::object::Object as _;
-use explain_types::fix::{Fix, Risk, Write};
+use explain_types::fix::{Fix, Risk};
 use explain_types::{Finding, ObjectId, Verdict};
 use k8s_openapi::api::core::v1::{ServiceAccount, Volume, VolumeMount};
 
@@ -154,7 +154,7 @@ fn no_token(subject: &Subject<'_>, container: &PodContainer<'_>) -> Option<Findi
     let mut fix = Fix::guess("set automountServiceAccountToken: true in the spec of the pod");
     if can_change(&template) {
         let field = template.field("spec.automountServiceAccountToken");
-        fix = fix.write(Write::set(template.object, field, true)).risk(Risk::WeakensSecurity);
+        fix = fix.set(template.object, field, true).risk(Risk::WeakensSecurity);
     }
     Some(finding.fix(fix))
 }

@@ -114,7 +114,7 @@ impl<'a> Subject<'a> {
     pub fn set(&self, fix: Fix, path: &str, value: impl Into<Value>) -> Fix {
         let template = self.cx.pod_template(self.pod);
         match self.template_field(&template, path) {
-            Some(field) => fix.write(Write::set(template.object, field, value)),
+            Some(field) => fix.set(template.object, field, value),
             None => fix,
         }
     }

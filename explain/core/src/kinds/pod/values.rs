@@ -1,7 +1,7 @@
 //! Values that a log rejects, traced to the variable, service link, argument or ConfigMap key that provides them.
 
 use api_typed::object::Object as _;
-use explain_types::fix::{Fix, Write};
+use explain_types::fix::Fix;
 use explain_types::{Finding, ObjectId, Permission};
 use k8s_openapi::api::core::v1::Service;
 use nodeagent_core::env::service_env_vars;
@@ -61,7 +61,7 @@ fn service_link(subject: &Subject<'_>, container: &PodContainer<'_>, line: &str)
     if service.name() != "kubernetes" && can_change(&template) {
         let field = template.field("spec.enableServiceLinks");
         let fix = Fix::guess("turn off enableServiceLinks; Services are still found by DNS");
-        finding = finding.fix(fix.write(Write::set(template.object, field, false)));
+        finding = finding.fix(fix.set(template.object, field, false));
     }
     Some(finding.advice(format!("set {name} in the container, which overrides the service link")))
 }

@@ -38,7 +38,7 @@ pub fn exceeded(cx: &Context<'_>, refusal: &Refusal<'_>, name: &str) -> Option<F
         finding.evidence.push(format!("{resource}: {used} of {hard} are used, and one more needs {amount}"));
         let all = amount.milli_value().saturating_mul(i64::try_from(refusal.count).unwrap_or(1));
         let needed = used + Quantity::from_milli(all, amount.format());
-        fix = fix.write(Write::set(id.clone(), format!("spec.hard[{resource}]"), needed.to_string()));
+        fix = fix.set(id.clone(), format!("spec.hard[{resource}]"), needed.to_string());
     }
     for scope in &quota.scopes {
         let (why, advice) = membership(refusal, &scope.name);

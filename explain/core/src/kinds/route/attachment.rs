@@ -3,7 +3,7 @@
 use api_typed::gateway_api::{HttpRoute, ListenerSpec, Reference, RuleSpec};
 use api_typed::object::Object;
 use controller_core::network_rules::{allows_kind, listener_protocol, names_listener};
-use explain_types::{Finding, Fix, ObjectId, Verdict, Write};
+use explain_types::{Finding, Fix, ObjectId, Verdict};
 
 use super::Route;
 use crate::Context;
@@ -51,11 +51,7 @@ pub(super) fn not_named(
     let only = names.first().copied().filter(|_| names.len() == 1);
     // Another listener can have another audience, so this is no more than a guess.
     finding.fixes.extend(closest(name, names).or(only).map(|meant| {
-        Fix::guess(format!("use the listener {meant}")).write(Write::set(
-            route.clone(),
-            field.as_str(),
-            meant,
-        ))
+        Fix::guess(format!("use the listener {meant}")).set(route.clone(), field.as_str(), meant)
     }));
     finding.field(field)
 }

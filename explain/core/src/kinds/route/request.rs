@@ -5,7 +5,7 @@ use api_typed::object::Object;
 use controller_core::network_rules::{
     allows_namespace, hostname_contains, listener_protocol, names_listener, request_match,
 };
-use explain_types::{Finding, Fix, ObjectId, Write};
+use explain_types::{Finding, Fix, ObjectId};
 use gateway_core::fragment::{Address, Attachment, Fragment, Host};
 use gateway_core::model::{self, PathMatch, Protocol, VirtualHost};
 use k8s_openapi::api::core::v1::{Namespace, Service};
@@ -195,11 +195,8 @@ fn no_rule(route: &Route<'_>, path: &str) -> Finding {
                 && PathMatch::Prefix(text.clone()).matches(path)
             {
                 let field = format!("{field}.path.type");
-                let fix = Fix::simulated("use the type PathPrefix").write(Write::set(
-                    id.clone(),
-                    field.as_str(),
-                    "PathPrefix",
-                ));
+                let fix =
+                    Fix::simulated("use the type PathPrefix").set(id.clone(), field.as_str(), "PathPrefix");
                 let message = format!("does not get {path}: the path {text} has the type Exact");
                 return Finding::broken("ExactPath", id, message).field(field).fix(fix);
             }

@@ -6,7 +6,7 @@ use api_typed::object::Object as _;
 use api_typed::shared_volume::{SERVER_LABEL, is_shared};
 use api_typed::size::human_size;
 use api_typed::storage::{bound_volume_name, requested_bytes, volume_node_affinity};
-use explain_types::fix::{Fix, Write};
+use explain_types::fix::Fix;
 use explain_types::shell::quote;
 use explain_types::{Finding, ObjectId};
 use k8s_openapi::api::core::v1::{Node, NodeSelectorRequirement, PersistentVolume, PersistentVolumeClaim};
@@ -58,7 +58,7 @@ impl Unschedulable<'_> {
             texts.push(format!("{}{equals}{}:{}", taint.key, taint.value, taint.effect));
             let toleration =
                 json!({"key": taint.key, "operator": "Equal", "value": taint.value, "effect": taint.effect});
-            tolerate = tolerate.write(Write::set(object.clone(), field.as_str(), toleration));
+            tolerate = tolerate.set(object.clone(), field.as_str(), toleration);
         }
         let untaint = format!("orlop taint node {} {}", quote(&node.name), quote(&format!("{}-", first.key)));
         let message = format!("does not tolerate the taint {} of {}", texts.join(", "), node.name);

@@ -3,7 +3,7 @@
 //! If those pods are the old ones of a rollout, the explanation of the Deployment adds that.
 
 use api_typed::storage::claim_access_modes;
-use explain_types::fix::{Fix, Write};
+use explain_types::fix::Fix;
 use explain_types::{Finding, ObjectId};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use scheduler_core::node::NodeInfo;
@@ -149,7 +149,7 @@ impl Unschedulable<'_> {
             return finding;
         };
         let fix = Fix::simulated(format!("set the number of replicas to {placed}"))
-            .write(Write::set(workload.clone(), "spec.replicas", placed))
+            .set(workload.clone(), "spec.replicas", placed)
             .command(format!("orlop scale {} --replicas {placed}", workload.arguments()));
         finding
             .evidence(format!("spec.replicas of {workload} is {replicas}, but there is room for {placed}"))

@@ -95,7 +95,7 @@ fn correction<'a>(
         (Some((found, value)), _) => {
             let mut fix = Fix::simulated(format!("select {found}={value}"));
             fix.writes.extend((found != key.as_str()).then(|| Write::remove(id.clone(), path(key))));
-            fix.write(Write::set(id.clone(), path(found), value))
+            fix.set(id.clone(), path(found), value)
         }
         // Another value can be another part of the application, so this is only advice.
         (None, Some(value)) => Fix::guess(format!("select {key}={value}, if these pods are meant")),

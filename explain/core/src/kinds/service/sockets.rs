@@ -195,7 +195,7 @@ fn wrong_target(
     if matches!(listening(cx, pod, other, number), Listening::Yes) {
         let id = ObjectId::of(service);
         let field = format!("spec.ports[{index}].protocol");
-        let fix = Fix::observed(format!("use {other}")).write(Write::set(id.clone(), field.as_str(), other));
+        let fix = Fix::observed(format!("use {other}")).set(id.clone(), field.as_str(), other);
         let message =
             format!("sends {protocol} to port {number}, but the program listens there with {other}");
         return Finding::broken("WrongProtocol", id, message).field(field).fix(fix);
@@ -216,8 +216,7 @@ fn wrong_target(
         let mut cause =
             Finding::broken("WrongContainerPort", template.object.clone(), message).field(field.as_str());
         if let Some(port) = meant {
-            let fix =
-                Fix::observed(format!("declare port {port}")).write(Write::set(template.object, field, port));
+            let fix = Fix::observed(format!("declare port {port}")).set(template.object, field, port);
             cause = cause.fix(fix).fix(retarget(service, index, port));
         }
         return refused(service, number, cause);
@@ -246,10 +245,10 @@ fn selects_too_much(
         !has(pod) && serving.iter().all(|other| has(other))
     });
     finding.fixes.push(match separating {
-        Some((key, value)) => {
-            Fix::observed(format!("also require {key}={value}, which only the listening pods have"))
-                .write(Write::set(id, format!("spec.selector[{key}]"), value.as_str()))
-        }
+        Some((key, value)) => Fix::observed(format!(
+            "also require {key}={value}, which only the listening pods have"
+        ))
+        .set(id, format!("spec.selector[{key}]"), value.as_str()),
         None => Fix::guess("give the listening pods a label of their own, and add it to the selector"),
     });
     finding

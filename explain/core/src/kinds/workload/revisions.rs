@@ -7,7 +7,7 @@ use api::component::revision::{CONTROLLER_REVISION_HASH, POD_TEMPLATE_HASH};
 use api_typed::app::App;
 use api_typed::object::Object;
 use api_typed::pod::{is_active, is_ready};
-use explain_types::fix::{Fix, Risk, SECURITY_FIELDS, Write};
+use explain_types::fix::{Fix, Risk, SECURITY_FIELDS};
 use explain_types::{Finding, Verdict};
 use k8s_openapi::api::apps::v1::ControllerRevision;
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
@@ -57,7 +57,7 @@ pub fn compare(finding: &mut Finding, workload: &dyn Object, template: &PodTempl
     let summary = format!("roll back to revision {number}");
     // Nothing says that a revision without ready pods has ever worked.
     let fix = if works {
-        Fix::observed(summary).write(Write::set(finding.object.clone(), "spec.template", before))
+        Fix::observed(summary).set(finding.object.clone(), "spec.template", before)
     } else {
         Fix::guess(summary)
     };
