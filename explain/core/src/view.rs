@@ -192,9 +192,14 @@ impl<'a> View<'a> {
         for_all || (!name.is_empty() && self.authorize(permission, name))
     }
 
+    /// Whether the caller may list a resource. An empty `namespace` stands for the whole cluster.
+    pub fn may_list(&self, group: &str, resource: &str, namespace: &str) -> bool {
+        self.may(&Permission::new("list", group, resource, namespace), "")
+    }
+
     /// Whether the caller may read one object. As for all reads, the permission to list is enough: alerts have no other.
     pub fn may_get(&self, group: &str, resource: &str, namespace: &str, name: &str) -> bool {
-        self.may(&Permission::new("list", group, resource, namespace), "")
+        self.may_list(group, resource, namespace)
             || self.may(&Permission::new("get", group, resource, namespace), name)
     }
 
@@ -260,7 +265,7 @@ impl<'a> View<'a> {
         if name.contains('/') || namespace.contains('/') {
             return Ok(None);
         }
-        if !self.may(&Permission::new("list", group, plural, namespace), "") {
+        if !self.may_list(group, plural, namespace) {
             self.require(Permission::new("get", group, plural, namespace), name)?;
         }
         let key = storage_keys::object(group, plural, namespace, name);
@@ -279,7 +284,7 @@ impl<'a> View<'a> {
         let incomplete = self.require(Permission::new("list", group, plural, ""), "").err();
         let mut items = self.below(&storage_keys::prefix(group, plural));
         if incomplete.is_some() {
-            items.retain(|(key, _)| self.may(&Permission::new("list", group, plural, split_key(key).0), ""));
+            items.retain(|(key, _)| self.may_list(group, plural, split_key(key).0));
         }
         api::work::charge(items.len() * WORK_PER_OBJECT);
         Visible { items, incomplete }

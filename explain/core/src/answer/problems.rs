@@ -8,7 +8,7 @@ use api_typed::app::App;
 use api_typed::object::Object as _;
 use explain_types::render::printable;
 use explain_types::review::{Answer, Count, Problem, Question, Summary};
-use explain_types::{Finding, ObjectId, Permission, Verdict};
+use explain_types::{Finding, ObjectId, Verdict};
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use serde_json::Value;
@@ -41,7 +41,7 @@ struct Results {
 /// Explains all objects of a namespace, or of the cluster, that the caller may list.
 pub(super) fn list(cx: &Context<'_>, question: &Question) -> Answer {
     let namespace = question.namespace.as_str();
-    let may_list_nodes = cx.may(&Permission::new("list", "", "nodes", ""), "");
+    let may_list_nodes = cx.may_list("", "nodes", "");
     let includes_hosts = namespace.is_empty() || (question.with_summary && may_list_nodes);
 
     let mut results =
@@ -93,10 +93,7 @@ fn objects(
     for (group, kind) in cx.registry().listed_kinds() {
         let scope = if includes_nodes && (group, kind) == ("", "Node") { "" } else { namespace };
         all.extend(cx.ids(group, kind, scope));
-        if cx
-            .resource(group, kind)
-            .is_some_and(|it| cx.may(&Permission::new("list", group, &it.plural, scope), ""))
-        {
+        if cx.resource(group, kind).is_some_and(|it| cx.may_list(group, &it.plural, scope)) {
             summary.counts.insert(kind.to_owned(), Count::default());
         }
     }
@@ -129,7 +126,7 @@ fn custom_objects(cx: &Context<'_>, namespace: &str) -> Vec<ObjectId> {
     let resources = cx.resources().filter(|resource| {
         resource.crd_version.is_some()
             && !cx.registry().has_kind(&resource.group, &resource.kind)
-            && cx.may(&Permission::new("list", &resource.group, &resource.plural, namespace), "")
+            && cx.may_list(&resource.group, &resource.plural, namespace)
     });
     let kinds: BTreeSet<(&str, &str)> =
         resources.map(|resource| (&*resource.group, &*resource.kind)).collect();

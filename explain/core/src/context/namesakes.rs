@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use explain_types::{ObjectId, Permission};
+use explain_types::ObjectId;
 
 use super::Context;
 
@@ -28,8 +28,7 @@ impl Context<'_> {
             let resource = self.resource(&missing.group, kind)?;
             let namespace = if resource.namespaced() { missing.namespace.as_str() } else { "" };
             let other = ObjectId::new(&missing.group, kind, namespace, &missing.name);
-            let may_list =
-                self.may(&Permission::new("list", &missing.group, &resource.plural, namespace), "");
+            let may_list = self.may_list(&missing.group, &resource.plural, namespace);
             (may_list && matches!(self.get_json(&other), Ok(Some(_)))).then_some(other)
         })
     }
@@ -40,9 +39,8 @@ impl Context<'_> {
         let other = self.of_other_kind(missing);
         let mut lines =
             Vec::from_iter(other.map(|other| format!("{name} is a {}, not a {kind}", other.kind)));
-        let may_list = self
-            .resource(group, kind)
-            .is_some_and(|resource| self.may(&Permission::new("list", group, &resource.plural, ""), ""));
+        let may_list =
+            self.resource(group, kind).is_some_and(|resource| self.may_list(group, &resource.plural, ""));
         if may_list && !namespace.is_empty() {
             let index = self.cached(&format!("{group}/{kind}"), || {
                 let mut index = BTreeMap::<String, Vec<String>>::new();

@@ -8,7 +8,7 @@ use api_typed::storage::bound_volume_name;
 use apiserver_core::cluster_state::orlop_registry::{APPS, GROUP};
 use explain_types::apps::{self, SUCCEEDED, active_workloads, workload_id};
 use explain_types::fix::Write;
-use explain_types::{Finding, Fix, ObjectId, Permission, Risk, Verdict};
+use explain_types::{Finding, Fix, ObjectId, Risk, Verdict};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Service};
 
 use super::failed_revision;
@@ -77,7 +77,7 @@ fn object_findings(cx: &Context<'_>, app: &App, phase: Phase) -> Vec<Finding> {
 /// Returns a notice for each claim of an earlier revision that nothing mounts, as after a volume was renamed.
 fn unused_claims(cx: &Context<'_>, app: &App) -> Vec<Finding> {
     let namespace = app.namespace();
-    if !cx.may(&Permission::new("list", "", "persistentvolumeclaims", namespace), "") {
+    if !cx.may_list("", "persistentvolumeclaims", namespace) {
         return Vec::new();
     }
     let Ok(claims) = cx.list_with_label::<PersistentVolumeClaim>(namespace, APP_LABEL, app.name()) else {

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use api_typed::object::Object as _;
 use apiserver_core::cluster_state::orlop_registry::{BUILDS, GROUP};
 use explain_types::finding::OUTPUT_PREFIX;
-use explain_types::{Finding, ObjectId, Permission, Verdict};
+use explain_types::{Finding, ObjectId, Verdict};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use oci::{ImageName, Reference};
@@ -58,7 +58,7 @@ pub fn is_current(cx: &Context<'_>, id: &ObjectId) -> bool {
 /// Returns the latest Build of a tag, if the caller may list Builds.
 pub fn latest(cx: &Context<'_>, name: &ImageName) -> Option<ObjectId> {
     let namespace = &name.namespace;
-    if name.digest.is_some() || !cx.may(&Permission::new("list", GROUP, BUILDS, namespace), "") {
+    if name.digest.is_some() || !cx.may_list(GROUP, BUILDS, namespace) {
         return None;
     }
     let index: Rc<Latest> = cx.cached(namespace, || {

@@ -7,7 +7,7 @@ use api::json::fields::items;
 use api_typed::condition::HasConditions;
 use api_typed::gateway_api::{Gateway, GatewayClass, GatewayKind};
 use api_typed::object::Object;
-use explain_types::{Finding, Fix, ObjectId, Permission, Verdict};
+use explain_types::{Finding, Fix, ObjectId, Verdict};
 use k8s_openapi::api::core::v1::{Node, Secret};
 use serde_json::Value;
 
@@ -147,8 +147,7 @@ pub fn of_condition(
 
 /// Returns the finding that nodes cannot listen on one of the ports, if the caller may see nodes.
 pub fn port_problem(cx: &Context<'_>, id: &ObjectId, ports: &[u16]) -> Option<Finding> {
-    let nodes =
-        cx.may(&Permission::new("list", "", "nodes", ""), "").then(|| cx.list::<Node>("").ok()).flatten()?;
+    let nodes = cx.may_list("", "nodes", "").then(|| cx.list::<Node>("").ok()).flatten()?;
     let names_port = |message: &&str| {
         let mut numbers = message
             .split(':')

@@ -7,7 +7,7 @@ use api_typed::condition::HasConditions as _;
 use apiserver_core::cluster_state::orlop_registry::{GROUP, IMAGES};
 use explain_types::fix::Fix;
 use explain_types::shell::quote;
-use explain_types::{Finding, ObjectId, Permission, Verdict};
+use explain_types::{Finding, ObjectId, Verdict};
 use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::Node;
 use oci::{ImageName, Reference};
@@ -59,7 +59,7 @@ fn single_copy(cx: &Context<'_>, id: &ObjectId, status: &ImageStatus) -> Finding
 
     // A node that is down is one root cause for all images.
     let lacks_nodes = condition.is_some_and(|condition| condition["reason"] == "NodesNotReady");
-    let may_list = cx.may(&Permission::new("list", "", "nodes", ""), "");
+    let may_list = cx.may_list("", "nodes", "");
     let nodes = if lacks_nodes && may_list { cx.ids("", "Node", "") } else { Vec::new() };
     let causes = nodes.iter().flat_map(|(node, _)| cx.causes(node));
 
@@ -81,8 +81,7 @@ pub fn get(cx: &Context<'_>, name: &ImageName) -> Rc<Result<Option<Image>, Unrea
 
 /// Whether the caller may read an Image. Optional checks use it to name no missing permission.
 pub fn may_get(cx: &Context<'_>, name: &ImageName) -> bool {
-    let permission = |verb| Permission::new(verb, GROUP, IMAGES, &name.namespace);
-    cx.may(&permission("list"), "") || cx.may(&permission("get"), &name.object_name())
+    cx.may_get(GROUP, IMAGES, &name.namespace, &name.object_name())
 }
 
 /// Returns the evidence that names the tags, the newest first.
@@ -95,7 +94,7 @@ pub fn tags(status: &ImageStatus) -> String {
 
 /// Returns what is wrong with the nodes of the blobs that have no ready node, if the caller may list nodes.
 pub fn lost_holders<'a>(cx: &Context<'_>, blobs: impl Iterator<Item = &'a BlobEntry>) -> Vec<Finding> {
-    if !cx.may(&Permission::new("list", "", "nodes", ""), "") {
+    if !cx.may_list("", "nodes", "") {
         return Vec::new();
     }
     let is_ready = |name: &String| {

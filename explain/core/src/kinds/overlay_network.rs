@@ -143,7 +143,7 @@ fn visible_nodes(cx: &Context<'_>) -> Option<Vec<Arc<Node>>> {
 }
 
 fn sees_nodes(cx: &Context<'_>) -> bool {
-    cx.may(&Permission::new("list", "", "nodes", ""), "")
+    cx.may_list("", "nodes", "")
 }
 
 /// Returns the nodes of endpoints, each with the reason why it matters.

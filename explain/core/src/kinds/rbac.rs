@@ -91,7 +91,7 @@ pub fn explain_binding(cx: &Context<'_>, id: &ObjectId, binding: &Value) -> Expl
 
 /// Returns a request that is denied to an account, and the other accounts of its namespace that are allowed it.
 pub fn allowed_accounts(cx: &Context<'_>, account: &ObjectId) -> Option<(String, Vec<String>)> {
-    if !cx.may(&Permission::new("list", "", "serviceaccounts", &account.namespace), "") {
+    if !cx.may_list("", "serviceaccounts", &account.namespace) {
         return None;
     }
     let denied = cx.denied_requests(&account.namespace, &account.name).ok()?;

@@ -111,7 +111,7 @@ impl Informers {
             if self.typed.contains_key(&prefix) {
                 continue;
             }
-            if caller.may(&Permission::new("list", &resource.group, &resource.plural, ""), "") {
+            if caller.may_list(&resource.group, &resource.plural, "") {
                 self.metadata.insert(prefix, resource.clone());
             } else {
                 self.is_incomplete = true;

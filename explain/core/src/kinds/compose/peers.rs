@@ -7,7 +7,6 @@ use api_typed::app::{APP_LABEL, SERVICE_LABEL};
 use api_typed::load_balancer::is_load_balancer;
 use api_typed::object::Object as _;
 use api_typed::pod::{is_ready, phase};
-use explain_types::Permission;
 use k8s_openapi::api::core::v1::{Pod, Service, ServicePort};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use proxy_core::zone::dns_aliases;
@@ -33,7 +32,7 @@ pub(super) struct Peer {
 pub(super) fn of_app(cx: &Context<'_>, origin: &Origin) -> Rc<Vec<Peer>> {
     let namespace = origin.namespace.as_str();
     cx.cached(&format!("{namespace}/{}", origin.app), || {
-        let may_list = |resource: &str| cx.may(&Permission::new("list", "", resource, namespace), "");
+        let may_list = |resource: &str| cx.may_list("", resource, namespace);
         if !may_list("services") || !may_list("pods") {
             return Vec::new();
         }

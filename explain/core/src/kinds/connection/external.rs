@@ -9,7 +9,7 @@ use api_typed::object::Object;
 use api_typed::pod::node_name;
 use api_typed::service::ip_families;
 use cidr_core::IpFamily;
-use explain_types::{Finding, Fix, ObjectId, Permission, Verdict};
+use explain_types::{Finding, Fix, ObjectId, Verdict};
 use k8s_openapi::api::core::v1::{Node, Pod, Service, ServicePort};
 use proxy_core::network_policy::Direction;
 
@@ -34,7 +34,7 @@ pub(super) struct Entry {
 /// Returns the port of one of `services` that has the address and port of the destination.
 pub(super) fn find(cx: &Context<'_>, services: &[Arc<Service>], to: &Destination) -> Option<Entry> {
     let address: IpAddr = to.host.parse().ok()?;
-    let may_list = cx.may(&Permission::new("list", "", "nodes", ""), "");
+    let may_list = cx.may_list("", "nodes", "");
     let nodes = if may_list { cx.list::<Node>("").unwrap_or_default() } else { Vec::new() };
     let node = nodes.into_iter().find(|node| {
         node.status

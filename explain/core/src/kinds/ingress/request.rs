@@ -152,7 +152,7 @@ fn fragments(
         }
     };
 
-    let may_list = cx.may(&Permission::new("list", traefik::GROUP, "middlewares", namespace), "");
+    let may_list = cx.may_list(traefik::GROUP, "middlewares", namespace);
     let middlewares =
         if may_list { cx.list::<Middleware>(namespace).unwrap_or_default() } else { Vec::new() };
     // The answer names the permission if it is missing.

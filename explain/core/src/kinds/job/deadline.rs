@@ -1,7 +1,7 @@
 //! Why the pods of a Job did not start before its deadline. They are deleted then, so their template and events count.
 
 use api_typed::object::Object as _;
-use explain_types::{Finding, ObjectId, Permission};
+use explain_types::{Finding, ObjectId};
 use k8s_openapi::api::batch::v1::{Job, JobSpec};
 use k8s_openapi::api::core::v1::{Event, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -20,7 +20,7 @@ pub(super) fn start_failures(cx: &Context<'_>, job: &Job, spec: &JobSpec) -> Vec
 }
 
 fn never_started(cx: &Context<'_>, job: &Job) -> Option<Finding> {
-    if !cx.may(&Permission::new("list", "", "events", job.namespace()), "") {
+    if !cx.may_list("", "events", job.namespace()) {
         return None;
     }
     let Ok(mut events) = cx.list::<Event>(job.namespace()) else { return None };

@@ -8,7 +8,7 @@ use api_typed::pod::is_ready;
 use api_typed::pod_failure::ContainerFailure;
 use api_typed::service::cluster_ips;
 use explain_types::fix::{Fix, Risk, Write};
-use explain_types::{Finding, ObjectId, Permission, Verdict};
+use explain_types::{Finding, ObjectId, Verdict};
 use k8s_openapi::api::core::v1::{Pod, Service};
 use proxy_core::services::has_all_ports;
 
@@ -107,7 +107,7 @@ pub fn problems(subject: &Subject<'_>, container: &PodContainer<'_>, lines: &[St
 pub fn unpublished_peers(subject: &Subject<'_>, lines: &[String]) -> Option<Finding> {
     let cx = subject.cx;
     let namespace = subject.pod.namespace();
-    if is_ready(subject.pod) || !cx.may(&Permission::new("list", "", "services", namespace), "") {
+    if is_ready(subject.pod) || !cx.may_list("", "services", namespace) {
         return None;
     }
     let mut services = cx.list::<Service>(namespace).ok()?;

@@ -2,7 +2,7 @@
 
 use api_typed::object::Object as _;
 use explain_types::fix::Fix;
-use explain_types::{Finding, ObjectId, Permission};
+use explain_types::{Finding, ObjectId};
 use k8s_openapi::api::core::v1::Service;
 use nodeagent_core::env::service_env_vars;
 
@@ -38,9 +38,7 @@ pub fn rejected(subject: &Subject<'_>, container: &PodContainer<'_>, lines: &[St
 fn service_link(subject: &Subject<'_>, container: &PodContainer<'_>, line: &str) -> Option<Finding> {
     let cx = subject.cx;
     let namespace = subject.pod.namespace();
-    if !mentions(line, &["tcp://", "udp://"])
-        || !cx.may(&Permission::new("list", "", "services", namespace), "")
-    {
+    if !mentions(line, &["tcp://", "udp://"]) || !cx.may_list("", "services", namespace) {
         return None;
     }
     let is_overridden =

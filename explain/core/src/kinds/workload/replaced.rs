@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api_typed::object::Object as _;
-use explain_types::{Finding, Permission, Verdict};
+use explain_types::{Finding, Verdict};
 use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::Event;
 
@@ -24,7 +24,7 @@ pub fn explain(cx: &Context<'_>, replicas: &Replicas<'_>) -> Option<Finding> {
     let newest = replicas.pods.iter().map(|pod| pod.creation_timestamp()).max()?;
     if !matches!(id.kind.as_str(), "StatefulSet" | "DaemonSet")
         || cx.age(newest) > RECENT_FAILURE
-        || !cx.may(&Permission::new("list", "", "events", &id.namespace), "")
+        || !cx.may_list("", "events", &id.namespace)
     {
         return None;
     }

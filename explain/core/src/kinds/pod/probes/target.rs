@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use api_typed::object::Object as _;
 use controller_core::network_rules::target_port;
-use explain_types::Permission;
 use explain_types::fix::Fix;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
@@ -69,7 +68,7 @@ impl Check<'_> {
 
         // The target of a Service can be any container of the pod.
         let pod = self.subject.pod;
-        let may_list = self.subject.cx.may(&Permission::new("list", "", "services", pod.namespace()), "");
+        let may_list = self.subject.cx.may_list("", "services", pod.namespace());
         if self.subject.spec.containers.len() == 1
             && may_list
             && let Ok(services) = self.subject.cx.list::<Service>(pod.namespace())
