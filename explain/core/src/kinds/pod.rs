@@ -141,7 +141,7 @@ fn node_problem(subject: &Subject<'_>, name: &str) -> Option<Finding> {
     let Some(node) = cx.get::<Node>("", name).ok()? else {
         let template = cx.pod_template(subject.pod);
         let summary = "remove nodeName, so that the scheduler chooses a node";
-        let fix = if subject::can_change(&template) {
+        let fix = if template.is_mutable() {
             // The fix is dropped if the scheduler has set the name, because the template then has none.
             let field = template.field("spec.nodeName");
             Fix::simulated(summary).write(Write::remove(template.object, field))

@@ -120,7 +120,7 @@ fn gates(pod: &Pod, template: &PodTemplate) -> Finding {
     let gates = enumerate(gates.map(|gate| gate.name.as_str()));
     let field = template.field("spec.schedulingGates");
     // Gates can be removed from a pod, but not from the template of a Job.
-    let write = if has_mutable_template(template) {
+    let write = if template.is_mutable() {
         Write::remove(template.object.clone(), field.as_str())
     } else {
         Write::remove(ObjectId::of(pod), "spec.schedulingGates")
@@ -198,13 +198,9 @@ fn last_attempt(pod: &Pod) -> Option<&str> {
     pod.condition("PodScheduled").filter(|condition| condition.status == "False")?.message.as_deref()
 }
 
-fn has_mutable_template(template: &PodTemplate) -> bool {
-    !template.prefix.is_empty() && template.object.kind != "Job"
-}
-
 /// Returns the fix that sets a field of the pod's template, or removes it. It is advice if the template is immutable.
 pub(super) fn change(template: &PodTemplate, summary: &str, field: &str, value: Option<Value>) -> Fix {
-    if !has_mutable_template(template) {
+    if !template.is_mutable() {
         return Fix::guess(format!("{summary}, and create {} again", template.object));
     }
     let object = template.object.clone();

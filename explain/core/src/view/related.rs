@@ -41,6 +41,11 @@ impl PodTemplate {
     pub fn field(&self, path: &str) -> String {
         format!("{}{path}", self.prefix)
     }
+
+    /// Whether the template can be changed. Those of pods and Jobs are immutable.
+    pub fn is_mutable(&self) -> bool {
+        !self.prefix.is_empty() && self.object.kind != "Job"
+    }
 }
 
 // === impl View ===

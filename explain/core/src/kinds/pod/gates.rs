@@ -8,7 +8,7 @@ use explain_types::fix::{Fix, Write};
 use explain_types::{Finding, Verdict};
 use k8s_openapi::api::core::v1::Pod;
 
-use super::subject::{Subject, can_change, duration};
+use super::subject::{Subject, duration};
 
 /// Seconds in which a controller that runs adds the condition of a gate, at least as false.
 const REACTION_SECONDS: i64 = 5;
@@ -41,7 +41,7 @@ pub fn explain(subject: &Subject<'_>, age: i64) -> Option<Finding> {
         .fix(check);
     let template = subject.cx.pod_template(pod);
     let mut remove = Fix::guess("remove the gate, if no controller in this cluster is meant to set it");
-    if gates.len() == 1 && can_change(&template) {
+    if gates.len() == 1 && template.is_mutable() {
         let field = template.field("spec.readinessGates");
         remove = remove.write(Write::remove(template.object, field));
     }

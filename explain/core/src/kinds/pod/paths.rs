@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::{ServiceAccount, Volume, VolumeMount};
 
 use super::config::contents::{self, Files};
 use super::log::mount_of;
-use super::subject::{PodContainer, Subject, can_change, listed, mentions};
+use super::subject::{PodContainer, Subject, listed, mentions};
 use crate::near_match;
 
 /// Maximum number of paths of one line that are traced.
@@ -152,7 +152,7 @@ fn no_token(subject: &Subject<'_>, container: &PodContainer<'_>) -> Option<Findi
     };
     let template = cx.pod_template(subject.pod);
     let mut fix = Fix::guess("set automountServiceAccountToken: true in the spec of the pod");
-    if can_change(&template) {
+    if template.is_mutable() {
         let field = template.field("spec.automountServiceAccountToken");
         fix = fix.set(template.object, field, true).risk(Risk::WeakensSecurity);
     }

@@ -239,11 +239,6 @@ impl fmt::Display for PodContainer<'_> {
     }
 }
 
-/// Whether a template can be changed. Those of pods and Jobs are immutable.
-pub fn can_change(template: &PodTemplate) -> bool {
-    !template.prefix.is_empty() && template.object.kind != "Job"
-}
-
 /// Formats seconds as the column AGE does.
 pub fn duration(seconds: i64) -> String {
     api::time::human_duration(SignedDuration::from_secs(seconds))

@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::Service;
 use nodeagent_core::env::service_env_vars;
 
 use super::config;
-use super::subject::{PodContainer, Subject, can_change, mentions};
+use super::subject::{PodContainer, Subject, mentions};
 
 /// Parts of lines that reject a value.
 const COMPLAINTS: [&str; 12] = [
@@ -56,7 +56,7 @@ fn service_link(subject: &Subject<'_>, container: &PodContainer<'_>, line: &str)
     let mut finding = Finding::broken("ServiceLink", ObjectId::of(service), message).field("metadata.name");
     let template = cx.pod_template(subject.pod);
     // Every pod gets the variables of this Service.
-    if service.name() != "kubernetes" && can_change(&template) {
+    if service.name() != "kubernetes" && template.is_mutable() {
         let field = template.field("spec.enableServiceLinks");
         let fix = Fix::guess("turn off enableServiceLinks; Services are still found by DNS");
         finding = finding.fix(fix.set(template.object, field, false));

@@ -48,7 +48,7 @@ impl Unschedulable<'_> {
         let mut texts = Vec::new();
         let mut tolerate = Fix::simulated(format!("let the pods run on {} despite the taint", node.name));
         // Tolerations can be added to a pod, but not to the template of a Job.
-        let (object, field) = if super::has_mutable_template(self.template) {
+        let (object, field) = if self.template.is_mutable() {
             (self.template.object.clone(), self.template.field("spec.tolerations[-]"))
         } else {
             (ObjectId::of(self.pod), "spec.tolerations[-]".to_owned())
