@@ -5,7 +5,7 @@ use api_typed::condition::{Condition as _, HasConditions as _};
 use api_typed::object::Object;
 use api_typed::pod::{is_active, is_sidecar};
 use controller_core::workload_rules::missing_request;
-use explain_types::fix::{Fix, Write};
+use explain_types::fix::Fix;
 use explain_types::{Finding, ObjectId, Verdict};
 use jiff::SignedDuration;
 use k8s_openapi::api::autoscaling::v2::{HorizontalPodAutoscaler, MetricSpec};
@@ -65,8 +65,7 @@ pub fn explain(cx: &Context<'_>, autoscaler: &HorizontalPodAutoscaler) -> Explai
         Some(message) => {
             let mut finding = Finding::broken("NotScaling", id, format!("does not scale: {message}"));
             if reason == "AmbiguousSelector" {
-                finding =
-                    finding.fix(Fix::guess("keep one autoscaler for these pods, with the metrics of all"));
+                finding = finding.advice("keep one autoscaler for these pods, with the metrics of all");
             }
             finding.because(causes)
         }
@@ -92,7 +91,7 @@ pub fn add_to_target(cx: &Context<'_>, id: &ObjectId, workload: &dyn Object, fin
     if let Some(replicas) = applied.filter(|replicas| *replicas > 0 && !(min..=max).contains(replicas)) {
         let cause = Finding::notice("OverridesReplicas", own, format!("keeps it {}", range(autoscaler)))
             .field(if replicas < min { "spec.minReplicas" } else { "spec.maxReplicas" })
-            .fix(Fix::guess("remove replicas from the manifest, and set the range in the autoscaler"));
+            .advice("remove replicas from the manifest, and set the range in the autoscaler");
         let message = format!("does not keep the number of replicas in its manifest, which is {replicas}");
         findings.push(Finding::notice("ReplicasOverridden", id.clone(), message).because([cause]));
     } else if let Some(main) = findings.first_mut() {
@@ -122,22 +121,20 @@ fn no_target(cx: &Context<'_>, id: ObjectId, target: &ObjectId) -> Finding {
         let version = meant.api_version().into_owned();
         let kind = meant.kind.to_string();
         let fix = Fix::guess(format!("refer to the kind {kind} of {version}"))
-            .write(Write::set(id.clone(), "spec.scaleTargetRef.apiVersion", version))
-            .write(Write::set(id, "spec.scaleTargetRef.kind", kind));
+            .set(id.clone(), "spec.scaleTargetRef.apiVersion", version)
+            .set(id, "spec.scaleTargetRef.kind", kind);
         return finding.fix(fix);
     }
     let finding = finding.because([cx.not_found(target)]);
     // A DaemonSet cannot be scaled.
     if let Some(other) = cx.of_other_kind(target).filter(|other| other.kind != "DaemonSet") {
         let fix = Fix::guess(format!("scale {other}"));
-        return finding.fix(fix.write(Write::set(id, "spec.scaleTargetRef.kind", other.kind)));
+        return finding.fix(fix.set(id, "spec.scaleTargetRef.kind", other.kind));
     }
     match cx.similar_name(target) {
-        Some(name) => finding.fix(Fix::guess(format!("scale {name}")).write(Write::set(
-            id,
-            "spec.scaleTargetRef.name",
-            name,
-        ))),
+        Some(name) => {
+            finding.fix(Fix::guess(format!("scale {name}")).set(id, "spec.scaleTargetRef.name", name))
+        }
         None => finding,
     }
 }
@@ -175,7 +172,7 @@ fn no_request(cx: &Context<'_>, metric: &MetricSpec, pod: &Pod) -> Option<Findin
             if names.contains(&name) && only.is_none_or(|only| only == name) && lacks(name) {
                 finding.field = template.field(&format!("spec.{list}[{index}].resources"));
                 let field = format!("{}.requests.{resource}", finding.field);
-                fix = fix.write(Write::set(template.object.clone(), field, amount));
+                fix = fix.set(template.object.clone(), field, amount);
             }
         }
     }

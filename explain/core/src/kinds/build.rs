@@ -6,8 +6,7 @@ use std::rc::Rc;
 use api_typed::object::Object as _;
 use apiserver_core::cluster_state::orlop_registry::{BUILDS, GROUP};
 use explain_types::finding::OUTPUT_PREFIX;
-use explain_types::fix::Fix;
-use explain_types::{Finding, ObjectId, Permission, Verdict};
+use explain_types::{Finding, ObjectId, Verdict};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use oci::{ImageName, Reference};
@@ -59,7 +58,7 @@ pub fn is_current(cx: &Context<'_>, id: &ObjectId) -> bool {
 /// Returns the latest Build of a tag, if the caller may list Builds.
 pub fn latest(cx: &Context<'_>, name: &ImageName) -> Option<ObjectId> {
     let namespace = &name.namespace;
-    if name.digest.is_some() || !cx.may(&Permission::new("list", GROUP, BUILDS, namespace), "") {
+    if name.digest.is_some() || !cx.may_list(GROUP, BUILDS, namespace) {
         return None;
     }
     let index: Rc<Latest> = cx.cached(namespace, || {
@@ -107,8 +106,7 @@ fn failed(id: ObjectId, build: &Build) -> Finding {
     let output = failure.output.iter().skip(failure.output.len().saturating_sub(OUTPUT_LINES));
     finding.evidence.extend(output.map(|line| format!("{OUTPUT_PREFIX}{line}")));
     let action = failure.line.map_or("remove the cause".to_owned(), |line| format!("correct line {line}"));
-    finding
-        .fix(Fix::guess(format!("{action}, and run `orlop build` again; or delete the Build to dismiss it")))
+    finding.advice(format!("{action}, and run `orlop build` again; or delete the Build to dismiss it"))
 }
 
 fn unfinished(cx: &Context<'_>, id: ObjectId, build: &Build) -> Finding {

@@ -9,7 +9,7 @@ use api_typed::component::label_selector;
 use api_typed::condition::{Condition as _, HasConditions as _};
 use api_typed::object::Object as _;
 use api_typed::pod::is_active;
-use explain_types::fix::{Fix, Write};
+use explain_types::fix::Fix;
 use explain_types::shell::quote;
 use explain_types::{Finding, ObjectId, Verdict};
 use jiff::SignedDuration;
@@ -56,7 +56,7 @@ pub fn explain(cx: &Context<'_>, node: &Node) -> ExplainResult {
     for (kind, verdict, message, advice) in PROBLEMS {
         if let Some(condition) = node.true_condition(kind) {
             let finding = Finding::new(verdict, kind, id.clone(), message).field("status.conditions");
-            findings.push(finding.evidence(describe(condition)).fix(Fix::guess(advice)));
+            findings.push(finding.evidence(describe(condition)).advice(advice));
         }
     }
     if node.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true)) {
@@ -94,14 +94,14 @@ fn duplicate_machine(node: &Node) -> Option<Finding> {
     let message = format!("is two machines: {holder} runs its pods, and {duplicate} runs none");
     let advice = format!("switch off {duplicate}, or switch off {holder} and restart the other agent");
     let finding = Finding::broken("DuplicateMachine", ObjectId::of(node), message);
-    Some(finding.evidence("both have its certificate, as after a disk was cloned").fix(Fix::guess(advice)))
+    Some(finding.evidence("both have its certificate, as after a disk was cloned").advice(advice))
 }
 
 /// Returns the finding that a node is cordoned. That is only broken for a pod that needs the node.
 pub(super) fn cordoned(name: &str, verdict: Verdict) -> Finding {
     let id = ObjectId::named::<Node>("", name);
     let fix = Fix::simulated(format!("uncordon {name}, if its maintenance is over"))
-        .write(Write::set(id.clone(), "spec.unschedulable", false))
+        .set(id.clone(), "spec.unschedulable", false)
         .command(format!("orlop uncordon {}", quote(name)));
     Finding::new(verdict, "Cordoned", id, "is cordoned, so it gets no new pods")
         .field("spec.unschedulable")
@@ -171,7 +171,7 @@ fn readiness(cx: &Context<'_>, node: &Node) -> Option<Finding> {
         }
         _ if is_new => Finding::starting("Joining", id, "has just joined, and is not ready yet"),
         Some(_) => Finding::broken("NotReady", id, "is not ready")
-            .fix(Fix::guess(format!("read the log of the agent on {name}"))),
+            .advice(format!("read the log of the agent on {name}")),
         None => Finding::broken("NeverReported", id, "is not ready: its agent has never reported")
             .fix(check_agent),
     };

@@ -3,7 +3,7 @@
 use api::json::fields::text;
 use api_typed::object::Object as _;
 use apiserver_core::User;
-use explain_types::fix::{Fix, Risk, Write};
+use explain_types::fix::{Fix, Risk};
 use explain_types::{Finding, ObjectId, Permission};
 use k8s_openapi::api::core::v1::ServiceAccount;
 use serde_json::Value;
@@ -91,7 +91,7 @@ pub fn explain_binding(cx: &Context<'_>, id: &ObjectId, binding: &Value) -> Expl
 
 /// Returns a request that is denied to an account, and the other accounts of its namespace that are allowed it.
 pub fn allowed_accounts(cx: &Context<'_>, account: &ObjectId) -> Option<(String, Vec<String>)> {
-    if !cx.may(&Permission::new("list", "", "serviceaccounts", &account.namespace), "") {
+    if !cx.may_list("", "serviceaccounts", &account.namespace) {
         return None;
     }
     let denied = cx.denied_requests(&account.namespace, &account.name).ok()?;
@@ -206,9 +206,7 @@ fn missing_role(cx: &Context<'_>, binding: &Value) -> Option<Finding> {
         Finding::notice("RoleMissing", id_of(binding), "grants nothing")
             .field("roleRef")
             .because([cx.not_found(&role)])
-            .fix(Fix::guess(
-                "create the role, or create the binding again with another one; roleRef cannot change",
-            ))
+            .advice("create the role, or create the binding again with another one; roleRef cannot change")
     })
 }
 
@@ -236,7 +234,7 @@ fn missing_subject(
     let summary = format!("bind {} to {meant} in namespace {}", role_of(binding), meant.namespace);
     // A tenant can create a ServiceAccount with the name that a binding in another namespace refers to.
     let fix = if meant.namespace == id.namespace {
-        Fix::simulated(summary).write(Write::set(id, field.as_str(), value.as_str()))
+        Fix::simulated(summary).set(id, field.as_str(), value.as_str())
     } else {
         Fix::guess(format!("{summary}, if you trust that namespace")).risk(Risk::WeakensSecurity)
     };

@@ -102,7 +102,7 @@ fn explain(cx: &Context<'_>, pod: &Pod, info: &PodInfo, template: &PodTemplate) 
     };
     if reasons.is_empty() {
         let finding = Finding::broken("NoNodes", id, "cannot be scheduled, because the cluster has no nodes");
-        return finding.fix(Fix::guess("add a node"));
+        return finding.advice("add a node");
     }
     if let Some((node, _)) = reasons.iter().find(|(_, reasons)| reasons.is_empty()) {
         return if has_broken_claim {
@@ -120,7 +120,7 @@ fn gates(pod: &Pod, template: &PodTemplate) -> Finding {
     let gates = enumerate(gates.map(|gate| gate.name.as_str()));
     let field = template.field("spec.schedulingGates");
     // Gates can be removed from a pod, but not from the template of a Job.
-    let write = if has_mutable_template(template) {
+    let write = if template.is_mutable() {
         Write::remove(template.object.clone(), field.as_str())
     } else {
         Write::remove(ObjectId::of(pod), "spec.schedulingGates")
@@ -145,7 +145,7 @@ fn other_scheduler(cx: &Context<'_>, pod: &Pod, scheduler: &str, template: &PodT
         .field(template.field("spec.schedulerName"))
         .evidence(format!("the built-in scheduler only handles pods that name {DEFAULT_SCHEDULER}"))
         .fix(fix)
-        .fix(Fix::guess(format!("install or start the scheduler {scheduler}")));
+        .advice(format!("install or start the scheduler {scheduler}"));
     Finding::broken("NotScheduled", ObjectId::of(pod), "is not scheduled").because([cause])
 }
 
@@ -191,20 +191,16 @@ fn fits(cx: &Context<'_>, cluster: &Cluster, pod: &Pod, node: &str) -> Finding {
     attempt
         .into_iter()
         .fold(finding, Finding::evidence)
-        .fix(Fix::guess("if this lasts, check the servers with: orlop status"))
+        .advice("if this lasts, check the servers with: orlop status")
 }
 
 fn last_attempt(pod: &Pod) -> Option<&str> {
     pod.condition("PodScheduled").filter(|condition| condition.status == "False")?.message.as_deref()
 }
 
-fn has_mutable_template(template: &PodTemplate) -> bool {
-    !template.prefix.is_empty() && template.object.kind != "Job"
-}
-
 /// Returns the fix that sets a field of the pod's template, or removes it. It is advice if the template is immutable.
 pub(super) fn change(template: &PodTemplate, summary: &str, field: &str, value: Option<Value>) -> Fix {
-    if !has_mutable_template(template) {
+    if !template.is_mutable() {
         return Fix::guess(format!("{summary}, and create {} again", template.object));
     }
     let object = template.object.clone();

@@ -9,7 +9,7 @@ use api_typed::object::Object;
 use api_typed::pod::node_name;
 use api_typed::service::ip_families;
 use cidr_core::IpFamily;
-use explain_types::{Finding, Fix, ObjectId, Permission, Verdict, Write};
+use explain_types::{Finding, Fix, ObjectId, Verdict};
 use k8s_openapi::api::core::v1::{Node, Pod, Service, ServicePort};
 use proxy_core::network_policy::Direction;
 
@@ -34,7 +34,7 @@ pub(super) struct Entry {
 /// Returns the port of one of `services` that has the address and port of the destination.
 pub(super) fn find(cx: &Context<'_>, services: &[Arc<Service>], to: &Destination) -> Option<Entry> {
     let address: IpAddr = to.host.parse().ok()?;
-    let may_list = cx.may(&Permission::new("list", "", "nodes", ""), "");
+    let may_list = cx.may_list("", "nodes", "");
     let nodes = if may_list { cx.list::<Node>("").unwrap_or_default() } else { Vec::new() };
     let node = nodes.into_iter().find(|node| {
         node.status
@@ -154,11 +154,11 @@ fn without_local_endpoint(
     );
     let fix =
         Fix::simulated("use the endpoints of all nodes; pods then no longer see the addresses of clients")
-            .write(Write::set(id.clone(), POLICY, "Cluster"));
+            .set(id.clone(), POLICY, "Cluster");
     let finding = Finding::broken("NoLocalEndpoints", id, message)
         .field(POLICY)
         .evidence(format!("its endpoints are on {}", Vec::from_iter(nodes).join(", ")));
-    Ok(Some(finding.fix(fix).fix(Fix::guess("connect to a node that has an endpoint"))))
+    Ok(Some(finding.fix(fix).advice("connect to a node that has an endpoint")))
 }
 
 /// Returns the findings of the policies. If they can see one of several addresses, the result is known only if it is the
@@ -204,7 +204,7 @@ fn dropped(
                 .evidence(
                     "a connection gets the address of each node that it leaves, and is translated by the node that it is sent to",
                 )
-                .fix(Fix::guess("add a rule with the port, and an ipBlock with these addresses")),
+                .advice("add a rule with the port, and an ipBlock with these addresses"),
         );
     }
     Ok(findings)

@@ -114,7 +114,7 @@ impl<'a> Subject<'a> {
     pub fn set(&self, fix: Fix, path: &str, value: impl Into<Value>) -> Fix {
         let template = self.cx.pod_template(self.pod);
         match self.template_field(&template, path) {
-            Some(field) => fix.write(Write::set(template.object, field, value)),
+            Some(field) => fix.set(template.object, field, value),
             None => fix,
         }
     }
@@ -237,11 +237,6 @@ impl fmt::Display for PodContainer<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}container {}", if self.is_init { "init " } else { "" }, self.spec.name)
     }
-}
-
-/// Whether a template can be changed. Those of pods and Jobs are immutable.
-pub fn can_change(template: &PodTemplate) -> bool {
-    !template.prefix.is_empty() && template.object.kind != "Job"
 }
 
 /// Formats seconds as the column AGE does.

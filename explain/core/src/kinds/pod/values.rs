@@ -1,13 +1,13 @@
 //! Values that a log rejects, traced to the variable, service link, argument or ConfigMap key that provides them.
 
 use api_typed::object::Object as _;
-use explain_types::fix::{Fix, Write};
-use explain_types::{Finding, ObjectId, Permission};
+use explain_types::fix::Fix;
+use explain_types::{Finding, ObjectId};
 use k8s_openapi::api::core::v1::Service;
 use nodeagent_core::env::service_env_vars;
 
 use super::config;
-use super::subject::{PodContainer, Subject, can_change, mentions};
+use super::subject::{PodContainer, Subject, mentions};
 
 /// Parts of lines that reject a value.
 const COMPLAINTS: [&str; 12] = [
@@ -38,9 +38,7 @@ pub fn rejected(subject: &Subject<'_>, container: &PodContainer<'_>, lines: &[St
 fn service_link(subject: &Subject<'_>, container: &PodContainer<'_>, line: &str) -> Option<Finding> {
     let cx = subject.cx;
     let namespace = subject.pod.namespace();
-    if !mentions(line, &["tcp://", "udp://"])
-        || !cx.may(&Permission::new("list", "", "services", namespace), "")
-    {
+    if !mentions(line, &["tcp://", "udp://"]) || !cx.may_list("", "services", namespace) {
         return None;
     }
     let is_overridden =
@@ -58,12 +56,12 @@ fn service_link(subject: &Subject<'_>, container: &PodContainer<'_>, line: &str)
     let mut finding = Finding::broken("ServiceLink", ObjectId::of(service), message).field("metadata.name");
     let template = cx.pod_template(subject.pod);
     // Every pod gets the variables of this Service.
-    if service.name() != "kubernetes" && can_change(&template) {
+    if service.name() != "kubernetes" && template.is_mutable() {
         let field = template.field("spec.enableServiceLinks");
         let fix = Fix::guess("turn off enableServiceLinks; Services are still found by DNS");
-        finding = finding.fix(fix.write(Write::set(template.object, field, false)));
+        finding = finding.fix(fix.set(template.object, field, false));
     }
-    Some(finding.fix(Fix::guess(format!("set {name} in the container, which overrides the service link"))))
+    Some(finding.advice(format!("set {name} in the container, which overrides the service link")))
 }
 
 /// Returns the setting with the longest value that the line contains.
@@ -101,7 +99,7 @@ fn setting(subject: &Subject<'_>, container: &PodContainer<'_>, line: &str) -> O
         }
     }
     let (_, finding) = found.into_iter().max_by_key(|(length, _)| *length)?;
-    Some(finding.fix(Fix::guess("correct that value")))
+    Some(finding.advice("correct that value"))
 }
 
 /// Whether a line contains a value as a whole, and not as its first word, which names the program or the level.
