@@ -8,7 +8,7 @@ use api::registry::{ResourceRegistry, ResourceVerb};
 use api_admin::logins;
 use serde_json::{Value, json};
 
-use crate::user;
+use crate::user::{AUTHENTICATED, MASTERS, NODES, UNAUTHENTICATED};
 
 mod alerts;
 mod certificates;
@@ -41,6 +41,13 @@ const AUTH_DELEGATOR: &[RoleRuleSpec] = &[
     (&["authentication.k8s.io"], &["tokenreviews"], &["create"]),
     (&["authorization.k8s.io"], &["subjectaccessreviews"], &["create"]),
 ];
+
+const BASIC_USER: &[RoleRuleSpec] = &[
+    (&["authorization.k8s.io"], &["selfsubjectaccessreviews", "selfsubjectrulesreviews"], &["create"]),
+    (&["authentication.k8s.io"], &["selfsubjectreviews"], &["create"]),
+];
+
+const TRUST_BUNDLES: &[RoleRuleSpec] = &[(&["certificates.k8s.io"], &["clustertrustbundles"], READ)];
 
 const SCHEDULER: &[RoleRuleSpec] = &[
     EVENTS,
@@ -95,6 +102,9 @@ const CONTROLLER_MANAGER: &[RoleRuleSpec] = &[
     (&["authorization.k8s.io"], &["subjectaccessreviews"], &["create"]),
 ];
 
+/// User of a kube-proxy in its own process. A proxy inside a node agent uses the identity of the node.
+const KUBE_PROXY: &str = "system:kube-proxy";
+
 const NODE_PROXIER: &[RoleRuleSpec] = &[
     (&[""], &["endpoints", "services", "nodes", "pods", "namespaces"], READ),
     (&["discovery.k8s.io"], &["endpointslices"], READ),
@@ -148,9 +158,7 @@ pub(super) fn all(components: &[ComponentRole]) -> Vec<(&'static str, Value)> {
         let own = rules.iter().map(|each| rule(&(&[each.group], each.resources, each.verbs)));
         let rules = own.chain([EVENTS, LEADER_ELECTION].iter().map(rule)).collect();
         all.push(("ClusterRole", cluster_role(&role, rules, json!({}))));
-        let subject =
-            json!([{"kind": "ServiceAccount", "name": service_account, "namespace": "kube-system"}]);
-        all.push(("ClusterRoleBinding", binding(&role, &role, subject)));
+        all.push(("ClusterRoleBinding", binding(&role, &[account(service_account)])));
     }
     all
 }
@@ -170,6 +178,13 @@ const DISCOVERY: &[&str] = &[
 ];
 const MONITORING: &[&str] =
     &["/healthz", "/healthz/*", "/livez", "/livez/*", "/metrics", "/metrics/slis", "/readyz", "/readyz/*"];
+const PUBLIC_INFO: &[&str] = &["/healthz", "/livez", "/readyz", "/version", "/version/", api_admin::CA];
+const ISSUER_DISCOVERY: &[&str] = &[
+    "/.well-known/openid-configuration",
+    "/.well-known/openid-configuration/",
+    "/openid/v1/jwks",
+    "/openid/v1/jwks/",
+];
 
 /// Returns the rules of a default role for namespaces, without those of the roles that it includes.
 fn rules_of_role(role: DefaultRole) -> Vec<Value> {
@@ -202,13 +217,14 @@ fn rules_of_role(role: DefaultRole) -> Vec<Value> {
 }
 
 fn cluster_roles() -> Vec<(&'static str, Value)> {
-    let roles = user_facing_roles().into_iter().chain(system_roles());
+    let system = system_roles().into_iter().map(|(name, rules)| (name, rules, json!({})));
+    let roles = user_facing_roles().into_iter().chain(system);
     roles.map(|(name, rules, labels)| ("ClusterRole", cluster_role(name, rules, labels))).collect()
 }
 
 /// Returns name, rules and labels of the roles for people, and of those that are aggregated into them.
 fn user_facing_roles() -> Vec<(&'static str, Vec<Value>, Value)> {
-    let metrics = || METRICS.iter().map(rule).collect::<Vec<_>>();
+    let metrics = || rules_of(METRICS);
     let view = [rules_of_role(DefaultRole::View), vec![rule(&registry::VIEW)]].concat();
     let admin = rules_of_role(DefaultRole::Admin);
     let edit = [rules_of_role(DefaultRole::Edit), vec![rule(&IMPERSONATE), rule(&registry::EDIT)]].concat();
@@ -238,118 +254,81 @@ fn user_facing_roles() -> Vec<(&'static str, Vec<Value>, Value)> {
     ]
 }
 
-/// Returns name, rules and labels of the roles for components, and of those that all clients have.
-fn system_roles() -> Vec<(&'static str, Vec<Value>, Value)> {
-    let rules_of =
-        |rules: &[&[RoleRuleSpec]]| rules.iter().flat_map(|rules| rules.iter()).map(rule).collect::<Vec<_>>();
-    let basic = vec![
-        json!({"apiGroups": ["authorization.k8s.io"], "verbs": ["create"],
-            "resources": ["selfsubjectaccessreviews", "selfsubjectrulesreviews"]}),
-        json!({"apiGroups": ["authentication.k8s.io"], "resources": ["selfsubjectreviews"], "verbs": ["create"]}),
-    ];
-
+/// Returns name and rules of the roles for components, and of those that all clients have.
+fn system_roles() -> Vec<(&'static str, Vec<Value>)> {
     vec![
-        ("system:discovery", vec![paths(DISCOVERY)], json!({})),
-        (
-            "system:public-info-viewer",
-            vec![paths(&["/healthz", "/livez", "/readyz", "/version", "/version/", api_admin::CA])],
-            json!({}),
-        ),
-        ("system:monitoring", vec![paths(MONITORING)], json!({})),
-        (
-            "system:service-account-issuer-discovery",
-            vec![paths(&[
-                "/.well-known/openid-configuration",
-                "/.well-known/openid-configuration/",
-                "/openid/v1/jwks",
-                "/openid/v1/jwks/",
-            ])],
-            json!({}),
-        ),
-        ("system:auth-delegator", rules_of(&[AUTH_DELEGATOR]), json!({})),
-        (
-            "system:cluster-trust-bundle-discovery",
-            rules_of(&[&[(&["certificates.k8s.io"], &["clustertrustbundles"], &["get", "list", "watch"])]]),
-            json!({}),
-        ),
-        ("system:basic-user", basic, json!({})),
+        ("system:discovery", vec![paths(DISCOVERY)]),
+        ("system:public-info-viewer", vec![paths(PUBLIC_INFO)]),
+        ("system:monitoring", vec![paths(MONITORING)]),
+        ("system:service-account-issuer-discovery", vec![paths(ISSUER_DISCOVERY)]),
+        ("system:auth-delegator", rules_of(AUTH_DELEGATOR)),
+        ("system:cluster-trust-bundle-discovery", rules_of(TRUST_BUNDLES)),
+        ("system:basic-user", rules_of(BASIC_USER)),
         // Explanations and plans contain only what their caller may read.
-        (
-            "system:orlop:explain",
-            rules_of(&[&[(&["orlop.dev"], &["explanations", "plans"], &["create"])]]),
-            json!({}),
-        ),
-        ("system:kube-controller-manager", rules_of(&[CONTROLLER_MANAGER]), json!({})),
-        ("system:kube-scheduler", rules_of(&[SCHEDULER]), json!({})),
-        ("system:volume-scheduler", rules_of(&[VOLUME_SCHEDULER]), json!({})),
-        ("system:persistent-volume-provisioner", rules_of(&[VOLUME_PROVISIONER]), json!({})),
-        ("system:node-proxier", rules_of(&[NODE_PROXIER]), json!({})),
-        ("system:orlop:proxy-synced-revision", rules_of(&[SYNCED_REVISION]), json!({})),
-        ("system:kube-dns", rules_of(&[DNS]), json!({})),
-        ("system:orlop:join-node", vec![posts(api_admin::JOIN_NODE)], json!({})),
-        ("system:orlop:join-server", vec![posts(api_admin::JOIN_SERVER)], json!({})),
-        ("system:orlop:renew-login", vec![posts(logins::RENEW)], json!({})),
-        ("system:orlop:renew-certificate", vec![posts(api_admin::CERTIFICATE)], json!({})),
+        ("system:orlop:explain", rules_of(&[(&["orlop.dev"], &["explanations", "plans"], &["create"])])),
+        ("system:kube-controller-manager", rules_of(CONTROLLER_MANAGER)),
+        ("system:kube-scheduler", rules_of(SCHEDULER)),
+        ("system:volume-scheduler", rules_of(VOLUME_SCHEDULER)),
+        ("system:persistent-volume-provisioner", rules_of(VOLUME_PROVISIONER)),
+        ("system:node-proxier", rules_of(NODE_PROXIER)),
+        ("system:orlop:proxy-synced-revision", rules_of(SYNCED_REVISION)),
+        ("system:kube-dns", rules_of(DNS)),
+        ("system:orlop:join-node", vec![posts(api_admin::JOIN_NODE)]),
+        ("system:orlop:join-server", vec![posts(api_admin::JOIN_SERVER)]),
+        ("system:orlop:renew-login", vec![posts(logins::RENEW)]),
+        ("system:orlop:renew-certificate", vec![posts(api_admin::CERTIFICATE)]),
         (
             "system:orlop:upgrade-node",
             vec![posts("/orlop/v1/upgrade/report"), paths(&["/orlop/v1/upgrade/binaries/*"])],
-            json!({}),
         ),
-        ("system:hollow-nodes", rules_of(&[HOLLOW_NODES]), json!({})),
+        ("system:hollow-nodes", rules_of(HOLLOW_NODES)),
     ]
 }
 
 fn bindings() -> Vec<(&'static str, Value)> {
-    let group =
-        |name: &str| json!([{"kind": "Group", "apiGroup": "rbac.authorization.k8s.io", "name": name}]);
-    let user = |name: &str| json!([{"kind": "User", "apiGroup": "rbac.authorization.k8s.io", "name": name}]);
-    let everyone = json!([
-        {"kind": "Group", "apiGroup": "rbac.authorization.k8s.io", "name": "system:authenticated"},
-        {"kind": "Group", "apiGroup": "rbac.authorization.k8s.io", "name": "system:unauthenticated"},
-    ]);
-    let dns = json!([{"kind": "ServiceAccount", "name": "kube-dns", "namespace": "kube-system"}]);
-    [
-        ("cluster-admin", "cluster-admin", group("system:masters")),
-        (logins::ADMINISTRATORS, "cluster-admin", group(logins::ADMINISTRATORS)),
-        ("system:orlop:renew-login", "system:orlop:renew-login", group(logins::CI)),
-        ("system:basic-user", "system:basic-user", group("system:authenticated")),
-        ("system:orlop:explain", "system:orlop:explain", group("system:authenticated")),
-        ("system:discovery", "system:discovery", group("system:authenticated")),
-        ("system:kube-dns", "system:kube-dns", dns),
-        ("system:hollow-nodes", "system:hollow-nodes", user("system:hollow-nodes")),
-        (
-            "system:kube-controller-manager",
-            "system:kube-controller-manager",
-            user("system:kube-controller-manager"),
-        ),
-        ("system:kube-scheduler", "system:kube-scheduler", user("system:kube-scheduler")),
-        ("system:volume-scheduler", "system:volume-scheduler", user("system:kube-scheduler")),
-        ("system:monitoring", "system:monitoring", group("system:monitoring")),
-        ("system:node-proxier", "system:node-proxier", kube_proxy()),
-        ("system:orlop:join-node", "system:orlop:join-node", group(api_admin::NODE_BOOTSTRAPPERS)),
-        ("system:orlop:join-server", "system:orlop:join-server", group(api_admin::SERVER_BOOTSTRAPPERS)),
-        ("system:orlop:renew-certificate", "system:orlop:renew-certificate", group(user::NODES)),
-        ("system:orlop:upgrade-node", "system:orlop:upgrade-node", group(user::NODES)),
-        (
-            "system:cluster-trust-bundle-discovery",
-            "system:cluster-trust-bundle-discovery",
-            group("system:serviceaccounts"),
-        ),
-        ("system:public-info-viewer", "system:public-info-viewer", everyone),
-        (
-            "system:service-account-issuer-discovery",
-            "system:service-account-issuer-discovery",
-            group("system:serviceaccounts"),
-        ),
-    ]
-    .into_iter()
-    .map(|(name, role, subjects)| ("ClusterRoleBinding", binding(name, role, subjects)))
-    .collect()
+    let mut administrators = binding(logins::ADMINISTRATORS, &[group(logins::ADMINISTRATORS)]);
+    administrators["roleRef"]["name"] = "cluster-admin".into();
+
+    let bindings = [
+        binding("cluster-admin", &[group(MASTERS)]),
+        administrators,
+        binding("system:orlop:renew-login", &[group(logins::CI)]),
+        binding("system:basic-user", &[group(AUTHENTICATED)]),
+        binding("system:orlop:explain", &[group(AUTHENTICATED)]),
+        binding("system:discovery", &[group(AUTHENTICATED)]),
+        binding("system:kube-dns", &[account("kube-dns")]),
+        binding("system:hollow-nodes", &[user("system:hollow-nodes")]),
+        binding("system:kube-controller-manager", &[user("system:kube-controller-manager")]),
+        binding("system:kube-scheduler", &[user("system:kube-scheduler")]),
+        binding("system:volume-scheduler", &[user("system:kube-scheduler")]),
+        binding("system:monitoring", &[group("system:monitoring")]),
+        binding("system:node-proxier", &[user(KUBE_PROXY)]),
+        binding("system:orlop:join-node", &[group(api_admin::NODE_BOOTSTRAPPERS)]),
+        binding("system:orlop:join-server", &[group(api_admin::SERVER_BOOTSTRAPPERS)]),
+        binding("system:orlop:renew-certificate", &[group(NODES)]),
+        binding("system:orlop:upgrade-node", &[group(NODES)]),
+        binding("system:cluster-trust-bundle-discovery", &[group("system:serviceaccounts")]),
+        binding("system:public-info-viewer", &[group(AUTHENTICATED), group(UNAUTHENTICATED)]),
+        binding("system:service-account-issuer-discovery", &[group("system:serviceaccounts")]),
+    ];
+    bindings.into_iter().map(|binding| ("ClusterRoleBinding", binding)).collect()
 }
 
-/// Subject for a kube-proxy in its own process. A proxy inside a node agent uses the identity of the node.
-fn kube_proxy() -> Value {
-    json!([{"kind": "User", "apiGroup": "rbac.authorization.k8s.io", "name": "system:kube-proxy"}])
+fn user(name: &str) -> Value {
+    json!({"kind": "User", "apiGroup": "rbac.authorization.k8s.io", "name": name})
+}
+
+fn group(name: &str) -> Value {
+    json!({"kind": "Group", "apiGroup": "rbac.authorization.k8s.io", "name": name})
+}
+
+/// Returns the subject for a ServiceAccount in `kube-system`.
+fn account(name: &str) -> Value {
+    json!({"kind": "ServiceAccount", "name": name, "namespace": "kube-system"})
+}
+
+fn rules_of(rules: &[RoleRuleSpec]) -> Vec<Value> {
+    rules.iter().map(rule).collect()
 }
 
 fn rule((groups, resources, verbs): &RoleRuleSpec) -> Value {
@@ -364,8 +343,7 @@ fn posts(url: &str) -> Value {
     json!({"nonResourceURLs": [url], "verbs": ["post"]})
 }
 
-fn metadata(name: &str, labels: Value) -> Value {
-    let mut labels = labels;
+fn metadata(name: &str, mut labels: Value) -> Value {
     labels["kubernetes.io/bootstrapping"] = "rbac-defaults".into();
     json!({"name": name, "labels": labels, "annotations": {AUTO_UPDATE: "true"}})
 }
@@ -379,7 +357,19 @@ fn cluster_role(name: &str, rules: Vec<Value>, labels: Value) -> Value {
     role
 }
 
-fn binding(name: &str, role: &str, subjects: Value) -> Value {
+/// Returns a binding to the ClusterRole with the same name.
+fn binding(name: &str, subjects: &[Value]) -> Value {
     json!({"metadata": metadata(name, json!({})), "subjects": subjects,
-        "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": role}})
+        "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": name}})
+}
+
+/// Returns a Role in `kube-system` and its binding, each with its kind.
+fn kube_system_role(name: &str, rules: &[Value], mut binding: Value) -> [(&'static str, Value); 2] {
+    let mut role = json!({"metadata": metadata(name, json!({})), "rules": rules});
+    role["metadata"]["namespace"] = "kube-system".into();
+
+    binding["metadata"]["namespace"] = "kube-system".into();
+    binding["roleRef"]["kind"] = "Role".into();
+    binding["roleRef"]["name"] = name.into();
+    [("Role", role), ("RoleBinding", binding)]
 }

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{EVENTS, RoleRuleSpec, binding, cluster_role, metadata, rule};
+use super::{EVENTS, RoleRuleSpec, binding, cluster_role, kube_system_role, rule, rules_of, user};
 use crate::user::ALERTS;
 
 /// A root cause can be in any object. `get` has no wildcard, which would include subresources such as `nodes/proxy`.
@@ -14,8 +14,8 @@ const READS: &[RoleRuleSpec] = &[
 
 /// Returns the ClusterRole and its binding, each with its kind.
 pub(super) fn cluster_scoped() -> [(&'static str, Value); 2] {
-    let role = cluster_role(ALERTS, READS.iter().map(rule).collect(), json!({}));
-    [("ClusterRole", role), ("ClusterRoleBinding", user_binding())]
+    let role = cluster_role(ALERTS, rules_of(READS), json!({}));
+    [("ClusterRole", role), ("ClusterRoleBinding", binding(ALERTS, &[user(ALERTS)]))]
 }
 
 /// Returns the Role in `kube-system` and its binding, each with its kind.
@@ -26,18 +26,5 @@ pub(super) fn namespaced() -> [(&'static str, Value); 2] {
         rule
     };
     let rules = [own("configmaps", "orlop-alerts"), own("secrets", "orlop-alerts-state"), rule(&EVENTS)];
-    let mut role = json!({"metadata": metadata(ALERTS, json!({})), "rules": rules});
-    role["metadata"]["namespace"] = "kube-system".into();
-    let mut binding = user_binding();
-    binding["metadata"]["namespace"] = "kube-system".into();
-    binding["roleRef"]["kind"] = "Role".into();
-    [("Role", role), ("RoleBinding", binding)]
-}
-
-fn user_binding() -> Value {
-    binding(
-        ALERTS,
-        ALERTS,
-        json!([{"kind": "User", "apiGroup": "rbac.authorization.k8s.io", "name": ALERTS}]),
-    )
+    kube_system_role(ALERTS, &rules, binding(ALERTS, &[user(ALERTS)]))
 }

@@ -3,7 +3,7 @@
 use api::component::certificate_request::{BUILT_IN_SIGNERS, NODE_CLIENT_SIGNER};
 use serde_json::{Value, json};
 
-use super::{binding, cluster_role, rule};
+use super::{account, binding, cluster_role, rule};
 
 const GROUP: &str = "certificates.k8s.io";
 /// Permissions of the certificate controller for single signers, which the rules of a controller cannot express.
@@ -13,14 +13,12 @@ const CONTROLLER_ROLE: &str = "system:orlop:built-in-signers";
 pub(super) fn all() -> Vec<(&'static str, Value)> {
     let role = |name: &str, rules| ("ClusterRole", cluster_role(name, rules, json!({})));
     let on_signers = |verb: &str, names: &[&str]| json!({"apiGroups": [GROUP], "resources": ["signers"], "resourceNames": names, "verbs": [verb]});
-    let controller =
-        json!([{"kind": "ServiceAccount", "name": "certificate-controller", "namespace": "kube-system"}]);
     let mut all = vec![
         role(
             CONTROLLER_ROLE,
             vec![on_signers("approve", &[NODE_CLIENT_SIGNER]), on_signers("sign", &BUILT_IN_SIGNERS)],
         ),
-        ("ClusterRoleBinding", binding(CONTROLLER_ROLE, CONTROLLER_ROLE, controller)),
+        ("ClusterRoleBinding", binding(CONTROLLER_ROLE, &[account("certificate-controller")])),
     ];
     for signer in BUILT_IN_SIGNERS {
         let name = format!("system:{GROUP}:{}-approver", signer.trim_start_matches("kubernetes.io/"));

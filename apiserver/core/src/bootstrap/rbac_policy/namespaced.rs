@@ -2,24 +2,20 @@
 
 use serde_json::{Value, json};
 
-use super::{alerts, binding, kube_proxy, metadata};
+use super::{KUBE_PROXY, alerts, binding, kube_system_role, user};
 
 /// Returns the objects, each with its kind.
 pub(in crate::bootstrap) fn all() -> Vec<(&'static str, Value)> {
-    const READER: &str = "extension-apiserver-authentication-reader";
-    let mut synced_revision =
-        binding("system:orlop:proxy-synced-revision", "system:orlop:proxy-synced-revision", kube_proxy());
+    let mut synced_revision = binding("system:orlop:proxy-synced-revision", &[user(KUBE_PROXY)]);
     synced_revision["metadata"]["namespace"] = "kube-node-lease".into();
-    let mut reader = json!({"metadata": metadata(READER, json!({})), "rules": [
-        {"apiGroups": [""], "resources": ["configmaps"],
-            "resourceNames": ["extension-apiserver-authentication"], "verbs": ["get", "list", "watch"]}]});
-    reader["metadata"]["namespace"] = "kube-system".into();
-    let user = |name: &str| json!({"kind": "User", "apiGroup": "rbac.authorization.k8s.io", "name": name});
-    let components = json!([user("system:kube-controller-manager"), user("system:kube-scheduler")]);
-    let mut readers = binding("system::extension-apiserver-authentication-reader", READER, components);
-    readers["metadata"]["namespace"] = "kube-system".into();
-    readers["roleRef"]["kind"] = "Role".into();
-    let mut all = vec![("RoleBinding", synced_revision), ("Role", reader), ("RoleBinding", readers)];
+
+    let read = json!({"apiGroups": [""], "resources": ["configmaps"],
+        "resourceNames": ["extension-apiserver-authentication"], "verbs": ["get", "list", "watch"]});
+    let components = [user("system:kube-controller-manager"), user("system:kube-scheduler")];
+    let readers = binding("system::extension-apiserver-authentication-reader", &components);
+
+    let mut all = vec![("RoleBinding", synced_revision)];
+    all.extend(kube_system_role("extension-apiserver-authentication-reader", &[read], readers));
     all.extend(alerts::namespaced());
     all
 }

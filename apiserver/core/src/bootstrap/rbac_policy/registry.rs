@@ -3,7 +3,7 @@
 use api::rbac::READ;
 use serde_json::{Value, json};
 
-use super::{RoleRuleSpec, WRITE, binding, cluster_role, rule};
+use super::{RoleRuleSpec, WRITE, binding, cluster_role, rules_of, user};
 use crate::cluster_state::orlop_registry::{APPS, BUILDS, GROUP, IMAGES};
 use crate::user::REGISTRY;
 
@@ -37,9 +37,8 @@ const RULES: &[RoleRuleSpec] = &[
 
 /// Returns the ClusterRole of the registry and its binding, each with its kind.
 pub(super) fn all() -> [(&'static str, Value); 2] {
-    let subjects = json!([{"kind": "User", "apiGroup": "rbac.authorization.k8s.io", "name": REGISTRY}]);
     [
-        ("ClusterRole", cluster_role(REGISTRY, RULES.iter().map(rule).collect(), json!({}))),
-        ("ClusterRoleBinding", binding(REGISTRY, REGISTRY, subjects)),
+        ("ClusterRole", cluster_role(REGISTRY, rules_of(RULES), json!({}))),
+        ("ClusterRoleBinding", binding(REGISTRY, &[user(REGISTRY)])),
     ]
 }
