@@ -127,7 +127,7 @@ pub fn is_heartbeat_path(path: &str) -> bool {
 
 /// Returns the permission that reading heartbeats requires: to list nodes.
 pub fn required_permission() -> AuthzAttributes<'static> {
-    AuthzAttributes { verb: "list", is_resource: true, resource: "nodes", ..AuthzAttributes::default() }
+    AuthzAttributes::new("list", "", "nodes")
 }
 
 // === impl HeartbeatTable ===

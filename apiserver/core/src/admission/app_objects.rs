@@ -92,14 +92,7 @@ fn check_restore(admission: &Admission<'_>, new: &Value) -> PlanResult<()> {
 
 /// Whether the author may do everything in the namespace.
 fn has_all_permissions(call: &RequestContext<'_>) -> bool {
-    let everything = AuthzAttributes {
-        verb: "*",
-        is_resource: true,
-        group: "*",
-        resource: "*",
-        namespace: call.namespace(),
-        ..AuthzAttributes::default()
-    };
+    let everything = AuthzAttributes::new("*", "*", "*").at(call.namespace(), "");
     authz::authorize(&call.state, call.user, &everything).allowed()
 }
 

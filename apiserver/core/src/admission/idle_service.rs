@@ -21,14 +21,7 @@ fn validate(admission: &mut Admission<'_>, service: &Value) -> PlanResult<()> {
     {
         return Ok(());
     }
-    let attributes = AuthzAttributes {
-        verb: "patch",
-        is_resource: true,
-        group: "apps",
-        resource: "deployments",
-        namespace: call.namespace(),
-        ..AuthzAttributes::default()
-    };
+    let attributes = AuthzAttributes::new("patch", "apps", "deployments").at(call.namespace(), "");
     if authz::check(&call.state, call.user, &attributes).is_err() {
         let why = format!("annotation {IDLE_AFTER} requires the permission to patch deployments");
         return Err(admission.forbidden(service, why));

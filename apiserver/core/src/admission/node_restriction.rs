@@ -171,15 +171,10 @@ fn check_pod_certificate_request(call: &RequestContext<'_>, spec: &Value) -> Res
     }
     named("serviceaccounts", call.namespace(), "serviceAccount")?;
     let signer = field("signerName");
-    let attributes = AuthzAttributes {
-        verb: "request-serviceaccounts-podcertificate-signer",
-        is_resource: true,
-        group: kinds::POD_CERTIFICATE_REQUEST.names.group,
-        resource: &signer.replace('/', ":"),
-        namespace: call.namespace(),
-        name: account,
-        ..AuthzAttributes::default()
-    };
+    let verb = "request-serviceaccounts-podcertificate-signer";
+    let group = kinds::POD_CERTIFICATE_REQUEST.names.group;
+    let resource = signer.replace('/', ":");
+    let attributes = AuthzAttributes::new(verb, group, &resource).at(call.namespace(), account);
     let mut sources = items(&pod["spec"]["volumes"]).iter().flat_map(|it| items(&it["projected"]["sources"]));
     if sources.any(|source| source["podCertificate"]["signerName"] == signer)
         || authz::check(&call.state, call.user, &attributes).is_ok()
@@ -415,14 +410,8 @@ pub(crate) fn check_token_request(
         [audience] => audience.as_str().unwrap_or_default(),
         _ => return reject("node may only request 0 or 1 audiences".into()),
     };
-    let attributes = AuthzAttributes {
-        verb: "request-serviceaccounts-token-audience",
-        is_resource: true,
-        resource: audience,
-        namespace: call.namespace(),
-        name: call.name(),
-        ..AuthzAttributes::default()
-    };
+    let attributes = AuthzAttributes::new("request-serviceaccounts-token-audience", "", audience)
+        .at(call.namespace(), call.name());
     if uses_audience(call, &pod, audience) || authz::check(&call.state, call.user, &attributes).is_ok() {
         return Ok(());
     }

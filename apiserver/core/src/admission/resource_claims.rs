@@ -101,12 +101,8 @@ fn check_driver(call: &RequestContext<'_>, driver: &str, status: &Value) -> Opti
     if is_on_allocated_node(call, &status["allocation"]) {
         verbs.insert(0, format!("associated-node:{verb}"));
     }
-    let denials = verbs.iter().map(|verb| {
-        denial(
-            call,
-            &AuthzAttributes { namespace: call.namespace(), name: driver, ..attributes(verb, "driver") },
-        )
-    });
+    let denials =
+        verbs.iter().map(|verb| denial(call, &attributes(verb, "driver").at(call.namespace(), driver)));
     let why = denials.collect::<Option<Vec<String>>>()?.into_iter().next()?;
     let why = format!(
         "changing status.devices requires resource=\"resourceclaims/driver\", verb=\"[{}]\" permission: {why}",
@@ -126,14 +122,7 @@ fn is_on_allocated_node(call: &RequestContext<'_>, allocation: &Value) -> bool {
 
 fn attributes<'a>(verb: &'a str, subresource: &'a str) -> AuthzAttributes<'a> {
     let names = kinds::RESOURCE_CLAIM.names;
-    AuthzAttributes {
-        verb,
-        is_resource: true,
-        group: names.group,
-        resource: names.plural,
-        subresource,
-        ..AuthzAttributes::default()
-    }
+    AuthzAttributes { subresource, ..AuthzAttributes::new(verb, names.group, names.plural) }
 }
 
 /// Returns why the user lacks a permission.

@@ -28,12 +28,7 @@ pub fn impersonated_user(
     headers: &HeaderMap,
 ) -> Result<User, ApiError> {
     let requested = parse_headers(headers)?;
-    let user = AuthzAttributes {
-        verb: "impersonate",
-        is_resource: true,
-        resource: "users",
-        ..AuthzAttributes::default()
-    };
+    let user = AuthzAttributes::new("impersonate", "", "users");
     match service_account(&requested.name) {
         Some((namespace, name)) => {
             let attributes = AuthzAttributes { resource: "serviceaccounts", namespace, name, ..user };

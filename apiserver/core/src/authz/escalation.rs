@@ -95,15 +95,7 @@ fn rules(value: &Value) -> Vec<PolicyRule> {
 }
 
 fn is_allowed(call: &RequestContext<'_>, verb: &str, resource: &str, name: &str) -> bool {
-    let attributes = AuthzAttributes {
-        verb,
-        is_resource: true,
-        group: GROUP,
-        resource,
-        namespace: call.namespace(),
-        name,
-        ..AuthzAttributes::default()
-    };
+    let attributes = AuthzAttributes::new(verb, GROUP, resource).at(call.namespace(), name);
     authorize(&call.state, call.user, &attributes).allowed()
 }
 

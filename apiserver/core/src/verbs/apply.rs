@@ -42,11 +42,8 @@ fn create(
     warnings: Vec<String>,
 ) -> PlanResult {
     let info = &call.request.info;
-    authz::check(
-        &call.state,
-        call.user,
-        &AuthzAttributes { verb: "create", ..AuthzAttributes::of(info, "") },
-    )?;
+    let attributes = AuthzAttributes { verb: "create", ..AuthzAttributes::of(info, "") };
+    authz::check(&call.state, call.user, &attributes)?;
     let uid = meta(config, "uid");
     if !uid.is_empty() {
         let why = format!(

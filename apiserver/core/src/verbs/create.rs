@@ -145,8 +145,7 @@ fn take_restore_annotation(call: &RequestContext<'_>, new: &mut Value) -> Result
     }
 
     let resource = kinds::NAMESPACE.names.plural;
-    let attributes =
-        AuthzAttributes { verb: "restore", is_resource: true, resource, ..AuthzAttributes::default() };
+    let attributes = AuthzAttributes::new("restore", "", resource);
     authz::check(&call.state, call.user, &attributes)?;
 
     let annotations = object::map_field_mut(meta_mut(new), "annotations");

@@ -136,11 +136,8 @@ fn create_on_update(
         return Err(Status::not_found(call.resource, call.name()).into());
     }
     let info = &call.request.info;
-    authz::check(
-        &call.state,
-        call.user,
-        &AuthzAttributes { verb: "create", ..AuthzAttributes::of(info, "") },
-    )?;
+    let attributes = AuthzAttributes { verb: "create", ..AuthzAttributes::of(info, "") };
+    authz::check(&call.state, call.user, &attributes)?;
     meta_mut(&mut decoded.object).remove("resourceVersion");
     conversion::from_storage_version(call.resource, &mut decoded.object);
     create::create_object(call, ids, decoded.object, decoded.warnings)

@@ -168,8 +168,7 @@ pub(super) fn authorize(
     name: &str,
 ) -> Result<(), ApiError> {
     let namespace = call.namespace();
-    let attributes =
-        AuthzAttributes { verb, is_resource: true, group, resource, namespace, name, ..Default::default() };
+    let attributes = AuthzAttributes::new(verb, group, resource).at(namespace, name);
     if authz::authorize(&call.state, call.user, &attributes).allowed() {
         return Ok(());
     }

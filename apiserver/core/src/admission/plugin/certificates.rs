@@ -18,17 +18,10 @@ pub(crate) fn check_signer_permission(
     let call = admission.call;
     let signer = object["spec"]["signerName"].as_str().unwrap_or_default();
     let wildcard = signer.split_once('/').map_or_else(String::new, |(domain, _)| format!("{domain}/*"));
-    let attributes = |name| AuthzAttributes {
-        verb,
-        is_resource: true,
-        group: kinds::CERTIFICATE_SIGNING_REQUEST.names.group,
-        resource: "signers",
-        name,
-        ..AuthzAttributes::default()
-    };
+    let signers = AuthzAttributes::new(verb, kinds::CERTIFICATE_SIGNING_REQUEST.names.group, "signers");
     let allowed = [signer, wildcard.as_str()]
         .into_iter()
-        .any(|name| authz::check(&call.state, call.user, &attributes(name)).is_ok());
+        .any(|name| authz::check(&call.state, call.user, &signers.at("", name)).is_ok());
     match allowed {
         true => Ok(()),
         false => {
