@@ -6,7 +6,8 @@ use crate::json::fields::items;
 use serde_json::Value;
 
 use super::checks::{
-    PodView, Violation, bad_values, name, pluralize, quoted, strings, violation, with_names,
+    PodView, Violation, bad_values, name, pluralize, quoted, strings, uses, violated_by, violation,
+    with_names,
 };
 
 const CAPABILITIES: &[&str] = &[
@@ -84,14 +85,8 @@ pub(super) fn capabilities(pod: &PodView<'_>) -> Option<Violation> {
         added.extend(extra.iter().copied());
         !extra.is_empty()
     });
-    (!containers.is_empty()).then(|| Violation {
-        reason: "non-default capabilities",
-        detail: format!(
-            "{} must not include {} in securityContext.capabilities.add",
-            with_names("container", &containers),
-            quoted(added)
-        ),
-    })
+    let text = format!("must not include {} in securityContext.capabilities.add", quoted(added));
+    violated_by(&containers, "non-default capabilities", &text)
 }
 
 pub(super) fn host_namespaces(pod: &PodView<'_>) -> Option<Violation> {
@@ -118,68 +113,44 @@ pub(super) fn host_ports(pod: &PodView<'_>) -> Option<Violation> {
     let containers = pod.containers_where(|container| {
         let used = items(&container["ports"]).iter().filter_map(|port| port["hostPort"].as_u64());
         let used: Vec<String> = used.filter(|port| *port != 0).map(|port| port.to_string()).collect();
-        let any = !used.is_empty();
-        ports.extend(used);
-        any
+        ports.extend(used.iter().cloned());
+        !used.is_empty()
     });
-    (!containers.is_empty()).then(|| Violation {
-        reason: "hostPort",
-        detail: format!(
-            "{} {} {} {}",
-            with_names("container", &containers),
-            pluralize("uses", "use", containers.len()),
-            pluralize("hostPort", "hostPorts", ports.len()),
-            ports.iter().cloned().collect::<Vec<_>>().join(", ")
-        ),
-    })
+    let uses = uses(containers.len(), "hostPort", ports.len());
+    let ports: Vec<String> = ports.into_iter().collect();
+    violated_by(&containers, "hostPort", &format!("{uses} {}", ports.join(", ")))
 }
 
 /// Rejects probes and lifecycle hooks that connect to another host than the pod.
 pub(super) fn probe_hosts(pod: &PodView<'_>) -> Option<Violation> {
     let mut hosts = BTreeSet::new();
-    let containers: BTreeSet<&str> = pod
-        .containers_where(|container| {
-            let hooks = &container["lifecycle"];
-            let handlers = [
-                &container["livenessProbe"],
-                &container["readinessProbe"],
-                &container["startupProbe"],
-                &hooks["postStart"],
-                &hooks["preStop"],
-            ];
-            let remote_hosts: Vec<&str> = handlers
-                .into_iter()
-                .flat_map(|handler| [&handler["httpGet"]["host"], &handler["tcpSocket"]["host"]])
-                .filter_map(Value::as_str)
-                .filter(|host| !host.is_empty())
-                .collect();
-            hosts.extend(remote_hosts.iter().copied());
-            !remote_hosts.is_empty()
-        })
-        .into_iter()
-        .collect();
-    let containers: Vec<&str> = containers.into_iter().collect();
-    (!containers.is_empty()).then(|| Violation {
-        reason: "probe or lifecycle host",
-        detail: format!(
-            "{} {} {} {}",
-            with_names("container", &containers),
-            pluralize("uses", "use", containers.len()),
-            pluralize("probe or lifecycle host", "probe or lifecycle hosts", hosts.len()),
-            quoted(hosts)
-        ),
-    })
+    let mut containers = pod.containers_where(|container| {
+        let hooks = &container["lifecycle"];
+        let handlers = [
+            &container["livenessProbe"],
+            &container["readinessProbe"],
+            &container["startupProbe"],
+            &hooks["postStart"],
+            &hooks["preStop"],
+        ];
+        let remote_hosts: Vec<&str> = handlers
+            .into_iter()
+            .flat_map(|handler| [&handler["httpGet"]["host"], &handler["tcpSocket"]["host"]])
+            .filter_map(Value::as_str)
+            .filter(|host| !host.is_empty())
+            .collect();
+        hosts.extend(remote_hosts.iter().copied());
+        !remote_hosts.is_empty()
+    });
+    containers.sort_unstable();
+    containers.dedup();
+    let uses = uses(containers.len(), "probe or lifecycle host", hosts.len());
+    violated_by(&containers, "probe or lifecycle host", &format!("{uses} {}", quoted(hosts)))
 }
 
 pub(super) fn privileged(pod: &PodView<'_>) -> Option<Violation> {
     let containers = pod.containers_where(|container| container["securityContext"]["privileged"] == true);
-    (!containers.is_empty()).then(|| Violation {
-        reason: "privileged",
-        detail: format!(
-            "{} must not set securityContext.privileged=true",
-            with_names("container", &containers)
-        ),
-    })
+    violated_by(&containers, "privileged", "must not set securityContext.privileged=true")
 }
 
 /// Rejects a `procMount` that unmasks `/proc`.
@@ -190,14 +161,8 @@ pub(super) fn proc_mount(pod: &PodView<'_>) -> Option<Violation> {
         kinds.extend(kind);
         kind.is_some()
     });
-    (!containers.is_empty()).then(|| Violation {
-        reason: "procMount",
-        detail: format!(
-            "{} must not set securityContext.procMount to {}",
-            with_names("container", &containers),
-            quoted(kinds)
-        ),
-    })
+    let text = format!("must not set securityContext.procMount to {}", quoted(kinds));
+    violated_by(&containers, "procMount", &text)
 }
 
 /// Pods with their own user namespace may unmask `/proc`.
@@ -269,7 +234,7 @@ pub(super) fn seccomp_annotations(pod: &PodView<'_>) -> Option<Violation> {
 }
 
 /// Returns the seccomp profile type of a security context, unless the profile is an allowed one.
-pub(super) fn unconfined(context: &Value) -> Option<&str> {
+fn unconfined(context: &Value) -> Option<&str> {
     let profile = context.get("seccompProfile").filter(|profile| profile.is_object())?;
     let kind = profile["type"].as_str().unwrap_or_default();
     (!matches!(kind, "RuntimeDefault" | "Localhost")).then_some(kind)
@@ -285,23 +250,8 @@ pub(super) fn seccomp(pod: &PodView<'_>) -> Option<Violation> {
     )
 }
 
-pub(super) fn sysctls(pod: &PodView<'_>) -> Option<Violation> {
-    sysctls_since(pod, 0)
-}
-
-pub(super) fn sysctls_1_27(pod: &PodView<'_>) -> Option<Violation> {
-    sysctls_since(pod, 27)
-}
-
-pub(super) fn sysctls_1_29(pod: &PodView<'_>) -> Option<Violation> {
-    sysctls_since(pod, 29)
-}
-
-pub(super) fn sysctls_1_32(pod: &PodView<'_>) -> Option<Violation> {
-    sysctls_since(pod, 32)
-}
-
-fn sysctls_since(pod: &PodView<'_>, minor: u32) -> Option<Violation> {
+/// Rejects the sysctls that a minor version of Kubernetes does not allow.
+pub(super) fn sysctls(pod: &PodView<'_>, minor: u32) -> Option<Violation> {
     let allowed = |sysctl: &str| SYSCTLS.iter().any(|(name, since)| *name == sysctl && *since <= minor);
     let forbidden: Vec<&str> =
         items(&pod.security()["sysctls"]).iter().map(name).filter(|sysctl| !allowed(sysctl)).collect();

@@ -61,10 +61,10 @@ const CHECKS: &[PodCheck] = &[
     baseline(&[(0, baseline::se_linux), (31, baseline::se_linux_1_31)]),
     replaced(19, &[(0, baseline::seccomp_annotations), (19, baseline::seccomp)]),
     baseline(&[
-        (0, baseline::sysctls),
-        (27, baseline::sysctls_1_27),
-        (29, baseline::sysctls_1_29),
-        (32, baseline::sysctls_1_32),
+        (0, |pod| baseline::sysctls(pod, 0)),
+        (27, |pod| baseline::sysctls(pod, 27)),
+        (29, |pod| baseline::sysctls(pod, 29)),
+        (32, |pod| baseline::sysctls(pod, 32)),
     ]),
     baseline(&[(0, baseline::host_process)]),
     restricted(&[(8, restricted::escalation), (25, restricted::escalation_1_25)]),
@@ -139,6 +139,17 @@ pub(super) fn name(object: &Value) -> &str {
 
 pub(super) fn violation(reason: &'static str, detail: impl Into<String>) -> Option<Violation> {
     Some(Violation { reason, detail: detail.into() })
+}
+
+/// Returns the violation of these containers, if there are any. In the detail, `text` follows their names.
+pub(super) fn violated_by(containers: &[&str], reason: &'static str, text: &str) -> Option<Violation> {
+    let detail = || format!("{} {text}", with_names("container", containers));
+    (!containers.is_empty()).then(|| Violation { reason, detail: detail() })
+}
+
+/// Returns `uses` and a noun, each in the form for its count: `uses hostPorts`, or `use hostPort`.
+pub(super) fn uses(users: usize, noun: &str, count: usize) -> String {
+    format!("{} {noun}{}", pluralize("uses", "use", users), pluralize("", "s", count))
 }
 
 /// Returns a noun with quoted names: `container "a"`, or `containers "a", "b"`.

@@ -5,10 +5,8 @@ use std::collections::BTreeSet;
 use crate::json::fields::items;
 use serde_json::Value;
 
-use super::baseline::unconfined;
-use super::checks::{
-    PodView, Violation, bad_values, name, pluralize, quoted, strings, violation, with_names,
-};
+use super::baseline;
+use super::checks::{PodView, Violation, name, quoted, strings, uses, violated_by, violation, with_names};
 
 /// Allowed volume types.
 const VOLUMES: &[&str] = &[
@@ -26,13 +24,8 @@ const VOLUMES: &[&str] = &[
 pub(super) fn escalation(pod: &PodView<'_>) -> Option<Violation> {
     let containers =
         pod.containers_where(|container| container["securityContext"]["allowPrivilegeEscalation"] != false);
-    (!containers.is_empty()).then(|| Violation {
-        reason: "allowPrivilegeEscalation != false",
-        detail: format!(
-            "{} must set securityContext.allowPrivilegeEscalation=false",
-            with_names("container", &containers)
-        ),
-    })
+    let text = "must set securityContext.allowPrivilegeEscalation=false";
+    violated_by(&containers, "allowPrivilegeEscalation != false", text)
 }
 
 pub(super) fn escalation_1_25(pod: &PodView<'_>) -> Option<Violation> {
@@ -91,16 +84,9 @@ pub(super) fn volumes(pod: &PodView<'_>) -> Option<Violation> {
         })
         .map(name)
         .collect();
-    (!volumes.is_empty()).then(|| Violation {
-        reason: "restricted volume types",
-        detail: format!(
-            "{} {} {} {}",
-            with_names("volume", &volumes),
-            pluralize("uses", "use", volumes.len()),
-            pluralize("restricted volume type", "restricted volume types", kinds.len()),
-            quoted(kinds)
-        ),
-    })
+    let uses = uses(volumes.len(), "restricted volume type", kinds.len());
+    let detail = format!("{} {uses} {}", with_names("volume", &volumes), quoted(kinds));
+    (!volumes.is_empty()).then_some(Violation { reason: "restricted volume types", detail })
 }
 
 pub(super) fn non_root(pod: &PodView<'_>) -> Option<Violation> {
@@ -139,17 +125,13 @@ pub(super) fn user_1_35(pod: &PodView<'_>) -> Option<Violation> {
 }
 
 pub(super) fn seccomp(pod: &PodView<'_>) -> Option<Violation> {
-    const REASON: &str = "seccompProfile";
-    let (own, containers, values) = bad_values(pod, unconfined);
-    if let Some(setters) = pod.offenders(own, &containers) {
-        let values = quoted(values);
-        let detail = format!("{setters} must not set securityContext.seccompProfile.type to {values}");
-        return violation(REASON, detail);
+    if let Some(violation) = baseline::seccomp(pod) {
+        return Some(violation);
     }
     let sets = |context: &Value| context["seccompProfile"].is_object();
     let unset = pod.containers_where(|container| !sets(&container["securityContext"]));
     (!sets(pod.security()) && !unset.is_empty()).then(|| Violation {
-        reason: REASON,
+        reason: "seccompProfile",
         detail: format!(
             "pod or {} must set securityContext.seccompProfile.type to \"RuntimeDefault\" or \"Localhost\"",
             with_names("container", &unset)
