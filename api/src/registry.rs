@@ -93,6 +93,33 @@ pub struct ResourceRegistry {
 // === impl Resource ===
 
 impl Resource {
+    /// Creates a cluster-scoped resource without a schema and subresources, with the verbs of `behavior`.
+    pub fn new(
+        (group, version): (&'static str, &'static str),
+        kind: &'static str,
+        plural: &'static str,
+        behavior: &'static Kind,
+    ) -> Resource {
+        Resource {
+            group: group.into(),
+            version: version.into(),
+            kind: kind.into(),
+            list_kind: format!("{kind}List").into(),
+            plural: plural.into(),
+            singular: kind.to_ascii_lowercase().into(),
+            short_names: Vec::new(),
+            categories: Vec::new(),
+            scope: ResourceScope::Cluster,
+            verbs: behavior.verbs.to_vec(),
+            subresources: Vec::new(),
+            schema: TypeId::UNKNOWN,
+            stored_as: None,
+            behavior,
+            deprecation: None,
+            crd_version: None,
+        }
+    }
+
     /// Returns the `apiVersion`, such as `apps/v1`, or `v1` for the core group.
     pub fn api_version(&self) -> Cow<'_, str> {
         api_version(&self.group, &self.version)

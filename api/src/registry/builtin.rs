@@ -20,16 +20,9 @@ fn resource(kind: &'static Kind, (group, version): (&'static str, &'static str))
     let list = |names: &[&'static str]| names.iter().copied().map(CowStr::Borrowed).collect();
     let stored = (names.group, names.version);
     Resource {
-        group: group.into(),
-        version: version.into(),
-        kind: names.kind.into(),
-        list_kind: format!("{}List", names.kind).into(),
-        plural: names.plural.into(),
-        singular: names.kind.to_ascii_lowercase().into(),
         short_names: list(names.short),
         categories: list(names.categories),
         scope: kind.scope,
-        verbs: kind.verbs.to_vec(),
         subresources: kind
             .subresources
             .iter()
@@ -37,9 +30,8 @@ fn resource(kind: &'static Kind, (group, version): (&'static str, &'static str))
             .collect(),
         schema: schema::builtin().type_of(group, version, names.kind).unwrap_or_default(),
         stored_as: ((group, version) != stored).then(|| (stored.0.into(), stored.1.into())),
-        behavior: kind,
         deprecation: kind.deprecation.map(CowStr::Borrowed),
-        crd_version: None,
+        ..Resource::new((group, version), names.kind, names.plural, kind)
     }
 }
 

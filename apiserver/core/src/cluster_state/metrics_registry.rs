@@ -5,7 +5,6 @@ use std::sync::LazyLock;
 use api::history::{self, Scope};
 use api::kind::{Action, Kind};
 use api::registry::{Resource, ResourceRegistry, ResourceScope, ResourceVerb};
-use api::schema::TypeId;
 use gateway_core::error_counts::{ERRORS_RESOURCE, PROBES_RESOURCE};
 
 /// API group of the resource metrics.
@@ -40,24 +39,9 @@ pub(crate) fn registry() -> &'static ResourceRegistry {
         for (group, version, (kind, plural, scope, behavior)) in metrics.chain(histories).chain(errors) {
             // One name can have several histories, such as those of a Job and a Deployment.
             let get = (behavior.computed_by != Some(Action::History)).then_some(ResourceVerb::Get);
-            registry.insert(Resource {
-                group: group.into(),
-                version: version.into(),
-                kind: kind.into(),
-                list_kind: format!("{kind}List").into(),
-                plural: plural.into(),
-                singular: "".into(),
-                short_names: Vec::new(),
-                categories: Vec::new(),
-                scope,
-                verbs: get.into_iter().chain([ResourceVerb::List]).collect(),
-                subresources: Vec::new(),
-                schema: TypeId::UNKNOWN,
-                stored_as: None,
-                behavior,
-                deprecation: None,
-                crd_version: None,
-            });
+            let verbs = get.into_iter().chain([ResourceVerb::List]).collect();
+            let resource = Resource::new((group, version), kind, plural, behavior);
+            registry.insert(Resource { singular: "".into(), scope, verbs, ..resource });
         }
         registry
     });

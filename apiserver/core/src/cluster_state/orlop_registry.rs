@@ -4,8 +4,7 @@ use std::sync::LazyLock;
 
 use api::crd::Crd;
 use api::kind::{Action, Kind};
-use api::registry::{Resource, ResourceRegistry, ResourceScope};
-use api::schema::TypeId;
+use api::registry::{Resource, ResourceRegistry};
 
 mod definitions;
 mod spec_schema;
@@ -46,31 +45,10 @@ pub(crate) fn definition_of(resource: &Resource) -> Option<&'static Crd> {
 pub(crate) fn registry() -> &'static ResourceRegistry {
     static REGISTRY: LazyLock<ResourceRegistry> = LazyLock::new(|| {
         let mut registry = ResourceRegistry::default();
-        registry.insert(review("Explanation", "explanations", &EXPLANATION));
-        registry.insert(review("Plan", PLANS, &PLAN));
+        registry.insert(Resource::new((GROUP, "v1"), "Explanation", "explanations", &EXPLANATION));
+        registry.insert(Resource::new((GROUP, "v1"), "Plan", PLANS, &PLAN));
         stored().for_each(|resource| registry.insert(resource.clone()));
         registry
     });
     &REGISTRY
-}
-
-fn review(kind: &'static str, plural: &'static str, behavior: &'static Kind) -> Resource {
-    Resource {
-        group: GROUP.into(),
-        version: "v1".into(),
-        kind: kind.into(),
-        list_kind: format!("{kind}List").into(),
-        plural: plural.into(),
-        singular: kind.to_lowercase().into(),
-        short_names: Vec::new(),
-        categories: Vec::new(),
-        scope: ResourceScope::Cluster,
-        verbs: behavior.verbs.to_vec(),
-        subresources: Vec::new(),
-        schema: TypeId::UNKNOWN,
-        stored_as: None,
-        behavior,
-        deprecation: None,
-        crd_version: None,
-    }
 }
