@@ -185,18 +185,14 @@ impl SchemaWriter<'_> {
         }
         let mut extension = |name: &str, value: Value| schema.insert(format!("x-kubernetes-{name}"), value);
         if matches!(field.kind, FieldType::List(_)) {
-            match field.list_type {
-                ListType::Map => {
-                    let keys = field.list_keys.iter().map(|key| Value::from(&**key)).collect();
-                    extension("list-type", "map".into());
-                    extension("list-map-keys", Value::Array(keys));
-                }
-                ListType::Set => {
-                    extension("list-type", "set".into());
-                }
-                ListType::Atomic => {
-                    extension("list-type", "atomic".into());
-                }
+            let list_type = match field.list_type {
+                ListType::Map => "map",
+                ListType::Set => "set",
+                ListType::Atomic => "atomic",
+            };
+            extension("list-type", list_type.into());
+            if matches!(field.list_type, ListType::Map) {
+                extension("list-map-keys", field.list_keys.iter().map(|key| Value::from(&**key)).collect());
             }
         }
         if field.atomic_map {
@@ -288,38 +284,24 @@ impl SchemaWriter<'_> {
             OpenApiVersion::V2 => json!({"type": "string"}),
             OpenApiVersion::V3 => json!({"oneOf": [{"type": "string"}, {"type": "number"}]}),
         };
-        let scalars = [
-            (
-                INT_OR_STRING.to_owned(),
-                int_or_string,
-                "IntOrString is a type that can hold an int32 or a string.",
-            ),
-            (
-                QUANTITY.to_owned(),
-                quantity,
-                "Quantity is a fixed-point number with an optional suffix, such as 100m or 1Gi.",
-            ),
-            (
-                format!("{META}.Time"),
-                json!({"type": "string", "format": "date-time"}),
-                "RFC 3339 timestamp with second precision.",
-            ),
-            (
-                format!("{META}.MicroTime"),
-                json!({"type": "string", "format": "date-time"}),
-                "RFC 3339 timestamp with microsecond precision.",
-            ),
-            (
-                format!("{META}.FieldsV1"),
-                json!({"type": "object"}),
-                "Set of field paths, as stored in managedFields.",
-            ),
-            (RAW_EXTENSION.to_owned(), json!({"type": "object"}), "Any object."),
-            (ANY_JSON.to_owned(), json!({}), "Any JSON value."),
-        ];
-        for (name, mut schema, text) in scalars {
+        let time = json!({"type": "string", "format": "date-time"});
+        let object = json!({"type": "object"});
+
+        let mut add = |name: &str, schema: &Value, text: &str| {
+            let mut schema = schema.clone();
             schema["description"] = text.into();
-            self.out.insert(name, schema);
-        }
+            self.out.insert(name.to_owned(), schema);
+        };
+        add(INT_OR_STRING, &int_or_string, "IntOrString is a type that can hold an int32 or a string.");
+        add(
+            QUANTITY,
+            &quantity,
+            "Quantity is a fixed-point number with an optional suffix, such as 100m or 1Gi.",
+        );
+        add(&format!("{META}.Time"), &time, "RFC 3339 timestamp with second precision.");
+        add(&format!("{META}.MicroTime"), &time, "RFC 3339 timestamp with microsecond precision.");
+        add(&format!("{META}.FieldsV1"), &object, "Set of field paths, as stored in managedFields.");
+        add(RAW_EXTENSION, &object, "Any object.");
+        add(ANY_JSON, &json!({}), "Any JSON value.");
     }
 }

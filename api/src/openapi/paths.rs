@@ -4,7 +4,7 @@ use serde_json::{Map, Value, json};
 
 use super::{
     OpenApiVersion,
-    definitions::{full_name, kind, list_name, type_name},
+    definitions::{META, full_name, kind, list_name, type_name},
 };
 use crate::{
     registry::{Resource, ResourceVerb, Subresource},
@@ -20,7 +20,7 @@ const PATCH_TYPES: [&str; 4] = [
 ];
 
 /// HTTP operation on a path.
-struct PathOperation<'a> {
+struct PathOperation {
     method: &'static str,
     action: &'static str,
     /// Kind of the object that the operation is about.
@@ -31,7 +31,6 @@ struct PathOperation<'a> {
     response: Option<String>,
     query: &'static [(&'static str, &'static str)],
     id: String,
-    tag: &'a str,
 }
 
 const WRITE: &[(&str, &str)] =
@@ -108,36 +107,27 @@ impl PathWriter<'_> {
         }
     }
 
-    fn own_kind(&self) -> Value {
-        kind(&self.resource.group, &self.resource.version, &self.resource.kind)
-    }
-
     fn own_type(&self) -> Option<String> {
         Some(type_name(self.schemas, self.resource))
     }
 
-    fn meta_type(&self, name: &str) -> Option<String> {
-        Some(format!("io.k8s.apimachinery.pkg.apis.meta.v1.{name}"))
-    }
-
-    fn operation(&self, method: &'static str, action: &'static str, suffix: &str) -> PathOperation<'_> {
+    fn operation(&self, method: &'static str, action: &'static str, suffix: &str) -> PathOperation {
         let scope = if self.resource.namespaced() { "Namespaced" } else { "" };
         let verb = match action {
             "post" => "create",
             "put" => "replace",
             "get" => "read",
-            "deletecollection" => "deleteCollection",
+            "deletecollection" => "deleteCollectionOf",
             other => other,
         };
         PathOperation {
             method,
             action,
-            kind: self.own_kind(),
+            kind: kind(&self.resource.group, &self.resource.version, &self.resource.kind),
             body: None,
             response: self.own_type(),
             query: GET,
             id: format!("{verb}{}{scope}{}{suffix}", self.id_prefix(), self.resource.kind),
-            tag: &self.resource.group,
         }
     }
 
@@ -146,69 +136,65 @@ impl PathWriter<'_> {
         [group, &self.resource.version].into_iter().map(capitalize).collect()
     }
 
-    fn list(&self, suffix: &str) -> PathOperation<'_> {
-        let mut list = self.operation("get", "list", suffix);
-        list.response = Some(list_name(self.schemas, self.resource));
-        list.query = LIST;
-        list
+    fn list(&self, suffix: &str) -> PathOperation {
+        let response = Some(list_name(self.schemas, self.resource));
+        PathOperation { response, query: LIST, ..self.operation("get", "list", suffix) }
     }
 
-    fn collection(&self) -> Vec<PathOperation<'_>> {
+    /// Returns an operation whose request body is an object of the resource.
+    fn write(&self, method: &'static str, suffix: &str) -> PathOperation {
+        PathOperation { body: self.own_type(), query: WRITE, ..self.operation(method, method, suffix) }
+    }
+
+    fn delete(&self, action: &'static str) -> PathOperation {
+        let delete = self.operation("delete", action, "");
+        PathOperation {
+            body: meta_type("DeleteOptions"),
+            response: meta_type("Status"),
+            query: DELETE,
+            ..delete
+        }
+    }
+
+    fn collection(&self) -> Vec<PathOperation> {
         let verbs = &self.resource.verbs;
         let mut operations = Vec::new();
         if verbs.contains(&ResourceVerb::List) {
             operations.push(self.list(""));
         }
         if verbs.contains(&ResourceVerb::Create) {
-            let mut create = self.operation("post", "post", "");
-            create.body = self.own_type();
-            create.query = WRITE;
-            operations.push(create);
+            operations.push(self.write("post", ""));
         }
         if verbs.contains(&ResourceVerb::DeleteCollection) {
-            let mut delete = self.operation("delete", "deletecollection", "");
-            delete.body = self.meta_type("DeleteOptions");
-            delete.response = self.meta_type("Status");
-            delete.query = DELETE;
-            delete.id = delete.id.replacen("deleteCollection", "deleteCollectionOf", 1);
-            operations.push(delete);
+            operations.push(self.delete("deletecollection"));
         }
         operations
     }
 
-    fn item(&self) -> Vec<PathOperation<'_>> {
+    fn item(&self) -> Vec<PathOperation> {
         let mut operations = self.read_write(&self.resource.verbs, "");
         if self.resource.verbs.contains(&ResourceVerb::Delete) {
-            let mut delete = self.operation("delete", "delete", "");
-            delete.body = self.meta_type("DeleteOptions");
-            delete.response = self.meta_type("Status");
-            delete.query = DELETE;
-            operations.push(delete);
+            operations.push(self.delete("delete"));
         }
         operations
     }
 
-    fn read_write(&self, verbs: &[ResourceVerb], suffix: &str) -> Vec<PathOperation<'_>> {
+    fn read_write(&self, verbs: &[ResourceVerb], suffix: &str) -> Vec<PathOperation> {
         let mut operations = Vec::new();
         if verbs.contains(&ResourceVerb::Get) {
             operations.push(self.operation("get", "get", suffix));
         }
         if verbs.contains(&ResourceVerb::Update) {
-            let mut replace = self.operation("put", "put", suffix);
-            replace.body = self.own_type();
-            replace.query = WRITE;
-            operations.push(replace);
+            operations.push(self.write("put", suffix));
         }
         if verbs.contains(&ResourceVerb::Patch) {
-            let mut patch = self.operation("patch", "patch", suffix);
-            patch.body = self.meta_type("Patch");
-            patch.query = PATCH;
-            operations.push(patch);
+            let patch = self.operation("patch", "patch", suffix);
+            operations.push(PathOperation { body: meta_type("Patch"), query: PATCH, ..patch });
         }
         operations
     }
 
-    fn subresource(&self, sub: &Subresource) -> Vec<PathOperation<'_>> {
+    fn subresource(&self, sub: &Subresource) -> Vec<PathOperation> {
         let suffix = capitalize(&sub.name);
         let connect = matches!(&*sub.name, "attach" | "exec" | "portforward" | "proxy");
         let subresource_kind = kind(&sub.group, &sub.version, &sub.kind);
@@ -216,10 +202,7 @@ impl PathWriter<'_> {
         let body = sub.schema.map(|id| full_name(&self.schemas.get(id).name)).or_else(own);
         let mut operations = self.read_write(&sub.verbs, &suffix);
         if sub.verbs.contains(&ResourceVerb::Create) {
-            let mut create = self.operation("post", "post", &suffix);
-            create.body = body.clone();
-            create.query = WRITE;
-            operations.push(create);
+            operations.push(PathOperation { body: body.clone(), ..self.write("post", &suffix) });
         }
         for operation in &mut operations {
             operation.kind = subresource_kind.clone();
@@ -239,7 +222,7 @@ impl PathWriter<'_> {
         operations
     }
 
-    fn add_path(&self, paths: &mut Map<String, Value>, path: String, operations: Vec<PathOperation<'_>>) {
+    fn add_path(&self, paths: &mut Map<String, Value>, path: String, operations: Vec<PathOperation>) {
         if operations.is_empty() {
             return;
         }
@@ -273,7 +256,7 @@ impl PathWriter<'_> {
         parameter
     }
 
-    fn render(&self, operation: &PathOperation<'_>) -> Value {
+    fn render(&self, operation: &PathOperation) -> Value {
         let mut parameters: Vec<Value> = operation
             .query
             .iter()
@@ -283,7 +266,7 @@ impl PathWriter<'_> {
         let patch = operation.action == "patch";
         let any = json!({"type": "object"});
         let body = operation.body.as_ref().map(|name| if patch { any.clone() } else { reference(name) });
-        let tag = if operation.tag.is_empty() { "core" } else { operation.tag };
+        let tag = if self.resource.group.is_empty() { "core" } else { &*self.resource.group };
         let mut rendered = json!({
             "operationId": operation.id,
             "tags": [format!("{}_{}", tag.split('.').next().unwrap_or(tag), self.resource.version)],
@@ -299,38 +282,40 @@ impl PathWriter<'_> {
             false => vec![JSON],
         };
         let required = matches!(operation.method, "post" | "put" | "patch");
-        match (self.openapi_version, body) {
-            (OpenApiVersion::V2, body) => {
+        let mut ok = json!({"description": "OK"});
+        match self.openapi_version {
+            OpenApiVersion::V2 => {
                 if let Some(schema) = body {
                     parameters
                         .push(json!({"name": "body", "in": "body", "required": required, "schema": schema}));
                 }
                 rendered["consumes"] = if patch { json!(types) } else { json!(["*/*"]) };
                 rendered["produces"] = json!([JSON]);
-                let mut ok = json!({"description": "OK"});
                 if let Some(response) = &operation.response {
                     ok["schema"] = reference(response);
                 }
-                rendered["responses"] = json!({"200": ok});
             }
-            (OpenApiVersion::V3, body) => {
+            OpenApiVersion::V3 => {
                 if let Some(schema) = body {
                     let content: Map<String, Value> =
                         types.iter().map(|media| ((*media).to_owned(), json!({"schema": schema}))).collect();
                     rendered["requestBody"] = json!({"content": content, "required": required});
                 }
-                let mut ok = json!({"description": "OK"});
                 if let Some(response) = &operation.response {
                     ok["content"] = json!({JSON: {"schema": reference(response)}});
                 }
-                rendered["responses"] = json!({"200": ok});
             }
         }
+        rendered["responses"] = json!({"200": ok});
         if !parameters.is_empty() {
             rendered["parameters"] = parameters.into();
         }
         rendered
     }
+}
+
+fn meta_type(name: &str) -> Option<String> {
+    Some(format!("{META}.{name}"))
 }
 
 fn capitalize(word: &str) -> String {
