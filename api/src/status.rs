@@ -7,7 +7,8 @@ use serde_json::{Map, Value, json};
 use crate::{field_error::FieldError, registry::Resource};
 
 /// Response with a `Status` object.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
+#[error("{message}")]
 pub struct Status {
     /// HTTP status code.
     pub code: u16,
@@ -320,14 +321,6 @@ impl Status {
         object
     }
 }
-
-impl fmt::Display for Status {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.message)
-    }
-}
-
-impl std::error::Error for Status {}
 
 impl StatusDetails {
     fn to_json(&self) -> Value {

@@ -81,24 +81,25 @@ pub(super) struct Overload {
     pub run: FunctionImpl,
 }
 
+const TABLES: &[&[FunctionDef]] = &[
+    operators::FUNCTIONS,
+    conversions::FUNCTIONS,
+    strings::FUNCTIONS,
+    lists::FUNCTIONS,
+    list_extension::FUNCTIONS,
+    optional::FUNCTIONS,
+    time::FUNCTIONS,
+    url::FUNCTIONS,
+    network::FUNCTIONS,
+    quantity::FUNCTIONS,
+    semver::FUNCTIONS,
+    format::FUNCTIONS,
+    authorizer::FUNCTIONS,
+];
+
 static OVERLOADS: LazyLock<BTreeMap<&'static str, Vec<Overload>>> = LazyLock::new(|| {
-    let tables = [
-        operators::FUNCTIONS,
-        conversions::FUNCTIONS,
-        strings::FUNCTIONS,
-        lists::FUNCTIONS,
-        list_extension::FUNCTIONS,
-        optional::FUNCTIONS,
-        time::FUNCTIONS,
-        url::FUNCTIONS,
-        network::FUNCTIONS,
-        quantity::FUNCTIONS,
-        semver::FUNCTIONS,
-        format::FUNCTIONS,
-        authorizer::FUNCTIONS,
-    ];
     let mut functions: BTreeMap<&'static str, Vec<Overload>> = BTreeMap::new();
-    for (signature, cost, run) in tables.into_iter().flatten() {
+    for (signature, cost, run) in TABLES.iter().copied().flatten() {
         // The test below finds rows that do not parse.
         if let Some(overload) = Overload::read(signature, *cost, *run) {
             functions.entry(overload.name).or_default().push(overload);
@@ -121,14 +122,12 @@ impl Overload {
     fn read(signature: &'static str, cost: Cost, run: FunctionImpl) -> Option<Overload> {
         let open = signature.find('(')?;
         let (inner, result) = signature[open + 1..].rsplit_once(") ")?;
-        let mut arguments = Vec::new();
         let head = &signature[..open];
-        let (receiver, name) = match split_receiver(head) {
-            Some((receiver, name)) => (Some(receiver), name),
-            None => (None, head),
+        let (mut arguments, name) = match split_receiver(head) {
+            Some((receiver, name)) => (vec![receiver], name),
+            None => (Vec::new(), head),
         };
-        let is_member = receiver.is_some();
-        arguments.extend(receiver);
+        let is_member = !arguments.is_empty();
         for argument in split_list(inner) {
             arguments.push(parse_type(argument)?);
         }
@@ -224,22 +223,7 @@ mod tests {
 
     #[test]
     fn all_signatures_parse() {
-        let tables = [
-            operators::FUNCTIONS,
-            conversions::FUNCTIONS,
-            strings::FUNCTIONS,
-            lists::FUNCTIONS,
-            list_extension::FUNCTIONS,
-            optional::FUNCTIONS,
-            time::FUNCTIONS,
-            url::FUNCTIONS,
-            network::FUNCTIONS,
-            quantity::FUNCTIONS,
-            semver::FUNCTIONS,
-            format::FUNCTIONS,
-            authorizer::FUNCTIONS,
-        ];
-        for (signature, cost, run) in tables.into_iter().flatten() {
+        for (signature, cost, run) in TABLES.iter().copied().flatten() {
             assert!(Overload::read(signature, *cost, *run).is_some(), "{signature}");
         }
     }
