@@ -265,6 +265,25 @@ impl ObjectType {
 // === impl FieldDef ===
 
 impl FieldDef {
+    /// Creates a field with default options.
+    fn new(name: CowStr, kind: FieldType) -> FieldDef {
+        FieldDef {
+            name,
+            kind,
+            go_type: CowStr::Borrowed(""),
+            zero: None,
+            enum_json: "",
+            required: false,
+            omitempty: false,
+            list_type: ListType::Atomic,
+            list_keys: Vec::new(),
+            atomic_map: false,
+            strategy: PatchStrategy::default(),
+            merge_key: None,
+            default: None,
+        }
+    }
+
     /// Whether the Go field is a pointer, so that zero and absent differ.
     pub fn pointer(&self) -> bool {
         self.go_type.is_empty() || self.go_type.starts_with('*')

@@ -9,7 +9,7 @@
 
 use serde_json::{Value, json};
 
-use super::{FieldDef, FieldType, ListType, ObjectType, PatchStrategy, ProtoField, Schemas, TypeId};
+use super::{FieldDef, FieldType, ListType, ObjectType, ProtoField, Schemas, TypeId};
 use crate::schema::CowStr;
 
 /// Parses the table. Malformed lines are skipped; a test compares the counts.
@@ -53,21 +53,7 @@ fn field(schemas: &Schemas, line: &'static str) -> Option<(FieldDef, Vec<u32>)> 
     let name = CowStr::Borrowed(words.next()?);
     let kind = kind(schemas, words.next()?)?;
     let mut numbers = Vec::new();
-    let mut field = FieldDef {
-        name,
-        kind,
-        go_type: CowStr::Borrowed(""),
-        required: false,
-        omitempty: false,
-        list_type: ListType::Atomic,
-        list_keys: Vec::new(),
-        atomic_map: false,
-        strategy: PatchStrategy::default(),
-        merge_key: None,
-        default: None,
-        zero: None,
-        enum_json: "",
-    };
+    let mut field = FieldDef::new(name, kind);
     for word in words {
         if let Some(path) = word.strip_prefix('#') {
             numbers = path.split('.').filter_map(|number| number.parse().ok()).collect();

@@ -2,7 +2,7 @@
 
 use super::{AdditionalProperties, JsonType, StructuralSchema};
 use crate::schema::CowStr;
-use crate::schema::{FieldDef, FieldType, ListType, ObjectType, PatchStrategy, Schemas, TypeId};
+use crate::schema::{FieldDef, FieldType, ObjectType, Schemas, TypeId};
 
 /// Returns the object types of a custom resource. The first one is the type of the object itself.
 pub(in crate::schema) fn types(
@@ -36,9 +36,10 @@ impl Types {
             }
         }
         if is_resource {
-            fields.push(new_field("apiVersion", FieldType::String));
-            fields.push(new_field("kind", FieldType::String));
-            fields.push(new_field("metadata", self.meta.map_or(FieldType::Open, FieldType::Object)));
+            fields.push(FieldDef::new("apiVersion".into(), FieldType::String));
+            fields.push(FieldDef::new("kind".into(), FieldType::String));
+            fields
+                .push(FieldDef::new("metadata".into(), self.meta.map_or(FieldType::Open, FieldType::Object)));
         }
         fields.sort_by(|a, b| a.name.cmp(&b.name));
         fields.shrink_to_fit();
@@ -58,7 +59,7 @@ impl Types {
             list_keys: node.list_keys.iter().map(|key| CowStr::Owned(key.to_string())).collect(),
             atomic_map: node.atomic,
             default: node.default.as_deref().cloned(),
-            ..new_field(name, self.kind(node))
+            ..FieldDef::new(name.to_owned().into(), self.kind(node))
         }
     }
 
@@ -85,25 +86,6 @@ impl Types {
             None if node.int_or_string => FieldType::IntOrString,
             None => FieldType::Open,
         }
-    }
-}
-
-/// Creates a field with default options.
-fn new_field(name: &str, kind: FieldType) -> FieldDef {
-    FieldDef {
-        name: CowStr::Owned(name.to_owned()),
-        kind,
-        go_type: CowStr::Borrowed(""),
-        zero: None,
-        enum_json: "",
-        required: false,
-        omitempty: false,
-        list_type: ListType::Atomic,
-        list_keys: Vec::new(),
-        atomic_map: false,
-        strategy: PatchStrategy::default(),
-        merge_key: None,
-        default: None,
     }
 }
 
