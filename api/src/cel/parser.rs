@@ -69,6 +69,11 @@ impl Parser {
         &self.token().kind
     }
 
+    /// Returns the token after the next one.
+    fn peek_second(&self) -> Option<&TokenKind> {
+        self.tokens.get(self.next + 1).map(|token| &token.kind)
+    }
+
     fn at(&self) -> usize {
         self.token().at
     }
@@ -134,12 +139,9 @@ impl Parser {
         let mut left = self.unary()?;
         loop {
             let at = self.at();
-            let (symbol, precedence) = match self.peek() {
-                TokenKind::Symbol(symbol) => match precedence(symbol) {
-                    Some(precedence) if precedence >= min_precedence => (*symbol, precedence),
-                    _ => return Ok(left),
-                },
-                _ => return Ok(left),
+            let &TokenKind::Symbol(symbol) = self.peek() else { return Ok(left) };
+            let Some(precedence) = precedence(symbol).filter(|found| *found >= min_precedence) else {
+                return Ok(left);
             };
             self.next += 1;
             let right = self.binary(precedence + 1)?;
@@ -172,29 +174,21 @@ impl Parser {
         let mut count = 0;
         let symbol = if self.peek_is("!") { "!" } else { "-" };
         while self.peek_is(symbol) {
-            let is_number = |token: Option<&CelToken>| {
-                matches!(
-                    token.map(|token| &token.kind),
-                    Some(TokenKind::Literal(CelValue::Int(_) | CelValue::Double(_)))
-                )
-            };
-            if symbol == "-" && is_number(self.tokens.get(self.next + 1)) {
+            let is_number = matches!(
+                self.peek_second(),
+                Some(TokenKind::Literal(CelValue::Int(_) | CelValue::Double(_)))
+            );
+            if symbol == "-" && is_number {
                 break;
             }
             self.next += 1;
             count += 1;
         }
         let operand = self.member()?;
-        match count % 2 {
-            0 => Ok(operand),
-            _ => {
-                let name = if symbol == "!" { "!_" } else { "-_" };
-                self.new_expr(
-                    at,
-                    ExprKind::Call { name: name.into(), target: None, arguments: vec![operand] },
-                )
-            }
+        if count % 2 == 0 {
+            return Ok(operand);
         }
+        self.new_expr(at, operator(if symbol == "!" { "!_" } else { "-_" }, vec![operand]))
     }
 
     fn member(&mut self) -> Parsed {
@@ -216,10 +210,7 @@ impl Parser {
                 let name = if self.accept("?") { "_[?_]" } else { "_[_]" };
                 let index = self.expression()?;
                 self.expect("]")?;
-                expr = self.new_expr(
-                    at,
-                    ExprKind::Call { name: name.into(), target: None, arguments: vec![expr, index] },
-                )?;
+                expr = self.new_expr(at, operator(name, vec![expr, index]))?;
             } else if self.peek_is("{") && expr.qualified().is_some() {
                 let name = expr.qualified().unwrap_or_default().into();
                 self.next += 1;
@@ -262,12 +253,7 @@ impl Parser {
                 }
             }
             // A leading dot refers to the root scope, which is the only one.
-            TokenKind::Symbol(".")
-                if matches!(
-                    self.tokens.get(self.next + 1),
-                    Some(CelToken { kind: TokenKind::Ident(_), .. })
-                ) =>
-            {
+            TokenKind::Symbol(".") if matches!(self.peek_second(), Some(TokenKind::Ident(_))) => {
                 self.next += 1;
                 self.primary()
             }
@@ -356,17 +342,10 @@ impl Parser {
         let kind = match (&*name, target) {
             ("has", None) if arguments.len() == 1 => {
                 let argument = arguments.remove(0);
-                match argument.kind {
-                    ExprKind::Select { operand, name, access: Access::Value } => {
-                        ExprKind::Select { operand, name, access: Access::Presence }
-                    }
-                    _ => {
-                        return Err(Issue {
-                            at: argument.at,
-                            message: "invalid argument to has() macro".into(),
-                        });
-                    }
-                }
+                let ExprKind::Select { operand, name, access: Access::Value } = argument.kind else {
+                    return Err(Issue { at: argument.at, message: "invalid argument to has() macro".into() });
+                };
+                ExprKind::Select { operand, name, access: Access::Presence }
             }
             ("bind", Some(Expr { kind: ExprKind::Ident(namespace), .. }))
                 if &*namespace == "cel" && arguments.len() == 3 =>
@@ -397,8 +376,13 @@ impl Parser {
         let map = comprehension(ComprehensionKind::Map, "map", values, arguments)?;
         let results = self.new_expr(at, ExprKind::Comprehension(Box::new(map)))?;
         let first = self.new_expr(at, ExprKind::Literal(CelValue::Int(0)))?;
-        Ok(ExprKind::Call { name: "_[_]".into(), target: None, arguments: vec![results, first] })
+        Ok(operator("_[_]", vec![results, first]))
     }
+}
+
+/// Returns the call of an operator, such as `_[_]`.
+fn operator(name: &str, arguments: Vec<Expr>) -> ExprKind {
+    ExprKind::Call { name: name.into(), target: None, arguments }
 }
 
 /// Returns the precedence of a binary operator.
