@@ -33,7 +33,11 @@ pub(crate) fn respond(state: &ClusterState<'_>, request: &ParsedRequest) -> Resu
             None => groups(&all),
         },
         ["apis", name] => {
-            all.iter().find(|group| group.name == *name).map(group).ok_or_else(errors::no_such_path)?
+            let found = all.iter().find(|group| group.name == *name);
+            let mut document = group(found.ok_or_else(errors::no_such_path)?);
+            document["kind"] = "APIGroup".into();
+            document["apiVersion"] = "v1".into();
+            document
         }
         ["api", version] => resources(state, "", version)?,
         ["apis", group, version] => resources(state, group, version)?,
@@ -81,23 +85,11 @@ fn group(group: &ApiGroup) -> Value {
         |version: &str| json!({"groupVersion": api_version(&group.name, version), "version": version});
     let versions: Vec<Value> = group.versions.iter().map(|version| document(version)).collect();
     let preferred = versions.first().cloned().unwrap_or_default();
-    json!({"kind": "APIGroup", "apiVersion": "v1", "name": group.name, "versions": versions,
-        "preferredVersion": preferred})
+    json!({"name": group.name, "versions": versions, "preferredVersion": preferred})
 }
 
 fn groups(all: &[ApiGroup]) -> Value {
-    let groups: Vec<Value> = all
-        .iter()
-        .filter(|group| !group.name.is_empty())
-        .map(|g| {
-            let mut document = group(g);
-            if let Some(map) = document.as_object_mut() {
-                map.remove("kind");
-                map.remove("apiVersion");
-            }
-            document
-        })
-        .collect();
+    let groups: Vec<Value> = all.iter().filter(|group| !group.name.is_empty()).map(group).collect();
     json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": groups})
 }
 
@@ -111,7 +103,7 @@ fn resources(state: &ClusterState<'_>, group: &str, version: &str) -> Result<Val
                 "singularName": "",
                 "namespaced": resource.namespaced(),
                 "kind": sub.kind,
-                "verbs": sub.verbs.iter().map(|verb| verb.as_str()).collect::<Vec<_>>(),
+                "verbs": verbs(&sub.verbs),
             });
             if (&sub.group, &sub.version) != (&resource.group, &resource.version) {
                 document["group"] = json!(sub.group);
@@ -134,19 +126,27 @@ fn resource_of(resource: &Resource) -> Value {
         "singularName": resource.singular,
         "namespaced": resource.namespaced(),
         "kind": resource.kind,
-        "verbs": resource.verbs.iter().map(|verb| verb.as_str()).collect::<Vec<_>>(),
+        "verbs": verbs(&resource.verbs),
     });
-    if !resource.short_names.is_empty() {
-        document["shortNames"] = json!(resource.short_names);
-    }
-    if !resource.categories.is_empty() {
-        document["categories"] = json!(resource.categories);
-    }
+    add_aliases(&mut document, resource);
     // Only stored resources can be watched.
     if resource.verbs.contains(&ResourceVerb::Watch) {
         document["storageVersionHash"] = storage_version_hash(resource).into();
     }
     document
+}
+
+fn verbs(verbs: &[ResourceVerb]) -> Value {
+    verbs.iter().map(|verb| verb.as_str()).collect()
+}
+
+/// Adds the short names and categories of a resource, if it has any.
+fn add_aliases(document: &mut Value, resource: &Resource) {
+    for (field, names) in [("shortNames", &resource.short_names), ("categories", &resource.categories)] {
+        if !names.is_empty() {
+            document[field] = json!(names);
+        }
+    }
 }
 
 /// Returns the value by which storage version migrators notice a new storage version. It equals that of Kubernetes.
@@ -205,9 +205,6 @@ fn group_discovery(state: &ClusterState<'_>, group: &ApiGroup) -> Value {
 }
 
 fn resource_discovery(resource: &Resource) -> Value {
-    let verbs = |verbs: &[api::registry::ResourceVerb]| {
-        json!(verbs.iter().map(|verb| verb.as_str()).collect::<Vec<_>>())
-    };
     let mut document = json!({
         "resource": resource.plural,
         "responseKind": {"group": resource.group, "version": resource.version, "kind": resource.kind},
@@ -215,12 +212,7 @@ fn resource_discovery(resource: &Resource) -> Value {
         "singularResource": resource.singular,
         "verbs": verbs(&resource.verbs),
     });
-    if !resource.short_names.is_empty() {
-        document["shortNames"] = json!(resource.short_names);
-    }
-    if !resource.categories.is_empty() {
-        document["categories"] = json!(resource.categories);
-    }
+    add_aliases(&mut document, resource);
     if !resource.subresources.is_empty() {
         document["subresources"] = resource
             .subresources
