@@ -80,7 +80,7 @@ struct Sandbox {
 }
 
 /// State machine of one pod.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct PodStateMachine {
     pod: Arc<Pod>,
     settings: Arc<NodeSettings>,
@@ -164,38 +164,10 @@ impl PodStateMachine {
             had_finished: pod::is_terminal(&pod),
             pod,
             settings,
-            state: PodWorkerState::Restoring,
-            removed_from_api: false,
-            is_unconfirmed: false,
-            failure: None,
-            volumes: RetryState::default(),
-            has_volumes: false,
-            volumes_outdated: false,
-            set_up_error: None,
-            release: RetryState::default(),
-            unmount: RetryState::default(),
-            run_sandbox: RetryState::default(),
-            sandboxes: Vec::new(),
-            replaced_sandboxes: Vec::new(),
-            next_sandbox: 0,
             containers,
-            restarting_all: false,
             started_at,
             active_since: started_at.min(now),
-            clock: StepDetector::default(),
-            drain_until: None,
-            stop_deadline: None,
-            stop_grace: None,
-            kill_deadline: None,
-            suspended: false,
-            acknowledged: None,
-            sent: None,
-            patch: RetryState::default(),
-            delete: RetryState::default(),
-            reported: false,
-            image_changed_at: None,
-            actions: VecDeque::new(),
-            wake: None,
+            ..Self::default()
         }
     }
 

@@ -14,13 +14,14 @@ use crate::pod::{self, RestartPolicy};
 use crate::probe_worker::{ProbeType, ProbeWorker};
 
 /// Type of a container.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum ContainerType {
     /// Init container: must exit before the next one starts.
     Init,
     /// Sidecar: init container that keeps running.
     Sidecar,
     /// Regular container.
+    #[default]
     App,
     /// Ephemeral container: nothing waits for it, and it is never restarted.
     Ephemeral,
@@ -78,7 +79,7 @@ pub(super) enum ImagePull {
 }
 
 /// One container of the pod.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct ManagedContainer {
     pub(super) name: Box<str>,
     pub(super) role: ContainerType,
@@ -150,35 +151,7 @@ pub(super) fn ephemeral(pod: &Pod, from: usize) -> impl Iterator<Item = ManagedC
 
 impl ManagedContainer {
     fn new(container: &Container, role: ContainerType, index: usize) -> Self {
-        Self {
-            name: container.name.as_str().into(),
-            role,
-            index,
-            ephemeral_spec: None,
-            current: None,
-            previous: None,
-            next_attempt: 0,
-            start_phase: StartPhase::None,
-            stop_phase: StopPhase::NotStopping,
-            restarting: false,
-            restart_deadline: None,
-            superseded: false,
-            restarts_for_resize: false,
-            pull: ImagePull::None,
-            pull_image: Box::default(),
-            previous_pull_error: None,
-            pull_failures: 0,
-            create: RetryState::default(),
-            start_error: None,
-            crash_backoff: CrashLoopBackoff::default(),
-            shifted_exit: None,
-            backoff_event_sent: false,
-            probe_workers: Vec::new(),
-            resize: ResizeState::default(),
-            user: None,
-            started: false,
-            ready: false,
-        }
+        Self { name: container.name.as_str().into(), role, index, ..Self::default() }
     }
 
     /// Sets the image name from the spec. Results for another image are discarded, including that of a pull in flight.

@@ -29,10 +29,11 @@ pub struct NodeSettings {
 }
 
 /// State of a pod on its node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum PodWorkerState {
     /// The runtime has not been listed yet. Until then, nothing is started, because a previous agent may have started
     /// it already.
+    #[default]
     Restoring,
     /// The pod should run.
     Syncing,
