@@ -341,7 +341,7 @@ impl PodStateMachine {
     }
 
     fn reject(&mut self, reason: String, message: String) {
-        self.record_event(true, reason.clone(), message.clone(), String::new());
+        self.record_event(true, reason.clone(), message.clone(), None);
         self.failure = Some(PodFailure { reason, message, kind: FailureKind::Rejected });
     }
 
@@ -351,7 +351,7 @@ impl PodStateMachine {
         if let Err(error) = outcome {
             let message = error.to_string();
             self.set_up_error = Some(message.as_str().into());
-            self.record_event(true, "FailedMount", message, String::new());
+            self.record_event(true, "FailedMount", message, None);
         }
     }
 
@@ -374,7 +374,7 @@ impl PodStateMachine {
                     _ => ("FailedCreatePodSandBox", format!("Failed to create pod sandbox: {error}")),
                 };
                 self.set_up_error = Some(message.as_str().into());
-                self.record_event(true, reason, message, String::new());
+                self.record_event(true, reason, message, None);
             }
         }
     }
@@ -400,14 +400,16 @@ impl PodStateMachine {
         self.sandboxes.last().filter(|sandbox| sandbox.status.ready && sandbox.stopped.is_pending())
     }
 
+    /// Records an event of the pod, or of the container with this index.
     fn record_event(
         &mut self,
         warning: bool,
         reason: impl Into<Cow<'static, str>>,
         message: String,
-        field_path: String,
+        container: Option<usize>,
     ) {
         let reason = reason.into();
+        let field_path = container.map_or_else(String::new, |index| self.containers[index].field_path());
         self.actions.push_back(PodAction::RecordEvent(PodEventInfo { warning, reason, message, field_path }));
     }
 

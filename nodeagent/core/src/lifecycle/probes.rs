@@ -64,7 +64,6 @@ impl PodStateMachine {
         let only_waits = worker.only_waits();
         managed.update_readiness();
 
-        let path = managed.field_path();
         let name = managed.name.clone();
         let needs_restart = result == Some(false) && kind != ProbeType::Readiness && !managed.restarting;
         let probe_spec = managed.spec(&pod).and_then(|spec| match kind {
@@ -84,17 +83,14 @@ impl PodStateMachine {
             ProbeResult::Unknown(detail) => Some(("ProbeError", "errored", detail)),
         };
         if let Some((reason, verb, detail)) = event {
-            self.record_event(true, reason, format!("{} probe {verb}: {detail}", kind.as_str()), path);
+            let message = format!("{} probe {verb}: {detail}", kind.as_str());
+            self.record_event(true, reason, message, Some(index));
         }
 
         if needs_restart && self.state == PodWorkerState::Syncing {
             let probe_name = kind.as_str().to_lowercase();
-            self.restart(
-                index,
-                grace,
-                format!("Container {name} failed {probe_name} probe, will be restarted"),
-                now,
-            );
+            let message = format!("Container {name} failed {probe_name} probe, will be restarted");
+            self.restart(index, grace, message, now);
         }
     }
 }

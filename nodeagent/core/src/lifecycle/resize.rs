@@ -195,7 +195,6 @@ impl PodStateMachine {
     ) {
         let Some(index) = self.find_instance(id) else { return };
         let managed = &mut self.containers[index];
-        let path = managed.field_path();
         let step = managed.resize.step;
         let error = match outcome {
             Ok(()) if step == Step::Admitting => {
@@ -206,7 +205,7 @@ impl PodStateMachine {
                 let actuated = managed.resize.requested.take();
                 managed.resize = ResizeState { actuated, ..ResizeState::default() };
                 let message = format!("Container {} resized", managed.name);
-                return self.record_event(false, "ResizeCompleted", message, path);
+                return self.record_event(false, "ResizeCompleted", message, Some(index));
             }
             Err(error) => error,
         };
@@ -222,7 +221,7 @@ impl PodStateMachine {
         let message = message.to_owned();
         managed.resize.error = Some(error);
         if !reported {
-            self.record_event(true, reason, message, path);
+            self.record_event(true, reason, message, Some(index));
         }
     }
 

@@ -83,7 +83,7 @@ impl PodStateMachine {
         self.end_instances_without_sandbox(now);
         if self.sandboxes.iter().all(|sandbox| sandbox.stopped.is_pending()) {
             let message = "Pod sandbox changed, it will be killed and re-created.".to_owned();
-            self.record_event(false, "SandboxChanged", message, String::new());
+            self.record_event(false, "SandboxChanged", message, None);
         }
         self.stop_sandboxes(now);
         if self.sandboxes.iter().all(|sandbox| sandbox.stopped.is_done()) {
@@ -174,18 +174,16 @@ impl PodStateMachine {
         let managed = &mut self.containers[index];
         managed.restarting = true;
         managed.restart_deadline = Some(saturating_time::saturating_add(now, grace));
-        let path = managed.field_path();
-        self.record_event(false, "Killing", message, path);
+        self.record_event(false, "Killing", message, Some(index));
     }
 
     fn record_backoff_event(&mut self, index: usize) {
         let managed = &mut self.containers[index];
         if !std::mem::replace(&mut managed.backoff_event_sent, true) {
-            let path = managed.field_path();
             let name = managed.name.clone();
             let message =
                 format!("Back-off restarting failed container {name} in pod {}", pod::full_name(&self.pod));
-            self.record_event(true, "BackOff", message, path);
+            self.record_event(true, "BackOff", message, Some(index));
         }
     }
 
@@ -193,7 +191,6 @@ impl PodStateMachine {
     fn ensure_image(&mut self, index: usize, now: Timestamp) -> Option<Image> {
         let managed = &mut self.containers[index];
         let name = managed.name.to_string();
-        let path = managed.field_path();
         let image = managed.spec(&self.pod).and_then(|spec| spec.image.clone()).unwrap_or_default();
         managed.set_image(&image);
         let mut backoff_message = None;
@@ -214,8 +211,8 @@ impl PodStateMachine {
                 if waiting {
                     self.wake = saturating_time::earliest(self.wake, Some(next));
                     if let Some(message) = backoff_message {
-                        self.record_event(false, "BackOff", message, path.clone());
-                        self.record_event(true, "Failed", "Error: ImagePullBackOff".into(), path);
+                        self.record_event(false, "BackOff", message, Some(index));
+                        self.record_event(true, "Failed", "Error: ImagePullBackOff".into(), Some(index));
                     }
                     return None;
                 }
@@ -238,8 +235,7 @@ impl PodStateMachine {
                     let image =
                         managed.spec(&self.pod).and_then(|it| it.image.as_deref()).unwrap_or_default();
                     let message = format!("Pulling image \"{image}\"");
-                    let path = managed.field_path();
-                    self.record_event(false, "Pulling", message, path);
+                    self.record_event(false, "Pulling", message, Some(index));
                 }
             }
             PodEvent::ImagePulled { container, outcome } => {
@@ -289,7 +285,6 @@ impl PodStateMachine {
     ) {
         let managed = &mut self.containers[index];
         let name = managed.spec(&self.pod).and_then(|it| it.image.clone()).unwrap_or_default();
-        let path = managed.field_path();
         managed.previous_pull_error = None;
         if *managed.pull_image != *name {
             // The image name in the spec has changed during the pull: the new image is pulled next.
@@ -312,7 +307,7 @@ impl PodStateMachine {
                 );
                 managed.pull = ImagePull::Ready(Box::new(image));
                 managed.pull_failures = 0;
-                return self.record_event(false, "Pulled", message, path);
+                return self.record_event(false, "Pulled", message, Some(index));
             }
             Err(failure) => failure,
         };
@@ -331,8 +326,8 @@ impl PodStateMachine {
         };
         let event_message =
             if event == "Failed" { format!("Failed to pull image \"{name}\": {message}") } else { message };
-        self.record_event(true, event, event_message, path.clone());
-        self.record_event(true, "Failed", format!("Error: {reason}"), path);
+        self.record_event(true, event, event_message, Some(index));
+        self.record_event(true, "Failed", format!("Error: {reason}"), Some(index));
     }
 
     fn container_created(
@@ -344,7 +339,6 @@ impl PodStateMachine {
         let managed = &mut self.containers[index];
         managed.start_phase = StartPhase::None;
         managed.create.complete(outcome.is_ok(), now);
-        let path = managed.field_path();
         let id = match outcome {
             Ok(id) => id,
             Err(failure) => {
@@ -357,7 +351,7 @@ impl PodStateMachine {
                     }
                 };
                 managed.start_error = Some((reason, message.clone()));
-                return self.record_event(true, "Failed", format!("Error: {message}"), path);
+                return self.record_event(true, "Failed", format!("Error: {message}"), Some(index));
             }
         };
         managed.create.reset();
@@ -391,7 +385,7 @@ impl PodStateMachine {
         if let Some(dropped) = dropped {
             self.actions.push_back(PodAction::RemoveContainer { id: dropped.status.id });
         }
-        self.record_event(false, "Created", "Container created".into(), path);
+        self.record_event(false, "Created", "Container created".into(), Some(index));
         if self.state == PodWorkerState::Syncing {
             let managed = &mut self.containers[index];
             managed.start_phase = StartPhase::Starting;
@@ -404,7 +398,6 @@ impl PodStateMachine {
         let pod = self.pod.clone();
         let managed = &mut self.containers[index];
         managed.start_phase = StartPhase::None;
-        let path = managed.field_path();
         let Some(instance) = &mut managed.current else { return };
         let ended = matches!(instance.status.state, ContainerState::Exited { .. });
         if let Err(error) = outcome {
@@ -421,7 +414,7 @@ impl PodStateMachine {
                 managed.reset_phases();
             }
             managed.start_error = Some(("RunContainerError", message.clone()));
-            return self.record_event(true, "Failed", format!("Error: {message}"), path);
+            return self.record_event(true, "Failed", format!("Error: {message}"), Some(index));
         }
         managed.start_error = None;
         let mut hook = None;
@@ -447,7 +440,7 @@ impl PodStateMachine {
             }
             managed.begin_probes(&pod, started_at);
         }
-        self.record_event(false, "Started", "Container started".into(), path);
+        self.record_event(false, "Started", "Container started".into(), Some(index));
         self.actions.extend(hook);
     }
 
@@ -467,13 +460,8 @@ impl PodStateMachine {
                     managed.stop_phase = StopPhase::Ready;
                 }
                 if let Err(error) = outcome {
-                    let path = managed.field_path();
-                    self.record_event(
-                        true,
-                        "FailedPreStopHook",
-                        format!("PreStopHook failed: {error}"),
-                        path,
-                    );
+                    let message = format!("PreStopHook failed: {error}");
+                    self.record_event(true, "FailedPreStopHook", message, Some(index));
                 }
             }
             LifecycleHook::PostStart => {
@@ -485,14 +473,9 @@ impl PodStateMachine {
                 if !managed.is_running() {
                     return;
                 }
-                let path = managed.field_path();
                 let name = managed.name.clone();
-                self.record_event(
-                    true,
-                    "FailedPostStartHook",
-                    format!("PostStartHook failed: {error}"),
-                    path,
-                );
+                let message = format!("PostStartHook failed: {error}");
+                self.record_event(true, "FailedPostStartHook", message, Some(index));
                 if !self.containers[index].restarting {
                     self.restart(index, grace, format!("FailedPostStartHook: container {name}"), now);
                 }

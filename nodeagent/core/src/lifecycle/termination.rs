@@ -97,7 +97,7 @@ impl PodStateMachine {
         if self.is_evicted() || self.is_terminal() {
             return;
         }
-        self.record_event(true, eviction::REASON, message.clone(), String::new());
+        self.record_event(true, eviction::REASON, message.clone(), None);
         let kind = if is_disruption { FailureKind::Disruption } else { FailureKind::LimitExceeded };
         self.failure = Some(PodFailure { reason: eviction::REASON.into(), message, kind });
         self.kill_deadline = Some(now);
@@ -136,7 +136,7 @@ impl PodStateMachine {
             return self.wake_at(at);
         }
         let message = "Pod was active on the node longer than the specified deadline".to_owned();
-        self.record_event(false, "DeadlineExceeded", message.clone(), String::new());
+        self.record_event(false, "DeadlineExceeded", message.clone(), None);
         self.failure =
             Some(PodFailure { reason: "DeadlineExceeded".into(), message, kind: FailureKind::LimitExceeded });
     }
@@ -237,10 +237,8 @@ impl PodStateMachine {
             let runs_hook = has_hook && managed.is_running() && deadline > now;
             managed.stop_phase = if runs_hook { StopPhase::Hook } else { StopPhase::Ready };
             let container = managed.name.to_string();
-            let path = managed.field_path();
-            let restarting = managed.restarting;
-            if !restarting {
-                self.record_event(false, "Killing", format!("Stopping container {container}"), path);
+            if !managed.restarting {
+                self.record_event(false, "Killing", format!("Stopping container {container}"), Some(index));
             }
             if runs_hook {
                 let timeout = saturating_time::saturating_since(now, deadline);
@@ -304,8 +302,7 @@ impl PodStateMachine {
                     managed.stop_phase =
                         StopPhase::RetryAt(saturating_time::saturating_add(now, Duration::from_secs(1)));
                 }
-                let path = managed.field_path();
-                self.record_event(true, "FailedKillPod", format!("error killing pod: {error}"), path);
+                self.record_event(true, "FailedKillPod", format!("error killing pod: {error}"), Some(index));
             }
         }
     }
@@ -363,7 +360,7 @@ impl PodStateMachine {
                 ReleaseVolumesError::ResourceClaims(_) => "FailedUnprepareDynamicResources",
                 _ => "FailedUnMount",
             };
-            self.record_event(true, reason, error.to_string(), String::new());
+            self.record_event(true, reason, error.to_string(), None);
         }
     }
 
