@@ -13,6 +13,10 @@ use crate::backoff::CrashLoopBackoff;
 use crate::pod::{self, RestartPolicy};
 use crate::probe_worker::{ProbeType, ProbeWorker};
 
+/// Reason and message of an instance that the runtime no longer has.
+pub(super) const NOT_LOCATED: (&str, &str) =
+    ("ContainerStatusUnknown", "The container could not be located when the pod was terminated");
+
 /// Type of a container.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum ContainerType {
@@ -338,14 +342,9 @@ impl ManagedContainer {
                 reason: terminated.reason.clone().unwrap_or_default(),
                 message: terminated.message.clone().unwrap_or_default(),
             },
-            (None, Some(running)) => ContainerState::Exited {
-                started_at: running.started_at.as_ref().map(|time| time.0),
-                finished_at: now,
-                exit_code: 137,
-                oom_killed: false,
-                reason: "ContainerStatusUnknown".into(),
-                message: "The container could not be located when the pod was terminated".into(),
-            },
+            (None, Some(running)) => {
+                killed_state(running.started_at.as_ref().map(|time| time.0), now, NOT_LOCATED)
+            }
             (None, None) => return,
         };
         let id = id.split_once("://").map_or(id, |(_, id)| id);
@@ -363,6 +362,32 @@ impl ManagedContainer {
             },
             since: now,
         });
+    }
+
+    /// Resets the phases, and marks the current instance as killed with a reason and a message, unless it has exited.
+    pub(super) fn mark_killed(&mut self, cause: (&str, &str), now: Timestamp) {
+        self.reset_phases();
+
+        let Some(instance) = &mut self.current else { return };
+        let started_at = match instance.status.state {
+            ContainerState::Exited { .. } => return,
+            ContainerState::Running { started_at } => Some(started_at),
+            ContainerState::Created | ContainerState::Unknown => None,
+        };
+        instance.status.state = killed_state(started_at, now, cause);
+    }
+}
+
+fn killed_state(started_at: Option<Timestamp>, now: Timestamp, cause: (&str, &str)) -> ContainerState {
+    let reason = cause.0.to_owned();
+    let message = cause.1.to_owned();
+    ContainerState::Exited {
+        started_at,
+        finished_at: now,
+        exit_code: 137,
+        oom_killed: false,
+        reason,
+        message,
     }
 }
 

@@ -4,7 +4,7 @@
 use cri::{ContainerState, ContainerStatus, SandboxStatus};
 use jiff::Timestamp;
 
-use super::container::{ContainerType, Instance};
+use super::container::{ContainerType, Instance, NOT_LOCATED};
 use super::status::container_id;
 use super::{PodStateMachine, PodWorkerState, RuntimePodStatus};
 use crate::pod;
@@ -51,8 +51,7 @@ impl PodStateMachine {
                         }
                     }
                     None if known.since < began && rank(&known.status.state) < 2 => {
-                        known.status.state = unknown_exit(&known.status.state, now);
-                        managed.reset_phases();
+                        managed.mark_killed(NOT_LOCATED, now);
                     }
                     _ => {}
                 }
@@ -113,10 +112,9 @@ impl PodStateMachine {
         let current_sandbox =
             self.sandboxes.last().filter(|it| it.status.ready).map(|it| it.status.id.clone());
         for managed in &mut self.containers {
-            let Some(known) = &mut managed.current else { continue };
+            let Some(known) = &managed.current else { continue };
             if Some(&known.status.sandbox) != current_sandbox.as_ref() && rank(&known.status.state) < 2 {
-                known.status.state = unknown_exit(&known.status.state, now);
-                managed.reset_phases();
+                managed.mark_killed(NOT_LOCATED, now);
             }
         }
     }
@@ -137,20 +135,5 @@ fn update_status(known: &mut ContainerStatus, listed: &ContainerStatus) {
     }
     if !listed.log_path.as_os_str().is_empty() {
         known.log_path.clone_from(&listed.log_path);
-    }
-}
-
-fn unknown_exit(state: &ContainerState, now: Timestamp) -> ContainerState {
-    let started_at = match state {
-        ContainerState::Running { started_at } => Some(*started_at),
-        _ => None,
-    };
-    ContainerState::Exited {
-        started_at,
-        finished_at: now,
-        exit_code: 137,
-        oom_killed: false,
-        reason: "ContainerStatusUnknown".into(),
-        message: "The container could not be located when the pod was terminated".into(),
     }
 }

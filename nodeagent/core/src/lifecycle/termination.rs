@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use api_typed::condition::Condition as _;
 use api_typed::object::Object as _;
-use cri::{ContainerId, ContainerState, RuntimeError};
+use cri::{ContainerId, RuntimeError};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PodCondition;
 
@@ -278,25 +278,7 @@ impl PodStateMachine {
         let Some(index) = self.find_instance(id) else { return };
         let managed = &mut self.containers[index];
         match outcome {
-            Ok(()) => {
-                if let Some(instance) = &mut managed.current
-                    && !matches!(instance.status.state, ContainerState::Exited { .. })
-                {
-                    let started_at = match instance.status.state {
-                        ContainerState::Running { started_at } => Some(started_at),
-                        _ => None,
-                    };
-                    instance.status.state = ContainerState::Exited {
-                        started_at,
-                        finished_at: now,
-                        exit_code: 137,
-                        oom_killed: false,
-                        reason: "Error".into(),
-                        message: String::new(),
-                    };
-                }
-                managed.reset_phases();
-            }
+            Ok(()) => managed.mark_killed(("Error", ""), now),
             Err(error) => {
                 if managed.may_have_process() {
                     managed.stop_phase =
