@@ -243,16 +243,8 @@ impl PodStateMachine {
                 condition::remove(conditions, kind);
                 continue;
             }
-            let details = error.map(ResizeError::reason_and_message);
-            let resize = PodCondition {
-                message: details.map(|(_, message)| message.to_owned()),
-                observed_generation: self.pod.metadata.generation,
-                reason: details.map(|(reason, _)| reason.to_owned()),
-                status: "True".into(),
-                type_: kind.into(),
-                ..PodCondition::default()
-            };
-            condition::set_last(conditions, resize, now);
+            let (reason, message) = error.map(ResizeError::reason_and_message).unzip();
+            condition::set_last(conditions, self.new_condition(kind, true, reason, message), now);
         }
     }
 }

@@ -71,24 +71,14 @@ impl PodStateMachine {
         if !rules.any(|rule| rule.action == ACTION) {
             return;
         }
-        let (status, reason, message) = match phase {
-            "Succeeded" => ("False", Some("PodCompleted"), None),
-            "Failed" => ("False", Some("PodFailed"), None),
-            _ if self.restarting_all => (
-                "True",
-                Some("RestartAllContainersStarted"),
-                Some("container exited with restart policy rule"),
-            ),
-            _ => ("False", None, None),
+        let (is_true, reason, message) = match phase {
+            "Succeeded" => (false, Some("PodCompleted"), None),
+            "Failed" => (false, Some("PodFailed"), None),
+            _ if self.restarting_all => {
+                (true, Some("RestartAllContainersStarted"), Some("container exited with restart policy rule"))
+            }
+            _ => (false, None, None),
         };
-        let restarting = PodCondition {
-            message: message.map(str::to_owned),
-            observed_generation: self.pod.metadata.generation,
-            reason: reason.map(str::to_owned),
-            status: status.to_owned(),
-            type_: CONDITION.to_owned(),
-            ..PodCondition::default()
-        };
-        condition::set_last(list, restarting, now);
+        condition::set_last(list, self.new_condition(CONDITION, is_true, reason, message), now);
     }
 }

@@ -194,18 +194,9 @@ impl PodStateMachine {
         let initialized = succeeded || self.is_initialized() || finished && (has_no_init() || app_ran());
         let list = status.conditions.get_or_insert_default();
         let mut set = |kind: &str, ok: bool, reason: Option<&str>, message: Option<String>| {
-            let value = if ok { "True" } else { "False" };
-            let reason = reason.filter(|_| !ok || succeeded).map(str::to_owned);
-            let message = message.filter(|_| !ok);
-            let new = PodCondition {
-                message,
-                observed_generation: generation,
-                reason,
-                status: value.into(),
-                type_: kind.into(),
-                ..PodCondition::default()
-            };
-            condition::set(list, new, now);
+            let reason = reason.filter(|_| !ok || succeeded);
+            let message = message.as_deref().filter(|_| !ok);
+            condition::set(list, self.new_condition(kind, ok, reason, message), now);
         };
         set("PodReadyToStartContainers", sandbox, None, None);
         let uninitialized = self.names_of(|managed| managed.is_init() && !self.is_init_done(managed));
@@ -243,13 +234,25 @@ impl PodStateMachine {
             // The scheduler is done with a bound pod, so the node keeps this condition current.
             scheduled.observed_generation = generation.or(scheduled.observed_generation);
         } else {
-            let scheduled = PodCondition {
-                observed_generation: generation,
-                status: "True".into(),
-                type_: "PodScheduled".into(),
-                ..PodCondition::default()
-            };
-            list.push(scheduled.changed_at(now));
+            list.push(self.new_condition("PodScheduled", true, None, None).changed_at(now));
+        }
+    }
+
+    /// Returns a condition for the current generation of the pod, without a transition time.
+    pub(super) fn new_condition(
+        &self,
+        kind: &str,
+        is_true: bool,
+        reason: Option<&str>,
+        message: Option<&str>,
+    ) -> PodCondition {
+        PodCondition {
+            message: message.map(str::to_owned),
+            observed_generation: self.pod.metadata.generation,
+            reason: reason.map(str::to_owned),
+            status: if is_true { "True" } else { "False" }.to_owned(),
+            type_: kind.to_owned(),
+            ..PodCondition::default()
         }
     }
 

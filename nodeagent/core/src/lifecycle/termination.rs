@@ -118,14 +118,8 @@ impl PodStateMachine {
     /// Returns the condition `DisruptionTarget` of a pod that a host shutdown or node pressure has ended.
     pub(super) fn disruption_target(&self, now: Timestamp) -> Option<PodCondition> {
         let failure = self.failure.as_ref().filter(|failure| failure.kind == FailureKind::Disruption)?;
-        let target = PodCondition {
-            message: Some(failure.message.clone()),
-            observed_generation: self.pod.metadata.generation,
-            reason: Some("TerminationByKubelet".to_owned()),
-            status: "True".to_owned(),
-            type_: "DisruptionTarget".to_owned(),
-            ..PodCondition::default()
-        };
+        let reason = Some("TerminationByKubelet");
+        let target = self.new_condition("DisruptionTarget", true, reason, Some(failure.message.as_str()));
         Some(target.changed_at(now))
     }
 
