@@ -1,10 +1,11 @@
 //! Condition of a Node whose gateway does not serve all listeners of Ingresses and Gateways.
 
-use api_typed::condition::{Condition as _, HasConditions as _};
-use api_typed::time::to_api_time;
+use api_typed::condition::HasConditions as _;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Node, NodeCondition};
-use serde_json::{Value, json};
+use k8s_openapi::api::core::v1::Node;
+use serde_json::Value;
+
+use crate::node_status;
 
 /// Type of the condition.
 const CONDITION: &str = "GatewayUnavailable";
@@ -12,8 +13,7 @@ const CONDITION: &str = "GatewayUnavailable";
 /// Returns a strategic merge patch for the status of `node`, or `None` if its condition needs no change. `failures` has a
 /// message for each listener that is not served. A node gets the condition with its first failure.
 pub fn patch(node: &Node, failures: &[String], now: Timestamp) -> Option<Value> {
-    let previous = node.condition(CONDITION);
-    if failures.is_empty() && previous.is_none() {
+    if failures.is_empty() && node.condition(CONDITION).is_none() {
         return None;
     }
     let (status, reason, message) = if failures.is_empty() {
@@ -21,18 +21,8 @@ pub fn patch(node: &Node, failures: &[String], now: Timestamp) -> Option<Value> 
     } else {
         ("True", "FailedListen", failures.join("; "))
     };
-    if previous.is_some_and(|it| it.status == status && it.message.as_ref() == Some(&message)) {
-        return None;
-    }
-    let condition = NodeCondition {
-        type_: CONDITION.to_owned(),
-        status: status.to_owned(),
-        reason: Some(reason.to_owned()),
-        message: Some(message),
-        last_heartbeat_time: Some(to_api_time(now)),
-        ..NodeCondition::default()
-    };
-    Some(json!({"status": {"conditions": [condition.replacing(previous, now)]}}))
+    let condition = node_status::new_condition(CONDITION, status, reason, &message, now);
+    node_status::condition_patch(node, condition, now)
 }
 
 #[cfg(test)]

@@ -3,16 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use api_typed::condition::{self, Condition as _};
+use api_typed::condition::{self, Condition as _, HasConditions as _};
 use api_typed::time::to_api_time;
 use cri::Image;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
-    ContainerImage, DaemonEndpoint, NodeAddress, NodeCondition, NodeDaemonEndpoints, NodeFeatures,
+    ContainerImage, DaemonEndpoint, Node, NodeAddress, NodeCondition, NodeDaemonEndpoints, NodeFeatures,
     NodeRuntimeHandler, NodeRuntimeHandlerFeatures, NodeStatus, NodeSystemInfo,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::devices::DeviceCount;
 use crate::eviction::NodePressure;
@@ -163,18 +163,37 @@ fn image_list(images: &[Image]) -> Vec<ContainerImage> {
         .collect()
 }
 
+/// Returns a strategic merge patch that sets a condition of `node`, or `None` if its status and message are current.
+pub(crate) fn condition_patch(node: &Node, condition: NodeCondition, now: Timestamp) -> Option<Value> {
+    let previous = node.condition(&condition.type_);
+    if previous.is_some_and(|it| it.status == condition.status && it.message == condition.message) {
+        return None;
+    }
+    Some(json!({"status": {"conditions": [condition.replacing(previous, now)]}}))
+}
+
+/// Returns a condition with the heartbeat time `now`, and without a transition time.
+pub(crate) fn new_condition(
+    kind: &str,
+    status: &str,
+    reason: &str,
+    message: &str,
+    now: Timestamp,
+) -> NodeCondition {
+    NodeCondition {
+        last_heartbeat_time: Some(to_api_time(now)),
+        message: Some(message.to_owned()),
+        reason: Some(reason.to_owned()),
+        status: status.to_owned(),
+        type_: kind.to_owned(),
+        ..NodeCondition::default()
+    }
+}
+
 fn conditions(health: &NodeHealth, old: &[NodeCondition], now: Timestamp) -> Vec<NodeCondition> {
     let condition = |kind: &str, is_true: bool, reason: &str, message: &str| {
         let status = if is_true { "True" } else { "False" };
-        let new = NodeCondition {
-            last_heartbeat_time: Some(to_api_time(now)),
-            message: Some(message.to_owned()),
-            reason: Some(reason.to_owned()),
-            status: status.to_owned(),
-            type_: kind.to_owned(),
-            ..NodeCondition::default()
-        };
-        new.replacing(condition::find(old, kind), now)
+        new_condition(kind, status, reason, message, now).replacing(condition::find(old, kind), now)
     };
     let pressure = |kind: NodePressure, if_true: (&str, &str), if_false: (&str, &str)| {
         let is_true = health.pressure.contains(&kind);

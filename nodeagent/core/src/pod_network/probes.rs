@@ -2,17 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api_typed::condition::{Condition as _, HasConditions as _};
+use api_typed::condition::HasConditions as _;
 use api_typed::node::is_node_ready;
 use api_typed::object::Object;
 use api_typed::pod;
-use api_typed::time::to_api_time;
 use cri::{ContainerState, ContainerStatus};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Node, NodeCondition, Pod};
+use k8s_openapi::api::core::v1::{Node, Pod};
 use network_core::peers::PeerPlan;
 use network_core::probes::{NetworkHealth, Peer, probe_address, select_peers};
-use serde_json::{Value, json};
+use serde_json::Value;
+
+use crate::node_status;
 
 /// Type of the condition.
 const CONDITION: &str = "PodNetworkUnreachable";
@@ -62,19 +63,8 @@ pub fn condition_patch(node: &Node, health: &NetworkHealth, now: Timestamp) -> O
             ("Unknown", PROBES_BLOCKED, message.to_owned())
         }
     };
-    let previous = node.condition(CONDITION);
-    if previous.is_some_and(|it| it.status == status && it.message.as_ref() == Some(&message)) {
-        return None;
-    }
-    let condition = NodeCondition {
-        type_: CONDITION.to_owned(),
-        status: status.to_owned(),
-        reason: Some(reason.to_owned()),
-        message: Some(message),
-        last_heartbeat_time: Some(to_api_time(now)),
-        ..NodeCondition::default()
-    };
-    Some(json!({"status": {"conditions": [condition.replacing(previous, now)]}}))
+    let condition = node_status::new_condition(CONDITION, status, reason, &message, now);
+    node_status::condition_patch(node, condition, now)
 }
 
 fn unreachable_message(peers: &BTreeSet<String>) -> String {
@@ -90,7 +80,7 @@ fn unreachable_message(peers: &BTreeSet<String>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::from_value;
+    use serde_json::{from_value, json};
 
     use super::*;
 
