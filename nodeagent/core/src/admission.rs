@@ -69,11 +69,8 @@ pub fn admit<'a>(
     }
     let name = node.name();
     if !component::required_node_affinity(pod::spec(pod)).matches(name, &node.metadata.labels) {
-        return Err(AdmitRejection {
-            reason: "NodeAffinity".into(),
-            message: "Predicate NodeAffinity failed: node(s) didn't match Pod's node affinity/selector"
-                .into(),
-        });
+        let message = "Predicate NodeAffinity failed: node(s) didn't match Pod's node affinity/selector";
+        return Err(AdmitRejection { reason: "NodeAffinity".into(), message: message.into() });
     }
     let spec = pod::spec(pod);
     let sysctls = spec.security_context.iter().flat_map(|context| context.sysctls.iter().flatten());
@@ -85,11 +82,9 @@ pub fn admit<'a>(
     }
     let used_ports: Vec<_> = others.flat_map(|it| component::host_ports(pod::spec(it))).collect();
     if component::host_ports(spec).any(|port| used_ports.iter().any(|it| it.conflicts(&port))) {
-        return Err(AdmitRejection {
-            reason: "NodePorts".into(),
-            message: "Predicate NodePorts failed: node(s) didn't have free ports for the requested pod ports"
-                .into(),
-        });
+        let message =
+            "Predicate NodePorts failed: node(s) didn't have free ports for the requested pod ports";
+        return Err(AdmitRejection { reason: "NodePorts".into(), message: message.into() });
     }
     Ok(())
 }

@@ -14,8 +14,7 @@ use k8s_openapi::api::core::v1::{
 
 use super::container::{ContainerType, ImagePull, Instance, ManagedContainer, exit_reason};
 use super::{PodAction, PodStateMachine, PodWorkerState, StatusPatchError, restart_all, status_patch};
-use crate::pod::{self, RestartPolicy};
-use crate::{qos, saturating_time};
+use crate::{pod, qos, saturating_time};
 
 /// Delay of the status after a change of an image. The kubelet replaces the container within one sync and reports the
 /// result after its next relist, so clients expect that a quick replacement leaves the pod ready.
@@ -395,11 +394,6 @@ impl PodStateMachine {
             Some(cause) => format!("{subject} is waiting to start: {reason}: {cause}"),
             None => format!("{subject} is waiting to start: {reason}"),
         }
-    }
-
-    /// Returns `spec.restartPolicy`, for displaying the pod.
-    pub fn restart_policy(&self) -> RestartPolicy {
-        pod::restart_policy(&self.pod)
     }
 }
 

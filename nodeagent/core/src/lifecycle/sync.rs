@@ -425,11 +425,8 @@ impl PodStateMachine {
             };
             instance.status.state = ContainerState::Running { started_at };
             let id = instance.status.id.clone();
-            let has_hook = managed
-                .spec(&pod)
-                .and_then(|spec| spec.lifecycle.as_ref())
-                .is_some_and(|lifecycle| lifecycle.post_start.is_some());
-            if has_hook {
+            let post_start = managed.spec(&pod).and_then(|it| it.lifecycle.as_ref()?.post_start.as_ref());
+            if post_start.is_some() {
                 managed.start_phase = StartPhase::PostStart;
                 hook = Some(PodAction::RunHook {
                     container: managed.name.to_string(),

@@ -224,11 +224,8 @@ impl PodStateMachine {
         let managed = &mut self.containers[index];
         let Some(id) = managed.id().cloned() else { return };
         if managed.stop_phase == StopPhase::NotStopping {
-            let has_hook = managed
-                .spec(&pod)
-                .and_then(|spec| spec.lifecycle.as_ref())
-                .is_some_and(|lifecycle| lifecycle.pre_stop.is_some());
-            let runs_hook = has_hook && managed.is_running() && deadline > now;
+            let pre_stop = managed.spec(&pod).and_then(|it| it.lifecycle.as_ref()?.pre_stop.as_ref());
+            let runs_hook = pre_stop.is_some() && managed.is_running() && deadline > now;
             managed.stop_phase = if runs_hook { StopPhase::Hook } else { StopPhase::Ready };
             let container = managed.name.to_string();
             if !managed.restarting {
