@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::graph::Plan;
-use crate::step::{Action, CopySource, MountKind, Source, Step};
+use crate::step::{Source, Step};
 
 /// Error of a build whose base images or platform make it read files that the client has left out. Clients recognize
 /// this text, and build again with all files.
@@ -18,28 +18,6 @@ pub struct ContextPath {
     pub context: String,
     /// Clean relative path, whose components may have wildcards. Empty for the whole context.
     pub pattern: String,
-}
-
-/// Returns the file systems that a step reads, each with a path or a pattern.
-fn reads(step: &Step) -> Vec<(&Source, &String)> {
-    match &step.action {
-        Action::Copy(copy) => {
-            let patterns = copy.sources.iter().filter_map(|source| match source {
-                CopySource::Path { pattern, .. } => Some((&copy.from, pattern)),
-                CopySource::Inline { .. } | CopySource::Url { .. } => None,
-            });
-            patterns.collect()
-        }
-        Action::Run(run) => {
-            let mounts = run.mounts.iter().filter_map(|mount| match &mount.kind {
-                MountKind::Bind { from, path, .. } => Some((from, path)),
-                MountKind::Cache(cache) => cache.seed.as_ref().map(|(from, path)| (from, path)),
-                _ => None,
-            });
-            mounts.collect()
-        }
-        Action::Mkdir(_) => Vec::new(),
-    }
 }
 
 // === impl ContextPath ===
@@ -69,7 +47,10 @@ impl Plan {
     /// Returns what the steps read of the contexts.
     pub fn context_paths(&self) -> BTreeSet<ContextPath> {
         let steps = self.stages.iter().flat_map(|stage| &stage.steps);
-        steps.flat_map(reads).filter_map(|(source, pattern)| ContextPath::new(source, pattern)).collect()
+        steps
+            .flat_map(Step::reads)
+            .filter_map(|(source, pattern)| ContextPath::new(source, pattern))
+            .collect()
     }
 
     /// Returns whether the steps read nothing of the contexts but `paths`.

@@ -221,18 +221,32 @@ pub struct Mkdir {
 impl Step {
     /// Returns the file systems that the step reads besides that of its stage, each once.
     pub fn dependencies(&self) -> Vec<&Source> {
-        let mut sources: Vec<&Source> = match &self.action {
-            Action::Run(run) => run.mounts.iter().filter_map(Mount::source).collect(),
-            Action::Copy(copy)
-                if copy.sources.iter().any(|source| matches!(source, CopySource::Path { .. })) =>
-            {
-                vec![&copy.from]
-            }
-            Action::Copy(_) | Action::Mkdir(_) => Vec::new(),
-        };
+        let mut sources: Vec<&Source> = self.reads().into_iter().map(|(source, _)| source).collect();
         sources.sort();
         sources.dedup();
         sources
+    }
+
+    /// Returns the file systems that the step reads, each with a path or a pattern.
+    pub(crate) fn reads(&self) -> Vec<(&Source, &String)> {
+        match &self.action {
+            Action::Copy(copy) => {
+                let patterns = copy.sources.iter().filter_map(|source| match source {
+                    CopySource::Path { pattern, .. } => Some((&copy.from, pattern)),
+                    CopySource::Inline { .. } | CopySource::Url { .. } => None,
+                });
+                patterns.collect()
+            }
+            Action::Run(run) => {
+                let mounts = run.mounts.iter().filter_map(|mount| match &mount.kind {
+                    MountKind::Bind { from, path, .. } => Some((from, path)),
+                    MountKind::Cache(cache) => cache.seed.as_ref().map(|(from, path)| (from, path)),
+                    _ => None,
+                });
+                mounts.collect()
+            }
+            Action::Mkdir(_) => Vec::new(),
+        }
     }
 }
 
@@ -265,17 +279,5 @@ impl Run {
     /// Returns the environment of the command, without the secrets.
     pub fn environment(&self) -> Vec<(String, String)> {
         self.env.iter().chain(&self.proxy_env).cloned().collect()
-    }
-}
-
-// === impl Mount ===
-
-impl Mount {
-    fn source(&self) -> Option<&Source> {
-        match &self.kind {
-            MountKind::Bind { from, .. } => Some(from),
-            MountKind::Cache(cache) => cache.seed.as_ref().map(|(from, _)| from),
-            MountKind::Secret { .. } | MountKind::Tmpfs { .. } | MountKind::Script { .. } => None,
-        }
     }
 }
