@@ -4,7 +4,7 @@ use oci::{ConfigFile, Platform};
 
 use crate::error::{PlanError, Warning};
 use crate::image_config::{self, Executed, StepLayer};
-use crate::step::{Source, Step};
+use crate::step::Step;
 
 /// Result of [`crate::plan`].
 #[derive(Clone, Debug, PartialEq)]
@@ -72,23 +72,5 @@ impl Plan {
     /// stages that it is based on, in the order in which they ran. The same arguments give the same bytes.
     pub fn image_config(&self, layers: &[StepLayer]) -> Result<Vec<u8>, PlanError> {
         image_config::finish(self.image.clone(), &self.instructions, layers, self.source_date_epoch)
-    }
-}
-
-// === impl Stage ===
-
-impl Stage {
-    /// Returns the indices of the stages that this one is based on or reads, in ascending order.
-    pub fn dependencies(&self) -> Vec<usize> {
-        let read = self.steps.iter().flat_map(Step::dependencies);
-        let mut stages: Vec<usize> = read
-            .filter_map(|source| if let Source::Stage(index) = source { Some(*index) } else { None })
-            .collect();
-        if let Base::Stage(index) = self.base {
-            stages.push(index);
-        }
-        stages.sort_unstable();
-        stages.dedup();
-        stages
     }
 }

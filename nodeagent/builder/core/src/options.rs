@@ -50,16 +50,6 @@ pub fn directory_entry(name: &str) -> String {
     Digest::of(name.as_bytes()).hex().to_owned()
 }
 
-// === impl BuildOptions ===
-
-impl BuildOptions {
-    /// Returns the build argument `SOURCE_DATE_EPOCH`, in seconds since 1970. [`crate::Plan::source_date_epoch`] also
-    /// considers a default in the Dockerfile.
-    pub fn source_date_epoch(&self) -> Result<Option<i64>, PlanError> {
-        parse_epoch(self.build_args.get("SOURCE_DATE_EPOCH").map(String::as_str))
-    }
-}
-
 pub(crate) fn parse_epoch(text: Option<&str>) -> Result<Option<i64>, PlanError> {
     let Some(text) = text.filter(|text| !text.is_empty()) else { return Ok(None) };
     match text.parse() {

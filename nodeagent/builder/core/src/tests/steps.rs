@@ -3,12 +3,26 @@
 use super::{options, planned};
 use crate::*;
 
+/// Returns the indices of the stages that `stage` is based on or reads, in ascending order.
+fn dependencies(stage: &Stage) -> Vec<usize> {
+    let read = stage.steps.iter().flat_map(Step::dependencies);
+    let mut stages: Vec<usize> = read
+        .filter_map(|source| if let Source::Stage(index) = source { Some(*index) } else { None })
+        .collect();
+    if let Base::Stage(index) = stage.base {
+        stages.push(index);
+    }
+    stages.sort_unstable();
+    stages.dedup();
+    stages
+}
+
 /// Compares the names of the steps, and the stages that each stage needs.
 #[track_caller]
 fn check(dockerfile: &str, options: &str, expected: &[&str]) {
     let mut lines = Vec::new();
     for stage in planned(dockerfile, options).stages {
-        lines.push(format!("{} {:?} {:?}", stage.name, stage.base, stage.dependencies()));
+        lines.push(format!("{} {:?} {:?}", stage.name, stage.base, dependencies(&stage)));
         lines.extend(stage.steps.into_iter().map(|step| step.name));
     }
     assert_eq!(lines, expected);
