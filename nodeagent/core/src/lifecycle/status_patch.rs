@@ -8,29 +8,28 @@ use serde_json::{Map, Value, json};
 /// Returns the patch from `old` to `new`, or `None` if they are equal.
 pub fn status_patch(uid: &str, old: &PodStatus, new: &PodStatus) -> Option<Value> {
     let mut fields = Map::new();
-    diff_scalar(&mut fields, "phase", &old.phase, &new.phase);
-    diff_scalar(&mut fields, "reason", &old.reason, &new.reason);
-    diff_scalar(&mut fields, "message", &old.message, &new.message);
-    diff_scalar(&mut fields, "hostIP", &old.host_ip, &new.host_ip);
-    diff_scalar(&mut fields, "podIP", &old.pod_ip, &new.pod_ip);
-    diff_scalar(&mut fields, "qosClass", &old.qos_class, &new.qos_class);
-    diff_scalar(&mut fields, "startTime", &old.start_time, &new.start_time);
-    diff_scalar(&mut fields, "observedGeneration", &old.observed_generation, &new.observed_generation);
+    diff_field(&mut fields, "phase", &old.phase, &new.phase);
+    diff_field(&mut fields, "reason", &old.reason, &new.reason);
+    diff_field(&mut fields, "message", &old.message, &new.message);
+    diff_field(&mut fields, "hostIP", &old.host_ip, &new.host_ip);
+    diff_field(&mut fields, "podIP", &old.pod_ip, &new.pod_ip);
+    diff_field(&mut fields, "qosClass", &old.qos_class, &new.qos_class);
+    diff_field(&mut fields, "startTime", &old.start_time, &new.start_time);
+    diff_field(&mut fields, "observedGeneration", &old.observed_generation, &new.observed_generation);
     diff_merged_list(&mut fields, "hostIPs", &old.host_ips, &new.host_ips);
     diff_merged_list(&mut fields, "podIPs", &old.pod_ips, &new.pod_ips);
-    diff_atomic_list(&mut fields, "containerStatuses", &old.container_statuses, &new.container_statuses);
-    diff_atomic_list(
-        &mut fields,
-        "initContainerStatuses",
-        &old.init_container_statuses,
-        &new.init_container_statuses,
-    );
-    diff_atomic_list(
-        &mut fields,
-        "ephemeralContainerStatuses",
-        &old.ephemeral_container_statuses,
-        &new.ephemeral_container_statuses,
-    );
+
+    let atomic_lists = [
+        ("containerStatuses", &old.container_statuses, &new.container_statuses),
+        ("initContainerStatuses", &old.init_container_statuses, &new.init_container_statuses),
+        ("ephemeralContainerStatuses", &old.ephemeral_container_statuses, &new.ephemeral_container_statuses),
+    ];
+    for (name, old, new) in atomic_lists {
+        let old = old.as_deref().unwrap_or_default();
+        let new = new.as_deref().unwrap_or_default();
+        diff_field(&mut fields, name, old, new);
+    }
+
     let conditions = changed_conditions(old.conditions.as_deref(), new.conditions.as_deref());
     if !conditions.is_empty() {
         fields.insert("conditions".into(), Value::Array(conditions));
@@ -46,25 +45,12 @@ pub fn strategic_list(mut items: Vec<Value>, had_any: bool) -> Value {
     Value::Array(items)
 }
 
-fn diff_scalar<T: Serialize + PartialEq>(
+fn diff_field<T: Serialize + PartialEq + ?Sized>(
     fields: &mut Map<String, Value>,
     name: &str,
-    old: &Option<T>,
-    new: &Option<T>,
+    old: &T,
+    new: &T,
 ) {
-    if old != new {
-        fields.insert(name.into(), serde_json::to_value(new).unwrap_or(Value::Null));
-    }
-}
-
-fn diff_atomic_list<T: Serialize + PartialEq>(
-    fields: &mut Map<String, Value>,
-    name: &str,
-    old: &Option<Vec<T>>,
-    new: &Option<Vec<T>>,
-) {
-    let old = old.as_deref().unwrap_or_default();
-    let new = new.as_deref().unwrap_or_default();
     if old != new {
         fields.insert(name.into(), serde_json::to_value(new).unwrap_or(Value::Null));
     }
