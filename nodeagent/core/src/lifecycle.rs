@@ -80,7 +80,7 @@ struct Sandbox {
 }
 
 /// State machine of one pod.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct PodStateMachine {
     pod: Arc<Pod>,
     settings: Arc<NodeSettings>,
@@ -164,38 +164,10 @@ impl PodStateMachine {
             had_finished: pod::is_terminal(&pod),
             pod,
             settings,
-            state: PodWorkerState::Restoring,
-            removed_from_api: false,
-            is_unconfirmed: false,
-            failure: None,
-            volumes: RetryState::default(),
-            has_volumes: false,
-            volumes_outdated: false,
-            set_up_error: None,
-            release: RetryState::default(),
-            unmount: RetryState::default(),
-            run_sandbox: RetryState::default(),
-            sandboxes: Vec::new(),
-            replaced_sandboxes: Vec::new(),
-            next_sandbox: 0,
             containers,
-            restarting_all: false,
             started_at,
             active_since: started_at.min(now),
-            clock: StepDetector::default(),
-            drain_until: None,
-            stop_deadline: None,
-            stop_grace: None,
-            kill_deadline: None,
-            suspended: false,
-            acknowledged: None,
-            sent: None,
-            patch: RetryState::default(),
-            delete: RetryState::default(),
-            reported: false,
-            image_changed_at: None,
-            actions: VecDeque::new(),
-            wake: None,
+            ..Self::default()
         }
     }
 
@@ -369,7 +341,7 @@ impl PodStateMachine {
     }
 
     fn reject(&mut self, reason: String, message: String) {
-        self.record_event(true, reason.clone(), message.clone(), String::new());
+        self.record_event(true, reason.clone(), message.clone(), None);
         self.failure = Some(PodFailure { reason, message, kind: FailureKind::Rejected });
     }
 
@@ -379,7 +351,7 @@ impl PodStateMachine {
         if let Err(error) = outcome {
             let message = error.to_string();
             self.set_up_error = Some(message.as_str().into());
-            self.record_event(true, "FailedMount", message, String::new());
+            self.record_event(true, "FailedMount", message, None);
         }
     }
 
@@ -402,7 +374,7 @@ impl PodStateMachine {
                     _ => ("FailedCreatePodSandBox", format!("Failed to create pod sandbox: {error}")),
                 };
                 self.set_up_error = Some(message.as_str().into());
-                self.record_event(true, reason, message, String::new());
+                self.record_event(true, reason, message, None);
             }
         }
     }
@@ -428,14 +400,16 @@ impl PodStateMachine {
         self.sandboxes.last().filter(|sandbox| sandbox.status.ready && sandbox.stopped.is_pending())
     }
 
+    /// Records an event of the pod, or of the container with this index.
     fn record_event(
         &mut self,
         warning: bool,
         reason: impl Into<Cow<'static, str>>,
         message: String,
-        field_path: String,
+        container: Option<usize>,
     ) {
         let reason = reason.into();
+        let field_path = container.map_or_else(String::new, |index| self.containers[index].field_path());
         self.actions.push_back(PodAction::RecordEvent(PodEventInfo { warning, reason, message, field_path }));
     }
 

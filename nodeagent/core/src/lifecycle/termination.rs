@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use api_typed::condition::Condition as _;
 use api_typed::object::Object as _;
-use cri::{ContainerId, ContainerState, RuntimeError};
+use cri::{ContainerId, RuntimeError};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PodCondition;
 
@@ -97,7 +97,7 @@ impl PodStateMachine {
         if self.is_evicted() || self.is_terminal() {
             return;
         }
-        self.record_event(true, eviction::REASON, message.clone(), String::new());
+        self.record_event(true, eviction::REASON, message.clone(), None);
         let kind = if is_disruption { FailureKind::Disruption } else { FailureKind::LimitExceeded };
         self.failure = Some(PodFailure { reason: eviction::REASON.into(), message, kind });
         self.kill_deadline = Some(now);
@@ -118,14 +118,8 @@ impl PodStateMachine {
     /// Returns the condition `DisruptionTarget` of a pod that a host shutdown or node pressure has ended.
     pub(super) fn disruption_target(&self, now: Timestamp) -> Option<PodCondition> {
         let failure = self.failure.as_ref().filter(|failure| failure.kind == FailureKind::Disruption)?;
-        let target = PodCondition {
-            message: Some(failure.message.clone()),
-            observed_generation: self.pod.metadata.generation,
-            reason: Some("TerminationByKubelet".to_owned()),
-            status: "True".to_owned(),
-            type_: "DisruptionTarget".to_owned(),
-            ..PodCondition::default()
-        };
+        let reason = Some("TerminationByKubelet");
+        let target = self.new_condition("DisruptionTarget", true, reason, Some(failure.message.as_str()));
         Some(target.changed_at(now))
     }
 
@@ -136,7 +130,7 @@ impl PodStateMachine {
             return self.wake_at(at);
         }
         let message = "Pod was active on the node longer than the specified deadline".to_owned();
-        self.record_event(false, "DeadlineExceeded", message.clone(), String::new());
+        self.record_event(false, "DeadlineExceeded", message.clone(), None);
         self.failure =
             Some(PodFailure { reason: "DeadlineExceeded".into(), message, kind: FailureKind::LimitExceeded });
     }
@@ -230,17 +224,12 @@ impl PodStateMachine {
         let managed = &mut self.containers[index];
         let Some(id) = managed.id().cloned() else { return };
         if managed.stop_phase == StopPhase::NotStopping {
-            let has_hook = managed
-                .spec(&pod)
-                .and_then(|spec| spec.lifecycle.as_ref())
-                .is_some_and(|lifecycle| lifecycle.pre_stop.is_some());
-            let runs_hook = has_hook && managed.is_running() && deadline > now;
+            let pre_stop = managed.spec(&pod).and_then(|it| it.lifecycle.as_ref()?.pre_stop.as_ref());
+            let runs_hook = pre_stop.is_some() && managed.is_running() && deadline > now;
             managed.stop_phase = if runs_hook { StopPhase::Hook } else { StopPhase::Ready };
             let container = managed.name.to_string();
-            let path = managed.field_path();
-            let restarting = managed.restarting;
-            if !restarting {
-                self.record_event(false, "Killing", format!("Stopping container {container}"), path);
+            if !managed.restarting {
+                self.record_event(false, "Killing", format!("Stopping container {container}"), Some(index));
             }
             if runs_hook {
                 let timeout = saturating_time::saturating_since(now, deadline);
@@ -280,32 +269,13 @@ impl PodStateMachine {
         let Some(index) = self.find_instance(id) else { return };
         let managed = &mut self.containers[index];
         match outcome {
-            Ok(()) => {
-                if let Some(instance) = &mut managed.current
-                    && !matches!(instance.status.state, ContainerState::Exited { .. })
-                {
-                    let started_at = match instance.status.state {
-                        ContainerState::Running { started_at } => Some(started_at),
-                        _ => None,
-                    };
-                    instance.status.state = ContainerState::Exited {
-                        started_at,
-                        finished_at: now,
-                        exit_code: 137,
-                        oom_killed: false,
-                        reason: "Error".into(),
-                        message: String::new(),
-                    };
-                }
-                managed.reset_phases();
-            }
+            Ok(()) => managed.mark_killed(("Error", ""), now),
             Err(error) => {
                 if managed.may_have_process() {
                     managed.stop_phase =
                         StopPhase::RetryAt(saturating_time::saturating_add(now, Duration::from_secs(1)));
                 }
-                let path = managed.field_path();
-                self.record_event(true, "FailedKillPod", format!("error killing pod: {error}"), path);
+                self.record_event(true, "FailedKillPod", format!("error killing pod: {error}"), Some(index));
             }
         }
     }
@@ -363,7 +333,7 @@ impl PodStateMachine {
                 ReleaseVolumesError::ResourceClaims(_) => "FailedUnprepareDynamicResources",
                 _ => "FailedUnMount",
             };
-            self.record_event(true, reason, error.to_string(), String::new());
+            self.record_event(true, reason, error.to_string(), None);
         }
     }
 
