@@ -13,7 +13,7 @@ use k8s_openapi::api::networking::v1::ServiceCIDR;
 use serde_json::json;
 
 use crate::framework::cache::{Cache, Key};
-use crate::framework::controller::{Context, Controller};
+use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::plan::{EventInfo, InvolvedObject, Plan, create};
 use crate::framework::watches::Watches;
 
@@ -26,8 +26,8 @@ pub struct DnsServiceController;
 impl Controller for DnsServiceController {
     const NAME: &'static str = "dns-service-controller";
     const RULES: &'static [Rule] = &[
-        Rule { group: "", resources: &["services"], verbs: &["create", "get", "list", "watch"] },
-        Rule { group: "networking.k8s.io", resources: &["servicecidrs"], verbs: READ },
+        rule("", &["services"], &["create", "get", "list", "watch"]),
+        rule("networking.k8s.io", &["servicecidrs"], READ),
     ];
 
     fn watches(w: &mut impl Watches<Self>) {

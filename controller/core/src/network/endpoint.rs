@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset, 
 use serde_json::json;
 
 use crate::framework::cache::{Cache, Key};
-use crate::framework::controller::{Context, Controller};
+use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::merge_patch::{diff, to_json};
 use crate::framework::plan::{EventInfo, InvolvedObject, Plan, create, delete, merge_patch_at_revision};
 use crate::framework::watches::Watches;
@@ -31,13 +31,9 @@ pub struct EndpointController;
 impl Controller for EndpointController {
     const NAME: &'static str = "endpoint-controller";
     const RULES: &'static [Rule] = &[
-        Rule { group: "", resources: &["pods", "services"], verbs: READ },
-        Rule {
-            group: "",
-            resources: &["endpoints"],
-            verbs: &["create", "delete", "get", "list", "patch", "update", "watch"],
-        },
-        Rule { group: "", resources: &["endpoints/restricted"], verbs: &["create"] },
+        rule("", &["pods", "services"], READ),
+        rule("", &["endpoints"], &["create", "delete", "get", "list", "patch", "update", "watch"]),
+        rule("", &["endpoints/restricted"], &["create"]),
     ];
 
     fn watches(w: &mut impl Watches<Self>) {

@@ -25,7 +25,7 @@ use rand::RngCore;
 use serde_json::{Value, json};
 
 use crate::framework::cache::{Cache, Key};
-use crate::framework::controller::{Context, Controller, ControllerState};
+use crate::framework::controller::{Context, Controller, ControllerState, rule};
 use crate::framework::merge_patch::{diff, to_json};
 use crate::framework::plan::{EventInfo, Plan, PlannedWrite, create, delete, merge_patch_at_revision};
 use crate::framework::selector::{Labels, map_matches};
@@ -112,15 +112,15 @@ impl Controller for EndpointSliceController {
     const NAME: &'static str = "endpointslice-controller";
     const EVENT_SOURCE: &'static str = "endpoint-slice-controller";
     const RULES: &'static [Rule] = &[
-        Rule { group: "", resources: &["nodes", "pods", "services"], verbs: READ },
-        Rule { group: "", resources: &["endpoints"], verbs: READ },
-        Rule { group: "apps", resources: &["deployments", "statefulsets"], verbs: READ },
-        Rule { group: "", resources: &["services/finalizers"], verbs: &["update"] },
-        Rule {
-            group: "discovery.k8s.io",
-            resources: &["endpointslices"],
-            verbs: &["create", "delete", "get", "list", "patch", "update", "watch"],
-        },
+        rule("", &["nodes", "pods", "services"], READ),
+        rule("", &["endpoints"], READ),
+        rule("apps", &["deployments", "statefulsets"], READ),
+        rule("", &["services/finalizers"], &["update"]),
+        rule(
+            "discovery.k8s.io",
+            &["endpointslices"],
+            &["create", "delete", "get", "list", "patch", "update", "watch"],
+        ),
     ];
 
     fn watches(w: &mut impl Watches<Self>) {

@@ -29,7 +29,7 @@ use serde_json::json;
 use self::allocations::{Allocations, Claim, Port};
 use self::assignment::{Assignment, Request};
 use crate::framework::cache::{Cache, Key};
-use crate::framework::controller::{Context, Controller, ControllerState};
+use crate::framework::controller::{Context, Controller, ControllerState, rule};
 use crate::framework::merge_patch::to_json;
 use crate::framework::plan::{EventInfo, InvolvedObject, Plan, PlannedWrite, merge_patch_at_revision};
 use crate::framework::settings::{ControllerSettings, LoadBalancerOptions};
@@ -59,10 +59,10 @@ pub struct LoadBalancerController {
 impl Controller for LoadBalancerController {
     const NAME: &'static str = "load-balancer-controller";
     const RULES: &'static [Rule] = &[
-        Rule { group: "", resources: &["nodes", "services"], verbs: READ },
-        Rule { group: "", resources: &["services/status"], verbs: &["patch"] },
-        Rule { group: "discovery.k8s.io", resources: &["endpointslices"], verbs: READ },
-        Rule { group: "networking.k8s.io", resources: &["ingressclasses", "ingresses"], verbs: READ },
+        rule("", &["nodes", "services"], READ),
+        rule("", &["services/status"], &["patch"]),
+        rule("discovery.k8s.io", &["endpointslices"], READ),
+        rule("networking.k8s.io", &["ingressclasses", "ingresses"], READ),
     ];
 
     fn watches(w: &mut impl Watches<Self>) {

@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::Node;
 use serde_json::json;
 
 use crate::framework::cache::{Cache, Key};
-use crate::framework::controller::{Context, Controller, ControllerState};
+use crate::framework::controller::{Context, Controller, ControllerState, rule};
 use crate::framework::plan::{EventInfo, InvolvedObject, Plan, merge_patch_at_revision};
 use crate::framework::settings::ControllerSettings;
 use crate::framework::settings::cidr_set::CidrSet;
@@ -35,8 +35,8 @@ impl Controller for NodeIpamController {
     const NAME: &'static str = "node-ipam-controller";
     const EVENT_SOURCE: &'static str = "cidrAllocator";
     const RULES: &'static [Rule] = &[
-        Rule { group: "", resources: &["nodes"], verbs: &["get", "list", "patch", "update", "watch"] },
-        Rule { group: "", resources: &["nodes/status"], verbs: &["patch"] },
+        rule("", &["nodes"], &["get", "list", "patch", "update", "watch"]),
+        rule("", &["nodes/status"], &["patch"]),
     ];
 
     fn watches(w: &mut impl Watches<Self>) {

@@ -27,7 +27,7 @@ use serde_json::json;
 use self::gateways::Gateways;
 use self::target::{Target, is_available, selects};
 use crate::framework::cache::{Cache, Key, keys_in_namespace};
-use crate::framework::controller::{Context, Controller, ControllerState};
+use crate::framework::controller::{Context, Controller, ControllerState, rule};
 use crate::framework::plan::{EventInfo, InvolvedObject, Plan, PlannedWrite, merge_patch_at_revision};
 use crate::framework::time::{ClockSteps, after};
 use crate::framework::watches::{Change, Watches};
@@ -59,11 +59,11 @@ struct Reconciler<'a> {
 impl Controller for ScaleToZeroController {
     const NAME: &'static str = "scale-to-zero-controller";
     const RULES: &'static [Rule] = &[
-        Rule { group: "", resources: &["services"], verbs: &["get", "list", "patch", "watch"] },
-        Rule { group: "apps", resources: &["deployments"], verbs: &["get", "list", "patch", "watch"] },
-        Rule { group: "", resources: &["nodes", "pods"], verbs: READ },
-        Rule { group: "discovery.k8s.io", resources: &["endpointslices"], verbs: READ },
-        Rule { group: "coordination.k8s.io", resources: &["leases"], verbs: READ },
+        rule("", &["services"], &["get", "list", "patch", "watch"]),
+        rule("apps", &["deployments"], &["get", "list", "patch", "watch"]),
+        rule("", &["nodes", "pods"], READ),
+        rule("discovery.k8s.io", &["endpointslices"], READ),
+        rule("coordination.k8s.io", &["leases"], READ),
     ];
 
     fn watches(w: &mut impl Watches<Self>) {

@@ -17,7 +17,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use serde_json::json;
 
 use crate::framework::cache::{Cache, Key};
-use crate::framework::controller::{Context, Controller};
+use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::plan::{Plan, merge_patch_at_revision, set_finalizer};
 use crate::framework::settings::{CidrSet, ControllerSettings};
 use crate::framework::time::after;
@@ -47,13 +47,9 @@ pub struct ServiceCidrController {
 impl Controller for ServiceCidrController {
     const NAME: &'static str = "service-cidrs-controller";
     const RULES: &'static [Rule] = &[
-        Rule {
-            group: "networking.k8s.io",
-            resources: &["servicecidrs"],
-            verbs: &["get", "list", "patch", "watch"],
-        },
-        Rule { group: "networking.k8s.io", resources: &["servicecidrs/status"], verbs: &["patch"] },
-        Rule { group: "", resources: &["endpoints", "nodes", "services"], verbs: READ },
+        rule("networking.k8s.io", &["servicecidrs"], &["get", "list", "patch", "watch"]),
+        rule("networking.k8s.io", &["servicecidrs/status"], &["patch"]),
+        rule("", &["endpoints", "nodes", "services"], READ),
     ];
 
     fn watches(w: &mut impl Watches<Self>) {

@@ -25,7 +25,7 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, 
 use k8s_openapi::api::storage::v1::{CSIDriver, VolumeAttachment};
 
 use crate::framework::cache::{Cache, Key};
-use crate::framework::controller::{Context, Controller, ControllerState};
+use crate::framework::controller::{Context, Controller, ControllerState, rule};
 use crate::framework::plan::Plan;
 use crate::framework::watches::{Change, Watches};
 
@@ -51,18 +51,10 @@ struct Need<'a> {
 impl Controller for AttachDetachController {
     const NAME: &'static str = "attachdetach-controller";
     const RULES: &'static [Rule] = &[
-        Rule {
-            group: "",
-            resources: &["nodes", "persistentvolumeclaims", "persistentvolumes", "pods"],
-            verbs: READ,
-        },
-        Rule { group: "", resources: &["nodes/status"], verbs: &["patch"] },
-        Rule { group: "storage.k8s.io", resources: &["csidrivers"], verbs: READ },
-        Rule {
-            group: "storage.k8s.io",
-            resources: &["volumeattachments"],
-            verbs: &["create", "delete", "get", "list", "watch"],
-        },
+        rule("", &["nodes", "persistentvolumeclaims", "persistentvolumes", "pods"], READ),
+        rule("", &["nodes/status"], &["patch"]),
+        rule("storage.k8s.io", &["csidrivers"], READ),
+        rule("storage.k8s.io", &["volumeattachments"], &["create", "delete", "get", "list", "watch"]),
     ];
 
     fn watches(w: &mut impl Watches<Self>) {

@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use serde_json::json;
 
 use crate::framework::cache::{Cache, Key};
-use crate::framework::controller::{Context, Controller};
+use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::plan::{EventInfo, InvolvedObject, Plan, merge_patch_at_revision};
 use crate::framework::watches::Watches;
 
@@ -18,11 +18,8 @@ pub struct AutoExpandController;
 
 impl Controller for AutoExpandController {
     const NAME: &'static str = "volume-auto-expand-controller";
-    const RULES: &'static [Rule] = &[Rule {
-        group: "",
-        resources: &["persistentvolumeclaims"],
-        verbs: &["get", "list", "patch", "watch"],
-    }];
+    const RULES: &'static [Rule] =
+        &[rule("", &["persistentvolumeclaims"], &["get", "list", "patch", "watch"])];
 
     fn watches(w: &mut impl Watches<Self>) {
         w.reconciles::<PersistentVolumeClaim>().when(|change| auto_expand::is_enabled(change.object));

@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use serde_json::json;
 
 use crate::framework::cache::{Cache, Key};
-use crate::framework::controller::{Context, Controller};
+use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::plan::{EventInfo, InvolvedObject, Plan, create};
 use crate::framework::watches::Watches;
 
@@ -19,13 +19,9 @@ impl Controller for EphemeralVolumeController {
     const NAME: &'static str = "ephemeral-volume-controller";
     const EVENT_SOURCE: &'static str = "ephemeral_volume";
     const RULES: &'static [Rule] = &[
-        Rule { group: "", resources: &["pods"], verbs: READ },
-        Rule { group: "", resources: &["pods/finalizers"], verbs: &["update"] },
-        Rule {
-            group: "",
-            resources: &["persistentvolumeclaims"],
-            verbs: &["create", "get", "list", "watch"],
-        },
+        rule("", &["pods"], READ),
+        rule("", &["pods/finalizers"], &["update"]),
+        rule("", &["persistentvolumeclaims"], &["create", "get", "list", "watch"]),
     ];
 
     fn watches(w: &mut impl Watches<Self>) {

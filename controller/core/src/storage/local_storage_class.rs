@@ -15,7 +15,7 @@ use k8s_openapi::api::storage::v1::{CSIDriver, StorageClass};
 use serde_json::json;
 
 use crate::framework::cache::{Cache, Key};
-use crate::framework::controller::{Context, Controller};
+use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::merge_patch::to_json;
 use crate::framework::plan::{Plan, create};
 use crate::framework::time::after;
@@ -32,12 +32,8 @@ pub struct LocalStorageClassController;
 impl Controller for LocalStorageClassController {
     const NAME: &'static str = "local-storage-class-controller";
     const RULES: &'static [Rule] = &[
-        Rule {
-            group: "storage.k8s.io",
-            resources: &["csidrivers", "storageclasses"],
-            verbs: &["create", "get", "list", "watch"],
-        },
-        Rule { group: "", resources: &["namespaces", "persistentvolumeclaims"], verbs: READ },
+        rule("storage.k8s.io", &["csidrivers", "storageclasses"], &["create", "get", "list", "watch"]),
+        rule("", &["namespaces", "persistentvolumeclaims"], READ),
     ];
 
     fn watches(w: &mut impl Watches<Self>) {

@@ -25,7 +25,7 @@ use serde_json::json;
 
 use self::node_work::NodeWork;
 use crate::framework::cache::{Cache, Key};
-use crate::framework::controller::{Context, Controller};
+use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::plan::{Plan, merge_patch_at_revision};
 use crate::framework::watches::Watches;
 use crate::storage::snapshot_state::bound_content;
@@ -38,26 +38,14 @@ impl Controller for LocalVolumeController {
     const NAME: &'static str = "local-volume-controller";
     const EVENT_SOURCE: &'static str = api_typed::local_volume::DRIVER;
     const RULES: &'static [Rule] = &[
-        Rule {
-            group: "",
-            resources: &["nodes", "persistentvolumeclaims"],
-            verbs: &["get", "list", "patch", "watch"],
-        },
-        Rule { group: "", resources: &["persistentvolumeclaims/status"], verbs: &["patch"] },
-        Rule {
-            group: "",
-            resources: &["persistentvolumes"],
-            verbs: &["create", "delete", "get", "list", "patch", "watch"],
-        },
-        Rule { group: "storage.k8s.io", resources: &["storageclasses"], verbs: READ },
-        Rule { group: "", resources: &["pods"], verbs: READ },
-        Rule { group: SNAPSHOT_GROUP, resources: &["volumesnapshotclasses", "volumesnapshots"], verbs: READ },
-        Rule {
-            group: SNAPSHOT_GROUP,
-            resources: &["volumesnapshotcontents"],
-            verbs: &["get", "list", "patch", "watch"],
-        },
-        Rule { group: SNAPSHOT_GROUP, resources: &["volumesnapshotcontents/status"], verbs: &["patch"] },
+        rule("", &["nodes", "persistentvolumeclaims"], &["get", "list", "patch", "watch"]),
+        rule("", &["persistentvolumeclaims/status"], &["patch"]),
+        rule("", &["persistentvolumes"], &["create", "delete", "get", "list", "patch", "watch"]),
+        rule("storage.k8s.io", &["storageclasses"], READ),
+        rule("", &["pods"], READ),
+        rule(SNAPSHOT_GROUP, &["volumesnapshotclasses", "volumesnapshots"], READ),
+        rule(SNAPSHOT_GROUP, &["volumesnapshotcontents"], &["get", "list", "patch", "watch"]),
+        rule(SNAPSHOT_GROUP, &["volumesnapshotcontents/status"], &["patch"]),
     ];
 
     fn watches(w: &mut impl Watches<Self>) {

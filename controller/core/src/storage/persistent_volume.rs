@@ -22,7 +22,7 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
 
 use crate::framework::cache::{Cache, Key};
-use crate::framework::controller::{Context, Controller};
+use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::plan::Plan;
 use crate::framework::watches::{Change, Watches};
 
@@ -33,18 +33,10 @@ impl Controller for PersistentVolumeBinder {
     const NAME: &'static str = "persistent-volume-binder";
     const EVENT_SOURCE: &'static str = "persistentvolume-controller";
     const RULES: &'static [Rule] = &[
-        Rule {
-            group: "",
-            resources: &["persistentvolumeclaims", "persistentvolumes"],
-            verbs: &["get", "list", "patch", "watch"],
-        },
-        Rule {
-            group: "",
-            resources: &["persistentvolumeclaims/status", "persistentvolumes/status"],
-            verbs: &["patch"],
-        },
-        Rule { group: "", resources: &["pods"], verbs: READ },
-        Rule { group: "storage.k8s.io", resources: &["storageclasses"], verbs: READ },
+        rule("", &["persistentvolumeclaims", "persistentvolumes"], &["get", "list", "patch", "watch"]),
+        rule("", &["persistentvolumeclaims/status", "persistentvolumes/status"], &["patch"]),
+        rule("", &["pods"], READ),
+        rule("storage.k8s.io", &["storageclasses"], READ),
     ];
 
     fn watches(w: &mut impl Watches<Self>) {

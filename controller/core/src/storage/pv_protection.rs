@@ -6,7 +6,7 @@ use api_typed::storage::volume_phase;
 use k8s_openapi::api::core::v1::PersistentVolume;
 
 use crate::framework::cache::{Cache, Key};
-use crate::framework::controller::{Context, Controller};
+use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::plan::Plan;
 use crate::framework::watches::Watches;
 use crate::storage::in_use_protection::protect;
@@ -16,8 +16,7 @@ pub struct PvProtection;
 
 impl Controller for PvProtection {
     const NAME: &'static str = "pv-protection-controller";
-    const RULES: &'static [Rule] =
-        &[Rule { group: "", resources: &["persistentvolumes"], verbs: &["get", "list", "patch", "watch"] }];
+    const RULES: &'static [Rule] = &[rule("", &["persistentvolumes"], &["get", "list", "patch", "watch"])];
 
     fn watches(w: &mut impl Watches<Self>) {
         w.reconciles::<PersistentVolume>();

@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimCon
 use serde_json::json;
 
 use crate::framework::cache::{Cache, Key};
-use crate::framework::controller::{Context, Controller};
+use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::plan::{LiveRead, LiveReadResult, Plan, patch_with_uid, target_of};
 use crate::framework::watches::Watches;
 use crate::framework::write::{PatchType, RestMapping};
@@ -23,9 +23,9 @@ pub struct PvcProtection;
 impl Controller for PvcProtection {
     const NAME: &'static str = "pvc-protection-controller";
     const RULES: &'static [Rule] = &[
-        Rule { group: "", resources: &["persistentvolumeclaims"], verbs: &["get", "list", "patch", "watch"] },
-        Rule { group: "", resources: &["persistentvolumeclaims/status"], verbs: &["patch"] },
-        Rule { group: "", resources: &["pods"], verbs: &["get", "list", "watch"] },
+        rule("", &["persistentvolumeclaims"], &["get", "list", "patch", "watch"]),
+        rule("", &["persistentvolumeclaims/status"], &["patch"]),
+        rule("", &["pods"], &["get", "list", "watch"]),
     ];
 
     fn watches(w: &mut impl Watches<Self>) {

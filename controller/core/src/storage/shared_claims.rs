@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use serde::Serialize;
 
 use crate::framework::cache::{Cache, Key, keys_in_namespace};
-use crate::framework::controller::{Context, Controller};
+use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::merge_patch::to_json;
 use crate::framework::plan::{EventInfo, InvolvedObject, Plan};
 use crate::framework::watches::Watches;
@@ -28,10 +28,8 @@ pub struct SharedClaimController {
 
 impl Controller for SharedClaimController {
     const NAME: &'static str = "shared-claim-controller";
-    const RULES: &'static [Rule] = &[
-        Rule { group: "apps", resources: &["daemonsets", "deployments"], verbs: READ },
-        Rule { group: "", resources: &["persistentvolumeclaims"], verbs: READ },
-    ];
+    const RULES: &'static [Rule] =
+        &[rule("apps", &["daemonsets", "deployments"], READ), rule("", &["persistentvolumeclaims"], READ)];
 
     fn watches(w: &mut impl Watches<Self>) {
         w.maps::<Deployment>(|this, change| {

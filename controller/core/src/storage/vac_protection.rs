@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::VolumeAttributesClass;
 
 use crate::framework::cache::{Cache, Key};
-use crate::framework::controller::{Context, Controller};
+use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::plan::Plan;
 use crate::framework::watches::Watches;
 use crate::storage::in_use_protection::protect;
@@ -17,12 +17,8 @@ pub struct VacProtection;
 impl Controller for VacProtection {
     const NAME: &'static str = "volumeattributesclass-protection-controller";
     const RULES: &'static [Rule] = &[
-        Rule {
-            group: "storage.k8s.io",
-            resources: &["volumeattributesclasses"],
-            verbs: &["get", "list", "patch", "watch"],
-        },
-        Rule { group: "", resources: &["persistentvolumeclaims", "persistentvolumes"], verbs: READ },
+        rule("storage.k8s.io", &["volumeattributesclasses"], &["get", "list", "patch", "watch"]),
+        rule("", &["persistentvolumeclaims", "persistentvolumes"], READ),
     ];
 
     fn watches(w: &mut impl Watches<Self>) {

@@ -18,7 +18,7 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use serde_json::{Value, json};
 
 use crate::framework::cache::{Cache, Key};
-use crate::framework::controller::{Context, Controller};
+use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::merge_patch::diff;
 use crate::framework::plan::{
     EventInfo, InvolvedObject, Plan, PlannedWrite, create, delete, merge_patch_at_revision, set_finalizer,
@@ -61,23 +61,11 @@ impl Controller for VolumeSnapshotController {
     const NAME: &'static str = "volume-snapshot-controller";
     const EVENT_SOURCE: &'static str = DRIVER;
     const RULES: &'static [Rule] = &[
-        Rule { group: "", resources: &["persistentvolumeclaims", "persistentvolumes"], verbs: READ },
-        Rule {
-            group: GROUP,
-            resources: &["volumesnapshotclasses"],
-            verbs: &["create", "get", "list", "watch"],
-        },
-        Rule { group: GROUP, resources: &["volumesnapshots"], verbs: &["get", "list", "patch", "watch"] },
-        Rule {
-            group: GROUP,
-            resources: &["volumesnapshotcontents"],
-            verbs: &["create", "delete", "get", "list", "patch", "watch"],
-        },
-        Rule {
-            group: GROUP,
-            resources: &["volumesnapshotcontents/status", "volumesnapshots/status"],
-            verbs: &["patch"],
-        },
+        rule("", &["persistentvolumeclaims", "persistentvolumes"], READ),
+        rule(GROUP, &["volumesnapshotclasses"], &["create", "get", "list", "watch"]),
+        rule(GROUP, &["volumesnapshots"], &["get", "list", "patch", "watch"]),
+        rule(GROUP, &["volumesnapshotcontents"], &["create", "delete", "get", "list", "patch", "watch"]),
+        rule(GROUP, &["volumesnapshotcontents/status", "volumesnapshots/status"], &["patch"]),
     ];
 
     fn watches(w: &mut impl Watches<Self>) {

@@ -39,7 +39,7 @@ use self::rollout::Rollout;
 use self::start_times::Starts;
 use self::view::{Stage, View};
 use crate::framework::cache::{Cache, Key};
-use crate::framework::controller::{Context, Controller};
+use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::merge_patch::diff_field;
 use crate::framework::plan::{EventInfo, InvolvedObject, Plan, PlannedWrite, merge_patch_at_revision};
 use crate::framework::time::ClockSteps;
@@ -67,11 +67,11 @@ struct Outcome {
 impl Controller for AppController {
     const NAME: &'static str = app::CONTROLLER;
     // An App has objects of any kind, Roles too. Admission has authorized each of them for its author.
-    const RULES: &'static [Rule] = &[Rule {
-        group: "*",
-        resources: &["*"],
-        verbs: &["bind", "create", "delete", "escalate", "get", "list", "patch", "update", "watch"],
-    }];
+    const RULES: &'static [Rule] = &[rule(
+        "*",
+        &["*"],
+        &["bind", "create", "delete", "escalate", "get", "list", "patch", "update", "watch"],
+    )];
 
     fn watches(w: &mut impl Watches<Self>) {
         w.reconciles::<App>()

@@ -12,7 +12,7 @@ use serde_json::json;
 use super::CONTROLLER_NAME;
 use super::annotations::{has_pair, pairs};
 use crate::framework::cache::{Cache, Key};
-use crate::framework::controller::{Context, Controller};
+use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::plan::{Plan, PlannedWrite, create, merge_patch_at_revision};
 use crate::framework::watches::Watches;
 use crate::framework::write::{ApiWrite, RestMapping};
@@ -27,13 +27,9 @@ pub struct ClassController;
 impl Controller for ClassController {
     const NAME: &'static str = "gateway-class-controller";
     const RULES: &'static [Rule] = &[
-        Rule {
-            group: "networking.k8s.io",
-            resources: &["ingressclasses"],
-            verbs: &["create", "get", "list", "patch", "watch"],
-        },
-        Rule { group: GROUP, resources: &["gatewayclasses"], verbs: &["create", "get", "list", "watch"] },
-        Rule { group: "apiextensions.k8s.io", resources: &["customresourcedefinitions"], verbs: &["create"] },
+        rule("networking.k8s.io", &["ingressclasses"], &["create", "get", "list", "patch", "watch"]),
+        rule(GROUP, &["gatewayclasses"], &["create", "get", "list", "watch"]),
+        rule("apiextensions.k8s.io", &["customresourcedefinitions"], &["create"]),
     ];
 
     fn watches(w: &mut impl Watches<Self>) {

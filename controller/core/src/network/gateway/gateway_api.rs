@@ -33,7 +33,7 @@ use self::route::RouteTranslator;
 use super::CONTROLLER_NAME;
 use super::publisher::{Publication, Publisher, only_key, source};
 use crate::framework::cache::{Cache, Key};
-use crate::framework::controller::{Context, Controller};
+use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::plan::Plan;
 use crate::framework::time::after;
 use crate::framework::watches::Watches;
@@ -50,19 +50,15 @@ impl Default for GatewayController {
 impl Controller for GatewayController {
     const NAME: &'static str = "gateway-controller";
     const RULES: &'static [Rule] = &[
-        Rule { group: GROUP, resources: &["*"], verbs: READ },
-        Rule { group: GROUP, resources: &["*/status"], verbs: &["patch"] },
-        Rule { group: GROUP, resources: &["gateways/finalizers"], verbs: &["update"] },
-        Rule { group: "networking.k8s.io", resources: &["ingresses", "networkpolicies"], verbs: READ },
-        Rule { group: traefik::GROUP, resources: &["middlewares"], verbs: READ },
-        Rule { group: "", resources: &["namespaces"], verbs: READ },
-        Rule { group: "", resources: &["configmaps"], verbs: &["get"] },
-        Rule { group: "", resources: &["secrets"], verbs: &["create", "delete", "get", "list", "patch"] },
-        Rule {
-            group: "",
-            resources: &["services"],
-            verbs: &["create", "delete", "get", "list", "patch", "watch"],
-        },
+        rule(GROUP, &["*"], READ),
+        rule(GROUP, &["*/status"], &["patch"]),
+        rule(GROUP, &["gateways/finalizers"], &["update"]),
+        rule("networking.k8s.io", &["ingresses", "networkpolicies"], READ),
+        rule(traefik::GROUP, &["middlewares"], READ),
+        rule("", &["namespaces"], READ),
+        rule("", &["configmaps"], &["get"]),
+        rule("", &["secrets"], &["create", "delete", "get", "list", "patch"]),
+        rule("", &["services"], &["create", "delete", "get", "list", "patch", "watch"]),
     ];
 
     fn watches(w: &mut impl Watches<Self>) {

@@ -32,7 +32,7 @@ use super::publisher::{Publication, Publisher, by_age, only_key, source};
 use super::tls_cache::TlsReader;
 use super::{certificates, classes};
 use crate::framework::cache::{Cache, Key};
-use crate::framework::controller::{Context, Controller};
+use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::plan::{InvolvedObject, Plan, PlannedWrite, merge_patch_at_revision};
 use crate::framework::time::after;
 use crate::framework::watches::Watches;
@@ -87,17 +87,13 @@ impl Default for IngressController {
 impl Controller for IngressController {
     const NAME: &'static str = "ingress-controller";
     const RULES: &'static [Rule] = &[
-        Rule {
-            group: "networking.k8s.io",
-            resources: &["ingressclasses", "ingresses", "networkpolicies"],
-            verbs: READ,
-        },
-        Rule { group: gateway_api::GROUP, resources: &["grpcroutes", "httproutes"], verbs: READ },
-        Rule { group: "networking.k8s.io", resources: &["ingresses/status"], verbs: &["patch"] },
-        Rule { group: "", resources: &["namespaces", "nodes", "services"], verbs: READ },
-        Rule { group: traefik::GROUP, resources: &["middlewares"], verbs: READ },
-        Rule { group: "", resources: &["configmaps"], verbs: &["get"] },
-        Rule { group: "", resources: &["secrets"], verbs: &["create", "delete", "get", "list", "patch"] },
+        rule("networking.k8s.io", &["ingressclasses", "ingresses", "networkpolicies"], READ),
+        rule(gateway_api::GROUP, &["grpcroutes", "httproutes"], READ),
+        rule("networking.k8s.io", &["ingresses/status"], &["patch"]),
+        rule("", &["namespaces", "nodes", "services"], READ),
+        rule(traefik::GROUP, &["middlewares"], READ),
+        rule("", &["configmaps"], &["get"]),
+        rule("", &["secrets"], &["create", "delete", "get", "list", "patch"]),
     ];
 
     fn watches(w: &mut impl Watches<Self>) {
