@@ -31,7 +31,7 @@ use self::assignment::{Assignment, Request};
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, ControllerState, rule};
 use crate::framework::merge_patch::to_json;
-use crate::framework::plan::{EventInfo, InvolvedObject, Plan, PlannedWrite, merge_patch_at_revision};
+use crate::framework::plan::{EventInfo, InvolvedObject, Plan, PlannedWrite, status_patch};
 use crate::framework::settings::{ControllerSettings, LoadBalancerOptions};
 use crate::framework::time::after;
 use crate::framework::watches::{Change, Watches};
@@ -246,5 +246,5 @@ fn set_status(service: &Service, ingress: &[LoadBalancerIngress], own: &[Conditi
     let ingress = (!ingress.is_empty()).then(|| to_json(&ingress));
 
     let body = json!({"status": {"loadBalancer": {"ingress": ingress}, "conditions": conditions}});
-    merge_patch_at_revision::<Service>(&service.metadata, Some("status"), body)
+    status_patch::<Service>(&service.metadata, body)
 }

@@ -18,7 +18,7 @@ use serde_json::json;
 
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, rule};
-use crate::framework::plan::{Plan, merge_patch_at_revision, set_finalizer};
+use crate::framework::plan::{Plan, set_finalizer, status_patch};
 use crate::framework::settings::{CidrSet, ControllerSettings};
 use crate::framework::time::after;
 use crate::framework::watches::Watches;
@@ -165,7 +165,7 @@ fn write_condition(cidr: &ServiceCIDR, ready: Condition, now: Timestamp, plan: &
     condition::set(&mut conditions, ready, now);
     if conditions != current {
         let body = json!({"status": {"conditions": conditions}});
-        plan.push_finally(merge_patch_at_revision::<ServiceCIDR>(&cidr.metadata, Some("status"), body));
+        plan.push_finally(status_patch::<ServiceCIDR>(&cidr.metadata, body));
     }
 }
 

@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use serde_json::{Value, json};
 
 use crate::framework::cache::Cache;
-use crate::framework::plan::{PlannedWrite, merge_patch_at_revision};
+use crate::framework::plan::{PlannedWrite, status_patch};
 
 /// Returns whether objects of these kinds may be missing in the cache.
 pub fn is_listing(cache: &Cache) -> bool {
@@ -50,11 +50,7 @@ pub fn is_released(content: &VolumeSnapshotContent, cache: &Cache) -> bool {
 
 /// Returns the write that changes the status of a content.
 pub fn patch_content_status(content: &VolumeSnapshotContent, status: Value) -> PlannedWrite {
-    merge_patch_at_revision::<VolumeSnapshotContent>(
-        &content.metadata,
-        Some("status"),
-        json!({"status": status}),
-    )
+    status_patch::<VolumeSnapshotContent>(&content.metadata, json!({"status": status}))
 }
 
 /// Returns the write that records the failure of a content. The snapshot is not tried again.

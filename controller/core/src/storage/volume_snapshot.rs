@@ -22,6 +22,7 @@ use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::merge_patch::diff;
 use crate::framework::plan::{
     EventInfo, InvolvedObject, Plan, PlannedWrite, create, delete, merge_patch_at_revision, set_finalizer,
+    status_patch,
 };
 use crate::framework::time::after;
 use crate::framework::watches::Watches;
@@ -262,7 +263,7 @@ fn fail(snapshot: &VolumeSnapshot, why: &str, now: Timestamp) -> Option<PlannedW
 }
 
 fn patch_status(snapshot: &VolumeSnapshot, status: Value) -> PlannedWrite {
-    merge_patch_at_revision::<VolumeSnapshot>(&snapshot.metadata, Some("status"), json!({"status": status}))
+    status_patch::<VolumeSnapshot>(&snapshot.metadata, json!({"status": status}))
 }
 
 /// Returns the next write for a snapshot that is being deleted.

@@ -41,7 +41,7 @@ use self::view::{Stage, View};
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::merge_patch::diff_field;
-use crate::framework::plan::{EventInfo, InvolvedObject, Plan, PlannedWrite, merge_patch_at_revision};
+use crate::framework::plan::{EventInfo, InvolvedObject, Plan, PlannedWrite, status_patch};
 use crate::framework::time::ClockSteps;
 use crate::framework::watches::Watches;
 use crate::workloads::release_health::{CrashCounter, route_name};
@@ -287,7 +287,7 @@ fn write_status(app: &App, status: AppStatus, plan: &mut Plan) {
     let last = |status: &AppStatus| status.revisions.last().map(|last| (last.number, last.phase));
     let event = event(app, &status).filter(|_| app.status.as_ref().and_then(last) != last(&status));
     if let Some(body) = diff_field("status", &app.status, &Some(status)) {
-        let write = merge_patch_at_revision::<App>(&app.metadata, Some("status"), body);
+        let write = status_patch::<App>(&app.metadata, body);
         // It also reports that the ControllerRevision cannot be created.
         plan.push_finally(PlannedWrite { succeeded: event, ..write });
     }

@@ -33,7 +33,7 @@ use super::tls_cache::TlsReader;
 use super::{certificates, classes};
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, rule};
-use crate::framework::plan::{InvolvedObject, Plan, PlannedWrite, merge_patch_at_revision};
+use crate::framework::plan::{InvolvedObject, Plan, PlannedWrite, status_patch};
 use crate::framework::time::after;
 use crate::framework::watches::Watches;
 use crate::network::public_addresses;
@@ -228,7 +228,7 @@ fn status(ingress: &Ingress, addresses: &[String]) -> Option<PlannedWrite> {
     }
     let entries: Vec<_> = addresses.iter().map(|ip| json!({"ip": ip})).collect();
     let body = json!({"status": {"loadBalancer": {"ingress": (!entries.is_empty()).then_some(entries)}}});
-    Some(merge_patch_at_revision::<Ingress>(&ingress.metadata, Some("status"), body))
+    Some(status_patch::<Ingress>(&ingress.metadata, body))
 }
 
 fn route_table(port: u16) -> String {

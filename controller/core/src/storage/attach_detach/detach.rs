@@ -19,7 +19,7 @@ use super::{Need, needs_of, requires_attach};
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::Context;
 use crate::framework::plan::{
-    EventInfo, InvolvedObject, LiveRead, LiveReadResult, Plan, delete, merge_patch_at_revision,
+    EventInfo, InvolvedObject, LiveRead, LiveReadResult, Plan, delete, status_patch,
 };
 use crate::framework::time::after;
 use crate::framework::write::ObjectRef;
@@ -143,7 +143,7 @@ fn report_attached(
     if !attached.iter().eq(listed) {
         let volumes: Vec<_> = attached.iter().map(|name| json!({"name": name, "devicePath": ""})).collect();
         let body = json!({"status": {"volumesAttached": (!volumes.is_empty()).then_some(volumes)}});
-        plan.push_sequential(merge_patch_at_revision::<Node>(&node.metadata, Some("status"), body));
+        plan.push_sequential(status_patch::<Node>(&node.metadata, body));
     }
 }
 

@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::{
 use serde_json::json;
 
 use super::node_work::{NodeWork, size_for, storage_list};
-use crate::framework::plan::{EventInfo, InvolvedObject, merge_patch_at_revision};
+use crate::framework::plan::{EventInfo, InvolvedObject, merge_patch_at_revision, status_patch};
 
 /// State of an expansion in the status of a claim.
 struct Progress<'a> {
@@ -103,6 +103,6 @@ fn report(
     }});
     let mut event = EventInfo::normal(&InvolvedObject::of(claim), progress.reason, progress.message);
     event.warning = progress.reason == FAILED.reason;
-    let write = merge_patch_at_revision::<PersistentVolumeClaim>(&claim.metadata, Some("status"), body);
+    let write = status_patch::<PersistentVolumeClaim>(&claim.metadata, body);
     work.writes.push(write.on_success(event));
 }

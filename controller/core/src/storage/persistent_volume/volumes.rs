@@ -12,6 +12,7 @@ use crate::framework::cache::Cache;
 use crate::framework::controller::Context;
 use crate::framework::plan::{
     EventInfo, InvolvedObject, LiveRead, LiveReadResult, Plan, PlannedWrite, merge_patch_at_revision,
+    status_patch,
 };
 use crate::framework::write::ObjectRef;
 
@@ -82,6 +83,5 @@ fn release(volume: &PersistentVolume) -> Option<PlannedWrite> {
 /// Returns the write that changes the phase, if it is another one.
 fn set_phase(volume: &PersistentVolume, phase: &str, message: Option<&str>) -> Option<PlannedWrite> {
     let body = json!({"status": {"phase": phase, "message": message}});
-    (volume_phase(volume) != phase)
-        .then(|| merge_patch_at_revision::<PersistentVolume>(&volume.metadata, Some("status"), body))
+    (volume_phase(volume) != phase).then(|| status_patch::<PersistentVolume>(&volume.metadata, body))
 }
