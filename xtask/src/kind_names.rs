@@ -46,21 +46,11 @@ pub fn check(sources: &[Source]) -> Vec<String> {
 
 /// Returns the groups, kinds and plural names in the definitions of kinds.
 fn names(sources: &[Source]) -> BTreeSet<&str> {
-    let lines = sources.iter().filter(|source| source.path.starts_with(KINDS)).flat_map(|source| {
-        let start = source.text.find("names: Names {").unwrap_or(source.text.len());
-        source.text[start..].split('}').next().unwrap_or_default().split(',')
-    });
-    let arguments = sources
+    sources
         .iter()
         .filter(|source| source.path.starts_with(KINDS))
         .filter_map(|source| source.text.split_once("Names::new(")?.1.split_once(')'))
-        .flat_map(|(arguments, _)| arguments.split('"').skip(1).step_by(2));
-
-    lines
-        .filter_map(|field| field.trim().trim_start_matches("names: Names {").trim().split_once(": \""))
-        .filter(|(field, _)| matches!(*field, "group" | "kind" | "plural"))
-        .map(|(_, name)| name.trim_end_matches('"'))
-        .chain(arguments)
+        .flat_map(|(arguments, _)| arguments.split('"').skip(1).step_by(2))
         .filter(|name| !name.is_empty())
         .collect()
 }
@@ -110,7 +100,7 @@ mod tests {
 
     #[test]
     fn each_form_of_comparison_is_found() {
-        let kind = r#"pub const KIND: Kind = Kind { names: Names { plural: "scales", ..Names::new("apps", "Scale", "") } };"#;
+        let kind = r#"pub const KIND: Kind = Kind { names: Names::new("apps", "Scale", "scales") };"#;
         let code = r#"//! Code.
 if group == "apps" {}
 if "scales" != &*plural {}

@@ -8,14 +8,7 @@ use crate::component::storage::LOCAL_DRIVER;
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        group: "",
-        version: "v1",
-        kind: "PersistentVolume",
-        plural: "persistentvolumes",
-        short: &["pv"],
-        categories: &[],
-    },
+    names: Names { short: &["pv"], ..Names::new("", "PersistentVolume", "persistentvolumes") },
     subresources: &[Subresource { prepare_for_update: set_phase_transition_time, ..STATUS }],
     set_defaults,
     prepare_for_create,

@@ -6,14 +6,7 @@ use crate::component::storage::BETA_STORAGE_CLASS;
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        group: "",
-        version: "v1",
-        kind: "PersistentVolumeClaim",
-        plural: "persistentvolumeclaims",
-        short: &["pvc"],
-        categories: &[],
-    },
+    names: Names { short: &["pvc"], ..Names::new("", "PersistentVolumeClaim", "persistentvolumeclaims") },
     subresources: &[Subresource { validate_update: validate_status, ..STATUS }],
     set_defaults,
     prepare_for_create: |claim, _| {

@@ -3,14 +3,7 @@
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        group: "storage.k8s.io",
-        version: "v1",
-        kind: "CSIDriver",
-        plural: "csidrivers",
-        short: &[],
-        categories: &[],
-    },
+    names: Names::new("storage.k8s.io", "CSIDriver", "csidrivers"),
     requires_resource_version: true,
     set_defaults,
     validate,

@@ -6,14 +6,7 @@ use crate::checks::{Field, volume_drivers};
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        group: "storage.k8s.io",
-        version: "v1",
-        kind: "CSINode",
-        plural: "csinodes",
-        short: &[],
-        categories: &[],
-    },
+    names: Names::new("storage.k8s.io", "CSINode", "csinodes"),
     requires_resource_version: true,
     validate,
     validate_update,

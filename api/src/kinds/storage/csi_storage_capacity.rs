@@ -3,14 +3,7 @@
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        group: "storage.k8s.io",
-        version: "v1",
-        kind: "CSIStorageCapacity",
-        plural: "csistoragecapacities",
-        short: &[],
-        categories: &[],
-    },
+    names: Names::new("storage.k8s.io", "CSIStorageCapacity", "csistoragecapacities"),
     requires_resource_version: true,
     validate,
     validate_update: |new, old, errors| {

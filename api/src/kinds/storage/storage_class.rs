@@ -7,14 +7,7 @@ use crate::component::storage::{COPY_OF_CLASS, IS_DEFAULT_CLASS};
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        group: "storage.k8s.io",
-        version: "v1",
-        kind: "StorageClass",
-        plural: "storageclasses",
-        short: &["sc"],
-        categories: &[],
-    },
+    names: Names { short: &["sc"], ..Names::new("storage.k8s.io", "StorageClass", "storageclasses") },
     set_defaults,
     validate,
     validate_update,

@@ -3,14 +3,7 @@
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        group: "storage.k8s.io",
-        version: "v1",
-        kind: "VolumeAttachment",
-        plural: "volumeattachments",
-        short: &[],
-        categories: &[],
-    },
+    names: Names::new("storage.k8s.io", "VolumeAttachment", "volumeattachments"),
     requires_resource_version: true,
     subresources: &[STATUS_ONLY],
     validate,

@@ -4,12 +4,8 @@ use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {
-        group: "storage.k8s.io",
-        version: "v1",
-        kind: "VolumeAttributesClass",
-        plural: "volumeattributesclasses",
         short: &["vac"],
-        categories: &[],
+        ..Names::new("storage.k8s.io", "VolumeAttributesClass", "volumeattributesclasses")
     },
     validate,
     validate_update: |new, old, errors| forbid_changes(new, old, &["driverName", "parameters"], errors),
