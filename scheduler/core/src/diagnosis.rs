@@ -49,6 +49,16 @@ pub struct Diagnosis {
 // === impl Rule ===
 
 impl Rule {
+    /// Returns a rule that preemption cannot satisfy.
+    pub(crate) const fn new(plugin: &'static str, message: &'static str, resolved_by: ClusterEvents) -> Rule {
+        Rule { plugin, message, resolved_by, resolved_by_preemption: false }
+    }
+
+    /// Returns this rule for a violation that preemption may also resolve.
+    pub(crate) const fn or_preemption(self) -> Rule {
+        Rule { resolved_by_preemption: true, ..self }
+    }
+
     /// Returns the reason for a node that violates the rule.
     pub fn violated(&'static self) -> Reason {
         Reason { rule: self, subject: None }

@@ -18,27 +18,14 @@ const RESOLVED_BY: ClusterEvents = ClusterEvents::NODE_LABELS
     .with(ClusterEvents::POD_PLACED)
     .with(ClusterEvents::POD_REMOVED);
 
-static AFFINITY: Rule = Rule {
-    plugin: NAME,
-    message: "node(s) didn't match pod affinity rules",
-    resolved_by: RESOLVED_BY,
-    resolved_by_preemption: false,
-};
+static AFFINITY: Rule = Rule::new(NAME, "node(s) didn't match pod affinity rules", RESOLVED_BY);
 
-static ANTI_AFFINITY: Rule = Rule {
-    plugin: NAME,
-    message: "node(s) didn't match pod anti-affinity rules",
-    resolved_by: RESOLVED_BY,
-    resolved_by_preemption: true,
-};
+static ANTI_AFFINITY: Rule =
+    Rule::new(NAME, "node(s) didn't match pod anti-affinity rules", RESOLVED_BY).or_preemption();
 
 /// The anti-affinity of an existing pod matches this pod.
-static EXISTING_ANTI_AFFINITY: Rule = Rule {
-    plugin: NAME,
-    message: "node(s) didn't satisfy existing pods anti-affinity rules",
-    resolved_by: RESOLVED_BY,
-    resolved_by_preemption: true,
-};
+static EXISTING_ANTI_AFFINITY: Rule =
+    Rule::new(NAME, "node(s) didn't satisfy existing pods anti-affinity rules", RESOLVED_BY).or_preemption();
 
 /// Affinity data for one pod to schedule, by domain.
 #[derive(Default)]

@@ -6,19 +6,17 @@ use crate::node::NodeInfo;
 use crate::pod::EquivalenceClass;
 use crate::score::add_relative_to_max;
 
-static NOT_SELECTED: Rule = Rule {
-    plugin: "NodeAffinity",
-    message: "node(s) didn't match Pod's node affinity/selector",
-    resolved_by: ClusterEvents::NODE_LABELS,
-    resolved_by_preemption: false,
-};
+static NOT_SELECTED: Rule = Rule::new(
+    "NodeAffinity",
+    "node(s) didn't match Pod's node affinity/selector",
+    ClusterEvents::NODE_LABELS,
+);
 
-static OTHER_ARCHITECTURE: Rule = Rule {
-    plugin: "NodeAffinity",
-    message: "node(s) had an architecture that the pod's images lack",
-    resolved_by: ClusterEvents::NODE_LABELS,
-    resolved_by_preemption: false,
-};
+static OTHER_ARCHITECTURE: Rule = Rule::new(
+    "NodeAffinity",
+    "node(s) had an architecture that the pod's images lack",
+    ClusterEvents::NODE_LABELS,
+);
 
 /// The plugin.
 pub(crate) struct NodeAffinity;

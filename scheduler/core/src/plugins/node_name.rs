@@ -4,12 +4,8 @@ use super::{Candidate, Plugin};
 use crate::diagnosis::{ClusterEvents, Reason, Rule};
 use crate::pod::PodInfo;
 
-static OTHER_NODE: Rule = Rule {
-    plugin: "NodeName",
-    message: "node(s) didn't match the requested node name",
-    resolved_by: ClusterEvents::none(),
-    resolved_by_preemption: false,
-};
+static OTHER_NODE: Rule =
+    Rule::new("NodeName", "node(s) didn't match the requested node name", ClusterEvents::none());
 
 /// The plugin.
 pub(crate) struct NodeName;

@@ -4,12 +4,12 @@ use super::{Candidate, Plugin};
 use crate::diagnosis::{ClusterEvents, Reason, Rule};
 use crate::pod::PodInfo;
 
-static IN_USE: Rule = Rule {
-    plugin: "NodePorts",
-    message: "node(s) didn't have free ports for the requested pod ports",
-    resolved_by: ClusterEvents::POD_REMOVED,
-    resolved_by_preemption: true,
-};
+static IN_USE: Rule = Rule::new(
+    "NodePorts",
+    "node(s) didn't have free ports for the requested pod ports",
+    ClusterEvents::POD_REMOVED,
+)
+.or_preemption();
 
 /// The plugin.
 pub(crate) struct NodePorts;

@@ -12,36 +12,21 @@ use crate::score::percent;
 
 const NAME: &str = "NodeResourcesFit";
 
-static TOO_MANY_PODS: Rule = Rule {
-    plugin: NAME,
-    message: "Too many pods",
-    resolved_by: ClusterEvents::POD_REMOVED.with(ClusterEvents::NODE_CAPACITY),
-    resolved_by_preemption: true,
-};
+static TOO_MANY_PODS: Rule =
+    Rule::new(NAME, "Too many pods", ClusterEvents::POD_REMOVED.with(ClusterEvents::NODE_CAPACITY))
+        .or_preemption();
 
 /// The node has enough of the resource, but other pods use it.
-static INSUFFICIENT: Rule = Rule {
-    plugin: NAME,
-    message: "Insufficient {}",
-    resolved_by: ClusterEvents::POD_REMOVED.with(ClusterEvents::NODE_CAPACITY),
-    resolved_by_preemption: true,
-};
+static INSUFFICIENT: Rule =
+    Rule::new(NAME, "Insufficient {}", ClusterEvents::POD_REMOVED.with(ClusterEvents::NODE_CAPACITY))
+        .or_preemption();
 
 /// The pod requests more than the whole node has.
-static NODE_TOO_SMALL: Rule = Rule {
-    plugin: NAME,
-    message: "Insufficient {}",
-    resolved_by: ClusterEvents::NODE_CAPACITY,
-    resolved_by_preemption: false,
-};
+static NODE_TOO_SMALL: Rule = Rule::new(NAME, "Insufficient {}", ClusterEvents::NODE_CAPACITY);
 
 /// The node has none of an extended resource, and no DeviceClass provides it.
-static NOT_PROVIDED: Rule = Rule {
-    plugin: NAME,
-    message: "Insufficient {}",
-    resolved_by: ClusterEvents::NODE_CAPACITY.with(ClusterEvents::DEVICES),
-    resolved_by_preemption: false,
-};
+static NOT_PROVIDED: Rule =
+    Rule::new(NAME, "Insufficient {}", ClusterEvents::NODE_CAPACITY.with(ClusterEvents::DEVICES));
 
 /// The plugin.
 pub(crate) struct NodeResourcesFit;

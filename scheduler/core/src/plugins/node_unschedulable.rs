@@ -10,12 +10,8 @@ use crate::pod::EquivalenceClass;
 /// Taint of cordoned nodes. Pods that tolerate it are scheduled nevertheless.
 const TAINT: Taint<&str> = Taint { key: "node.kubernetes.io/unschedulable", value: "", effect: NO_SCHEDULE };
 
-static CORDONED: Rule = Rule {
-    plugin: "NodeUnschedulable",
-    message: "node(s) were unschedulable",
-    resolved_by: ClusterEvents::NODE_UNCORDONED,
-    resolved_by_preemption: false,
-};
+static CORDONED: Rule =
+    Rule::new("NodeUnschedulable", "node(s) were unschedulable", ClusterEvents::NODE_UNCORDONED);
 
 /// The plugin.
 pub(crate) struct NodeUnschedulable;

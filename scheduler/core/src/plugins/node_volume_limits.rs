@@ -11,19 +11,15 @@ use crate::cluster::{StorageCache, VolumeInfo};
 use crate::diagnosis::{ClusterEvents, Reason, Rule};
 use crate::pod::PodInfo;
 
-static TOO_MANY: Rule = Rule {
-    plugin: "NodeVolumeLimits",
-    message: "node(s) exceed max volume count",
-    resolved_by: ClusterEvents::POD_REMOVED.with(ClusterEvents::STORAGE),
-    resolved_by_preemption: true,
-};
+static TOO_MANY: Rule = Rule::new(
+    "NodeVolumeLimits",
+    "node(s) exceed max volume count",
+    ClusterEvents::POD_REMOVED.with(ClusterEvents::STORAGE),
+)
+.or_preemption();
 
-static NO_DRIVER: Rule = Rule {
-    plugin: "NodeVolumeLimits",
-    message: "{} CSI driver is not installed on the node",
-    resolved_by: ClusterEvents::STORAGE,
-    resolved_by_preemption: false,
-};
+static NO_DRIVER: Rule =
+    Rule::new("NodeVolumeLimits", "{} CSI driver is not installed on the node", ClusterEvents::STORAGE);
 
 /// The plugin.
 pub(crate) struct NodeVolumeLimits;

@@ -22,12 +22,11 @@ static TOO_MANY_IN_DOMAIN: Rule = Rule {
     resolved_by_preemption: true,
 };
 
-static NO_TOPOLOGY_LABEL: Rule = Rule {
-    plugin: NAME,
-    message: "node(s) didn't match pod topology spread constraints (missing required label)",
-    resolved_by: ClusterEvents::NODE_LABELS,
-    resolved_by_preemption: false,
-};
+static NO_TOPOLOGY_LABEL: Rule = Rule::new(
+    NAME,
+    "node(s) didn't match pod topology spread constraints (missing required label)",
+    ClusterEvents::NODE_LABELS,
+);
 
 /// Constraint with the pod counts of its domains.
 struct DomainCounts<'a> {

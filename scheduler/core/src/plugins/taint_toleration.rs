@@ -8,12 +8,8 @@ use crate::node::NodeInfo;
 use crate::pod::EquivalenceClass;
 use crate::score::percent;
 
-static UNTOLERATED: Rule = Rule {
-    plugin: "TaintToleration",
-    message: "node(s) had untolerated taint {}",
-    resolved_by: ClusterEvents::NODE_TAINTS,
-    resolved_by_preemption: false,
-};
+static UNTOLERATED: Rule =
+    Rule::new("TaintToleration", "node(s) had untolerated taint {}", ClusterEvents::NODE_TAINTS);
 
 /// The plugin.
 pub(crate) struct TaintToleration;

@@ -23,7 +23,7 @@ use crate::score::percent;
 
 const fn rule(message: &'static str) -> Rule {
     let resolved_by = ClusterEvents::STORAGE.with(ClusterEvents::NODE_LABELS);
-    Rule { plugin: "VolumeBinding", message, resolved_by, resolved_by_preemption: false }
+    Rule::new("VolumeBinding", message, resolved_by)
 }
 
 static UNUSABLE_CLAIM: Rule = Rule { resolved_by: ClusterEvents::STORAGE, ..rule("{}") };

@@ -7,12 +7,11 @@ use super::{Candidate, Plugin, SchedulingCycle};
 use crate::diagnosis::{ClusterEvents, Reason, Rule};
 use crate::pod::PodInfo;
 
-static OTHER_ZONE: Rule = Rule {
-    plugin: "VolumeZone",
-    message: "node(s) had no available volume zone",
-    resolved_by: ClusterEvents::NODE_LABELS.with(ClusterEvents::STORAGE),
-    resolved_by_preemption: false,
-};
+static OTHER_ZONE: Rule = Rule::new(
+    "VolumeZone",
+    "node(s) had no available volume zone",
+    ClusterEvents::NODE_LABELS.with(ClusterEvents::STORAGE),
+);
 
 /// The plugin.
 pub(crate) struct VolumeZone;
