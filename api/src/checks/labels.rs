@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::{ErrorList, FieldPath};
+use super::{ErrorList, Field, FieldPath};
 use crate::json::fields::{entries, items, text};
 use crate::names;
 
@@ -17,36 +17,24 @@ pub fn check(labels: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
 /// Checks a label selector with `matchLabels` and `matchExpressions`.
 pub fn check_selector(selector: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
     check(&selector["matchLabels"], &path.field("matchLabels"), errors);
-    let expressions = path.field("matchExpressions");
-    for (index, expression) in items(&selector["matchExpressions"]).iter().enumerate() {
-        let field_path = expressions.index(index);
-        let values = items(&expression["values"]);
-        match text(&expression["operator"]) {
-            "In" | "NotIn" if values.is_empty() => {
-                errors.required(
-                    &field_path.field("values"),
-                    "must be specified when `operator` is 'In' or 'NotIn'",
-                );
+    for expression in Field::new(selector, path).get("matchExpressions").items() {
+        let values = expression.get("values");
+        let has_values = !items(values.value).is_empty();
+        match expression.text_of("operator") {
+            "In" | "NotIn" if !has_values => {
+                errors.required(&values, "must be specified when `operator` is 'In' or 'NotIn'");
             }
-            "Exists" | "DoesNotExist" if !values.is_empty() => {
-                errors.forbidden(
-                    &field_path.field("values"),
-                    "may not be specified when `operator` is 'Exists' or 'DoesNotExist'",
-                );
+            "Exists" | "DoesNotExist" if has_values => {
+                errors
+                    .forbidden(&values, "may not be specified when `operator` is 'Exists' or 'DoesNotExist'");
             }
             "In" | "NotIn" | "Exists" | "DoesNotExist" => {}
-            _ => errors.invalid(
-                &field_path.field("operator"),
-                expression["operator"].clone(),
-                "not a valid selector operator",
-            ),
+            _ => expression.get("operator").invalid("not a valid selector operator", errors),
         }
-        let key = text(&expression["key"]);
-        errors.reasons(&field_path.field("key"), key, names::qualified_name(key));
-        let path = field_path.field("values");
-        for (index, value) in values.iter().enumerate() {
-            let value = text(value);
-            errors.reasons(&path.index(index), value, names::label_value(value));
+        let key = expression.text_of("key");
+        errors.reasons(&expression.field("key"), key, names::qualified_name(key));
+        for value in values.items() {
+            errors.reasons(&value, value.text(), names::label_value(value.text()));
         }
     }
 }

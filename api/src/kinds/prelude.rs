@@ -5,7 +5,7 @@ pub(crate) use serde_json::{Value, json};
 
 pub(crate) use crate::checks::immutable::{check_same, forbid_changes};
 pub(crate) use crate::checks::{
-    ErrorList, FieldPath, NOT_A_CIDR, endpoints, labels, pod_spec, pod_warnings, scheduling,
+    ErrorList, Field, FieldPath, NOT_A_CIDR, endpoints, labels, pod_spec, pod_warnings, scheduling,
 };
 pub(crate) use crate::columns::{Column, cell};
 pub(crate) use crate::field_error::{ErrorKind, FieldError};

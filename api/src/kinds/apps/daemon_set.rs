@@ -82,12 +82,8 @@ fn validate(object: &Value, errors: &mut ErrorList) {
     let strategy = root.field("updateStrategy");
     errors.one_of(&strategy.field("type"), &spec["updateStrategy"]["type"], &["RollingUpdate", "OnDelete"]);
     if text(&spec["updateStrategy"]["type"]) == "RollingUpdate" {
-        check_rolling(
-            &spec["updateStrategy"]["rollingUpdate"],
-            &strategy.field("rollingUpdate"),
-            true,
-            errors,
-        );
+        let rolling = &spec["updateStrategy"]["rollingUpdate"];
+        check_rolling(rolling, &strategy.field("rollingUpdate"), true, errors);
     }
 }
 

@@ -29,15 +29,7 @@ pub fn check_template(spec: &Value, path: &FieldPath<'_>, errors: &mut ErrorList
         errors.invalid(&metadata.field("labels"), value, "`selector` does not match template `labels`");
     }
     pod_spec::check_template(template, &field_path, errors);
-    let policy = &template["spec"]["restartPolicy"];
-    if policy.is_string() && policy != "Always" {
-        let field_path = field_path.field("spec");
-        errors.add(FieldError::not_supported(
-            field_path.field("restartPolicy").to_string(),
-            policy.clone(),
-            &["Always"],
-        ));
-    }
+    Field::new(template, &field_path).get("spec").get("restartPolicy").one_of(&["Always"], errors);
     if template["spec"]["activeDeadlineSeconds"].is_i64() {
         errors.forbidden(
             &field_path.field("spec").field("activeDeadlineSeconds"),
@@ -48,15 +40,11 @@ pub fn check_template(spec: &Value, path: &FieldPath<'_>, errors: &mut ErrorList
 
 pub fn check_rolling(rolling: &Value, path: &FieldPath<'_>, is_daemon_set: bool, errors: &mut ErrorList) {
     for field in ["maxUnavailable", "maxSurge"] {
-        let value = &rolling[field];
         let field_path = path.field(field);
-        match value {
-            Value::Number(number) if number.as_i64().is_some_and(|number| number < 0) => {
-                errors.invalid(&field_path, value.clone(), "must be greater than or equal to 0");
-            }
+        match &rolling[field] {
             Value::String(percent) if field == "maxUnavailable" => errors.percent(&field_path, percent, 100),
             Value::String(percent) => errors.percent(&field_path, percent, u32::MAX),
-            _ => {}
+            number => errors.not_negative(&field_path, number),
         }
     }
     let is_zero = |value: &Value| matches!(value.as_str(), Some("0%")) || value.as_i64() == Some(0);
@@ -69,15 +57,11 @@ pub fn check_rolling(rolling: &Value, path: &FieldPath<'_>, is_daemon_set: bool,
         errors.invalid(&path.field("maxUnavailable"), rolling["maxUnavailable"].clone(), detail);
     }
     if is_daemon_set
-        && !rolling.is_null()
         && !is_zero(&rolling["maxUnavailable"])
         && !rolling["maxSurge"].is_null()
         && !is_zero(&rolling["maxSurge"])
     {
-        errors.invalid(
-            &path.field("maxSurge"),
-            rolling["maxSurge"].clone(),
-            "may not be set when maxUnavailable is non-zero",
-        );
+        let detail = "may not be set when maxUnavailable is non-zero";
+        errors.invalid(&path.field("maxSurge"), rolling["maxSurge"].clone(), detail);
     }
 }

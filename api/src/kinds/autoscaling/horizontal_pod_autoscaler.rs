@@ -225,13 +225,8 @@ fn check_metric(metric: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
             "must set either a target raw value or a target utilization",
         );
     }
-    if target["averageUtilization"].as_i64().is_some_and(|percent| percent < 1) {
-        errors.invalid(
-            &target_path.field("averageUtilization"),
-            target["averageUtilization"].clone(),
-            "must be greater than 0",
-        );
-    }
+    let utilization = Field::new(&target["averageUtilization"], &target_path.field("averageUtilization"));
+    utilization.in_range(1..=i64::MAX, "must be greater than 0", errors);
 }
 
 fn check_scaling(rules: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {

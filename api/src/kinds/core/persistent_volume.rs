@@ -2,7 +2,7 @@
 
 use super::volumes::{class, modes, phase};
 use crate::checks::volume_claims::{check_modes, check_positive};
-use crate::checks::{Field, volume_drivers, volumes};
+use crate::checks::{volume_drivers, volumes};
 use crate::component::storage::BETA_TOPOLOGY_LABELS;
 use crate::component::storage::LOCAL_DRIVER;
 use crate::kinds::prelude::*;

@@ -1,7 +1,7 @@
 //! PersistentVolumeClaim: request for storage.
 
 use super::volumes::{class, modes, phase};
-use crate::checks::{Field, volume_claims};
+use crate::checks::volume_claims;
 use crate::component::storage::BETA_STORAGE_CLASS;
 use crate::kinds::prelude::*;
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::checks::{Field, pod_annotations};
+use crate::checks::pod_annotations;
 use crate::disabled_fields;
 use crate::kinds::prelude::*;
 

@@ -66,21 +66,20 @@ fn validate(object: &Value, errors: &mut ErrorList) {
         "" => errors.required(&field_path.field("name"), "must reference a priority level"),
         level => errors.reasons(&field_path.field("name"), level, names::dns1123_subdomain(level)),
     }
-    let field_path = root.field("rules");
-    for (at, rule) in items(&spec["rules"]).iter().enumerate() {
-        let field_path = field_path.index(at);
-        if !is_set(&rule["subjects"]) {
-            errors.required(&field_path.field("subjects"), "subjects must contain at least one value");
+    for rule in Field::new(spec, &root).get("rules").items() {
+        if !is_set(&rule.value["subjects"]) {
+            errors.required(&rule.field("subjects"), "subjects must contain at least one value");
         }
-        if !is_set(&rule["resourceRules"]) && !is_set(&rule["nonResourceRules"]) {
-            let detail = "at least one of resourceRules and nonResourceRules has to be non-empty";
-            errors.required(&field_path, detail);
+        if !is_set(&rule.value["resourceRules"]) && !is_set(&rule.value["nonResourceRules"]) {
+            errors.required(&rule, "at least one of resourceRules and nonResourceRules has to be non-empty");
         }
-        let subjects = field_path.field("subjects");
-        for (at, subject) in items(&rule["subjects"]).iter().enumerate() {
-            let kinds = &["Group", "ServiceAccount", "User"];
-            errors.one_of(&subjects.index(at).field("kind"), &subject["kind"], kinds);
-            validate_subject(subject, &subjects.index(at), errors);
+        for subject in rule.get("subjects").items() {
+            errors.one_of(
+                &subject.field("kind"),
+                &subject.value["kind"],
+                &["Group", "ServiceAccount", "User"],
+            );
+            validate_subject(subject.value, &subject, errors);
         }
     }
 }

@@ -75,27 +75,15 @@ fn validate(object: &Value, errors: &mut ErrorList) {
             errors.required(&root.field("limited"), "must not be empty when type is Limited");
         }
         ("Limited", true) => {
-            let limited = &spec["limited"];
-            let field_path = root.field("limited");
-            let shares = field_path.field("nominalConcurrencyShares");
-            if limited["nominalConcurrencyShares"].as_i64().is_some_and(|shares| shares < 0) {
-                let detail = "must be a non-negative integer";
-                errors.invalid(&shares, limited["nominalConcurrencyShares"].clone(), detail);
-            }
-            if limited["lendablePercent"].as_i64().is_some_and(|percent| !(0..=100).contains(&percent)) {
-                let detail = "must be between 0 and 100, inclusive";
-                errors.invalid(
-                    &field_path.field("lendablePercent"),
-                    limited["lendablePercent"].clone(),
-                    detail,
-                );
-            }
-            if let Some(percent) = limited["borrowingLimitPercent"].as_i64().filter(|percent| *percent < 0) {
-                let detail = "if specified, must be a non-negative integer";
-                errors.invalid(&field_path.field("borrowingLimitPercent"), percent, detail);
-            }
-            let response = &limited["limitResponse"];
-            let field_path = field_path.field("limitResponse");
+            let limited = Field::new(&spec["limited"], &root.field("limited"));
+            let shares = limited.get("nominalConcurrencyShares");
+            shares.in_range(0..=i64::MAX, "must be a non-negative integer", errors);
+            limited.get("lendablePercent").in_range(0..=100, "must be between 0 and 100, inclusive", errors);
+            let borrowing = limited.get("borrowingLimitPercent");
+            borrowing.in_range(0..=i64::MAX, "if specified, must be a non-negative integer", errors);
+
+            let response = &limited.value["limitResponse"];
+            let field_path = limited.field("limitResponse");
             errors.one_of(&field_path.field("type"), &response["type"], &["Queue", "Reject"]);
             let queuing = field_path.field("queuing");
             match (text(&response["type"]), response["queuing"].is_object()) {

@@ -59,31 +59,19 @@ fn validate(object: &Value, errors: &mut ErrorList) {
     if !class.is_empty() {
         errors.reasons(&root.field("ingressClassName"), class, names::dns1123_subdomain(class));
     }
-    let field_path = root.field("rules");
-    for (at, rule) in rules.iter().enumerate() {
-        let field_path = field_path.index(at);
-        check_host(text(&rule["host"]), &field_path.field("host"), errors);
-        if rule["http"].is_null() {
-            continue;
+    let spec = Field::new(spec, &root);
+    for rule in spec.get("rules").items() {
+        check_host(rule.text_of("host"), &rule.field("host"), errors);
+        let Some(http) = rule.find("http") else { continue };
+        let paths = http.get("paths");
+        if items(paths.value).is_empty() {
+            errors.required(&paths, "");
         }
-        let http = field_path.field("http");
-        let paths = items(&rule["http"]["paths"]);
-        let field_path = http.field("paths");
-        if paths.is_empty() {
-            errors.required(&field_path, "");
-        }
-        for (at, path) in paths.iter().enumerate() {
-            check_path(path, &field_path.index(at), errors);
-        }
+        paths.items().for_each(|path| check_path(path.value, &path, errors));
     }
-    let field_path = root.field("tls");
-    for (at, tls) in items(&spec["tls"]).iter().enumerate() {
-        let field_path = field_path.index(at);
-        let hosts = items(&tls["hosts"]);
-        let field_path = field_path.field("hosts");
-        for (at, host) in hosts.iter().enumerate() {
-            let host = text(host);
-            errors.reasons(&field_path.index(at), host, host_reasons(host));
+    for tls in spec.get("tls").items() {
+        for host in tls.get("hosts").items() {
+            errors.reasons(&host, host.text(), host_reasons(host.text()));
         }
     }
 }

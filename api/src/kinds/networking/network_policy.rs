@@ -41,17 +41,9 @@ fn validate(object: &Value, errors: &mut ErrorList) {
     let spec = &object["spec"];
     labels::check_selector(&spec["podSelector"], &root.field("podSelector"), errors);
     for (direction, peers) in [("ingress", "from"), ("egress", "to")] {
-        let field_path = root.field(direction);
-        for (at, rule) in items(&spec[direction]).iter().enumerate() {
-            let field_path = field_path.index(at);
-            let ports = field_path.field("ports");
-            for (at, port) in items(&rule["ports"]).iter().enumerate() {
-                check_policy_port(port, &ports.index(at), errors);
-            }
-            let field_path = field_path.field(peers);
-            for (at, peer) in items(&rule[peers]).iter().enumerate() {
-                check_peer(peer, &field_path.index(at), errors);
-            }
+        for rule in Field::new(spec, &root).get(direction).items() {
+            rule.get("ports").items().for_each(|port| check_policy_port(port.value, &port, errors));
+            rule.get(peers).items().for_each(|peer| check_peer(peer.value, &peer, errors));
         }
     }
     let types = items(&spec["policyTypes"]);

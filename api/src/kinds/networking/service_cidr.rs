@@ -20,23 +20,13 @@ fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
 
 /// Requires the canonical form (KEP-4858). Stored ranges are immutable, and need not have it.
 fn validate_create(object: &Value, errors: &mut ErrorList) {
-    let root = FieldPath::root("spec");
-    let field_path = root.field("cidrs");
-    for (at, value) in items(&object["spec"]["cidrs"]).iter().enumerate() {
-        let Some(network) = cidr::parse(text(value)) else { continue };
+    for range in Field::root(object).get("spec").get("cidrs").items() {
+        let Some(network) = cidr::parse(range.text()) else { continue };
         let canonical = network.trunc().to_string();
         if network != network.trunc() {
-            errors.invalid(
-                &field_path.index(at),
-                value.clone(),
-                "must not have bits set beyond the prefix length",
-            );
-        } else if canonical != text(value) {
-            errors.invalid(
-                &field_path.index(at),
-                value.clone(),
-                format!("must be in canonical form ({canonical:?})"),
-            );
+            range.invalid("must not have bits set beyond the prefix length", errors);
+        } else if canonical != range.text() {
+            range.invalid(format!("must be in canonical form ({canonical:?})"), errors);
         }
     }
 }

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use crate::cel::DeviceSelector;
-use crate::checks::Field;
 use crate::kinds::prelude::*;
 
 /// Maximum number of requests, selectors, constraints, configurations, attributes and counters.

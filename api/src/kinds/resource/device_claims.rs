@@ -4,7 +4,6 @@ use super::device_checks::{
     MAX_ITEMS, attribute_name, check_config, check_count, check_item_names, check_quantity, check_selectors,
     forbid_alpha,
 };
-use crate::checks::Field;
 use crate::kinds::prelude::*;
 
 /// Maximum number of alternatives in `firstAvailable`.

@@ -1,7 +1,6 @@
 //! DeviceClass: selects and configures devices for claims.
 
 use super::device_checks::{check_config, check_selectors};
-use crate::checks::Field;
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {

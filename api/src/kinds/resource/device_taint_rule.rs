@@ -1,7 +1,6 @@
 //! DeviceTaintRule: taints devices, so that no pod uses them.
 
 use super::device_checks::{check_taint, driver_name, pool_name};
-use crate::checks::Field;
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::device_checks::{check_count, check_driver_data, driver_name, pool_name};
 use super::device_claims;
-use crate::checks::Field;
 use crate::component::devices::{self, DeviceId, MAX_ALLOCATED_DEVICES, MAX_CONSUMERS};
 use crate::kinds::prelude::*;
 use crate::quota_usage::devices::{PER_CLASS, counts_as};

@@ -4,7 +4,6 @@ use super::device_checks::{
     MAX_ITEMS, attribute_name, check_count, check_item_names, check_quantity, check_taint, driver_name,
     forbid_alpha, pool_name,
 };
-use crate::checks::Field;
 use crate::kinds::prelude::*;
 
 /// Maximum number of devices in a slice.

@@ -58,10 +58,7 @@ fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
 fn validate(object: &Value, errors: &mut ErrorList) {
     let root = FieldPath::root("spec");
     let spec = &object["spec"];
-    let name = text(&object["metadata"]["name"]);
-    if name.len() > 63 {
-        errors.add(FieldError::too_long("metadata.name", 63));
-    }
+    Field::root(object).get("metadata").get("name").max_bytes(63, errors);
     errors.optional_one_of(
         &root.field("fsGroupPolicy"),
         &spec["fsGroupPolicy"],
@@ -70,16 +67,8 @@ fn validate(object: &Value, errors: &mut ErrorList) {
     for mode in items(&spec["volumeLifecycleModes"]) {
         errors.one_of(&root.field("volumeLifecycleModes"), mode, &["Ephemeral", "Persistent"]);
     }
-    let field_path = root.field("tokenRequests");
-    for (at, token) in items(&spec["tokenRequests"]).iter().enumerate() {
-        if token["expirationSeconds"].as_i64().is_some_and(|seconds| seconds < 600) {
-            let field_path = field_path.index(at);
-            let detail = "may not specify a duration less than 10 minutes";
-            errors.invalid(
-                &field_path.field("expirationSeconds"),
-                token["expirationSeconds"].clone(),
-                detail,
-            );
-        }
+    for token in Field::new(spec, &root).get("tokenRequests").items() {
+        let detail = "may not specify a duration less than 10 minutes";
+        token.get("expirationSeconds").in_range(600..=i64::MAX, detail, errors);
     }
 }

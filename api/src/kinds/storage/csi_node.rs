@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::checks::{Field, volume_drivers};
+use crate::checks::volume_drivers;
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {

@@ -15,19 +15,13 @@ pub const KIND: Kind = Kind {
 };
 
 fn validate(object: &Value, errors: &mut ErrorList) {
-    match text(&object["storageClassName"]) {
-        "" => errors.required(&FieldPath::root("storageClassName"), ""),
-        class => errors.reasons(&FieldPath::root("storageClassName"), class, names::dns1123_subdomain(class)),
-    }
+    let class = text(&object["storageClassName"]);
+    errors.required_name(&FieldPath::root("storageClassName"), class, names::dns1123_subdomain);
     labels::check_selector(&object["nodeTopology"], &FieldPath::root("nodeTopology"), errors);
     for field in ["capacity", "maximumVolumeSize"] {
         let quantity = object[field].as_str().and_then(|text| text.parse::<Quantity>().ok());
         if quantity.is_some_and(|quantity| quantity.is_negative()) {
-            errors.invalid(
-                &FieldPath::root(field),
-                object[field].clone(),
-                "must be greater than or equal to 0",
-            );
+            Field::root(object).get(field).invalid("must be greater than or equal to 0", errors);
         }
     }
 }

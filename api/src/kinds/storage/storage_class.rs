@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use crate::checks::Field;
 use crate::component::storage::{COPY_OF_CLASS, IS_DEFAULT_CLASS};
 use crate::kinds::prelude::*;
 
@@ -39,13 +38,8 @@ fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
 fn validate(object: &Value, errors: &mut ErrorList) {
     const MAX_PARAMETERS_BYTES: usize = 256 * 1024;
     const MAX_PARAMETERS: usize = 512;
-    match text(&object["provisioner"]) {
-        "" => errors.required(&FieldPath::root("provisioner"), ""),
-        provisioner => {
-            let lower = provisioner.to_lowercase();
-            errors.reasons(&FieldPath::root("provisioner"), provisioner, names::qualified_name(&lower));
-        }
-    }
+    let rule = |name: &str| names::qualified_name(&name.to_lowercase());
+    errors.required_name(&FieldPath::root("provisioner"), text(&object["provisioner"]), rule);
     let field_path = FieldPath::root("parameters");
     let size: usize = entries(&object["parameters"]).map(|(key, value)| key.len() + text(value).len()).sum();
     if entries(&object["parameters"]).count() > MAX_PARAMETERS || size > MAX_PARAMETERS_BYTES {

@@ -31,25 +31,12 @@ fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
 fn validate(object: &Value, errors: &mut ErrorList) {
     let root = FieldPath::root("spec");
     let spec = &object["spec"];
-    for field in ["attacher", "nodeName"] {
-        if text(&spec[field]).is_empty() {
-            errors.required(&root.field(field), "");
-        }
-    }
-    let field_path = root.field("source");
+    errors.required_fields(&root, spec, &["attacher", "nodeName"]);
+
+    let detail = "must specify exactly one of inlineVolumeSpec and persistentVolumeName";
     match (is_set(&spec["source"]["inlineVolumeSpec"]), is_set(&spec["source"]["persistentVolumeName"])) {
-        (false, false) => {
-            errors.required(
-                &field_path,
-                "must specify exactly one of inlineVolumeSpec and persistentVolumeName",
-            );
-        }
-        (true, true) => {
-            errors.forbidden(
-                &field_path,
-                "must specify exactly one of inlineVolumeSpec and persistentVolumeName",
-            );
-        }
+        (false, false) => errors.required(&root.field("source"), detail),
+        (true, true) => errors.forbidden(&root.field("source"), detail),
         _ => {}
     }
 }

@@ -24,16 +24,8 @@ fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {
-    match text(&object["driverName"]) {
-        "" => errors.required(&FieldPath::root("driverName"), ""),
-        driver => {
-            errors.reasons(
-                &FieldPath::root("driverName"),
-                driver,
-                names::qualified_name(&driver.to_lowercase()),
-            );
-        }
-    }
+    let rule = |name: &str| names::qualified_name(&name.to_lowercase());
+    errors.required_name(&FieldPath::root("driverName"), text(&object["driverName"]), rule);
     if !is_set(&object["parameters"]) {
         errors.required(&FieldPath::root("parameters"), "must contain at least one key/value pair");
     }

@@ -1,6 +1,5 @@
 //! Checks changes of the node selection of a pod with scheduling gates: it can only become narrower (KEP-3838).
 
-use crate::checks::Field;
 use crate::kinds::prelude::*;
 
 /// Checks `nodeSelector` and node affinity. Then restores them in `spec`, so that the other fields can be compared.
