@@ -2,19 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use crate::checks::Field;
 use crate::component::storage::{COPY_OF_CLASS, IS_DEFAULT_CLASS};
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        group: "storage.k8s.io",
-        version: "v1",
-        kind: "StorageClass",
-        plural: "storageclasses",
-        short: &["sc"],
-        categories: &[],
-    },
+    names: Names { short: &["sc"], ..Names::new("storage.k8s.io", "StorageClass", "storageclasses") },
     set_defaults,
     validate,
     validate_update,
@@ -46,13 +38,8 @@ fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
 fn validate(object: &Value, errors: &mut ErrorList) {
     const MAX_PARAMETERS_BYTES: usize = 256 * 1024;
     const MAX_PARAMETERS: usize = 512;
-    match text(&object["provisioner"]) {
-        "" => errors.required(&FieldPath::root("provisioner"), ""),
-        provisioner => {
-            let lower = provisioner.to_lowercase();
-            errors.reasons(&FieldPath::root("provisioner"), provisioner, names::qualified_name(&lower));
-        }
-    }
+    let rule = |name: &str| names::qualified_name(&name.to_lowercase());
+    errors.required_name(&FieldPath::root("provisioner"), text(&object["provisioner"]), rule);
     let field_path = FieldPath::root("parameters");
     let size: usize = entries(&object["parameters"]).map(|(key, value)| key.len() + text(value).len()).sum();
     if entries(&object["parameters"]).count() > MAX_PARAMETERS || size > MAX_PARAMETERS_BYTES {

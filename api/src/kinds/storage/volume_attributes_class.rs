@@ -4,12 +4,8 @@ use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {
-        group: "storage.k8s.io",
-        version: "v1",
-        kind: "VolumeAttributesClass",
-        plural: "volumeattributesclasses",
         short: &["vac"],
-        categories: &[],
+        ..Names::new("storage.k8s.io", "VolumeAttributesClass", "volumeattributesclasses")
     },
     validate,
     validate_update: |new, old, errors| forbid_changes(new, old, &["driverName", "parameters"], errors),
@@ -28,16 +24,8 @@ fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {
-    match text(&object["driverName"]) {
-        "" => errors.required(&FieldPath::root("driverName"), ""),
-        driver => {
-            errors.reasons(
-                &FieldPath::root("driverName"),
-                driver,
-                names::qualified_name(&driver.to_lowercase()),
-            );
-        }
-    }
+    let rule = |name: &str| names::qualified_name(&name.to_lowercase());
+    errors.required_name(&FieldPath::root("driverName"), text(&object["driverName"]), rule);
     if !is_set(&object["parameters"]) {
         errors.required(&FieldPath::root("parameters"), "must contain at least one key/value pair");
     }

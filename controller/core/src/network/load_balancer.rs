@@ -29,9 +29,9 @@ use serde_json::json;
 use self::allocations::{Allocations, Claim, Port};
 use self::assignment::{Assignment, Request};
 use crate::framework::cache::{Cache, Key};
-use crate::framework::controller::{Context, Controller, ControllerState};
+use crate::framework::controller::{Context, Controller, ControllerState, rule};
 use crate::framework::merge_patch::to_json;
-use crate::framework::plan::{EventInfo, InvolvedObject, Plan, PlannedWrite, merge_patch_at_revision};
+use crate::framework::plan::{EventInfo, InvolvedObject, Plan, PlannedWrite, status_patch};
 use crate::framework::settings::{ControllerSettings, LoadBalancerOptions};
 use crate::framework::time::after;
 use crate::framework::watches::{Change, Watches};
@@ -59,10 +59,10 @@ pub struct LoadBalancerController {
 impl Controller for LoadBalancerController {
     const NAME: &'static str = "load-balancer-controller";
     const RULES: &'static [Rule] = &[
-        Rule { group: "", resources: &["nodes", "services"], verbs: READ },
-        Rule { group: "", resources: &["services/status"], verbs: &["patch"] },
-        Rule { group: "discovery.k8s.io", resources: &["endpointslices"], verbs: READ },
-        Rule { group: "networking.k8s.io", resources: &["ingressclasses", "ingresses"], verbs: READ },
+        rule("", &["nodes", "services"], READ),
+        rule("", &["services/status"], &["patch"]),
+        rule("discovery.k8s.io", &["endpointslices"], READ),
+        rule("networking.k8s.io", &["ingressclasses", "ingresses"], READ),
     ];
 
     fn watches(w: &mut impl Watches<Self>) {
@@ -246,5 +246,5 @@ fn set_status(service: &Service, ingress: &[LoadBalancerIngress], own: &[Conditi
     let ingress = (!ingress.is_empty()).then(|| to_json(&ingress));
 
     let body = json!({"status": {"loadBalancer": {"ingress": ingress}, "conditions": conditions}});
-    merge_patch_at_revision::<Service>(&service.metadata, Some("status"), body)
+    status_patch::<Service>(&service.metadata, body)
 }

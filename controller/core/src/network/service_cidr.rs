@@ -17,8 +17,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use serde_json::json;
 
 use crate::framework::cache::{Cache, Key};
-use crate::framework::controller::{Context, Controller};
-use crate::framework::plan::{Plan, merge_patch_at_revision, set_finalizer};
+use crate::framework::controller::{Context, Controller, rule};
+use crate::framework::plan::{Plan, set_finalizer, status_patch};
 use crate::framework::settings::{CidrSet, ControllerSettings};
 use crate::framework::time::after;
 use crate::framework::watches::Watches;
@@ -47,13 +47,9 @@ pub struct ServiceCidrController {
 impl Controller for ServiceCidrController {
     const NAME: &'static str = "service-cidrs-controller";
     const RULES: &'static [Rule] = &[
-        Rule {
-            group: "networking.k8s.io",
-            resources: &["servicecidrs"],
-            verbs: &["get", "list", "patch", "watch"],
-        },
-        Rule { group: "networking.k8s.io", resources: &["servicecidrs/status"], verbs: &["patch"] },
-        Rule { group: "", resources: &["endpoints", "nodes", "services"], verbs: READ },
+        rule("networking.k8s.io", &["servicecidrs"], &["get", "list", "patch", "watch"]),
+        rule("networking.k8s.io", &["servicecidrs/status"], &["patch"]),
+        rule("", &["endpoints", "nodes", "services"], READ),
     ];
 
     fn watches(w: &mut impl Watches<Self>) {
@@ -169,7 +165,7 @@ fn write_condition(cidr: &ServiceCIDR, ready: Condition, now: Timestamp, plan: &
     condition::set(&mut conditions, ready, now);
     if conditions != current {
         let body = json!({"status": {"conditions": conditions}});
-        plan.push_finally(merge_patch_at_revision::<ServiceCIDR>(&cidr.metadata, Some("status"), body));
+        plan.push_finally(status_patch::<ServiceCIDR>(&cidr.metadata, body));
     }
 }
 
