@@ -93,17 +93,8 @@ pub async fn draft(
 fn build(deployment: &Deployment<'_>, context: &Path, references: BTreeSet<String>) -> Result<Build> {
     deployment.watcher.track_build(context, Dockerfile::find(context).as_deref());
     let name = ImageName::new(&deployment.target.namespace, &deployment.target.name)?;
-    let request = BuildRequest {
-        context: context.to_owned(),
-        contexts: Default::default(),
-        dockerfile: Dockerfile::read(context, None)?,
-        tags: Vec::new(),
-        options: Default::default(),
-        secrets: BTreeMap::new(),
-        no_cache: false,
-        pull: false,
-        pod: Default::default(),
-    };
+    let dockerfile = Dockerfile::read(context, None)?;
+    let request = BuildRequest { context: context.to_owned(), dockerfile, ..BuildRequest::default() };
     let repositories = references.into_iter().map(|reference| (reference, name.clone())).collect();
     Ok(Build { label: deployment.target.name.clone(), repositories, request })
 }

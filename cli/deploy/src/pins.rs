@@ -160,20 +160,13 @@ async fn fetch(target: &Target, reference: &str, flags: &RolloutArgs) -> Result<
     let name = lookup::name_in_namespace(reference, &target.namespace)?;
     let name = ImageName { repository: format!("{FETCHED_PREFIX}/{}", name.repository), ..name };
     let context = tempfile::tempdir().context("cannot create a temporary directory")?;
+    let text = format!("FROM {reference}\n");
     let mut request = BuildRequest {
         context: context.path().to_owned(),
-        contexts: Default::default(),
-        dockerfile: Dockerfile {
-            name: reference.to_owned(),
-            text: format!("FROM {reference}\n"),
-            path: None,
-        },
+        dockerfile: Dockerfile { name: reference.to_owned(), text, path: None },
         tags: vec![name.to_string()],
-        options: Default::default(),
-        secrets: BTreeMap::new(),
-        no_cache: false,
         pull: true,
-        pod: Default::default(),
+        ..BuildRequest::default()
     };
     flags.builds.apply_to_pod(&mut request.pod);
     let built = images::build::build(&target.client, &target.namespace, &request, flags.progress).await?;

@@ -33,7 +33,7 @@ pub use self::shared_flags::BuildFlags;
 use crate::names;
 
 /// What to build.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct BuildRequest {
     /// Directory whose files `COPY` and `ADD` read.
     pub context: PathBuf,

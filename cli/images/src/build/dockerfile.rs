@@ -15,7 +15,7 @@ const SURROUNDING_LINES: usize = 2;
 const MAX_MARKED_LINES: usize = 40;
 
 /// A Dockerfile that was read.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Dockerfile {
     /// Name for messages.
     pub name: String,
