@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use clap::Args;
 use kubectl::RunningCommand;
 use kubectl::client_config::GlobalArgs;
-use kubectl::error::Result;
 use kubectl::help::examples;
 
 use crate::flags::RolloutArgs;
@@ -45,11 +44,6 @@ pub struct DeployArgs {
 
 /// Runs `orlop deploy`.
 pub fn run(arguments: &DeployArgs) -> RunningCommand<'_> {
-    Box::pin(deploy(arguments))
-}
-
-async fn deploy(arguments: &DeployArgs) -> Result<()> {
     let DeployArgs { directory, project, service, rollout, connection } = arguments;
     Box::pin(release::run(Selection { project, directory: Some(directory), service }, rollout, connection))
-        .await
 }

@@ -45,12 +45,8 @@ struct Upload {
 }
 
 /// Returns the revision for a project. Nothing is changed before all that can be checked has been.
-pub async fn draft(deployment: &mut Deployment<'_>, project: &Project) -> Result<Draft> {
-    draft_for(deployment, project, None).await
-}
-
-/// Like [`draft`]. If a service is named, only its pod template is complete, and only its images are built.
-pub async fn draft_for(
+/// If a service is named, only its pod template is complete, and only its images are built.
+pub async fn draft(
     deployment: &mut Deployment<'_>,
     project: &Project,
     service: Option<&str>,

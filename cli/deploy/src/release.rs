@@ -148,10 +148,10 @@ impl Command<'_> {
             watcher: &self.watcher,
         };
         let draft = match source.content {
-            Content::Compose(project) => from_compose::draft(&mut deployment, &project).await?,
+            Content::Compose(project) => from_compose::draft(&mut deployment, &project, None).await?,
             Content::Dockerfile(options) => {
                 let project = from_compose::dockerfile_project(&deployment, service, &options)?;
-                from_compose::draft(&mut deployment, &project).await?
+                from_compose::draft(&mut deployment, &project, None).await?
             }
             Content::Manifests(documents, context) => {
                 from_manifests::draft(&mut deployment, session, documents, context).await?

@@ -65,7 +65,7 @@ pub async fn read(arguments: &RunArgs, project: &ProjectArgs, connection: &Globa
     let record = Record::of(state.app.as_ref())?;
     let mut deployment =
         Deployment { target, state, record, directory, review: None, flags: &flags, watcher: &watcher };
-    let draft = from_compose::draft_for(&mut deployment, &loaded, Some(service)).await?;
+    let draft = from_compose::draft(&mut deployment, &loaded, Some(service)).await?;
 
     if !deployment.state.has_namespace {
         // After the timeout, the server refuses the pod with the reason.
