@@ -16,6 +16,7 @@ mod up;
 
 use clap::{Args, Subcommand};
 use compose_core::Operation;
+use futures::TryFutureExt as _;
 use images::command_error;
 use kubectl::RunningCommand;
 use kubectl::client_config::GlobalArgs;
@@ -63,25 +64,20 @@ pub fn run(arguments: &ComposeArgs) -> RunningCommand<'_> {
     Box::pin(async move {
         let project = &arguments.project;
         let connection = &arguments.connection;
-        let operate =
-            |operation, arguments| Box::pin(lifecycle::run(operation, arguments, project, connection));
-        let get_images = |arguments, build| Box::pin(prepare::run(arguments, build, project, connection));
+        let operate = |operation, arguments| {
+            Box::pin(lifecycle::run(operation, arguments, project, connection)).map_err(command_error)
+        };
+        let get_images = |arguments, build| {
+            Box::pin(prepare::run(arguments, build, project, connection)).map_err(command_error)
+        };
         match &arguments.command {
             ComposeCommand::Up(arguments) => Box::pin(up::run(arguments, project, connection)).await,
             ComposeCommand::Down(arguments) => Box::pin(down::run(arguments, project, connection)).await,
-            ComposeCommand::Restart(arguments) => {
-                operate(Operation::Restart, arguments).await.map_err(command_error)
-            }
-            ComposeCommand::Stop(arguments) => {
-                operate(Operation::Stop, arguments).await.map_err(command_error)
-            }
-            ComposeCommand::Start(arguments) => {
-                operate(Operation::Start, arguments).await.map_err(command_error)
-            }
-            ComposeCommand::Build(build) => {
-                get_images(&build.common, Some(build)).await.map_err(command_error)
-            }
-            ComposeCommand::Pull(arguments) => get_images(arguments, None).await.map_err(command_error),
+            ComposeCommand::Restart(arguments) => operate(Operation::Restart, arguments).await,
+            ComposeCommand::Stop(arguments) => operate(Operation::Stop, arguments).await,
+            ComposeCommand::Start(arguments) => operate(Operation::Start, arguments).await,
+            ComposeCommand::Build(build) => get_images(&build.common, Some(build)).await,
+            ComposeCommand::Pull(arguments) => get_images(arguments, None).await,
             ComposeCommand::Ls(arguments) => Box::pin(ls::run(arguments, connection)).await,
             ComposeCommand::Ps(arguments) => Box::pin(ps::run(arguments, project, connection)).await,
             ComposeCommand::Logs(arguments) => Box::pin(logs::run(arguments, project, connection)).await,

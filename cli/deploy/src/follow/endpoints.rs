@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use acme_core::source::CONDITION;
 use anyhow::{Context as _, Result, bail, ensure};
+use api::json::fields::items;
 use api_typed::app::{AppSpec, ObjectId};
 use api_typed::load_balancer;
 use api_typed::object::Object as _;
@@ -37,7 +38,6 @@ enum Endpoint {
 
 /// Returns the endpoints of a revision, with one URL for each host: that of its shortest path.
 fn endpoints(spec: &AppSpec) -> Vec<Endpoint> {
-    let items = |value: &Value| value.as_array().cloned().unwrap_or_default();
     let mut hosts = BTreeMap::<String, (String, Url)>::new();
     let mut services = Vec::new();
     for object in &spec.objects {
@@ -46,17 +46,15 @@ fn endpoints(spec: &AppSpec) -> Vec<Endpoint> {
         if id.is("", "Service") && spec["type"] == "LoadBalancer" {
             services.push(Endpoint::LoadBalancer(id.name));
         } else if id.is("networking.k8s.io", "Ingress") {
-            let secured: Vec<Value> =
+            let secured: Vec<&Value> =
                 items(&spec["tls"]).iter().flat_map(|tls| items(&tls["hosts"])).collect();
             for rule in items(&spec["rules"]) {
                 let Some(host) = rule["host"].as_str() else { continue };
                 let wildcard = format!("*.{}", host.split_once('.').unwrap_or_default().1);
-                let has_tls = secured.iter().any(|name| *name == host || *name == wildcard);
-                let paths = items(&rule["http"]["paths"]);
-                let path = paths
-                    .iter()
-                    .map(|path| path["path"].as_str().unwrap_or("/"))
-                    .min_by_key(|path| path.len());
+                let has_tls = secured.iter().any(|&name| *name == host || *name == wildcard);
+                let paths =
+                    items(&rule["http"]["paths"]).iter().map(|path| path["path"].as_str().unwrap_or("/"));
+                let path = paths.min_by_key(|path| path.len());
                 let url = Url { has_tls, host: host.to_owned(), path: path.unwrap_or("/").to_owned() };
                 if hosts.get(host).is_none_or(|(_, known)| url.path.len() < known.path.len()) {
                     hosts.insert(host.to_owned(), (id.name.clone(), url));
