@@ -5,7 +5,6 @@
 
 mod archive;
 mod check;
-mod files;
 mod images;
 mod prune;
 #[cfg(test)]
@@ -47,6 +46,9 @@ const MANIFEST_FILE: &str = "volumes.json";
 const VOLUMES_DIR: &str = "/volumes";
 /// Host name of all snapshots of Orlop. Other snapshots in the repository are never read or deleted.
 const HOST: &str = "orlop";
+
+/// Function that gets each file of a volume in a backup.
+type Visitor<'a> = &'a mut dyn FnMut(&Entry, &Node) -> Result<()>;
 
 /// Purpose for which a repository is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -306,19 +308,27 @@ impl Repository {
         Ok(Backup { id: snapshot.id.to_string(), time, manifest, snapshot })
     }
 
-    /// Sends the files of a volume to a node.
-    pub(crate) fn read_volume(&self, volume: &str, data: &VolumeBackup, upload: &mut Upload) -> Result<()> {
+    /// Calls `visit` with the root directory of a volume, and with everything below it.
+    pub(crate) fn walk_volume(&self, volume: &str, data: &VolumeBackup, visit: Visitor) -> Result<()> {
         let root = self.node(data.tree.parse().map_err(failed)?, &volume_path(volume))?;
-        upload.add(&to_entry(Path::new(""), &root))?;
+        visit(&to_entry(Path::new(""), &root), &root)?;
         for file in self.inner.ls(&root, &LsOptions::default().recursive(true)).map_err(failed)? {
             let (path, node) = file.map_err(failed)?;
-            if upload.add(&to_entry(&path, &node))? {
-                let dumped = self.dump(&node, upload);
+            visit(&to_entry(&path, &node), &node)?;
+        }
+        Ok(())
+    }
+
+    /// Sends the files of a volume to a node.
+    pub(crate) fn read_volume(&self, volume: &str, data: &VolumeBackup, upload: &mut Upload) -> Result<()> {
+        self.walk_volume(volume, data, &mut |entry, node| {
+            if upload.add(entry)? && !node.is_dir() {
+                let dumped = self.dump(node, upload);
                 // An error of the node is the more exact one.
                 dumped.or_else(|error| upload.flush().map_err(Into::into).and(Err(error)))?;
             }
-        }
-        Ok(())
+            Ok(())
+        })
     }
 
     fn delete<'a>(&self, snapshots: impl Iterator<Item = &'a SnapshotFile>) -> Result<()> {

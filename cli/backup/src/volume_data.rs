@@ -281,7 +281,10 @@ impl Restore<'_> {
     fn summary(&self, source: &str) -> Result<Option<Summary>> {
         let Some(data) = self.backup.manifest.volumes.get(source) else { return Ok(None) };
         let mut summary = Summary::default();
-        self.repository.list_volume(source, data, |entry| add_entry(&mut summary, entry))?;
+        self.repository.walk_volume(source, data, &mut |entry, _| {
+            add_entry(&mut summary, entry);
+            Ok(())
+        })?;
         Ok(Some(summary))
     }
 
