@@ -129,11 +129,8 @@ fn refusal(target: &Target, error: ClientError) -> anyhow::Error {
 async fn create_secret(target: &Target, secret: &HashedSecret) -> Result<()> {
     let resource = RestMapping::of::<Secret>();
     let object = secret.to_object();
-    match target
-        .client
-        .create_object(&resource, Some(&target.namespace), &object, &WriteParams::default())
-        .await
-    {
+    let params = WriteParams::default();
+    match target.client.create_object(&resource, Some(&target.namespace), &object, &params).await {
         Err(error) if error.is_already_exists() => Ok(()),
         created => created.map(drop).with_context(|| format!("cannot create the Secret {}", secret.name)),
     }
@@ -153,10 +150,8 @@ async fn send(deployment: &Deployment<'_>, change: &Change, dry_run: bool) -> Re
     let mut app = App::new(&target.name, change.spec().cloned().unwrap_or_default());
     app.metadata.annotations =
         Some(annotations.into_iter().map(|(key, text)| (key.to_owned(), text)).collect());
-    target
-        .client
-        .create_object(&RestMapping::of::<App>(), Some(&target.namespace), &json!(app), &params)
-        .await
+    let resource = RestMapping::of::<App>();
+    target.client.create_object(&resource, Some(&target.namespace), &json!(app), &params).await
 }
 
 /// Returns the JSON patch for a change. It fails if `spec` has changed since `app` was read, but not if the status has.

@@ -7,6 +7,7 @@ mod settings;
 use std::time::Duration;
 
 use clap::Args;
+use client::ClientError;
 use client::core::object::RestMapping;
 use client::core::writes::{PatchType, Precondition};
 use client::params::{DeleteOptions, Patch, WriteParams};
@@ -90,8 +91,7 @@ pub async fn run(arguments: &RunArgs, project: &ProjectArgs, connection: &Global
     let mut signals = Signals::new()?;
     let client = &session.client;
     let namespace = session.namespace.as_str();
-    let pod =
-        client.create_object(&pod_lookup::resource(), Some(namespace), &pod, &WriteParams::default()).await?;
+    let pod = create(session, &pod_lookup::resource(), &pod).await?;
     let name = text_at(&pod, "/metadata/name");
     let mut may_run = false;
     let command = async {
@@ -131,16 +131,16 @@ pub async fn run(arguments: &RunArgs, project: &ProjectArgs, connection: &Global
     Error::all([result, deleted].into_iter().filter_map(Result::err).collect())
 }
 
+async fn create(session: &CliSession, resource: &RestMapping, object: &Value) -> Result<Value, ClientError> {
+    session.client.create_object(resource, Some(&session.namespace), object, &WriteParams::default()).await
+}
+
 /// Creates the claims of volumes that are not deployed. They stay, and a later deployment uses them.
 async fn create_claims(settings: &Settings, pod: &Value) -> Result<()> {
     let Settings { session, app, spec, .. } = settings;
     let resource = RestMapping::of::<PersistentVolumeClaim>();
     for claim in objects::new_claims(pod, spec, app.as_ref().map(|app| &app.spec)) {
-        match session
-            .client
-            .create_object(&resource, Some(&session.namespace), claim, &WriteParams::default())
-            .await
-        {
+        match create(session, &resource, claim).await {
             Ok(_) => report!("persistentvolumeclaim/{} created", text_at(claim, "/metadata/name")),
             Err(error) if error.is_already_exists() => {}
             Err(error) => return Err(error.into()),
@@ -162,10 +162,7 @@ async fn create_dependents(
     let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": metadata["name"], "uid": metadata["uid"]});
     for (resource, mut object) in dependents {
         object["metadata"]["ownerReferences"] = json!([owner]);
-        session
-            .client
-            .create_object(&resource, Some(&session.namespace), &object, &WriteParams::default())
-            .await?;
+        create(session, &resource, &object).await?;
     }
 
     let patch = Patch::new(PatchType::Merge, json!({"spec": {"schedulingGates": null}}));
