@@ -45,10 +45,9 @@ pub(crate) fn keep<'a>(
     let unchanged = "save its files before you change the service; from then on, it is kept";
     if let Some(advice) = obstacle(workload).or(is_deployed.then_some(unchanged)) {
         for path in template.anonymous.values() {
-            cx.warn(
-                &key,
-                format!("the anonymous volume {path} is emptied when the pod is replaced; {advice}"),
-            );
+            let message =
+                format!("the anonymous volume {path} is emptied when the pod is replaced; {advice}");
+            cx.warn(&key, message);
         }
         return;
     }

@@ -81,10 +81,9 @@ fn apply_options(cx: &mut Context<'_>, members: &mut BTreeMap<&str, Member<'_>>)
                 || "several services could get the requests".to_owned(),
                 |name| format!("there is no active service {name}"),
             );
-            cx.refuse(
-                &Key::default(),
-                format!("--host {host}: {problem}; write --host SERVICE={host} with one of {names}"),
-            );
+            let message =
+                format!("--host {host}: {problem}; write --host SERVICE={host} with one of {names}");
+            cx.refuse(&Key::default(), message);
             continue;
         };
         if replaced.insert(name) {
@@ -150,10 +149,10 @@ fn leave_ports_to_gateway(cx: &mut Context<'_>, member: &mut Member<'_>, extensi
         }
         if let Some(holder) = ports::holder(cx, (port, TCP)).filter(|holder| !is_gateway(holder)) {
             let holder = holder.key();
-            cx.refuse(
-                &extension.at("host"),
-                format!("the gateway needs port {port} of the nodes, which the Service {holder} has; move that to another port"),
+            let message = format!(
+                "the gateway needs port {port} of the nodes, which the Service {holder} has; move that to another port"
             );
+            cx.refuse(&extension.at("host"), message);
         }
     }
 }

@@ -160,10 +160,9 @@ fn inherited(
         let anonymous =
             other.service.volumes.iter().filter(|it| it.kind == MountKind::Volume && it.source.is_none());
         for path in anonymous.map(|it| it.target.clone()).chain(image_volumes(other, &mounts)) {
-            cx.refuse(
-                &key,
-                format!("the anonymous volume {path} cannot be shared; mount a named volume there in {name}"),
-            );
+            let message =
+                format!("the anonymous volume {path} cannot be shared; mount a named volume there in {name}");
+            cx.refuse(&key, message);
         }
         mounts.retain(|_, mounted| mounted.volume.1["emptyDir"]["medium"].is_null());
         mounts.values_mut().for_each(|mounted| mounted.read_only |= mode == "ro");
@@ -229,10 +228,9 @@ fn mounted(
             Some(Mounted { fields, read_only: true, ..private(service, &path, image_volume(&image)) })
         }
         _ => {
-            cx.refuse(
-                key,
-                "must be a volume, a tmpfs, or a bind mount or an image with a source; use a named volume",
-            );
+            let message =
+                "must be a volume, a tmpfs, or a bind mount or an image with a source; use a named volume";
+            cx.refuse(key, message);
             None
         }
     }

@@ -256,10 +256,9 @@ fn check_claims(cx: &mut Context<'_>, key: &Key<'_>, claims: &BTreeSet<String>, 
     let command = format!("orlop volume move {names} -n {} --to-node {node}", cx.options.namespace);
     if cluster.volumes.is_empty() {
         // The user may not list volumes, which can have been moved since their creation.
-        cx.warn(
-            key,
-            format!("{problem}, but some were created on another one; if pods stay Pending, run: {command}"),
-        );
+        let message =
+            format!("{problem}, but some were created on another one; if pods stay Pending, run: {command}");
+        cx.warn(key, message);
     } else {
         cx.refuse(key, format!("{problem}, but some are on another one; run: {command}"));
     }

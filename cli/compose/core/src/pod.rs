@@ -138,10 +138,9 @@ fn add_hostname(cx: &mut Context<'_>, service: &Service, on_host: bool, template
     } else if is_dns1123_subdomain(&name) && name.len() <= MAX_HOSTNAME {
         template.set(cx, &key, &["hostnameOverride"], json!(name));
     } else {
-        cx.warn(
-            &key,
-            format!("the pod cannot have the host name {name}; use at most 64 letters, digits, '-' and '.'"),
-        );
+        let message =
+            format!("the pod cannot have the host name {name}; use at most 64 letters, digits, '-' and '.'");
+        cx.warn(&key, message);
     }
 }
 

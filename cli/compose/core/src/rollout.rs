@@ -56,10 +56,9 @@ pub(crate) fn add<'a>(cx: &mut Context<'a>, workloads: &Workloads<'_, 'a>, mut t
         // That alone is no reason to replace the pods of a server.
         if workload.may_complete && !cx.options.plain && !is_deployed {
             template.annotations.insert(MAY_COMPLETE.to_owned(), "true".to_owned());
-            template
-                .containers
-                .iter_mut()
-                .for_each(|container| container["restartPolicy"] = json!("OnFailure"));
+            for container in &mut template.containers {
+                container["restartPolicy"] = json!("OnFailure");
+            }
         }
         anonymous::keep(cx, workload, &mut template, is_deployed);
         let is_replaced = add_workload(cx, workload, &template);
@@ -137,10 +136,9 @@ fn check_health_conditions(cx: &mut Context<'_>, workloads: &Workloads<'_, '_>, 
                 continue;
             }
             if other.image.config.is_some() || health::is_disabled(other) {
-                cx.refuse(
-                    &key,
-                    format!("{name} has no healthcheck; add one, or use the condition service_started"),
-                );
+                let message =
+                    format!("{name} has no healthcheck; add one, or use the condition service_started");
+                cx.refuse(&key, message);
             } else {
                 cx.warn(&key, format!("the HEALTHCHECK of the image is unknown, so it is not waited for; give {name} a healthcheck"));
             }
@@ -283,10 +281,9 @@ fn strategy(cx: &mut Context<'_>, workload: &Workload<'_, '_>, template: &Templa
         None => !template.is_exclusive && !fills_nodes,
         Some("start-first") => {
             if template.is_exclusive {
-                cx.warn(
-                    &key.at("order"),
-                    "the old and the new pod use the same volumes, ports or devices at the same time",
-                );
+                let message =
+                    "the old and the new pod use the same volumes, ports or devices at the same time";
+                cx.warn(&key.at("order"), message);
             }
             true
         }

@@ -57,15 +57,8 @@ fn add_cluster_ip<'a>(
 ) {
     let mut known = BTreeMap::new();
     for member in &workload.members {
-        known.extend(
-            member
-                .ports
-                .exposed
-                .iter()
-                .copied()
-                .chain(member.http_port.map(|port| (port, TCP)))
-                .map(|it| (it, None)),
-        );
+        let http_port = member.http_port.map(|port| (port, TCP));
+        known.extend(member.ports.exposed.iter().copied().chain(http_port).map(|it| (it, None)));
     }
     known.extend(workload.members.iter().flat_map(|member| member.ports.declared.clone()));
     let mut ports: Vec<Value> =
@@ -132,10 +125,9 @@ fn aliases<'a>(
         }
         let owner = *owners.entry(name.clone()).or_insert(main);
         if owner != main {
-            cx.warn(
-                &key,
-                format!("the name {name} leads only to {owner}, in all networks; give each service its own"),
-            );
+            let message =
+                format!("the name {name} leads only to {owner}, in all networks; give each service its own");
+            cx.warn(&key, message);
         }
         owner == main
     });

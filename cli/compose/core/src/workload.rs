@@ -197,10 +197,9 @@ fn kind(cx: &mut Context<'_>, member: &Member<'_>, is_shared: bool) -> Kind {
         cx.warn(&key, "the service is restarted after each failure, because it has ports, a healthcheck or dependents, or is global");
     }
     if member.idle.is_some() && (has_dependents || kind != Kind::Deployment) {
-        cx.refuse(
-            &key.at(EXTENSION).at("idle"),
-            "a service that is global, or that others depend on, cannot be scaled to zero; remove the key",
-        );
+        let message =
+            "a service that is global, or that others depend on, cannot be scaled to zero; remove the key";
+        cx.refuse(&key.at(EXTENSION).at("idle"), message);
     }
     kind
 }

@@ -34,11 +34,8 @@ pub(crate) struct Healthcheck {
 
 /// Returns whether `healthcheck` turns all probes off.
 pub(crate) fn is_disabled(member: &Member<'_>) -> bool {
-    member
-        .service
-        .healthcheck
-        .as_ref()
-        .is_some_and(|it| it.disable || it.test.first().is_some_and(|it| it == "NONE"))
+    let healthcheck = member.service.healthcheck.as_ref();
+    healthcheck.is_some_and(|it| it.disable || it.test.first().is_some_and(|it| it == "NONE"))
 }
 
 /// Returns the startup probe and the readiness probe.
@@ -113,12 +110,8 @@ impl Healthcheck {
             _ => return None,
         };
         let duration = |own: Option<Duration>, nanos: i64, default: Duration| {
-            seconds(
-                [own.unwrap_or_default(), Duration::from_nanos(nanos.max(0).unsigned_abs())]
-                    .into_iter()
-                    .find(|it| !it.is_zero())
-                    .unwrap_or(default),
-            )
+            let choices = [own.unwrap_or_default(), Duration::from_nanos(nanos.max(0).unsigned_abs())];
+            seconds(choices.into_iter().find(|it| !it.is_zero()).unwrap_or(default))
         };
         let retries = [own.retries.unwrap_or(0), image.retries.max(0).unsigned_abs()]
             .into_iter()

@@ -61,10 +61,9 @@ fn content(cx: &mut Context<'_>, key: &Key<'_>, object: &FileObject) -> Vec<u8> 
         match cx.inputs.files.get(path) {
             Some(Ok(content)) => return content.clone(),
             Some(Err(cause)) => {
-                cx.refuse(
-                    &key.at("file"),
-                    format!("cannot read {}: {cause}; create the file, or correct the path", path.display()),
-                );
+                let message =
+                    format!("cannot read {}: {cause}; create the file, or correct the path", path.display());
+                cx.refuse(&key.at("file"), message);
             }
             None => {}
         }
@@ -89,20 +88,12 @@ fn external(
     let requirements = &mut cx.requirements;
     let (kind, command, existing, source) = if is_secret {
         requirements.external_secrets.insert(name.clone());
-        (
-            "Secret",
-            "secret generic",
-            &cluster.secrets,
-            json!({"secret": {"secretName": name, "defaultMode": mode}}),
-        )
+        let source = json!({"secret": {"secretName": name, "defaultMode": mode}});
+        ("Secret", "secret generic", &cluster.secrets, source)
     } else {
         requirements.external_config_maps.insert(name.clone());
-        (
-            "ConfigMap",
-            "configmap",
-            &cluster.config_maps,
-            json!({"configMap": {"name": name, "defaultMode": mode}}),
-        )
+        let source = json!({"configMap": {"name": name, "defaultMode": mode}});
+        ("ConfigMap", "configmap", &cluster.config_maps, source)
     };
     let wanted = &object.name;
     let namespace = &cx.options.namespace;
