@@ -217,13 +217,8 @@ impl Restore<'_> {
             FileAction::Use(_) => ensure!(name.is_some(), "node {} no longer has its file", plan.node),
             FileAction::CreateEmpty => {
                 let bytes = storage::capacity_bytes(&plan.volume).unsigned_abs();
-                client
-                    .create(
-                        &id,
-                        Size { bytes, journal_blocks: u32::MAX, blocks_per_group: 0, inodes_per_group: 0 },
-                        false,
-                    )?
-                    .commit()?;
+                let size = Size { bytes, journal_blocks: u32::MAX, blocks_per_group: 0, inodes_per_group: 0 };
+                client.create(&id, size, false)?.commit()?;
             }
             FileAction::Upload { replace } => {
                 self.upload(plan, &id, replace)?;

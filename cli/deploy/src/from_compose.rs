@@ -329,14 +329,11 @@ async fn read_cluster(deployment: &Deployment<'_>, required: &Requirements) -> R
             Vec::new()
         })
     }
-    let target = &deployment.target;
+    let Deployment { target, state, .. } = deployment;
     let secret_keys = |secret: core::Secret| secret.data.unwrap_or_default().into_keys().collect();
     let config_keys = |map: ConfigMap| {
-        map.data
-            .unwrap_or_default()
-            .into_keys()
-            .chain(map.binary_data.unwrap_or_default().into_keys())
-            .collect()
+        let binary = map.binary_data.unwrap_or_default().into_keys();
+        map.data.unwrap_or_default().into_keys().chain(binary).collect()
     };
     let (claims, services, ingresses, nodes, volumes, secrets, config_maps) = tokio::try_join!(
         cluster::list(&target.client, Some(&target.namespace)),
@@ -350,12 +347,8 @@ async fn read_cluster(deployment: &Deployment<'_>, required: &Requirements) -> R
     let is_own =
         |it: &Ingress| it.namespace() == target.namespace && it.label(APP_LABEL) == Some(&target.name);
     Ok(Cluster {
-        previous: deployment
-            .state
-            .app
-            .as_ref()
-            .map(|app| deployment.state.running.as_ref().unwrap_or(&app.spec).clone()),
-        is_restricted: deployment.state.pod_security.enforced.level == SecurityLevel::Restricted,
+        previous: state.app.as_ref().map(|app| state.running.as_ref().unwrap_or(&app.spec).clone()),
+        is_restricted: state.pod_security.enforced.level == SecurityLevel::Restricted,
         claims,
         services,
         has_other_ingresses: !ingresses.iter().all(is_own),

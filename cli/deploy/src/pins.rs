@@ -211,10 +211,8 @@ impl Pins {
                          image with `orlop image pull` or `load`"
                     );
                 }
-                return Ok((
-                    Ok(in_cluster(target, record, &ImageName { digest: Some(digest), ..name }).await?),
-                    false,
-                ));
+                let image = in_cluster(target, record, &ImageName { digest: Some(digest), ..name }).await?;
+                return Ok((Ok(image), false));
             }
             let age = record
                 .resolved
@@ -228,10 +226,8 @@ impl Pins {
             let public =
                 public.get_or_try_init(|| cluster::list_images(&target.client, PUBLIC_NAMESPACE)).await?;
             if lookup::find(public, &name).is_some() {
-                return Ok((
-                    Err(Missing::Public(ImageName { namespace: PUBLIC_NAMESPACE.into(), ..name })),
-                    false,
-                ));
+                let source = ImageName { namespace: PUBLIC_NAMESPACE.into(), ..name };
+                return Ok((Err(Missing::Public(source)), false));
             }
             if policy == PullPolicy::Never && is_on_a_node(target, reference).await? {
                 return Ok((Ok(Image { reference: reference.clone(), config: None }), false));
@@ -241,10 +237,8 @@ impl Pins {
                     "the namespace does not have it; add it with `orlop image load`, `pull` or `orlop build`"
                 );
             }
-            Ok((
-                in_registry(reference).await.map_err(|error| Missing::Unreachable(format!("{error:#}"))),
-                true,
-            ))
+            let image = in_registry(reference).await;
+            Ok((image.map_err(|error| Missing::Unreachable(format!("{error:#}"))), true))
         };
         let all = wanted.iter().map(async |(reference, policy)| {
             find(reference, *policy).await.with_context(|| format!("cannot use the image {reference}"))

@@ -117,13 +117,8 @@ impl Session {
         let path = format!("/apis/{path}");
         let request =
             Client::new_request_with_body(Method::POST, &path, "application/json", body.to_string())?;
-        Ok(self
-            .client
-            .request::<Value>(request)
-            .await?
-            .get_mut("status")
-            .map(Value::take)
-            .unwrap_or_default())
+        let mut review: Value = self.client.request(request).await?;
+        Ok(review.get_mut("status").map(Value::take).unwrap_or_default())
     }
 
     /// Whether the user is allowed a request now.

@@ -44,12 +44,8 @@ impl<'a> Objects<'a> {
             Some(present) => (present, false),
             None => {
                 let namespace = target.key.namespace_opt();
-                match cluster.block_on(cluster.client.create_object(
-                    &target.resource,
-                    namespace,
-                    &object,
-                    &params,
-                )) {
+                let request = cluster.client.create_object(&target.resource, namespace, &object, &params);
+                match cluster.block_on(request) {
                     Err(error) if error.is_already_exists() => {
                         (cluster.block_on(cluster.client.get_object(&target))?, false)
                     }

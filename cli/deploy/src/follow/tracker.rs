@@ -84,15 +84,12 @@ fn stage_of(status: &AppStatus, revision: &Revision) -> Stage {
 impl Tracker {
     /// Returns the tracker for an App as it was written.
     pub fn new(app: &App) -> Self {
+        let last = app.status.as_ref().and_then(|status| status.revisions.last());
         Self {
             uid: app.uid().to_owned(),
             generation: app.metadata.generation.unwrap_or(0),
             digest: app.spec.digest(),
-            earlier: app
-                .status
-                .as_ref()
-                .and_then(|status| status.revisions.last())
-                .map_or(0, |last| last.number),
+            earlier: last.map_or(0, |last| last.number),
             number: None,
             shown: BTreeMap::new(),
         }
