@@ -69,7 +69,7 @@ const JOB_DEADLINE_SECONDS: u32 = 3600;
 
 /// Desired state of the application. Each change is a revision.
 #[derive(Clone, CustomResource, Debug, Default, Deserialize, JsonSchema, PartialEq, Serialize)]
-#[kube(group = "orlop.dev", version = "v1", kind = "App", plural = "apps", namespaced)]
+#[kube(group = "orlop.dev", version = "v1", kind = "App", namespaced)]
 #[kube(status = "AppStatus", derive = "Default", doc = "Application that is rolled out and back as a whole.")]
 #[kube(schema = "disabled", crates(kube_core = "kube_core"))]
 #[serde(default, rename_all = "camelCase")]

@@ -59,7 +59,7 @@ pub struct Reference {
 
 /// Specification of a GatewayClass.
 #[derive(Clone, CustomResource, Debug, Default, Deserialize, Serialize)]
-#[kube(group = "gateway.networking.k8s.io", version = "v1", kind = "GatewayClass", plural = "gatewayclasses")]
+#[kube(group = "gateway.networking.k8s.io", version = "v1", kind = "GatewayClass")]
 #[kube(status = "Value", doc = "Controller and parameters of Gateways.")]
 #[kube(schema = "disabled", crates(kube_core = "kube_core"))]
 #[serde(default, rename_all = "camelCase")]
@@ -70,13 +70,7 @@ pub struct GatewayClassSpec {
 
 /// Specification of a Gateway.
 #[derive(Clone, CustomResource, Debug, Default, Deserialize, Serialize)]
-#[kube(
-    group = "gateway.networking.k8s.io",
-    version = "v1",
-    kind = "Gateway",
-    plural = "gateways",
-    namespaced
-)]
+#[kube(group = "gateway.networking.k8s.io", version = "v1", kind = "Gateway", namespaced)]
 #[kube(status = "Value", doc = "Addresses and listeners that routes attach to.")]
 #[kube(schema = "disabled", crates(kube_core = "kube_core"))]
 #[serde(default, rename_all = "camelCase")]
@@ -155,13 +149,7 @@ pub struct FrontendValidation {
 
 /// Specification of a ListenerSet.
 #[derive(Clone, CustomResource, Debug, Default, Deserialize, Serialize)]
-#[kube(
-    group = "gateway.networking.k8s.io",
-    version = "v1",
-    kind = "ListenerSet",
-    plural = "listenersets",
-    namespaced
-)]
+#[kube(group = "gateway.networking.k8s.io", version = "v1", kind = "ListenerSet", namespaced)]
 #[kube(status = "Value", doc = "Additional listeners of a Gateway.")]
 #[kube(schema = "disabled", crates(kube_core = "kube_core"))]
 #[serde(default, rename_all = "camelCase")]
@@ -213,13 +201,7 @@ pub struct AllowedNamespaces {
 
 /// Specification of a ReferenceGrant.
 #[derive(Clone, CustomResource, Debug, Default, Deserialize, Serialize)]
-#[kube(
-    group = "gateway.networking.k8s.io",
-    version = "v1",
-    kind = "ReferenceGrant",
-    plural = "referencegrants",
-    namespaced
-)]
+#[kube(group = "gateway.networking.k8s.io", version = "v1", kind = "ReferenceGrant", namespaced)]
 #[kube(doc = "Permission for references from other namespaces.")]
 #[kube(schema = "disabled", crates(kube_core = "kube_core"))]
 #[serde(default)]
@@ -232,13 +214,7 @@ pub struct ReferenceGrantSpec {
 
 /// Specification of a BackendTLSPolicy.
 #[derive(Clone, CustomResource, Debug, Default, Deserialize, Serialize)]
-#[kube(
-    group = "gateway.networking.k8s.io",
-    version = "v1",
-    kind = "BackendTLSPolicy",
-    plural = "backendtlspolicies",
-    namespaced
-)]
+#[kube(group = "gateway.networking.k8s.io", version = "v1", kind = "BackendTLSPolicy", namespaced)]
 #[kube(root = "BackendTlsPolicy", status = "Value", doc = "Settings for TLS to the backends of a Service.")]
 #[kube(schema = "disabled", crates(kube_core = "kube_core"))]
 #[serde(default, rename_all = "camelCase")]

@@ -11,13 +11,7 @@ use crate::custom_resource::impl_custom_resources;
 
 /// Fields of a [`PodIdentity`]. In JSON they are at the top level: the kind has no `spec`.
 #[derive(Clone, CustomResource, Debug, Default, Deserialize, Serialize)]
-#[kube(
-    group = "networking.orlop.dev",
-    version = "v1",
-    kind = "PodIdentity",
-    plural = "podidentities",
-    namespaced
-)]
+#[kube(group = "networking.orlop.dev", version = "v1", kind = "PodIdentity", namespaced)]
 #[kube(no_spec, doc = "Metadata, labels, addresses and named ports of a pod.")]
 #[kube(schema = "disabled", crates(kube_core = "kube_core"))]
 #[serde(rename_all = "camelCase", default)]

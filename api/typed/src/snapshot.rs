@@ -26,13 +26,7 @@ pub const DEFAULT_FREEZE_TIMEOUT_SECONDS: u32 = 30;
 
 /// Specification of a [`VolumeSnapshot`].
 #[derive(Clone, CustomResource, Debug, Default, Deserialize, Serialize)]
-#[kube(
-    group = "snapshot.storage.k8s.io",
-    version = "v1",
-    kind = "VolumeSnapshot",
-    plural = "volumesnapshots",
-    namespaced
-)]
+#[kube(group = "snapshot.storage.k8s.io", version = "v1", kind = "VolumeSnapshot", namespaced)]
 #[kube(status = "Value", doc = "Request of a user for a snapshot.")]
 #[kube(schema = "disabled", crates(kube_core = "kube_core"))]
 #[serde(default, rename_all = "camelCase")]
@@ -51,12 +45,7 @@ pub struct SnapshotSource {
 
 /// Specification of a [`VolumeSnapshotContent`].
 #[derive(Clone, CustomResource, Debug, Default, Deserialize, Serialize)]
-#[kube(
-    group = "snapshot.storage.k8s.io",
-    version = "v1",
-    kind = "VolumeSnapshotContent",
-    plural = "volumesnapshotcontents"
-)]
+#[kube(group = "snapshot.storage.k8s.io", version = "v1", kind = "VolumeSnapshotContent")]
 #[kube(
     status = "ContentStatus",
     derive = "Default",
@@ -95,12 +84,7 @@ pub struct ContentStatus {
 
 /// Fields of a [`VolumeSnapshotClass`]. In JSON they are at the top level: the kind has no `spec`.
 #[derive(Clone, CustomResource, Debug, Default, Deserialize, Serialize)]
-#[kube(
-    group = "snapshot.storage.k8s.io",
-    version = "v1",
-    kind = "VolumeSnapshotClass",
-    plural = "volumesnapshotclasses"
-)]
+#[kube(group = "snapshot.storage.k8s.io", version = "v1", kind = "VolumeSnapshotClass")]
 #[kube(no_spec, doc = "Driver and settings of snapshots.")]
 #[kube(schema = "disabled", crates(kube_core = "kube_core"))]
 #[serde(default, rename_all = "camelCase")]

@@ -15,52 +15,28 @@ pub trait RouteKind: GatewayKind {
 
 /// Specification of an HTTPRoute.
 #[derive(Clone, CustomResource, Debug, Default, Deserialize, Serialize)]
-#[kube(
-    group = "gateway.networking.k8s.io",
-    version = "v1",
-    kind = "HTTPRoute",
-    plural = "httproutes",
-    namespaced
-)]
+#[kube(group = "gateway.networking.k8s.io", version = "v1", kind = "HTTPRoute", namespaced)]
 #[kube(root = "HttpRoute", status = "Value", doc = "Route of HTTP requests.")]
 #[kube(schema = "disabled", crates(kube_core = "kube_core"))]
 pub struct HttpRouteSpec(pub RouteSpec);
 
 /// Specification of a GRPCRoute.
 #[derive(Clone, CustomResource, Debug, Default, Deserialize, Serialize)]
-#[kube(
-    group = "gateway.networking.k8s.io",
-    version = "v1",
-    kind = "GRPCRoute",
-    plural = "grpcroutes",
-    namespaced
-)]
+#[kube(group = "gateway.networking.k8s.io", version = "v1", kind = "GRPCRoute", namespaced)]
 #[kube(root = "GrpcRoute", status = "Value", doc = "Route of gRPC calls.")]
 #[kube(schema = "disabled", crates(kube_core = "kube_core"))]
 pub struct GrpcRouteSpec(pub RouteSpec);
 
 /// Specification of a TLSRoute.
 #[derive(Clone, CustomResource, Debug, Default, Deserialize, Serialize)]
-#[kube(
-    group = "gateway.networking.k8s.io",
-    version = "v1",
-    kind = "TLSRoute",
-    plural = "tlsroutes",
-    namespaced
-)]
+#[kube(group = "gateway.networking.k8s.io", version = "v1", kind = "TLSRoute", namespaced)]
 #[kube(root = "TlsRoute", status = "Value", doc = "Route of TLS connections.")]
 #[kube(schema = "disabled", crates(kube_core = "kube_core"))]
 pub struct TlsRouteSpec(pub RouteSpec);
 
 /// Specification of a TCPRoute.
 #[derive(Clone, CustomResource, Debug, Default, Deserialize, Serialize)]
-#[kube(
-    group = "gateway.networking.k8s.io",
-    version = "v1",
-    kind = "TCPRoute",
-    plural = "tcproutes",
-    namespaced
-)]
+#[kube(group = "gateway.networking.k8s.io", version = "v1", kind = "TCPRoute", namespaced)]
 #[kube(root = "TcpRoute", status = "Value", doc = "Route of TCP connections.")]
 #[kube(schema = "disabled", crates(kube_core = "kube_core"))]
 pub struct TcpRouteSpec(pub RouteSpec);
