@@ -8,9 +8,7 @@ use std::time::Duration;
 
 use api_typed::json::ToJson as _;
 use api_typed::object::{ObjectKey, TypedObject};
-use client_core::event_correlator::{
-    CorrelateResult, CorrelatorOptions, EventCorrelator, EventInfo, EventRecord, EventType,
-};
+use client_core::event_correlator::{CorrelateResult, EventCorrelator, EventInfo, EventRecord, EventType};
 use client_core::object::{ObjectRef, RestMapping};
 use client_core::writes::PatchType;
 use http::Method;
@@ -136,12 +134,11 @@ impl fmt::Debug for EventRecorder {
 impl RecorderInner {
     fn start(&self) -> mpsc::Sender<RecorderMessage> {
         let (sender, receiver) = mpsc::channel(QUEUE_LIMIT);
-        let limits = CorrelatorOptions { remembered: 4096 / SHARDS, ..CorrelatorOptions::default() };
         let writer = EventWriter {
             client: self.client.clone(),
             source: self.source.clone(),
             instance: self.instance.clone(),
-            correlator: EventCorrelator::new(limits),
+            correlator: EventCorrelator::new(4096 / SHARDS),
         };
         self.runtime.spawn(writer.run(receiver));
         sender

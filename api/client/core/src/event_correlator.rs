@@ -12,6 +12,17 @@ use k8s_openapi::api::core::v1::ObjectReference;
 
 use crate::clock::{ClockReading, MonotonicTime};
 
+// The limits are those of client-go.
+
+/// Similar events are combined once they have this many different messages.
+const MAX_SIMILAR: usize = 10;
+/// Aggregation starts over after this time without a similar event.
+const AGGREGATION_INTERVAL: Duration = Duration::from_secs(600);
+/// Maximum burst of events per object.
+const BURST: f64 = 25.0;
+/// Time after which an object may have one more event.
+const REFILL: Duration = Duration::from_secs(300);
+
 /// Type of an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum EventType {
@@ -62,25 +73,9 @@ pub struct EventRecord {
     pub last: Timestamp,
 }
 
-/// Limits of the correlation. The defaults are those of client-go.
-#[derive(Clone, Debug)]
-pub struct CorrelatorOptions {
-    /// Number of keys that each stage remembers.
-    pub remembered: usize,
-    /// Similar events are combined once they have this many different messages.
-    pub similar: usize,
-    /// Aggregation starts over after this time without a similar event.
-    pub interval: Duration,
-    /// Maximum burst of events per object.
-    pub burst: u32,
-    /// Time after which an object may have one more event.
-    pub refill: Duration,
-}
-
 /// Correlates the events of one source.
 #[derive(Debug)]
 pub struct EventCorrelator {
-    limits: CorrelatorOptions,
     similar: LruMap<AggregateRecord>,
     known: LruMap<KnownEvent>,
     buckets: LruMap<TokenBucket>,
@@ -165,28 +160,13 @@ pub fn reference<K: api_typed::object::TypedObject>(object: &K) -> ObjectReferen
     }
 }
 
-// === impl CorrelatorOptions ===
-
-impl Default for CorrelatorOptions {
-    fn default() -> Self {
-        Self {
-            remembered: 4096,
-            similar: 10,
-            interval: Duration::from_secs(600),
-            burst: 25,
-            refill: Duration::from_secs(300),
-        }
-    }
-}
-
 // === impl EventCorrelator ===
 
 impl EventCorrelator {
-    /// Returns a correlator without remembered events.
-    pub fn new(limits: CorrelatorOptions) -> Self {
-        let remembered = limits.remembered.max(1);
+    /// Returns a correlator without remembered events. Each stage remembers up to `remembered` keys.
+    pub fn new(remembered: usize) -> Self {
+        let remembered = remembered.max(1);
         Self {
-            limits,
             similar: LruMap::new(remembered),
             known: LruMap::new(remembered),
             buckets: LruMap::new(remembered),
@@ -225,13 +205,12 @@ impl EventCorrelator {
     }
 
     fn admit(&mut self, object: Fingerprint, now: MonotonicTime) -> bool {
-        let burst = f64::from(self.limits.burst);
         let Some(bucket) = self.buckets.get(object) else {
-            self.buckets.put(object, TokenBucket { tokens: burst - 1.0, at: now });
+            self.buckets.put(object, TokenBucket { tokens: BURST - 1.0, at: now });
             return true;
         };
-        let gained = now.saturating_sub(bucket.at).as_secs_f64() / self.limits.refill.as_secs_f64();
-        bucket.tokens = (bucket.tokens + gained).min(burst);
+        let gained = now.saturating_sub(bucket.at).as_secs_f64() / REFILL.as_secs_f64();
+        bucket.tokens = (bucket.tokens + gained).min(BURST);
         bucket.at = now;
         if bucket.tokens < 1.0 {
             return false;
@@ -242,16 +221,15 @@ impl EventCorrelator {
 
     /// Whether similar events have so many different messages that they are combined.
     fn aggregate(&mut self, key: Fingerprint, message: Fingerprint, now: MonotonicTime) -> bool {
-        let limits = &self.limits;
         if let Some(similar) = self.similar.get(key) {
-            if now.saturating_sub(similar.last) > limits.interval {
+            if now.saturating_sub(similar.last) > AGGREGATION_INTERVAL {
                 similar.messages.clear();
             }
             similar.last = now;
-            if similar.messages.len() < limits.similar && !similar.messages.contains(&message) {
+            if similar.messages.len() < MAX_SIMILAR && !similar.messages.contains(&message) {
                 similar.messages.push(message);
             }
-            return similar.messages.len() >= limits.similar;
+            return similar.messages.len() >= MAX_SIMILAR;
         }
         self.similar.put(key, AggregateRecord { messages: vec![message], last: now });
         false

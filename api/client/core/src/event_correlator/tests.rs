@@ -26,7 +26,7 @@ fn at(seconds: i64) -> ClockReading {
 
 #[test]
 fn repeated_event_increases_the_count() {
-    let mut correlator = EventCorrelator::new(CorrelatorOptions::default());
+    let mut correlator = EventCorrelator::new(4096);
     let CorrelateResult::Create(first) = correlator.correlate(event("a", "m"), at(1)) else {
         panic!("created")
     };
@@ -43,7 +43,7 @@ fn repeated_event_increases_the_count() {
 
 #[test]
 fn events_with_many_different_messages_are_combined() {
-    let mut correlator = EventCorrelator::new(CorrelatorOptions::default());
+    let mut correlator = EventCorrelator::new(4096);
     for n in 0..9 {
         assert!(
             matches!(correlator.correlate(event("a", &format!("m{n}")), at(n)), CorrelateResult::Create(_)),
@@ -66,7 +66,7 @@ fn events_with_many_different_messages_are_combined() {
 
 #[test]
 fn events_of_a_noisy_object_are_dropped_until_its_bucket_refills() {
-    let mut correlator = EventCorrelator::new(CorrelatorOptions::default());
+    let mut correlator = EventCorrelator::new(4096);
     let written =
         (0..40).filter(|_| correlator.correlate(event("a", "m"), at(0)) != CorrelateResult::Dropped).count();
     assert_eq!(written, 25);
@@ -77,8 +77,7 @@ fn events_of_a_noisy_object_are_dropped_until_its_bucket_refills() {
 
 #[test]
 fn number_of_remembered_events_is_limited() {
-    let mut correlator =
-        EventCorrelator::new(CorrelatorOptions { remembered: 3, ..CorrelatorOptions::default() });
+    let mut correlator = EventCorrelator::new(3);
     for n in 0..50 {
         correlator.correlate(event(&format!("pod{n}"), "m"), at(n));
     }
