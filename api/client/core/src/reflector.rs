@@ -382,17 +382,8 @@ impl Reflector {
         rng: &mut dyn RngCore,
     ) {
         match error {
-            ReflectorError::Expired => {
-                self.state = if self.backoff.failures() == 0 {
-                    self.backoff.next_delay(rng);
-                    ReflectorState::NeedPage { continue_token: None }
-                } else {
-                    ReflectorState::Waiting {
-                        until: now.saturating_add(self.backoff.next_delay(rng)),
-                        relist: true,
-                    }
-                };
-            }
+            // Only a list can catch up, as after a list whose continue token has expired.
+            ReflectorError::Expired => self.list_failed(error, now, rng),
             ReflectorError::Ended if events > 0 || now.saturating_sub(since) >= MIN_WATCH_DURATION => {
                 self.state = ReflectorState::NeedWatch;
             }
