@@ -132,24 +132,16 @@ impl CacheObject for CompactMeta {
 
 impl From<MetadataObject> for CompactMeta {
     fn from(document: MetadataObject) -> Self {
-        let Metadata {
-            name,
-            namespace,
-            uid,
-            resource_version,
-            deletion_timestamp,
-            finalizers,
-            owner_references,
-        } = document.metadata;
+        let metadata = document.metadata;
         let gc_meta = GcMeta {
-            deletion_timestamp,
-            finalizers: finalizers.unwrap_or_default(),
-            owners: owner_references.unwrap_or_default(),
+            deletion_timestamp: metadata.deletion_timestamp,
+            finalizers: metadata.finalizers.unwrap_or_default(),
+            owners: metadata.owner_references.unwrap_or_default(),
         };
         Self {
-            key: ObjectKey::new(namespace.unwrap_or_default(), name.unwrap_or_default()),
-            uid: Uid::from(uid.as_deref().unwrap_or_default()),
-            version: CompactVersion::from(resource_version.unwrap_or_default()),
+            key: ObjectKey::new(metadata.namespace.unwrap_or_default(), metadata.name.unwrap_or_default()),
+            uid: Uid::from(metadata.uid.as_deref().unwrap_or_default()),
+            version: CompactVersion::from(metadata.resource_version.unwrap_or_default()),
             gc_meta: (gc_meta != GcMeta::default()).then(|| Box::new(gc_meta)),
         }
     }

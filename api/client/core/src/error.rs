@@ -29,18 +29,12 @@ pub enum ClientError {
 impl ClientError {
     /// Returns the HTTP status code, if the API server responded.
     pub fn code(&self) -> Option<u16> {
-        match self {
-            Self::Status(status) => status.code.and_then(|code| u16::try_from(code).ok()),
-            _ => None,
-        }
+        u16::try_from(self.status()?.code?).ok()
     }
 
     /// Returns the machine-readable reason, if the API server sent one.
     pub fn reason(&self) -> Option<&str> {
-        match self {
-            Self::Status(status) => status.reason.as_deref(),
-            _ => None,
-        }
+        self.status()?.reason.as_deref()
     }
 
     /// Returns the complete `Status`, if the API server sent one.

@@ -78,15 +78,8 @@ impl RestMapping {
 
     /// Returns the URL path of the collection in one namespace, or in all.
     pub fn collection_path(&self, namespace: Option<&str>) -> String {
-        let mut path = String::with_capacity(96);
-        if self.group.is_empty() {
-            path.push_str("/api/");
-        } else {
-            path.push_str("/apis/");
-            path.push_str(&self.group);
-            path.push('/');
-        }
-        path.push_str(&self.version);
+        let root = if self.group.is_empty() { "api" } else { "apis" };
+        let mut path = format!("/{root}/{}", self.api_version());
         if let Some(namespace) = namespace.filter(|namespace| self.namespaced && !namespace.is_empty()) {
             path.push_str("/namespaces/");
             path.extend(encode_segment(namespace));

@@ -224,23 +224,17 @@ pub fn delete_options(
     propagation: Option<Propagation>,
 ) -> Value {
     let mut options = json!({"apiVersion": "v1", "kind": "DeleteOptions"});
-    if let Value::Object(map) = &mut options {
-        if !precondition.is_empty() {
-            let mut preconditions = serde_json::Map::new();
-            if let Some(uid) = &precondition.uid {
-                preconditions.insert("uid".to_owned(), json!(uid));
-            }
-            if let Some(version) = &precondition.resource_version {
-                preconditions.insert("resourceVersion".to_owned(), json!(version));
-            }
-            map.insert("preconditions".to_owned(), Value::Object(preconditions));
-        }
-        if let Some(grace) = grace_period_seconds {
-            map.insert("gracePeriodSeconds".to_owned(), json!(grace));
-        }
-        if let Some(propagation) = propagation {
-            map.insert("propagationPolicy".to_owned(), json!(propagation.as_str()));
-        }
+    if let Some(uid) = &precondition.uid {
+        options["preconditions"]["uid"] = json!(uid);
+    }
+    if let Some(version) = &precondition.resource_version {
+        options["preconditions"]["resourceVersion"] = json!(version);
+    }
+    if let Some(grace) = grace_period_seconds {
+        options["gracePeriodSeconds"] = json!(grace);
+    }
+    if let Some(propagation) = propagation {
+        options["propagationPolicy"] = json!(propagation.as_str());
     }
     options
 }
