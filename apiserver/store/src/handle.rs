@@ -72,9 +72,7 @@ impl Store {
     pub async fn linearizable_snapshot(&self) -> Result<Arc<Snapshot>, ReadError> {
         // In a single-member cluster, writes are published before they are acknowledged.
         if !self.inner.shared_state.confirmed() {
-            let (reply, response) = oneshot::channel();
-            self.inner.requests.send(StoreRequest::Read { reply }).map_err(|_| ReadError::Closed)?;
-            response.await.map_err(|_| ReadError::Closed)??;
+            self.request(|reply| StoreRequest::Read { reply }).await.map_err(|_| ReadError::Closed)??;
         }
         Ok(self.snapshot())
     }
@@ -145,9 +143,7 @@ impl Store {
     /// memory with the current state.
     pub async fn checkpoint_data(&self) -> Result<Box<CheckpointData>, ReadError> {
         self.linearizable_snapshot().await?;
-        let (reply, response) = oneshot::channel();
-        self.inner.requests.send(StoreRequest::CheckpointData { reply }).map_err(|_| ReadError::Closed)?;
-        response.await.map_err(|_| ReadError::Closed)
+        self.request(|reply| StoreRequest::CheckpointData { reply }).await.map_err(|_| ReadError::Closed)
     }
 
     /// Uses this key for new files and starts a checkpoint. The caller must have stored the key durably before.
@@ -156,9 +152,7 @@ impl Store {
     /// # Errors
     /// Returns an error if the store is closed.
     pub async fn rotate_key(&self, key: EncryptionKey) -> Result<(), RekeyError> {
-        let (reply, response) = oneshot::channel();
-        self.inner.requests.send(StoreRequest::Rekey { key, reply }).map_err(|_| RekeyError::Closed)?;
-        response.await.map_err(|_| RekeyError::Closed)
+        self.request(|reply| StoreRequest::Rekey { key, reply }).await.map_err(|_| RekeyError::Closed)
     }
 
     /// Returns the ids of the keys that this member's files are encrypted with.
@@ -166,9 +160,7 @@ impl Store {
     /// # Errors
     /// Returns an error if a file cannot be read, or the store is closed.
     pub async fn key_ids(&self) -> Result<BTreeSet<u64>, RekeyError> {
-        let (reply, response) = oneshot::channel();
-        self.inner.requests.send(StoreRequest::KeyIds { reply }).map_err(|_| RekeyError::Closed)?;
-        Ok(response.await.map_err(|_| RekeyError::Closed)??)
+        Ok(self.request(|reply| StoreRequest::KeyIds { reply }).await.map_err(|_| RekeyError::Closed)??)
     }
 
     /// Returns the gRPC service for other members. The server must only accept members, and add the caller's
@@ -191,16 +183,9 @@ impl Store {
 
     /// Returns the names of the voters, as this member knows them. Queries no other member.
     pub async fn voter_names(&self) -> Vec<String> {
-        let (reply, response) = oneshot::channel();
-        // If the store is closed, `reply` is dropped, and there is no response.
-        let _ = self.inner.requests.send(StoreRequest::Status { reply });
-        // Error ignored: a closed store has no members.
-        let members = response.await.map(|view| view.members).unwrap_or_default();
-        members
-            .into_iter()
-            .filter(|(_, _, role, _)| *role == Role::Voter)
-            .map(|(_, member, ..)| member.name)
-            .collect()
+        let Ok(view) = self.request(|reply| StoreRequest::Status { reply }).await else { return Vec::new() };
+        let voters = view.members.into_iter().filter(|(_, _, role, _)| *role == Role::Voter);
+        voters.map(|(_, member, ..)| member.name).collect()
     }
 
     /// Returns the status of all members, ordered by id. Queries the other members, for about one second at most.
@@ -209,11 +194,7 @@ impl Store {
     }
 
     async fn member_statuses(&self) -> Vec<MemberStatus> {
-        let (reply, response) = oneshot::channel();
-        if self.inner.requests.send(StoreRequest::Status { reply }).is_err() {
-            return Vec::new();
-        }
-        let Ok(view) = response.await else { return Vec::new() };
+        let Ok(view) = self.request(|reply| StoreRequest::Status { reply }).await else { return Vec::new() };
         let others = view.members.iter().map(|(id, ..)| *id).filter(|id| *id != view.member);
         let replies = futures::future::join_all(others.map(|id| self.fetch_status(id))).await;
         let replies: Vec<_> = replies.into_iter().flatten().collect();
@@ -279,10 +260,9 @@ impl Store {
     /// Returns the report of each other member; `None` for one that has none, or does not answer in about a second.
     pub fn reports(&self) -> BoxFuture<'_, Vec<Option<Bytes>>> {
         Box::pin(async {
-            let (reply, response) = oneshot::channel();
-            // If the store is closed, `reply` is dropped, and there is no response.
-            let _ = self.inner.requests.send(StoreRequest::Status { reply });
-            let Ok(view) = response.await else { return vec![None] };
+            let Ok(view) = self.request(|reply| StoreRequest::Status { reply }).await else {
+                return vec![None];
+            };
 
             let others = view.members.iter().map(|(id, ..)| *id).filter(|id| *id != view.member);
             let requests = others.map(|id| self.ask(id, StatusRequest { with_report: true }));
@@ -338,9 +318,7 @@ impl Store {
     }
 
     async fn change(&self, change: ConfChangeRequest) -> Result<u64, MembershipError> {
-        let (reply, response) = oneshot::channel();
-        let request = StoreRequest::Change { change: change.clone(), reply };
-        self.inner.requests.send(request).map_err(|_| MembershipError::Closed)?;
+        let response = self.request(|reply| StoreRequest::Change { change: change.clone(), reply });
         let result = response.await.map_err(|_| MembershipError::Closed)?;
         result.map_err(|error| MembershipError::of(error, &change))
     }
@@ -354,11 +332,16 @@ impl Store {
     /// thread, and unlocks the data directory. Later writes return [`CommitError::Closed`]; the last snapshot can
     /// still be read.
     pub async fn close(&self) {
-        let (done, closed) = oneshot::channel();
-        if self.inner.requests.send(StoreRequest::Close { done }).is_ok() {
-            // An error means that the thread has already stopped.
-            let _ = closed.await;
-        }
+        // An error means that the thread has already stopped.
+        let _ = self.request(|done| StoreRequest::Close { done }).await;
+    }
+
+    /// Sends a request to the store thread, and returns the receiver of its response.
+    fn request<T>(&self, request: impl FnOnce(oneshot::Sender<T>) -> StoreRequest) -> oneshot::Receiver<T> {
+        let (reply, response) = oneshot::channel();
+        // If the store is closed, `reply` is dropped, and the receiver returns an error.
+        let _ = self.inner.requests.send(request(reply));
+        response
     }
 }
 
