@@ -131,22 +131,16 @@ impl<'a> Pending<'a> {
             filters: virtual_host.filters.iter().chain(filters),
         };
         plan.action = plan.run(cursor, matched, head, random);
-        loop {
-            match plan.take_pending() {
-                // The limits of that route are meant for requests of clients.
-                Some(pending) if matches!(pending.check, Check::Limit(_)) => {
-                    plan.resume(*pending, head, random)
-                }
-                Some(_) => return None,
-                None => {
-                    return if let Ok(Action::Forward(service, _)) = plan.action {
-                        Some(service)
-                    } else {
-                        None
-                    };
-                }
+        while let Some(pending) = plan.take_pending() {
+            // The limits of that route are meant for requests of clients.
+            if !matches!(pending.check, Check::Limit(_)) {
+                return None;
             }
+            plan.resume(*pending, head, random);
         }
+
+        let Ok(Action::Forward(service, _)) = plan.action else { return None };
+        Some(service)
     }
 
     /// Whether a route was meant to be the authentication server. A route that merely catches its URL could allow everybody:
