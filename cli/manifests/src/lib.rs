@@ -73,20 +73,16 @@ impl ManifestApplier {
     }
 
     /// Applies manifests until `shutdown` is cancelled.
-    pub fn run(self, shutdown: CancellationToken) -> BoxFuture<'static, ()> {
-        Box::pin(self.apply_until_shutdown(shutdown))
+    pub fn run(mut self, shutdown: CancellationToken) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            shutdown.run_until_cancelled(self.apply_repeatedly()).await;
+        })
     }
 
-    async fn apply_until_shutdown(mut self, shutdown: CancellationToken) {
-        let applying = async {
-            loop {
-                self.apply_due_files().await;
-                tokio::time::sleep(SCAN_INTERVAL).await;
-            }
-        };
-        tokio::select! {
-            () = applying => {}
-            () = shutdown.cancelled() => {}
+    async fn apply_repeatedly(&mut self) {
+        loop {
+            self.apply_due_files().await;
+            tokio::time::sleep(SCAN_INTERVAL).await;
         }
     }
 
