@@ -153,11 +153,6 @@ impl Precondition {
         }
     }
 
-    /// Whether there are no preconditions.
-    pub fn is_empty(&self) -> bool {
-        self.uid.is_none() && self.resource_version.is_none()
-    }
-
     /// Adds the preconditions to a patch: as `test` operations, or as metadata that must match.
     pub fn add_to_patch(&self, kind: PatchType, body: &mut Value) {
         let fields = [("uid", &self.uid), ("resourceVersion", &self.resource_version)];
