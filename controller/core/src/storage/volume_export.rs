@@ -22,7 +22,7 @@ use rand::Rng as _;
 use serde_json::{Value, json};
 
 use crate::framework::cache::{Cache, Key};
-use crate::framework::controller::{Context, Controller};
+use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::merge_patch::to_json;
 use crate::framework::plan::{
     EventInfo, InvolvedObject, Plan, create, delete, delete_with, merge_patch_at_revision,
@@ -54,15 +54,11 @@ struct Reconciler<'a> {
 impl Controller for VolumeExportController {
     const NAME: &'static str = "volume-export-controller";
     const RULES: &'static [Rule] = &[
-        Rule { group: "", resources: &["nodes", "persistentvolumeclaims"], verbs: READ },
-        Rule { group: "", resources: &["persistentvolumes"], verbs: &["get", "list", "patch", "watch"] },
-        Rule {
-            group: "",
-            resources: &["pods", "services"],
-            verbs: &["create", "delete", "get", "list", "watch"],
-        },
-        Rule { group: "discovery.k8s.io", resources: &["endpointslices"], verbs: WRITE },
-        Rule { group: "networking.k8s.io", resources: &["networkpolicies"], verbs: WRITE },
+        rule("", &["nodes", "persistentvolumeclaims"], READ),
+        rule("", &["persistentvolumes"], &["get", "list", "patch", "watch"]),
+        rule("", &["pods", "services"], &["create", "delete", "get", "list", "watch"]),
+        rule("discovery.k8s.io", &["endpointslices"], WRITE),
+        rule("networking.k8s.io", &["networkpolicies"], WRITE),
     ];
 
     fn watches(w: &mut impl Watches<Self>) {

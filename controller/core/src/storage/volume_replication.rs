@@ -27,7 +27,7 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use self::nodes::{Nodes, Timers};
 use self::volume::{Volume, is_relevant, volume_of};
 use crate::framework::cache::{Cache, Key};
-use crate::framework::controller::{Context, Controller, ControllerState};
+use crate::framework::controller::{Context, Controller, ControllerState, rule};
 use crate::framework::heartbeats::HeartbeatPoll;
 use crate::framework::node::lifecycle_state;
 use crate::framework::plan::Plan;
@@ -55,14 +55,10 @@ impl Controller for VolumeReplicationController {
     const NAME: &'static str = "volume-replication-controller";
     const EVENT_SOURCE: &'static str = DRIVER;
     const RULES: &'static [Rule] = &[
-        Rule {
-            group: "",
-            resources: &["nodes", "persistentvolumes"],
-            verbs: &["get", "list", "patch", "watch"],
-        },
-        Rule { group: "", resources: &["persistentvolumeclaims"], verbs: READ },
-        Rule { group: "", resources: &["pods"], verbs: &["delete", "get", "list", "watch"] },
-        Rule { group: "storage.k8s.io", resources: &["storageclasses"], verbs: READ },
+        rule("", &["nodes", "persistentvolumes"], &["get", "list", "patch", "watch"]),
+        rule("", &["persistentvolumeclaims"], READ),
+        rule("", &["pods"], &["delete", "get", "list", "watch"]),
+        rule("storage.k8s.io", &["storageclasses"], READ),
     ];
 
     fn watches(w: &mut impl Watches<Self>) {
