@@ -71,7 +71,7 @@ fn limit_size(finding: &mut Finding) -> usize {
 mod tests {
     use super::*;
     use explain_types::ObjectId;
-    use explain_types::fix::{Fix, Write};
+    use explain_types::fix::Fix;
 
     #[test]
     fn a_chain_of_any_length_stays_short_and_keeps_its_root_cause() {
