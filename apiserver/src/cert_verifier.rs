@@ -42,22 +42,21 @@ pub(crate) fn for_any_certificate() -> Result<ClientConfig, Error> {
 pub(crate) fn for_ca_bundle(ca_bundle: &[u8]) -> Result<ClientConfig, Error> {
     let pinned: Vec<CertificateDer<'static>> =
         CertificateDer::pem_slice_iter(ca_bundle).filter_map(Result::ok).collect();
-    let roots = match ca_bundle.is_empty() {
-        true => system_roots(),
-        false => {
-            let mut roots = RootCertStore::empty();
-            // Certificates that are not valid CAs are skipped here, but can still match the webhook's own certificate.
-            roots.add_parsable_certificates(pinned.iter().cloned());
-            Arc::new(roots)
-        }
+    let roots = if ca_bundle.is_empty() {
+        system_roots()
+    } else {
+        let mut roots = RootCertStore::empty();
+        // Certificates that are not valid CAs are skipped here, but can still match the webhook's own certificate.
+        roots.add_parsable_certificates(pinned.iter().cloned());
+        Arc::new(roots)
     };
-    let verifier = match roots.is_empty() {
-        true => None,
-        false => {
-            let provider = Arc::new(ring::default_provider());
-            let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider).build();
-            Some(verifier.map_err(|error| Error::General(error.to_string()))?)
-        }
+
+    let verifier = if roots.is_empty() {
+        None
+    } else {
+        let provider = Arc::new(ring::default_provider());
+        let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider).build();
+        Some(verifier.map_err(|error| Error::General(error.to_string()))?)
     };
     client_config(Trust::Bundle { pinned, verifier })
 }
@@ -90,10 +89,10 @@ fn check_pinned(certificate: &CertificateDer<'_>, name: &ServerName<'_>, now: Un
     let (_, parsed) = x509_parser::parse_x509_certificate(certificate)
         .map_err(|_| Error::InvalidCertificate(CertificateError::BadEncoding))?;
     let now = i64::try_from(now.as_secs()).ok().and_then(|now| ASN1Time::from_timestamp(now).ok());
-    match now.is_some_and(|now| parsed.validity().is_valid_at(now)) {
-        true => Ok(()),
-        false => Err(Error::InvalidCertificate(CertificateError::Expired)),
+    if !now.is_some_and(|now| parsed.validity().is_valid_at(now)) {
+        return Err(Error::InvalidCertificate(CertificateError::Expired));
     }
+    Ok(())
 }
 
 // === impl Verifier ===
