@@ -378,16 +378,19 @@ impl ManagedContainer {
     }
 }
 
-fn killed_state(started_at: Option<Timestamp>, now: Timestamp, cause: (&str, &str)) -> ContainerState {
-    let reason = cause.0.to_owned();
-    let message = cause.1.to_owned();
+/// Returns the state of an instance that SIGKILL has ended at `now`.
+fn killed_state(
+    started_at: Option<Timestamp>,
+    now: Timestamp,
+    (reason, message): (&str, &str),
+) -> ContainerState {
     ContainerState::Exited {
         started_at,
         finished_at: now,
         exit_code: 137,
         oom_killed: false,
-        reason,
-        message,
+        reason: reason.to_owned(),
+        message: message.to_owned(),
     }
 }
 
