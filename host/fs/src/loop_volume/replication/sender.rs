@@ -1,5 +1,6 @@
 //! Sends a cut of a group of volumes.
 
+use std::fs;
 use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::os::unix::fs::MetadataExt;
@@ -80,6 +81,13 @@ impl Sender<'_> {
         let synced = changes::sync(&volumes)?;
         if self.begin(synced)? {
             return Ok(synced);
+        }
+
+        // A comparison that has just begun no longer knows of a restore since the reader was opened.
+        for Member { source, reader, .. } in &self.members {
+            if reader.file.metadata()?.ino() != fs::metadata(&source.files.volume.path)?.ino() {
+                return Err(io::Error::other("the volume was replaced while it was copied"));
+            }
         }
 
         for index in 0..self.members.len() {
