@@ -51,6 +51,9 @@ pub(super) fn writes(
     for volume in volumes.iter().filter(|it| !changing.contains(it.record.group.as_str())) {
         let Some(record) = volume.stored.as_ref().filter(|it| it.is_assigned()) else { continue };
         for node in record.nodes().filter_map(|name| nodes.get(name)) {
+            if must_keep_replica(volume, record, node, nodes) {
+                continue;
+            }
             let assignment = assignment(volume, record, node.name(), nodes);
             set(node, format!("{ASSIGNMENT_PREFIX}{}", volume.object.name()), encode(&assignment));
         }
@@ -98,6 +101,18 @@ pub(super) fn writes(
         Some(merge_patch_at_revision::<Node>(&nodes.get(&name)?.metadata, None, body))
     });
     Ok(writes.collect())
+}
+
+/// Returns whether the former node of a replica must not yet be told to delete it, because it may be the only copy. A node
+/// that is not ready would act on its assignment at an unknown time, at which the primary may be lost.
+fn must_keep_replica(volume: &Volume, record: &Record, node: &Node, nodes: &Nodes) -> bool {
+    let name = node.name();
+    let assigned = Assignment::of(node, volume.object.name());
+    let has_replica = assigned.is_some_and(|it| it.record.target() == Some(name));
+    let is_safe = nodes.is_ready(name)
+        && nodes.is_ready(&record.primary)
+        && volume.file(nodes, &record.primary) != Some(File::Missing);
+    record.former.contains(name) && has_replica && !is_safe && !volume.is_ending(nodes)
 }
 
 fn assignment(volume: &Volume, record: &Record, node: &str, nodes: &Nodes) -> Assignment {

@@ -275,6 +275,19 @@ fn replica_is_replaced_only_while_the_primary_has_the_volume() {
 }
 
 #[test]
+fn replaced_replica_is_not_deleted_while_the_primary_is_lost() {
+    let mut it = Fixture::new(&["v"]);
+    it.set_ready("b", "Unknown");
+    assert_eq!(it.wait(600), "a c (b)");
+    it.set_ready("a", "Unknown");
+    it.set_ready("b", "True");
+    assert_eq!(it.assignment("b", "v").unwrap().record.target(), Some("b"));
+
+    it.set_ready("a", "True");
+    assert_eq!(it.assignment("b", "v").unwrap().record.target(), Some("c"));
+}
+
+#[test]
 fn replica_may_grow_to_the_request_of_its_claim() {
     let mut it = Fixture::new(&["v"]);
     assert_eq!(it.assignment("b", "v").unwrap().max_bytes, 1 << 30);
