@@ -48,10 +48,13 @@ pub(super) fn writes(
     let changing =
         volumes.iter().filter(|it| it.stored.as_ref().is_some_and(|stored| stored.epoch != it.record.epoch));
     let changing: BTreeSet<&str> = changing.map(|volume| volume.record.group.as_str()).collect();
+    let is_copied = |it: &Volume| it.record.target().and_then(|to| it.file(nodes, to)) == Some(File::Replica);
+    let copying = volumes.iter().filter(|it| !is_copied(it) && !it.is_ending(nodes));
+    let copying: BTreeSet<&str> = copying.map(|volume| volume.record.group.as_str()).collect();
     for volume in volumes.iter().filter(|it| !changing.contains(it.record.group.as_str())) {
         let Some(record) = volume.stored.as_ref().filter(|it| it.is_assigned()) else { continue };
         for node in record.nodes().filter_map(|name| nodes.get(name)) {
-            if must_keep_replica(volume, record, node, nodes) {
+            if must_keep_replica(volume, node, &copying, nodes) {
                 continue;
             }
             let assignment = assignment(volume, record, node.name(), nodes);
@@ -104,12 +107,16 @@ pub(super) fn writes(
 }
 
 /// Returns whether the former node of a replica must not yet be told to delete it, because it may be the only copy. A node
-/// that is not ready would act on its assignment at an unknown time, at which the primary may be lost.
-fn must_keep_replica(volume: &Volume, record: &Record, node: &Node, nodes: &Nodes) -> bool {
+/// that is not ready would act on its assignment at an unknown time, at which the primary may be lost. `copying` are the
+/// groups that lack a complete replica of a volume.
+fn must_keep_replica(volume: &Volume, node: &Node, copying: &BTreeSet<&str>, nodes: &Nodes) -> bool {
+    let record = &volume.record;
     let name = node.name();
     let assigned = Assignment::of(node, volume.object.name());
     let has_replica = assigned.is_some_and(|it| it.record.target() == Some(name));
+    let is_complete = Report::of(node, volume.object.name()).is_some_and(|it| it.file == File::Replica);
     let is_safe = nodes.is_ready(name)
+        && !(is_complete && copying.contains(record.group.as_str()))
         && nodes.is_ready(&record.primary)
         && volume.file(nodes, &record.primary) != Some(File::Missing);
     record.former.contains(name) && has_replica && !is_safe && !volume.is_ending(nodes)

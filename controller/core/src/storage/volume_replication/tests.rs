@@ -201,9 +201,9 @@ fn switchover_moves_the_replica_first_and_waits_for_the_last_cut() {
     let mut it = Fixture::new(&["v", "w"]);
     it.request(json!({"to": "c"}));
     assert_eq!(it.state(), "a c (b)");
+    it.report("c", File::Replica, Fence::Off);
     it.report("b", File::Missing, Fence::Off);
     it.report("a", File::Volume, Fence::Off);
-    it.report("c", File::Replica, Fence::Off);
     assert_eq!(it.state(), "c a Switchover");
     assert!(it.cluster.get("pods", "db")["metadata"]["deletionTimestamp"].is_string());
 
@@ -279,12 +279,33 @@ fn replaced_replica_is_not_deleted_while_the_primary_is_lost() {
     let mut it = Fixture::new(&["v"]);
     it.set_ready("b", "Unknown");
     assert_eq!(it.wait(600), "a c (b)");
+    it.report("c", File::Replica, Fence::Off);
     it.set_ready("a", "Unknown");
     it.set_ready("b", "True");
     assert_eq!(it.assignment("b", "v").unwrap().record.target(), Some("b"));
 
     it.set_ready("a", "True");
     assert_eq!(it.assignment("b", "v").unwrap().record.target(), Some("c"));
+}
+
+#[test]
+fn replaced_replica_stays_until_the_next_one_is_complete_or_none_is_wanted() {
+    for is_turned_off in [false, true] {
+        let mut it = Fixture::new(&["v"]);
+        it.patch("nodes", "b", json!({"spec": {"unschedulable": true}}));
+        it.report("a", File::Volume, Fence::Off);
+        it.report("c", File::Partial, Fence::Off);
+        assert_eq!(it.state(), "a c (b)");
+        assert_eq!(it.assignment("b", "v").unwrap().record.target(), Some("b"));
+
+        if is_turned_off {
+            it.annotate(CLAIMS, REPLICATE, json!("false"));
+            it.report("a", File::Volume, Fence::Off);
+        } else {
+            it.report("c", File::Replica, Fence::Off);
+        }
+        assert!(it.assignment("b", "v").unwrap().record.former.contains("b"));
+    }
 }
 
 #[test]
