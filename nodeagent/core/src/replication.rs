@@ -19,6 +19,8 @@ const PROMOTION_DELAY: Duration = Duration::from_secs(40);
 const CURRENT_LAG: Duration = Duration::from_secs(5);
 /// Time that a new agent has for its first cut. A restart then ends no standby.
 const FIRST_CUT_TIMEOUT: Duration = Duration::from_secs(8);
+/// Time for which the file of a volume may be missing. A restore in place needs two renames to replace it.
+const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// What a node must know about a volume after a reboot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -81,6 +83,8 @@ pub struct ReplicatedVolume {
     /// Time at which this node has last acknowledged a cut, or may have.
     acknowledged_at: Duration,
     is_current: bool,
+    /// Time since which this node should send cuts, but has no file.
+    missing_since: Option<Duration>,
 }
 
 /// Returns whether a report must replace the one that the Node has. The message of a problem changes with the free space
@@ -103,6 +107,7 @@ impl ReplicatedVolume {
             cut_at: None,
             acknowledged_at: now,
             is_current: false,
+            missing_since: None,
         }
     }
 
@@ -156,6 +161,14 @@ impl ReplicatedVolume {
             self.cut_at = self.cut_at.max(Some(cut_at));
             self.is_current |= now.saturating_sub(cut_at) <= CURRENT_LAG;
         }
+    }
+
+    /// Processes the file that this node has. Returns whether it has lost the volume, so that the replica is ahead of any
+    /// file that takes its place.
+    pub fn handle_file(&mut self, file: File, now: Duration) -> bool {
+        let is_missing = file == File::Missing && self.sends_to().is_some();
+        self.missing_since = is_missing.then_some(self.missing_since.unwrap_or(now));
+        self.missing_since.is_some_and(|since| now >= since + REPLACEMENT_TIMEOUT)
     }
 
     /// Returns whether the replica may be changed by the blocks of `peer`.
@@ -313,6 +326,14 @@ mod tests {
             (primary.access(), primary.report(VOLUME).fence),
             (Access::Leased(None), Fence::Releasing)
         );
+    }
+
+    #[test]
+    fn file_is_lost_unless_it_is_replaced_at_once_or_becomes_a_replica() {
+        let mut primary = node("a");
+        let files = [File::Missing, File::Volume, File::Missing, File::Replica, File::Replica];
+        assert!(files.into_iter().zip(0..).all(|(file, step)| !primary.handle_file(file, at(step * 9))));
+        assert_eq!([50, 52, 53].map(|it| primary.handle_file(File::Missing, at(it))), [false, false, true]);
     }
 
     #[test]

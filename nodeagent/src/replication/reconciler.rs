@@ -6,6 +6,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use api_typed::replication::{Fence, File, Problem, Reason, Report};
+use hostfs::loop_volume::Content;
+use hostfs::loop_volume::replication::{Source, VolumeId};
 use nodeagent_core::replication::assignments::{Assignments, Group};
 use nodeagent_core::replication::{Files, ReplicatedVolume};
 use tokio::sync::watch;
@@ -122,7 +124,8 @@ impl Reconciler {
             let Some(mut report) = self.advance(name, state) else { continue };
             let error = saved.as_ref().err().or(listening.as_ref().err().filter(|_| state.is_target()));
             let cause = unfenced.remove(name).map(|message| Problem { reason: Reason::Unfenced, message });
-            report.problem = report.problem.or(error.map(problem)).or(cause);
+            let forgotten = self.forget_if_lost(name, report.file);
+            report.problem = report.problem.or(error.or(forgotten.as_ref().err()).map(problem)).or(cause);
             reports.insert(name.clone(), report);
         }
         self.update_senders(&all, &reports);
@@ -185,6 +188,18 @@ impl Reconciler {
         let report =
             advanced.unwrap_or_else(|error| Some(Report { problem: Some(problem(&error)), ..unknown }));
         report.or_else(|| self.reports.borrow().get(name).cloned())
+    }
+
+    /// Forgets the cuts of a volume whose file is lost. A restored backup would otherwise overwrite the replica.
+    fn forget_if_lost(&self, name: &str, file: File) -> io::Result<()> {
+        let node = &self.replication.node;
+        let is_lost = node.volumes.with_assignments(|all, _, now| {
+            all.volumes.get_mut(name).is_some_and(|state| state.handle_file(file, now))
+        });
+
+        // The state of the replication has the same name for either content.
+        let id = VolumeId { name: name.to_owned(), content: Content::Ext4 };
+        if is_lost { Source::open(&node.config.data_dir, id)?.forget() } else { Ok(()) }
     }
 
     /// Keeps one thread for each group, and reads the kernel's lists of writes.
