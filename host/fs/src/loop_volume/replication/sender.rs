@@ -57,6 +57,7 @@ pub fn send_cut(
     let mut members = Vec::new();
     for (source, progress) in group.iter().zip(&mut locked) {
         source.changes.track()?;
+        source.require_no_errors(progress)?;
         let reader = Reader::open(&source.files.volume.path)?;
         let is_thin = source.files.volume.is_thin()?;
         members.push(Member { source, progress, size: reader.file.metadata()?.len(), reader, is_thin });
@@ -242,6 +243,7 @@ impl Sender<'_> {
             if reader.file.metadata()?.len() != *size {
                 return Err(grown());
             }
+            source.require_no_errors(progress)?;
             let cut = Cut { number: source.number()?.saturating_add(1), id: random()? };
             source.set_number(cut.number)?;
             progress.pending = Some(cut);

@@ -13,12 +13,14 @@ use super::protocol::{Cut, Holding};
 use super::{Files, VolumeId, acquire};
 use crate::loop_device::LoopDevice;
 use crate::loop_volume::changes::{BlockSet, Changes, Suspended};
-use crate::loop_volume::lock;
+use crate::loop_volume::{Content, lock};
 
 /// Extension of the file with the highest number of a cut.
 const NUMBER: &str = "number";
 /// Extension of the file that [`Source::save`] writes.
 const SAVED: &str = "source";
+/// Offset of `s_mtime`, the time of the last mount, in an ext4 file system.
+const MOUNT_TIME_OFFSET: u64 = 1024 + 0x2C;
 
 /// Source of the cuts of a volume. It outlives connections and mounts. Its file need not exist.
 pub struct Source {
@@ -31,6 +33,7 @@ pub struct Source {
 }
 
 #[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
 pub(super) struct Progress {
     /// Cut from which the volume differs only in its changes and in `sent`. Without one, hashes are compared.
     pub base: Option<Cut>,
@@ -46,6 +49,8 @@ pub(super) struct Progress {
     pub compared: u64,
     /// Offset from which the next cut sends holes.
     pub next_hole: u64,
+    /// Whether the file system has recorded an error during its last mount.
+    pub has_errors: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -161,6 +166,30 @@ impl Source {
         self.changes.reset();
         self.uncompared_bytes.store(0, Ordering::Relaxed);
         [SAVED, NUMBER].into_iter().try_for_each(|extension| self.files.remove(extension))
+    }
+
+    /// Fails if the file system has recorded an error since it was last mounted. The replica may not have the damage.
+    pub(super) fn require_no_errors(&self, progress: &mut Progress) -> io::Result<()> {
+        if self.files.id.content == Content::Ext4
+            && let Some(device) = LoopDevice::find(&self.files.volume.path)?
+            && device.ext4_setting("").try_exists()?
+        {
+            // `errors_count` also has the errors of earlier mounts.
+            let text = fs::read_to_string(device.ext4_setting("last_error_time"))?;
+            let error_time: u64 = text.trim().parse().map_err(io::Error::other)?;
+            let mut mount_time = [0; 4];
+            device.file().read_exact_at(&mut mount_time, MOUNT_TIME_OFFSET)?;
+            progress.has_errors = error_time >= u64::from(u32::from_le_bytes(mount_time)).max(1);
+        }
+
+        if progress.has_errors {
+            return Err(io::Error::other(format!(
+                "the file system of {} has errors (see `dmesg`), so nothing is copied to its replica until it is mounted \
+                 again; use the replica with `orlop volume move CLAIM --to-node NODE --adopt`, or restore a backup",
+                self.files.id.name
+            )));
+        }
+        Ok(())
     }
 
     /// Returns the last acknowledged cut, if the file still has that state.

@@ -439,6 +439,26 @@ fn replica_that_is_ahead_is_kept() {
 
 #[test]
 #[ignore = "needs root, loop devices, tracefs"]
+fn file_system_with_errors_is_not_copied() {
+    let [a, b] = Node::pair(Content::Ext4, 1, 16);
+    let before = fs::read(b.image(0)).unwrap();
+    a.write(0, BLOCK);
+    let device = crate::loop_device::LoopDevice::find(a.volume(0).path()).unwrap().unwrap();
+    fs::write(device.ext4_setting("trigger_fs_error"), "test").unwrap();
+    drop(device);
+
+    // The kernel can record the error in the background.
+    assert!((0..100).any(|_| {
+        std::thread::sleep(Duration::from_millis(10));
+        a.sources[0].require_no_errors(&mut a.sources[0].progress.lock()).is_err()
+    }));
+    assert!(a.cut(&b).unwrap_err().to_string().contains("has errors"));
+    a.release(0);
+    assert!(a.cut(&b).is_err() && fs::read(b.image(0)).unwrap() == before);
+}
+
+#[test]
+#[ignore = "needs root, loop devices, tracefs"]
 fn silent_difference_is_repaired() {
     let [a, b] = [(); 2].map(|()| Node::new(Content::Block, 1));
     a.volume(0).create(protocol::CHUNK, &IDENTITY).unwrap();
