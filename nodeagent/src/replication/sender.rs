@@ -8,6 +8,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use api_typed::replication::CUT_INTERVAL;
+use client::core::event_correlator::EventType;
 use hostfs::loop_volume::changes;
 use hostfs::loop_volume::replication::{Source, send_cut};
 use nodeagent_core::replication::assignments::Group;
@@ -127,6 +128,19 @@ impl Task {
         let sources: Vec<&Source> = self.volumes.iter().map(|volume| volume.source.as_ref()).collect();
         let cut_at = send_cut(&sources, &group.peer, &mut stream, &node.freezer, is_cancelled)?;
         *connection = Some(stream);
+
+        for volume in &self.volumes {
+            let Some(offset) = volume.source.take_difference() else { continue };
+            let name = volume.file.id().name;
+            let message = format!(
+                "Volume {name} differed from its replica near byte {offset}, where nothing was written. The replica now \
+                 has the data of this node; check the disks of both nodes, and the data of the application"
+            );
+            tracing::warn!("{message}");
+            if let Some(own_node) = node.own_node() {
+                node.recorder.event(&*own_node, EventType::Warning, "ReplicaMismatch", message);
+            }
+        }
 
         let cut_at = cut_at.saturating_duration_since(node.volumes.started);
         node.volumes.with_assignments(|all, _, now| {

@@ -97,6 +97,7 @@ impl Sender<'_> {
             } else {
                 // A chunk at random finds differences that no write explains.
                 let offset = random()? % self.members[index].size.max(1) / CHUNK * CHUNK;
+                self.members[index].progress.difference = None;
                 self.compare(index, offset, 1)?;
                 if self.members[index].is_thin {
                     self.send_holes(index)?;
@@ -104,7 +105,11 @@ impl Sender<'_> {
             }
         }
 
-        let mut sink = |index, offset, data: &[u8]| self.add(index, offset..offset + data.len() as u64, data);
+        let mut sink = |index: usize, offset: u64, data: &[u8]| {
+            let end = offset + data.len() as u64;
+            self.members[index].progress.difference.take_if(|chunk| chunk.start < end && offset < chunk.end);
+            self.add(index, offset..end, data)
+        };
         let began = changes::copy(&volumes, &mut sink, options)?;
         self.flush()?;
         self.commit(began)?;
@@ -160,7 +165,7 @@ impl Sender<'_> {
         }
     }
 
-    /// Marks those of the next chunks with data that differ, and sends the holes between them. Returns the next offset.
+    /// Repairs those of the next chunks with data that differ, and sends the holes between them. Returns the next offset.
     fn compare(&mut self, index: usize, mut offset: u64, chunks: usize) -> io::Result<u64> {
         let end = self.members[index].size.next_multiple_of(BLOCK);
         let mut hashes = Vec::new();
@@ -181,9 +186,24 @@ impl Sender<'_> {
             return Err(invalid());
         };
         for (start, _) in hashes.into_iter().filter(|(start, _)| differing.contains(start)) {
-            self.members[index].source.changes.mark(start..end.min(start + CHUNK));
+            self.repair(index, start..end.min(start + CHUNK))?;
         }
         Ok(offset)
+    }
+
+    /// Has a chunk that differs sent. If the writes are known, it is not marked, so that they tell whether one explains it.
+    fn repair(&mut self, index: usize, chunk: Range<u64>) -> io::Result<()> {
+        let Member { source, progress, reader, is_thin, .. } = &mut self.members[index];
+        if progress.base.is_none() {
+            source.changes.mark(chunk);
+            return Ok(());
+        }
+
+        // The balloon punches holes without a write.
+        let has_holes = extents::total(&extents::data_within(&reader.file, chunk.clone())?) < CHUNK;
+        progress.difference = (!(*is_thin && has_holes)).then(|| chunk.clone());
+        let data = reader.read(chunk.clone())?.to_vec();
+        self.add(index, chunk, &data)
     }
 
     /// Sends the next holes, in rotation. The balloon punches them without a write to the device.

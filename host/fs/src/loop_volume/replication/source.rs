@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -51,6 +52,8 @@ pub(super) struct Progress {
     pub next_hole: u64,
     /// Whether the file system has recorded an error during its last mount.
     pub has_errors: bool,
+    /// Chunk that differs from the replica, although this cut has found no write to it.
+    pub difference: Option<Range<u64>>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -126,6 +129,12 @@ impl Source {
         let result = work();
         let _ = self.changes.drain();
         result
+    }
+
+    /// Returns, once, the offset at which the last cut has found a difference from the replica that no write explains.
+    /// It means nothing after a cut that has failed.
+    pub fn take_difference(&self) -> Option<u64> {
+        self.progress.try_lock()?.difference.take().map(|chunk| chunk.start)
     }
 
     /// Estimates the data that remains to be compared or sent.

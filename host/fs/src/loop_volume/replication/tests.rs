@@ -459,14 +459,18 @@ fn file_system_with_errors_is_not_copied() {
 
 #[test]
 #[ignore = "needs root, loop devices, tracefs"]
-fn silent_difference_is_repaired() {
+fn difference_that_no_write_explains_is_repaired_and_reported() {
     let [a, b] = [(); 2].map(|()| Node::new(Content::Block, 1));
-    a.volume(0).create(protocol::CHUNK, &IDENTITY).unwrap();
-    a.write(0, protocol::CHUNK);
+    a.volume(0).create(2 * protocol::CHUNK, &IDENTITY).unwrap();
+    a.write(0, 2 * protocol::CHUNK);
     a.cut(&b).unwrap();
-    File::options().write(true).open(b.image(0)).unwrap().write_all_at(b"damage", 9 * BLOCK).unwrap();
-    a.write(0, BLOCK);
-    assert!(a.has_base() && a.cut(&b).is_ok() && a.is_equal(&b));
+    File::options().write(true).open(b.image(0)).unwrap().write_all_at(b"damage", protocol::CHUNK).unwrap();
+    let found = (0..64).find_map(|_| {
+        a.write(0, BLOCK);
+        assert!(a.has_base() && a.cut(&b).is_ok());
+        a.sources[0].take_difference()
+    });
+    assert!(found == Some(protocol::CHUNK) && a.is_equal(&b));
 }
 
 #[test]
