@@ -27,6 +27,18 @@ pub(super) struct LoopVolumeDriver {
     pub(super) sources: Sources,
 }
 
+/// Extends a file that is smaller than the capacity of its volume, such as a replica from before an expansion.
+fn extend_to(volume: &LoopVolume, bytes: u64, require: &dyn Fn(u64) -> io::Result<()>) -> io::Result<()> {
+    if volume.size()?.is_none_or(|size| size >= bytes) {
+        return Ok(());
+    }
+
+    // Files have whole MiB.
+    let bytes = bytes.next_multiple_of(1 << 20);
+    require(volume.bytes_to_extend(bytes)?)?;
+    volume.extend(bytes)
+}
+
 impl LoopVolumeDriver {
     /// Runs blocking work on the volume of a request. It also gets the request and its staging directory.
     fn with_volume(
@@ -61,6 +73,12 @@ impl NodeDriver for LoopVolumeDriver {
         let disk = self.disk.clone();
         let source = self.sources.lock().get(&request.volume.handle).cloned();
         self.with_volume(request, move |volume, request, staging| {
+            // The pod can use the smaller file. The next mount tries again.
+            if let Err(error) = extend_to(volume, request.volume.capacity_bytes, &|it| disk.require_space(it))
+            {
+                tracing::warn!(path = ?volume.path(), %error, "cannot extend a local volume to its capacity");
+            }
+
             let (flags, options) = mount::parse_options(&request.volume.mount_options);
             let is_block = request.volume.is_block;
             let mut attach = || {
@@ -150,5 +168,22 @@ impl NodeDriver for LoopVolumeDriver {
                 _ => error,
             })
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn file_is_extended_to_the_capacity_if_the_disk_has_room() {
+        let dir = tempfile::tempdir().unwrap();
+        let volume = LoopVolume::new(dir.path(), "pvc-1", Content::Block).unwrap();
+        volume.create(1 << 20, &crate::local_provisioner::new_identity()).unwrap();
+        let full = |_: u64| -> io::Result<()> { Err(io::ErrorKind::StorageFull.into()) };
+        assert!(extend_to(&volume, 1 << 20, &full).is_ok() && extend_to(&volume, 2 << 20, &full).is_err());
+
+        extend_to(&volume, 2 << 20, &|_| Ok(())).unwrap();
+        assert_eq!(volume.size().unwrap(), Some(2 << 20));
     }
 }

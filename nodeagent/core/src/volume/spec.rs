@@ -36,6 +36,8 @@ pub struct VolumeSpec {
     pub is_inline: bool,
     /// Whether it is used as a block device, and not as a file system.
     pub is_block: bool,
+    /// Capacity of the PersistentVolume. 0 for an inline volume.
+    pub capacity_bytes: u64,
     /// Whether it must not be written.
     pub read_only: bool,
     /// Type of the file system. Empty: the default of the driver.
@@ -141,6 +143,7 @@ impl VolumeSpec {
         Ok(Self {
             name,
             is_block: storage::is_block(volume),
+            capacity_bytes: storage::capacity_bytes(volume).unsigned_abs(),
             mount_options: spec.mount_options.clone().unwrap_or_default(),
             access_modes: storage::volume_access_modes(volume).to_vec(),
             ..source
