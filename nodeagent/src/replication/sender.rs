@@ -143,10 +143,7 @@ impl Task {
         }
 
         let cut_at = cut_at.saturating_duration_since(node.volumes.started);
-        node.volumes.with_assignments(|all, _, now| {
-            let sent = all.volumes.iter_mut().filter(|(name, _)| group.volumes.contains(*name));
-            sent.for_each(|(_, state)| state.handle_acknowledgement(&group.peer, cut_at, now));
-        });
+        node.volumes.with_assignments(|all, _, now| all.handle_acknowledgement(group, cut_at, now));
         // The reconciler repeats this and reports its error, but may be waiting for the disk.
         let _ = node.volumes.enforce_access();
         node.volumes.replication_changed.notify_one();

@@ -143,6 +143,20 @@ impl Assignments {
         groups.into_values().collect()
     }
 
+    /// Processes the acknowledgement of a cut. A volume becomes current only by a cut together with the other volumes of its
+    /// group that have one, because a failover must not promote cuts of different times.
+    pub fn handle_acknowledgement(&mut self, group: &Group, cut_at: Duration, now: Duration) {
+        let left_out =
+            self.volumes.iter().filter(|(name, it)| !group.volumes.contains(*name) && it.cut_at.is_some());
+        let incomplete: BTreeSet<String> = left_out.map(|(_, it)| it.record().group.clone()).collect();
+
+        for (_, state) in self.volumes.iter_mut().filter(|(name, _)| group.volumes.contains(*name)) {
+            let may_be_current = state.is_current || !incomplete.contains(&state.record().group);
+            state.handle_acknowledgement(&group.peer, cut_at, now);
+            state.is_current &= may_be_current;
+        }
+    }
+
     /// Returns the access of each pod that has a replicated volume, or waits for one, by its uid.
     pub fn pod_access(&self, mounts: &MountTable) -> BTreeMap<String, Access> {
         let mut pods = BTreeMap::new();
@@ -274,6 +288,20 @@ mod tests {
         assert_eq!(tick(Some(3), None), (Fence::On, 0));
         assert_eq!(tick(None, None), (Fence::Off, 0));
         assert_eq!([tick(Some(2), None), tick(Some(3), Some("no nf_tables"))], [(Fence::Off, 1); 2]);
+    }
+
+    #[test]
+    fn further_volume_is_current_only_after_a_cut_with_its_group() {
+        let mut assignments = Assignments::default();
+        let both = [("v", OWN), ("w", OWN)];
+        let current = [&both[..1], &both[..], &both[..]].map(|listed| {
+            list(&mut assignments, "1", listed);
+            for group in assignments.groups(&|_| true) {
+                assignments.handle_acknowledgement(&group, NOW, NOW);
+            }
+            assignments.volumes.values().filter(|it| it.is_current).count()
+        });
+        assert_eq!(current, [1, 1, 2]);
     }
 
     #[test]
