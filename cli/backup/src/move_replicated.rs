@@ -212,13 +212,15 @@ fn abandoned_node(cluster: &Cluster, state: &Replicated, to: &str, adopt: bool) 
         "node {to} has another file of it; use or delete that with `orlop volume recover`"
     );
 
-    // A switchover gives the node all writes, so `--adopt` has nothing to give up.
-    if cluster.has_file(from, state.volume)? {
+    // A switchover gives the node all writes, so `--adopt` has nothing to give up, unless the copy fails.
+    let replica = state.usable_replica();
+    let is_adopted = adopt && replica == Some(to);
+    let is_failing = !state.is_current() && matches!(state.progress(to), Progress::Waiting(_));
+    if !(is_adopted && is_failing) && cluster.has_file(from, state.volume)? {
         return Ok(None);
     }
 
-    let replica = state.usable_replica();
-    if adopt && replica == Some(to) {
+    if is_adopted {
         return Ok(Some(from.to_owned()));
     }
     let advice = replica.map_or("`orlop backup restore-volumes`".to_owned(), |node| {
