@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use api_typed::local_volume::{encode, node_of};
 use api_typed::object::Object as _;
 use api_typed::replicated_volume::{Progress, Replicated};
-use api_typed::replication::{MOVE_REQUEST, MoveRequest, Obstacle, REPLICATE, Record};
+use api_typed::replication::{Assignment, MOVE_REQUEST, MoveRequest, Obstacle, REPLICATE, Record};
 use api_typed::storage;
 use backup_core::move_steps::{self, Start};
 use command_plan::{Impact, Object, Plan};
@@ -81,7 +81,7 @@ pub fn check_replica_moves(
         let mut abandon = None;
         if state.record.source() != to {
             let checked = cluster.require_movable(state.volume, &node, &others);
-            let checked = checked.and_then(|()| abandoned_node(cluster, state, to, adopt));
+            let checked = checked.and_then(|()| abandoned_node(cluster, state, &nodes, to, adopt));
             abandon = checked.with_context(|| format!("cannot move {}", state.claim()))?;
         }
         moves.add(state, MoveRequest { to: to.to_owned(), abandon }, lags);
@@ -110,7 +110,10 @@ pub fn check_failover(cluster: &Cluster, lost: &str, lags: &Lags) -> Result<Repl
                 moves.add(&state, MoveRequest { to: state.record.primary.clone(), abandon: None }, lags);
             }
         } else if !cluster.has_file(lost, volume)? {
-            let Some((state, to)) = state.as_ref().and_then(|it| Some((it, it.usable_replica()?))) else {
+            let found = state
+                .as_ref()
+                .and_then(|it| Some((it, it.usable_replica().or_else(|| previous_replica(it, &nodes))?)));
+            let Some((state, to)) = found else {
                 stranded.push(claim_of(volume));
                 continue;
             };
@@ -204,8 +207,23 @@ fn wait_for_replica(
     }
 }
 
+/// Returns the one of these nodes that is ready, and still has the complete replica that another one is replacing.
+fn previous_replica<'a>(state: &Replicated, nodes: &'a [Node]) -> Option<&'a str> {
+    let name = state.volume.name();
+    let mut former = nodes.iter().filter(|node| state.record.former.contains(node.name()));
+    let found = former
+        .find(|node| Assignment::of(node, name).is_some_and(|it| it.record.has_usable_replica(node, name)));
+    found.map(|node| node.name())
+}
+
 /// Returns the node whose last writes a move to the node `to` loses.
-fn abandoned_node(cluster: &Cluster, state: &Replicated, to: &str, adopt: bool) -> Result<Option<String>> {
+fn abandoned_node(
+    cluster: &Cluster,
+    state: &Replicated,
+    nodes: &[Node],
+    to: &str,
+    adopt: bool,
+) -> Result<Option<String>> {
     let from = state.record.source();
     ensure!(
         !cluster.has_file(to, state.volume)?,
@@ -220,10 +238,11 @@ fn abandoned_node(cluster: &Cluster, state: &Replicated, to: &str, adopt: bool) 
         return Ok(None);
     }
 
-    if is_adopted {
+    let previous = previous_replica(state, nodes);
+    if is_adopted || adopt && previous == Some(to) {
         return Ok(Some(from.to_owned()));
     }
-    let advice = replica.map_or("`orlop backup restore-volumes`".to_owned(), |node| {
+    let advice = replica.or(previous).map_or("`orlop backup restore-volumes`".to_owned(), |node| {
         format!("its replica with --to-node {node} --adopt, which loses the last writes")
     });
     bail!("node {from} is lost or does not have its data; use {advice}")

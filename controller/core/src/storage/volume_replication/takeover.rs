@@ -77,8 +77,12 @@ impl Group<'_> {
         let Some(first) = leading.map(|volume| volume.record.clone()) else { return false };
 
         let mut is_interrupted = false;
-        for record in self.volumes.iter_mut().map(|volume| &mut volume.record) {
-            let can_follow = record.replica.as_ref() == Some(&first.primary)
+        for volume in &mut self.volumes {
+            let has_previous = first.takeover == Some(Takeover::Forced)
+                && volume.has_previous_replica(nodes, &first.primary);
+            let record = &mut volume.record;
+            let can_follow = has_previous
+                || record.replica.as_ref() == Some(&first.primary)
                 || record.primary == first.primary && record.takeover.is_some();
             let is_given_back = record.takeover == Some(Takeover::Released)
                 && record.takeover == first.takeover
@@ -91,13 +95,15 @@ impl Group<'_> {
         is_interrupted
     }
 
-    /// Returns whether a node is ready, and has a role and one of these files for each volume.
+    /// Returns whether a node is ready, and has for each volume a role and one of these files, or the previous replica.
     fn has_files(&self, nodes: &Nodes, node: &str, files: &[File]) -> bool {
         nodes.is_ready(node)
             && self.volumes.iter().all(|volume| {
                 let has_role =
                     volume.record.primary == node || volume.record.replica.as_deref() == Some(node);
+                // A previous replica does not know of the leases that a standby has granted.
                 has_role && volume.file(nodes, node).is_some_and(|file| files.contains(&file))
+                    || !volume.record.is_standby && volume.has_previous_replica(nodes, node)
             })
     }
 

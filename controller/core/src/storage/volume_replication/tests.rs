@@ -309,6 +309,17 @@ fn replaced_replica_stays_until_the_next_one_is_complete_or_none_is_wanted() {
 }
 
 #[test]
+fn previous_replica_can_take_over_during_the_first_copy_to_the_next_one() {
+    let mut it = Fixture::new(&["v", "w"]);
+    it.request(json!({"to": "c"}));
+    it.report("c", File::Partial, Fence::Off);
+    it.set_ready("a", "Unknown");
+    it.request(json!({"to": "b", "abandon": "a"}));
+    assert_eq!(it.state(), "b c (a) Forced");
+    assert_eq!(it.assignment("b", "w").unwrap().record.primary, "b");
+}
+
+#[test]
 fn replica_may_grow_to_the_request_of_its_claim() {
     let mut it = Fixture::new(&["v"]);
     assert_eq!(it.assignment("b", "v").unwrap().max_bytes, 1 << 30);

@@ -140,6 +140,13 @@ impl<'a> Volume<'a> {
         self.report(nodes, node).map(|report| report.file)
     }
 
+    /// Returns whether a former node has not been told to delete its replica, and that is complete.
+    pub fn has_previous_replica(&self, nodes: &Nodes, name: &str) -> bool {
+        let Some(node) = nodes.get(name).filter(|_| self.record.former.contains(name)) else { return false };
+        let volume = self.object.name();
+        Assignment::of(node, volume).is_some_and(|it| it.record.has_usable_replica(node, volume))
+    }
+
     /// Returns whether the primary is known to have the data. Otherwise a replica may be the only copy.
     pub fn is_intact(&self, nodes: &Nodes) -> bool {
         let primary = &self.record.primary;
