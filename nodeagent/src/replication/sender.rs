@@ -8,6 +8,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use api_typed::replication::CUT_INTERVAL;
+use client::core::event_correlator::EventType;
 use hostfs::loop_volume::changes;
 use hostfs::loop_volume::replication::{Source, send_cut};
 use nodeagent_core::replication::assignments::Group;
@@ -128,11 +129,21 @@ impl Task {
         let cut_at = send_cut(&sources, &group.peer, &mut stream, &node.freezer, is_cancelled)?;
         *connection = Some(stream);
 
+        for volume in &self.volumes {
+            let Some(offset) = volume.source.take_difference() else { continue };
+            let name = volume.file.id().name;
+            let message = format!(
+                "Volume {name} differed from its replica near byte {offset}, where nothing was written. The replica now \
+                 has the data of this node; check the disks of both nodes, and the data of the application"
+            );
+            tracing::warn!("{message}");
+            if let Some(own_node) = node.own_node() {
+                node.recorder.event(&*own_node, EventType::Warning, "ReplicaMismatch", message);
+            }
+        }
+
         let cut_at = cut_at.saturating_duration_since(node.volumes.started);
-        node.volumes.with_assignments(|all, _, now| {
-            let sent = all.volumes.iter_mut().filter(|(name, _)| group.volumes.contains(*name));
-            sent.for_each(|(_, state)| state.handle_acknowledgement(&group.peer, cut_at, now));
-        });
+        node.volumes.with_assignments(|all, _, now| all.handle_acknowledgement(group, cut_at, now));
         // The reconciler repeats this and reports its error, but may be waiting for the disk.
         let _ = node.volumes.enforce_access();
         node.volumes.replication_changed.notify_one();
