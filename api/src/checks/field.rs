@@ -38,6 +38,11 @@ impl<'v, 'p> Field<'v, 'p> {
         Self { value: object, path: FieldPath::Root("") }
     }
 
+    /// Returns the `spec` of a whole object.
+    pub fn spec(object: &'v Value) -> Self {
+        Self { value: &object["spec"], path: FieldPath::Root("spec") }
+    }
+
     /// Returns a field of this object.
     pub fn get<'a>(&'a self, name: &'a str) -> Field<'v, 'a> {
         let path = if matches!(self.path, FieldPath::Root("")) {
@@ -103,8 +108,13 @@ impl<'v, 'p> Field<'v, 'p> {
 
     /// Checks that the value is not empty, and returns the result.
     pub fn require(&self, errors: &mut ErrorList) -> bool {
+        self.require_with("", errors)
+    }
+
+    /// Same as [`Field::require`], with an explanation in the error.
+    pub fn require_with(&self, detail: &str, errors: &mut ErrorList) -> bool {
         if !is_set(self.value) {
-            errors.required(self, "");
+            errors.required(self, detail);
         }
         is_set(self.value)
     }
@@ -132,6 +142,13 @@ impl<'v, 'p> Field<'v, 'p> {
 
     pub fn require_one_of(&self, accepted: &[&str], errors: &mut ErrorList) {
         if self.require(errors) {
+            self.one_of(accepted, errors);
+        }
+    }
+
+    /// Same as [`Field::one_of`], but also accepts an empty string.
+    pub fn empty_or_one_of(&self, accepted: &[&str], errors: &mut ErrorList) {
+        if !self.text().is_empty() {
             self.one_of(accepted, errors);
         }
     }

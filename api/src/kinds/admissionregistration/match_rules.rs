@@ -16,65 +16,60 @@ pub fn set_defaults(parent: &mut JsonObject, rules: &str) {
     }
 }
 
-pub fn check_rules(rules: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
-    for (at, rule) in items(rules).iter().enumerate() {
-        let field_path = path.index(at);
-        let operations = field_path.field("operations");
-        let rule_operations = items(&rule["operations"]);
-        if rule_operations.is_empty() {
-            errors.required(&operations, "");
+pub fn check_rules(rules: Field<'_, '_>, errors: &mut ErrorList) {
+    for rule in rules.items() {
+        let operations = rule.get("operations");
+        check_list(operations, "operations", errors);
+        for operation in operations.items() {
+            operation.require_one_of(OPERATIONS, errors);
         }
-        if rule_operations.len() > 1 && rule_operations.iter().any(|operation| operation == "*") {
-            let detail = "if '*' is present, must not specify other operations";
-            errors.invalid(&operations, rule["operations"].clone(), detail);
-        }
-        for (at, operation) in rule_operations.iter().enumerate() {
-            errors.one_of(&operations.index(at), operation, OPERATIONS);
-        }
-        for field in ["apiGroups", "apiVersions", "resources"] {
-            let values = items(&rule[field]);
-            if values.is_empty() {
-                errors.required(&field_path.field(field), "");
-            }
-            if field != "resources" && values.len() > 1 && values.iter().any(|value| value == "*") {
-                let plural = if field == "apiGroups" { "API groups" } else { "API versions" };
-                let detail = format!("if '*' is present, must not specify other {plural}");
-                errors.invalid(&field_path.field(field), rule[field].clone(), detail);
-            }
-        }
-        errors.optional_one_of(&field_path.field("scope"), &rule["scope"], &["*", "Cluster", "Namespaced"]);
+        check_list(rule.get("apiGroups"), "API groups", errors);
+        check_list(rule.get("apiVersions"), "API versions", errors);
+        rule.get("resources").require(errors);
+        rule.get("scope").empty_or_one_of(&["*", "Cluster", "Namespaced"], errors);
     }
 }
 
-pub fn check_conditions(conditions: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
+/// Checks a required list in which `*` must be the only item.
+fn check_list(list: Field<'_, '_>, plural: &str, errors: &mut ErrorList) {
+    list.require(errors);
+    let values = items(list.value);
+    if values.len() > 1 && values.iter().any(|value| value == "*") {
+        list.invalid(format!("if '*' is present, must not specify other {plural}"), errors);
+    }
+}
+
+/// Checks that a string contains more than white space.
+pub fn require_text(field: Field<'_, '_>, detail: &str, errors: &mut ErrorList) {
+    if field.text().trim().is_empty() {
+        errors.required(&field, detail);
+    }
+}
+
+pub fn check_conditions(conditions: Field<'_, '_>, errors: &mut ErrorList) {
     const MAX_CONDITIONS: usize = 64;
-    let conditions = items(conditions);
-    if conditions.len() > MAX_CONDITIONS {
-        errors.add(FieldError::too_many(path.to_string(), conditions.len(), MAX_CONDITIONS));
-    }
+    conditions.max_items(MAX_CONDITIONS, errors);
     let mut seen = BTreeSet::new();
-    for (at, condition) in conditions.iter().enumerate() {
-        let field_path = path.index(at);
-        if text(&condition["expression"]).trim().is_empty() {
-            errors.required(&field_path.field("expression"), "");
-        }
-        match text(&condition["name"]) {
-            "" => errors.required(&field_path.field("name"), ""),
-            name if !seen.insert(name) => errors.duplicate(&field_path.field("name"), name),
-            name => errors.reasons(&field_path.field("name"), name, names::qualified_name(name)),
+    for condition in conditions.items() {
+        require_text(condition.get("expression"), "", errors);
+        let name = condition.get("name");
+        if !name.text().is_empty() && !seen.insert(name.text()) {
+            errors.duplicate(&name, name.text());
+        } else {
+            name.check_required(names::qualified_name, errors);
         }
     }
 }
 
-pub fn check_constraints(resources: &Value, path: &FieldPath<'_>, required: bool, errors: &mut ErrorList) {
+pub fn check_constraints(resources: Field<'_, '_>, required: bool, errors: &mut ErrorList) {
     for field in ["resourceRules", "excludeResourceRules"] {
-        check_rules(&resources[field], &path.field(field), errors);
+        check_rules(resources.get(field), errors);
     }
-    if required && items(&resources["resourceRules"]).is_empty() {
-        errors.required(&path.field("resourceRules"), "");
+    if required {
+        resources.get("resourceRules").require(errors);
     }
     for field in ["namespaceSelector", "objectSelector"] {
-        labels::check_selector(&resources[field], &path.field(field), errors);
+        labels::check_selector(&resources.value[field], &resources.field(field), errors);
     }
-    errors.optional_one_of(&path.field("matchPolicy"), &resources["matchPolicy"], &["Equivalent", "Exact"]);
+    resources.get("matchPolicy").empty_or_one_of(&["Equivalent", "Exact"], errors);
 }

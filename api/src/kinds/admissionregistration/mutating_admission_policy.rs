@@ -1,6 +1,6 @@
 //! MutatingAdmissionPolicy: changes objects with CEL expressions before they are stored.
 
-use super::policies;
+use super::{match_rules, policies};
 use crate::admission_policy;
 use crate::kinds::prelude::*;
 
@@ -22,28 +22,18 @@ fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {
-    let root = FieldPath::root("spec");
-    let spec = &object["spec"];
-    policies::check_policy(spec, &root, errors);
-    errors.one_of(&root.field("reinvocationPolicy"), &spec["reinvocationPolicy"], &["IfNeeded", "Never"]);
-    let field_path = root.field("mutations");
-    if !is_set(&spec["mutations"]) {
-        errors.required(&field_path, "mutations must contain at least one item");
-    }
-    for (at, mutation) in items(&spec["mutations"]).iter().enumerate() {
-        let field_path = field_path.index(at);
-        let source = match text(&mutation["patchType"]) {
+    let spec = Field::spec(object);
+    policies::check_policy(spec, errors);
+    spec.get("reinvocationPolicy").require_one_of(&["IfNeeded", "Never"], errors);
+    spec.get("mutations").require_with("mutations must contain at least one item", errors);
+    for mutation in spec.get("mutations").items() {
+        mutation.get("patchType").require_one_of(&["ApplyConfiguration", "JSONPatch"], errors);
+        let source = match mutation.text_of("patchType") {
             "ApplyConfiguration" => "applyConfiguration",
             "JSONPatch" => "jsonPatch",
-            _ => {
-                let accepted = &["ApplyConfiguration", "JSONPatch"];
-                errors.one_of(&field_path.field("patchType"), &mutation["patchType"], accepted);
-                continue;
-            }
+            _ => continue,
         };
-        if text(&mutation[source]["expression"]).trim().is_empty() {
-            errors.required(&field_path.field(source).field("expression"), "");
-        }
+        match_rules::require_text(mutation.get(source).get("expression"), "", errors);
     }
-    admission_policy::errors(spec).into_iter().for_each(|error| errors.add(error));
+    admission_policy::errors(spec.value).into_iter().for_each(|error| errors.add(error));
 }

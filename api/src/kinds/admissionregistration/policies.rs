@@ -51,66 +51,49 @@ pub fn binding_columns(object: &Value, now: Timestamp) -> Vec<Column> {
     ]
 }
 
-pub fn check_policy(spec: &Value, root: &FieldPath<'_>, errors: &mut ErrorList) {
-    let kind = &spec["paramKind"];
-    if !kind.is_null() {
-        errors.required_fields(&root.field("paramKind"), kind, &["apiVersion", "kind"]);
+pub fn check_policy(spec: Field<'_, '_>, errors: &mut ErrorList) {
+    if let Some(kind) = spec.find("paramKind") {
+        errors.required_fields(&kind, kind.value, &["apiVersion", "kind"]);
     }
-    let field_path = root.field("matchConstraints");
-    if spec["matchConstraints"].is_null() {
-        errors.required(&field_path, "");
-    } else {
-        match_rules::check_constraints(&spec["matchConstraints"], &field_path, true, errors);
+    match spec.find("matchConstraints") {
+        Some(constraints) => match_rules::check_constraints(constraints, true, errors),
+        None => errors.required(&spec.field("matchConstraints"), ""),
     }
-    match_rules::check_conditions(&spec["matchConditions"], &root.field("matchConditions"), errors);
-    errors.optional_one_of(&root.field("failurePolicy"), &spec["failurePolicy"], &["Fail", "Ignore"]);
-    let field_path = root.field("variables");
-    for (at, variable) in items(&spec["variables"]).iter().enumerate() {
-        for field in ["name", "expression"] {
-            if text(&variable[field]).trim().is_empty() {
-                errors.required(&field_path.index(at).field(field), "");
-            }
-        }
+    match_rules::check_conditions(spec.get("matchConditions"), errors);
+    spec.get("failurePolicy").empty_or_one_of(&["Fail", "Ignore"], errors);
+    for variable in spec.get("variables").items() {
+        match_rules::require_text(variable.get("name"), "", errors);
+        match_rules::require_text(variable.get("expression"), "", errors);
     }
 }
 
 pub fn check_policy_binding(object: &Value, validating: bool, errors: &mut ErrorList) {
-    let root = FieldPath::root("spec");
-    let spec = &object["spec"];
-    errors.required_name(&root.field("policyName"), text(&spec["policyName"]), names::dns1123_subdomain);
-    let parameters = &spec["paramRef"];
-    let field_path = root.field("paramRef");
-    if !parameters.is_null() {
-        match (is_set(&parameters["name"]), parameters["selector"].is_null()) {
-            (false, true) => errors.required(&field_path, "one of name or selector must be specified"),
-            (true, false) => {
-                let detail = "name and selector are mutually exclusive";
-                errors.forbidden(&field_path.field("name"), detail);
-            }
+    let spec = Field::spec(object);
+    spec.get("policyName").check_required(names::dns1123_subdomain, errors);
+    if let Some(parameters) = spec.find("paramRef") {
+        let name = parameters.get("name");
+        match (is_set(name.value), parameters.has("selector")) {
+            (false, false) => errors.required(&parameters, "one of name or selector must be specified"),
+            (true, true) => errors.forbidden(&name, "name and selector are mutually exclusive"),
             _ => {}
         }
-        let accepted = &["Allow", "Deny"];
-        let action = &parameters["parameterNotFoundAction"];
-        errors.one_of(&field_path.field("parameterNotFoundAction"), action, accepted);
+        parameters.get("parameterNotFoundAction").require_one_of(&["Allow", "Deny"], errors);
     }
-    match_rules::check_constraints(&spec["matchResources"], &root.field("matchResources"), false, errors);
+    match_rules::check_constraints(spec.get("matchResources"), false, errors);
     if !validating {
         return;
     }
-    let actions = items(&spec["validationActions"]);
-    let field_path = root.field("validationActions");
-    if actions.is_empty() {
-        errors.required(&field_path, "at least one validation action is required");
-    }
-    for (at, action) in actions.iter().enumerate() {
-        errors.one_of(&field_path.index(at), action, &["Audit", "Deny", "Warn"]);
-        if actions[..at].contains(action) {
-            errors.duplicate(&field_path.index(at), action.clone());
+    let actions = spec.get("validationActions");
+    actions.require_with("at least one validation action is required", errors);
+    for (at, action) in actions.items().enumerate() {
+        action.require_one_of(&["Audit", "Deny", "Warn"], errors);
+        if items(actions.value)[..at].contains(action.value) {
+            errors.duplicate(&action, action.value.clone());
         }
     }
-    let has = |name: &str| actions.iter().any(|action| action == name);
+    let has = |name: &str| actions.items().any(|action| action.text() == name);
     if has("Deny") && has("Warn") {
         let detail = "must not contain both Deny and Warn (repeating the same validation failure information in the API response and headers serves no purpose)";
-        errors.invalid(&field_path, spec["validationActions"].clone(), detail);
+        actions.invalid(detail, errors);
     }
 }

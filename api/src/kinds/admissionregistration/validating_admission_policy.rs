@@ -1,5 +1,6 @@
 //! ValidatingAdmissionPolicy: checks objects with CEL expressions before they are stored.
 
+use super::match_rules::require_text;
 use super::policies;
 use crate::admission_policy;
 use crate::kinds::prelude::*;
@@ -27,32 +28,20 @@ fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {
-    let root = FieldPath::root("spec");
-    let spec = &object["spec"];
-    policies::check_policy(spec, &root, errors);
-    let field_path = root.field("validations");
-    if !is_set(&spec["validations"]) && !is_set(&spec["auditAnnotations"]) {
+    let spec = Field::spec(object);
+    policies::check_policy(spec, errors);
+    if !is_set(&spec.value["auditAnnotations"]) {
         let detail = "validations or auditAnnotations must contain at least one item";
-        errors.required(&field_path, detail);
+        spec.get("validations").require_with(detail, errors);
     }
-    for (at, validation) in items(&spec["validations"]).iter().enumerate() {
-        let field_path = field_path.index(at);
-        if text(&validation["expression"]).trim().is_empty() {
-            errors.required(&field_path.field("expression"), "expression is not specified");
-        }
-        errors.optional_one_of(
-            &field_path.field("reason"),
-            &validation["reason"],
-            &["Forbidden", "Invalid", "RequestEntityTooLarge", "Unauthorized"],
-        );
+    for validation in spec.get("validations").items() {
+        require_text(validation.get("expression"), "expression is not specified", errors);
+        let reasons = ["Forbidden", "Invalid", "RequestEntityTooLarge", "Unauthorized"];
+        validation.get("reason").empty_or_one_of(&reasons, errors);
     }
-    let field_path = root.field("auditAnnotations");
-    for (at, annotation) in items(&spec["auditAnnotations"]).iter().enumerate() {
-        for (field, detail) in [("key", ""), ("valueExpression", "valueExpression is not specified")] {
-            if text(&annotation[field]).trim().is_empty() {
-                errors.required(&field_path.index(at).field(field), detail);
-            }
-        }
+    for annotation in spec.get("auditAnnotations").items() {
+        require_text(annotation.get("key"), "", errors);
+        require_text(annotation.get("valueExpression"), "valueExpression is not specified", errors);
     }
-    admission_policy::errors(spec).into_iter().for_each(|error| errors.add(error));
+    admission_policy::errors(spec.value).into_iter().for_each(|error| errors.add(error));
 }

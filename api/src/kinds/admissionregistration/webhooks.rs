@@ -28,62 +28,44 @@ pub fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
 }
 
 pub fn validate(object: &Value, errors: &mut ErrorList) {
-    let root = FieldPath::root("webhooks");
     let mut seen = BTreeSet::new();
-    for (at, webhook) in items(&object["webhooks"]).iter().enumerate() {
-        let field_path = root.index(at);
-        check_webhook(webhook, &field_path, errors);
-        let name = text(&webhook["name"]);
+    for webhook in Field::root(object).get("webhooks").items() {
+        check_webhook(webhook, errors);
+        let name = webhook.text_of("name");
         if !name.is_empty() && !seen.insert(name) {
-            errors.duplicate(&field_path.field("name"), name);
+            errors.duplicate(&webhook.field("name"), name);
         }
     }
 }
 
-fn check_webhook(webhook: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
-    let name = text(&webhook["name"]);
-    let field_path = path.field("name");
-    if name.is_empty() {
-        errors.required(&field_path, "");
-    } else {
-        errors.reasons(&field_path, name, names::dns1123_subdomain(name));
-        if name.split('.').count() < 3 {
-            let detail = "should be a domain with at least three segments separated by dots";
-            errors.invalid(&field_path, name, detail);
+fn check_webhook(webhook: Field<'_, '_>, errors: &mut ErrorList) {
+    let name = webhook.get("name");
+    if name.require(errors) {
+        name.check(names::dns1123_subdomain, errors);
+        if name.text().split('.').count() < 3 {
+            name.invalid("should be a domain with at least three segments separated by dots", errors);
         }
     }
-    match_rules::check_rules(&webhook["rules"], &path.field("rules"), errors);
-    errors.optional_one_of(&path.field("failurePolicy"), &webhook["failurePolicy"], &["Fail", "Ignore"]);
-    errors.optional_one_of(&path.field("matchPolicy"), &webhook["matchPolicy"], &["Equivalent", "Exact"]);
-    errors.optional_one_of(
-        &path.field("reinvocationPolicy"),
-        &webhook["reinvocationPolicy"],
-        &["IfNeeded", "Never"],
-    );
-    match text(&webhook["sideEffects"]) {
-        "" => {
-            errors.required(&path.field("sideEffects"), "must specify one of None, NoneOnDryRun");
-        }
-        _ => errors.one_of(&path.field("sideEffects"), &webhook["sideEffects"], &["None", "NoneOnDryRun"]),
+    match_rules::check_rules(webhook.get("rules"), errors);
+    webhook.get("failurePolicy").empty_or_one_of(&["Fail", "Ignore"], errors);
+    webhook.get("matchPolicy").empty_or_one_of(&["Equivalent", "Exact"], errors);
+    webhook.get("reinvocationPolicy").empty_or_one_of(&["IfNeeded", "Never"], errors);
+    if webhook.get("sideEffects").require_with("must specify one of None, NoneOnDryRun", errors) {
+        webhook.get("sideEffects").one_of(&["None", "NoneOnDryRun"], errors);
     }
-    if let Some(seconds) = webhook["timeoutSeconds"].as_i64()
-        && !(1..=MAX_TIMEOUT_SECONDS).contains(&seconds)
-    {
-        let detail = "the timeout value must be between 1 and 30 seconds";
-        errors.invalid(&path.field("timeoutSeconds"), seconds, detail);
-    }
+    let detail = "the timeout value must be between 1 and 30 seconds";
+    webhook.get("timeoutSeconds").in_range(1..=MAX_TIMEOUT_SECONDS, detail, errors);
     for field in ["namespaceSelector", "objectSelector"] {
-        labels::check_selector(&webhook[field], &path.field(field), errors);
+        labels::check_selector(&webhook.value[field], &webhook.field(field), errors);
     }
-    let versions = items(&webhook["admissionReviewVersions"]);
-    let field_path = path.field("admissionReviewVersions");
-    if versions.is_empty() {
-        errors.required(&field_path, "must specify one of v1, v1beta1");
-    } else if !versions.iter().any(|version| matches!(text(version), "v1" | "v1beta1")) {
-        let detail = "must include at least one of v1, v1beta1";
-        errors.invalid(&field_path, webhook["admissionReviewVersions"].clone(), detail);
+    let versions = webhook.get("admissionReviewVersions");
+    if versions.require_with("must specify one of v1, v1beta1", errors)
+        && !versions.items().any(|version| matches!(version.text(), "v1" | "v1beta1"))
+    {
+        versions.invalid("must include at least one of v1, v1beta1", errors);
     }
-    webhook_client::check(&webhook["clientConfig"], &path.field("clientConfig"), errors);
-    match_rules::check_conditions(&webhook["matchConditions"], &path.field("matchConditions"), errors);
-    crate::admission_policy::webhook_errors(webhook, &path.to_string()).for_each(|error| errors.add(error));
+    webhook_client::check(&webhook.value["clientConfig"], &webhook.field("clientConfig"), errors);
+    match_rules::check_conditions(webhook.get("matchConditions"), errors);
+    let path = webhook.to_string();
+    crate::admission_policy::webhook_errors(webhook.value, &path).for_each(|error| errors.add(error));
 }
