@@ -8,11 +8,9 @@ const IMMUTABLE: &str = "field is immutable";
 
 /// Checks that the value at a path is unchanged.
 pub fn check_same(new: &Value, old: &Value, path: &[&str], errors: &mut ErrorList) {
-    let value_at = |object: &Value| path.iter().fold(object.clone(), |value, field| value[*field].clone());
-    let now = value_at(new);
-    let before = value_at(old);
+    let [now, before] = [new, old].map(|object| path.iter().fold(object, |value, field| &value[*field]));
     if now != before {
-        errors.invalid(&FieldPath::root(&path.join(".")), now, IMMUTABLE);
+        errors.invalid(&FieldPath::root(&path.join(".")), now.clone(), IMMUTABLE);
     }
 }
 

@@ -44,115 +44,90 @@ fn set_defaults(map: &mut JsonObject) {
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {
-    let root = FieldPath::root("spec");
-    let spec = &object["spec"];
-    let group = text(&spec["group"]);
-    let plural = text(&spec["names"]["plural"]);
+    let spec = Field::spec(object);
+    let group = spec.get("group");
+    let plural = text(&spec.value["names"]["plural"]);
     let name = text(&object["metadata"]["name"]);
-    if name != format!("{plural}.{group}") {
+    if name != format!("{plural}.{}", group.text()) {
         errors.invalid(&FieldPath::root("metadata.name"), name, "must be spec.names.plural+\".\"+spec.group");
     }
-    let field_path = root.field("group");
-    if group.is_empty() {
-        errors.required(&field_path, "");
-    } else {
-        errors.reasons(&field_path, group, names::dns1123_subdomain(group));
-        if !group.contains('.') {
-            errors.invalid(&field_path, group, "should be a domain with at least one dot");
+    if group.require(errors) {
+        group.check(names::dns1123_subdomain, errors);
+        if !group.text().contains('.') {
+            group.invalid("should be a domain with at least one dot", errors);
         }
     }
-    errors.one_of(&root.field("scope"), &spec["scope"], &["Cluster", "Namespaced"]);
-    check_names(&spec["names"], &root.field("names"), errors);
-    check_versions(spec, &root, errors);
-    let conversion = &spec["conversion"];
-    let field_path = root.field("conversion");
-    errors.one_of(&field_path.field("strategy"), &conversion["strategy"], &["None", "Webhook"]);
-    let webhook = field_path.field("webhook");
-    match (text(&conversion["strategy"]), conversion["webhook"].is_object()) {
-        ("Webhook", false) => {
-            errors.required(&webhook.field("clientConfig"), "required when strategy is set to Webhook");
-        }
+    spec.get("scope").require_one_of(&["Cluster", "Namespaced"], errors);
+    check_names(spec.get("names"), errors);
+    check_versions(spec, errors);
+    let conversion = spec.get("conversion");
+    conversion.get("strategy").require_one_of(&["None", "Webhook"], errors);
+    let webhook = conversion.get("webhook");
+    let client = webhook.get("clientConfig");
+    match (conversion.text_of("strategy"), webhook.value.is_object()) {
+        ("Webhook", false) => errors.required(&client, "required when strategy is set to Webhook"),
         ("Webhook", true) => {
-            webhook_client::check(
-                &conversion["webhook"]["clientConfig"],
-                &webhook.field("clientConfig"),
-                errors,
-            );
-            let versions = &conversion["webhook"]["conversionReviewVersions"];
-            let field_path = webhook.field("conversionReviewVersions");
-            if !is_set(versions) {
-                errors.required(&field_path, "");
-            } else if !items(versions).iter().any(|version| matches!(text(version), "v1" | "v1beta1")) {
-                errors.invalid(&field_path, versions.clone(), "must include at least one of v1, v1beta1");
+            webhook_client::check(client.value, &client, errors);
+            let versions = webhook.get("conversionReviewVersions");
+            if versions.require(errors)
+                && !versions.items().any(|version| matches!(version.text(), "v1" | "v1beta1"))
+            {
+                versions.invalid("must include at least one of v1, v1beta1", errors);
             }
         }
         ("None", true) => errors.forbidden(&webhook, "should not be set when strategy is not set to Webhook"),
         _ => {}
     }
-    if spec["preserveUnknownFields"] == true {
+    if spec.value["preserveUnknownFields"] == true {
         let detail = "cannot set to true, set x-kubernetes-preserve-unknown-fields to true in spec.versions[*].schema instead";
-        errors.invalid(&root.field("preserveUnknownFields"), true, detail);
+        spec.get("preserveUnknownFields").invalid(detail, errors);
     }
 }
 
-fn check_names(names: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
+fn check_names(names: Field<'_, '_>, errors: &mut ErrorList) {
     for field in ["plural", "singular", "kind", "listKind"] {
-        let value = text(&names[field]);
-        match value {
-            "" => errors.required(&path.field(field), ""),
-            value => errors.reasons(&path.field(field), value, names::dns1035_label(&value.to_lowercase())),
-        }
+        names.get(field).check_required(|name| names::dns1035_label(&name.to_lowercase()), errors);
     }
-    for (at, short) in items(&names["shortNames"]).iter().enumerate() {
-        let value = text(short);
-        errors.reasons(&path.field("shortNames").index(at), value, names::dns1035_label(value));
+    for short in names.get("shortNames").items() {
+        short.or_empty().check(names::dns1035_label, errors);
     }
-    if is_set(&names["kind"]) && names["kind"] == names["listKind"] {
-        let detail = "kind and listKind may not be the same";
-        errors.invalid(&path.field("listKind"), names["listKind"].clone(), detail);
+    if is_set(&names.value["kind"]) && names.value["kind"] == names.value["listKind"] {
+        names.get("listKind").invalid("kind and listKind may not be the same", errors);
     }
 }
 
-fn check_versions(spec: &Value, root: &FieldPath<'_>, errors: &mut ErrorList) {
-    let versions = items(&spec["versions"]);
-    let field_path = root.field("versions");
+fn check_versions(spec: Field<'_, '_>, errors: &mut ErrorList) {
+    let versions = spec.get("versions");
     // If all versions have the same schema, report its errors once, as if it were in `spec.validation`.
-    let first = versions.first().map_or(&Value::Null, |version| &version["schema"]["openAPIV3Schema"]);
-    let shared = versions.iter().all(|version| version["schema"]["openAPIV3Schema"] == *first);
+    let first = &versions.value[0]["schema"]["openAPIV3Schema"];
+    let shared = versions.items().all(|version| version.value["schema"]["openAPIV3Schema"] == *first);
     if shared && !first.is_null() {
-        structural_schema::check(first, &root.field("validation").field("openAPIV3Schema"), errors);
+        structural_schema::check(first, &spec.field("validation").field("openAPIV3Schema"), errors);
     }
     let mut seen = BTreeSet::new();
-    for (at, version) in versions.iter().enumerate() {
-        let field_path = field_path.index(at);
-        let name = text(&version["name"]);
-        errors.reasons(&field_path.field("name"), name, names::dns1035_label(name));
-        if !seen.insert(name) {
-            errors.invalid(&field_path.field("name"), name, "must be unique");
+    for version in versions.items() {
+        let name = version.get("name").or_empty();
+        name.check(names::dns1035_label, errors);
+        if !seen.insert(name.text()) {
+            name.invalid("must be unique", errors);
         }
-        let schema_path = field_path.field("schema");
-        let schema = &version["schema"]["openAPIV3Schema"];
-        let schema_path = schema_path.field("openAPIV3Schema");
-        if schema.is_null() {
-            errors.required(&schema_path, "schemas are required");
+        let validation = version.get("schema");
+        let schema = validation.get("openAPIV3Schema");
+        if schema.value.is_null() {
+            errors.required(&schema, "schemas are required");
         } else if !shared {
-            structural_schema::check(schema, &schema_path, errors);
+            structural_schema::check(schema.value, &schema, errors);
         }
-        for (index, column) in items(&version["additionalPrinterColumns"]).iter().enumerate() {
-            let field_path = field_path.field("additionalPrinterColumns");
-            let field_path = field_path.index(index);
-            errors.required_fields(&field_path, column, &["name", "jsonPath"]);
-            let types = &["boolean", "date", "integer", "number", "string"];
-            errors.one_of(&field_path.field("type"), &column["type"], types);
+        for column in version.get("additionalPrinterColumns").items() {
+            errors.required_fields(&column, column.value, &["name", "jsonPath"]);
+            column.get("type").require_one_of(&["boolean", "date", "integer", "number", "string"], errors);
         }
     }
-    if versions.iter().filter(|version| version["storage"] == true).count() != 1 {
-        let detail = "must have exactly one version marked as storage version";
-        errors.invalid(&field_path, spec["versions"].clone(), detail);
+    if versions.items().filter(|version| version.value["storage"] == true).count() != 1 {
+        versions.invalid("must have exactly one version marked as storage version", errors);
     }
-    if !versions.iter().any(|version| version["served"] == true) {
-        let detail = "must have at least one version marked as served";
-        errors.invalid(&field_path, spec["versions"].clone(), detail);
+    if !versions.items().any(|version| version.value["served"] == true) {
+        versions.invalid("must have at least one version marked as served", errors);
     }
 }
 
@@ -168,31 +143,23 @@ fn check_approval(new: &Value, old: Option<&Value>, errors: &mut ErrorList) {
 
 /// Checks the immutable fields of a CRD, and that its versions include all stored versions.
 fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
-    let mut check_immutable = |path: &str, now: &Value, before: &Value| {
-        if now != before {
-            errors.invalid(&FieldPath::root(path), now.clone(), "field is immutable");
-        }
-    };
-    let now = &new["spec"];
-    let before = &old["spec"];
-    check_immutable("spec.group", &now["group"], &before["group"]);
-    check_immutable("spec.names.plural", &now["names"]["plural"], &before["names"]["plural"]);
+    check_same(new, old, &["spec", "group"], errors);
+    check_same(new, old, &["spec", "names", "plural"], errors);
     let conditions = items(&old["status"]["conditions"]);
     if conditions.iter().any(|condition| condition["type"] == "Established" && condition["status"] == "True")
     {
-        check_immutable("spec.scope", &now["scope"], &before["scope"]);
-        check_immutable("spec.names.kind", &now["names"]["kind"], &before["names"]["kind"]);
+        check_same(new, old, &["spec", "scope"], errors);
+        check_same(new, old, &["spec", "names", "kind"], errors);
     }
     check_approval(new, Some(old), errors);
-    let versions = items(&now["versions"]);
-    for (at, stored) in items(&new["status"]["storedVersions"]).iter().enumerate() {
-        if !versions.iter().any(|version| version["name"] == *stored) {
-            let field_path = FieldPath::root("status.storedVersions");
-            let version = text(stored);
+    let versions = items(&new["spec"]["versions"]);
+    for stored in Field::root(new).get("status").get("storedVersions").items() {
+        if !versions.iter().any(|version| version["name"] == *stored.value) {
+            let version = stored.text();
             let detail = format!(
                 "missing from spec.versions; {version} was previously a storage version, and must remain in spec.versions until a storage migration ensures no data remains persisted in {version} and removes {version} from status.storedVersions"
             );
-            errors.invalid(&field_path.index(at), stored.clone(), detail);
+            stored.invalid(detail, errors);
         }
     }
 }

@@ -71,45 +71,34 @@ fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {
-    let root = FieldPath::root("spec");
-    let spec = &object["spec"];
+    let spec = Field::spec(object);
     let name = text(&object["metadata"]["name"]);
     if name.len() > MAX_CRON_JOB_NAME {
         let detail = format!("must be no more than {MAX_CRON_JOB_NAME} characters");
         errors.invalid(&FieldPath::root("metadata.name"), name, detail);
     }
-    let schedule = text(&spec["schedule"]);
-    match schedule {
-        "" => errors.required(&root.field("schedule"), ""),
-        schedule if schedule.contains("TZ") => {
-            let detail = "cannot use TZ or CRON_TZ in schedule, use timeZone field instead";
-            errors.invalid(&root.field("schedule"), schedule, detail);
-        }
-        schedule => {
-            if let Err(error) = crate::cron::check(schedule) {
-                errors.invalid(&root.field("schedule"), schedule, error.to_string());
-            }
-        }
+    let schedule = spec.get("schedule");
+    if schedule.text().contains("TZ") {
+        schedule.invalid("cannot use TZ or CRON_TZ in schedule, use timeZone field instead", errors);
+    } else if schedule.require(errors)
+        && let Err(error) = crate::cron::check(schedule.text())
+    {
+        schedule.invalid(error.to_string(), errors);
     }
-    if let Some(error) = spec["timeZone"].as_str().and_then(time_zone_error) {
-        errors.invalid(&root.field("timeZone"), spec["timeZone"].clone(), error);
+    if let Some(error) = spec.value["timeZone"].as_str().and_then(time_zone_error) {
+        spec.get("timeZone").invalid(error, errors);
     }
     for field in ["startingDeadlineSeconds", "successfulJobsHistoryLimit", "failedJobsHistoryLimit"] {
-        errors.not_negative(&root.field(field), &spec[field]);
+        errors.not_negative(&spec.field(field), &spec.value[field]);
     }
-    errors.one_of(
-        &root.field("concurrencyPolicy"),
-        &spec["concurrencyPolicy"],
-        &["Allow", "Forbid", "Replace"],
-    );
-    let template = &spec["jobTemplate"]["spec"];
-    let job_template = root.field("jobTemplate");
-    let job_spec = job_template.field("spec");
-    if template["manualSelector"] == true {
+    spec.get("concurrencyPolicy").require_one_of(&["Allow", "Forbid", "Replace"], errors);
+    let job_template = spec.get("jobTemplate");
+    let job_spec = job_template.get("spec");
+    if job_spec.value["manualSelector"] == true {
         let accepted = ["nil", "false"];
         errors.add(FieldError::not_supported(job_spec.field("manualSelector").to_string(), true, &accepted));
     }
-    job::check_spec(template, &job_spec, errors);
+    job::check_spec(job_spec, errors);
 }
 
 /// Returns an error message for an unknown time zone.

@@ -110,10 +110,10 @@ fn validate(object: &Value, errors: &mut ErrorList) {
             errors.invalid(&field_path, template.clone(), "`selector` does not match template `labels`");
         }
     }
-    check_spec(spec, &root, errors);
+    check_spec(Field::spec(object), errors);
 }
 
-pub fn check_spec(spec: &Value, root: &FieldPath<'_>, errors: &mut ErrorList) {
+pub fn check_spec(spec: Field<'_, '_>, errors: &mut ErrorList) {
     for field in [
         "parallelism",
         "completions",
@@ -123,38 +123,26 @@ pub fn check_spec(spec: &Value, root: &FieldPath<'_>, errors: &mut ErrorList) {
         "backoffLimitPerIndex",
         "maxFailedIndexes",
     ] {
-        errors.not_negative(&root.field(field), &spec[field]);
+        errors.not_negative(&spec.field(field), &spec.value[field]);
     }
-    errors.optional_one_of(
-        &root.field("completionMode"),
-        &spec["completionMode"],
-        &["Indexed", "NonIndexed"],
-    );
-    let indexed = text(&spec["completionMode"]) == "Indexed";
-    if indexed && spec["completions"].is_null() {
-        errors.required(&root.field("completions"), "when completion mode is Indexed");
+    spec.get("completionMode").empty_or_one_of(&["Indexed", "NonIndexed"], errors);
+    if spec.text_of("completionMode") == "Indexed" {
+        spec.get("completions").require_with("when completion mode is Indexed", errors);
     }
-    if !spec["maxFailedIndexes"].is_null() && spec["backoffLimitPerIndex"].is_null() {
-        errors.required(&root.field("backoffLimitPerIndex"), "when maxFailedIndexes is specified");
+    if spec.has("maxFailedIndexes") {
+        spec.get("backoffLimitPerIndex").require_with("when maxFailedIndexes is specified", errors);
     }
-    policies::check(spec, root, errors);
-    let template = root.field("template");
-    pod_spec::check_template(&spec["template"], &template, errors);
-    let pod_spec = template.field("spec");
-    let field_path = pod_spec.field("restartPolicy");
-    match text(&spec["template"]["spec"]["restartPolicy"]) {
-        "OnFailure" if !spec["podFailurePolicy"].is_null() => {
-            errors.invalid(
-                &field_path,
-                "OnFailure",
-                "only \"Never\" is supported when podFailurePolicy is specified",
-            );
+    policies::check(spec, errors);
+    let template = spec.get("template");
+    pod_spec::check_template(template.value, &template, errors);
+    let pod_spec = template.get("spec");
+    let policy = pod_spec.get("restartPolicy").or_empty();
+    match policy.text() {
+        "OnFailure" if spec.has("podFailurePolicy") => {
+            policy.invalid("only \"Never\" is supported when podFailurePolicy is specified", errors);
         }
-        "OnFailure" | "Never" => {}
-        "Always" => errors.required(&field_path, "valid values: \"OnFailure\", \"Never\""),
-        other => {
-            errors.add(FieldError::not_supported(field_path.to_string(), other, &["OnFailure", "Never"]));
-        }
+        "Always" => errors.required(&policy, "valid values: \"OnFailure\", \"Never\""),
+        _ => policy.one_of(&["Never", "OnFailure"], errors),
     }
 }
 
@@ -169,24 +157,18 @@ fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
         "successPolicy",
         "manualSelector",
     ];
-    let root = FieldPath::root("spec");
     let now = &new["spec"];
     let before = &old["spec"];
-    let check_immutable = |field: &str, errors: &mut ErrorList| {
-        if now[field] != before[field] {
-            errors.invalid(&root.field(field), now[field].clone(), "field is immutable");
-        }
-    };
-    IMMUTABLE.iter().for_each(|field| check_immutable(field, errors));
+    IMMUTABLE.into_iter().for_each(|field| check_same(new, old, &["spec", field], errors));
     let is_elastic = text(&now["completionMode"]) == "Indexed" && now["completions"] == now["parallelism"];
     if !is_elastic {
-        check_immutable("completions", errors);
+        check_same(new, old, &["spec", "completions"], errors);
     }
     if !is_stopped(old) {
-        check_immutable("template", errors);
+        check_same(new, old, &["spec", "template"], errors);
     } else if fixed_pod_spec(now) != fixed_pod_spec(before) {
         let pod_spec = &now["template"]["spec"];
-        errors.invalid(&root.field("template.spec"), pod_spec.clone(), "field is immutable");
+        errors.invalid(&FieldPath::root("spec.template.spec"), pod_spec.clone(), "field is immutable");
     }
 }
 

@@ -12,160 +12,120 @@ const MAX_INDEXES: i64 = 100_000;
 const MAX_INDEXES_OF_LARGE_JOB: i64 = 10_000;
 
 /// Checks the policies in the spec of a Job.
-pub(super) fn check(spec: &Value, root: &FieldPath<'_>, errors: &mut ErrorList) {
-    let is_indexed = spec["completionMode"] == "Indexed";
+pub(super) fn check(spec: Field<'_, '_>, errors: &mut ErrorList) {
+    let is_indexed = spec.text_of("completionMode") == "Indexed";
     for field in ["backoffLimitPerIndex", "maxFailedIndexes", "successPolicy"] {
-        if !is_indexed && !spec[field].is_null() {
-            errors.invalid(&root.field(field), spec[field].clone(), "requires indexed completion mode");
+        if !is_indexed && spec.has(field) {
+            spec.get(field).invalid("requires indexed completion mode", errors);
         }
     }
-    if let Some(completions) = spec["completions"].as_i64().filter(|_| is_indexed) {
-        check_limits(spec, completions, root, errors);
-        if spec["successPolicy"].is_object() {
-            check_success_rules(
-                &spec["successPolicy"]["rules"],
-                completions,
-                &root.field("successPolicy.rules"),
-                errors,
-            );
+    if let Some(completions) = spec.value["completions"].as_i64().filter(|_| is_indexed) {
+        check_limits(spec, completions, errors);
+        if let Some(policy) = spec.find("successPolicy") {
+            check_success_rules(policy.get("rules"), completions, errors);
         }
     }
-    let path = root.field("podFailurePolicy.rules");
-    for (at, rule) in bounded(&spec["podFailurePolicy"]["rules"], MAX_RULES, &path, errors).iter().enumerate()
-    {
-        check_failure_rule(spec, rule, &path.index(at), errors);
+    let policy = spec.get("podFailurePolicy");
+    policy.get("rules").max_items(MAX_RULES, errors);
+    for rule in policy.get("rules").items().take(MAX_RULES) {
+        check_failure_rule(spec, rule, errors);
     }
     let accepted: &[&str] =
-        if spec["podFailurePolicy"].is_null() { &["Failed", "TerminatingOrFailed"] } else { &["Failed"] };
-    errors.optional_one_of(&root.field("podReplacementPolicy"), &spec["podReplacementPolicy"], accepted);
+        if policy.value.is_null() { &["Failed", "TerminatingOrFailed"] } else { &["Failed"] };
+    spec.get("podReplacementPolicy").empty_or_one_of(accepted, errors);
 }
 
-/// Checks the length of a list, and returns its first `max` items.
-fn bounded<'a>(value: &'a Value, max: usize, path: &FieldPath<'_>, errors: &mut ErrorList) -> &'a [Value] {
-    let items = items(value);
-    if items.len() > max {
-        errors.add(FieldError::too_many(path.to_string(), items.len(), max));
-    }
-    &items[..items.len().min(max)]
-}
-
-fn check_max(value: &Value, max: i64, remark: &str, path: &FieldPath<'_>, errors: &mut ErrorList) {
-    if value.as_i64() > Some(max) {
-        errors.invalid(path, value.clone(), format!("must be less than or equal to {max}{remark}"));
+fn check_max(field: Field<'_, '_>, max: i64, remark: &str, errors: &mut ErrorList) {
+    if field.value.as_i64() > Some(max) {
+        field.invalid(format!("must be less than or equal to {max}{remark}"), errors);
     }
 }
 
-fn check_limits(spec: &Value, completions: i64, root: &FieldPath<'_>, errors: &mut ErrorList) {
-    check_max(
-        &spec["parallelism"],
-        MAX_INDEXES,
-        " when completion mode is Indexed",
-        &root.field("parallelism"),
-        errors,
-    );
-    let max_failed = &spec["maxFailedIndexes"];
-    let path = root.field("maxFailedIndexes");
-    if max_failed.as_i64() > Some(completions) {
-        errors.invalid(&path, max_failed.clone(), "must be less than or equal to completions");
-    }
-    check_max(max_failed, MAX_INDEXES, "", &path, errors);
-    if completions > MAX_INDEXES && !spec["backoffLimitPerIndex"].is_null() {
-        if max_failed.is_null() {
-            errors.required(&path, &format!("must be specified when completions is above {MAX_INDEXES}"));
-        }
+fn check_limits(spec: Field<'_, '_>, completions: i64, errors: &mut ErrorList) {
+    check_max(spec.get("parallelism"), MAX_INDEXES, " when completion mode is Indexed", errors);
+    let max_failed = spec.get("maxFailedIndexes");
+    max_failed.in_range(i64::MIN..=completions, "must be less than or equal to completions", errors);
+    check_max(max_failed, MAX_INDEXES, "", errors);
+    if completions > MAX_INDEXES && spec.has("backoffLimitPerIndex") {
+        max_failed
+            .require_with(&format!("must be specified when completions is above {MAX_INDEXES}"), errors);
         let remark =
             format!(" when completions are above {MAX_INDEXES} and used with backoff limit per index");
         for field in ["parallelism", "maxFailedIndexes"] {
-            check_max(&spec[field], MAX_INDEXES_OF_LARGE_JOB, &remark, &root.field(field), errors);
+            check_max(spec.get(field), MAX_INDEXES_OF_LARGE_JOB, &remark, errors);
         }
     }
 }
 
-fn check_failure_rule(spec: &Value, rule: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
-    errors.one_of(&path.field("action"), &rule["action"], &["Count", "FailIndex", "FailJob", "Ignore"]);
-    if rule["action"] == "FailIndex" && spec["backoffLimitPerIndex"].is_null() {
-        errors.invalid(&path.field("action"), "FailIndex", "requires the backoffLimitPerIndex to be set");
+fn check_failure_rule(spec: Field<'_, '_>, rule: Field<'_, '_>, errors: &mut ErrorList) {
+    let action = rule.get("action");
+    action.require_one_of(&["Count", "FailIndex", "FailJob", "Ignore"], errors);
+    if action.text() == "FailIndex" && !spec.has("backoffLimitPerIndex") {
+        action.invalid("requires the backoffLimitPerIndex to be set", errors);
     }
-    let conditions = path.field("onPodConditions");
-    let patterns = bounded(&rule["onPodConditions"], MAX_RULES, &conditions, errors);
-    for (at, pattern) in patterns.iter().enumerate() {
-        let path = conditions.index(at);
-        let kind = text(&pattern["type"]);
-        errors.reasons(&path.field("type"), kind, names::qualified_name(kind));
-        errors.optional_one_of(&path.field("status"), &pattern["status"], &["False", "True", "Unknown"]);
+    let patterns = rule.get("onPodConditions");
+    patterns.max_items(MAX_RULES, errors);
+    for pattern in patterns.items().take(MAX_RULES) {
+        pattern.get("type").or_empty().check(names::qualified_name, errors);
+        pattern.get("status").empty_or_one_of(&["False", "True", "Unknown"], errors);
     }
-    match (rule["onExitCodes"].is_object(), !patterns.is_empty()) {
-        (true, true) => errors.invalid(
-            path,
-            Value::Null,
-            "specifying both OnExitCodes and OnPodConditions is not supported",
-        ),
-        (false, false) => {
-            errors.invalid(path, Value::Null, "specifying one of OnExitCodes and OnPodConditions is required")
-        }
-        (true, false) => check_exit_codes(
-            &spec["template"]["spec"],
-            &rule["onExitCodes"],
-            &path.field("onExitCodes"),
-            errors,
-        ),
-        (false, true) => {}
-    }
+    let detail = match (rule.find("onExitCodes"), is_set(patterns.value)) {
+        (Some(_), true) => "specifying both OnExitCodes and OnPodConditions is not supported",
+        (None, false) => "specifying one of OnExitCodes and OnPodConditions is required",
+        (Some(codes), false) => return check_exit_codes(&spec.value["template"]["spec"], codes, errors),
+        (None, true) => return,
+    };
+    errors.invalid(&rule, Value::Null, detail);
 }
 
-fn check_exit_codes(pod: &Value, codes: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
-    errors.one_of(&path.field("operator"), &codes["operator"], &["In", "NotIn"]);
+fn check_exit_codes(pod: &Value, codes: Field<'_, '_>, errors: &mut ErrorList) {
+    codes.get("operator").require_one_of(&["In", "NotIn"], errors);
     let mut containers = items(&pod["containers"]).iter().chain(items(&pod["initContainers"]));
-    if let Some(name) =
-        codes["containerName"].as_str().filter(|name| containers.all(|each| each["name"] != *name))
+    if let Some(name) = codes.find("containerName")
+        && containers.all(|each| each["name"] != *name.value)
     {
-        let detail = "must be one of the container or initContainer names in the pod template";
-        errors.invalid(&path.field("containerName"), name, detail);
+        name.invalid("must be one of the container or initContainer names in the pod template", errors);
     }
-    let path = path.field("values");
-    let values = bounded(&codes["values"], MAX_EXIT_CODES, &path, errors);
+    let list = codes.get("values");
+    list.max_items(MAX_EXIT_CODES, errors);
+    let values = items(list.value);
+    let values = &values[..values.len().min(MAX_EXIT_CODES)];
     for (at, code) in values.iter().enumerate() {
-        if codes["operator"] == "In" && *code == 0 {
-            errors.invalid(&path.index(at), 0, "must not be 0 for the In operator");
+        if codes.text_of("operator") == "In" && *code == 0 {
+            errors.invalid(&list.index(at), 0, "must not be 0 for the In operator");
         }
         if values[..at].contains(code) {
-            errors.duplicate(&path.index(at), code.clone());
+            errors.duplicate(&list.index(at), code.clone());
         }
     }
     if values.is_empty() {
-        errors.invalid(&path, Value::Null, "at least one value is required");
+        errors.invalid(&list, Value::Null, "at least one value is required");
     } else if !values.is_sorted_by_key(Value::as_i64) {
-        errors.invalid(&path, values, "must be ordered");
+        errors.invalid(&list, values, "must be ordered");
     }
 }
 
-fn check_success_rules(rules: &Value, completions: i64, path: &FieldPath<'_>, errors: &mut ErrorList) {
-    if items(rules).is_empty() {
-        errors.required(path, "at least one rules must be specified when the successPolicy is specified");
-    }
-    for (at, rule) in bounded(rules, MAX_RULES, path, errors).iter().enumerate() {
-        let path = path.index(at);
-        let count = &rule["succeededCount"];
-        let count_path = path.field("succeededCount");
-        let indexes_path = path.field("succeededIndexes");
-        errors.not_negative(&count_path, count);
-        check_max(count, completions, " (the number of specified completions)", &count_path, errors);
-        match rule["succeededIndexes"].as_str() {
-            None if count.is_null() => {
-                errors.required(&path, "at least one of succeededCount or succeededIndexes must be specified")
+fn check_success_rules(rules: Field<'_, '_>, completions: i64, errors: &mut ErrorList) {
+    rules.require_with("at least one rules must be specified when the successPolicy is specified", errors);
+    rules.max_items(MAX_RULES, errors);
+    for rule in rules.items().take(MAX_RULES) {
+        let count = rule.get("succeededCount");
+        errors.not_negative(&count, count.value);
+        check_max(count, completions, " (the number of specified completions)", errors);
+        match rule.find("succeededIndexes") {
+            None if count.value.is_null() => {
+                errors.required(&rule, "at least one of succeededCount or succeededIndexes must be specified")
             }
             None => {}
-            Some(indexes) if indexes.len() > MAX_INDEXES_LENGTH => {
-                errors.add(FieldError::too_long(indexes_path.to_string(), MAX_INDEXES_LENGTH))
+            Some(indexes) if indexes.text().len() > MAX_INDEXES_LENGTH => {
+                indexes.max_bytes(MAX_INDEXES_LENGTH, errors)
             }
-            Some(indexes) => match count_indexes(indexes, completions) {
+            Some(indexes) => match count_indexes(indexes.text(), completions) {
                 Ok(total) => {
                     let remark = " (the number of indexes in the specified succeededIndexes field)";
-                    check_max(count, total, remark, &count_path, errors);
+                    check_max(count, total, remark, errors);
                 }
-                Err(error) => {
-                    errors.invalid(&indexes_path, indexes, format!("error parsing succeededIndexes: {error}"))
-                }
+                Err(error) => indexes.invalid(format!("error parsing succeededIndexes: {error}"), errors),
             },
         }
     }
