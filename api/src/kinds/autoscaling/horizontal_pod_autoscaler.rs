@@ -122,77 +122,65 @@ fn target(metric: &Value, current: &Value) -> String {
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {
-    let root = FieldPath::root("spec");
-    let spec = &object["spec"];
-    let target = root.field("scaleTargetRef");
+    let spec = Field::spec(object);
     for field in ["kind", "name"] {
-        errors.required_name(&target.field(field), text(&spec["scaleTargetRef"][field]), names::path_segment);
+        spec.get("scaleTargetRef").get(field).check_required(names::path_segment, errors);
     }
-    let min = spec["minReplicas"].as_i64();
-    errors.not_negative(&root.field("minReplicas"), &spec["minReplicas"]);
-    let max = spec["maxReplicas"].as_i64().unwrap_or(0);
+    let min = spec.value["minReplicas"].as_i64();
+    errors.not_negative(&spec.field("minReplicas"), &spec.value["minReplicas"]);
+    let max = spec.value["maxReplicas"].as_i64().unwrap_or(0);
     if max < 1 {
-        errors.invalid(&root.field("maxReplicas"), max, "must be greater than 0");
+        errors.invalid(&spec.field("maxReplicas"), max, "must be greater than 0");
     }
     if min.is_some_and(|min| max < min) {
-        let detail = "must be greater than or equal to `minReplicas`";
-        errors.invalid(&root.field("maxReplicas"), max, detail);
+        errors.invalid(&spec.field("maxReplicas"), max, "must be greater than or equal to `minReplicas`");
     }
-    let metrics = root.field("metrics");
+    let metrics = spec.get("metrics");
     let works_without_pods = |metric: &Value| matches!(text(&metric["type"]), "Object" | "External");
-    if min == Some(0) && !items(&spec["metrics"]).iter().any(works_without_pods) {
+    if min == Some(0) && !items(metrics.value).iter().any(works_without_pods) {
         let detail =
             "must specify at least one Object or External metric to support scaling to zero replicas";
         errors.forbidden(&metrics, detail);
     }
-    for (at, metric) in items(&spec["metrics"]).iter().enumerate() {
-        check_metric(metric, &metrics.index(at), errors);
+    for metric in metrics.items() {
+        check_metric(metric, errors);
     }
-    let behavior = root.field("behavior");
     for direction in ["scaleUp", "scaleDown"] {
-        let rules = &spec["behavior"][direction];
-        if !rules.is_null() {
-            check_scaling(rules, &behavior.field(direction), errors);
+        if let Some(rules) = spec.get("behavior").find(direction) {
+            check_scaling(rules, errors);
         }
     }
 }
 
 /// Checks the `apiVersion` of new and changed references. Without its group, the controller can never find the target.
 fn check_api_versions(new: &Value, old: &Value, errors: &mut ErrorList) {
-    let root = FieldPath::root("spec");
-    let target = &new["spec"]["scaleTargetRef"];
+    let spec = Field::spec(new);
+    let target = spec.get("scaleTargetRef");
     let previous = &old["spec"]["scaleTargetRef"];
-    if ["apiVersion", "kind"].iter().any(|field| target[*field] != previous[*field]) {
+    if ["apiVersion", "kind"].iter().any(|field| target.value[*field] != previous[*field]) {
         // The only kind of the core group that can be scaled.
-        let needs_group = target["kind"] != "ReplicationController";
-        check_api_version(target, needs_group, &root.field("scaleTargetRef"), errors);
+        let needs_group = target.text_of("kind") != "ReplicationController";
+        check_api_version(target, needs_group, errors);
     }
-    let metrics = root.field("metrics");
-    for (at, metric) in items(&new["spec"]["metrics"]).iter().enumerate() {
-        let described = &metric["object"]["describedObject"];
+    for metric in spec.get("metrics").items() {
+        let described = &metric.value["object"]["describedObject"];
         if items(&old["spec"]["metrics"]).iter().all(|old| old["object"]["describedObject"] != *described) {
-            check_api_version(
-                described,
-                false,
-                &metrics.index(at).field("object").field("describedObject"),
-                errors,
-            );
+            check_api_version(metric.get("object").get("describedObject"), false, errors);
         }
     }
 }
 
-fn check_api_version(reference: &Value, needs_group: bool, path: &FieldPath<'_>, errors: &mut ErrorList) {
-    let api_version = text(&reference["apiVersion"]);
-    let (group, version) = api_version.split_once('/').unwrap_or_default();
+fn check_api_version(reference: Field<'_, '_>, needs_group: bool, errors: &mut ErrorList) {
+    let api_version = reference.get("apiVersion").or_empty();
+    let (group, version) = api_version.text().split_once('/').unwrap_or_default();
     if version.contains('/') {
-        let detail = format!("unexpected GroupVersion string: {api_version}");
-        errors.invalid(&path.field("apiVersion"), api_version, &detail);
+        api_version.invalid(format!("unexpected GroupVersion string: {}", api_version.text()), errors);
     } else if needs_group && group.is_empty() {
-        errors.invalid(&path.field("apiVersion"), api_version, "apiVersion must specify API group");
+        api_version.invalid("apiVersion must specify API group", errors);
     }
 }
 
-fn check_metric(metric: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
+fn check_metric(metric: Field<'_, '_>, errors: &mut ErrorList) {
     const SOURCES: [(&str, &str); 5] = [
         ("ContainerResource", "containerResource"),
         ("External", "external"),
@@ -200,60 +188,42 @@ fn check_metric(metric: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
         ("Pods", "pods"),
         ("Resource", "resource"),
     ];
-    let accepted = SOURCES.map(|(name, _)| name);
-    errors.one_of(&path.field("type"), &metric["type"], &accepted);
-    let Some((_, field)) = SOURCES.iter().find(|(name, _)| *name == text(&metric["type"])) else { return };
-    let source = &metric[*field];
-    let field_path = path.field(field);
-    if source.is_null() {
-        errors.required(&field_path, "must populate information for the given metric source");
+    metric.get("type").require_one_of(&SOURCES.map(|(name, _)| name), errors);
+    let Some((_, field)) = SOURCES.iter().find(|(name, _)| *name == metric.text_of("type")) else { return };
+    let source = metric.get(field);
+    if source.value.is_null() {
+        errors.required(&source, "must populate information for the given metric source");
         return;
     }
-    if matches!(*field, "resource" | "containerResource") && text(&source["name"]).is_empty() {
-        errors.required(&field_path.field("name"), "must specify a resource name");
+    if matches!(*field, "resource" | "containerResource") {
+        source.get("name").require_with("must specify a resource name", errors);
     }
-    if *field == "containerResource" && text(&source["container"]).is_empty() {
-        errors.required(&field_path.field("container"), "must specify a container");
+    if *field == "containerResource" {
+        source.get("container").require_with("must specify a container", errors);
     }
-    let target = &source["target"];
-    let target_path = field_path.field("target");
-    errors.one_of(&target_path.field("type"), &target["type"], &["AverageValue", "Utilization", "Value"]);
-    let values = ["averageUtilization", "averageValue", "value"];
-    if values.iter().all(|name| target[*name].is_null()) {
-        errors.required(
-            &target_path.field("averageUtilization"),
-            "must set either a target raw value or a target utilization",
-        );
+    let target = source.get("target");
+    target.get("type").require_one_of(&["AverageValue", "Utilization", "Value"], errors);
+    let utilization = target.get("averageUtilization");
+    if !["averageUtilization", "averageValue", "value"].iter().any(|name| target.has(name)) {
+        errors.required(&utilization, "must set either a target raw value or a target utilization");
     }
-    let utilization = Field::new(&target["averageUtilization"], &target_path.field("averageUtilization"));
     utilization.in_range(1..=i64::MAX, "must be greater than 0", errors);
 }
 
-fn check_scaling(rules: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
-    let window = rules["stabilizationWindowSeconds"].as_i64().unwrap_or(0);
-    let field_path = path.field("stabilizationWindowSeconds");
-    match window {
-        ..0 => errors.invalid(&field_path, window, "must be greater than or equal to zero"),
-        3601.. => errors.invalid(&field_path, window, "must be less than or equal to 3600"),
-        _ => {}
-    }
-    errors.optional_one_of(&path.field("selectPolicy"), &rules["selectPolicy"], &["Disabled", "Max", "Min"]);
-    let policies = path.field("policies");
-    if items(&rules["policies"]).is_empty() {
-        errors.required(&policies, "must specify at least one Policy");
-    }
-    for (at, policy) in items(&rules["policies"]).iter().enumerate() {
-        let field_path = policies.index(at);
-        errors.one_of(&field_path.field("type"), &policy["type"], &["Percent", "Pods"]);
+fn check_scaling(rules: Field<'_, '_>, errors: &mut ErrorList) {
+    let window = rules.get("stabilizationWindowSeconds");
+    window.in_range(0..=i64::MAX, "must be greater than or equal to zero", errors);
+    window.in_range(i64::MIN..=3600, "must be less than or equal to 3600", errors);
+    rules.get("selectPolicy").empty_or_one_of(&["Disabled", "Max", "Min"], errors);
+    rules.get("policies").require_with("must specify at least one Policy", errors);
+    for policy in rules.get("policies").items() {
+        policy.get("type").require_one_of(&["Percent", "Pods"], errors);
         for field in ["value", "periodSeconds"] {
-            if policy[field].as_i64().unwrap_or(0) < 1 {
-                errors.invalid(&field_path.field(field), policy[field].clone(), "must be greater than zero");
+            if policy.value[field].as_i64().unwrap_or(0) < 1 {
+                policy.get(field).invalid("must be greater than zero", errors);
             }
         }
-        if policy["periodSeconds"].as_i64().unwrap_or(0) > 1800 {
-            let detail = "must be less than or equal to 1800";
-            errors.invalid(&field_path.field("periodSeconds"), policy["periodSeconds"].clone(), detail);
-        }
+        policy.get("periodSeconds").in_range(i64::MIN..=1800, "must be less than or equal to 1800", errors);
     }
 }
 
