@@ -39,21 +39,18 @@ fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {
-    let subsets = FieldPath::root("subsets");
-    for (index, subset) in items(&object["subsets"]).iter().enumerate() {
-        let field_path = subsets.index(index);
-        if items(&subset["addresses"]).is_empty() && items(&subset["notReadyAddresses"]).is_empty() {
-            errors.required(&field_path, "must specify `addresses` or `notReadyAddresses`");
+    for subset in Field::root(object).get("subsets").items() {
+        if !is_set(&subset.value["addresses"]) && !is_set(&subset.value["notReadyAddresses"]) {
+            errors.required(&subset, "must specify `addresses` or `notReadyAddresses`");
         }
         for field in ["addresses", "notReadyAddresses"] {
-            let field_path = field_path.field(field);
-            for (index, address) in items(&subset[field]).iter().enumerate() {
-                let field_path = field_path.index(index);
-                pod_spec::check_ip(&address["ip"], &field_path.field("ip"), errors);
-                endpoints::check_special_ip(&address["ip"], &field_path.field("ip"), errors);
+            for address in subset.get(field).items() {
+                let ip = address.get("ip");
+                pod_spec::check_ip(ip.value, &ip, errors);
+                endpoints::check_special_ip(ip.value, &ip, errors);
             }
         }
-        endpoints::check_ports(subset, &field_path.field("ports"), errors);
+        endpoints::check_ports(subset.value, &subset.field("ports"), errors);
     }
 }
 

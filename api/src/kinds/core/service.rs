@@ -121,97 +121,84 @@ fn service_ports(ports: &Value) -> String {
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {
-    let root = FieldPath::root("spec");
-    let spec = &object["spec"];
-    errors.one_of(&root.field("type"), &spec["type"], &TYPES);
-    errors.one_of(&root.field("sessionAffinity"), &spec["sessionAffinity"], &["ClientIP", "None"]);
-    check_affinity(spec, &root, errors);
-    labels::check(&spec["selector"], &root.field("selector"), errors);
-    let external = text(&spec["type"]) == "ExternalName";
-    let headless = text(&spec["clusterIP"]) == "None";
+    let spec = Field::spec(object);
+    spec.get("type").require_one_of(&TYPES, errors);
+    spec.get("sessionAffinity").require_one_of(&["ClientIP", "None"], errors);
+    check_affinity(spec, errors);
+    labels::check(&spec.value["selector"], &spec.field("selector"), errors);
+    let kind = spec.text_of("type");
+    let external = kind == "ExternalName";
+    let headless = spec.text_of("clusterIP") == "None";
     if external {
-        let name = text(&spec["externalName"]).trim_end_matches('.');
-        errors.required_name(&root.field("externalName"), name, names::dns1123_subdomain);
-        if is_set(&spec["clusterIP"]) {
-            errors.forbidden(&root.field("clusterIPs"), "may not be set when `type` is 'ExternalName'");
+        let name = spec.text_of("externalName").trim_end_matches('.');
+        errors.required_name(&spec.field("externalName"), name, names::dns1123_subdomain);
+        if is_set(&spec.value["clusterIP"]) {
+            errors.forbidden(&spec.field("clusterIPs"), "may not be set when `type` is 'ExternalName'");
         }
-    } else if items(&spec["ports"]).is_empty() && !headless {
-        errors.required(&root.field("ports"), "");
+    } else if !headless {
+        spec.get("ports").require(errors);
     }
-    if headless && matches!(text(&spec["type"]), "NodePort" | "LoadBalancer") {
-        let detail = format!("may not be set to 'None' for {} services", text(&spec["type"]));
-        errors.invalid(&root.field("clusterIPs").index(0), "None", detail);
+    if headless && matches!(kind, "NodePort" | "LoadBalancer") {
+        let detail = format!("may not be set to 'None' for {kind} services");
+        errors.invalid(&spec.field("clusterIPs").index(0), "None", detail);
     }
     if !external {
-        ip_families::validate(spec, &root, errors);
+        ip_families::validate(spec.value, &spec, errors);
     }
-    let ips = root.field("externalIPs");
-    for (index, ip) in items(&spec["externalIPs"]).iter().enumerate() {
-        pod_spec::check_ip(ip, &ips.index(index), errors);
-        endpoints::check_special_ip(ip, &ips.index(index), errors);
+    for ip in spec.get("externalIPs").items() {
+        pod_spec::check_ip(ip.value, &ip, errors);
+        endpoints::check_special_ip(ip.value, &ip, errors);
     }
-    check_ports(spec, &root, errors);
-    load_balancer::validate(spec, &root, errors);
-    let distributions = ["PreferClose", "PreferSameZone", "PreferSameNode"];
-    errors.optional_one_of(&root.field("trafficDistribution"), &spec["trafficDistribution"], &distributions);
+    check_ports(spec.get("ports"), kind, errors);
+    load_balancer::validate(spec.value, &spec, errors);
+    let distributions = ["PreferClose", "PreferSameNode", "PreferSameZone"];
+    spec.get("trafficDistribution").empty_or_one_of(&distributions, errors);
     for field in ["externalTrafficPolicy", "internalTrafficPolicy"] {
-        errors.optional_one_of(&root.field(field), &spec[field], &["Cluster", "Local"]);
+        spec.get(field).empty_or_one_of(&["Cluster", "Local"], errors);
     }
 }
 
-fn check_affinity(spec: &Value, root: &FieldPath<'_>, errors: &mut ErrorList) {
-    let config = &spec["sessionAffinityConfig"];
-    let field_path = root.field("sessionAffinityConfig");
-    if text(&spec["sessionAffinity"]) == "None" {
-        if !config.is_null() {
-            errors.forbidden(&field_path, "must not be set when session affinity is None");
-        }
-        return;
-    }
-    if let Some(seconds) = config["clientIP"]["timeoutSeconds"].as_i64()
-        && !(1..=MAX_AFFINITY_SECONDS).contains(&seconds)
-    {
+fn check_affinity(spec: Field<'_, '_>, errors: &mut ErrorList) {
+    let Some(config) = spec.find("sessionAffinityConfig") else { return };
+    if spec.text_of("sessionAffinity") == "None" {
+        errors.forbidden(&config, "must not be set when session affinity is None");
+    } else {
         let detail = format!("must be greater than 0 and less than {MAX_AFFINITY_SECONDS}");
-        errors.invalid(&field_path.field("clientIP").field("timeoutSeconds"), seconds, detail);
+        config.get("clientIP").get("timeoutSeconds").in_range(1..=MAX_AFFINITY_SECONDS, &detail, errors);
     }
 }
 
-fn check_ports(spec: &Value, root: &FieldPath<'_>, errors: &mut ErrorList) {
-    let ports = items(&spec["ports"]);
-    let field_path = root.field("ports");
+fn check_ports(ports: Field<'_, '_>, kind: &str, errors: &mut ErrorList) {
     let mut names = BTreeSet::new();
     let mut numbers = BTreeSet::new();
     let mut node_ports = BTreeSet::new();
-    for (index, port) in ports.iter().enumerate() {
-        let field_path = field_path.index(index);
-        let name = text(&port["name"]);
-        if name.is_empty() {
-            if ports.len() > 1 {
-                errors.required(&field_path.field("name"), "");
+    for port in ports.items() {
+        let name = port.get("name");
+        if is_set(name.value) {
+            name.check(names::dns1123_label, errors);
+            if !names.insert(name.text()) {
+                errors.duplicate(&name, name.text());
             }
-        } else {
-            errors.reasons(&field_path.field("name"), name, names::dns1123_label(name));
-            if !names.insert(name) {
-                errors.duplicate(&field_path.field("name"), name);
-            }
+        } else if items(ports.value).len() > 1 {
+            errors.required(&name, "");
         }
-        errors.port(&field_path.field("port"), &port["port"]);
-        errors.one_of(&field_path.field("protocol"), &port["protocol"], &["SCTP", "TCP", "UDP"]);
-        if is_set(&port["targetPort"]) {
-            errors.port_or_name(&field_path.field("targetPort"), &port["targetPort"]);
+        let number = port.get("port");
+        errors.port(&number, number.value);
+        port.get("protocol").require_one_of(&["SCTP", "TCP", "UDP"], errors);
+        if is_set(&port.value["targetPort"]) {
+            errors.port_or_name(&port.field("targetPort"), &port.value["targetPort"]);
         }
-        let protocol = text(&port["protocol"]);
-        if !numbers.insert((protocol, port["port"].as_i64())) {
-            errors.duplicate(&field_path, serde_json::json!({"port": port["port"], "protocol": protocol}));
+        let protocol = port.text_of("protocol");
+        if !numbers.insert((protocol, number.value.as_i64())) {
+            errors.duplicate(&port, json!({"port": number.value, "protocol": protocol}));
         }
-        let node_port = port["nodePort"].as_i64().unwrap_or(0);
+        let node_port = port.value["nodePort"].as_i64().unwrap_or(0);
         if node_port != 0 {
-            if matches!(text(&spec["type"]), "ClusterIP" | "ExternalName") {
-                let detail = format!("may not be used when `type` is '{}'", text(&spec["type"]));
-                errors.forbidden(&field_path.field("nodePort"), detail);
+            if matches!(kind, "ClusterIP" | "ExternalName") {
+                errors.forbidden(&port.field("nodePort"), format!("may not be used when `type` is '{kind}'"));
             }
             if !node_ports.insert((protocol, node_port)) {
-                errors.duplicate(&field_path.field("nodePort"), node_port);
+                errors.duplicate(&port.field("nodePort"), node_port);
             }
         }
     }

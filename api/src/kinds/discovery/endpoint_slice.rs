@@ -40,32 +40,25 @@ fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {
-    let kind = &object["addressType"];
-    errors.one_of(&FieldPath::root("addressType"), kind, &["FQDN", "IPv4", "IPv6"]);
-    let root = FieldPath::root("endpoints");
-    let endpoints = items(&object["endpoints"]);
-    if endpoints.len() > MAX_ENDPOINTS {
-        errors.add(FieldError::too_many("endpoints", endpoints.len(), MAX_ENDPOINTS));
-    }
-    for (index, endpoint) in endpoints.iter().enumerate() {
-        let field_path = root.index(index);
-        let addresses = items(&endpoint["addresses"]);
-        let field = field_path.field("addresses");
-        if addresses.is_empty() {
-            errors.required(&field, "must contain at least 1 address");
-        } else if addresses.len() > MAX_ADDRESSES {
-            errors.invalid(&field, addresses.len(), format!("must have at most {MAX_ADDRESSES} items"));
+    let slice = Field::root(object);
+    slice.get("addressType").require_one_of(&["FQDN", "IPv4", "IPv6"], errors);
+    slice.get("endpoints").max_items(MAX_ENDPOINTS, errors);
+    for endpoint in slice.get("endpoints").items() {
+        let addresses = endpoint.get("addresses");
+        addresses.require_with("must contain at least 1 address", errors);
+        let count = items(addresses.value).len();
+        if count > MAX_ADDRESSES {
+            errors.invalid(&addresses, count, format!("must have at most {MAX_ADDRESSES} items"));
         }
-        for (index, address) in addresses.iter().enumerate() {
-            let field_path = field.index(index);
-            match text(kind) {
-                "FQDN" => errors.reasons(&field_path, text(address), names::dns1123_subdomain(text(address))),
-                "IPv4" if text(address).parse::<Ipv4Addr>().is_err() => {
-                    errors.invalid(&field_path, address.clone(), "must be a valid IPv4 address");
+        for address in addresses.items() {
+            match slice.text_of("addressType") {
+                "FQDN" => address.or_empty().check(names::dns1123_subdomain, errors),
+                "IPv4" if address.text().parse::<Ipv4Addr>().is_err() => {
+                    address.invalid("must be a valid IPv4 address", errors);
                 }
                 _ => {
-                    pod_spec::check_ip(address, &field_path, errors);
-                    endpoints::check_special_ip(address, &field_path, errors);
+                    pod_spec::check_ip(address.value, &address, errors);
+                    endpoints::check_special_ip(address.value, &address, errors);
                 }
             }
         }

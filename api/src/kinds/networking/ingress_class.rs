@@ -38,41 +38,22 @@ fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
 
 fn validate(object: &Value, errors: &mut ErrorList) {
     const MAX_CONTROLLER_BYTES: usize = 250;
-    let root = FieldPath::root("spec");
-    let controller = text(&object["spec"]["controller"]);
-    let field_path = root.field("controller");
-    if controller.len() > MAX_CONTROLLER_BYTES {
-        errors.add(FieldError::too_long(field_path.to_string(), MAX_CONTROLLER_BYTES));
-    }
-    match controller.split_once('/') {
-        _ if controller.is_empty() => errors.required(&field_path, ""),
+    let spec = Field::spec(object);
+    let controller = spec.get("controller");
+    controller.max_bytes(MAX_CONTROLLER_BYTES, errors);
+    match controller.text().split_once('/') {
+        _ if controller.text().is_empty() => errors.required(&controller, ""),
         Some((domain, path)) if !path.is_empty() && names::is_dns1123_subdomain(domain) => {}
-        _ => {
-            let detail = "must be a domain-prefixed path (such as \"acme.io/foo\")";
-            errors.invalid(&field_path, controller, detail);
-        }
+        _ => controller.invalid("must be a domain-prefixed path (such as \"acme.io/foo\")", errors),
     }
-    let parameters = &object["spec"]["parameters"];
-    let field_path = root.field("parameters");
-    if parameters.is_null() {
-        return;
-    }
-    for field in ["kind", "name"] {
-        if text(&parameters[field]).is_empty() {
-            errors.required(&field_path.field(field), &format!("{field} is required"));
-        }
-    }
-    errors.one_of(&field_path.field("scope"), &parameters["scope"], &["Cluster", "Namespace"]);
-    let namespace = text(&parameters["namespace"]);
-    match (text(&parameters["scope"]), namespace) {
-        ("Namespace", "") => {
-            let detail = "`parameters.scope` is set to 'Namespace'";
-            errors.required(&field_path.field("namespace"), detail);
-        }
-        ("Cluster", namespace) if !namespace.is_empty() => {
-            let detail = "`parameters.scope` is set to 'Cluster'";
-            errors.forbidden(&field_path.field("namespace"), detail);
-        }
+    let Some(parameters) = spec.find("parameters") else { return };
+    parameters.get("kind").require_with("kind is required", errors);
+    parameters.get("name").require_with("name is required", errors);
+    parameters.get("scope").require_one_of(&["Cluster", "Namespace"], errors);
+    let namespace = parameters.get("namespace");
+    match (parameters.text_of("scope"), is_set(namespace.value)) {
+        ("Namespace", false) => errors.required(&namespace, "`parameters.scope` is set to 'Namespace'"),
+        ("Cluster", true) => errors.forbidden(&namespace, "`parameters.scope` is set to 'Cluster'"),
         _ => {}
     }
 }
