@@ -42,48 +42,33 @@ pub fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
 }
 
 pub fn check_binding(object: &Value, namespaced: bool, errors: &mut ErrorList) {
-    let field_path = FieldPath::root("roleRef");
-    let role = &object["roleRef"];
-    let not_supported = |path: &FieldPath<'_>, value: &Value, accepted: &[&str]| {
-        FieldError::not_supported(path.to_string(), value.clone(), accepted)
-    };
-    if text(&role["apiGroup"]) != GROUP {
-        errors.add(not_supported(&field_path.field("apiGroup"), &role["apiGroup"], &[GROUP]));
-    }
+    let binding = Field::root(object);
+    let role = binding.get("roleRef");
+    check_supported(role.get("apiGroup"), &[GROUP], errors);
     let kinds: &[&str] = if namespaced { &["Role", "ClusterRole"] } else { &["ClusterRole"] };
-    if !kinds.contains(&text(&role["kind"])) {
-        errors.add(not_supported(&field_path.field("kind"), &role["kind"], kinds));
-    }
-    errors.required_name(&field_path.field("name"), text(&role["name"]), names::path_segment);
-    let subjects = FieldPath::root("subjects");
-    for (index, subject) in items(&object["subjects"]).iter().enumerate() {
-        let field_path = subjects.index(index);
-        if text(&subject["name"]).is_empty() {
-            errors.required(&field_path.field("name"), "");
-        }
-        match text(&subject["kind"]) {
+    check_supported(role.get("kind"), kinds, errors);
+    role.get("name").check_required(names::path_segment, errors);
+    for subject in binding.get("subjects").items() {
+        let has_name = subject.get("name").require(errors);
+        match subject.text_of("kind") {
             "ServiceAccount" => {
-                let name = text(&subject["name"]);
-                if !name.is_empty() {
-                    errors.reasons(&field_path.field("name"), name, names::dns1123_subdomain(name));
+                if has_name {
+                    subject.get("name").check(names::dns1123_subdomain, errors);
                 }
-                if !text(&subject["apiGroup"]).is_empty() {
-                    errors.add(not_supported(&field_path.field("apiGroup"), &subject["apiGroup"], &[""]));
-                }
-                if text(&subject["namespace"]).is_empty() && !namespaced {
-                    errors.required(&field_path.field("namespace"), "");
+                check_supported(subject.get("apiGroup"), &[""], errors);
+                if !namespaced {
+                    subject.get("namespace").require(errors);
                 }
             }
-            "User" | "Group" => {
-                if text(&subject["apiGroup"]) != GROUP {
-                    errors.add(not_supported(&field_path.field("apiGroup"), &subject["apiGroup"], &[GROUP]));
-                }
-            }
-            _ => errors.add(not_supported(
-                &field_path.field("kind"),
-                &subject["kind"],
-                &["Group", "ServiceAccount", "User"],
-            )),
+            "User" | "Group" => check_supported(subject.get("apiGroup"), &[GROUP], errors),
+            _ => check_supported(subject.get("kind"), &["Group", "ServiceAccount", "User"], errors),
         }
+    }
+}
+
+/// Checks that a string is one of the `accepted` values. A missing one counts as empty.
+fn check_supported(field: Field<'_, '_>, accepted: &[&str], errors: &mut ErrorList) {
+    if !accepted.contains(&field.text()) {
+        errors.add(FieldError::not_supported(field.to_string(), field.value.clone(), accepted));
     }
 }
