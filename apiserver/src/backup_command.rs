@@ -26,13 +26,7 @@ impl ServerState {
         let derived = self.derived.load();
         let config = self.config.load();
         let cluster = ClusterState { snapshot: &snapshot, derived: &derived, config: &config };
-        let everything = AuthzAttributes {
-            verb: "*",
-            is_resource: true,
-            group: "*",
-            resource: "*",
-            ..AuthzAttributes::default()
-        };
+        let everything = AuthzAttributes::new("*", "*", "*");
 
         let arguments = request.info.query.iter().filter(|(name, _)| name == ARGUMENT);
         let secret = snapshot.get(&storage_keys::object("", "secrets", NAMESPACE, SECRET));

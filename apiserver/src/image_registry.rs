@@ -54,15 +54,8 @@ impl Cluster for RegistryCluster {
     fn authorize<'a>(&'a self, caller: &'a Caller, access: Access<'a>) -> BoxFuture<'a, io::Result<bool>> {
         Box::pin(async move {
             let caller = identity(caller)?;
-            let attributes = AuthzAttributes {
-                verb: access.verb,
-                is_resource: true,
-                group: orlop_registry::GROUP,
-                resource: access.resource,
-                namespace: access.namespace.unwrap_or_default(),
-                name: access.name.unwrap_or_default(),
-                ..AuthzAttributes::default()
-            };
+            let attributes = AuthzAttributes::new(access.verb, orlop_registry::GROUP, access.resource)
+                .at(access.namespace.unwrap_or_default(), access.name.unwrap_or_default());
             let is_allowed =
                 self.holds(|state| authz::authorize(state, &caller.user, &attributes).allowed()).await?;
             authz::audit_decision(is_allowed, &caller.audit_annotations());
