@@ -15,6 +15,14 @@ pub const PLUGIN: Plugin = Plugin { handles, mutate, validate };
 
 const ANNOTATION: &str = "kubernetes.io/limit-ranger";
 
+/// Requests and limits of a container, a pod or a claim.
+struct Usage<'a> {
+    /// The `type` of the LimitRange entries that apply.
+    kind: &'static str,
+    requests: ResourceList<'a>,
+    limits: ResourceList<'a>,
+}
+
 fn handles(admission: &Admission<'_>) -> bool {
     let is_limited = admission.creates(kinds::POD)
         || admission.updates_subresource(kinds::POD, "resize")
@@ -104,14 +112,16 @@ fn check_pod(call: &RequestContext<'_>, pod: &Value) -> Result<(), ApiError> {
                     let spec = &pod["spec"];
                     for container in items(&spec["containers"]).iter().chain(items(&spec["initContainers"])) {
                         let sum = |list: &str| amounts(&container["resources"][list]);
-                        check_limits("Container", limit, &sum("requests"), &sum("limits"), &mut errors);
+                        let usage =
+                            Usage { kind: "Container", requests: sum("requests"), limits: sum("limits") };
+                        usage.check(limit, &mut errors);
                     }
                 }
                 Some("Pod") => {
                     let total = |kind| pod_resources(pod, kind).desired();
                     let requests = total(ResourceKind::Requests);
                     let limits = total(ResourceKind::Limits);
-                    check_limits("Pod", limit, &requests, &limits, &mut errors);
+                    Usage { kind: "Pod", requests, limits }.check(limit, &mut errors);
                 }
                 _ => {}
             }
@@ -123,20 +133,19 @@ fn check_pod(call: &RequestContext<'_>, pod: &Value) -> Result<(), ApiError> {
 
 /// Rejects a claim whose storage request violates a LimitRange.
 fn check_claim(call: &RequestContext<'_>, claim: &Value) -> Result<(), ApiError> {
+    const TYPE: &str = "PersistentVolumeClaim";
+    let requests = amounts(&claim["spec"]["resources"]["requests"]);
+    let usage = Usage { kind: TYPE, requests, limits: ResourceList::new() };
+
     for range in limit_ranges(call)? {
         let mut errors = Vec::new();
-        let requests = amounts(&claim["spec"]["resources"]["requests"]);
-        for limit in items(&range["spec"]["limits"]) {
-            const TYPE: &str = "PersistentVolumeClaim";
-            if limit["type"] != TYPE {
-                continue;
-            }
+        for limit in items(&range["spec"]["limits"]).iter().filter(|limit| limit["type"] == TYPE) {
             for (name, least) in amounts(&limit["min"]) {
-                errors.extend(at_least(TYPE, name, least, &requests, &ResourceList::new()));
+                errors.extend(usage.at_least(name, least));
             }
             for (name, most) in amounts(&limit["max"]) {
                 let about = format!("maximum {name} usage per {TYPE} is {most}");
-                match requests.get(name) {
+                match usage.requests.get(name) {
                     None => errors.push(format!("{about}.  No request is specified")),
                     Some(request) if *request > most => {
                         errors.push(format!("{about}, but request is {request}"));
@@ -165,72 +174,57 @@ fn reject(call: &RequestContext<'_>, new: &Value, errors: Vec<String>) -> Result
     }
 }
 
-/// Checks requests and limits against one entry of a LimitRange.
-fn check_limits(
-    kind: &str,
-    limit: &Value,
-    requests: &ResourceList<'_>,
-    limits: &ResourceList<'_>,
-    errors: &mut Vec<String>,
-) {
-    for (name, least) in amounts(&limit["min"]) {
-        errors.extend(at_least(kind, name, least, requests, limits));
-    }
-    for (name, most) in amounts(&limit["max"]) {
-        errors.extend(at_most(kind, name, most, requests, limits));
-    }
-    for (name, ratio) in amounts(&limit["maxLimitRequestRatio"]) {
-        errors.extend(within_ratio(kind, name, ratio, requests, limits));
-    }
-}
+// === impl Usage ===
 
-fn at_least(
-    kind: &str,
-    name: &str,
-    least: Quantity,
-    requests: &ResourceList<'_>,
-    limits: &ResourceList<'_>,
-) -> Option<String> {
-    let about = format!("minimum {name} usage per {kind} is {least}");
-    let Some(request) = requests.get(name) else { return Some(format!("{about}.  No request is specified")) };
-    if *request < least {
-        return Some(format!("{about}, but request is {request}"));
+impl Usage<'_> {
+    /// Checks requests and limits against one entry of a LimitRange.
+    fn check(&self, limit: &Value, errors: &mut Vec<String>) {
+        for (name, least) in amounts(&limit["min"]) {
+            errors.extend(self.at_least(name, least));
+        }
+        for (name, most) in amounts(&limit["max"]) {
+            errors.extend(self.at_most(name, most));
+        }
+        for (name, ratio) in amounts(&limit["maxLimitRequestRatio"]) {
+            errors.extend(self.within_ratio(name, ratio));
+        }
     }
-    let limit = limits.get(name).filter(|limit| **limit < least)?;
-    Some(format!("{about}, but limit is {limit}"))
-}
 
-fn at_most(
-    kind: &str,
-    name: &str,
-    most: Quantity,
-    requests: &ResourceList<'_>,
-    limits: &ResourceList<'_>,
-) -> Option<String> {
-    let about = format!("maximum {name} usage per {kind} is {most}");
-    let Some(limit) = limits.get(name) else { return Some(format!("{about}.  No limit is specified")) };
-    if *limit > most {
-        return Some(format!("{about}, but limit is {limit}"));
+    fn at_least(&self, name: &str, least: Quantity) -> Option<String> {
+        let Self { kind, requests, limits } = self;
+        let about = format!("minimum {name} usage per {kind} is {least}");
+        let Some(request) = requests.get(name) else {
+            return Some(format!("{about}.  No request is specified"));
+        };
+        if *request < least {
+            return Some(format!("{about}, but request is {request}"));
+        }
+        let limit = limits.get(name).filter(|limit| **limit < least)?;
+        Some(format!("{about}, but limit is {limit}"))
     }
-    let request = requests.get(name).filter(|request| **request > most)?;
-    Some(format!("{about}, but request is {request}"))
-}
 
-fn within_ratio(
-    kind: &str,
-    name: &str,
-    most: Quantity,
-    requests: &ResourceList<'_>,
-    limits: &ResourceList<'_>,
-) -> Option<String> {
-    let about = format!("{name} max limit to request ratio per {kind} is {most}, but");
-    let set = |amounts: &ResourceList| amounts.get(name).copied().filter(|amount| !amount.is_zero());
-    let Some(request) = set(requests) else {
-        return Some(format!("{about} no request is specified or request is 0"));
-    };
-    let Some(limit) = set(limits) else {
-        return Some(format!("{about} no limit is specified or limit is 0"));
-    };
-    let ratio = limit.as_f64() / request.as_f64();
-    (ratio > most.as_f64()).then(|| format!("{about} provided ratio is {ratio:.6}"))
+    fn at_most(&self, name: &str, most: Quantity) -> Option<String> {
+        let Self { kind, requests, limits } = self;
+        let about = format!("maximum {name} usage per {kind} is {most}");
+        let Some(limit) = limits.get(name) else { return Some(format!("{about}.  No limit is specified")) };
+        if *limit > most {
+            return Some(format!("{about}, but limit is {limit}"));
+        }
+        let request = requests.get(name).filter(|request| **request > most)?;
+        Some(format!("{about}, but request is {request}"))
+    }
+
+    fn within_ratio(&self, name: &str, most: Quantity) -> Option<String> {
+        let Self { kind, requests, limits } = self;
+        let about = format!("{name} max limit to request ratio per {kind} is {most}, but");
+        let set = |amounts: &ResourceList| amounts.get(name).copied().filter(|amount| !amount.is_zero());
+        let Some(request) = set(requests) else {
+            return Some(format!("{about} no request is specified or request is 0"));
+        };
+        let Some(limit) = set(limits) else {
+            return Some(format!("{about} no limit is specified or limit is 0"));
+        };
+        let ratio = limit.as_f64() / request.as_f64();
+        (ratio > most.as_f64()).then(|| format!("{about} provided ratio is {ratio:.6}"))
+    }
 }
