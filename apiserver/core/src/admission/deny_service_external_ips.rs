@@ -15,17 +15,15 @@ fn validate(admission: &mut Admission<'_>, service: &Value) -> PlanResult<()> {
     let networks = &admission.call.state.config.allowed_external_ips;
     let is_allowed =
         |ip: &str| ip.parse::<IpAddr>().is_ok_and(|ip| networks.iter().any(|network| network.contains(&ip)));
-    match external_ips(service).difference(&external_ips(admission.attributes.old)).find(|ip| !is_allowed(ip))
-    {
-        None => Ok(()),
-        Some(ip) => {
-            let prefix = if ip.contains(':') { 128 } else { 32 };
-            let why = format!(
-                "Use of external IPs is denied by admission control; use the type LoadBalancer, or start the servers with --allow-external-ips {ip}/{prefix}"
-            );
-            Err(admission.forbidden(service, why))
-        }
-    }
+    let before = external_ips(admission.attributes.old);
+    let denied = external_ips(service).into_iter().find(|ip| !before.contains(ip) && !is_allowed(ip));
+    let Some(ip) = denied else { return Ok(()) };
+
+    let prefix = if ip.contains(':') { 128 } else { 32 };
+    let why = format!(
+        "Use of external IPs is denied by admission control; use the type LoadBalancer, or start the servers with --allow-external-ips {ip}/{prefix}"
+    );
+    Err(admission.forbidden(service, why))
 }
 
 fn external_ips(service: &Value) -> BTreeSet<&str> {

@@ -81,26 +81,21 @@ fn call_webhook(
 fn parse_patch(response: &Value) -> Result<Option<Value>, WebhookError> {
     let patch = response["patch"].as_str().unwrap_or_default();
     let kind = &response["patchType"];
-    match (patch.is_empty(), kind.is_null()) {
-        (true, true) => return Ok(None),
-        (false, true) => {
-            let why = "webhook returned response.patch but not response.patchType";
-            return Err(WebhookError::Response(why.to_owned()));
-        }
-        (true, false) => {
-            let why = "webhook returned response.patchType but not response.patch";
-            return Err(WebhookError::Response(why.to_owned()));
-        }
-        (false, false) => {}
+    if patch.is_empty() && kind.is_null() {
+        return Ok(None);
     }
-    match kind.as_str() {
-        Some("JSONPatch") => {}
-        Some("") | None => {
-            let why = format!("webhook returned invalid response.patchType of {kind}");
-            return Err(WebhookError::Response(why));
-        }
-        Some(other) => return Err(WebhookError::Response(format!("unsupported patch type {other:?}"))),
+
+    let problem = match kind.as_str() {
+        _ if kind.is_null() => Some("webhook returned response.patch but not response.patchType".to_owned()),
+        _ if patch.is_empty() => Some("webhook returned response.patchType but not response.patch".into()),
+        Some("JSONPatch") => None,
+        Some("") | None => Some(format!("webhook returned invalid response.patchType of {kind}")),
+        Some(other) => Some(format!("unsupported patch type {other:?}")),
+    };
+    if let Some(why) = problem {
+        return Err(WebhookError::Response(why));
     }
+
     let undecodable = |error: String| {
         WebhookError::Response(format!("received undecodable patch in webhook response: {error}"))
     };
@@ -117,8 +112,6 @@ fn apply(hook: &AdmissionWebhook, mut object: Value, patch: &Value) -> Result<Va
         );
         return Err(errors::internal(&why).into());
     }
-    match api::patch::json(&mut object, patch) {
-        Ok(()) => Ok(object),
-        Err(error) => Err(errors::internal(&error.to_string()).into()),
-    }
+    api::patch::json(&mut object, patch).map_err(|error| errors::internal(&error.to_string()))?;
+    Ok(object)
 }

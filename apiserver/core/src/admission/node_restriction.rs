@@ -1,5 +1,7 @@
 //! NodeRestriction: node agents may write only their own Node and the pods that are bound to it.
 
+use std::collections::BTreeSet;
+
 use api::component::certificate_request::{NODE_CLIENT_SIGNER, NODE_SERVING_SIGNER};
 use api::component::node_labels::node_may_set_label;
 use api::component::pod_references::{self, is_mirror};
@@ -207,10 +209,8 @@ fn check_subnet(call: &RequestContext<'_>, own: &str, new: &Value, old: &Value) 
         let now = &new["spec"][field];
         let before = &old["spec"][field];
         if now != before && !(is_empty(now) && is_empty(before)) {
-            return Err(call.forbidden(
-                meta(new, "name"),
-                format!("node {own:?} is not allowed to modify spec.{field}"),
-            ));
+            let why = format!("node {own:?} is not allowed to modify spec.{field}");
+            return Err(call.forbidden(meta(new, "name"), why));
         }
     }
     Ok(())
@@ -252,17 +252,15 @@ fn check_labels(call: &RequestContext<'_>, own: &str, new: &Value, old: &Value) 
     let after = labels(new);
     let before = labels(old);
     let changed = after.keys().chain(before.keys()).filter(|key| after.get(*key) != before.get(*key));
-    let mut rejected: Vec<&str> =
+    let rejected: BTreeSet<&str> =
         changed.map(String::as_str).filter(|key| !node_may_set_label(key)).collect();
-    rejected.sort_unstable();
-    rejected.dedup();
-    match rejected.is_empty() {
-        true => Ok(()),
-        false => Err(call.forbidden(
-            meta(new, "name"),
-            format!("is not allowed to modify labels: {} (node {own:?})", rejected.join(", ")),
-        )),
+    if rejected.is_empty() {
+        return Ok(());
     }
+
+    let why =
+        format!("is not allowed to modify labels: {} (node {own:?})", Vec::from_iter(rejected).join(", "));
+    Err(call.forbidden(meta(new, "name"), why))
 }
 
 /// A node may create only mirror pods. They may not refer to other API objects, because a node may read what its pods
@@ -296,15 +294,13 @@ fn check_owner(call: &RequestContext<'_>, own: &str, pod: &Value) -> Result<(), 
             && owner["blockOwnerDeletion"] != true
             && owner["uid"].as_str() == uid.as_deref()
     };
-    match items(&pod["metadata"]["ownerReferences"]) {
-        [owner] if is_own(owner) => Ok(()),
-        _ => {
-            let why = format!(
-                "node {own:?} can only create pods with a single controller owner reference set to itself"
-            );
-            Err(call.forbidden(meta(pod, "name"), why))
-        }
+    if matches!(items(&pod["metadata"]["ownerReferences"]), [owner] if is_own(owner)) {
+        return Ok(());
     }
+
+    let why =
+        format!("node {own:?} can only create pods with a single controller owner reference set to itself");
+    Err(call.forbidden(meta(pod, "name"), why))
 }
 
 /// A node may update only pods that are bound to it.
@@ -319,9 +315,8 @@ fn update_pod(call: &RequestContext<'_>, new: &Value, old: &Value) -> Result<(),
         && (items(&new["status"]["resourceClaimStatuses"]) != items(&old["status"]["resourceClaimStatuses"])
             || new["status"]["extendedResourceClaimStatus"] != old["status"]["extendedResourceClaimStatus"])
     {
-        return Err(
-            call.forbidden(meta(old, "name"), format!("node {own:?} cannot update resource claim statuses"))
-        );
+        let why = format!("node {own:?} cannot update resource claim statuses");
+        return Err(call.forbidden(meta(old, "name"), why));
     }
     Ok(())
 }
@@ -339,13 +334,10 @@ fn check_pod_access_by_node(
     verb: &str,
 ) -> Result<(), ApiError> {
     let Some(own) = call.user.node() else { return Ok(()) };
-    match node == Some(own) {
-        true => Ok(()),
-        false => {
-            let why = format!("node {own:?} can only {verb} pods with spec.nodeName set to itself");
-            Err(call.forbidden(name, why))
-        }
+    if node == Some(own) {
+        return Ok(());
     }
+    Err(call.forbidden(name, format!("node {own:?} can only {verb} pods with spec.nodeName set to itself")))
 }
 
 /// A node may change only the fields of a claim that report the expansion of its volume.
@@ -373,13 +365,11 @@ fn update_claim_status(call: &RequestContext<'_>, new: &Value, old: &Value) -> R
 /// A node may create only its own Lease.
 fn create_lease(call: &RequestContext<'_>, lease: &Value) -> Result<(), ApiError> {
     let Some(own) = call.user.node() else { return Ok(()) };
-    match meta(lease, "name") == own && call.namespace() == "kube-node-lease" {
-        true => Ok(()),
-        false => Err(call.forbidden(
-            meta(lease, "name"),
-            "can only access node lease with the same name as the requesting node",
-        )),
+    let name = meta(lease, "name");
+    if name == own && call.namespace() == "kube-node-lease" {
+        return Ok(());
     }
+    Err(call.forbidden(name, "can only access node lease with the same name as the requesting node"))
 }
 
 /// A node may request tokens only for pods that are bound to it, and only for audiences that these use.

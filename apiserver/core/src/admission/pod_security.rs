@@ -5,6 +5,7 @@
 
 use api::component::pod_security::policy::{self, LevelVersion, NamespacePolicy, SecurityLevel};
 use api::component::pod_security::{details, violations};
+use api::field_error::FieldError;
 
 use super::plugin::prelude::*;
 use crate::{json_scan, storage_keys};
@@ -164,18 +165,11 @@ fn update_namespace(
     Ok(())
 }
 
-fn reject_invalid(
-    call: &RequestContext<'_>,
-    new: &Value,
-    errors: &[api::field_error::FieldError],
-) -> Result<(), ApiError> {
-    match errors {
-        [] => Ok(()),
-        errors => {
-            let kind = &call.resource.kind;
-            Err(api::status::Status::invalid("", kind, meta(new, "name"), errors).into())
-        }
+fn reject_invalid(call: &RequestContext<'_>, new: &Value, errors: &[FieldError]) -> Result<(), ApiError> {
+    if errors.is_empty() {
+        return Ok(());
     }
+    Err(api::status::Status::invalid("", &call.resource.kind, meta(new, "name"), errors).into())
 }
 
 /// Adds warnings about existing pods that violate a level, grouped by reason.

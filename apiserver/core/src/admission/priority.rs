@@ -91,13 +91,10 @@ fn check_single_default(call: &RequestContext<'_>, class: &Value) -> Result<(), 
     if class["globalDefault"] != true {
         return Ok(());
     }
-    match default_class(call).filter(|other| meta(other, "name") != meta(class, "name")) {
-        None => Ok(()),
-        Some(other) => {
-            let name = meta(&other, "name");
-            let why =
-                format!("PriorityClass {name} is already marked as default. Only one default can exist");
-            Err(call.forbidden(meta(class, "name"), why))
-        }
-    }
+    let other = default_class(call).filter(|other| meta(other, "name") != meta(class, "name"));
+    let Some(other) = other else { return Ok(()) };
+
+    let name = meta(&other, "name");
+    let why = format!("PriorityClass {name} is already marked as default. Only one default can exist");
+    Err(call.forbidden(meta(class, "name"), why))
 }

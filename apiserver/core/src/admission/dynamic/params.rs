@@ -47,14 +47,10 @@ pub(crate) fn collect(
         resources.find(|resource| *resource.kind == *kind && resource.is_stored()).ok_or_else(unknown)?;
     let mut namespace = text(&reference["namespace"]);
     match (resource.namespaced(), namespace.is_empty()) {
+        (true, true) if call.namespace().is_empty() => return Err(ParamsError::MissingNamespace),
         (true, true) => namespace = call.namespace().to_owned(),
-        (false, false) => {
-            return Err(ParamsError::UnexpectedNamespace);
-        }
+        (false, false) => return Err(ParamsError::UnexpectedNamespace),
         _ => {}
-    }
-    if resource.namespaced() && namespace.is_empty() {
-        return Err(ParamsError::MissingNamespace);
     }
     let group = resource.storage_group();
     let snapshot = call.state.snapshot;

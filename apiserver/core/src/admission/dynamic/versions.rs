@@ -74,11 +74,10 @@ fn redecode(expected: ExpectedKind<'_>, object: &mut Value) -> Result<(), ApiErr
     map.insert("apiVersion".to_owned(), expected.api_version().into());
     map.insert("kind".to_owned(), expected.kind.into());
     let errors = expected.schemas.decode(expected.schema, object).errors;
-    match errors.is_empty() {
-        true => Ok(()),
-        false => {
-            let why: Vec<String> = errors.iter().map(ToString::to_string).collect();
-            Err(errors::internal(&why.join("; ")))
-        }
+    if errors.is_empty() {
+        return Ok(());
     }
+
+    let why: Vec<String> = errors.iter().map(ToString::to_string).collect();
+    Err(errors::internal(&why.join("; ")))
 }

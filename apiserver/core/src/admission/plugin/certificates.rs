@@ -22,12 +22,10 @@ pub(crate) fn check_signer_permission(
     let allowed = [signer, wildcard.as_str()]
         .into_iter()
         .any(|name| authz::check(&call.state, call.user, &signers.at("", name)).is_ok());
-    match allowed {
-        true => Ok(()),
-        false => {
-            Err(admission.forbidden(object, format!("user not permitted to {action} signerName {signer:?}")))
-        }
+    if allowed {
+        return Ok(());
     }
+    Err(admission.forbidden(object, format!("user not permitted to {action} signerName {signer:?}")))
 }
 
 /// Why `spec.request` cannot be read.
