@@ -108,16 +108,11 @@ impl SchedulerCache {
                     volumes.push(volume);
                 }
                 None if selected_node(claim).is_none() => {
-                    patches.push(VolumePatch::new(
-                        claim,
-                        json!({"metadata": {"annotations": {SELECTED_NODE: &**node}}}),
-                    ));
+                    let patch = json!({"metadata": {"annotations": {SELECTED_NODE: &**node}}});
+                    patches.push(VolumePatch::new(claim, patch));
                     let mut claim = PersistentVolumeClaim::clone(claim);
-                    claim
-                        .metadata
-                        .annotations
-                        .get_or_insert_default()
-                        .insert(SELECTED_NODE.into(), node.to_string());
+                    let annotations = claim.metadata.annotations.get_or_insert_default();
+                    annotations.insert(SELECTED_NODE.into(), node.to_string());
                     claims.push(claim);
                 }
                 _ => {}

@@ -112,50 +112,34 @@ impl StorageChange {
             | StorageObject::Capacity(_) => true,
         }
     }
+
+    /// Inserts the value, or removes the key if the object was deleted.
+    fn store<K: Ord, V>(&self, map: &mut BTreeMap<K, V>, key: K, value: V) {
+        if self.is_deleted {
+            map.remove(&key);
+        } else {
+            map.insert(key, value);
+        }
+    }
 }
 
 // === impl StorageCache ===
 
 impl StorageCache {
     pub(crate) fn apply(&mut self, change: &StorageChange) {
-        fn set<K: Ord, V>(map: &mut BTreeMap<K, V>, key: K, value: V, is_deleted: bool) {
-            if is_deleted {
-                map.remove(&key)
-            } else {
-                map.insert(key, value)
-            };
-        }
-        let is_deleted = change.is_deleted;
         match &change.object {
-            StorageObject::Claim(it) => {
-                set(&mut self.claims, it.key(), Assumable::new(Arc::clone(it)), is_deleted)
-            }
+            StorageObject::Claim(it) => change.store(&mut self.claims, it.key(), Assumable::new(it.clone())),
             StorageObject::Volume(it) => self.update_volume(it.name(), |volumes| {
-                set(
-                    volumes,
-                    it.name().to_owned(),
-                    Assumable::new(VolumeInfo::new(Arc::clone(it))),
-                    is_deleted,
-                );
+                change.store(volumes, it.name().to_owned(), Assumable::new(VolumeInfo::new(it.clone())));
             }),
-            StorageObject::Class(it) => {
-                set(&mut self.classes, it.name().to_owned(), Arc::clone(it), is_deleted)
-            }
-            StorageObject::Driver(it) => {
-                set(&mut self.drivers, it.name().to_owned(), Arc::clone(it), is_deleted)
-            }
-            StorageObject::CsiNode(it) => {
-                set(&mut self.csi_nodes, it.name().to_owned(), Arc::clone(it), is_deleted)
-            }
-            StorageObject::Capacity(it) => set(&mut self.capacities, it.key(), Capacity::new(it), is_deleted),
+            StorageObject::Class(it) => change.store(&mut self.classes, it.name().to_owned(), it.clone()),
+            StorageObject::Driver(it) => change.store(&mut self.drivers, it.name().to_owned(), it.clone()),
+            StorageObject::CsiNode(it) => change.store(&mut self.csi_nodes, it.name().to_owned(), it.clone()),
+            StorageObject::Capacity(it) => change.store(&mut self.capacities, it.key(), Capacity::new(it)),
             StorageObject::Attachment(it) => {
+                let key = (it.spec.node_name.clone(), it.name().to_owned());
                 let volume = it.spec.source.persistent_volume_name.clone().unwrap_or_default();
-                set(
-                    &mut self.attachments,
-                    (it.spec.node_name.clone(), it.name().to_owned()),
-                    volume,
-                    is_deleted,
-                );
+                change.store(&mut self.attachments, key, volume);
             }
         }
     }
