@@ -2,7 +2,6 @@
 //! <https://kubernetes.io/docs/concepts/scheduling-eviction/pod-priority-preemption/>
 
 use std::cmp::Reverse;
-use std::fmt;
 use std::sync::Arc;
 
 use api::selector::LabelSelector;
@@ -30,15 +29,19 @@ pub struct Preemption {
 }
 
 /// Reason why no pod is preempted. `Display` returns a sentence for the FailedScheduling event.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NoPreemption {
     /// No pod has a lower priority.
+    #[error("No preemption victims found for incoming pod.")]
     NoVictims,
     /// The pod has `preemptionPolicy: Never`.
+    #[error("not eligible due to preemptionPolicy=Never.")]
     Never,
     /// This pod is still terminating on the nominated node.
+    #[error("waiting for pod {0} to terminate on the nominated node.")]
     Waiting(String),
     /// The pod fits on no node, even without all pods of lower priority.
+    #[error("Preemption is not helpful for scheduling.")]
     NotHelpful,
 }
 
@@ -178,17 +181,6 @@ impl NoPreemption {
             // Any change may make the nominated node unsuitable.
             Self::Waiting(_) => ClusterEvents::all(),
             _ => diagnosis.resolved_by(),
-        }
-    }
-}
-
-impl fmt::Display for NoPreemption {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NoVictims => f.write_str("No preemption victims found for incoming pod."),
-            Self::Never => f.write_str("not eligible due to preemptionPolicy=Never."),
-            Self::Waiting(pod) => write!(f, "waiting for pod {pod} to terminate on the nominated node."),
-            Self::NotHelpful => f.write_str("Preemption is not helpful for scheduling."),
         }
     }
 }

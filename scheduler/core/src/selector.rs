@@ -64,10 +64,7 @@ impl NamespaceSelector {
             return true;
         }
         let Some(selector) = &self.selected else { return false };
-        match known.get(namespace) {
-            Some(labels) => selector.matches(labels),
-            None => selector.matches(&Labels::new()),
-        }
+        selector.matches(known.get(namespace).unwrap_or(&Labels::new()))
     }
 }
 

@@ -4,14 +4,8 @@ use crate::diagnosis::{ClusterEvents, Rule};
 
 /// Pods are not preempted for their devices, as in Kubernetes. With a device plugin, a node needs no claim.
 const fn rule(message: &'static str) -> Rule {
-    Rule {
-        plugin: "DynamicResources",
-        message,
-        resolved_by: ClusterEvents::DEVICES
-            .with(ClusterEvents::NODE_LABELS)
-            .with(ClusterEvents::NODE_CAPACITY),
-        resolved_by_preemption: false,
-    }
+    let nodes = ClusterEvents::NODE_LABELS.with(ClusterEvents::NODE_CAPACITY);
+    Rule::new("DynamicResources", message, ClusterEvents::DEVICES.with(nodes))
 }
 
 pub(super) static NOT_LISTED: Rule = rule("waiting for the list of resourceclaims and devices");

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::component::taints::{NOT_READY, UNREACHABLE};
 use client_core::clock::MonotonicTime;
 
 use crate::cluster::ClusterState;
@@ -90,6 +89,5 @@ impl NodeHistories {
 }
 
 fn is_available(node: &NodeInfo) -> bool {
-    !node.unschedulable
-        && !node.taints.iter().any(|taint| [NOT_READY, UNREACHABLE].contains(&taint.key.as_str()))
+    !node.unschedulable && !node.is_lost()
 }
