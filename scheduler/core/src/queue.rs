@@ -261,29 +261,17 @@ impl SchedulingQueue {
         let Some(entry) = self.entries.get_mut(key) else { return };
         let order = (Reverse(entry.pod.priority), entry.arrival, key.clone());
         match entry.state {
-            QueueState::Active => {
-                self.active.remove(&order);
-            }
-            QueueState::Backoff => {
-                self.backoff.remove(&(entry.not_before, key.clone()));
-            }
-            QueueState::Unschedulable(since) => {
-                self.unschedulable.remove(&(since, key.clone()));
-            }
+            QueueState::Active => _ = self.active.remove(&order),
+            QueueState::Backoff => _ = self.backoff.remove(&(entry.not_before, key.clone())),
+            QueueState::Unschedulable(since) => _ = self.unschedulable.remove(&(since, key.clone())),
             QueueState::Gated => self.gated -= 1,
             QueueState::InFlight => {}
         }
         entry.state = state;
         match state {
-            QueueState::Active => {
-                self.active.insert(order);
-            }
-            QueueState::Backoff => {
-                self.backoff.insert((entry.not_before, key.clone()));
-            }
-            QueueState::Unschedulable(since) => {
-                self.unschedulable.insert((since, key.clone()));
-            }
+            QueueState::Active => _ = self.active.insert(order),
+            QueueState::Backoff => _ = self.backoff.insert((entry.not_before, key.clone())),
+            QueueState::Unschedulable(since) => _ = self.unschedulable.insert((since, key.clone())),
             QueueState::Gated => self.gated += 1,
             QueueState::InFlight => {}
         }
