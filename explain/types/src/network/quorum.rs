@@ -5,7 +5,6 @@ use overlay::status::{HostStatus, NetworkStatus, PathKind};
 use super::findings::about;
 use super::pair::{Reports, common_relays, relays};
 use crate::finding::{Finding, Verdict};
-use crate::fix::Fix;
 
 /// Dependency of the quorum on single servers.
 #[derive(Clone, Debug, PartialEq, Eq)]
