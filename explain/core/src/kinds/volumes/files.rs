@@ -188,7 +188,7 @@ pub fn second_file(
 }
 
 /// Returns the finding that restores or failovers have kept earlier data of a claim. Its commands are about the last one,
-/// and name all claims of that.
+/// and name all claims of that restore, or of the group that has failed over.
 pub fn kept_data(
     cx: &Context<'_>,
     claim: &PersistentVolumeClaim,
@@ -203,16 +203,20 @@ pub fn kept_data(
     // A later restore must not hide a file with lost writes.
     let replicated = Replicated::of(cx, claim);
     let restores = api_typed::backup::restore_numbers(&claim.metadata);
-    let mut others = own.iter().rev().filter(|number| !restores.contains(&number.to_string().as_str()));
-    let diverged = others.find_map(|&number| {
+    let others = own.iter().rev().filter(|number| !restores.contains(&number.to_string().as_str()));
+    let mut all_diverged = others.filter_map(|&number| {
         let name = format!("{}{KEPT_INFIX}{number}", volume.name());
         let mut holders = reports.0.iter().filter(|(_, storage)| storage.files.contains_key(&name));
         let finding = holders
             .find_map(|(node, _)| replicated.as_ref()?.diverged(cx, ObjectId::of(claim), node, number))?;
         Some((number, finding))
     });
-    let (number, diverged) = diverged.unzip();
+    let (number, diverged) = all_diverged.next().unzip();
     let number = number.unwrap_or(last);
+    let earlier: Vec<String> = all_diverged.map(|(number, _)| number.to_string()).collect();
+
+    // A node gives the same number to the files of unrelated applications that it keeps in the same second.
+    let group = |volume: &PersistentVolume| Record::of(volume).map(|record| record.group);
 
     let mut claims = BTreeSet::new();
     for (name, _) in kept.iter().filter(|it| it.1 == number) {
@@ -220,6 +224,7 @@ pub fn kept_data(
         if let Ok(Some(other)) = cx.get::<PersistentVolume>("", name)
             && let Some(key) = claim_key(&other).filter(|key| *key.namespace == *claim.namespace())
             && volume_phase(&other) == "Bound"
+            && (diverged.is_none() || group(&other) == group(volume))
         {
             claims.insert(key.name.to_string());
         }
@@ -238,6 +243,9 @@ pub fn kept_data(
 
     // `orlop status` shows only the message.
     finding.message += &format!("; `{command}` uses it again, and `{command} --delete` deletes it");
+    if !earlier.is_empty() {
+        finding.message += &format!("; earlier files may have lost writes too: {}", earlier.join(", "));
+    }
     Some(finding.fix(delete.risk(Risk::DeletesData)).fix(recover.risk(Risk::RestartsPods)))
 }
 

@@ -244,6 +244,8 @@ impl Replicated {
             format!("has failed over, and writes since {since:.0} may be only in a file on {node}")
         } else if self.record.target() == Some(node) && !may_be_restore {
             format!("may lack writes that are only in a file on {node}, the node of its replica")
+        } else if self.record.last_failover.is_some() && !may_be_restore {
+            format!("may lack writes that are only in a file on {node}, from before an earlier failover")
         } else {
             return None;
         };
