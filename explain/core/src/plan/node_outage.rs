@@ -107,9 +107,9 @@ fn replicated_volumes(
         let Some(target) = view.get::<Node>("", target)?.filter(|it| is_node_ready(it)) else { continue };
         let Some(request) = MoveRequest::failover(&volume, node, &target) else { continue };
 
-        // Unlike a failover, a drain moves a volume only if its pods can follow.
+        // A volume moves only if its pods can follow. A drain also avoids a cordoned node.
         let is_cordoned = target.spec.as_ref().is_some_and(|it| it.unschedulable == Some(true));
-        if spec.lose.is_empty() && (is_cordoned || matches!(record.obstacle, Some(Obstacle::Immovable(_)))) {
+        if (spec.lose.is_empty() && is_cordoned) || matches!(record.obstacle, Some(Obstacle::Immovable(_))) {
             continue;
         }
         report.stranded_volumes.retain(|stranded| *stranded != claim);

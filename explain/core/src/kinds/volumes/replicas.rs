@@ -67,6 +67,13 @@ pub fn with_failover(cx: &Context<'_>, mut finding: Finding) -> Finding {
         let Some(record) = Record::of(&volume).filter(|_| volume_phase(&volume) == "Bound") else { continue };
         let replicated = Replicated { volume, record };
         lost_since.extend(replicated.unnoticed_failover(cx, &lost));
+        if let Some(Obstacle::Immovable(why)) = &replicated.record.obstacle {
+            let stays = replicated.state(cx).filter(|it| it.primary == lost);
+            finding
+                .evidence
+                .extend(stays.map(|it| format!("{}/{} cannot fail over: {why}", it.namespace, it.name)));
+            continue;
+        }
         let Some(request) = failover(cx, &replicated.volume, &lost) else { continue };
 
         let field = format!("metadata.annotations[{MOVE_REQUEST}]");
@@ -74,9 +81,6 @@ pub fn with_failover(cx: &Context<'_>, mut finding: Finding) -> Finding {
         fix.writes.push(Write::set(id, field, api_typed::local_volume::encode(&request)));
         // The page identifies a fix by its summary, which therefore has no time.
         fix.changes.extend(replicated.state(cx).map(|it| loss(cx, &it)));
-        if let Some(Obstacle::Immovable(why)) = &replicated.record.obstacle {
-            fix.changes.push(format!("the volume moves although {why}"));
-        }
         automatic += usize::from(replicated.record.is_standby);
     }
 
