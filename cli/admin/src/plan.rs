@@ -135,7 +135,9 @@ pub fn ask<'a>(client: &'a Client, spec: &'a PlanSpec) -> BoxFuture<'a, Result<R
         if !report.failovers.is_empty() {
             let lags = crate::volume::lags(client).await;
             for replica in &mut report.failovers {
-                replica.lag_seconds = lags.get(&format!("{}/{}", replica.namespace, replica.name)).copied();
+                let lag = lags.get(&format!("{}/{}", replica.namespace, replica.name)).copied();
+                // The node can also be lost just before the next copy.
+                replica.lag_seconds = lag.map(|lag| lag.max(api_typed::replication::CUT_INTERVAL.as_secs()));
             }
         }
         Ok(report)

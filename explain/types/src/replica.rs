@@ -73,6 +73,8 @@ impl Replica {
 
         let progress = match (self.state, self.lag_seconds) {
             (State::TakingOver, _) => "changing its primary".to_owned(),
+            // Only a primary that answers knows what is left.
+            (State::Copying, _) if self.remaining_bytes == 0 => "first copy not complete".to_owned(),
             (State::Copying, _) => format!("first copy, {} left", human_size(self.remaining_bytes)),
             (_, Some(seconds)) => format!("{seconds} s behind"),
             (_, None) => "lag unknown".to_owned(),

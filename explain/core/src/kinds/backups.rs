@@ -12,6 +12,7 @@ use api_typed::app::APP_LABEL;
 use api_typed::backup::{self, BACKED_UP, EXCLUDE, FAILED, NOT_LOCAL};
 use api_typed::condition::HasConditions as _;
 use api_typed::object::Object as _;
+use api_typed::replication::Record;
 use explain_types::fix::{Fix, Risk};
 use explain_types::shell::quote;
 use explain_types::{Finding, ObjectId, Verdict};
@@ -20,7 +21,7 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolumeClaim};
 
 use super::overlay_network::add;
-use super::volumes::files;
+use super::volumes::{files, local_volume};
 use crate::context::Context;
 use crate::view::Unreadable;
 
@@ -247,6 +248,11 @@ pub(super) fn of_claim(cx: &Context<'_>, claim: &PersistentVolumeClaim, is_local
             );
         }
         _ if has_failed => left_out.evidence(format!("it {}", describe(cx, claim))),
+        None if local_volume(cx, claim)
+            .is_some_and(|it| Record::of(&it).is_some_and(|it| it.replica.is_some())) =>
+        {
+            Finding::notice("NoBackup", id, "has no backup, and a replica does not bring back deleted data")
+        }
         None if is_local => Finding::notice("NoBackup", id, "has no backup, so its data is only on one disk"),
         Some(time) if cx.age(time) > MAX_AGE => Finding::notice("BackupTooOld", id, describe(cx, claim)),
         _ => return None,

@@ -100,6 +100,15 @@ fn replicated_volumes(
         let Some(target) = record.target() else { continue };
         let claim = claim_of(&replica);
         if target == spec.lose {
+            let source = record.source();
+            let has_source = view.get::<Node>("", source)?.is_some_and(|it| is_node_ready(&it));
+            let holder = view.get::<Node>("", target)?;
+            if !has_source && holder.is_some_and(|it| record.has_usable_replica(&it, volume.name())) {
+                let name = claim.arguments();
+                report
+                    .problems
+                    .push(format!("this node has the last reachable copy of {name}: {source} is not ready"));
+            }
             report.lost_replicas.push(claim);
             continue;
         }
