@@ -12,7 +12,7 @@ use api_typed::app::APP_LABEL;
 use api_typed::backup::{self, BACKED_UP, EXCLUDE, FAILED, NOT_LOCAL};
 use api_typed::condition::HasConditions as _;
 use api_typed::object::Object as _;
-use api_typed::replication::Record;
+use api_typed::replication;
 use explain_types::fix::{Fix, Risk};
 use explain_types::shell::quote;
 use explain_types::{Finding, ObjectId, Verdict};
@@ -241,6 +241,8 @@ pub(super) fn of_claim(cx: &Context<'_>, claim: &PersistentVolumeClaim, is_local
     let why = claim.condition(BACKED_UP).and_then(|it| it.message.as_deref()).unwrap_or("no reason is given");
     let left_out = Finding::notice("NotInBackup", id.clone(), format!("is not in the last backup: {why}"));
     let left_out = left_out.field("status.conditions");
+    let roles = local_volume(cx, claim).and_then(|volume| replication::Record::of(&volume));
+    let has_replica = roles.is_some_and(|roles| roles.replica.is_some());
     let mut finding = match last_good {
         _ if last_result(claim) == Some(NOT_LOCAL) => {
             return Some(
@@ -248,9 +250,7 @@ pub(super) fn of_claim(cx: &Context<'_>, claim: &PersistentVolumeClaim, is_local
             );
         }
         _ if has_failed => left_out.evidence(format!("it {}", describe(cx, claim))),
-        None if local_volume(cx, claim)
-            .is_some_and(|it| Record::of(&it).is_some_and(|it| it.replica.is_some())) =>
-        {
+        None if has_replica => {
             Finding::notice("NoBackup", id, "has no backup, and a replica does not bring back deleted data")
         }
         None if is_local => Finding::notice("NoBackup", id, "has no backup, so its data is only on one disk"),
