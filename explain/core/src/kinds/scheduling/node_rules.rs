@@ -2,6 +2,7 @@
 
 use api::component::platform::ARCHITECTURES;
 use api::component::taints::PREFER_NO_SCHEDULE;
+use api_typed::local_volume::node_of;
 use api_typed::object::Object as _;
 use api_typed::shared_volume::{SERVER_LABEL, is_shared};
 use api_typed::size::human_size;
@@ -221,11 +222,17 @@ impl Unschedulable<'_> {
         let names = enumerate(self.info.claims.iter().map(|claim| &*claim.key.name));
         let message = format!("cannot have its volumes on {}: {}", node.name, describe(reason, &names));
         let mut finding = self.about_template("VolumesDoNotFit", "spec.volumes", message);
+        let mut first_move = None;
         for used in &self.info.claims {
             let Ok(Some(claim)) = self.cx.get::<PersistentVolumeClaim>(&used.key.namespace, &used.key.name)
             else {
                 continue;
             };
+            let local = volumes::local_volume(self.cx, &claim);
+            if first_move.is_none() && local.is_some_and(|it| node_of(&it) != Some(&*node.name)) {
+                first_move = Some(volumes::files::move_command(&claim, &node.name));
+            }
+
             let detail = match bound_volume_name(&claim) {
                 Some(volume) => {
                     finding = finding.because(self.volume_without_node(volume, claim.name()));
@@ -242,8 +249,8 @@ impl Unschedulable<'_> {
             return finding;
         }
         if Obstacle::of(reason) == Obstacle::VolumeElsewhere {
-            return finding
-                .advice("bring all volumes of the pod to one node; for local ones, use: orlop volume move");
+            let fix = Fix::guess("bring all volumes of the pod to one node");
+            return finding.fix(first_move.into_iter().fold(fix, Fix::command));
         }
         if let Some(space) = node.local_space {
             let free = human_size(space.available_bytes);

@@ -412,7 +412,8 @@ fn adopt_command(claim: &PersistentVolumeClaim, volume: &PersistentVolume, node:
     }
 }
 
-fn move_command(claim: &PersistentVolumeClaim, node: &str) -> String {
+/// Returns the command that moves the volume of a claim to a node.
+pub fn move_command(claim: &PersistentVolumeClaim, node: &str) -> String {
     format!("orlop volume move {} -n {} --to-node {}", claim.name(), claim.namespace(), quote(node))
 }
 
