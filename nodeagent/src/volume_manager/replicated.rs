@@ -8,6 +8,7 @@ use std::{fs, io};
 
 use api_typed::local_volume::{DRIVER, NODE_ATTRIBUTE};
 use hostfile::{Durability, ignore_not_found};
+use hostfs::loop_volume::{Content, LoopVolume};
 use nodeagent_core::replication::assignments::{Assignments, MountRefusal};
 use nodeagent_core::replication::{Access, ReplicatedVolume, Saved};
 use nodeagent_core::volume::mount_table::{MountTable, Phase, Record};
@@ -85,9 +86,24 @@ impl VolumeManager {
             let other = volume.attributes.get(NODE_ATTRIBUTE).filter(|node| **node != self.config.node_name);
             let is_here = other.map_or(Ok(()), |node| Err(MountRefusal::Elsewhere(node.clone())));
             checked.and(is_here).map_err(|refusal| MountError::Refused(refusal.to_string()))?;
+            self.check_takeover(volume)?;
         }
         if access.is_some_and(|access| access != Access::Unlimited) {
             self.enforce_access()?;
+        }
+        Ok(())
+    }
+
+    /// Refuses a volume whose replica this node has not promoted yet. The driver would advise a restore of the missing file.
+    fn check_takeover(&self, volume: &VolumeSpec) -> Result<(), MountError> {
+        let is_taking_over = self.with_assignments(|all, _, _| {
+            all.volumes.get(&volume.handle).is_some_and(|it| it.saved().assignment.record.takeover.is_some())
+        });
+        let content = if volume.is_block { Content::Block } else { Content::Ext4 };
+        if is_taking_over
+            && LoopVolume::new(&self.config.data_dir, &volume.handle, content)?.size()?.is_none()
+        {
+            return Err(MountError::Refused("waiting until this node has taken over the volume".to_owned()));
         }
         Ok(())
     }
