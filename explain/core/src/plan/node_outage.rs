@@ -100,6 +100,15 @@ fn replicated_volumes(
         let Some(target) = record.target() else { continue };
         let claim = claim_of(&replica);
         if target == spec.lose {
+            let source = record.source();
+            let has_source = view.get::<Node>("", source)?.is_some_and(|it| is_node_ready(&it));
+            let holder = view.get::<Node>("", target)?;
+            if !has_source && holder.is_some_and(|it| record.has_usable_replica(&it, volume.name())) {
+                let name = claim.arguments();
+                report
+                    .problems
+                    .push(format!("this node has the last reachable copy of {name}: {source} is not ready"));
+            }
             report.lost_replicas.push(claim);
             continue;
         }
@@ -107,9 +116,9 @@ fn replicated_volumes(
         let Some(target) = view.get::<Node>("", target)?.filter(|it| is_node_ready(it)) else { continue };
         let Some(request) = MoveRequest::failover(&volume, node, &target) else { continue };
 
-        // Unlike a failover, a drain moves a volume only if its pods can follow.
+        // A volume moves only if its pods can follow. A drain also avoids a cordoned node.
         let is_cordoned = target.spec.as_ref().is_some_and(|it| it.unschedulable == Some(true));
-        if spec.lose.is_empty() && (is_cordoned || matches!(record.obstacle, Some(Obstacle::Immovable(_)))) {
+        if (spec.lose.is_empty() && is_cordoned) || matches!(record.obstacle, Some(Obstacle::Immovable(_))) {
             continue;
         }
         report.stranded_volumes.retain(|stranded| *stranded != claim);
