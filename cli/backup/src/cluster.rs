@@ -2,22 +2,26 @@
 
 use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use api::component::disruption::{DISRUPTION_TARGET, disruption_target};
 pub(crate) use api_typed::local_volume::MOVING_FROM;
 use api_typed::local_volume::set_node;
 use api_typed::node::is_node_ready;
 use api_typed::object::{Object as _, TypedObject};
-use api_typed::pod::{is_terminal, node_name};
+use api_typed::pod::{is_terminal, node_name, phase};
 use api_typed::replication::{MOVE_REQUEST, Record};
 use api_typed::shared_volume::Export;
 use api_typed::storage::{self, is_block};
-use client::Client;
 use client::core::writes::{PatchType, Precondition};
 use client::params::{DeleteOptions, ListParams, Patch};
+use client::{Client, ClientError};
 use http::{HeaderValue, Method, StatusCode, header};
 use hyper_util::rt::TokioIo;
+use jiff::Timestamp;
+use k8s_openapi::Resource as _;
+use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
 use serde_json::{Value, json};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -26,6 +30,8 @@ use transfer::{Content, PATH, PROTOCOL, VolumeId};
 
 /// Time after which a node that neither sends nor receives is given up. It includes a freeze, and the flush of a volume.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+/// Time for which the API server may be unavailable while a command waits.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time limit for the pods of a volume to stop.
 pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -61,6 +67,32 @@ pub(crate) fn require_no_takeover(volume: &PersistentVolume) -> Result<()> {
         claim_of(volume)
     );
     Ok(())
+}
+
+fn job_name(pod: &Pod) -> Option<&str> {
+    pod.controller().filter(|owner| owner.kind == Job::KIND).map(|owner| owner.name.as_str())
+}
+
+/// Returns whether a Job has a retry left, or its policy ignores disruptions.
+fn replaces_disrupted_pod(job: &Job) -> bool {
+    let Some(spec) = &job.spec else { return true };
+    let failed = job.status.as_ref().and_then(|it| it.failed).unwrap_or(0);
+    let rules = spec.pod_failure_policy.iter().flat_map(|it| &it.rules).filter(|it| it.action == "Ignore");
+    let mut ignored = rules.flat_map(|it| it.on_pod_conditions.iter().flatten());
+    spec.backoff_limit.is_none_or(|limit| failed < limit) || ignored.any(|it| it.type_ == DISRUPTION_TARGET)
+}
+
+/// Repeats requests while the API server is unavailable, for example because it restarts.
+pub(crate) fn retry<T>(requests: &dyn Fn() -> Result<T>) -> Result<T> {
+    let deadline = Instant::now() + RETRY_TIMEOUT;
+    loop {
+        let result = requests();
+        let error = result.as_ref().err().and_then(|it| it.downcast_ref::<ClientError>());
+        if !error.is_some_and(ClientError::is_transient) || Instant::now() >= deadline {
+            return result;
+        }
+        std::thread::sleep(Duration::from_millis(500));
+    }
 }
 
 fn wait_for<T>(runtime: &Handle, operation: impl Future<Output = io::Result<T>>) -> io::Result<T> {
@@ -221,7 +253,51 @@ impl Cluster {
     ) -> Result<()> {
         let is_on_node = |pod: &&Pod| is_selected(node_name(pod));
         for pod in self.pods_using(volume)?.iter().filter(is_on_node) {
+            if job_name(pod).is_some() && !is_terminal(pod) {
+                self.mark_disrupted(pod, grace_period_seconds == Some(0))?;
+            }
             self.delete_pod(pod, grace_period_seconds)?;
+        }
+        Ok(())
+    }
+
+    /// Tells the Job of a pod that its end is no failure of the program. On a lost node, nothing else ends the pod.
+    fn mark_disrupted(&self, pod: &Pod, is_lost: bool) -> Result<()> {
+        let message = "Its volume moves to another node";
+        let condition =
+            disruption_target("DeletionByVolumeMove", message, pod.metadata.generation, Timestamp::now());
+        let mut body = json!({"metadata": {"uid": pod.uid()}, "status": {"conditions": [condition]}});
+        if is_lost {
+            body["status"]["phase"] = json!("Failed");
+        }
+
+        let patch = Patch::new(PatchType::Strategic, body).with_subresource("status");
+        match self.block_on(self.client.patch::<Pod>(Some(pod.namespace()), pod.name(), &patch)) {
+            Err(error) if !error.is_not_found() && !error.is_conflict() => {
+                Err(error).with_context(|| format!("cannot stop pod {}", pod.key()))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the Jobs whose running pods use a volume.
+    pub(crate) fn jobs_using(&self, volume: &PersistentVolume) -> Result<Vec<Job>> {
+        let mut jobs = Vec::new();
+        for pod in self.pods_using(volume)?.iter().filter(|pod| phase(pod) == "Running") {
+            let Some(name) = job_name(pod) else { continue };
+            jobs.extend(self.get::<Job>(Some(pod.namespace()), name)?);
+        }
+        Ok(jobs)
+    }
+
+    /// Fails if a Job would not replace its pod that uses a volume.
+    pub(crate) fn require_job_retries(&self, volume: &PersistentVolume) -> Result<()> {
+        for job in self.jobs_using(volume)? {
+            ensure!(
+                replaces_disrupted_pod(&job),
+                "job {} fails when its pod is stopped, because of its backoffLimit; delete it first",
+                job.name()
+            );
         }
         Ok(())
     }
@@ -240,5 +316,41 @@ impl Cluster {
             Ok(()) => (self.report)(&format!("deleted pod {}", pod.key())),
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    #[test]
+    fn job_without_retries_needs_a_policy_for_disruptions() {
+        let replaces = |limit: i32, policy: Value| {
+            let spec = json!({"template": {}, "backoffLimit": limit, "podFailurePolicy": policy});
+            replaces_disrupted_pod(&serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap())
+        };
+        let rule =
+            json!({"action": "Ignore", "onPodConditions": [{"type": DISRUPTION_TARGET, "status": "True"}]});
+        assert!(!replaces(0, Value::Null));
+        assert!(replaces(1, Value::Null));
+        assert!(replaces(0, json!({"rules": [rule]})));
+    }
+
+    #[test]
+    fn only_transient_errors_are_retried() {
+        let calls = Cell::new(0);
+        let result = retry::<()>(&|| {
+            calls.set(calls.get() + 1);
+            let error = if calls.get() == 1 {
+                ClientError::transport("refused")
+            } else {
+                ClientError::request("bad")
+            };
+            Err(error.into())
+        });
+        assert!(result.is_err());
+        assert_eq!(calls.get(), 2);
     }
 }

@@ -118,7 +118,9 @@ pub fn check_failover(cluster: &Cluster, lost: &str, lags: &Lags) -> Result<Repl
                 continue;
             };
             moves.add(state, MoveRequest { to: to.to_owned(), abandon: Some(lost.to_owned()) }, lags);
-            if let Err(error) = cluster.require_controllers(volume) {
+            if let Err(error) =
+                cluster.require_controllers(volume).and_then(|()| cluster.require_job_retries(volume))
+            {
                 moves.plan.warnings.push(format!("{error:#}, and create it again"));
             }
         }
@@ -336,6 +338,11 @@ impl ReplicaMoves {
         self.plan.data_loss.iter().for_each(|loss| (cluster.report)(&loss.line("data loss")));
         self.plan.warnings.iter().for_each(|warning| (cluster.report)(&format!("warning: {warning}")));
 
+        let mut jobs = Vec::new();
+        for (volume, _) in &self.moves {
+            jobs.extend(cluster.jobs_using(volume)?);
+        }
+
         // A request for the present primary replaces an earlier one, and so cancels that.
         for (volume, request) in &self.moves {
             cluster.annotate::<PersistentVolume>(None, volume.name(), MOVE_REQUEST, Some(encode(request)))?;
@@ -360,7 +367,7 @@ impl ReplicaMoves {
             let names = Vec::from_iter(names.iter().map(String::as_str));
             switch::wait_until_ready(cluster, namespace, &names, None)?;
         }
-        Ok(())
+        jobs.iter().try_for_each(|job| switch::wait_for_job(cluster, job))
     }
 }
 

@@ -202,6 +202,7 @@ impl Cluster {
         ensure!(!is_cordoned, "node {to} is cordoned, so no pod could use the volume there");
         ensure!(is_node_ready(node), "node {to} is not ready");
         self.require_controllers(volume)?;
+        self.require_job_retries(volume)?;
 
         // A pod need not be on the node of a volume that it mounts through NFS.
         let is_client =

@@ -22,11 +22,12 @@ use backup_core::switch_steps::{self, Step, SwitchState};
 use client::core::object::RestMapping;
 use client::params::{ListParams, WriteParams};
 use k8s_openapi::api::apps::v1::{DaemonSet, ReplicaSet, StatefulSet};
+use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use serde_json::{Value, json};
 use transfer::VolumeId;
 
-use crate::cluster::{Cluster, STOP_TIMEOUT, id_of};
+use crate::cluster::{Cluster, STOP_TIMEOUT, id_of, retry};
 use crate::namespace_lock::{self, restore_lock};
 
 /// Maximum number of restores that a claim records.
@@ -163,9 +164,29 @@ pub(crate) fn wait_until_ready(
                 return Ok(Some(format!("app/{name} is not ready")));
             }
         }
-        unready_workload(cluster, namespace, claims)
+        retry(&|| unready_workload(cluster, namespace, claims))
     });
     waited
+        .map_err(|error| anyhow!("the claims have their data, but {error:#}; see `orlop why -n {namespace}`"))
+}
+
+/// Waits until a Job has a ready pod again, or needs none.
+pub(crate) fn wait_for_job(cluster: &Cluster, job: &Job) -> Result<()> {
+    let namespace = job.namespace();
+    let name = job.name();
+    let obstacle = || -> Result<Option<String>> {
+        let Some(current) = cluster.get::<Job>(Some(namespace), name)? else { return Ok(None) };
+        let conditions = current.status.iter().flat_map(|it| it.conditions.iter().flatten());
+        let has = |kind: &str| conditions.clone().any(|it| it.type_ == kind && it.status == "True");
+        ensure!(!has("Failed"), "job {name} has failed");
+
+        let pods = cluster.list::<Pod>(Some(namespace))?;
+        let runs = pods
+            .iter()
+            .any(|pod| pod.is_controlled_by(current.uid()) && is_ready(pod) && !pod.is_terminating());
+        Ok((!runs && !has("Complete") && !has("Suspended")).then(|| format!("job {name} has no ready pod")))
+    };
+    wait(READY_TIMEOUT, &|| retry(&obstacle))
         .map_err(|error| anyhow!("the claims have their data, but {error:#}; see `orlop why -n {namespace}`"))
 }
 

@@ -72,6 +72,14 @@ def deploy(t):
     output = apps.deployed(t).text
     t.want('get a replica' not in output, f'the second deployment says it again: {output}')
 
+    # A service without `restart` is a Job, which must not count the move as a failure.
+    s.ok(t, f'volume move data --to-node {replica} -n {t.ns}')
+    pods = t.api('GET', '/api/v1/namespaces/NS/pods')[1]['items']
+    nodes = [it['spec']['nodeName'] for it in pods if it['metadata']['name'].startswith('db-')
+             and it['status'].get('phase') == 'Running' and 'deletionTimestamp' not in it['metadata']]
+    t.want(nodes == [replica], f'after the move to {replica}, db runs on {nodes}')
+    primary, _ = s.protected(t)
+
     apps.project(t, PROJECT.replace('SETTINGS', '{x-orlop: {replicate: false}}'))
     apps.deployed(t)
     s.want_files_only_on(t, volume_name(t, 'data'), primary)

@@ -230,7 +230,8 @@ fn force_delete<'a>(
     plan.push_parallel(pods.map(|pod| delete_with::<Pod>(&pod.metadata, Some(0), None)).collect());
 }
 
-fn mark_failed(pod: &Pod, message: &str, now: Timestamp) -> PlannedWrite {
+/// Returns the patch that ends a pod which no kubelet will end, with the condition `DisruptionTarget`.
+pub(crate) fn mark_failed(pod: &Pod, message: &str, now: Timestamp) -> PlannedWrite {
     let condition = PodCondition {
         type_: DISRUPTION_TARGET.into(),
         status: "True".into(),

@@ -20,19 +20,25 @@ use api::rbac::{READ, Rule};
 use api_typed::load_balancer::internal_ips;
 use api_typed::local_volume::{DRIVER, Space};
 use api_typed::object::Object as _;
+use api_typed::pod::is_terminal;
 use api_typed::storage;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
 
 use self::nodes::{Nodes, Timers};
 use self::volume::{Volume, is_relevant, volume_of};
+use crate::cluster::pod_gc::mark_failed;
+use crate::cluster::taint_eviction::add_disruption_target;
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, ControllerState, rule};
 use crate::framework::heartbeats::HeartbeatPoll;
 use crate::framework::node::lifecycle_state;
-use crate::framework::plan::Plan;
+use crate::framework::plan::{Plan, delete_with};
 use crate::framework::time::after;
 use crate::framework::watches::{Change, Watches};
+
+/// Message of the condition of a pod that must follow its volume.
+const POD_MESSAGE: &str = "Its volume moves to another node";
 
 /// Controller of replicated volumes. It has one key, because all volumes share the Nodes and their space.
 #[derive(Default)]
@@ -58,6 +64,7 @@ impl Controller for VolumeReplicationController {
         rule("", &["nodes", "persistentvolumes"], &["get", "list", "patch", "watch"]),
         rule("", &["persistentvolumeclaims"], READ),
         rule("", &["pods"], &["delete", "get", "list", "watch"]),
+        rule("", &["pods/status"], &["patch"]),
         rule("storage.k8s.io", &["storageclasses"], READ),
     ];
 
@@ -104,11 +111,21 @@ impl Controller for VolumeReplicationController {
         };
         writes.extend(volumes.iter().filter_map(|volume| volume.write(&nodes)));
         let deletions: BTreeMap<_, _> = volumes.iter().flat_map(|it| it.pod_deletions(&nodes)).collect();
-        writes.extend(deletions.into_values());
+        let mut deletes = Vec::new();
+        for (pod, grace) in deletions.into_values() {
+            // A Job replaces a pod only when that has ended, and its policy can ignore a disruption.
+            if grace.is_none() {
+                writes.push(add_disruption_target(pod, "DeletionByVolumeMove", POD_MESSAGE, cx.now));
+            } else if !is_terminal(pod) {
+                writes.push(mark_failed(pod, POD_MESSAGE, cx.now));
+            }
+            deletes.push(delete_with::<Pod>(&pod.metadata, grace, None));
+        }
 
         let requeue_at = nodes.is_waiting.then(|| after(cx.now, 1));
         let mut plan = Plan { has_next_stage: !writes.is_empty(), requeue_at, ..Plan::default() };
         plan.push_parallel(writes);
+        plan.push_parallel(deletes);
         plan
     }
 }

@@ -397,3 +397,17 @@ fn volume_that_exceeds_the_limit_of_its_node_is_not_assigned() {
     assert_eq!(unassigned.len(), 1);
     assert!(matches!(it.record(unassigned[0]).unwrap().obstacle, Some(Obstacle::Unplaced(_))));
 }
+
+#[test]
+fn pods_end_as_disrupted_and_on_a_lost_node_also_as_failed() {
+    for (abandon, is_failed) in [(None, false), (Some("a"), true)] {
+        let mut it = Fixture::new(&["v"]);
+        it.patch("pods", "db", json!({"metadata": {"finalizers": ["example.com/keep"]}}));
+        it.request(json!({"to": "b", "abandon": abandon}));
+
+        let pod = it.cluster.get("pods", "db");
+        assert!(pod["metadata"]["deletionTimestamp"].is_string());
+        assert!(pod["status"]["conditions"].to_string().contains("DisruptionTarget"));
+        assert_eq!(pod["status"]["phase"] == "Failed", is_failed);
+    }
+}

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use super::nodes::Nodes;
 use super::transition::{next_epoch, set_primary, set_replica};
 use crate::framework::cache::{Cache, Key};
-use crate::framework::plan::{EventInfo, InvolvedObject, PlannedWrite, delete_with, merge_patch_at_revision};
+use crate::framework::plan::{EventInfo, InvolvedObject, PlannedWrite, merge_patch_at_revision};
 
 /// Volume that is replicated, or should be.
 pub(super) struct Volume<'a> {
@@ -229,8 +229,8 @@ impl<'a> Volume<'a> {
         }
     }
 
-    /// Returns the deletions of the pods on the previous primary, by their keys.
-    pub fn pod_deletions(&self, nodes: &Nodes) -> Vec<(Key, PlannedWrite)> {
+    /// Returns the pods to delete on the previous primary and their grace periods, by their keys.
+    pub fn pod_deletions(&self, nodes: &Nodes<'a>) -> Vec<(Key, (&'a Pod, Option<i64>))> {
         let Some(stored) = &self.stored else { return Vec::new() };
         // A lost node confirms no deletion, and StatefulSets would wait for that.
         let (previous, grace) = match (stored.takeover, &stored.last_failover) {
@@ -246,10 +246,16 @@ impl<'a> Volume<'a> {
             _ => return Vec::new(),
         };
 
-        let is_deleted = |pod: &Pod| if grace.is_some() { is_shut_down(pod) } else { pod.is_terminating() };
+        // A pod that was marked as failed may still wait for its grace period.
+        let is_due = |pod: &Pod| match grace {
+            Some(_) => !is_terminal(pod) || pod.is_terminating() && !is_shut_down(pod),
+            None => !is_terminal(pod) && !pod.is_terminating(),
+        };
         let is_moved = node_of(self.object) != Some(previous);
-        let pods =
-            self.pods.iter().filter(|pod| is_moved && node_name(pod) == Some(previous) && !is_deleted(pod));
-        pods.map(|pod| (pod.key(), delete_with::<Pod>(&pod.metadata, grace, None))).collect()
+        let Some(claim) = claim_of(&nodes.cache, self.object) else { return Vec::new() };
+        let key = claim.key();
+        let pods = nodes.cache.referring_to::<Pod>(&key).map(|pod| &**pod);
+        let due = pods.filter(|pod| is_moved && node_name(pod) == Some(previous) && is_due(pod));
+        due.map(|pod| (pod.key(), (pod, grace))).collect()
     }
 }
