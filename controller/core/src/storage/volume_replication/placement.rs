@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use api::component::platform::{ARCHITECTURE_LABEL, ARCHITECTURES, supports};
 use api::component::taints::{NO_EXECUTE, NO_SCHEDULE};
-use api_typed::component::{required_node_affinity, taint, toleration};
+use api_typed::component::{label_selector, required_node_affinity, taint, toleration};
 use api_typed::local_volume::{Space, has_full_allocation, node_of};
 use api_typed::node::taints;
 use api_typed::object::Object as _;
+use api_typed::pod::{is_terminal, node_name};
 use api_typed::replication::{File, Obstacle, Reason};
 use api_typed::storage;
 use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod};
@@ -72,7 +73,8 @@ impl Group<'_> {
             }
         }
 
-        let immovable = self.immovable(nodes).map(Obstacle::Immovable);
+        let repelled = self.record().replica.as_ref().and_then(|node| self.repelled_pod(nodes, node));
+        let immovable = self.immovable(nodes).or(repelled).map(Obstacle::Immovable);
         let not_automatic = self.not_automatic().map(Obstacle::NotAutomatic);
         let is_automatic = chosen.is_ok() && immovable.is_none() && not_automatic.is_none();
         for volume in &mut self.volumes {
@@ -107,6 +109,7 @@ impl Group<'_> {
             match failure
                 .or_else(|| self.unavailable(nodes))
                 .or_else(|| self.unfit(nodes, &to).map(str::to_owned))
+                .or_else(|| self.repelled_pod(nodes, &to))
             {
                 Some(why) => self.refuse(&why),
                 None => return Ok(to),
@@ -122,7 +125,40 @@ impl Group<'_> {
             || failure.is_some()
             || nodes.is_cordoned(&current)
             || !self.pods().iter().all(|pod| can_run(pod, node));
-        Ok(if should_move { self.best_node(nodes).unwrap_or(current) } else { current })
+        if !should_move && self.repelled_pod(nodes, &current).is_none() {
+            return Ok(current);
+        }
+
+        // A replica that the pods cannot follow still protects the data, so it moves only to a better node.
+        Ok(match self.best_node(nodes) {
+            Ok(best) if should_move || self.repelled_pod(nodes, &best).is_none() => best,
+            _ => current,
+        })
+    }
+
+    /// Returns a sentence about a pod whose required anti-affinity to other pods keeps it off a node.
+    fn repelled_pod(&self, nodes: &Nodes, name: &str) -> Option<String> {
+        let node = nodes.get(name)?;
+        let pods = self.pods();
+        let stays = |other: &Pod| !is_terminal(other) && pods.iter().all(|it| it.key() != other.key());
+        pods.iter().find_map(|pod| {
+            let rules = pod.spec.as_ref()?.affinity.as_ref()?.pod_anti_affinity.as_ref()?;
+            let terms = rules.required_during_scheduling_ignored_during_execution.as_ref()?;
+            terms.iter().find_map(|term| {
+                let domain = node.label(&term.topology_key)?;
+                let domain_of = |other: &Pod| nodes.get(node_name(other)?)?.label(&term.topology_key);
+                let selector = label_selector(term.label_selector.as_ref());
+                let own = [pod.namespace().to_owned()];
+                let namespaces = term.namespaces.as_deref().filter(|it| !it.is_empty()).unwrap_or(&own);
+                let mut others = namespaces.iter().flat_map(|it| nodes.cache.selected::<Pod>(it, &selector));
+                let other = others.find(|other| stays(other) && domain_of(other) == Some(domain))?;
+                Some(format!(
+                    "pod {} cannot run on node {name}, because of its anti-affinity to pod {}",
+                    pod.name(),
+                    other.name()
+                ))
+            })
+        })
     }
 
     /// Returns why a ready node has failed to take the replica for too long.
@@ -175,7 +211,7 @@ impl Group<'_> {
         }
     }
 
-    /// Returns the best node for a new replica: one in another zone, and then the one with the most space.
+    /// Returns the best node for a new replica: one that the pods can follow to, one in another zone, and then the one with the most space.
     fn best_node(&self, nodes: &Nodes) -> Result<String, Obstacle> {
         let record = self.record();
         let others = || nodes.cache.all::<Node>().filter(|node| node.name() != record.primary);
@@ -186,8 +222,10 @@ impl Group<'_> {
 
         let zone = nodes.get(&record.primary).and_then(|node| node.label(ZONE_LABEL));
         let fitting = others().filter(|node| unfit(node.name()).is_none());
-        let best =
-            fitting.max_by_key(|node| (node.label(ZONE_LABEL) != zone, self.remaining_bytes(nodes, node)));
+        let best = fitting.max_by_key(|node| {
+            let can_follow = self.repelled_pod(nodes, node.name()).is_none();
+            (can_follow, node.label(ZONE_LABEL) != zone, self.remaining_bytes(nodes, node))
+        });
         best.map(|node| node.name().to_owned()).ok_or_else(|| {
             let reasons =
                 others().take(3).filter_map(|it| Some(format!("{}: {}", it.name(), unfit(it.name())?)));

@@ -411,3 +411,25 @@ fn pods_end_as_disrupted_and_on_a_lost_node_also_as_failed() {
         assert_eq!(pod["status"]["phase"] == "Failed", is_failed);
     }
 }
+
+#[test]
+fn anti_affinity_moves_the_replica_and_keeps_the_volume_in_a_drain() {
+    let mut it = Fixture::new(&["v"]);
+    let term = json!({"topologyKey": "host", "labelSelector": {"matchLabels": {"app": "db"}}});
+    let affinity = json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}});
+    it.patch("pods", "db", json!({"spec": {"affinity": affinity}}));
+    for node in ["b", "c"] {
+        let metadata = json!({"name": node, "labels": {"app": "db"}});
+        let spec = json!({"nodeName": node, "containers": [{"name": "db"}]});
+        it.cluster.put("pods", json!({"metadata": metadata, "spec": spec}));
+        it.patch("nodes", node, json!({"metadata": {"labels": {"host": node}}}));
+        assert_eq!(it.record("v").unwrap().replica.as_deref(), Some("c"));
+    }
+
+    it.report("c", File::Replica, Fence::Off);
+    it.report("a", File::Volume, Fence::Off);
+    it.patch("nodes", "a", json!({"spec": {"unschedulable": true}}));
+    it.patch("pods", "db", json!({"spec": {"nodeName": null}}));
+    let record = it.record("v").unwrap();
+    assert!(record.primary == "a" && matches!(record.obstacle, Some(Obstacle::Immovable(_))));
+}
