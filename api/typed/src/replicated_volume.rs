@@ -7,6 +7,9 @@ use crate::object::Object as _;
 use crate::replication::{File, MoveRequest, Obstacle, Record, Report};
 use crate::storage;
 
+/// Reason of [`Progress::Waiting`] that each move has for a moment.
+pub const NO_ANSWER: &str = "the controller and the nodes have not answered yet";
+
 /// Volume that has a [`Record`], with all nodes of its cluster.
 #[derive(Clone, Debug)]
 pub struct Replicated<'a> {
@@ -100,7 +103,7 @@ impl<'a> Replicated<'a> {
         match problem {
             Some(problem) => Progress::Waiting(problem.message),
             None if is_receiving && self.has_source() && !self.is_current() => Progress::Copying,
-            None => Progress::Waiting("the controller and the nodes have not answered yet".to_owned()),
+            None => Progress::Waiting(NO_ANSWER.to_owned()),
         }
     }
 

@@ -7,18 +7,20 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 use api_typed::local_volume::{encode, node_of};
 use api_typed::object::Object as _;
-use api_typed::replicated_volume::{Progress, Replicated};
+use api_typed::replicated_volume::{NO_ANSWER, Progress, Replicated};
 use api_typed::replication::{Assignment, MOVE_REQUEST, MoveRequest, Obstacle, REPLICATE, Record};
 use api_typed::storage;
 use backup_core::move_steps::{self, Start};
 use command_plan::{Impact, Object, Plan};
 use k8s_openapi::Resource as _;
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::core::v1::{Event, Node, PersistentVolume, PersistentVolumeClaim};
 
-use crate::cluster::{Cluster, STOP_TIMEOUT, claim_of, id_of};
+use crate::cluster::{Cluster, STOP_TIMEOUT, claim_of, id_of, retry};
 use crate::switch;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Time within which the controller and the nodes normally answer.
+const ANSWER_TIME: Duration = Duration::from_secs(10);
 /// Time limit for a move in which nothing goes on. The controller refuses most of these earlier.
 const STALL_TIMEOUT: Duration = Duration::from_secs(150);
 /// Time that the controller has to choose another node for a replica.
@@ -250,22 +252,59 @@ fn abandoned_node(
     bail!("node {from} is lost or does not have its data; use {advice}")
 }
 
-/// Waits until the node `to` has a volume, and says what a failover has lost.
-fn wait_for_move(cluster: &Cluster, volume: &PersistentVolume, request: &MoveRequest) -> Result<()> {
+/// Returns the events that say why moves of a volume were refused.
+fn refusals(cluster: &Cluster, volume: &PersistentVolume) -> Result<Vec<Event>> {
+    let Some(claim) = storage::claim_key(volume) else { return Ok(Vec::new()) };
+    let mut events = cluster.list::<Event>(Some(&claim.namespace))?;
+    events.retain(|it| {
+        it.reason.as_deref() == Some("MoveFailed") && it.involved_object.name.as_deref() == Some(&*claim.name)
+    });
+    Ok(events)
+}
+
+/// Returns why the request for a volume is gone. The event of the controller follows its write.
+fn refusal(cluster: &Cluster, volume: &PersistentVolume, earlier: &[Event]) -> Result<String> {
+    let deadline = Instant::now() + ANSWER_TIME;
+    while Instant::now() < deadline {
+        let events = retry(&|| refusals(cluster, volume))?;
+        if let Some(message) = events.into_iter().filter(|it| !earlier.contains(it)).find_map(|it| it.message)
+        {
+            return Ok(message);
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    Ok("the move was cancelled or replaced by another; see the events in `orlop describe pvc`".to_owned())
+}
+
+/// Waits until a volume is on the requested node. `earlier` has the refusals from before the request.
+fn wait_for_move(
+    cluster: &Cluster,
+    volume: &PersistentVolume,
+    request: &MoveRequest,
+    earlier: &[Event],
+) -> Result<()> {
     let claim = claim_of(volume);
     let to = &request.to;
     let mut shown = String::new();
     let mut since = Instant::now();
     loop {
-        let volume = cluster.get::<PersistentVolume>(None, volume.name())?.context("it was deleted")?;
-        let nodes = cluster.list::<Node>(None)?;
-        let state = Replicated::of(&volume, &nodes).context("it is no longer replicated")?;
-        let is_requested = MoveRequest::of(&volume).is_some_and(|it| it.to == *to);
-        ensure!(
-            is_requested || state.record.primary == *to,
-            "the move was refused or cancelled; see the events of the claim in `orlop describe pvc`. With the \
-             annotation {REPLICATE}=false, a claim is moved without a replica"
-        );
+        let read = retry(&|| {
+            Ok((cluster.get::<PersistentVolume>(None, volume.name())?, cluster.list::<Node>(None)?))
+        });
+        let (volume, nodes) =
+            read.context("the move goes on, see `orlop status`; this command cannot follow it")?;
+        let volume = volume.context("it was deleted")?;
+        let is_there = node_of(&volume) == Some(to.as_str());
+        let requested = MoveRequest::of(&volume).map(|it| it.to);
+        if !is_there && requested.as_ref() != Some(to) {
+            let competing =
+                requested.map(|other| format!("another command has requested node {other} for it"));
+            bail!("{}", competing.map_or_else(|| refusal(cluster, &volume, earlier), Ok)?);
+        }
+        let Some(state) = Replicated::of(&volume, &nodes) else {
+            ensure!(is_there, "it is no longer replicated; run the command again");
+            break;
+        };
 
         let (text, limit) = match state.progress(to) {
             Progress::Done => break,
@@ -275,9 +314,12 @@ fn wait_for_move(cluster: &Cluster, volume: &PersistentVolume, request: &MoveReq
             }
             Progress::Waiting(reason) => (reason, STALL_TIMEOUT),
         };
-        if text != shown {
+        let is_early = text == NO_ANSWER && since.elapsed() < ANSWER_TIME;
+        if text != shown && !is_early {
             (cluster.report)(&format!("{claim}: {text}"));
             shown = text;
+            since = Instant::now();
+        } else if limit == Duration::MAX {
             since = Instant::now();
         }
         ensure!(
@@ -339,8 +381,10 @@ impl ReplicaMoves {
         self.plan.warnings.iter().for_each(|warning| (cluster.report)(&format!("warning: {warning}")));
 
         let mut jobs = Vec::new();
+        let mut earlier = Vec::new();
         for (volume, _) in &self.moves {
             jobs.extend(cluster.jobs_using(volume)?);
+            earlier.extend(refusals(cluster, volume)?);
         }
 
         // A request for the present primary replaces an earlier one, and so cancels that.
@@ -350,10 +394,10 @@ impl ReplicaMoves {
 
         let mut claims = BTreeMap::<String, Vec<String>>::new();
         for (volume, request) in &self.moves {
-            wait_for_move(cluster, volume, request)
+            wait_for_move(cluster, volume, request, &earlier)
                 .with_context(|| format!("cannot move {}", claim_of(volume)))?;
             if request.abandon.is_some() || self.is_failover {
-                report_failover(cluster, volume)?;
+                retry(&|| report_failover(cluster, volume))?;
             }
             if let Some(key) = storage::claim_key(volume) {
                 claims.entry(key.namespace.to_string()).or_default().push(key.name.to_string());

@@ -26,6 +26,9 @@ const FAILURE_TIMEOUT: Duration = Duration::from_secs(120);
 const THIN_BYTES: u64 = 1 << 30;
 /// Prefix of the taints for the conditions of a node.
 const CONDITION_TAINTS: &str = "node.kubernetes.io/";
+/// Advice for a move between nodes that cannot replicate.
+const WITHOUT_REPLICA: &str =
+    "With the annotation orlop.dev/replicate=false, a claim is moved without a replica";
 const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 
 /// Returns whether a pod could run on a node. The conditions of the node do not count, because they pass.
@@ -164,11 +167,16 @@ impl Group<'_> {
     /// Returns why a ready node has failed to take the replica for too long.
     fn failure(&self, nodes: &mut Nodes, node: &str) -> Option<String> {
         let why = self.volumes.iter().find_map(|volume| match volume.report(nodes, node) {
-            None => Some("that node does not report its replica; it may run an older release".to_owned()),
+            None => Some(format!(
+                "that node does not report its replica; it may run an older release. {WITHOUT_REPLICA}"
+            )),
             Some(report) => {
                 let problem =
                     report.problem.filter(|it| matches!(it.reason, Reason::NoSpace | Reason::Unsupported));
-                problem.map(|problem| problem.message)
+                problem.map(|problem| match problem.reason {
+                    Reason::Unsupported => format!("{}. {WITHOUT_REPLICA}", problem.message),
+                    _ => problem.message,
+                })
             }
         })?;
         let condition = format!("failure/{}/{node}", self.record().group);
@@ -184,6 +192,10 @@ impl Group<'_> {
         });
         let condition = format!("source/{}", self.record().group);
         (!nodes.is_ready(primary) || cannot_send && nodes.has_lasted(condition, FAILURE_TIMEOUT)).then(|| {
+            let mut problems = self.volumes.iter().filter_map(|it| it.report(nodes, primary)?.problem);
+            if let Some(problem) = problems.find(|it| it.reason == Reason::Unsupported && nodes.is_ready(primary)) {
+                return format!("node {primary} cannot replicate it: {}. {WITHOUT_REPLICA}", problem.message);
+            }
             format!("node {primary} is not ready or cannot copy it; `--adopt` uses the replica, and loses the last writes")
         })
     }
