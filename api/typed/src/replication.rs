@@ -110,6 +110,9 @@ pub struct Record {
     /// Why there is no replica, or why the pods could not follow a failover.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub obstacle: Option<Obstacle>,
+    /// Claim without a replica on the primary that a pod of the volume also needs, so that a failover would not help.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unreplicated_claim: Option<String>,
     /// Last takeover that may have lost writes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_failover: Option<Failover>,
@@ -375,9 +378,11 @@ impl Record {
 
 impl MoveRequest {
     /// Returns the request that moves a volume from the node `lost` to `replica`, without its last writes. `None` unless
-    /// `lost` has the volume, and `replica` is ready and has a complete replica of it.
+    /// `lost` has the volume, and `replica` is ready and has a complete replica of it, and its pods need no
+    /// unreplicated claim of `lost`.
     pub fn failover(volume: &PersistentVolume, lost: &str, replica: &Node) -> Option<Self> {
-        let record = Record::of(volume).filter(|it| it.source() == lost)?;
+        let record =
+            Record::of(volume).filter(|it| it.source() == lost && it.unreplicated_claim.is_none())?;
         record
             .has_usable_replica(replica, volume.name())
             .then(|| Self { to: replica.name().to_owned(), abandon: Some(lost.to_owned()) })

@@ -100,6 +100,7 @@ pub fn check_failover(cluster: &Cluster, lost: &str, lags: &Lags) -> Result<Repl
     let nodes = cluster.list::<Node>(None)?;
     let mut moves = ReplicaMoves { is_failover: true, ..ReplicaMoves::default() };
     let mut stranded = Vec::new();
+    let mut problems = Vec::new();
     for volume in volumes.iter().filter(|it| storage::volume_phase(it) == "Bound") {
         let state = Replicated::of(volume, &nodes);
         if state.as_ref().map_or(node_of(volume), |it| Some(it.record.source())) != Some(lost) {
@@ -119,6 +120,17 @@ pub fn check_failover(cluster: &Cluster, lost: &str, lags: &Lags) -> Result<Repl
                 stranded.push(claim_of(volume));
                 continue;
             };
+            if let Some((other, claim)) =
+                state.record.unreplicated_claim.as_ref().zip(storage::claim_key(volume))
+            {
+                problems.push(format!(
+                    "{claim} stays, because its pod also needs the claim {other}, which has no replica; bring back node \
+                     {lost}, or run `orlop backup restore-volumes --from-node {lost} --to-node {to} --skip-data {claim}` and \
+                     then `orlop volume move {} -n {} --to-node {to} --adopt`",
+                    claim.name, claim.namespace
+                ));
+                continue;
+            }
             moves.add(state, MoveRequest { to: to.to_owned(), abandon: Some(lost.to_owned()) }, lags);
             if let Err(error) =
                 cluster.require_controllers(volume).and_then(|()| cluster.require_job_retries(volume))
@@ -131,11 +143,14 @@ pub fn check_failover(cluster: &Cluster, lost: &str, lags: &Lags) -> Result<Repl
     let is_lost = cluster.is_lost(lost)?;
     if !stranded.is_empty() {
         let flag = if is_lost { format!(" --from-node {lost}") } else { String::new() };
-        let problem = format!(
+        problems.push(format!(
             "no node that is ready has a complete replica of {}; bring back node {lost} and its disk, or use a backup \
              with `orlop backup restore-volumes{flag}`",
             stranded.join(", ")
-        );
+        ));
+    }
+    if !problems.is_empty() {
+        let problem = problems.join(". ");
         ensure!(!moves.moves.is_empty(), "{problem}");
         moves.plan.warnings.push(problem.clone());
         moves.left_out = Some(problem);

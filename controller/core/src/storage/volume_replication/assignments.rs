@@ -135,7 +135,7 @@ fn assignment(volume: &Volume, record: &Record, node: &str, nodes: &Nodes) -> As
         specs.flat_map(|spec| spec.containers.iter().chain(spec.init_containers.iter().flatten()));
     let images: BTreeSet<&String> = containers.filter_map(|container| container.image.as_ref()).collect();
     Assignment {
-        record: Record { obstacle: None, last_failover: None, ..record.clone() },
+        record: Record { obstacle: None, unreplicated_claim: None, last_failover: None, ..record.clone() },
         peer_address: peer.and_then(|peer| internal_ips(nodes.get(peer)?).next()),
         images: images
             .into_iter()

@@ -78,12 +78,14 @@ impl Group<'_> {
 
         let repelled = self.record().replica.as_ref().and_then(|node| self.repelled_pod(nodes, node));
         let immovable = self.immovable(nodes).or(repelled).map(Obstacle::Immovable);
+        let unreplicated = self.pods().into_iter().find_map(|pod| self.unreplicated_claim(nodes, pod));
         let not_automatic = self.not_automatic().map(Obstacle::NotAutomatic);
         let is_automatic = chosen.is_ok() && immovable.is_none() && not_automatic.is_none();
         for volume in &mut self.volumes {
             let invalid = volume.invalid_setting.as_ref().map(|it| Obstacle::InvalidSetting(it.to_string()));
             let obstacle = invalid.or(chosen.clone().err()).or(immovable.clone());
             volume.record.obstacle = obstacle.or(not_automatic.clone().filter(|_| volume.wants_automatic));
+            volume.record.unreplicated_claim.clone_from(&unreplicated);
             volume.record.is_automatic = is_automatic && volume.wants_automatic;
         }
     }
@@ -246,9 +248,8 @@ impl Group<'_> {
         })
     }
 
-    /// Returns why a pod could not follow the volumes to their replica.
-    fn immovable(&self, nodes: &Nodes) -> Option<String> {
-        let replica = nodes.get(self.record().replica.as_ref()?)?;
+    /// Returns a claim of a pod that is on the primary, and does not move with the group.
+    fn unreplicated_claim(&self, nodes: &Nodes, pod: &Pod) -> Option<String> {
         let stays = |claim: &PersistentVolumeClaim| {
             volume_of(&nodes.cache, claim).is_some_and(|other| {
                 node_of(other) == Some(self.record().primary.as_str())
@@ -256,12 +257,18 @@ impl Group<'_> {
             })
         };
 
+        let mut claims =
+            storage::pod_claim_keys(pod).filter_map(|key| nodes.cache.get::<PersistentVolumeClaim>(&key));
+        // The replacement of the pod gets its own ephemeral volumes.
+        claims.find(|it| !it.is_controlled_by(pod.uid()) && stays(it)).map(|claim| claim.name().to_owned())
+    }
+
+    /// Returns why a pod could not follow the volumes to their replica.
+    fn immovable(&self, nodes: &Nodes) -> Option<String> {
+        let replica = nodes.get(self.record().replica.as_ref()?)?;
         self.pods().into_iter().find_map(|pod| {
-            let mut claims =
-                storage::pod_claim_keys(pod).filter_map(|key| nodes.cache.get::<PersistentVolumeClaim>(&key));
-            // The replacement of the pod gets its own ephemeral volumes.
-            let why = if let Some(claim) = claims.find(|it| !it.is_controlled_by(pod.uid()) && stays(it)) {
-                format!("also has the claim {}, which has no replica", claim.name())
+            let why = if let Some(claim) = self.unreplicated_claim(nodes, pod) {
+                format!("also has the claim {claim}, which has no replica")
             } else if pod.spec.as_ref()?.volumes.iter().flatten().any(|volume| volume.host_path.is_some()) {
                 "has a hostPath volume".to_owned()
             } else if !can_run(pod, replica) {

@@ -433,3 +433,14 @@ fn anti_affinity_moves_the_replica_and_keeps_the_volume_in_a_drain() {
     let record = it.record("v").unwrap();
     assert!(record.primary == "a" && matches!(record.obstacle, Some(Obstacle::Immovable(_))));
 }
+
+#[test]
+fn failover_is_not_offered_if_a_pod_needs_a_claim_without_a_replica() {
+    let mut it = Fixture::new(&["v", "w"]);
+    it.patch(CLAIMS, "w", json!({"metadata": {"annotations": {REPLICATE: "false", FAILOVER: null}}}));
+    assert_eq!(it.record("v").unwrap().unreplicated_claim.as_deref(), Some("w"));
+
+    let volume = serde_json::from_value(it.cluster.get(VOLUMES, "v").clone()).unwrap();
+    let replica = serde_json::from_value(it.cluster.get("nodes", "b").clone()).unwrap();
+    assert_eq!(api_typed::replication::MoveRequest::failover(&volume, "a", &replica), None);
+}

@@ -177,6 +177,7 @@ impl<'a> Volume<'a> {
         set_replica(&mut self.record, None);
         self.record.is_automatic = false;
         self.record.obstacle = None;
+        self.record.unreplicated_claim = None;
 
         // The primary of a deleted volume must promote its replica, because it only deletes volumes.
         let file = self.file(nodes, &self.record.primary);
