@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use api::component::platform::{ARCHITECTURE_LABEL, ARCHITECTURES, supports};
 use api::component::taints::{NO_EXECUTE, NO_SCHEDULE};
-use api_typed::component::{required_node_affinity, taint, toleration};
+use api_typed::component::{label_selector, required_node_affinity, taint, toleration};
 use api_typed::local_volume::{Space, has_full_allocation, node_of};
 use api_typed::node::taints;
 use api_typed::object::Object as _;
+use api_typed::pod::{is_terminal, node_name};
 use api_typed::replication::{File, Obstacle, Reason};
 use api_typed::storage;
 use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod};
@@ -25,6 +26,9 @@ const FAILURE_TIMEOUT: Duration = Duration::from_secs(120);
 const THIN_BYTES: u64 = 1 << 30;
 /// Prefix of the taints for the conditions of a node.
 const CONDITION_TAINTS: &str = "node.kubernetes.io/";
+/// Advice for a move between nodes that cannot replicate.
+const WITHOUT_REPLICA: &str =
+    "With the annotation orlop.dev/replicate=false, a claim is moved without a replica";
 const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 
 /// Returns whether a pod could run on a node. The conditions of the node do not count, because they pass.
@@ -72,13 +76,16 @@ impl Group<'_> {
             }
         }
 
-        let immovable = self.immovable(nodes).map(Obstacle::Immovable);
+        let repelled = self.record().replica.as_ref().and_then(|node| self.repelled_pod(nodes, node));
+        let immovable = self.immovable(nodes).or(repelled).map(Obstacle::Immovable);
+        let unreplicated = self.pods().into_iter().find_map(|pod| self.unreplicated_claim(nodes, pod));
         let not_automatic = self.not_automatic().map(Obstacle::NotAutomatic);
         let is_automatic = chosen.is_ok() && immovable.is_none() && not_automatic.is_none();
         for volume in &mut self.volumes {
             let invalid = volume.invalid_setting.as_ref().map(|it| Obstacle::InvalidSetting(it.to_string()));
             let obstacle = invalid.or(chosen.clone().err()).or(immovable.clone());
             volume.record.obstacle = obstacle.or(not_automatic.clone().filter(|_| volume.wants_automatic));
+            volume.record.unreplicated_claim.clone_from(&unreplicated);
             volume.record.is_automatic = is_automatic && volume.wants_automatic;
         }
     }
@@ -107,6 +114,7 @@ impl Group<'_> {
             match failure
                 .or_else(|| self.unavailable(nodes))
                 .or_else(|| self.unfit(nodes, &to).map(str::to_owned))
+                .or_else(|| self.repelled_pod(nodes, &to))
             {
                 Some(why) => self.refuse(&why),
                 None => return Ok(to),
@@ -122,17 +130,55 @@ impl Group<'_> {
             || failure.is_some()
             || nodes.is_cordoned(&current)
             || !self.pods().iter().all(|pod| can_run(pod, node));
-        Ok(if should_move { self.best_node(nodes).unwrap_or(current) } else { current })
+        if !should_move && self.repelled_pod(nodes, &current).is_none() {
+            return Ok(current);
+        }
+
+        // A replica that the pods cannot follow still protects the data, so it moves only to a better node.
+        Ok(match self.best_node(nodes) {
+            Ok(best) if should_move || self.repelled_pod(nodes, &best).is_none() => best,
+            _ => current,
+        })
+    }
+
+    /// Returns a sentence about a pod whose required anti-affinity to other pods keeps it off a node.
+    fn repelled_pod(&self, nodes: &Nodes, name: &str) -> Option<String> {
+        let node = nodes.get(name)?;
+        let pods = self.pods();
+        let stays = |other: &Pod| !is_terminal(other) && pods.iter().all(|it| it.key() != other.key());
+        pods.iter().find_map(|pod| {
+            let rules = pod.spec.as_ref()?.affinity.as_ref()?.pod_anti_affinity.as_ref()?;
+            let terms = rules.required_during_scheduling_ignored_during_execution.as_ref()?;
+            terms.iter().find_map(|term| {
+                let domain = node.label(&term.topology_key)?;
+                let domain_of = |other: &Pod| nodes.get(node_name(other)?)?.label(&term.topology_key);
+                let selector = label_selector(term.label_selector.as_ref());
+                let own = [pod.namespace().to_owned()];
+                let namespaces = term.namespaces.as_deref().filter(|it| !it.is_empty()).unwrap_or(&own);
+                let mut others = namespaces.iter().flat_map(|it| nodes.cache.selected::<Pod>(it, &selector));
+                let other = others.find(|other| stays(other) && domain_of(other) == Some(domain))?;
+                Some(format!(
+                    "pod {} cannot run on node {name}, because of its anti-affinity to pod {}",
+                    pod.name(),
+                    other.name()
+                ))
+            })
+        })
     }
 
     /// Returns why a ready node has failed to take the replica for too long.
     fn failure(&self, nodes: &mut Nodes, node: &str) -> Option<String> {
         let why = self.volumes.iter().find_map(|volume| match volume.report(nodes, node) {
-            None => Some("that node does not report its replica; it may run an older release".to_owned()),
+            None => Some(format!(
+                "that node does not report its replica; it may run an older release. {WITHOUT_REPLICA}"
+            )),
             Some(report) => {
                 let problem =
                     report.problem.filter(|it| matches!(it.reason, Reason::NoSpace | Reason::Unsupported));
-                problem.map(|problem| problem.message)
+                problem.map(|problem| match problem.reason {
+                    Reason::Unsupported => format!("{}. {WITHOUT_REPLICA}", problem.message),
+                    _ => problem.message,
+                })
             }
         })?;
         let condition = format!("failure/{}/{node}", self.record().group);
@@ -148,6 +194,10 @@ impl Group<'_> {
         });
         let condition = format!("source/{}", self.record().group);
         (!nodes.is_ready(primary) || cannot_send && nodes.has_lasted(condition, FAILURE_TIMEOUT)).then(|| {
+            let mut problems = self.volumes.iter().filter_map(|it| it.report(nodes, primary)?.problem);
+            if let Some(problem) = problems.find(|it| it.reason == Reason::Unsupported && nodes.is_ready(primary)) {
+                return format!("node {primary} cannot replicate it: {}. {WITHOUT_REPLICA}", problem.message);
+            }
             format!("node {primary} is not ready or cannot copy it; `--adopt` uses the replica, and loses the last writes")
         })
     }
@@ -175,7 +225,7 @@ impl Group<'_> {
         }
     }
 
-    /// Returns the best node for a new replica: one in another zone, and then the one with the most space.
+    /// Returns the best node for a new replica: one that the pods can follow to, one in another zone, and then the one with the most space.
     fn best_node(&self, nodes: &Nodes) -> Result<String, Obstacle> {
         let record = self.record();
         let others = || nodes.cache.all::<Node>().filter(|node| node.name() != record.primary);
@@ -186,8 +236,10 @@ impl Group<'_> {
 
         let zone = nodes.get(&record.primary).and_then(|node| node.label(ZONE_LABEL));
         let fitting = others().filter(|node| unfit(node.name()).is_none());
-        let best =
-            fitting.max_by_key(|node| (node.label(ZONE_LABEL) != zone, self.remaining_bytes(nodes, node)));
+        let best = fitting.max_by_key(|node| {
+            let can_follow = self.repelled_pod(nodes, node.name()).is_none();
+            (can_follow, node.label(ZONE_LABEL) != zone, self.remaining_bytes(nodes, node))
+        });
         best.map(|node| node.name().to_owned()).ok_or_else(|| {
             let reasons =
                 others().take(3).filter_map(|it| Some(format!("{}: {}", it.name(), unfit(it.name())?)));
@@ -196,9 +248,8 @@ impl Group<'_> {
         })
     }
 
-    /// Returns why a pod could not follow the volumes to their replica.
-    fn immovable(&self, nodes: &Nodes) -> Option<String> {
-        let replica = nodes.get(self.record().replica.as_ref()?)?;
+    /// Returns a claim of a pod that is on the primary, and does not move with the group.
+    fn unreplicated_claim(&self, nodes: &Nodes, pod: &Pod) -> Option<String> {
         let stays = |claim: &PersistentVolumeClaim| {
             volume_of(&nodes.cache, claim).is_some_and(|other| {
                 node_of(other) == Some(self.record().primary.as_str())
@@ -206,12 +257,18 @@ impl Group<'_> {
             })
         };
 
+        let mut claims =
+            storage::pod_claim_keys(pod).filter_map(|key| nodes.cache.get::<PersistentVolumeClaim>(&key));
+        // The replacement of the pod gets its own ephemeral volumes.
+        claims.find(|it| !it.is_controlled_by(pod.uid()) && stays(it)).map(|claim| claim.name().to_owned())
+    }
+
+    /// Returns why a pod could not follow the volumes to their replica.
+    fn immovable(&self, nodes: &Nodes) -> Option<String> {
+        let replica = nodes.get(self.record().replica.as_ref()?)?;
         self.pods().into_iter().find_map(|pod| {
-            let mut claims =
-                storage::pod_claim_keys(pod).filter_map(|key| nodes.cache.get::<PersistentVolumeClaim>(&key));
-            // The replacement of the pod gets its own ephemeral volumes.
-            let why = if let Some(claim) = claims.find(|it| !it.is_controlled_by(pod.uid()) && stays(it)) {
-                format!("also has the claim {}, which has no replica", claim.name())
+            let why = if let Some(claim) = self.unreplicated_claim(nodes, pod) {
+                format!("also has the claim {claim}, which has no replica")
             } else if pod.spec.as_ref()?.volumes.iter().flatten().any(|volume| volume.host_path.is_some()) {
                 "has a hostPath volume".to_owned()
             } else if !can_run(pod, replica) {

@@ -397,3 +397,50 @@ fn volume_that_exceeds_the_limit_of_its_node_is_not_assigned() {
     assert_eq!(unassigned.len(), 1);
     assert!(matches!(it.record(unassigned[0]).unwrap().obstacle, Some(Obstacle::Unplaced(_))));
 }
+
+#[test]
+fn pods_end_as_disrupted_and_on_a_lost_node_also_as_failed() {
+    for (abandon, is_failed) in [(None, false), (Some("a"), true)] {
+        let mut it = Fixture::new(&["v"]);
+        it.patch("pods", "db", json!({"metadata": {"finalizers": ["example.com/keep"]}}));
+        it.request(json!({"to": "b", "abandon": abandon}));
+
+        let pod = it.cluster.get("pods", "db");
+        assert!(pod["metadata"]["deletionTimestamp"].is_string());
+        assert!(pod["status"]["conditions"].to_string().contains("DisruptionTarget"));
+        assert_eq!(pod["status"]["phase"] == "Failed", is_failed);
+    }
+}
+
+#[test]
+fn anti_affinity_moves_the_replica_and_keeps_the_volume_in_a_drain() {
+    let mut it = Fixture::new(&["v"]);
+    let term = json!({"topologyKey": "host", "labelSelector": {"matchLabels": {"app": "db"}}});
+    let affinity = json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}});
+    it.patch("pods", "db", json!({"spec": {"affinity": affinity}}));
+    for node in ["b", "c"] {
+        let metadata = json!({"name": node, "labels": {"app": "db"}});
+        let spec = json!({"nodeName": node, "containers": [{"name": "db"}]});
+        it.cluster.put("pods", json!({"metadata": metadata, "spec": spec}));
+        it.patch("nodes", node, json!({"metadata": {"labels": {"host": node}}}));
+        assert_eq!(it.record("v").unwrap().replica.as_deref(), Some("c"));
+    }
+
+    it.report("c", File::Replica, Fence::Off);
+    it.report("a", File::Volume, Fence::Off);
+    it.patch("nodes", "a", json!({"spec": {"unschedulable": true}}));
+    it.patch("pods", "db", json!({"spec": {"nodeName": null}}));
+    let record = it.record("v").unwrap();
+    assert!(record.primary == "a" && matches!(record.obstacle, Some(Obstacle::Immovable(_))));
+}
+
+#[test]
+fn failover_is_not_offered_if_a_pod_needs_a_claim_without_a_replica() {
+    let mut it = Fixture::new(&["v", "w"]);
+    it.patch(CLAIMS, "w", json!({"metadata": {"annotations": {REPLICATE: "false", FAILOVER: null}}}));
+    assert_eq!(it.record("v").unwrap().unreplicated_claim.as_deref(), Some("w"));
+
+    let volume = serde_json::from_value(it.cluster.get(VOLUMES, "v").clone()).unwrap();
+    let replica = serde_json::from_value(it.cluster.get("nodes", "b").clone()).unwrap();
+    assert_eq!(api_typed::replication::MoveRequest::failover(&volume, "a", &replica), None);
+}
