@@ -90,7 +90,9 @@ impl Controller for VolumeExportController {
         if !reconciler.update_affinity() {
             reconciler.update_export(cx);
         }
-        reconciler.plan
+
+        // Each object needs the previous one: its address, or its uid.
+        Plan { has_next_stage: !reconciler.plan.is_empty(), ..reconciler.plan }
     }
 }
 
