@@ -388,6 +388,7 @@ fn volume_that_exceeds_the_limit_of_its_node_is_not_assigned() {
         it.cluster.put(CLAIMS, json!({"metadata": metadata, "spec": {"volumeName": name}}));
         let mut spec = it.cluster.get(VOLUMES, "v")["spec"].clone();
         spec["claimRef"] = json!({"namespace": "default", "name": name, "uid": name});
+        spec["csi"]["volumeHandle"] = json!(name);
         let metadata = json!({"name": name, "annotations": {PROVISIONED_BY: DRIVER}});
         it.cluster.put(VOLUMES, json!({"metadata": metadata, "spec": spec}));
     }
