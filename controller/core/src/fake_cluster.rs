@@ -416,7 +416,8 @@ impl FakeCluster {
                 let plural = target.resource.plural.to_string();
                 let Some(object) = self.objects.get(&(plural.clone(), target.key.clone())) else { return };
                 let is_scheduled = object["spec"]["nodeName"].is_string();
-                if plural != "pods" && !object["metadata"]["finalizers"][0].is_null() {
+                let is_immediate = plural != "pods" || grace_period_seconds == Some(0);
+                if is_immediate && !object["metadata"]["finalizers"][0].is_null() {
                     let mut next = object.clone();
                     next["metadata"]["deletionTimestamp"] = json!(self.now.to_string());
                     next["metadata"]["deletionGracePeriodSeconds"] = json!(0);
