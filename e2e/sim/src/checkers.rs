@@ -102,6 +102,7 @@ impl Checkers {
                 self.jobs.applied(event);
                 self.one_shots.applied(event);
             }
+            () if event.key.starts_with(b"/apps/deployments/default/db") => self.one_shots.database(event),
             () if event.key.starts_with(b"/core/nodes/") => {
                 self.capacity.node(event);
                 self.volumes.node(event);

@@ -1,7 +1,8 @@
-//! `one-shot-runs-once`: an App creates no Job with the template of its last one that has completed, or of one that
-//! still runs. `app-whole-revision`: at the end, the objects of an App are exactly those of its target revision.
+//! `one-shot-runs-once`: an App creates no Job with the template of its last one that has completed on the same
+//! database, or of one that still runs. `app-whole-revision`: at the end, the objects of an App are exactly those of its
+//! target revision.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 
 use api_typed::app::APP_LABEL;
@@ -22,6 +23,10 @@ pub struct OneShots {
     running: RefCell<BTreeMap<String, Value>>,
     /// Image of the last Job that has completed.
     completed: RefCell<Value>,
+    /// Pod template of the database.
+    database: RefCell<Value>,
+    /// Whether the database has been replaced since the last Job was created. It has no volume, so it is empty then.
+    is_database_new: Cell<bool>,
 }
 
 // === impl OneShots ===
@@ -29,7 +34,23 @@ pub struct OneShots {
 impl OneShots {
     /// Creates the checker.
     pub fn new(sim: &Sim) -> Self {
-        Self { sim: sim.clone(), running: RefCell::default(), completed: RefCell::default() }
+        Self {
+            sim: sim.clone(),
+            running: RefCell::default(),
+            completed: RefCell::default(),
+            database: RefCell::default(),
+            is_database_new: Cell::default(),
+        }
+    }
+
+    /// Records a store event of the Deployment of the database.
+    pub fn database(&self, event: &KvEvent) {
+        let KvChange::Put { value, .. } = &event.change else { return };
+        let mut deployment: Value = serde_json::from_slice(value).unwrap_or_default();
+        let template = deployment["spec"]["template"].take();
+        if self.database.replace(template.clone()) != template {
+            self.is_database_new.set(true);
+        }
     }
 
     /// Checks a store event of a Job.
@@ -43,6 +64,9 @@ impl OneShots {
         }
         let image = &job["spec"]["template"]["spec"]["containers"][0]["image"];
         if previous.is_none() {
+            if self.is_database_new.take() {
+                self.completed.take();
+            }
             if *image == *self.completed.borrow() || running.values().any(|other| other == image) {
                 self.sim.report_violation("one-shot-runs-once", format!("{key} runs {image} a second time"));
             }
