@@ -141,23 +141,23 @@ pub fn moved_backed_up_and_restored() -> Result<()> {
     expect(&shop, second, "changed").context("after the move")?;
     ensure!(files(&dir)?.iter().filter(|path| path.is_file()).count() == 1);
     switch_over(&dir, &shop, &first)?;
-    let (first, second) = (second.to_owned(), first.as_str());
+    let lost = first.as_str();
     backup(&dir, "create")?;
     exec(&shop, "db-0", &["write", "/data/row", "newer"])?;
 
-    let lost_node = format!("restore-volumes --from-node {second} --to-node {first}");
+    let lost_node = format!("restore-volumes --from-node {lost} --to-node {second}");
     ensure!(backup(&dir, &lost_node).is_err(), "a ready node has lost its volume");
-    let agent_file = dir.data_dir().join("nodes").join(second).join("agent.json");
+    let agent_file = dir.data_dir().join("nodes").join(lost).join("agent.json");
     let agent = Pid::from_raw(child_of(cluster.pid(), &agent_file.to_string_lossy())?);
     kill(agent, Signal::SIGSTOP)?;
-    let restored = kubectl.ok(&["delete", "node", second]).and_then(|_| {
+    let restored = kubectl.ok(&["delete", "node", lost]).and_then(|_| {
         // The failed backup keeps the last data of the volume, although it deletes all other backups.
         ensure!(backup(&dir, "create --keep 1").is_err(), "a volume of a lost node was backed up");
         backup(&dir, &lost_node)
     });
     kill(agent, Signal::SIGCONT)?;
     ensure!(restored?.contains(" ago"));
-    expect(&shop, &first, "changed").context("after the loss of a node")?;
+    expect(&shop, second, "changed").context("after the loss of a node")?;
 
     backup(&dir, "create")?;
     cluster.stop(Signal::SIGTERM)?;
@@ -165,6 +165,6 @@ pub fn moved_backed_up_and_restored() -> Result<()> {
     backup(&dir, &format!("restore --data-dir {}", dir.data_dir().display()))?;
     let (cluster, kubectl) = start(&dir)?;
     backup(&dir, "restore-volumes --adopt")?;
-    expect(&kubectl.namespaced("shop"), &first, "changed").context("after the restore of the cluster")?;
+    expect(&kubectl.namespaced("shop"), second, "changed").context("after the restore of the cluster")?;
     cluster.stop(Signal::SIGTERM)
 }
