@@ -19,7 +19,7 @@ pub const EXPORT: &str = "local.orlop.dev/export";
 /// TCP port of the server.
 pub const PORT: u16 = 2049;
 
-/// Who serves a volume to whom. Only the controller writes it, and a node can read it only while one of its pods has the
+/// Server and clients of a volume. Only the controller writes it, and a node can read it only while one of its pods has the
 /// claim.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

@@ -76,7 +76,7 @@ pub fn copy(volumes: &[&Changes], sink: &mut Sink<'_>, options: Options<'_>) -> 
     Err(too_fast())
 }
 
-/// Has the kernel write all that pods have written before the returned time, and adds those blocks to the changes.
+/// Syncs the file systems, and marks the written blocks. Returns the time at which the sync began.
 pub fn sync(volumes: &[&Changes]) -> io::Result<Instant> {
     let began = Instant::now();
     with_roots(volumes, |roots| Ok(roots.iter().try_for_each(rustix::fs::syncfs)?))?;

@@ -191,7 +191,7 @@ impl Sender<'_> {
         Ok(offset)
     }
 
-    /// Has a chunk that differs sent. If the writes are known, it is not marked, so that they tell whether one explains it.
+    /// Repairs a chunk that differs from the replica. Outside a full comparison, it also records the difference.
     fn repair(&mut self, index: usize, chunk: Range<u64>) -> io::Result<()> {
         let Member { source, progress, reader, is_thin, .. } = &mut self.members[index];
         if progress.base.is_none() {
