@@ -77,13 +77,12 @@ pub fn explain(cx: &Context<'_>, pod: &Pod) -> ExplainResult {
         }
     }
     let containers = subject.containers();
-    let mut findings: Vec<Finding> =
-        containers.iter().flat_map(|container| container::explain(&subject, container)).collect();
+    let mut findings: Vec<Finding> = containers.iter().flat_map(container::explain).collect();
     findings.extend(resources::notices(&subject, &containers));
     findings.extend(config::notices(&subject, &containers));
     if is_ready(pod) {
         findings.extend(volume_notice(&subject));
-        findings.extend(containers.iter().flat_map(|container| paths::notices(&subject, container)));
+        findings.extend(containers.iter().flat_map(paths::notices));
         if findings.is_empty() {
             findings.push(Finding::healthy("Ready", subject.id(), "is running and ready"));
         }
@@ -193,7 +192,7 @@ fn setting_up(subject: &Subject<'_>) -> Finding {
         return Finding::broken("VolumesNotMounted", subject.id(), "cannot mount its volumes")
             .because(causes);
     }
-    if let Some(finding) = subject.containers().iter().find_map(|it| resources::too_low(subject, it)) {
+    if let Some(finding) = subject.containers().iter().find_map(resources::too_low) {
         return finding;
     }
 

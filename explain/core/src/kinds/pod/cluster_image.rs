@@ -10,27 +10,25 @@ use registry_core::health::Health;
 use registry_core::image::ImageStatus;
 use registry_core::isolation;
 
-use super::subject::{PodContainer, Subject};
+use super::subject::PodContainer;
 use crate::context::Context;
 use crate::kinds::{build, image};
 use crate::near_match;
 
 /// Adds causes and fixes to the finding that a container cannot pull `text`, which starts with the cluster's host.
-pub fn explain(subject: &Subject<'_>, container: &PodContainer<'_>, text: &str, finding: Finding) -> Finding {
-    let cx = subject.cx;
-    let namespace = subject.pod.namespace();
+pub fn explain(container: &PodContainer<'_>, text: &str, finding: Finding) -> Finding {
+    let cx = container.subject.cx;
+    let namespace = container.subject.pod.namespace();
     let name = match text.parse::<ImageName>() {
         Ok(name) => name,
         Err(error) => {
             let rest = text.split_once('/').map_or(text, |(_, rest)| rest);
             let advice = Fix::guess(format!("name the image {HOST}/{namespace}/NAME:TAG"));
-            return finding
-                .evidence(error.to_string())
-                .fix(own_image(subject, container, rest).unwrap_or(advice));
+            return finding.evidence(error.to_string()).fix(own_image(container, rest).unwrap_or(advice));
         }
     };
     if isolation::check(namespace, [text]).is_err() {
-        return of_other_namespace(subject, container, &name, finding);
+        return of_other_namespace(container, &name, finding);
     }
     let image = image::get(cx, &name);
     let status = match image.as_ref() {
@@ -49,66 +47,54 @@ pub fn explain(subject: &Subject<'_>, container: &PodContainer<'_>, text: &str, 
                 finding.because(cx.causes(&image::id(&name)))
             } else if container.spec.image_pull_policy.as_deref() == Some("Never") {
                 let fix = Fix::observed("pull it from the cluster with imagePullPolicy: IfNotPresent");
-                finding.fix(subject.set(fix, &container.field("imagePullPolicy"), "IfNotPresent"))
+                finding.fix(container.set(fix, "imagePullPolicy", "IfNotPresent"))
             } else {
                 finding.evidence("the cluster has the image now; the node tries again within 5 minutes")
             }
         }
-        None => finding.because([missing(subject, container, &name, status)]),
+        None => finding.because([missing(container, &name, status)]),
     }
 }
 
 /// Returns the fix that uses the namespace's image with the short name `text`, if there is one.
-pub fn own_image(subject: &Subject<'_>, container: &PodContainer<'_>, text: &str) -> Option<Fix> {
+pub fn own_image(container: &PodContainer<'_>, text: &str) -> Option<Fix> {
+    let subject = container.subject;
     let name = ImageName::parse_short(text, subject.pod.namespace()).ok()?;
     let image = image::may_get(subject.cx, &name).then(|| image::get(subject.cx, &name))?;
     let Ok(Some(image)) = image.as_ref() else { return None };
     if image.status.resolve(&name.reference()).is_some() {
-        return Some(use_image(subject, container, &name, Fix::observed));
+        return Some(use_image(container, &name, Fix::observed));
     }
     let advice = || {
         let repository = format!("{HOST}/{}", name.path());
         Fix::guess(format!("use the cluster's image {repository}; {}", image::tags(&image.status)))
     };
-    Some(
-        similar_tag(&name, &image.status)
-            .map_or_else(advice, |it| use_image(subject, container, &it, Fix::guess)),
-    )
+    Some(similar_tag(&name, &image.status).map_or_else(advice, |it| use_image(container, &it, Fix::guess)))
 }
 
 /// Nothing of the other namespace is read: whether it has the image makes no difference.
-fn of_other_namespace(
-    subject: &Subject<'_>,
-    container: &PodContainer<'_>,
-    name: &ImageName,
-    mut finding: Finding,
-) -> Finding {
-    let own = ImageName { namespace: subject.pod.namespace().to_owned(), ..name.clone() };
+fn of_other_namespace(container: &PodContainer<'_>, name: &ImageName, mut finding: Finding) -> Finding {
+    let own = ImageName { namespace: container.subject.pod.namespace().to_owned(), ..name.clone() };
     finding.reason = "ImageOfOtherNamespace".to_owned();
     finding
         .evidence
         .insert(0, format!("a pod cannot use the images of another namespace, here {}", name.namespace));
-    finding.fixes.extend(own_image(subject, container, &own.to_string()));
+    finding.fixes.extend(own_image(container, &own.to_string()));
     let copy = ImageName { digest: None, ..own };
     let command = format!("orlop image tag {} {}", quote(&name.to_string()), quote(&copy.to_string()));
     finding.advice(format!("copy the image with `{command}`, and use that name"))
 }
 
 /// Returns the finding that the repository, or else its tag or digest, does not exist.
-fn missing(
-    subject: &Subject<'_>,
-    container: &PodContainer<'_>,
-    name: &ImageName,
-    status: Option<&ImageStatus>,
-) -> Finding {
-    let cx = subject.cx;
+fn missing(container: &PodContainer<'_>, name: &ImageName, status: Option<&ImageStatus>) -> Finding {
+    let cx = container.subject.cx;
     let mut finding = image::missing(cx, name, status);
     let causes = build::latest(cx, name).map(|build| cx.causes(&build)).unwrap_or_default();
     if !causes.is_empty() {
         return finding.because(causes);
     }
     let similar = status.map_or_else(|| similar_repository(cx, name), |status| similar_tag(name, status));
-    finding.fixes.extend(similar.map(|similar| use_image(subject, container, &similar, Fix::guess)));
+    finding.fixes.extend(similar.map(|similar| use_image(container, &similar, Fix::guess)));
     finding.fix(image::create(name))
 }
 
@@ -129,15 +115,10 @@ fn similar_repository(cx: &Context<'_>, name: &ImageName) -> Option<ImageName> {
     exists.then_some(similar)
 }
 
-fn use_image(
-    subject: &Subject<'_>,
-    container: &PodContainer<'_>,
-    name: &ImageName,
-    new: fn(String) -> Fix,
-) -> Fix {
-    let fix = subject.set(new(format!("use the image {name}")), &container.field("image"), name.to_string());
+fn use_image(container: &PodContainer<'_>, name: &ImageName, new: fn(String) -> Fix) -> Fix {
+    let fix = container.set(new(format!("use the image {name}")), "image", name.to_string());
     if container.spec.image_pull_policy.as_deref() == Some("Never") {
-        subject.set(fix, &container.field("imagePullPolicy"), "IfNotPresent")
+        container.set(fix, "imagePullPolicy", "IfNotPresent")
     } else {
         fix
     }

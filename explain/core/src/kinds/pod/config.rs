@@ -150,7 +150,7 @@ pub fn notices(subject: &Subject<'_>, containers: &[PodContainer<'_>]) -> Vec<Fi
             let gone =
                 if reference.is_optional { Vec::new() } else { reference.missing(subject, source.as_ref()) };
             let finding = if gone.is_empty() {
-                source.and_then(|source| outdated(subject, container, reference, &source, since))
+                source.and_then(|source| outdated(container, reference, &source, since))
             } else {
                 Some(
                     Finding::notice("ConfigGone", subject.id(), "runs, but could not start again")
@@ -165,12 +165,12 @@ pub fn notices(subject: &Subject<'_>, containers: &[PodContainer<'_>]) -> Vec<Fi
 }
 
 fn outdated(
-    subject: &Subject<'_>,
     container: &PodContainer<'_>,
     reference: &Reference<'_>,
     source: &Source,
     since: Timestamp,
 ) -> Option<Finding> {
+    let subject = container.subject;
     let mut keys: Vec<&str> = reference.keys.iter().map(|(key, _)| *key).collect();
     let what = if reference.volume.is_empty() {
         "variables"
@@ -203,7 +203,8 @@ fn outdated(
 }
 
 /// Returns a hint about a Secret with variables of the container that was changed after its creation.
-pub fn changed_secret(subject: &Subject<'_>, container: &PodContainer<'_>) -> Option<String> {
+pub fn changed_secret(container: &PodContainer<'_>) -> Option<String> {
+    let subject = container.subject;
     let references = variable_references(container);
     references.iter().filter(|it| it.is_secret && it.is_readable(subject)).find_map(|reference| {
         let Ok(Some(source)) = reference.read(subject) else { return None };
@@ -218,11 +219,8 @@ pub fn changed_secret(subject: &Subject<'_>, container: &PodContainer<'_>) -> Op
 }
 
 /// Returns a variable of the container that is almost one which its log names and which it lacks.
-pub fn misspelled_variable(
-    subject: &Subject<'_>,
-    container: &PodContainer<'_>,
-    lines: &[String],
-) -> Option<Finding> {
+pub fn misspelled_variable(container: &PodContainer<'_>, lines: &[String]) -> Option<Finding> {
+    let subject = container.subject;
     let words =
         lines.iter().rev().flat_map(|line| line.split(|it: char| !it.is_ascii_alphanumeric() && it != '_'));
     let is_variable = |word: &&str| {
@@ -250,7 +248,7 @@ pub fn misspelled_variable(
     let message = format!("sets {found}, but the log names {wanted}");
     if let Some(index) = own.iter().position(|variable| variable.name == found) {
         let field = container.field(&format!("env[{index}].name"));
-        let finding = subject.broken("MisspelledVariable", container, &message);
+        let finding = container.broken("MisspelledVariable", &message);
         return Some(finding.fix(subject.set(fix, &field, wanted)).field(field));
     }
     let (reference, source, key) = sources.iter().find_map(|(reference, source)| {
@@ -270,10 +268,8 @@ pub fn misspelled_variable(
 }
 
 /// Returns the object, the key and the value of each variable that a container takes from a readable ConfigMap.
-pub fn variable_values(
-    subject: &Subject<'_>,
-    container: &PodContainer<'_>,
-) -> Vec<(ObjectId, String, String)> {
+pub fn variable_values(container: &PodContainer<'_>) -> Vec<(ObjectId, String, String)> {
+    let subject = container.subject;
     let mut values = Vec::new();
     for reference in
         variable_references(container).iter().filter(|it| !it.is_secret && it.is_readable(subject))

@@ -16,39 +16,34 @@ const INIT_WAIT_SECONDS: i64 = 10;
 const PROPOSED_USER: i64 = 1000;
 
 /// Returns nothing for a container that works, has completed, or waits for the rest of the pod.
-pub fn explain(subject: &Subject<'_>, container: &PodContainer<'_>) -> Vec<Finding> {
-    let failure = subject.failure(container);
-    let mut findings = Vec::from_iter(failure.and_then(|failure| of_failure(subject, container, failure)));
+pub fn explain(container: &PodContainer<'_>) -> Vec<Finding> {
+    let failure = container.failure();
+    let mut findings = Vec::from_iter(failure.and_then(|failure| of_failure(container, failure)));
     let Some(since) = container.running_since().filter(|_| Verdict::of(&findings) != Verdict::Broken) else {
         return findings;
     };
 
     if container.must_complete() {
-        findings.push(running_init(subject, container, subject.age(since)));
+        findings.push(running_init(container, container.subject.age(since)));
     } else if container.status.is_some_and(|status| !status.ready) {
-        findings.push(probes::not_ready(subject, container, since));
+        findings.push(probes::not_ready(container, since));
     }
     findings
 }
 
-fn of_failure(
-    subject: &Subject<'_>,
-    container: &PodContainer<'_>,
-    failure: ContainerFailure<'_>,
-) -> Option<Finding> {
+fn of_failure(container: &PodContainer<'_>, failure: ContainerFailure<'_>) -> Option<Finding> {
     match failure {
-        ContainerFailure::CannotStart { reason, message } => {
-            Some(cannot_start(subject, container, reason, message))
-        }
+        ContainerFailure::CannotStart { reason, message } => Some(cannot_start(container, reason, message)),
         ContainerFailure::Crashing(last) | ContainerFailure::Restarted { exit: last, .. }
-            if exit::is_for_resize(subject, container, last) =>
+            if exit::is_for_resize(container, last) =>
         {
             let message = format!("restarts its {container} for a resize");
-            container.running_since().is_none().then(|| Finding::starting("Resizing", subject.id(), message))
+            let finding = Finding::starting("Resizing", container.subject.id(), message);
+            container.running_since().is_none().then_some(finding)
         }
-        ContainerFailure::Crashing(last) => Some(exit::explain(subject, container, last)),
+        ContainerFailure::Crashing(last) => Some(exit::explain(container, last)),
         ContainerFailure::Restarted { exit: last, uptime, is_stable } => {
-            let mut finding = exit::explain(subject, container, last);
+            let mut finding = exit::explain(container, last);
             // Only events show that a probe has killed it, and will do so again.
             if is_stable || finding.reason != probes::KILLED {
                 finding.verdict = Verdict::Notice;
@@ -60,19 +55,20 @@ fn of_failure(
     }
 }
 
-fn cannot_start(subject: &Subject<'_>, container: &PodContainer<'_>, reason: &str, message: &str) -> Finding {
+fn cannot_start(container: &PodContainer<'_>, reason: &str, message: &str) -> Finding {
     match reason {
         "ErrImagePull" | "ImagePullBackOff" | "ErrImageNeverPull" | "InvalidImageName" => {
-            image::explain(subject, container, reason, message)
+            image::explain(container, reason, message)
         }
-        "CreateContainerConfigError" => config_error(subject, container, message),
-        "CrashLoopBackOff" => subject.broken(exit::CRASHES, container, "crashes").evidence(message),
-        _ => exit::start_error(subject, container, message),
+        "CreateContainerConfigError" => config_error(container, message),
+        "CrashLoopBackOff" => container.broken(exit::CRASHES, "crashes").evidence(message),
+        _ => exit::start_error(container, message),
     }
 }
 
-fn config_error(subject: &Subject<'_>, container: &PodContainer<'_>, message: &str) -> Finding {
-    let finding = subject.broken("ConfigError", container, "cannot be created");
+fn config_error(container: &PodContainer<'_>, message: &str) -> Finding {
+    let subject = container.subject;
+    let finding = container.broken("ConfigError", "cannot be created");
     if message.contains("runAsNonRoot") || message.contains("non-root policy") {
         let problem = if message.contains("non-numeric") {
             "has runAsNonRoot, but its image names a user without an ID, which could run as root"
@@ -81,8 +77,8 @@ fn config_error(subject: &Subject<'_>, container: &PodContainer<'_>, message: &s
         };
         let field = container.field("securityContext.runAsUser");
         let fix = Fix::guess(format!("run it as a user that the image supports, such as {PROPOSED_USER}"));
-        return subject
-            .broken("RunsAsRoot", container, problem)
+        return container
+            .broken("RunsAsRoot", problem)
             .fix(subject.set(fix, &field, PROPOSED_USER))
             .field(field);
     }
@@ -97,11 +93,12 @@ fn config_error(subject: &Subject<'_>, container: &PodContainer<'_>, message: &s
     }
 }
 
-fn running_init(subject: &Subject<'_>, container: &PodContainer<'_>, uptime: i64) -> Finding {
-    let lines = log::read(subject, container, false);
+fn running_init(container: &PodContainer<'_>, uptime: i64) -> Finding {
+    let subject = container.subject;
+    let lines = log::read(container, false);
     let cannot_connect = dependencies::has_connection_error(&lines);
     let causes = if cannot_connect || uptime >= INIT_WAIT_SECONDS {
-        dependencies::problems(subject, container, &lines)
+        dependencies::problems(container, &lines)
     } else {
         Vec::new()
     };

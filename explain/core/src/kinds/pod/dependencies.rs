@@ -54,7 +54,8 @@ pub fn has_connection_error(lines: &[String]) -> bool {
 }
 
 /// Returns the broken and starting findings about what the container connects to.
-pub fn problems(subject: &Subject<'_>, container: &PodContainer<'_>, lines: &[String]) -> Vec<Finding> {
+pub fn problems(container: &PodContainer<'_>, lines: &[String]) -> Vec<Finding> {
+    let subject = container.subject;
     let errors = lines.iter().rev().map(String::as_str).filter(|line| mentions(line, &CONNECTION_ERRORS));
     let errors: Vec<&str> = errors.collect();
     let mut dependencies = services_in(subject, &errors);
@@ -81,7 +82,7 @@ pub fn problems(subject: &Subject<'_>, container: &PodContainer<'_>, lines: &[St
         problems.extend(own);
     }
     // Other containers can get ready without their peers, and their probes show whether they do.
-    let is_crashing = matches!(subject.failure(container), Some(ContainerFailure::Crashing(_)));
+    let is_crashing = matches!(container.failure(), Some(ContainerFailure::Crashing(_)));
     if problems.is_empty()
         && (container.must_complete() || is_crashing || container.running_since().is_none())
     {

@@ -5,8 +5,8 @@ use explain_types::fix::Fix;
 use explain_types::{Finding, Verdict};
 use k8s_openapi::api::core::v1::ContainerStateTerminated;
 
-use super::subject::{PodContainer, Subject, duration, mentions};
-use super::{hints, log, paths, probes, resources, variables, volume_problems};
+use super::subject::{PodContainer, duration, mentions};
+use super::{hints, log, paths, probes, resources, volume_problems};
 
 /// Reason of a program that ends with an error.
 pub const CRASHES: &str = "Crashes";
@@ -37,40 +37,33 @@ const START_ERRORS: [(&str, &str, &str); 9] = [
 ];
 
 /// Whether the node has stopped the container because its `resizePolicy` requires a restart.
-pub fn is_for_resize(
-    subject: &Subject<'_>,
-    container: &PodContainer<'_>,
-    exit: &ContainerStateTerminated,
-) -> bool {
+pub fn is_for_resize(container: &PodContainer<'_>, exit: &ContainerStateTerminated) -> bool {
     let (Some(start), Some(end)) = (&exit.started_at, &exit.finished_at) else { return false };
     // Times have whole seconds, and events are recorded with a delay.
-    let stopping = -2..=subject.spec.termination_grace_period_seconds.unwrap_or(30).saturating_add(10);
+    let grace = container.subject.spec.termination_grace_period_seconds.unwrap_or(30);
+    let stopping = -2..=grace.saturating_add(10);
     container.spec.resize_policy.is_some()
         && !is_oom(exit)
-        && subject.last_event(container, "resize requires restart").is_some_and(|event| {
+        && container.last_event("resize requires restart").is_some_and(|event| {
             event.time > start.0 && stopping.contains(&end.0.duration_since(event.time).as_secs())
         })
 }
 
 /// Explains the last exit of a container, which should not have happened.
-pub fn explain(
-    subject: &Subject<'_>,
-    container: &PodContainer<'_>,
-    exit: &ContainerStateTerminated,
-) -> Finding {
+pub fn explain(container: &PodContainer<'_>, exit: &ContainerStateTerminated) -> Finding {
     let message = exit.message.as_deref().unwrap_or_default();
     let mut finding = if is_oom(exit) {
-        resources::out_of_memory(subject, container)
+        resources::out_of_memory(container)
     } else if is_lost(exit) {
-        subject.broken("ContainerLost", container, "was lost by its node, as happens in a reboot")
+        container.broken("ContainerLost", "was lost by its node, as happens in a reboot")
     } else if exit.reason.as_deref() == Some("StartError") {
-        start_error(subject, container, message)
-    } else if let Some(finding) = probes::killed(subject, container, exit) {
+        start_error(container, message)
+    } else if let Some(finding) = probes::killed(container, exit) {
         finding
-    } else if let Some(finding) = failed_hook(subject, container, exit) {
+    } else if let Some(finding) = failed_hook(container, exit) {
         finding
     } else {
-        by_program(subject, container, exit)
+        by_program(container, exit)
     };
     if container.restarts() > 0 {
         let lasted = run_seconds(exit).map(|seconds| format!("; the last run took {}", duration(seconds)));
@@ -81,11 +74,11 @@ pub fn explain(
 }
 
 /// Explains an error of the runtime before the program runs.
-pub fn start_error(subject: &Subject<'_>, container: &PodContainer<'_>, message: &str) -> Finding {
+pub fn start_error(container: &PodContainer<'_>, message: &str) -> Finding {
+    let subject = container.subject;
     let message = subject.cx.mask_secrets(subject.pod, message);
-    let finding = subject.broken("CannotStart", container, &format!("cannot start: {message}"));
-    let cause = variables::cause(subject, container, &message);
-    let finding = finding.because(cause.or_else(|| paths::cause(subject, container, &message)));
+    let finding = container.broken("CannotStart", &format!("cannot start: {message}"));
+    let finding = finding.because(log::setting_in(container, &message));
     let Some((_, field, advice)) = START_ERRORS.into_iter().find(|&(part, ..)| mentions(&message, &[part]))
     else {
         return finding;
@@ -97,11 +90,11 @@ pub fn start_error(subject: &Subject<'_>, container: &PodContainer<'_>, message:
         let words: Vec<&str> = line.split_whitespace().collect();
         // Quotes and operators need a shell.
         let is_plain = !line.contains(['"', '\'', '$', '&', '|', ';', '>']);
-        let fix = if is_plain { subject.set(fix, &container.field(field), words) } else { fix };
+        let fix = if is_plain { container.set(fix, field, words) } else { fix };
         return finding.field(container.field(field)).fix(fix);
     }
 
-    let mode = paths::mode_field(subject, container).filter(|_| mentions(&message, &["permission denied"]));
+    let mode = paths::mode_field(container).filter(|_| mentions(&message, &["permission denied"]));
     let finding = match mode {
         Some(mode) => finding.fix(subject.set(Fix::guess(advice), &mode, 0o755)).field(mode),
         None => finding.field(container.field(field)).advice(advice),
@@ -113,35 +106,28 @@ pub fn start_error(subject: &Subject<'_>, container: &PodContainer<'_>, message:
     finding
 }
 
-fn failed_hook(
-    subject: &Subject<'_>,
-    container: &PodContainer<'_>,
-    exit: &ContainerStateTerminated,
-) -> Option<Finding> {
+fn failed_hook(container: &PodContainer<'_>, exit: &ContainerStateTerminated) -> Option<Finding> {
     container.spec.lifecycle.as_ref()?.post_start.as_ref()?;
-    let event = subject.last_event(container, "PostStartHook failed")?;
+    let event = container.last_event("PostStartHook failed")?;
     probes::explains(event, exit).then(|| {
-        subject
-            .broken("PostStartFails", container, "is killed because its postStart hook fails")
+        container
+            .broken("PostStartFails", "is killed because its postStart hook fails")
             .field(container.field("lifecycle.postStart"))
             .evidence(event.message.as_str())
     })
 }
 
-fn by_program(
-    subject: &Subject<'_>,
-    container: &PodContainer<'_>,
-    exit: &ContainerStateTerminated,
-) -> Finding {
-    let mut lines = log::read(subject, container, container.has_next_instance());
+fn by_program(container: &PodContainer<'_>, exit: &ContainerStateTerminated) -> Finding {
+    let subject = container.subject;
+    let mut lines = log::read(container, container.has_next_instance());
     let message = exit.message.as_deref().map(|message| subject.cx.mask_secrets(subject.pod, message));
     lines.extend(message.iter().flat_map(|message| message.lines()).map(str::to_owned));
     let mut finding = match exit.exit_code {
-        0 => subject
-            .broken("ExitsWithZero", container, "exited with code 0, but has to keep running")
+        0 => container
+            .broken("ExitsWithZero", "exited with code 0, but has to keep running")
             .field(container.field("command"))
             .advice("run the program in the foreground; for a task that ends, use a Job"),
-        code => subject.broken(CRASHES, container, &format!("exited with code {code}{}", meaning(code))),
+        code => container.broken(CRASHES, &format!("exited with code {code}{}", meaning(code))),
     };
     finding.evidence.extend(log::evidence(&lines));
     let mut volumes = volume_problems(subject);
@@ -158,9 +144,9 @@ fn by_program(
         };
         volumes.iter_mut().for_each(|problem| problem.visit_mut(&mut add_restart));
     }
-    finding = finding.because(volumes).because(log::causes(subject, container, &lines));
+    finding = finding.because(volumes).because(log::causes(container, &lines));
     if finding.causes.is_empty() {
-        hints::add(subject, container, &log::errors(&lines), &mut finding);
+        hints::add(container, &log::errors(&lines), &mut finding);
     }
     finding
 }

@@ -33,7 +33,7 @@ pub fn explain(subject: &Subject<'_>) -> Vec<Finding> {
     // Sidecars are stopped when the others have ended.
     let failed = containers.iter().filter(|it| !it.is_init || it.must_complete()).filter_map(|container| {
         let last = container.last_exit().filter(|last| last.exit_code != 0)?;
-        Some(exit::explain(subject, container, last))
+        Some(exit::explain(container, last))
     });
     let mut findings: Vec<Finding> = failed.collect();
     if findings.is_empty() {
@@ -55,7 +55,7 @@ fn evicted(subject: &Subject<'_>, message: &str) -> Finding {
         let containers = subject.containers();
         let named = containers.iter().find(|it| message.starts_with(&format!("Container {} ", it.spec.name)));
         return match named.or(containers.first().filter(|_| containers.len() == 1)) {
-            Some(container) => resources::at_limit(subject, container, finding, "ephemeral-storage"),
+            Some(container) => resources::at_limit(container, finding, "ephemeral-storage"),
             None => finding.advice("raise the ephemeral-storage limits, or write to a claim"),
         };
     }

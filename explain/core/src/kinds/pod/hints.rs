@@ -3,7 +3,7 @@
 use explain_types::Finding;
 use explain_types::fix::Fix;
 
-use super::subject::{PodContainer, Subject, is_shell, listed, mentions};
+use super::subject::{PodContainer, is_shell, listed, mentions};
 use super::{paths, variables};
 
 /// Maximum number of settings that are shown.
@@ -109,11 +109,11 @@ const ADVICE: [(&[&str], &str); 27] = [
 ];
 
 /// Says that the cause is unknown, and adds the settings that are most likely relevant.
-pub fn add(subject: &Subject<'_>, container: &PodContainer<'_>, errors: &[&str], finding: &mut Finding) {
+pub fn add(container: &PodContainer<'_>, errors: &[&str], finding: &mut Finding) {
     let mut hints = Vec::from_iter(of_command(container));
-    hints.extend(paths::notices(subject, container).into_iter().map(|notice| notice.message));
-    hints.extend(variables::hints(subject, container, errors));
-    hints.extend(of_errors(subject, container, errors));
+    hints.extend(paths::notices(container).into_iter().map(|notice| notice.message));
+    hints.extend(variables::hints(container, errors));
+    hints.extend(of_errors(container, errors));
     hints.dedup();
     finding.fixes.extend(advice(errors));
     if !errors.is_empty() && finding.fixes.is_empty() {
@@ -154,8 +154,8 @@ fn of_command(container: &PodContainer<'_>) -> Option<String> {
 }
 
 /// Returns the settings of the kind that the errors are about.
-fn of_errors(subject: &Subject<'_>, container: &PodContainer<'_>, errors: &[&str]) -> Vec<String> {
-    let pod = subject.spec;
+fn of_errors(container: &PodContainer<'_>, errors: &[&str]) -> Vec<String> {
+    let pod = container.subject.spec;
     let spec = container.spec;
     let mut hints = Vec::new();
     let is_about = |parts: &[&str]| errors.iter().any(|line| mentions(line, parts));

@@ -33,7 +33,8 @@ const PULL_ERRORS: [(&[&str], &str); 5] = [
     ),
 ];
 
-pub fn explain(subject: &Subject<'_>, container: &PodContainer<'_>, reason: &str, message: &str) -> Finding {
+pub fn explain(container: &PodContainer<'_>, reason: &str, message: &str) -> Finding {
+    let subject = container.subject;
     let image = container.spec.image.as_deref().unwrap_or_default();
     let field = container.field("image");
     let problem = match reason {
@@ -42,30 +43,28 @@ pub fn explain(subject: &Subject<'_>, container: &PodContainer<'_>, reason: &str
         _ => format!("cannot pull the image {image}"),
     };
     let error = message.rsplit("ErrImagePull: ").next().unwrap_or(message);
-    let mut finding =
-        subject.broken("ImageNotPulled", container, &problem).field(field.as_str()).evidence(error);
+    let mut finding = container.broken("ImageNotPulled", &problem).field(field.as_str()).evidence(error);
     if oci::name::is_in_cluster(image) {
-        finding = cluster_image::explain(subject, container, image, finding);
+        finding = cluster_image::explain(container, image, finding);
         let advice = NODE_ERRORS.into_iter().find(|(parts, _)| mentions(error, parts));
         finding.fixes.extend(advice.map(|(_, advice)| Fix::guess(advice)));
         return finding;
     }
-    if let Some(fix) = cluster_image::own_image(subject, container, image) {
+    if let Some(fix) = cluster_image::own_image(container, image) {
         let line = "a short name means Docker Hub, but the namespace has an image with this name";
         return finding.evidence(line).fix(fix);
     }
     let present = images_of_node(subject);
     let wanted = familiar(image);
     let always = container.spec.image_pull_policy.as_deref() == Some("Always");
-    let policy = container.field("imagePullPolicy");
     if present.contains(&wanted) && always {
         let fix = Fix::observed("use the node's copy with imagePullPolicy: IfNotPresent");
         finding = finding.evidence("the node has this image, but imagePullPolicy is Always");
-        finding = finding.fix(subject.set(fix, &policy, "IfNotPresent"));
+        finding = finding.fix(container.set(fix, "imagePullPolicy", "IfNotPresent"));
     } else if let Some(similar) = similar_image(&wanted, &present) {
         let mut fix = subject.set(Fix::guess(format!("use the image {similar}")), &field, similar);
         if always && !fix.writes.is_empty() && subject.pod.controller().is_some() {
-            fix = subject.set(fix, &policy, "IfNotPresent");
+            fix = container.set(fix, "imagePullPolicy", "IfNotPresent");
         }
         finding = finding.evidence(format!("the node has a similar image: {similar}")).fix(fix);
     }

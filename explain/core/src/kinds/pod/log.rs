@@ -19,8 +19,9 @@ pub const ERROR_WORDS: [&str; 9] =
 const HARMLESS_WORDS: [&str; 5] = ["warn", "using default", "skipping", "ignoring", "falling back"];
 
 /// Returns the last lines that are not empty. The answer says why if the log cannot be read.
-pub fn read(subject: &Subject<'_>, container: &PodContainer<'_>, previous: bool) -> Vec<String> {
-    let mut lines = subject.cx.log(subject.pod, &container.spec.name, previous).unwrap_or_default();
+pub fn read(container: &PodContainer<'_>, previous: bool) -> Vec<String> {
+    let Subject { cx, pod, .. } = *container.subject;
+    let mut lines = cx.log(pod, &container.spec.name, previous).unwrap_or_default();
     lines.retain(|line| !line.trim().is_empty());
     lines.split_off(lines.len().saturating_sub(SEARCHED_LINES))
 }
@@ -46,31 +47,35 @@ pub fn errors(lines: &[String]) -> Vec<&str> {
 }
 
 /// Returns the variable or the mount that explains one of the last errors.
-pub fn setting(subject: &Subject<'_>, container: &PodContainer<'_>, lines: &[String]) -> Option<Finding> {
-    errors(lines).into_iter().find_map(|line| {
-        variables::cause(subject, container, line).or_else(|| paths::cause(subject, container, line))
-    })
+pub fn setting(container: &PodContainer<'_>, lines: &[String]) -> Option<Finding> {
+    errors(lines).into_iter().find_map(|line| setting_in(container, line))
+}
+
+/// Returns the variable or the mount that explains an error.
+pub fn setting_in(container: &PodContainer<'_>, line: &str) -> Option<Finding> {
+    variables::cause(container, line).or_else(|| paths::cause(container, line))
 }
 
 /// Returns the causes that both the log and the state point to.
-pub fn causes(subject: &Subject<'_>, container: &PodContainer<'_>, lines: &[String]) -> Vec<Finding> {
+pub fn causes(container: &PodContainer<'_>, lines: &[String]) -> Vec<Finding> {
+    let subject = container.subject;
     let line_with = |parts: &[&str]| lines.iter().rev().find(|line| mentions(line, parts));
-    let mut causes = Vec::from_iter(setting(subject, container, lines));
+    let mut causes = Vec::from_iter(setting(container, lines));
     if causes.is_empty() {
-        causes.extend(config::misspelled_variable(subject, container, lines));
-        causes.extend(values::rejected(subject, container, lines));
+        causes.extend(config::misspelled_variable(container, lines));
+        causes.extend(values::rejected(container, lines));
     }
     if let Some(line) = line_with(&["address already in use", "address in use", "eaddrinuse"]) {
-        causes.extend(port_conflict(subject, container, line));
+        causes.extend(port_conflict(container, line));
     }
     if let Some(line) = line_with(&["read-only file system"]) {
-        causes.extend(read_only(subject, container, line));
+        causes.extend(read_only(container, line));
     }
     if let Some(line) = line_with(&["permission denied", "operation not permitted"]) {
-        causes.extend(not_permitted(subject, container, line));
+        causes.extend(not_permitted(container, line));
     }
     if dependencies::has_connection_error(lines) {
-        let problems = dependencies::problems(subject, container, lines);
+        let problems = dependencies::problems(container, lines);
         causes.extend(problems.into_iter().filter(|problem| problem.verdict == Verdict::Broken));
     }
     if line_with(&["forbidden"]).is_some() {
@@ -84,7 +89,8 @@ pub fn causes(subject: &Subject<'_>, container: &PodContainer<'_>, lines: &[Stri
     causes
 }
 
-fn port_conflict(subject: &Subject<'_>, container: &PodContainer<'_>, line: &str) -> Option<Finding> {
+fn port_conflict(container: &PodContainer<'_>, line: &str) -> Option<Finding> {
+    let subject = container.subject;
     let own = ports(container);
     let logged = numbers(line);
     let containers = subject.containers();
@@ -104,8 +110,7 @@ fn port_conflict(subject: &Subject<'_>, container: &PodContainer<'_>, line: &str
         None => "another container".to_owned(),
     };
     let port = port.map_or_else(|| "a port".to_owned(), |port| format!("port {port}"));
-    let finding =
-        subject.broken("PortInUse", container, &format!("needs {port}, already in use by {holder}"));
+    let finding = container.broken("PortInUse", &format!("needs {port}, already in use by {holder}"));
     Some(finding.advice("give one of them another port: they share one network namespace"))
 }
 
@@ -138,11 +143,10 @@ pub fn mount_of<'a>(container: &PodContainer<'a>, path: &str) -> Option<(usize, 
     mounts.max_by_key(|(_, mount)| mount.mount_path.len()).map(|(index, mount)| (index, mount.name.as_str()))
 }
 
-fn read_only(subject: &Subject<'_>, container: &PodContainer<'_>, line: &str) -> Option<Finding> {
+fn read_only(container: &PodContainer<'_>, line: &str) -> Option<Finding> {
     let path = path_in(line);
     if let Some((index, name)) = path.and_then(|path| mount_of(container, path)) {
-        let finding =
-            subject.broken("ReadOnlyVolume", container, &format!("writes to the read-only volume {name}"));
+        let finding = container.broken("ReadOnlyVolume", &format!("writes to the read-only volume {name}"));
         let advice =
             "write to an emptyDir or a claim without readOnly; ConfigMaps and Secrets are always read-only";
         return Some(finding.field(container.field(&format!("volumeMounts[{index}]"))).advice(advice));
@@ -150,15 +154,15 @@ fn read_only(subject: &Subject<'_>, container: &PodContainer<'_>, line: &str) ->
     let directory = path.and_then(|path| path.rsplit_once('/')).map(|(directory, _)| directory);
     let directory = directory.filter(|it| !it.is_empty()).unwrap_or("the directory that it writes to");
     container.spec.security_context.as_ref()?.read_only_root_filesystem?.then(|| {
-        subject
-            .broken("ReadOnlyRoot", container, "writes to its read-only root file system")
+        container
+            .broken("ReadOnlyRoot", "writes to its read-only root file system")
             .field(container.field("securityContext.readOnlyRootFilesystem"))
             .advice(format!("mount an emptyDir at {directory}"))
     })
 }
 
-fn not_permitted(subject: &Subject<'_>, container: &PodContainer<'_>, line: &str) -> Option<Finding> {
-    let of_pod = subject.spec.security_context.as_ref();
+fn not_permitted(container: &PodContainer<'_>, line: &str) -> Option<Finding> {
+    let of_pod = container.subject.spec.security_context.as_ref();
     let own = container.spec.security_context.as_ref();
     let user = own.and_then(|it| it.run_as_user).or(of_pod.and_then(|it| it.run_as_user));
     let of_image = container.status.and_then(|status| status.user.as_ref()?.linux.as_ref());
@@ -167,7 +171,7 @@ fn not_permitted(subject: &Subject<'_>, container: &PodContainer<'_>, line: &str
     let Some(user) = user.filter(|user| *user != 0) else {
         let dropped = own?.capabilities.as_ref()?.drop.as_ref().filter(|dropped| !dropped.is_empty())?;
         let message = format!("may need a capability that it drops: {}", dropped.join(", "));
-        let finding = subject.broken("CapabilityDropped", container, &message);
+        let finding = container.broken("CapabilityDropped", &message);
         return Some(finding.field(container.field("securityContext.capabilities.drop")));
     };
     let advice = match path.map(|path| mount_of(container, path)) {
@@ -178,6 +182,6 @@ fn not_permitted(subject: &Subject<'_>, container: &PodContainer<'_>, line: &str
         None if mentions(line, &["bind", "listen"]) => "listen on a port above 1023".to_owned(),
         None => return None,
     };
-    let finding = subject.broken("NotPermitted", container, &format!("lacks a permission as user {user}"));
+    let finding = container.broken("NotPermitted", &format!("lacks a permission as user {user}"));
     Some(finding.field(container.field("securityContext.runAsUser")).advice(advice))
 }

@@ -69,11 +69,12 @@ pub fn add(cx: &Context<'_>, pod: &Pod, findings: &mut Vec<Finding>) {
     let containers = subject.containers();
     let containers = containers.iter().filter(|it| !it.must_complete() || phase(pod) == "Succeeded");
     for container in containers.take(MAX_CONTAINERS) {
-        add_of_container(&subject, container, findings);
+        add_of_container(container, findings);
     }
 }
 
-fn add_of_container(subject: &Subject<'_>, container: &PodContainer<'_>, findings: &mut Vec<Finding>) {
+fn add_of_container(container: &PodContainer<'_>, findings: &mut Vec<Finding>) {
+    let subject = container.subject;
     let has_ended = container.current_exit().is_some();
     let mut errors = errors(subject.cx.timed_log(subject.pod, &container.spec.name));
     // The success shows that a later attempt has worked.
@@ -86,7 +87,7 @@ fn add_of_container(subject: &Subject<'_>, container: &PodContainer<'_>, finding
     };
 
     let is_current = has_ended || age <= current_seconds(&ages, last);
-    let causes = if is_current { causes(subject, container, &lines) } else { Vec::new() };
+    let causes = if is_current { causes(container, &lines) } else { Vec::new() };
     let is_repeated = is_current && lines.len() >= MIN_REPEATED;
     if !has_ended && !is_repeated && causes.is_empty() {
         if let Some(healthy) = findings.iter_mut().find(|finding| finding.verdict == Verdict::Healthy) {
@@ -174,7 +175,8 @@ fn current_seconds(ages: &[i64], last: &str) -> i64 {
 }
 
 /// Returns the causes in the words of the Compose file, if there are any, or else in those of Kubernetes.
-fn causes(subject: &Subject<'_>, container: &PodContainer<'_>, errors: &[String]) -> Vec<Finding> {
-    let causes = compose::causes_of_errors(subject.cx, subject.pod, &container.spec.name, errors);
-    if causes.is_empty() { log::causes(subject, container, errors) } else { causes }
+fn causes(container: &PodContainer<'_>, errors: &[String]) -> Vec<Finding> {
+    let Subject { cx, pod, .. } = *container.subject;
+    let causes = compose::causes_of_errors(cx, pod, &container.spec.name, errors);
+    if causes.is_empty() { log::causes(container, errors) } else { causes }
 }

@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::{ServiceAccount, Volume, VolumeMount};
 
 use super::config::contents::{self, Files};
 use super::log::mount_of;
-use super::subject::{PodContainer, Subject, listed, mentions};
+use super::subject::{PodContainer, listed, mentions};
 use crate::near_match;
 
 /// Maximum number of paths of one line that are traced.
@@ -43,69 +43,67 @@ struct Mount<'a> {
 }
 
 /// Returns the setting that explains an error.
-pub fn cause(subject: &Subject<'_>, container: &PodContainer<'_>, line: &str) -> Option<Finding> {
+pub fn cause(container: &PodContainer<'_>, line: &str) -> Option<Finding> {
     if mentions(line, &TOKEN_ERRORS) && mount_of(container, TOKEN).is_none() {
-        return no_token(subject, container);
+        return no_token(container);
     }
     let is_wrong_type = mentions(line, &WRONG_TYPE);
     if !is_wrong_type && !mentions(line, &MISSING_FILE) {
         return None;
     }
-    let mounts = mounts(subject, container);
+    let mounts = mounts(container);
     let paths = paths_in(container, line);
     // Errors of read(2) name no path.
     let mut named = mounts.iter().filter(|mount| {
         (is_wrong_type && paths.is_empty()) || paths.iter().any(|path| mount.relative(path).is_some())
     });
     let of_mount = named.find_map(|mount| {
-        let directory = || directory_for_file(subject, container, mount, &paths).filter(|_| is_wrong_type);
-        wrong_sub_path(subject, container, mount).or_else(directory)
+        let directory = || directory_for_file(container, mount, &paths).filter(|_| is_wrong_type);
+        wrong_sub_path(container, mount).or_else(directory)
     });
     if mentions(line, &["is a directory", "eisdir"]) {
-        return of_mount
-            .or_else(|| mounts.iter().find_map(|it| host_directory(subject, container, it, &paths)));
+        return of_mount.or_else(|| mounts.iter().find_map(|it| host_directory(container, it, &paths)));
     }
     of_mount.or_else(|| {
         paths.iter().find_map(|path| match mount_of(container, path) {
             Some((_, name)) => {
                 let covering = mounts.iter().filter(|it| it.spec.name == name && it.relative(path).is_some());
-                covered(subject, container, covering.max_by_key(|it| it.spec.mount_path.len())?, path)
+                covered(container, covering.max_by_key(|it| it.spec.mount_path.len())?, path)
             }
-            None => {
-                elsewhere(subject, container, &mounts, path).or_else(|| not_mounted(subject, container, path))
-            }
+            None => elsewhere(container, &mounts, path).or_else(|| not_mounted(container, path)),
         })
     })
 }
 
 /// Returns the mounts whose `subPath` is no file of their volume, as notices.
-pub fn notices(subject: &Subject<'_>, container: &PodContainer<'_>) -> Vec<Finding> {
+pub fn notices(container: &PodContainer<'_>) -> Vec<Finding> {
     if !container.spec.volume_mounts.iter().flatten().any(|mount| mount.sub_path.is_some()) {
         return Vec::new();
     }
-    let mut mounts = mounts(subject, container);
+    let mut mounts = mounts(container);
     mounts.retain(|mount| mount.files.as_ref().is_some_and(|it| !it.is_optional && it.absent.is_empty()));
-    let findings = mounts.iter().filter_map(|mount| wrong_sub_path(subject, container, mount));
+    let findings = mounts.iter().filter_map(|mount| wrong_sub_path(container, mount));
     findings.map(|finding| Finding { verdict: Verdict::Notice, ..finding }).collect()
 }
 
 /// Returns the field that sets the mode of a program that cannot be started, if that is a file of a ConfigMap.
-pub fn mode_field(subject: &Subject<'_>, container: &PodContainer<'_>) -> Option<String> {
+pub fn mode_field(container: &PodContainer<'_>) -> Option<String> {
     let program = container.spec.command.as_ref()?.first()?;
-    let mounts = mounts(subject, container);
+    let mounts = mounts(container);
     let mount =
         mounts.iter().find(|mount| mount.volume.config_map.is_some() && mount.relative(program).is_some())?;
-    let index = subject.spec.volumes.iter().flatten().position(|volume| volume.name == mount.volume.name)?;
+    let mut volumes = container.subject.spec.volumes.iter().flatten();
+    let index = volumes.position(|volume| volume.name == mount.volume.name)?;
     Some(format!("spec.volumes[{index}].configMap.defaultMode"))
 }
 
-fn mounts<'a>(subject: &'a Subject<'_>, container: &'a PodContainer<'_>) -> Vec<Mount<'a>> {
-    let pod = subject.spec;
+fn mounts<'a>(container: &PodContainer<'a>) -> Vec<Mount<'a>> {
+    let pod = container.subject.spec;
     let own = container.spec;
     let all = own.volume_mounts.iter().flatten().enumerate().filter_map(|(index, spec)| {
         let volume = pod.volumes.iter().flatten().find(|volume| volume.name == spec.name)?;
         let field = container.field(&format!("volumeMounts[{index}]"));
-        Some(Mount { spec, volume, field, files: contents::files(subject, volume) })
+        Some(Mount { spec, volume, field, files: contents::files(container.subject, volume) })
     });
     all.collect()
 }
@@ -136,13 +134,14 @@ fn base_name(path: &str) -> &str {
     path.trim_end_matches('/').rsplit('/').next().unwrap_or_default()
 }
 
-fn no_token(subject: &Subject<'_>, container: &PodContainer<'_>) -> Option<Finding> {
+fn no_token(container: &PodContainer<'_>) -> Option<Finding> {
+    let subject = container.subject;
     let cx = subject.cx;
     let namespace = subject.pod.namespace();
     let name = subject.spec.service_account_name.as_deref().unwrap_or("default");
     let finding = if subject.spec.automount_service_account_token == Some(false) {
         let message = format!("needs the token of serviceaccount/{name}, which is not mounted");
-        subject.broken("TokenNotMounted", container, &message).field("spec.automountServiceAccountToken")
+        container.broken("TokenNotMounted", &message).field("spec.automountServiceAccountToken")
     } else {
         let account = cx.get::<ServiceAccount>(namespace, name).ok()??;
         account.automount_service_account_token.filter(|mounts| !mounts)?;
@@ -159,7 +158,7 @@ fn no_token(subject: &Subject<'_>, container: &PodContainer<'_>) -> Option<Findi
     Some(finding.fix(fix))
 }
 
-fn wrong_sub_path(subject: &Subject<'_>, container: &PodContainer<'_>, mount: &Mount<'_>) -> Option<Finding> {
+fn wrong_sub_path(container: &PodContainer<'_>, mount: &Mount<'_>) -> Option<Finding> {
     let files = mount.files.as_ref()?;
     let sub_path = mount.sub_path()?;
     if files.has(sub_path) {
@@ -173,24 +172,13 @@ fn wrong_sub_path(subject: &Subject<'_>, container: &PodContainer<'_>, mount: &M
     let field = format!("{}.subPath", mount.field);
     let only = files.names.first().filter(|_| files.names.len() == 1).map(String::as_str);
     let fix = match near_match::closest(sub_path, files.names.iter().map(String::as_str)).or(only) {
-        Some(name) => subject.set(Fix::guess(format!("use the subPath {name}")), &field, name),
+        Some(name) => container.subject.set(Fix::guess(format!("use the subPath {name}")), &field, name),
         None => Fix::guess("use one of the files of the volume as subPath"),
     };
-    Some(
-        subject
-            .broken("SubPathNotFound", container, &message)
-            .field(field)
-            .evidence(inventory(files))
-            .fix(fix),
-    )
+    Some(container.broken("SubPathNotFound", &message).field(field).evidence(inventory(files)).fix(fix))
 }
 
-fn directory_for_file(
-    subject: &Subject<'_>,
-    container: &PodContainer<'_>,
-    mount: &Mount<'_>,
-    paths: &[String],
-) -> Option<Finding> {
+fn directory_for_file(container: &PodContainer<'_>, mount: &Mount<'_>, paths: &[String]) -> Option<Finding> {
     let files = mount.files.as_ref()?;
     let at = mount.spec.mount_path.as_str();
     let name = base_name(at);
@@ -204,26 +192,16 @@ fn directory_for_file(
     let file = files.names.iter().find(|it| *it == name || files.names.len() == 1);
     let fix = match file {
         Some(file) => {
-            subject.set(Fix::guess(format!("mount the file with subPath {file}")), &field, file.as_str())
+            let fix = Fix::guess(format!("mount the file with subPath {file}"));
+            container.subject.set(fix, &field, file.as_str())
         }
         None => Fix::guess("mount one file with subPath"),
     };
-    Some(
-        subject
-            .broken("DirectoryMounted", container, &message)
-            .field(field)
-            .evidence(inventory(files))
-            .fix(fix),
-    )
+    Some(container.broken("DirectoryMounted", &message).field(field).evidence(inventory(files)).fix(fix))
 }
 
 /// Explains a directory of the node at a path where the program reads a file.
-fn host_directory(
-    subject: &Subject<'_>,
-    container: &PodContainer<'_>,
-    mount: &Mount<'_>,
-    paths: &[String],
-) -> Option<Finding> {
+fn host_directory(container: &PodContainer<'_>, mount: &Mount<'_>, paths: &[String]) -> Option<Finding> {
     let host = mount.volume.host_path.as_ref()?;
     let at = &mount.spec.mount_path;
     if mount.sub_path().is_some() || !paths.contains(at) {
@@ -231,7 +209,7 @@ fn host_directory(
     }
 
     let message = format!("gets a directory at {at}, because {} is a directory on its node", host.path);
-    let mut finding = subject.broken("HostDirectoryMounted", container, &message).field(mount.field.clone());
+    let mut finding = container.broken("HostDirectoryMounted", &message).field(mount.field.clone());
     if host.type_.as_deref() != Some("Directory") {
         finding = finding.evidence("a path that does not exist on the node is created as an empty directory");
     }
@@ -241,23 +219,18 @@ fn host_directory(
 }
 
 /// Explains a missing file below a mount.
-fn covered(
-    subject: &Subject<'_>,
-    container: &PodContainer<'_>,
-    mount: &Mount<'_>,
-    path: &str,
-) -> Option<Finding> {
+fn covered(container: &PodContainer<'_>, mount: &Mount<'_>, path: &str) -> Option<Finding> {
     let relative = mount.relative(path).filter(|relative| !relative.is_empty())?;
     let at = &mount.spec.mount_path;
     let volume = mount.describe();
     let message = format!("does not find {path} in {volume}, which is mounted at {at}");
-    let finding =
-        subject.broken("FileNotInVolume", container, &message).field(format!("{}.mountPath", mount.field));
+    let finding = container.broken("FileNotInVolume", &message).field(format!("{}.mountPath", mount.field));
     let hides = format!("the mount hides all that the image has in {at}");
     let Some(files) = &mount.files else {
         let mut finding = finding.evidence(hides);
         finding.evidence.extend(mount.sub_path().map(|it| format!("it mounts only the subPath {it}")));
-        for other in subject.containers().iter().filter(|other| other.spec.name != container.spec.name) {
+        let containers = container.subject.containers();
+        for other in containers.iter().filter(|other| other.spec.name != container.spec.name) {
             let own = other.spec.volume_mounts.iter().flatten().find(|it| it.name == mount.spec.name);
             finding.evidence.extend(match own {
                 Some(own) => {
@@ -293,12 +266,7 @@ fn covered(
 }
 
 /// Explains a missing file that the container has at another path.
-fn elsewhere(
-    subject: &Subject<'_>,
-    container: &PodContainer<'_>,
-    mounts: &[Mount<'_>],
-    path: &str,
-) -> Option<Finding> {
+fn elsewhere(container: &PodContainer<'_>, mounts: &[Mount<'_>], path: &str) -> Option<Finding> {
     let name = base_name(path);
     let mount = mounts.iter().find(|mount| {
         let at = mount.spec.mount_path.trim_end_matches('/');
@@ -312,14 +280,15 @@ fn elsewhere(
         has_file || (at.len() > 5 && near_match::distance(at, &start.join("/")).is_some_and(|it| it <= 1))
     })?;
     let message = format!("looks for {path}, but mounts {} at {}", mount.describe(), mount.spec.mount_path);
-    let mut finding = subject.broken("MountedElsewhere", container, &message);
+    let mut finding = container.broken("MountedElsewhere", &message);
     finding.evidence.extend(mount.files.as_ref().map(inventory));
     let fix = Fix::guess("make mountPath and the path that the program uses agree");
     Some(finding.field(format!("{}.mountPath", mount.field)).fix(fix))
 }
 
 /// Explains a missing file that is in a volume which the container does not mount.
-fn not_mounted(subject: &Subject<'_>, container: &PodContainer<'_>, path: &str) -> Option<Finding> {
+fn not_mounted(container: &PodContainer<'_>, path: &str) -> Option<Finding> {
+    let subject = container.subject;
     let containers = subject.containers();
     let mut volumes = subject.spec.volumes.iter().flatten();
     let volume = volumes.find(|volume| {
@@ -330,8 +299,7 @@ fn not_mounted(subject: &Subject<'_>, container: &PodContainer<'_>, path: &str) 
                 || contents::files(subject, volume).is_some_and(|files| files.has(base_name(path))))
     })?;
     let message = format!("looks for {path}, but does not mount the volume {}", volume.name);
-    let finding =
-        subject.broken("VolumeNotMounted", container, &message).field(container.field("volumeMounts"));
+    let finding = container.broken("VolumeNotMounted", &message).field(container.field("volumeMounts"));
     Some(finding.advice(format!("add {} to the volumeMounts of this container", volume.name)))
 }
 

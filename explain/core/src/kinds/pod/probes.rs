@@ -31,22 +31,18 @@ struct Check<'a> {
 }
 
 /// Explains an exit if a probe has caused it.
-pub fn killed(
-    subject: &Subject<'_>,
-    container: &PodContainer<'_>,
-    exit: &ContainerStateTerminated,
-) -> Option<Finding> {
+pub fn killed(container: &PodContainer<'_>, exit: &ContainerStateTerminated) -> Option<Finding> {
     let spec = container.spec;
     spec.startup_probe.as_ref().or(spec.liveness_probe.as_ref())?;
-    let event = subject.last_event(container, " probe, will be restarted").filter(|it| explains(it, exit))?;
+    let event = container.last_event(" probe, will be restarted").filter(|it| explains(it, exit))?;
     let check = if event.message.contains("failed startup probe") {
-        Check { subject, container, kind: "Startup", probe: spec.startup_probe.as_ref()? }
+        Check::new(container, "Startup", spec.startup_probe.as_ref()?)
     } else {
-        Check { subject, container, kind: "Liveness", probe: spec.liveness_probe.as_ref()? }
+        Check::new(container, "Liveness", spec.liveness_probe.as_ref()?)
     };
     // A refused connection around a restart must not hide that the running program rejects the probe.
     let rejection = format!("{} probe failed: HTTP probe failed with statuscode: 4", check.kind);
-    let failure = subject.last_event(container, &rejection).or_else(|| check.last_failure());
+    let failure = container.last_event(&rejection).or_else(|| check.last_failure());
     let failure = failure.map(|event| event.message.as_str()).unwrap_or_default();
     let mut finding = check.finding(KILLED, "was killed because it fails", failure);
     if let Some((evidence, fix)) = check.wrong_action(failure).or_else(|| check.wrong_request(failure)) {
@@ -54,7 +50,7 @@ pub fn killed(
         return Some(finding.evidence(evidence).fix(fix));
     }
 
-    let lines = log::read(subject, container, container.has_next_instance());
+    let lines = log::read(container, container.has_next_instance());
     let has_answered = is_timeout(failure) || status_of(failure).is_some();
     if !has_answered && let Some((evidence, fix)) = check.other_port(&lines) {
         finding.evidence.push(evidence);
@@ -64,13 +60,13 @@ pub fn killed(
 
     // More time does not help a program that cannot reach what it needs.
     if dependencies::has_connection_error(&lines) {
-        let problems = dependencies::problems(subject, container, &lines);
+        let problems = dependencies::problems(container, &lines);
         finding = finding.because(problems.into_iter().filter(|problem| problem.verdict == Verdict::Broken));
     }
 
     let allowed = check.allowed_seconds();
-    let grace =
-        check.probe.termination_grace_period_seconds.or(subject.spec.termination_grace_period_seconds);
+    let of_pod = container.subject.spec.termination_grace_period_seconds;
+    let grace = check.probe.termination_grace_period_seconds.or(of_pod);
     // Only a program that ignores SIGTERM uses the grace period.
     let stopping = if exit.exit_code == 137 { grace.unwrap_or(30) } else { 0 };
     let earliest_kill = (allowed + check.period()).saturating_add(stopping);
@@ -95,14 +91,13 @@ pub fn explains(event: &PodEvent, exit: &ContainerStateTerminated) -> bool {
 }
 
 /// Explains a container that has been running since `since`, and is not ready.
-pub fn not_ready(subject: &Subject<'_>, container: &PodContainer<'_>, since: Timestamp) -> Finding {
+pub fn not_ready(container: &PodContainer<'_>, since: Timestamp) -> Finding {
+    let subject = container.subject;
     let spec = container.spec;
     let is_started = container.status.is_some_and(|status| status.started == Some(true));
-    let startup =
-        spec.startup_probe.as_ref().map(|probe| Check { subject, container, kind: "Startup", probe });
+    let startup = spec.startup_probe.as_ref().map(|probe| Check::new(container, "Startup", probe));
     let startup_seconds = startup.as_ref().map_or(0, Check::allowed_seconds);
-    let readiness =
-        spec.readiness_probe.as_ref().map(|probe| Check { subject, container, kind: "Readiness", probe });
+    let readiness = spec.readiness_probe.as_ref().map(|probe| Check::new(container, "Readiness", probe));
     let uptime = subject.age(since);
     let Some(check) = startup.filter(|_| !is_started).or(readiness) else {
         // Only a postStart hook or awaited ports keep a container without probes from being ready.
@@ -118,7 +113,7 @@ pub fn not_ready(subject: &Subject<'_>, container: &PodContainer<'_>, since: Tim
     if let Some((evidence, fix)) = check.wrong_action(failure) {
         return finding.evidence(evidence).fix(fix);
     }
-    let lines = if is_startup { Vec::new() } else { log::read(subject, container, false) };
+    let lines = if is_startup { Vec::new() } else { log::read(container, false) };
     let peers = dependencies::unpublished_peers(subject, &lines);
     // Any response can be the intended one while a program starts.
     if let Some((evidence, fix)) = check.wrong_request(failure).filter(|_| !is_startup) {
@@ -142,7 +137,7 @@ pub fn not_ready(subject: &Subject<'_>, container: &PodContainer<'_>, since: Tim
     let allowed = if allowed < UNLIMITED_SECONDS { allowed } else { super::START_SECONDS };
     let is_starting = uptime <= allowed && (is_startup || !has_lost_readiness(subject.pod));
     if dependencies::has_connection_error(&lines) {
-        finding = finding.because(dependencies::problems(subject, container, &lines));
+        finding = finding.because(dependencies::problems(container, &lines));
     }
     if is_starting && !is_too_slow && !is_refusing && Verdict::of(&finding.causes) != Verdict::Broken {
         let kind = check.kind.to_lowercase();
@@ -161,7 +156,7 @@ pub fn not_ready(subject: &Subject<'_>, container: &PodContainer<'_>, since: Tim
         finding = finding.because(peers);
     }
     if finding.causes.is_empty() && finding.fixes.is_empty() {
-        finding = finding.because(log::setting(subject, container, &lines));
+        finding = finding.because(log::setting(container, &lines));
     }
     finding
 }
@@ -169,6 +164,10 @@ pub fn not_ready(subject: &Subject<'_>, container: &PodContainer<'_>, since: Tim
 // === impl Check ===
 
 impl<'a> Check<'a> {
+    fn new(container: &'a PodContainer<'a>, kind: &'static str, probe: &'a Probe) -> Self {
+        Self { subject: container.subject, container, kind, probe }
+    }
+
     fn path(&self) -> String {
         self.container.field(&format!("{}Probe", self.kind.to_lowercase()))
     }
@@ -184,7 +183,7 @@ impl<'a> Check<'a> {
     }
 
     fn last_failure(&self) -> Option<&'a PodEvent> {
-        self.subject.last_event(self.container, &format!("{} probe ", self.kind))
+        self.container.last_event(&format!("{} probe ", self.kind))
     }
 
     fn finding(&self, reason: &str, effect: &str, failure: &str) -> Finding {
@@ -196,7 +195,7 @@ impl<'a> Check<'a> {
             (_, None) => "a command".to_owned(),
         };
         let message = format!("{effect} its {} probe, {action}", self.kind.to_lowercase());
-        let finding = self.subject.broken(reason, self.container, &message).field(self.path());
+        let finding = self.container.broken(reason, &message).field(self.path());
         if failure.is_empty() { finding } else { finding.evidence(failure) }
     }
 
@@ -342,7 +341,7 @@ impl<'a> Check<'a> {
         }
         let probe =
             Probe { failure_threshold: Some(failures), initial_delay_seconds: None, ..self.probe.clone() };
-        self.subject.set(fix, &self.container.field("startupProbe"), serde_json::json!(probe))
+        self.container.set(fix, "startupProbe", serde_json::json!(probe))
     }
 }
 

@@ -17,12 +17,12 @@ pub fn follow_errors(cx: &Context<'_>, pod: &Pod, mut finding: Finding) -> Findi
     let containers = subject.containers();
 
     for container in containers.iter().filter(|container| !container.is_init).take(MAX_CONTAINERS) {
-        let lines = log::read(&subject, container, false);
+        let lines = log::read(container, false);
         finding.evidence.extend(log::evidence(&lines));
         finding.fixes.extend(hints::advice(&log::errors(&lines)));
 
         // Also without a connection error in the log: alerts have no logs, and should find the same root cause.
-        let problems = dependencies::problems(&subject, container, &lines);
+        let problems = dependencies::problems(container, &lines);
         finding = finding.because(problems.into_iter().filter(|problem| problem.verdict == Verdict::Broken));
     }
     finding

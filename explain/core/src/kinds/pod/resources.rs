@@ -16,15 +16,16 @@ const THROTTLED_PERCENT: u8 = 50;
 /// Annotation in which LimitRanger lists the defaults that it has set.
 const LIMIT_RANGER: &str = "kubernetes.io/limit-ranger";
 
-pub fn out_of_memory(subject: &Subject<'_>, container: &PodContainer<'_>) -> Finding {
+pub fn out_of_memory(container: &PodContainer<'_>) -> Finding {
     let mut finding = match limit(container, "memory") {
         Some(limit) => {
             let message = format!("ran out of memory (OOMKilled) at its limit of {limit}");
-            at_limit(subject, container, subject.broken("OutOfMemory", container, &message), "memory")
+            at_limit(container, container.broken("OutOfMemory", &message), "memory")
         }
         None => {
-            let limits = subject.spec.resources.as_ref().and_then(|resources| resources.limits.as_ref());
-            let finding = subject.broken("OutOfMemory", container, "ran out of memory (OOMKilled)");
+            let limits =
+                container.subject.spec.resources.as_ref().and_then(|resources| resources.limits.as_ref());
+            let finding = container.broken("OutOfMemory", "ran out of memory (OOMKilled)");
             match limits.and_then(|limits| limits.get("memory")) {
                 Some(limit) => finding
                     .field("spec.resources.limits.memory")
@@ -35,7 +36,7 @@ pub fn out_of_memory(subject: &Subject<'_>, container: &PodContainer<'_>) -> Fin
             }
         }
     };
-    let volumes = subject.spec.volumes.iter().flatten();
+    let volumes = container.subject.spec.volumes.iter().flatten();
     let in_memory =
         volumes.filter(|it| it.empty_dir.as_ref().is_some_and(|dir| dir.medium.as_deref() == Some("Memory")));
     finding
@@ -45,18 +46,18 @@ pub fn out_of_memory(subject: &Subject<'_>, container: &PodContainer<'_>) -> Fin
 }
 
 /// Returns the finding that a memory limit is too low to start a container, as with a mistaken unit.
-pub fn too_low(subject: &Subject<'_>, container: &PodContainer<'_>) -> Option<Finding> {
+pub fn too_low(container: &PodContainer<'_>) -> Option<Finding> {
     let limit = limit(container, "memory").filter(|limit| limit.value() < MEBIBYTE)?;
     let field = container.field("resources.limits.memory");
     let message = format!("has the memory limit {limit}, which is {} bytes", limit.as_f64());
-    let finding = subject.broken("MemoryLimitTooLow", container, &message).field(field.as_str());
+    let finding = container.broken("MemoryLimitTooLow", &message).field(field.as_str());
 
     let text = limit.to_string();
     let Ok(number) = text.trim_end_matches('m').parse::<u32>() else { return Some(finding) };
     let fix = Fix::guess(format!(
         "write {number}Mi: a number alone means bytes, and the suffix m thousandths of a byte"
     ));
-    Some(finding.fix(subject.set(fix, &field, format!("{number}Mi"))))
+    Some(finding.fix(container.subject.set(fix, &field, format!("{number}Mi"))))
 }
 
 /// Returns what the usage of a running pod says about its limits.
@@ -90,8 +91,7 @@ pub fn notices(subject: &Subject<'_>, containers: &[PodContainer<'_>]) -> Vec<Fi
             ("ProcessesKilled", "memory", format!("has had {kills} OOM kills at its memory limit of {limit}"))
         });
         for (reason, resource, message) in throttled.into_iter().chain(killed) {
-            let mut finding =
-                at_limit(subject, container, subject.broken(reason, container, &message), resource);
+            let mut finding = at_limit(container, container.broken(reason, &message), resource);
             finding.visit_mut(&mut |finding| finding.verdict = Verdict::Notice);
             findings.push(finding);
         }
@@ -100,12 +100,8 @@ pub fn notices(subject: &Subject<'_>, containers: &[PodContainer<'_>]) -> Vec<Fi
 }
 
 /// Adds the field, the origin and the fix of a container's limit to a finding.
-pub fn at_limit(
-    subject: &Subject<'_>,
-    container: &PodContainer<'_>,
-    finding: Finding,
-    resource: &str,
-) -> Finding {
+pub fn at_limit(container: &PodContainer<'_>, finding: Finding, resource: &str) -> Finding {
+    let subject = container.subject;
     let Some(limit) = limit(container, resource) else { return finding };
     let field = container.field(&format!("resources.limits.{resource}"));
     let mut finding = finding.field(field.as_str());
@@ -139,7 +135,7 @@ pub fn at_limit(
     // A missing request defaults to the limit, and the pod might then fit on no node.
     let request = container.spec.resources.as_ref().and_then(|it| it.requests.as_ref()?.get(resource));
     if let Some(request) = request.filter(|_| resource == "cpu" && !fix.writes.is_empty()) {
-        fix = subject.set(fix, &container.field("resources.requests.cpu"), request.0.as_str());
+        fix = container.set(fix, "resources.requests.cpu", request.0.as_str());
     }
     finding.fix(fix)
 }

@@ -29,6 +29,8 @@ pub struct Subject<'a> {
 
 /// Container with its status. It is displayed as `container main` or `init container setup`.
 pub struct PodContainer<'a> {
+    /// Its pod.
+    pub subject: &'a Subject<'a>,
     pub spec: &'a Container,
     pub status: Option<&'a ContainerStatus>,
     /// Whether it is in `initContainers`, as sidecars are.
@@ -70,21 +72,16 @@ impl<'a> Subject<'a> {
     }
 
     /// Returns the init containers, then the regular ones.
-    pub fn containers(&self) -> Vec<PodContainer<'a>> {
+    pub fn containers(&self) -> Vec<PodContainer<'_>> {
         let pod = self.pod;
         let spec = self.spec;
         let init = spec.init_containers.iter().flatten().enumerate().map(|item| (true, item));
         let all = init.chain(spec.containers.iter().enumerate().map(|item| (false, item)));
         all.map(|(is_init, (index, spec))| {
             let status = container_statuses(pod).find(|status| status.name == spec.name);
-            PodContainer { spec, status, is_init, index }
+            PodContainer { subject: self, spec, status, is_init, index }
         })
         .collect()
-    }
-
-    /// Returns what is wrong with a container.
-    pub fn failure<'c>(&self, container: &PodContainer<'c>) -> Option<ContainerFailure<'c>> {
-        pod_failure::of_container(self.pod, container.status?, self.cx.now())
     }
 
     /// Returns the events about the pod, oldest first.
@@ -96,18 +93,6 @@ impl<'a> Subject<'a> {
             events.sort_by_key(|event| event.time);
             events
         })
-    }
-
-    /// Returns the last event about a container whose message contains `text`.
-    pub fn last_event(&self, container: &PodContainer<'_>, text: &str) -> Option<&PodEvent> {
-        let name = format!("{{{}}}", container.spec.name);
-        self.events().iter().rfind(|event| event.field_path.ends_with(&name) && event.message.contains(text))
-    }
-
-    /// Returns a broken finding about a container. The message continues `container main`.
-    pub fn broken(&self, reason: &str, container: &PodContainer<'_>, message: &str) -> Finding {
-        let message = format!("has a problem: {container} {message}");
-        Finding::broken(reason, self.id(), message).field(container.path())
     }
 
     /// Adds the change of a field of the pod to a fix, at the workload. The fix stays advice if that has changed.
@@ -173,6 +158,29 @@ impl<'a> PodContainer<'a> {
     /// Returns the path of a field of the container.
     pub fn field(&self, field: &str) -> String {
         format!("{}.{field}", self.path())
+    }
+
+    /// Returns what is wrong with it.
+    pub fn failure(&self) -> Option<ContainerFailure<'a>> {
+        pod_failure::of_container(self.subject.pod, self.status?, self.subject.cx.now())
+    }
+
+    /// Returns the last event about it whose message contains `text`.
+    pub fn last_event(&self, text: &str) -> Option<&'a PodEvent> {
+        let name = format!("{{{}}}", self.spec.name);
+        let mut events = self.subject.events().iter();
+        events.rfind(|event| event.field_path.ends_with(&name) && event.message.contains(text))
+    }
+
+    /// Returns a broken finding about it. The message continues `container main`.
+    pub fn broken(&self, reason: &str, message: &str) -> Finding {
+        let message = format!("has a problem: {self} {message}");
+        Finding::broken(reason, self.subject.id(), message).field(self.path())
+    }
+
+    /// Like [`Subject::set`], for one of its fields.
+    pub fn set(&self, fix: Fix, field: &str, value: impl Into<Value>) -> Fix {
+        self.subject.set(fix, &self.field(field), value)
     }
 
     /// Whether later containers wait for its end.

@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::Service;
 use nodeagent_core::env::service_env_vars;
 
 use super::config;
-use super::subject::{PodContainer, Subject, mentions};
+use super::subject::{PodContainer, mentions};
 
 /// Parts of lines that reject a value.
 const COMPLAINTS: [&str; 12] = [
@@ -30,12 +30,13 @@ const COMMON_VALUES: [&str; 8] = ["error", "fatal", "warn", "warning", "info", "
 const MIN_LENGTH: usize = 3;
 
 /// Returns the origin of the value in the last line that rejects one.
-pub fn rejected(subject: &Subject<'_>, container: &PodContainer<'_>, lines: &[String]) -> Option<Finding> {
+pub fn rejected(container: &PodContainer<'_>, lines: &[String]) -> Option<Finding> {
     let line = lines.iter().rfind(|line| mentions(line, &COMPLAINTS))?;
-    service_link(subject, container, line).or_else(|| setting(subject, container, line))
+    service_link(container, line).or_else(|| setting(container, line))
 }
 
-fn service_link(subject: &Subject<'_>, container: &PodContainer<'_>, line: &str) -> Option<Finding> {
+fn service_link(container: &PodContainer<'_>, line: &str) -> Option<Finding> {
+    let subject = container.subject;
     let cx = subject.cx;
     let namespace = subject.pod.namespace();
     if !mentions(line, &["tcp://", "udp://"]) || !cx.may_list("", "services", namespace) {
@@ -65,7 +66,7 @@ fn service_link(subject: &Subject<'_>, container: &PodContainer<'_>, line: &str)
 }
 
 /// Returns the setting with the longest value that the line contains.
-fn setting(subject: &Subject<'_>, container: &PodContainer<'_>, line: &str) -> Option<Finding> {
+fn setting(container: &PodContainer<'_>, line: &str) -> Option<Finding> {
     let spec = container.spec;
     let mut found = Vec::<(usize, Finding)>::new();
     let mut add = |value: &str, origin: String, field: String| {
@@ -73,7 +74,7 @@ fn setting(subject: &Subject<'_>, container: &PodContainer<'_>, line: &str) -> O
             let message = format!("gets the value {value}, which its log rejects, from {origin}");
             found.push((
                 value.len(),
-                subject.broken("ValueRejected", container, &message).field(container.field(&field)),
+                container.broken("ValueRejected", &message).field(container.field(&field)),
             ));
         }
     };
@@ -89,7 +90,7 @@ fn setting(subject: &Subject<'_>, container: &PodContainer<'_>, line: &str) -> O
             }
         }
     }
-    for (id, key, value) in config::variable_values(subject, container) {
+    for (id, key, value) in config::variable_values(container) {
         if quotes(line, &value) {
             let message = format!("sets {key} to {value}, which the log rejects");
             found.push((

@@ -6,7 +6,7 @@ use explain_types::Finding;
 use explain_types::fix::Fix;
 
 use super::config::{self, contents};
-use super::subject::{PodContainer, Subject, mentions};
+use super::subject::{PodContainer, mentions};
 use crate::near_match;
 
 /// Maximum number of names in one text that are traced.
@@ -33,26 +33,26 @@ const UNPARSED: [&str; 7] =
     ["invalid character", "expecting value", "valid json", "parse", "pem block", "pem data", "no start line"];
 
 /// Returns the setting that explains an error.
-pub fn cause(subject: &Subject<'_>, container: &PodContainer<'_>, line: &str) -> Option<Finding> {
-    if let Some(finding) = line.contains('$').then(|| unexpanded(subject, container, line)).flatten() {
+pub fn cause(container: &PodContainer<'_>, line: &str) -> Option<Finding> {
+    if let Some(finding) = line.contains('$').then(|| unexpanded(container, line)).flatten() {
         return Some(finding);
     }
     if mentions(line, &UNPARSED)
-        && let Some(finding) = contents::encoded_twice(subject, container, line)
+        && let Some(finding) = contents::encoded_twice(container, line)
     {
         return Some(finding);
     }
     if mentions(line, &UNSET) {
-        return names_in(line).into_iter().find_map(|name| unset(subject, container, name));
+        return names_in(line).into_iter().find_map(|name| unset(container, name));
     }
-    mentions(line, &REJECTED).then(|| contents::line_break(subject, container)).flatten()
+    mentions(line, &REJECTED).then(|| contents::line_break(container)).flatten()
 }
 
 /// Returns what is suspicious about the variables of a container, one line each.
-pub fn hints(subject: &Subject<'_>, container: &PodContainer<'_>, errors: &[&str]) -> Vec<String> {
+pub fn hints(container: &PodContainer<'_>, errors: &[&str]) -> Vec<String> {
     let own = container.spec.env.as_deref().unwrap_or_default();
     let mut hints = Vec::new();
-    let imported = contents::imported(subject, container);
+    let imported = contents::imported(container);
     let is_imported = |name: &str| imported.iter().flatten().any(|it| it.name == name);
     let named: Vec<&str> = errors.iter().copied().flat_map(names_in).collect();
     for (index, variable) in own.iter().enumerate() {
@@ -88,7 +88,7 @@ pub fn hints(subject: &Subject<'_>, container: &PodContainer<'_>, errors: &[&str
         }
     }
     if errors.iter().any(|line| mentions(line, &REJECTED)) {
-        hints.extend(config::changed_secret(subject, container));
+        hints.extend(config::changed_secret(container));
     }
     hints
 }
@@ -122,7 +122,7 @@ fn shell_reference<'t>(text: &'t str, line: &str) -> Option<&'t str> {
 }
 
 /// Explains a reference that has reached the program as it is written.
-fn unexpanded(subject: &Subject<'_>, container: &PodContainer<'_>, line: &str) -> Option<Finding> {
+fn unexpanded(container: &PodContainer<'_>, line: &str) -> Option<Finding> {
     let spec = container.spec;
     let own = container.spec.env.as_deref().unwrap_or_default();
     // Each text with its field, and the number of variables that are defined before it.
@@ -168,14 +168,14 @@ fn unexpanded(subject: &Subject<'_>, container: &PodContainer<'_>, line: &str) -
         } else {
             continue;
         };
-        let finding = subject.broken("NotExpanded", container, &message).field(container.field(&field));
+        let finding = container.broken("NotExpanded", &message).field(container.field(&field));
         let fix = Fix::guess(advice);
         return Some(finding.fix(match order {
-            Some(order) => subject.set(fix, &container.field("env"), order),
+            Some(order) => container.set(fix, "env", order),
             None => fix,
         }));
     }
-    let mut values = config::variable_values(subject, container).into_iter();
+    let mut values = config::variable_values(container).into_iter();
     let (id, key, _) = values.find(|(.., value)| {
         references(value).iter().any(is_logged) || shell_reference(value, line).is_some()
     })?;
@@ -185,12 +185,13 @@ fn unexpanded(subject: &Subject<'_>, container: &PodContainer<'_>, line: &str) -
 }
 
 /// Explains why a variable that the log asks for has no value.
-fn unset(subject: &Subject<'_>, container: &PodContainer<'_>, name: &str) -> Option<Finding> {
+fn unset(container: &PodContainer<'_>, name: &str) -> Option<Finding> {
+    let subject = container.subject;
     let lacks = |why: &str, field: String| {
-        subject.broken("VariableNotSet", container, &format!("lacks the variable {name}: {why}")).field(field)
+        container.broken("VariableNotSet", &format!("lacks the variable {name}: {why}")).field(field)
     };
     let optional = |field: &str| {
-        let absent = contents::absent(subject, container, field);
+        let absent = contents::absent(container, field);
         (!absent.is_empty())
             .then(|| lacks("an optional source is missing", container.field(field)).because(absent))
     };
@@ -203,7 +204,7 @@ fn unset(subject: &Subject<'_>, container: &PodContainer<'_>, name: &str) -> Opt
         }
         return optional(&field);
     }
-    let imported = contents::imported(subject, container)?;
+    let imported = contents::imported(container)?;
     if imported.iter().any(|it| it.name == name) {
         return None;
     }
@@ -212,7 +213,7 @@ fn unset(subject: &Subject<'_>, container: &PodContainer<'_>, name: &str) -> Opt
             lacks(&format!("the prefix makes it {}", variable.name), format!("{}.prefix", variable.field));
         return Some(finding.advice("remove the prefix, or rename the key"));
     }
-    if let Some(finding) = contents::env_file(subject, container, name) {
+    if let Some(finding) = contents::env_file(container, name) {
         return Some(finding);
     }
     let containers = subject.containers();

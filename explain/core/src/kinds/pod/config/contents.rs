@@ -87,13 +87,13 @@ pub fn files(subject: &Subject<'_>, volume: &Volume) -> Option<Files> {
 }
 
 /// Returns the variables from `envFrom`; `None` if the caller may not read all their objects.
-pub fn imported(subject: &Subject<'_>, container: &PodContainer<'_>) -> Option<Vec<Imported>> {
+pub fn imported(container: &PodContainer<'_>) -> Option<Vec<Imported>> {
     let mut variables = Vec::new();
     for reference in variable_references(container).iter().filter(|it| it.keys.is_empty()) {
-        if !reference.is_readable(subject) {
+        if !reference.is_readable(container.subject) {
             return None;
         }
-        let Some(source) = reference.read(subject).ok()? else { continue };
+        let Some(source) = reference.read(container.subject).ok()? else { continue };
         let field = reference.field.rsplitn(3, '.').last().unwrap_or_default();
         for key in source.keys(false) {
             let name = format!("{}{key}", reference.prefix);
@@ -104,7 +104,8 @@ pub fn imported(subject: &Subject<'_>, container: &PodContainer<'_>) -> Option<V
 }
 
 /// Returns the missing objects and keys of the optional references below a field of the container.
-pub fn absent(subject: &Subject<'_>, container: &PodContainer<'_>, field: &str) -> Vec<Finding> {
+pub fn absent(container: &PodContainer<'_>, field: &str) -> Vec<Finding> {
+    let subject = container.subject;
     let field = container.field(field);
     let mut findings = Vec::new();
     for reference in variable_references(container) {
@@ -117,8 +118,8 @@ pub fn absent(subject: &Subject<'_>, container: &PodContainer<'_>, field: &str) 
 }
 
 /// Returns a key of a Secret that is used as a variable, and whose only line ends with a line break.
-pub fn line_break(subject: &Subject<'_>, container: &PodContainer<'_>) -> Option<Finding> {
-    let mut values = secret_values(subject, &variable_references(container)).into_iter();
+pub fn line_break(container: &PodContainer<'_>) -> Option<Finding> {
+    let mut values = secret_values(container.subject, &variable_references(container)).into_iter();
     let (id, key, _) =
         values.find(|(.., value)| value.strip_suffix('\n').is_some_and(|line| !line.contains('\n')))?;
 
@@ -129,16 +130,16 @@ pub fn line_break(subject: &Subject<'_>, container: &PodContainer<'_>) -> Option
 }
 
 /// Returns a key of a Secret that an error names, and whose decoded value is JSON or PEM in base64.
-pub fn encoded_twice(subject: &Subject<'_>, container: &PodContainer<'_>, line: &str) -> Option<Finding> {
+pub fn encoded_twice(container: &PodContainer<'_>, line: &str) -> Option<Finding> {
     let mut references = variable_references(container);
-    references.extend(volume_references(subject));
+    references.extend(volume_references(container.subject));
 
     // A JWT has the same start, but also dots.
     let is_encoded = |value: &str| {
         ENCODED_STARTS.iter().any(|start| value.starts_with(*start))
             && value.chars().all(|it| it.is_ascii_alphanumeric() || "+/=\n".contains(it))
     };
-    let mut values = secret_values(subject, &references).into_iter();
+    let mut values = secret_values(container.subject, &references).into_iter();
     let (id, key, _) = values.find(|(_, key, value)| line.contains(key.as_str()) && is_encoded(value))?;
 
     let message = format!("has a value in {key} that is encoded twice, so the program gets base64");
@@ -147,9 +148,9 @@ pub fn encoded_twice(subject: &Subject<'_>, container: &PodContainer<'_>, line: 
 }
 
 /// Returns a key whose value is an env file that sets the variable `name`.
-pub fn env_file(subject: &Subject<'_>, container: &PodContainer<'_>, name: &str) -> Option<Finding> {
-    let mut values = variable_values(subject, container);
-    values.extend(secret_values(subject, &variable_references(container)));
+pub fn env_file(container: &PodContainer<'_>, name: &str) -> Option<Finding> {
+    let mut values = variable_values(container);
+    values.extend(secret_values(container.subject, &variable_references(container)));
 
     let start = format!("{name}=");
     let sets_name = |line: &str| line.trim_start_matches("export ").starts_with(start.as_str());

@@ -49,7 +49,7 @@ impl Check<'_> {
         let path =
             readiness.path.as_deref().filter(|_| readiness.port == own.port && readiness.path != own.path)?;
 
-        let failure = self.subject.last_event(self.container, "Readiness probe ");
+        let failure = self.container.last_event("Readiness probe ");
         if failure.is_some_and(|event| event.message.contains("statuscode")) {
             return None;
         }
