@@ -2,6 +2,7 @@
 
 use k8s_openapi::api::core::v1::Pod;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use crate::fix::Fix;
 use crate::object_id::ObjectId;
@@ -99,6 +100,11 @@ impl Finding {
         Self::new(Verdict::Broken, reason, object, message)
     }
 
+    /// Returns a finding that is as bad as its worst cause, and [`Verdict::Starting`] without any.
+    pub fn waiting(reason: &str, object: ObjectId, message: impl Into<String>, causes: Vec<Finding>) -> Self {
+        Self::new(Verdict::of(&causes).max(Verdict::Starting), reason, object, message).because(causes)
+    }
+
     /// Names the responsible field.
     #[must_use]
     pub fn field(mut self, path: impl Into<String>) -> Self {
@@ -113,11 +119,32 @@ impl Finding {
         self
     }
 
+    /// Adds lines of evidence.
+    #[must_use]
+    pub fn with_evidence(mut self, lines: impl IntoIterator<Item = String>) -> Self {
+        self.evidence.extend(lines);
+        self
+    }
+
     /// Adds an alternative fix.
     #[must_use]
     pub fn fix(mut self, fix: Fix) -> Self {
         self.fixes.push(fix);
         self
+    }
+
+    /// Adds an alternative fix, if there is one.
+    #[must_use]
+    pub fn optional_fix(mut self, fix: Option<Fix>) -> Self {
+        self.fixes.extend(fix);
+        self
+    }
+
+    /// Adds an alternative fix, with a write that sets the responsible [field](Finding::field) to `value`.
+    #[must_use]
+    pub fn fix_field(self, fix: Fix, value: impl Into<Value>) -> Self {
+        let fix = fix.set(self.object.clone(), self.field.as_str(), value);
+        self.fix(fix)
     }
 
     /// Adds a [`Fix::guess`] without writes.

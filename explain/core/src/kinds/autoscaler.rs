@@ -131,12 +131,8 @@ fn no_target(cx: &Context<'_>, id: ObjectId, target: &ObjectId) -> Finding {
         let fix = Fix::guess(format!("scale {other}"));
         return finding.fix(fix.set(id, "spec.scaleTargetRef.kind", other.kind));
     }
-    match cx.similar_name(target) {
-        Some(name) => {
-            finding.fix(Fix::guess(format!("scale {name}")).set(id, "spec.scaleTargetRef.name", name))
-        }
-        None => finding,
-    }
+    let rename = |name: String| Fix::guess(format!("scale {name}")).set(id, "spec.scaleTargetRef.name", name);
+    finding.optional_fix(cx.similar_name(target).map(rename))
 }
 
 /// Returns the finding that a pod lacks the request to which a metric refers.

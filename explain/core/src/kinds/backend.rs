@@ -45,15 +45,11 @@ fn check(cx: &Context<'_>, backend: &Backend<'_>) -> Result<Option<Finding>, Unr
     let Some(service) = cx.get::<Service>(&id.namespace, &id.name)? else {
         let field = format!("{}.name", backend.path);
         let message = format!("sends requests to {id}, which does not exist in namespace {}", id.namespace);
-        let mut finding = Finding::broken("BackendNotFound", owner.clone(), message).field(field.as_str());
-        finding.evidence = cx.namesakes(id);
-        finding.evidence.extend(alternatives::of(cx, id));
-        finding.fixes.extend(
-            cx.similar_name(id).map(|name| {
-                Fix::simulated(format!("use the Service {name}")).set(owner.clone(), field, name)
-            }),
-        );
-        return Ok(Some(finding));
+        let finding = Finding::broken("BackendNotFound", owner.clone(), message).field(field.as_str());
+        let finding = finding.with_evidence(cx.namesakes(id)).with_evidence(alternatives::of(cx, id));
+        let fix =
+            |name: String| Fix::simulated(format!("use the Service {name}")).set(owner.clone(), field, name);
+        return Ok(Some(finding.optional_fix(cx.similar_name(id).map(fix))));
     };
     let key = ObjectKey::new(id.namespace.as_str(), id.name.as_str());
     let name = match find_backend_port(Some(service.as_ref()), &key, backend.port) {
@@ -110,10 +106,9 @@ fn no_port(
     port: &str,
 ) -> Result<Finding, Unreadable> {
     let owner = backend.owner;
-    let field = format!("{}.port", backend.path);
     let message = format!("has an invalid backend: {} has no TCP port {port}", backend.service);
     let mut finding = Finding::broken("BackendPortNotFound", owner.clone(), message)
-        .field(field.as_str())
+        .field(format!("{}.port", backend.path))
         .evidence(format!(
             "its ports are {}; a backend names the port of the Service, not that of the container",
             port_list(service)
@@ -127,7 +122,7 @@ fn no_port(
     let meant = if let [only] = tcp[..] { Some(only) } else { tcp.iter().copied().find(leads_there) };
     if let Some(ServicePort { port, .. }) = meant {
         let value: Value = if owner.kind == "Ingress" { json!({"number": port}) } else { json!(port) };
-        finding.fixes.push(Fix::simulated(format!("use port {port}")).set(owner.clone(), field, value));
+        finding = finding.fix_field(Fix::simulated(format!("use port {port}")), value);
     }
     Ok(finding)
 }

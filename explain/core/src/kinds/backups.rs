@@ -147,9 +147,8 @@ fn failed_check(cx: &Context<'_>) -> Option<Finding> {
     let failures = Vec::from_iter(failures);
 
     let (first, others) = failures.split_first()?;
-    let mut finding =
-        Finding::broken("BackupRepositoryUnusable", schedule_id(), format!("cannot work {first}"));
-    finding.evidence.extend(others.iter().cloned());
+    let finding = Finding::broken("BackupRepositoryUnusable", schedule_id(), format!("cannot work {first}"))
+        .with_evidence(others.to_vec());
     let finding = finding.advice("remove the cause; each server tries again within 5 minutes");
     let change = Fix::guess("to change the repository or its credentials, enable the backups again");
     Some(finding.fix(change.command(ENABLE)))

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use api_typed::object::Object as _;
 use apiserver_core::cluster_state::orlop_registry::{BUILDS, GROUP};
 use explain_types::finding::OUTPUT_PREFIX;
-use explain_types::{Finding, ObjectId, Verdict};
+use explain_types::{Finding, ObjectId};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use oci::{ImageName, Reference};
@@ -135,7 +135,7 @@ fn unfinished(cx: &Context<'_>, id: ObjectId, build: &Build) -> Finding {
         (Phase::Running, None) => ("Running", "is running".to_owned()),
         _ => ("Pending", "waits for its pod".to_owned()),
     };
-    Finding::new(Verdict::of(&causes).max(Verdict::Starting), reason, id, message).because(causes)
+    Finding::waiting(reason, id, message, causes)
 }
 
 #[test]

@@ -97,7 +97,7 @@ pub fn explain(cx: &Context<'_>, from: &ObjectId, to: &Destination) -> ExplainRe
         );
         Finding::unknown("PortNotObserved", from.clone(), message)
     };
-    Ok(vec![paths.evidence.into_iter().fold(finding, Finding::evidence)])
+    Ok(vec![finding.with_evidence(paths.evidence)])
 }
 
 /// Follows a connection to the sockets of its host. The text names the Service on the way, if there is one.
@@ -249,12 +249,11 @@ fn to_service(
     if let Some(node) = node_name(client).filter(|_| is_local && !traffic.targets.is_empty())
         && !service::ready_pods(cx, found)?.0.iter().any(|pod| node_name(pod) == Some(node))
     {
-        let id = ObjectId::of(found);
-        let field = "spec.internalTrafficPolicy";
-        let fix = Fix::simulated("use the endpoints of all nodes").set(id.clone(), field, "Cluster");
         let message =
             format!("has the internalTrafficPolicy Local, and no endpoint on the client's node {node}");
-        traffic.problems.push(Finding::broken("NoLocalEndpoints", id, message).field(field).fix(fix));
+        let finding = Finding::broken("NoLocalEndpoints", ObjectId::of(found), message);
+        let fix = Fix::simulated("use the endpoints of all nodes");
+        traffic.problems.push(finding.field("spec.internalTrafficPolicy").fix_field(fix, "Cluster"));
     }
     Ok(traffic)
 }

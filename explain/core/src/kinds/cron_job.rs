@@ -24,9 +24,8 @@ pub fn explain(cx: &Context<'_>, cron_job: &CronJob) -> ExplainResult {
     let id = ObjectId::of(cron_job);
     let spec = &cron_job.spec;
     if spec.suspend == Some(true) {
-        let fix = Fix::guess("resume it").set(id.clone(), "spec.suspend", false);
         let finding = Finding::notice("Suspended", id, "is suspended, and starts no Jobs");
-        return Ok(vec![finding.field("spec.suspend").fix(fix)]);
+        return Ok(vec![finding.field("spec.suspend").fix_field(Fix::guess("resume it"), false)]);
     }
     let zone_name = spec.time_zone.as_deref().unwrap_or("UTC");
     let Some(zone) = time_zone(zone_name) else {

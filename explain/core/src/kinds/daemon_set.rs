@@ -36,9 +36,8 @@ pub fn explain(cx: &Context<'_>, set: &DaemonSet) -> ExplainResult {
     let wanted = eligible.as_ref().map_or(reported, Vec::len);
     let skipped = nodes.iter().flatten().filter_map(|node| skipped_node(pod_spec, node));
     if wanted == 0 {
-        let mut finding = no_nodes(&id, pod_spec, nodes.as_deref().unwrap_or_default());
-        finding.evidence.extend(skipped.take(MAX_NODES));
-        return Ok(vec![finding]);
+        let finding = no_nodes(&id, pod_spec, nodes.as_deref().unwrap_or_default());
+        return Ok(vec![finding.with_evidence(skipped.take(MAX_NODES))]);
     }
     let history = revisions::history(cx, set);
     let outdated = history.first().map_or(0, |newest| {

@@ -62,16 +62,12 @@ pub fn explain_finalizers(cx: &Context<'_>, id: &ObjectId, object: &Value) -> Ex
         finding.verdict = Verdict::Broken;
         finding.evidence.push("only the controller that has added a finalizer removes it".to_owned());
         finding.evidence.extend(controllers.iter().cloned());
-        let fix = if controllers.is_empty() {
-            Fix::simulated("remove the finalizer, if its controller is permanently gone").set(
-                id.clone(),
-                "metadata.finalizers",
-                builtin,
-            )
+        finding = if controllers.is_empty() {
+            let fix = Fix::simulated("remove the finalizer, if its controller is permanently gone");
+            finding.fix_field(fix, builtin)
         } else {
-            Fix::guess("make its controller run, and read the log of that")
+            finding.advice("make its controller run, and read the log of that")
         };
-        finding = finding.fix(fix);
     }
     findings.push(finding);
     Ok(findings)

@@ -26,7 +26,6 @@ use crate::context::{Context, ExplainResult};
 
 /// Time after a rollout in which it is a likely cause of a failure.
 const RECENT_ROLLOUT: SignedDuration = SignedDuration::from_hours(1);
-const MAX_UNAVAILABLE: &str = "spec.strategy.rollingUpdate.maxUnavailable";
 
 /// ReplicaSet with its pods.
 struct Set {
@@ -160,12 +159,13 @@ fn paused(id: ObjectId, has_changes: bool) -> Finding {
         "a change will not be rolled out"
     };
 
-    let fix = Fix::simulated("resume the rollout")
-        .set(id.clone(), "spec.paused", false)
-        .command(format!("orlop rollout resume {}", id.arguments()));
+    let fix =
+        Fix::simulated("resume the rollout").command(format!("orlop rollout resume {}", id.arguments()));
     let fix = if has_changes { fix.risk(Risk::RestartsPods) } else { fix };
 
-    Finding::notice("Paused", id, format!("is paused, so {effect}")).field("spec.paused").fix(fix)
+    Finding::notice("Paused", id, format!("is paused, so {effect}"))
+        .field("spec.paused")
+        .fix_field(fix, false)
 }
 
 /// Returns the revision to compare with, if the current one does not work.
@@ -261,13 +261,11 @@ fn leaves_room(cx: &Context<'_>, pod: &Pod) -> bool {
 }
 
 fn no_surge(id: ObjectId) -> Finding {
-    let fix = Fix::simulated("set maxUnavailable to 1, so that an old pod stops before its successor starts")
-        .set(id.clone(), MAX_UNAVAILABLE, 1)
-        .risk(Risk::RestartsPods);
+    let fix = Fix::simulated("set maxUnavailable to 1, so that an old pod stops before its successor starts");
     Finding::broken("NoRoomForSurge", id, "may stop no old pod before an additional (surge) pod is available")
-        .field(MAX_UNAVAILABLE)
+        .field("spec.strategy.rollingUpdate.maxUnavailable")
         .evidence("maxUnavailable amounts to 0 pods; percentages are rounded down")
-        .fix(fix)
+        .fix_field(fix.risk(Risk::RestartsPods), 1)
 }
 
 fn add_root(finding: &mut Finding, root: &Finding) {

@@ -78,7 +78,7 @@ pub fn explain(cx: &Context<'_>, budget: &PodDisruptionBudget) -> ExplainResult 
 
     // A budget that requires all of its pods never allows an eviction. Any other is used up for the moment.
     let drained = on_cordoned_nodes(cx, &pods);
-    let mut finding = if desired >= status.expected_pods.unwrap_or(0) {
+    let finding = if desired >= status.expected_pods.unwrap_or(0) {
         let field = if spec.max_unavailable.is_some() { "spec.maxUnavailable" } else { "spec.minAvailable" };
         let verdict = if drained.is_empty() { Verdict::Notice } else { Verdict::Broken };
         let summary = if spec.max_unavailable.is_some() {
@@ -89,12 +89,14 @@ pub fn explain(cx: &Context<'_>, budget: &PodDisruptionBudget) -> ExplainResult 
         let message = format!("never allows an eviction, such as that of pod/{}: {counts}", first.name());
         Finding::new(verdict, "NeverAllowsDisruption", id, message).field(field).advice(summary)
     } else {
-        let causes = unavailable(cx, &pods);
-        let verdict = Verdict::of(&causes).max(Verdict::Starting);
-        Finding::new(verdict, "BudgetUsedUp", id, format!("allows no eviction now: {counts}")).because(causes)
+        Finding::waiting(
+            "BudgetUsedUp",
+            id,
+            format!("allows no eviction now: {counts}"),
+            unavailable(cx, &pods),
+        )
     };
-    finding.evidence.extend(drained);
-    Ok(vec![finding])
+    Ok(vec![finding.with_evidence(drained)])
 }
 
 /// Returns the finding that another budget selects one of the pods too.

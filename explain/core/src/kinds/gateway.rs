@@ -36,16 +36,11 @@ pub fn problems(cx: &Context<'_>, gateway: &Gateway, listeners: &[usize]) -> Vec
     // The status says enough if the class cannot be read.
     let found = cx.get::<GatewayClass>("", class);
     if matches!(found, Ok(None)) {
-        let fix = Fix::simulated(format!("use the class {OWN_CLASS}")).set(
-            id.clone(),
-            "spec.gatewayClassName",
-            OWN_CLASS,
-        );
+        let fix = Fix::simulated(format!("use the class {OWN_CLASS}"));
         let message = format!("is not served: the GatewayClass {class} does not exist");
-        let mut finding =
-            Finding::broken("ClassNotFound", id, message).field("spec.gatewayClassName").fix(fix);
-        finding.evidence.extend(alternatives::of(cx, &ObjectId::named::<GatewayClass>("", class)));
-        return vec![finding];
+        let finding = Finding::broken("ClassNotFound", id, message).field("spec.gatewayClassName");
+        let others = alternatives::of(cx, &ObjectId::named::<GatewayClass>("", class));
+        return vec![finding.with_evidence(others).fix_field(fix, OWN_CLASS)];
     }
     let order = conditions(status).find(|condition| condition["type"] == acme_core::source::CONDITION);
     let uses_tls = listeners

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use api_typed::condition::HasConditions as _;
 use api_typed::object::Object as _;
 use api_typed::pod::{container_statuses, is_active, phase};
-use explain_types::fix::{Fix, Write};
+use explain_types::fix::Fix;
 use explain_types::{Finding, ObjectId, Verdict};
 use k8s_openapi::api::batch::v1::{Job, JobCondition, JobSpec};
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
@@ -34,9 +34,10 @@ pub fn explain(cx: &Context<'_>, job: &Job) -> ExplainResult {
         return Ok(vec![has_failed(cx, job, spec, failure, &pods)]);
     }
     if spec.suspend == Some(true) {
-        let resume = Write::set(id.clone(), "spec.suspend", false);
-        let fix = Fix::guess("resume it, unless a queue is meant to do that").write(resume);
-        return Ok(vec![Finding::notice("Suspended", id, "is suspended").field("spec.suspend").fix(fix)]);
+        let finding = Finding::notice("Suspended", id, "is suspended").field("spec.suspend");
+        return Ok(vec![
+            finding.fix_field(Fix::guess("resume it, unless a queue is meant to do that"), false),
+        ]);
     }
     if spec.parallelism == Some(0) {
         return Ok(vec![
@@ -123,12 +124,9 @@ fn last_failure(cx: &Context<'_>, pods: &[Arc<Pod>]) -> Vec<Finding> {
         .find_map(|status| Some((status, exit_code(status).filter(|code| *code != 0)?)));
     let Some((container, code)) = ended else { return vec![Finding::broken("Failed", id, "has failed")] };
     let message = format!("has failed: container {} has exited with code {code}", container.name);
-    let mut finding = Finding::broken("Failed", id, message);
     let log = cx.log(pod, &container.name, false).unwrap_or_default();
-    finding
-        .evidence
-        .extend(log.iter().skip(log.len().saturating_sub(LOG_LINES)).map(|line| format!("log: {line}")));
-    vec![finding]
+    let last = log.iter().skip(log.len().saturating_sub(LOG_LINES));
+    vec![Finding::broken("Failed", id, message).with_evidence(last.map(|line| format!("log: {line}")))]
 }
 
 /// Returns the finding that a container keeps a pod running after another one has succeeded.

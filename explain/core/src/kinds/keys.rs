@@ -14,10 +14,9 @@ pub fn check(cx: &Context<'_>) -> Vec<Finding> {
 
     if let Some((start, end)) = validity(&plane.ca) {
         let verdict = expiry::verdict(start, end, cx.now());
-        let mut finding = Finding::new(verdict, "CertificateExpiry", id("ca"), expiry::text(end, cx.now()));
+        let finding = Finding::new(verdict, "CertificateExpiry", id("ca"), expiry::text(end, cx.now()));
         let fix = Fix::guess("replace the CA").command("orlop key rotate ca");
-        finding.fixes.extend((verdict != Verdict::Healthy).then_some(fix));
-        findings.push(finding);
+        findings.push(finding.optional_fix((verdict != Verdict::Healthy).then_some(fix)));
     }
 
     let keys = &plane.keys;

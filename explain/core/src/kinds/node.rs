@@ -101,11 +101,10 @@ fn duplicate_machine(node: &Node) -> Option<Finding> {
 pub(super) fn cordoned(name: &str, verdict: Verdict) -> Finding {
     let id = ObjectId::named::<Node>("", name);
     let fix = Fix::simulated(format!("uncordon {name}, if its maintenance is over"))
-        .set(id.clone(), "spec.unschedulable", false)
         .command(format!("orlop uncordon {}", quote(name)));
     Finding::new(verdict, "Cordoned", id, "is cordoned, so it gets no new pods")
         .field("spec.unschedulable")
-        .fix(fix)
+        .fix_field(fix, false)
 }
 
 /// Returns the finding that budgets forbid the eviction of pods of a node. Its pods work, so it is only a notice.
@@ -175,7 +174,7 @@ fn readiness(cx: &Context<'_>, node: &Node) -> Option<Finding> {
         None => Finding::broken("NeverReported", id, "is not ready: its agent has never reported")
             .fix(check_agent),
     };
-    Some(ready.map(describe).into_iter().fold(finding.field("status.conditions"), Finding::evidence))
+    Some(finding.field("status.conditions").with_evidence(ready.map(describe)))
 }
 
 fn describe(condition: &NodeCondition) -> String {

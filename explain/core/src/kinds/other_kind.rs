@@ -45,11 +45,10 @@ fn of_condition(id: &ObjectId, object: &Value, condition: &Value) -> Finding {
     // Alerts leave out the evidence, because the text of an operator can quote anything. The reason is one word.
     let why = if text("reason").is_empty() { String::new() } else { format!(" ({})", text("reason")) };
     let message = format!("has the condition {}={}{why}", text("type"), text("status"));
-    let mut finding = Finding::new(verdict, reason, id.clone(), message);
     let details: Vec<&str> =
         [text("reason"), text("message")].into_iter().filter(|part| !part.is_empty()).collect();
-    finding.evidence.extend((!details.is_empty()).then(|| details.join(": ")));
-    finding
+    let evidence = (!details.is_empty()).then(|| details.join(": "));
+    Finding::new(verdict, reason, id.clone(), message).with_evidence(evidence)
 }
 
 #[test]

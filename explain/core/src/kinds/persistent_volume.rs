@@ -19,8 +19,7 @@ pub fn explain(cx: &Context<'_>, volume: &PersistentVolume) -> ExplainResult {
             let advice =
                 key.map(|key| Fix::guess(format!("delete {}, if its data is not needed", key.arguments())));
             let message = format!("stays Terminating while it is bound to the claim {claim}");
-            let finding = Finding::broken("InUse", id, message);
-            advice.into_iter().fold(finding.field("spec.claimRef"), Finding::fix)
+            Finding::broken("InUse", id, message).field("spec.claimRef").optional_fix(advice)
         }
         "Bound" => Finding::healthy("Bound", id, format!("is bound to the claim {claim}")),
         "Available" if claim.is_empty() => Finding::healthy("Available", id, "is available for a claim"),
@@ -40,16 +39,9 @@ pub fn explain(cx: &Context<'_>, volume: &PersistentVolume) -> ExplainResult {
                 Finding::starting("Reclaiming", id, "is Released, and waits for its provisioner to delete it")
             }
         },
-        "Failed" => {
-            let finding = Finding::broken("ReclaimFailed", id, "cannot be reclaimed")
-                .field("spec.persistentVolumeReclaimPolicy");
-            volume
-                .status
-                .as_ref()
-                .and_then(|status| status.message.clone())
-                .into_iter()
-                .fold(finding, Finding::evidence)
-        }
+        "Failed" => Finding::broken("ReclaimFailed", id, "cannot be reclaimed")
+            .field("spec.persistentVolumeReclaimPolicy")
+            .with_evidence(volume.status.as_ref().and_then(|status| status.message.clone())),
         _ => Finding::starting("Pending", id, "is not available yet"),
     };
     Ok(vec![finding])

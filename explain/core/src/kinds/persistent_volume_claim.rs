@@ -49,9 +49,8 @@ pub fn explain(cx: &Context<'_>, claim: &PersistentVolumeClaim) -> ExplainResult
         return Ok(vec![Finding::healthy("WaitForFirstConsumer", id, message)]);
     };
     let causes = cx.causes(&ObjectId::of::<Pod>(pod));
-    let verdict = Verdict::of(&causes).max(Verdict::Starting);
     let message = format!("gets its volume when the pod {} is scheduled", pod.name());
-    Ok(vec![Finding::new(verdict, "WaitForPodScheduled", id, message).because(causes)])
+    Ok(vec![Finding::waiting("WaitForPodScheduled", id, message, causes)])
 }
 
 /// Adds what endangers the data of a bound claim, although its pods work.
@@ -126,9 +125,7 @@ fn user(cx: &Context<'_>, claim: &PersistentVolumeClaim, pod: &Pod) -> Finding {
     let id = ObjectId::of(pod);
     if pod.is_terminating() {
         let causes = cx.causes(&id);
-        let verdict = Verdict::of(&causes).max(Verdict::Starting);
-        return Finding::new(verdict, "StopsUsingClaim", id, "uses the claim until it has stopped")
-            .because(causes);
+        return Finding::waiting("StopsUsingClaim", id, "uses the claim until it has stopped", causes);
     }
     let volume = pod_claims(pod).find(|used| used.name == claim.name()).map(|used| used.volume.name.as_str());
     let mut volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());

@@ -115,11 +115,10 @@ fn terminating(subject: &Subject<'_>) -> Finding {
         return Finding::starting("Terminating", subject.id(), "is shutting down");
     }
 
-    let mut finding = Finding::broken("StuckTerminating", subject.id(), message)
+    Finding::broken("StuckTerminating", subject.id(), message)
         .evidence("its grace period has been over for more than a minute")
-        .advice("read in the log of its node why a container does not stop or a volume stays mounted");
-    finding.evidence.extend(last_of_node(subject).map(|event| format!("last event: {}", event.message)));
-    finding
+        .advice("read in the log of its node why a container does not stop or a volume stays mounted")
+        .with_evidence(last_of_node(subject).map(|event| format!("last event: {}", event.message)))
 }
 
 /// Returns the last event, except for that of the scheduler, whose time is more precise and can seem later.
@@ -148,9 +147,8 @@ fn node_problem(subject: &Subject<'_>, name: &str) -> Option<Finding> {
             Fix::guess(format!("{summary}, and create {} again", template.object))
         };
         let message = format!("is bound to node {name}, which does not exist");
-        let mut finding = Finding::broken("NodeNotFound", subject.id(), message).field("spec.nodeName");
-        finding.evidence = cx.not_found(&id).evidence;
-        return Some(finding.fix(fix));
+        let finding = Finding::broken("NodeNotFound", subject.id(), message).field("spec.nodeName");
+        return Some(finding.with_evidence(cx.not_found(&id).evidence).fix(fix));
     };
     if node.true_condition("Ready").is_some() && super::node::silence(cx, name).is_none() {
         return None;
@@ -217,16 +215,14 @@ fn setting_up(subject: &Subject<'_>) -> Finding {
         }
         _ => (Verdict::Starting, "Creating", "is being started by its node".to_owned()),
     };
-    let mut finding = Finding::new(verdict, reason, subject.id(), message);
-    finding.evidence.extend(
-        last.map(|event| format!("last event, {} ago: {}", duration(subject.age(event.time)), event.message)),
-    );
+    let evidence =
+        last.map(|event| format!("last event, {} ago: {}", duration(subject.age(event.time)), event.message));
     if let Some(node) = node_name(subject.pod).filter(|_| verdict != Verdict::Starting) {
         let mut problems = subject.cx.causes(&ObjectId::named::<Node>("", node));
         problems.retain(|problem| problem.verdict >= verdict);
         causes.extend(problems);
     }
-    finding.because(causes)
+    Finding::new(verdict, reason, subject.id(), message).with_evidence(evidence).because(causes)
 }
 
 /// Returns the verdict about a start that is overdue. A large image or volume can take that long without a fault.
@@ -256,20 +252,16 @@ fn not_ready(subject: &Subject<'_>) -> Finding {
         containers.iter().find(|it| it.running_since().is_none() && it.current_exit().is_none_or(is_lost))
     {
         let verdict = if age > START_SECONDS { overdue_verdict(subject, &[]) } else { Verdict::Starting };
-        let mut finding =
-            Finding::new(verdict, "Creating", subject.id(), format!("waits for the start of its {waiting}"));
-        finding
-            .evidence
-            .extend(subject.events().last().map(|event| format!("last event: {}", event.message)));
-        return finding;
+        let message = format!("waits for the start of its {waiting}");
+        let evidence = subject.events().last().map(|event| format!("last event: {}", event.message));
+        return Finding::new(verdict, "Creating", subject.id(), message).with_evidence(evidence);
     }
     if let Some(finding) = gates::explain(subject, age) {
         return finding;
     }
     // The node controller marks the pods of a lost node like this. The caller may be unable to read that node.
-    let mut finding =
-        Finding::unknown("NotReady", subject.id(), "is not ready, although its containers were");
-    finding.evidence.extend(ready.and_then(|ready| ready.message.clone()));
+    let finding = Finding::unknown("NotReady", subject.id(), "is not ready, although its containers were")
+        .with_evidence(ready.and_then(|ready| ready.message.clone()));
     let node = node_name(pod).map(|node| subject.cx.causes(&ObjectId::named::<Node>("", node)));
     finding.because(node.unwrap_or_default())
 }

@@ -133,10 +133,9 @@ impl Refusal<'_> {
         };
         let id = ObjectId::new(webhook_configuration::GROUP, kind, "", name);
         let why = self.after("denied request: ").unwrap_or(self.message);
-        let mut finding = Finding::broken("PolicyDenies", id, format!("denies them: {why}"));
-        finding
-            .evidence
-            .extend(self.between("with binding '", "'").map(|name| format!("its binding is {name}")));
+        let binding = self.between("with binding '", "'").map(|name| format!("its binding is {name}"));
+        let finding =
+            Finding::broken("PolicyDenies", id, format!("denies them: {why}")).with_evidence(binding);
         Some(finding.advice("change the template so that it satisfies the policy"))
     }
 

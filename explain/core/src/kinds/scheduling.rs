@@ -90,14 +90,10 @@ fn explain(cx: &Context<'_>, pod: &Pod, info: &PodInfo, template: &PodTemplate) 
     let reasons = match result {
         Ok(reasons) => reasons,
         Err(reason) => {
-            let verdict = Verdict::of(&claims).max(Verdict::Starting);
+            let evidence = claims.is_empty().then(|| reason.to_string());
             let finding =
-                Finding::new(verdict, "WaitsForClaim", id, "cannot be scheduled without its claims");
-            return if claims.is_empty() {
-                finding.evidence(reason.to_string())
-            } else {
-                finding.because(claims)
-            };
+                Finding::waiting("WaitsForClaim", id, "cannot be scheduled without its claims", claims);
+            return finding.with_evidence(evidence);
         }
     };
     if reasons.is_empty() {
@@ -163,7 +159,7 @@ fn reported(cx: &Context<'_>, pod: &Pod, claims: Vec<Finding>) -> Finding {
             // A claim that cannot be read need not be the cause.
             let finding = Finding::broken("Unschedulable", id, "fits on no node")
                 .evidence(format!("the scheduler reports: {message}"));
-            return needs::of(pod, message).into_iter().fold(finding, Finding::evidence);
+            return finding.with_evidence(needs::of(pod, message));
         }
         None if cx.age(pod.creation_timestamp()) < BINDING => {
             Finding::starting("Scheduling", id, "waits for the scheduler")
@@ -188,10 +184,7 @@ fn fits(cx: &Context<'_>, cluster: &Cluster, pod: &Pod, node: &str) -> Finding {
     let finding =
         Finding::unknown("NotScheduled", id, format!("fits on {node}, but has not been bound to it"));
     let attempt = last_attempt(pod).map(|message| format!("the last attempt of the scheduler: {message}"));
-    attempt
-        .into_iter()
-        .fold(finding, Finding::evidence)
-        .advice("if this lasts, check the servers with: orlop status")
+    finding.with_evidence(attempt).advice("if this lasts, check the servers with: orlop status")
 }
 
 fn last_attempt(pod: &Pod) -> Option<&str> {
@@ -252,13 +245,8 @@ impl Unschedulable<'_> {
             1 => "does not fit on the only node".to_owned(),
             count => format!("fits on none of the {count} nodes"),
         };
-        let verdict = Verdict::of(&causes).max(Verdict::Starting);
-        let finding = Finding::new(verdict, "Unschedulable", ObjectId::of(self.pod), message);
-        self.summary()
-            .into_iter()
-            .chain(self.shared_local_claim())
-            .fold(finding, Finding::evidence)
-            .because(causes)
+        let finding = Finding::waiting("Unschedulable", ObjectId::of(self.pod), message, causes);
+        finding.with_evidence(self.summary()).with_evidence(self.shared_local_claim())
     }
 
     fn causes(&self, node: &NodeInfo, reason: &Reason) -> Vec<Finding> {

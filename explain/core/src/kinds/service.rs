@@ -16,7 +16,7 @@ use api_typed::pod::{addresses, is_ready, is_terminal};
 use api_typed::service::cluster_ips;
 use cidr_core::IpFamily;
 use controller_core::network_rules::{managed_selector, publishes_not_ready};
-use explain_types::{Finding, Fix, ObjectId, Permission, Verdict, Write};
+use explain_types::{Finding, Fix, ObjectId, Permission, Verdict};
 use k8s_openapi::api::core::v1::{Endpoints, Pod, Service, ServicePort};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
@@ -357,10 +357,9 @@ pub(super) fn alias(cx: &Context<'_>, id: ObjectId, name: &str) -> Finding {
         let message = format!(
             "is an ExternalName alias of {name}, which is not resolved: search domains do not apply to an alias"
         );
-        let write = Write::set(id.clone(), "spec.externalName", full.as_str());
-        let fix = Fix::simulated(format!("use the fully qualified name {full}")).write(write);
+        let fix = Fix::simulated(format!("use the fully qualified name {full}"));
         let finding = Finding::broken("AliasNotQualified", id, message).field("spec.externalName");
-        return finding.evidence(format!("the fully qualified name is {full}")).fix(fix);
+        return finding.evidence(format!("the fully qualified name is {full}")).fix_field(fix, full);
     }
     let message = format!("is an alias of {name}");
     let inner = name.strip_suffix(&format!(".svc.{}", cx.config().cluster_domain)).unwrap_or_default();
@@ -411,11 +410,9 @@ pub(super) fn load_balancer_problem(cx: &Context<'_>, service: &Service) -> Opti
             let message = "has no external address, and no controller has said why";
             let is_new = without_status(cx, service) == Verdict::Starting;
             let verdict = if is_new { Verdict::Starting } else { Verdict::Broken };
-            let mut finding = Finding::new(verdict, "NoExternalAddress", id, message);
-            finding.evidence.extend(
-                class.map(|class| format!("spec.loadBalancerClass leaves it to the controller of {class}")),
-            );
-            Some(finding)
+            let evidence =
+                class.map(|class| format!("spec.loadBalancerClass leaves it to the controller of {class}"));
+            Some(Finding::new(verdict, "NoExternalAddress", id, message).with_evidence(evidence))
         }
         _ => None,
     }

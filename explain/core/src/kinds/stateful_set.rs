@@ -17,8 +17,6 @@ use super::refusal::{self, MissingPods};
 use super::workload::{self, Replicas, revisions};
 use crate::context::{Context, ExplainResult};
 
-const PARTITION: &str = "spec.updateStrategy.rollingUpdate.partition";
-
 pub fn explain(cx: &Context<'_>, set: &StatefulSet) -> ExplainResult {
     let id = ObjectId::of(set);
     let spec = &set.spec;
@@ -77,12 +75,11 @@ pub fn explain(cx: &Context<'_>, set: &StatefulSet) -> ExplainResult {
 }
 
 fn partitioned(id: &ObjectId, held: usize, partition: i32) -> Finding {
-    let fix = Fix::simulated("set the partition to 0, to update all pods")
-        .set(id.clone(), PARTITION, 0)
-        .risk(Risk::RestartsPods);
+    let fix = Fix::simulated("set the partition to 0, to update all pods").risk(Risk::RestartsPods);
     let message =
         format!("leaves {held} pods outdated: those below its partition of {partition} are not updated");
-    Finding::notice("Partitioned", id.clone(), message).field(PARTITION).fix(fix)
+    let finding = Finding::notice("Partitioned", id.clone(), message);
+    finding.field("spec.updateStrategy.rollingUpdate.partition").fix_field(fix, 0)
 }
 
 /// Returns why the first missing pod is not created.
@@ -101,12 +98,13 @@ fn missing_pod(cx: &Context<'_>, set: &StatefulSet, pods: &[Arc<Pod>], wanted: u
         let claim_name = format!("{}-{name}", claim.name());
         let claim_id = ObjectId::named::<PersistentVolumeClaim>(set.namespace(), &claim_name);
         if cx.is_terminating(&claim_id) == Ok(true) {
-            let causes = cx.causes(&claim_id);
-            let verdict = Verdict::of(&causes).max(Verdict::Starting);
             let message = format!("creates pod {name} when its previous claim {claim_name} is deleted");
-            return Some(
-                Finding::new(verdict, "ClaimTerminating", ObjectId::of(set), message).because(causes),
-            );
+            return Some(Finding::waiting(
+                "ClaimTerminating",
+                ObjectId::of(set),
+                message,
+                cx.causes(&claim_id),
+            ));
         }
         let source = PersistentVolumeClaimVolumeSource { claim_name, read_only: None };
         volumes.retain(|volume| volume.name != claim.name());

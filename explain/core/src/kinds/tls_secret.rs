@@ -74,19 +74,19 @@ pub fn problem(
                 "takes its certificate from {secret}, which does not exist in namespace {}",
                 secret.namespace
             );
-            let mut finding = Finding::broken(SECRET_NOT_FOUND, owner.clone(), message).field(field);
-            finding.evidence = cx.namesakes(secret);
+            let finding = Finding::broken(SECRET_NOT_FOUND, owner.clone(), message).field(field);
+            let finding = finding.with_evidence(cx.namesakes(secret));
             // The answer names the permission if the Secrets cannot be listed.
-            finding.fixes.push(match replacement(cx, &secret.namespace, hosts).ok().flatten() {
-                Some(name) => Fix::simulated(format!(
-                    "use the Secret {name}, whose certificate is valid for the hostnames"
-                ))
-                .set(owner.clone(), field, name),
-                None => Fix::guess(
+            match replacement(cx, &secret.namespace, hosts).ok().flatten() {
+                Some(name) => {
+                    let summary =
+                        format!("use the Secret {name}, whose certificate is valid for the hostnames");
+                    finding.fix_field(Fix::simulated(summary), name)
+                }
+                None => finding.advice(
                     "create the Secret, or order a certificate with the annotation orlop.dev/acme-issuer",
                 ),
-            });
-            finding
+            }
         }
         Err(error) => error.finding(secret.clone()),
     };

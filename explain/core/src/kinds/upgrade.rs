@@ -43,7 +43,7 @@ fn unfinished(cx: &Context<'_>, cluster: &Cluster, rollout: &Rollout) -> Option<
     pending.first()?;
     let message = format!("has not reached {}", enumerate(pending.iter().map(|(host, _)| *host)));
     let allowed = SECONDS_PER_HOST.saturating_mul(rollout.hosts.len().try_into().unwrap_or(i64::MAX));
-    let mut finding = if age.is_none_or(|age| age <= allowed) {
+    let finding = if age.is_none_or(|age| age <= allowed) {
         Finding::starting("Upgrading", id, message + " yet")
     } else if pending.iter().all(|(host, phase)| phase.is_none() && host.starts_with("node/")) {
         // Such a node is off, which is a root cause of its own. It is upgraded when it returns.
@@ -51,10 +51,8 @@ fn unfinished(cx: &Context<'_>, cluster: &Cluster, rollout: &Rollout) -> Option<
     } else {
         Finding::broken("UpgradeStuck", id, message + " in time").fix(repeat)
     };
-    finding
-        .evidence
-        .extend(pending.iter().filter_map(|(host, phase)| Some(format!("{host}: {}", (*phase)?))));
-    Some(finding)
+    let phases = pending.iter().filter_map(|(host, phase)| Some(format!("{host}: {}", (*phase)?)));
+    Some(finding.with_evidence(phases))
 }
 
 fn version_skew(cluster: &Cluster) -> Option<Finding> {

@@ -197,10 +197,9 @@ fn missing(cx: &Context<'_>, pod: &Pod, used: &PodClaim<'_>, id: ObjectId) -> Fi
         let failure = events.iter().rev().find(|event| event.reason.as_deref() == Some("FailedBinding"));
         let finding =
             Finding::broken("NotCreated", id, "has not been created for the pod's ephemeral volume");
-        return failure.and_then(|event| event.message.clone()).into_iter().fold(finding, Finding::evidence);
+        return finding.with_evidence(failure.and_then(|event| event.message.clone()));
     }
-    let mut finding = cx.not_found(&id);
-    finding.evidence.extend(alternatives::of(cx, &id));
+    let mut finding = cx.not_found(&id).with_evidence(alternatives::of(cx, &id));
     if let Some(meant) = cx.similar_name(&id) {
         let field = format!("{}.persistentVolumeClaim.claimName", volume_path(pod, used.volume));
         let summary = format!("use the claim {meant}");
@@ -269,11 +268,8 @@ fn mount_failure(cx: &Context<'_>, pod: &Pod) -> Option<Finding> {
     let field = template.field(&volume_path(pod, volume));
     let message = format!("has the volume {name}, which {node} cannot mount");
     let finding = Finding::broken("MountFailed", template.object, message).field(field).evidence(cause);
-    let advice = volume
-        .host_path
-        .as_ref()
-        .map(|host| format!("create {} on {node}, or correct the path or its type", host.path));
-    Some(advice.map(Fix::guess).into_iter().fold(finding, Finding::fix))
+    let Some(host) = &volume.host_path else { return Some(finding) };
+    Some(finding.advice(format!("create {} on {node}, or correct the path or its type", host.path)))
 }
 
 /// Returns the finding that a node cannot mount the volume of a claim. The volume says what is mounted, not the pod.

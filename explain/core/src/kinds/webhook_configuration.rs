@@ -153,7 +153,7 @@ fn wrong_port(cx: &Context<'_>, owner: &ObjectId, field: &str, found: &Service, 
     };
     let summary = format!("call port {port} of the Service");
     let fix = if is_observed { Fix::observed(summary) } else { Fix::guess(summary) };
-    finding.fix(fix.set(owner.clone(), field, port))
+    finding.fix_field(fix, port)
 }
 
 fn backend(cx: &Context<'_>, id: &ObjectId, index: usize, hook: &Value) -> Vec<Finding> {
@@ -169,7 +169,7 @@ fn scaled_to_zero(cx: &Context<'_>, service: &ObjectId) -> Option<Finding> {
     deployments
         .retain(|it| it.spec.template.metadata.as_ref().is_some_and(|meta| selector.matches(&meta.labels)));
     let first = deployments.first().filter(|_| deployments.iter().all(|it| it.spec.replicas == Some(0)))?;
-    let id = ObjectId::of::<Deployment>(first);
-    let fix = Fix::guess("scale it to 1 replica").set(id.clone(), "spec.replicas", 1);
-    Some(Finding::broken("ScaledToZero", id, "is scaled to 0 replicas").field("spec.replicas").fix(fix))
+    let finding =
+        Finding::broken("ScaledToZero", ObjectId::of::<Deployment>(first), "is scaled to 0 replicas");
+    Some(finding.field("spec.replicas").fix_field(Fix::guess("scale it to 1 replica"), 1))
 }

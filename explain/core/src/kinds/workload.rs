@@ -176,12 +176,9 @@ pub fn without_cause(
     }
     let finding = Finding::broken("NoProgress", id, format!("{state}, and no cause was found"));
     let events = cx.events(workload).unwrap_or_default();
-    match events.iter().rev().find(|event| event.type_.as_deref() == Some("Warning")) {
-        Some(event) => {
-            finding.evidence(format!("last warning: {}", event.message.as_deref().unwrap_or_default()))
-        }
-        None => finding,
-    }
+    let last = events.iter().rfind(|event| event.type_.as_deref() == Some("Warning"));
+    let warning = last.map(|event| event.message.as_deref().unwrap_or_default());
+    finding.with_evidence(warning.map(|warning| format!("last warning: {warning}")))
 }
 
 /// Returns the finding that the update strategy `OnDelete` leaves pods outdated.

@@ -253,9 +253,9 @@ fn contradicted_by_probe(
         format!("sends plain HTTP to port {port} of the pods of {}, which speaks TLS", backend.service);
     let finding = Finding::broken("BackendNeedsTls", backend.owner.clone(), message);
     let finding = finding.evidence("their readiness probe succeeds on this port with the scheme HTTPS");
-    let write =
-        Write::set(backend.owner.clone(), "metadata.annotations[orlop.dev/backend-protocol]", "HTTPS");
-    Some(finding.field("metadata.annotations").fix(Fix::guess("use HTTPS to the backend").write(write)))
+    let field = "metadata.annotations[orlop.dev/backend-protocol]";
+    let fix = Fix::guess("use HTTPS to the backend").set(backend.owner.clone(), field, "HTTPS");
+    Some(finding.field("metadata.annotations").fix(fix))
 }
 
 // === impl Stage ===

@@ -118,12 +118,9 @@ pub(super) fn of_running(member: &Member<'_>) -> Vec<Finding> {
 
         // Without a service that is meant, it is often an optional one.
         let verdict = if has_failed && mistake.peer.is_some() { Verdict::Broken } else { Verdict::Notice };
-        let mut finding = Finding { verdict, ..mistake.finding };
         // Programs log the URLs that fail, with their passwords.
-        finding
-            .evidence
-            .extend(error.filter(|line| !line.contains('@')).map(|line| format!("log: {}", line.trim())));
-        Some(finding)
+        let logged = error.filter(|line| !line.contains('@')).map(|line| format!("log: {}", line.trim()));
+        Some(Finding { verdict, ..mistake.finding }.with_evidence(logged))
     });
     found.take(MAX_FINDINGS).collect()
 }
@@ -273,11 +270,8 @@ impl<'a> Client<'a> {
 
         let message = format!("connects to {address}, but no service has the name {host}");
         let names: Vec<&str> = others().map(|peer| peer.name.as_str()).collect();
-        let mut finding =
-            self.member.broken(UNKNOWN_HOST, &variable_key(address.variable.as_deref()), message);
-        finding
-            .evidence
-            .extend((!names.is_empty()).then(|| format!("the other services: {}", names.join(", "))));
+        let finding = self.member.broken(UNKNOWN_HOST, &variable_key(address.variable.as_deref()), message);
+        let evidence = (!names.is_empty()).then(|| format!("the other services: {}", names.join(", ")));
 
         let fix = match peer {
             Some(peer) => self.redirect(address, &peer.name, address.port),
@@ -287,7 +281,7 @@ impl<'a> Client<'a> {
                 self.member.origin.edit(fix, Vec::new())
             }
         };
-        Some(Mistake { finding: finding.fix(fix), peer })
+        Some(Mistake { finding: finding.with_evidence(evidence).fix(fix), peer })
     }
 
     /// Checks an address with the name of another service.
@@ -333,9 +327,8 @@ impl<'a> Client<'a> {
 
         let message =
             format!("connects to {address}, but the service {name} listens on port {}", all.join(", "));
-        let mut finding = self.member.broken("WrongPort", &key, message);
-        finding.fixes.extend(meant.map(|port| self.redirect(address, &address.host, Some(*port))));
-        Some(finding)
+        let fix = meant.map(|port| self.redirect(address, &address.host, Some(*port)));
+        Some(self.member.broken("WrongPort", &key, message).optional_fix(fix))
     }
 
     /// Returns the fix that replaces an address.

@@ -67,10 +67,8 @@ pub(super) fn amend(member: &Member<'_>, findings: &mut [Finding]) {
         .field(format!("{}.{field}", member.path()));
     if cause.is_none() {
         let lines = member.log(false);
-        failure.evidence = std::mem::take(&mut finding.evidence);
-        failure
-            .evidence
-            .extend(lines.iter().rev().take(LOG_LINES).rev().map(|line| format!("log: {}", line.trim())));
+        let last = lines.iter().rev().take(LOG_LINES).rev().map(|line| format!("log: {}", line.trim()));
+        failure = failure.with_evidence(std::mem::take(&mut finding.evidence)).with_evidence(last);
     }
     *finding = failure.because(cause);
 }

@@ -205,15 +205,11 @@ fn other_server(cx: &Context<'_>, pod: &Pod, host: &str) -> Finding {
     let is_complete = host.trim_end_matches('.').ends_with(&cx.config().cluster_domain);
     let verdict = if is_complete && policy != "None" { Verdict::Unknown } else { Verdict::Broken };
     let field = template.field("spec.dnsPolicy");
-    let fix = Fix::simulated(format!("use the dnsPolicy {wanted}")).set(
-        template.object.clone(),
-        field.as_str(),
-        wanted,
-    );
+    let fix = Fix::simulated(format!("use the dnsPolicy {wanted}"));
     let message = format!(
         "does not ask the cluster DNS for {host}: it has the dnsPolicy {policy}{with}, and needs {wanted}"
     );
-    Finding::new(verdict, "NotClusterDns", template.object, message).field(field).fix(fix)
+    Finding::new(verdict, "NotClusterDns", template.object, message).field(field).fix_field(fix, wanted)
 }
 
 /// Returns why a name that the zone lacks is not resolved. `None` if it can be a name outside of the cluster.
@@ -251,15 +247,9 @@ fn not_found(cx: &Context<'_>, pod: &Pod, host: &str) -> Option<Finding> {
         let message =
             format!("is not found as {host} from namespace {}: its name is {name}", pod.namespace());
         let fix = Fix::guess(format!("make the client connect to {name}"));
-        let mut finding =
-            Finding::broken(reason, ObjectId::of::<Service>(other), message).field(field).fix(fix);
-        let similar = cx.similar_name(&wanted);
-        finding.evidence.extend(
-            similar.map(|name| {
-                format!("namespace {} has a Service with a similar name: {name}", wanted.namespace)
-            }),
-        );
-        return Some(finding);
+        let finding = Finding::broken(reason, ObjectId::of::<Service>(other), message).field(field).fix(fix);
+        let line = |name| format!("namespace {} has a Service with a similar name: {name}", wanted.namespace);
+        return Some(finding.with_evidence(cx.similar_name(&wanted).map(line)));
     }
     Some(cx.not_found(&wanted).evidence(format!("so the name {host} is not resolved")))
 }

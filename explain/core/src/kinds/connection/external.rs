@@ -19,8 +19,6 @@ use crate::kinds::service::{self, Traffic, ports};
 use crate::kinds::{overlay_network, warnings};
 use crate::{Context, Destination, Unreadable};
 
-const POLICY: &str = "spec.externalTrafficPolicy";
-
 /// Port of a Service at which a connection arrives.
 pub(super) struct Entry {
     service: Arc<Service>,
@@ -148,17 +146,15 @@ fn without_local_endpoint(
     if nodes.contains(node) {
         return Ok(None);
     }
-    let id = ObjectId::of(found);
     let message = format!(
         "has the externalTrafficPolicy Local and no endpoint on {node}, which drops connections from other hosts and their pods"
     );
     let fix =
-        Fix::simulated("use the endpoints of all nodes; pods then no longer see the addresses of clients")
-            .set(id.clone(), POLICY, "Cluster");
-    let finding = Finding::broken("NoLocalEndpoints", id, message)
-        .field(POLICY)
+        Fix::simulated("use the endpoints of all nodes; pods then no longer see the addresses of clients");
+    let finding = Finding::broken("NoLocalEndpoints", ObjectId::of(found), message)
+        .field("spec.externalTrafficPolicy")
         .evidence(format!("its endpoints are on {}", Vec::from_iter(nodes).join(", ")));
-    Ok(Some(finding.fix(fix).advice("connect to a node that has an endpoint")))
+    Ok(Some(finding.fix_field(fix, "Cluster").advice("connect to a node that has an endpoint")))
 }
 
 /// Returns the findings of the policies. If they can see one of several addresses, the result is known only if it is the

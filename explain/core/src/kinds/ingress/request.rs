@@ -237,14 +237,13 @@ fn no_rule(ingress: &Ingress, host: &str, request: &str) -> Finding {
     if of_host.is_empty() {
         let mut hosts: Vec<&str> = all.iter().map(|path| path.host).collect();
         hosts.dedup();
-        let mut finding =
+        let finding =
             Finding::broken("NoRuleForHost", id, format!("has no rule for {host}, so the response is 404"))
                 .field("spec.rules")
                 .evidence(format!("its hostnames are {}; a wildcard stands for one label", hosts.join(", ")));
-        finding.fixes.extend(
-            closest(host, hosts).map(|name| Fix::guess(format!("ask for {name}, or correct that hostname"))),
-        );
-        return finding;
+        let fix =
+            closest(host, hosts).map(|name| Fix::guess(format!("ask for {name}, or correct that hostname")));
+        return finding.optional_fix(fix);
     }
 
     let would_match = |path: &&&Path<'_>| {
@@ -254,12 +253,8 @@ fn no_rule(ingress: &Ingress, host: &str, request: &str) -> Finding {
         let field = format!("{}.pathType", path.field);
         let message =
             format!("responds to {request} with 404: the path {} has the type Exact", path_text(path.spec));
-        let fix = Fix::simulated("use the type Prefix, which also matches the paths below it").set(
-            id.clone(),
-            field.as_str(),
-            "Prefix",
-        );
-        return Finding::broken("ExactPath", id, message).field(field).fix(fix);
+        let fix = Fix::simulated("use the type Prefix, which also matches the paths below it");
+        return Finding::broken("ExactPath", id, message).field(field).fix_field(fix, "Prefix");
     }
 
     let listed: Vec<String> =

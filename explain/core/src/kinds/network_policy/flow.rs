@@ -114,18 +114,16 @@ pub fn to_dns(cx: &Context<'_>, pod: &Pod) -> Result<Option<Finding>, Unreadable
         "drops the DNS queries (port 53/UDP) of {}, so no name is resolved",
         cx.pod_template(pod).object
     );
-    let mut finding = Finding::broken("DnsDropped", id, message).field("spec.egress").fix(fix);
-    finding.evidence.extend(observed(cx, &connection, &dropped.flow));
-    Ok(Some(finding))
+    let finding = Finding::broken("DnsDropped", id, message).field("spec.egress").fix(fix);
+    Ok(Some(finding.with_evidence(observed(cx, &connection, &dropped.flow))))
 }
 
 /// Returns the finding that a connection is dropped.
 pub fn check(cx: &Context<'_>, connection: &Connection<'_>) -> Result<Option<Finding>, Unreadable> {
     let Some(dropped) = evaluate(cx, connection)? else { return Ok(None) };
     let Connection { pod, direction, protocol, port, .. } = *connection;
-    if let Some(mut finding) = between_networks(cx, connection) {
-        finding.evidence.extend(observed(cx, connection, &dropped.flow));
-        return Ok(Some(finding));
+    if let Some(finding) = between_networks(cx, connection) {
+        return Ok(Some(finding.with_evidence(observed(cx, connection, &dropped.flow))));
     }
 
     let own = cx.pod_template(pod).object;

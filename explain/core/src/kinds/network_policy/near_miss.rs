@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use api_typed::component::label_selector;
 use api_typed::object::Object;
-use explain_types::{Finding, Fix, ObjectId, Write};
+use explain_types::{Finding, Fix, ObjectId};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::networking::v1::{
     NetworkPolicy, NetworkPolicyEgressRule, NetworkPolicyIngressRule, NetworkPolicyPeer, NetworkPolicyPort,
@@ -166,10 +166,10 @@ fn wrong_port(
     });
     if let Some(index) = of_service.filter(|_| client_port != port) {
         let field = format!("{path}.ports[{index}].port");
-        let fix = Fix::simulated(format!("allow port {port} instead")).set(id.clone(), field.as_str(), port);
+        let fix = Fix::simulated(format!("allow port {port} instead"));
         let message =
             format!("{drops}: it allows port {client_port} of the Service, but policies see the target port");
-        return Some(Finding::broken("PortOfService", id.clone(), message).field(field).fix(fix));
+        return Some(Finding::broken("PortOfService", id.clone(), message).field(field).fix_field(fix, port));
     }
     // A rule for all peers, such as one for DNS, says nothing about this one.
     (!rule.peers.is_empty()).then(|| {
@@ -228,10 +228,8 @@ fn wrong_peer(
         format!("its namespaceSelector needs the label {}, which namespace {name} lacks", label_list(wanted));
     let mut finding = finding("NamespaceLabelMissing", &field, detail);
     if wanted.len() == 1 && wanted.values().all(|value| value == name) {
-        let write = Write::set(id.clone(), format!("{field}.matchLabels"), json!({NAME_LABEL: name}));
-        finding.fixes.push(
-            Fix::simulated(format!("select the namespace by {NAME_LABEL}, which it always has")).write(write),
-        );
+        let fix = Fix::simulated(format!("select the namespace by {NAME_LABEL}, which it always has"));
+        finding.fixes.push(fix.set(id.clone(), format!("{field}.matchLabels"), json!({NAME_LABEL: name})));
     }
     Some(finding)
 }

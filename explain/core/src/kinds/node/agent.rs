@@ -83,9 +83,8 @@ fn pod_network(cx: &Context<'_>, node: &Node) -> Option<Finding> {
 
     let whom = if peers.is_empty() { "other nodes".to_owned() } else { enumerate(peers) };
     let advice = "let the firewalls of the nodes pass packets with pod addresses, including ICMP";
-    let mut finding = Finding::broken(POD_NETWORK, id, format!("cannot reach the pods of {whom}"));
-    finding.evidence.extend(reported.map(describe));
-    Some(finding.advice(advice))
+    let finding = Finding::broken(POD_NETWORK, id, format!("cannot reach the pods of {whom}"));
+    Some(finding.with_evidence(reported.map(describe)).advice(advice))
 }
 
 fn gateway(node: &Node) -> Option<Finding> {

@@ -129,16 +129,11 @@ pub fn unpublished_peers(subject: &Subject<'_>, lines: &[String]) -> Option<Find
     services.iter().find_map(|service| {
         let name = names.iter().find(|name| needs_readiness(subject, service, name))?;
         let id = ObjectId::of::<Service>(service);
-        let field = "spec.publishNotReadyAddresses";
         let summary = "set publishNotReadyAddresses, so that the pods find each other before they are ready";
-        let fix = Fix::guess(summary).set(id.clone(), field, true).risk(Risk::AffectsOthers);
-        let finding = Finding::broken(UNPUBLISHED, id, "has DNS records only for ready pods");
-        Some(
-            finding
-                .field(field)
-                .evidence(format!("its pods that are not ready fail to look up {name}"))
-                .fix(fix),
-        )
+        let finding = Finding::broken(UNPUBLISHED, id, "has DNS records only for ready pods")
+            .field("spec.publishNotReadyAddresses")
+            .evidence(format!("its pods that are not ready fail to look up {name}"));
+        Some(finding.fix_field(Fix::guess(summary).risk(Risk::AffectsOthers), true))
     })
 }
 

@@ -47,8 +47,7 @@ pub fn explain(container: &PodContainer<'_>, reason: &str, message: &str) -> Fin
     if oci::name::is_in_cluster(image) {
         finding = cluster_image::explain(container, image, finding);
         let advice = NODE_ERRORS.into_iter().find(|(parts, _)| mentions(error, parts));
-        finding.fixes.extend(advice.map(|(_, advice)| Fix::guess(advice)));
-        return finding;
+        return finding.optional_fix(advice.map(|(_, advice)| Fix::guess(advice)));
     }
     if let Some(fix) = cluster_image::own_image(container, image) {
         let line = "a short name means Docker Hub, but the namespace has an image with this name";

@@ -53,9 +53,7 @@ pub fn killed(container: &PodContainer<'_>, exit: &ContainerStateTerminated) -> 
     let lines = log::read(container, container.has_next_instance());
     let has_answered = is_timeout(failure) || status_of(failure).is_some();
     if !has_answered && let Some((evidence, fix)) = check.other_port(&lines) {
-        finding.evidence.push(evidence);
-        finding.evidence.extend(log::evidence(&lines));
-        return Some(finding.fix(fix));
+        return Some(finding.evidence(evidence).with_evidence(log::evidence(&lines)).fix(fix));
     }
 
     // More time does not help a program that cannot reach what it needs.
@@ -82,7 +80,7 @@ pub fn killed(container: &PodContainer<'_>, exit: &ContainerStateTerminated) -> 
     } else {
         finding
     };
-    Some(log::evidence(&lines).into_iter().fold(finding, |finding, line| finding.evidence(line)))
+    Some(finding.with_evidence(log::evidence(&lines)))
 }
 
 /// Whether the event of a kill belongs to an exit. Repeated events are rate limited, so the signal also counts.
@@ -120,8 +118,7 @@ pub fn not_ready(container: &PodContainer<'_>, since: Timestamp) -> Finding {
         // A program can answer with 404 until it has found its peers.
         let peers = peers.filter(|_| status_of(failure) == Some("404"));
         finding = if peers.is_some() { finding.because(peers) } else { finding.evidence(evidence).fix(fix) };
-        finding.evidence.extend(log::evidence(&lines));
-        return finding;
+        return finding.with_evidence(log::evidence(&lines));
     }
     // A program that is still starting refuses connections or answers with an error. This one is too slow.
     let is_repeated =

@@ -17,7 +17,7 @@ const THROTTLED_PERCENT: u8 = 50;
 const LIMIT_RANGER: &str = "kubernetes.io/limit-ranger";
 
 pub fn out_of_memory(container: &PodContainer<'_>) -> Finding {
-    let mut finding = match limit(container, "memory") {
+    let finding = match limit(container, "memory") {
         Some(limit) => {
             let message = format!("ran out of memory (OOMKilled) at its limit of {limit}");
             at_limit(container, container.broken("OutOfMemory", &message), "memory")
@@ -40,9 +40,7 @@ pub fn out_of_memory(container: &PodContainer<'_>) -> Finding {
     let in_memory =
         volumes.filter(|it| it.empty_dir.as_ref().is_some_and(|dir| dir.medium.as_deref() == Some("Memory")));
     finding
-        .evidence
-        .extend(in_memory.map(|it| format!("the files in the emptyDir {} count as memory", it.name)));
-    finding
+        .with_evidence(in_memory.map(|it| format!("the files in the emptyDir {} count as memory", it.name)))
 }
 
 /// Returns the finding that a memory limit is too low to start a container, as with a mistaken unit.

@@ -45,15 +45,13 @@ pub(super) fn not_named(
             .evidence("the port of a parent is that of a listener, not that of a backend");
     };
     let field = format!("{path}.sectionName");
-    let mut finding = no_listener(route, gateway, all, "NoMatchingParent", &format!("named {name}"));
+    let finding = no_listener(route, gateway, all, "NoMatchingParent", &format!("named {name}")).field(field);
     let names: Vec<&str> =
         all.iter().filter(|it| takes_kind(it, &route.kind)).map(|it| it.name.as_str()).collect();
     let only = names.first().copied().filter(|_| names.len() == 1);
     // Another listener can have another audience, so this is no more than a guess.
-    finding.fixes.extend(closest(name, names).or(only).map(|meant| {
-        Fix::guess(format!("use the listener {meant}")).set(route.clone(), field.as_str(), meant)
-    }));
-    finding.field(field)
+    let Some(meant) = closest(name, names).or(only) else { return finding };
+    finding.fix_field(Fix::guess(format!("use the listener {meant}")), meant)
 }
 
 /// Whether the protocol and `allowedRoutes.kinds` of a listener can permit a kind of route.

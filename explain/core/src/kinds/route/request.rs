@@ -195,10 +195,9 @@ fn no_rule(route: &Route<'_>, path: &str) -> Finding {
                 && PathMatch::Prefix(text.clone()).matches(path)
             {
                 let field = format!("{field}.path.type");
-                let fix =
-                    Fix::simulated("use the type PathPrefix").set(id.clone(), field.as_str(), "PathPrefix");
+                let fix = Fix::simulated("use the type PathPrefix");
                 let message = format!("does not get {path}: the path {text} has the type Exact");
-                return Finding::broken("ExactPath", id, message).field(field).fix(fix);
+                return Finding::broken("ExactPath", id, message).field(field).fix_field(fix, "PathPrefix");
             }
         }
     }

@@ -69,8 +69,7 @@ pub(super) fn without_pods(
     finding.evidence.extend(elsewhere.map(|namespace| {
         format!("pods in namespace {namespace} have them, but a Service selects only in its own namespace")
     }));
-    finding.evidence.extend(others.iter().take(MAX_SHOWN).map(|(labels, pod)| describe(labels, pod)));
-    Ok(finding)
+    Ok(finding.with_evidence(others.iter().take(MAX_SHOWN).map(|(labels, pod)| describe(labels, pod))))
 }
 
 fn missing<'s>(selector: &'s Labels, labels: &Labels) -> Vec<&'s String> {

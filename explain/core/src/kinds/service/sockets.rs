@@ -171,9 +171,9 @@ fn unknown_name(cx: &Context<'_>, service: &Service, index: usize, pod: &Pod) ->
         .field(format!("spec.ports[{index}].targetPort"));
     let declared = declared_ports(pod);
     let names: Vec<&str> = declared.iter().filter_map(|(_, port)| port.name.as_deref()).collect();
-    finding
-        .evidence
-        .extend((!names.is_empty()).then(|| format!("its ports have the names {}", names.join(", "))));
+    if !names.is_empty() {
+        finding.evidence.push(format!("its ports have the names {}", names.join(", ")));
+    }
     // Nothing listens on port 0, so the result has all open ports.
     if let Listening::No(open) = listening(cx, pod, protocol, 0) {
         finding.evidence.push(format!("it {}", listens_on(&open)));
@@ -193,12 +193,11 @@ fn wrong_target(
     let protocol = ports(service).get(index).map_or("TCP", protocol);
     let other = if protocol == "TCP" { "UDP" } else { "TCP" };
     if matches!(listening(cx, pod, other, number), Listening::Yes) {
-        let id = ObjectId::of(service);
         let field = format!("spec.ports[{index}].protocol");
-        let fix = Fix::observed(format!("use {other}")).set(id.clone(), field.as_str(), other);
         let message =
             format!("sends {protocol} to port {number}, but the program listens there with {other}");
-        return Finding::broken("WrongProtocol", id, message).field(field).fix(fix);
+        let finding = Finding::broken("WrongProtocol", ObjectId::of(service), message).field(field);
+        return finding.fix_field(Fix::observed(format!("use {other}")), other);
     }
     if open.is_empty() {
         return refused(service, number, not_listening(cx, pod, protocol, number, open));
@@ -213,19 +212,17 @@ fn wrong_target(
         let field = template.field(&format!("{path}.containerPort"));
         let message =
             format!("declares the port {} as {number}, but {}", name.unwrap_or_default(), listens_on(open));
-        let mut cause =
-            Finding::broken("WrongContainerPort", template.object.clone(), message).field(field.as_str());
+        let mut cause = Finding::broken("WrongContainerPort", template.object, message).field(field);
         if let Some(port) = meant {
-            let fix = Fix::observed(format!("declare port {port}")).set(template.object, field, port);
-            cause = cause.fix(fix).fix(retarget(service, index, port));
+            let fix = Fix::observed(format!("declare port {port}"));
+            cause = cause.fix_field(fix, port).fix(retarget(service, index, port));
         }
         return refused(service, number, cause);
     }
     let message = format!("sends traffic to port {number}, but {} {}", template.object, listens_on(open));
-    let mut finding = Finding::broken("WrongTargetPort", ObjectId::of(service), message)
-        .field(format!("spec.ports[{index}].targetPort"));
-    finding.fixes.extend(meant.map(|port| retarget(service, index, port)));
-    finding
+    Finding::broken("WrongTargetPort", ObjectId::of(service), message)
+        .field(format!("spec.ports[{index}].targetPort"))
+        .optional_fix(meant.map(|port| retarget(service, index, port)))
 }
 
 fn selects_too_much(

@@ -14,7 +14,7 @@ use api_typed::storage::{
     requested_bytes, storage_bytes, volume_access_modes,
 };
 use explain_types::fix::{Fix, Risk, Write};
-use explain_types::{Finding, ObjectId, Verdict};
+use explain_types::{Finding, ObjectId};
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::{CSIDriver, StorageClass};
@@ -80,8 +80,7 @@ pub(super) fn attached_elsewhere(
         format!("can be attached to one node only, and pod {} uses it on {other_node}", other.name());
     if other.is_terminating() {
         let causes = cx.causes(&ObjectId::named::<Node>("", other_node));
-        let verdict = Verdict::of(&causes).max(Verdict::Starting);
-        return Some(Finding::new(verdict, "WaitsForDetach", id, message).because(causes));
+        return Some(Finding::waiting("WaitsForDetach", id, message, causes));
     }
     let mut finding = Finding::broken("AttachedElsewhere", id, message).field("spec.accessModes");
     let workload = cx.pod_template(pod).object;
@@ -89,11 +88,10 @@ pub(super) fn attached_elsewhere(
         && cx.pod_template(other).object == workload
         && pod.controller() != other.controller()
     {
-        let recreate = Write::set(workload.clone(), "spec.strategy", json!({"type": "Recreate"}));
-        let fix = Fix::guess("stop the old pod first, with the strategy Recreate");
+        let fix = Fix::guess("stop the old pod first, with the strategy Recreate").risk(Risk::RestartsPods);
         let message = "keeps the old pod, which has the volume, until the new one is available";
         let root = Finding::broken("RolloutKeepsVolume", workload, message).field("spec.strategy");
-        finding = finding.because([root.fix(fix.write(recreate).risk(Risk::RestartsPods))]);
+        finding = finding.because([root.fix_field(fix, json!({"type": "Recreate"}))]);
     }
     Some(finding.fix(Fix::guess("run its pods on one node, or give each a claim of its own")))
 }
@@ -201,11 +199,8 @@ pub(super) fn with_more_space(
     }
     let larger =
         Quantity::from_value(capacity.saturating_mul(2).max(MIN_EXPANDED_BYTES), QuantityFormat::BinarySi);
-    let mut fix = Fix::guess(format!("expand the volume to {larger}")).write(Write::set(
-        ObjectId::of(claim),
-        REQUEST,
-        larger.to_string(),
-    ));
+    let fix = Fix::guess(format!("expand the volume to {larger}"));
+    let mut fix = fix.set(ObjectId::of(claim), REQUEST, larger.to_string());
     // Not every agent may grow a mounted file system, and a pod that fails loses nothing by a restart.
     if is_local && !is_ready(pod) {
         fix = remount(cx, fix, pod);

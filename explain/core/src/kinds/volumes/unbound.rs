@@ -64,12 +64,8 @@ pub fn class_problem(class: &StorageClass) -> Option<Finding> {
     let field =
         if matches!(error, Unsupported::ImmediateBinding(_)) { "volumeBindingMode" } else { "parameters" };
     let finding = Finding::broken("UnsupportedClass", ObjectId::of(class), "cannot provision volumes");
-    Some(
-        finding
-            .field(field)
-            .evidence(error.to_string())
-            .fix(Fix::guess(format!("correct {field}, and create the class again"))),
-    )
+    let advice = format!("correct {field}, and create the class again");
+    Some(finding.field(field).evidence(error.to_string()).advice(advice))
 }
 
 /// Returns what the controllers have reported, for a caller who may not read classes and volumes.
@@ -121,7 +117,7 @@ impl Unbound<'_> {
             (Some(owner), _) => finding.evidence(format!("it belongs to the claim {owner}")),
             (None, Err(mismatch)) => {
                 let finding = finding.field(field_of(mismatch)).evidence(self.describe(volume, mismatch));
-                self.adapt_to(volume, mismatch).into_iter().fold(finding, Finding::fix)
+                finding.optional_fix(self.adapt_to(volume, mismatch))
             }
         }
     }
@@ -155,10 +151,7 @@ impl Unbound<'_> {
         let adapt = mismatch
             .filter(|_| claim_ref(first).is_none())
             .and_then(|mismatch| self.adapt_to(first, mismatch));
-        adapt
-            .into_iter()
-            .fold(finding, Finding::fix)
-            .fix(Fix::guess("create a PersistentVolume that satisfies the claim"))
+        finding.optional_fix(adapt).advice("create a PersistentVolume that satisfies the claim")
     }
 
     /// Explains a claim whose class has neither a provisioner nor volumes.
@@ -190,7 +183,7 @@ impl Unbound<'_> {
         };
         if let Some(volume) = self.volumes.iter().find(is_selected) {
             finding = finding.evidence(self.describe(volume, Mismatch::StorageClass));
-            return self.adapt_to(volume, Mismatch::StorageClass).into_iter().fold(finding, Finding::fix);
+            return finding.optional_fix(self.adapt_to(volume, Mismatch::StorageClass));
         }
         let similar = closest(name, names()).filter(|_| class.is_none());
         let only = names().next().filter(|_| self.classes.len() == 1);
@@ -198,7 +191,7 @@ impl Unbound<'_> {
             .or(self.default_class().map(|class| class.name()))
             .or(only)
             .filter(|meant| *meant != name);
-        meant.map(|meant| self.use_class(meant)).into_iter().fold(finding, Finding::fix)
+        finding.optional_fix(meant.map(|meant| self.use_class(meant)))
     }
 
     fn unsupported(&self, class: &StorageClass) -> Option<Finding> {
@@ -208,11 +201,8 @@ impl Unbound<'_> {
         let error = local_volume::check_claim(self.claim).err().filter(|_| class.provisioner == DRIVER)?;
         let field = if error == Unsupported::Selector { "selector" } else { "volumeAttributesClassName" };
         let finding = self.broken("UnsupportedClaim", &format!("spec.{field}"), "gets no local volume");
-        Some(finding.evidence(error.to_string()).fix(self.recreate(
-            &format!("without {field}"),
-            field,
-            Value::Null,
-        )))
+        let fix = self.recreate(&format!("without {field}"), field, Value::Null);
+        Some(finding.evidence(error.to_string()).fix(fix))
     }
 
     /// Explains a claim that has been passed to its provisioner.
@@ -254,9 +244,8 @@ impl Unbound<'_> {
             let finding = self.broken("ProvisionerNotInstalled", CLASS_FIELD, message).evidence(
                 "it has no CSIDriver, has not reacted to the claim, and has created no other volume",
             );
-            let finding =
-                default.map(|default| self.use_class(default.name())).into_iter().fold(finding, Finding::fix);
-            return finding.fix(Fix::guess(format!("install {provisioner}")));
+            let fix = default.map(|default| self.use_class(default.name()));
+            return finding.optional_fix(fix).advice(format!("install {provisioner}"));
         }
         if age < PROVISIONING {
             let message = format!("waits for {provisioner} to create its volume");
@@ -292,34 +281,23 @@ impl Unbound<'_> {
         let cause = Finding::broken("SchedulerBypassed", template.object.clone(), message)
             .field(template.field("spec.nodeName"))
             .fix(fix);
-        Some(
-            self.broken(
-                "NoNodeSelected",
-                "",
-                "is only bound when the scheduler selects a node (WaitForFirstConsumer)",
-            )
-            .because([cause]),
-        )
+        let message = "is only bound when the scheduler selects a node (WaitForFirstConsumer)";
+        Some(self.broken("NoNodeSelected", "", message).because([cause]))
     }
 
     fn released(&self, volume: &PersistentVolume) -> Finding {
-        let id = ObjectId::of(volume);
         let previous = claim_key(volume);
         let name = previous.as_ref().map(ToString::to_string).unwrap_or_default();
         let message = format!("is Released: it still refers to the deleted claim {name}, and keeps its data");
-        let finding = Finding::broken("Released", id.clone(), message).field("spec.claimRef");
+        let finding = Finding::broken("Released", ObjectId::of(volume), message).field("spec.claimRef");
         if reclaim_policy(volume) == "Delete" {
             return finding.evidence("its reclaim policy is Delete, so it is about to be deleted");
         }
         // Without a `claimRef`, any other claim could get the data.
         let reference = json!({"namespace": self.claim.namespace(), "name": self.claim.name()});
-        let fix = Fix::simulated("reserve the volume with its data for the claim").write(Write::set(
-            id,
-            "spec.claimRef",
-            reference,
-        ));
+        let fix = Fix::simulated("reserve the volume with its data for the claim");
         let is_own = previous.is_some_and(|previous| &*previous.namespace == self.claim.namespace());
-        finding.fix(if is_own { fix } else { fix.risk(Risk::WeakensSecurity) })
+        finding.fix_field(if is_own { fix } else { fix.risk(Risk::WeakensSecurity) }, reference)
     }
 
     fn describe(&self, volume: &PersistentVolume, mismatch: Mismatch) -> String {

@@ -43,9 +43,8 @@ pub fn explain(cx: &Context<'_>, replicas: &Replicas<'_>) -> Option<Finding> {
     };
     let evictions = events.iter().filter(|event| event.reason.as_deref() == Some("Evicted"));
     let why = evictions.max_by_key(|event| last_seen(event)).and_then(|event| event.message.as_deref());
-    let mut finding = Finding::new(verdict, "PodsFailed", id.clone(), message);
-    finding.evidence.extend(why.map(|why| format!("the last eviction: {why}")));
-    Some(finding)
+    let evidence = why.map(|why| format!("the last eviction: {why}"));
+    Some(Finding::new(verdict, "PodsFailed", id.clone(), message).with_evidence(evidence))
 }
 
 fn failures(cx: &Context<'_>, namespace: &str) -> Failures {

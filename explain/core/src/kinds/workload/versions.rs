@@ -40,5 +40,5 @@ pub fn explain(id: &ObjectId, pods: &[Arc<Pod>]) -> Option<Finding> {
     let finding = Finding::notice("SeveralDigests", id.clone(), message).fix(fix);
     let lines =
         digests.into_iter().take(4).map(|(digest, pods)| format!("{digest:.19} runs in {}", enumerate(pods)));
-    Some(lines.fold(finding, Finding::evidence))
+    Some(finding.with_evidence(lines))
 }
