@@ -13,6 +13,7 @@ use std::rc::Rc;
 
 use explain_types::{Finding, ObjectId, Verdict};
 use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::Node;
 
 pub(crate) use self::observe::mask;
 pub use self::registry::{ExplainResult, Registry};
@@ -167,6 +168,18 @@ impl<'a> Context<'a> {
         let mut findings = self.explain(id);
         findings.retain(|finding| !matches!(finding.verdict, Verdict::Healthy | Verdict::Notice));
         findings
+    }
+
+    /// Like [`Context::causes`], for the node with a name.
+    pub fn node_causes(&self, name: &str) -> Vec<Finding> {
+        self.causes(&ObjectId::named::<Node>("", name))
+    }
+
+    /// Returns those [`Context::node_causes`] that have one of the reasons.
+    pub fn node_problems(&self, name: &str, reasons: &[&str]) -> Vec<Finding> {
+        let mut causes = self.node_causes(name);
+        causes.retain(|cause| reasons.contains(&cause.reason.as_str()));
+        causes
     }
 
     /// Returns the findings about a connection from an object, or a request through it.

@@ -119,6 +119,24 @@ impl<'a> View<'a> {
         self.list_where(namespace, &|_| true)
     }
 
+    /// Returns an object if it is of the kind `K`, exists and can be read. The answer says why if it cannot be read.
+    pub fn find<K: TypedObject>(&self, id: &ObjectId) -> Option<Arc<K>> {
+        if id.is::<K>() { self.get(&id.namespace, &id.name).ok()? } else { None }
+    }
+
+    /// Like [`View::get`], for an optional check: the answer names no missing permission.
+    pub fn get_if_allowed<K: TypedObject>(&self, namespace: &str, name: &str) -> Option<Arc<K>> {
+        let is_allowed = self.may_get(&K::group(&()), &K::plural(&()), namespace, name);
+        if is_allowed { self.get(namespace, name).ok()? } else { None }
+    }
+
+    /// Like [`View::list`], for an optional check: the answer names no missing permission.
+    pub fn list_if_allowed<K: TypedObject>(&self, namespace: &str) -> Vec<Arc<K>> {
+        let is_allowed = self.may_list(&K::group(&()), &K::plural(&()), namespace);
+        // Error ignored: the answer names a read that has failed.
+        if is_allowed { self.list(namespace).unwrap_or_default() } else { Vec::new() }
+    }
+
     /// Returns the objects of all namespaces in which the caller may list them.
     pub fn list_visible<K: TypedObject>(&self) -> Visible<Arc<K>> {
         let Visible { items: stored, mut incomplete } = self.stored_visible(&K::group(&()), &K::plural(&()));

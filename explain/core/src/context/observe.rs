@@ -139,9 +139,8 @@ impl<'a> Context<'a> {
         let all = self.gateway_failures()?.unanswered.iter();
         let mut errors: Vec<_> = all.filter(|error| service_name(&error.service) == name).cloned().collect();
 
-        let [get, list] = ["get", "list"].map(|verb| explain_types::Permission::new(verb, "", "nodes", ""));
         for error in &mut errors {
-            if !self.may(&list, "") && !self.may(&get, &error.node) {
+            if !self.may_get("", "nodes", "", &error.node) {
                 error.node.clear();
             }
         }
@@ -225,9 +224,7 @@ impl<'a> Context<'a> {
 
     /// Returns a Secret with its values, if it exists and the caller may read it. It names no missing permission.
     pub fn readable_secret(&self, namespace: &str, name: &str) -> Option<Secret> {
-        let [get, list] =
-            ["get", "list"].map(|verb| explain_types::Permission::new(verb, "", "secrets", namespace));
-        if !self.may(&list, "") && !self.may(&get, name) {
+        if !self.may_get("", "secrets", namespace, name) {
             return None;
         }
         self.secret_with_values(namespace, name).ok().flatten()

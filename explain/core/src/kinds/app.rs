@@ -1,11 +1,8 @@
 //! Apps: what has become of the last revision, and the causes in its objects.
 
-use std::sync::Arc;
-
 use api_typed::app::{APP_LABEL, App, AppStatus, Phase, SERVICE_LABEL, WorkloadState};
 use api_typed::object::Object as _;
 use api_typed::storage::bound_volume_name;
-use apiserver_core::cluster_state::orlop_registry::{APPS, GROUP};
 use explain_types::apps::{self, SUCCEEDED, active_workloads, workload_id};
 use explain_types::fix::Write;
 use explain_types::{Finding, Fix, ObjectId, Risk, Verdict};
@@ -129,7 +126,8 @@ fn with_remedy(finding: Finding, status: &AppStatus) -> Finding {
 
 /// Returns why a Service of an App selects no pod, if its workload is not applied yet or is a Job.
 pub(super) fn service_without_pods(cx: &Context<'_>, service: &Service) -> Option<Finding> {
-    let app = owner(cx, service)?;
+    let owner = ObjectId::of_owner(service.namespace(), service.controller()?);
+    let app = owner.is::<App>().then(|| cx.get_if_allowed::<App>(&owner.namespace, &owner.name))??;
     let id = ObjectId::of(service);
     let status = app.status.as_ref()?;
     let label = service.label(SERVICE_LABEL);
@@ -151,14 +149,6 @@ pub(super) fn service_without_pods(cx: &Context<'_>, service: &Service) -> Optio
         _ => return None,
     };
     Some(effect("NoEndpoints", id, "has no endpoints", cx.causes(&cause)))
-}
-
-fn owner(cx: &Context<'_>, service: &Service) -> Option<Arc<App>> {
-    let owner = ObjectId::of_owner(service.namespace(), service.controller()?);
-    if !owner.is::<App>() || !cx.may_get(GROUP, APPS, &owner.namespace, &owner.name) {
-        return None;
-    }
-    cx.get::<App>(&owner.namespace, &owner.name).ok()?
 }
 
 #[test]

@@ -102,10 +102,7 @@ pub(super) fn hiding_volume(cx: &Context<'_>, pod: &Pod, path: &str) -> Option<S
 
 /// Adds the wrong addresses of the service that has failed a revision. The rollback has deleted its pods.
 pub(super) fn amend_app(cx: &Context<'_>, id: &ObjectId, findings: &mut Vec<Finding>) {
-    if !id.is::<App>() {
-        return;
-    }
-    let Ok(Some(app)) = cx.get::<App>(&id.namespace, &id.name) else { return };
+    let Some(app) = cx.find::<App>(id) else { return };
     let Some((workload, template)) = rolled_back_workload(&app) else { return };
     let is_failure = |finding: &Finding| finding.object == *id && finding.verdict == Verdict::Broken;
     let Some(index) = findings.iter().position(is_failure) else { return };

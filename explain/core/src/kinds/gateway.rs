@@ -142,7 +142,7 @@ pub fn of_condition(
 
 /// Returns the finding that nodes cannot listen on one of the ports, if the caller may see nodes.
 pub fn port_problem(cx: &Context<'_>, id: &ObjectId, ports: &[u16]) -> Option<Finding> {
-    let nodes = cx.may_list("", "nodes", "").then(|| cx.list::<Node>("").ok()).flatten()?;
+    let nodes = cx.list_if_allowed::<Node>("");
     let names_port = |message: &&str| {
         let mut numbers = message
             .split(':')

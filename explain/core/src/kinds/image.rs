@@ -103,7 +103,7 @@ pub fn lost_holders<'a>(cx: &Context<'_>, blobs: impl Iterator<Item = &'a BlobEn
     let holders: BTreeSet<_> = blobs.map(|blob| &blob.holders).collect();
     let lost: BTreeSet<_> =
         holders.into_iter().filter(|nodes| !nodes.iter().any(is_ready)).flatten().collect();
-    lost.into_iter().flat_map(|name| cx.causes(&ObjectId::named::<Node>("", name))).collect()
+    lost.into_iter().flat_map(|name| cx.node_causes(name)).collect()
 }
 
 /// Returns the finding about lost blobs. `holders` is the result of [`lost_holders`].

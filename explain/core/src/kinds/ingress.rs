@@ -74,7 +74,7 @@ pub fn explain(cx: &Context<'_>, ingress: &Ingress) -> ExplainResult {
     Ok(or_healthy(findings, Finding { evidence: effects::evidence(ingress), ..healthy }))
 }
 
-fn classes(cx: &Context<'_>) -> Result<Vec<Class>, Unreadable> {
+pub(super) fn classes(cx: &Context<'_>) -> Result<Vec<Class>, Unreadable> {
     Ok(cx.list::<IngressClass>("")?.iter().map(|class| class_of(class)).collect())
 }
 

@@ -71,10 +71,7 @@ pub fn explain(cx: &Context<'_>, node: &Node) -> ExplainResult {
 
 /// Adds what a node reports about its disk. That is no cause of the problems of its pods.
 pub fn amend_storage(cx: &Context<'_>, id: &ObjectId, findings: &mut Vec<Finding>) {
-    if !id.is::<Node>() {
-        return;
-    }
-    let Ok(Some(node)) = cx.get::<Node>("", &id.name) else { return };
+    let Some(node) = cx.find::<Node>(id) else { return };
     let Some(storage) = files::has_storage(&node).then(|| cx.storage(&id.name)).flatten() else { return };
 
     let mut more = Vec::from_iter(files::without_claim(cx, &node, storage));

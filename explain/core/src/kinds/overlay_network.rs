@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use api_typed::condition::HasConditions as _;
+use api_typed::node::is_node_ready;
 use api_typed::object::Object as _;
 use api_typed::pod::node_name;
 use explain_types::fix::Fix;
@@ -31,7 +31,7 @@ pub(super) struct Paths {
 /// Adds the network to the findings about a node. Other explanations do not see it: a pod that crashes does not do so
 /// because its node lacks a path to another one.
 pub fn amend_node(cx: &Context<'_>, id: &ObjectId, findings: &mut Vec<Finding>) {
-    if !id.is::<Node>() || !matches!(cx.get::<Node>("", &id.name), Ok(Some(_))) {
+    if cx.find::<Node>(id).is_none() {
         return;
     }
     let network = cx.cached("", || evaluate(cx));
@@ -78,7 +78,7 @@ fn evaluate(cx: &Context<'_>) -> Result<Network, Unavailable> {
         return Err(Unavailable::Forbidden(permission));
     }
     let is_down = |name: &str| {
-        matches!(cx.get::<Node>("", name), Ok(Some(node)) if node.true_condition("Ready").is_none())
+        matches!(cx.get::<Node>("", name), Ok(Some(node)) if !is_node_ready(&node))
             || super::node::silence(cx, name).is_some()
     };
     Ok(Network::of(status, servers, &is_down))
@@ -87,12 +87,8 @@ fn evaluate(cx: &Context<'_>) -> Result<Network, Unavailable> {
 /// Checks the paths from the node of a client to those of its endpoints. A caller who may not list nodes learns only
 /// whether they work, which the pods could find out themselves.
 pub(super) fn paths(cx: &Context<'_>, client: &Pod, endpoints: &[Arc<Pod>]) -> Paths {
-    let from = Vec::from_iter(node_name(client));
-    if from.is_empty() {
-        Paths::default()
-    } else {
-        check(cx, &ObjectId::of(client), &from, &targets(endpoints))
-    }
+    let Some(from) = node_name(client) else { return Paths::default() };
+    check(cx, &ObjectId::of(client), &[from], &targets(endpoints))
 }
 
 /// Returns the problems of the path from the node of a client to the node `to`, whose overlay address it connects to.
@@ -109,15 +105,10 @@ pub(super) fn forwarded(
     addresses: &[&str],
     endpoints: &[Arc<Pod>],
 ) -> Vec<Finding> {
-    let has_address = |node: &&Arc<Node>| {
-        let mut own = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
-        own.any(|it| addresses.contains(&it.address.as_str()))
-    };
-    let nodes = visible_nodes(cx).unwrap_or_default();
+    let nodes = cx.list_if_allowed::<Node>("");
     // A node that is down is a cause of its own.
-    let entries = Vec::from_iter(nodes.iter().filter(has_address));
-    let is_ready = |node: &Node| node.true_condition("Ready").is_some();
-    let from = Vec::from_iter(entries.iter().filter(|node| is_ready(node)).map(|node| node.name()));
+    let entries = Vec::from_iter(nodes.iter().filter(|node| has_address(node, addresses)));
+    let from = Vec::from_iter(entries.iter().filter(|node| is_node_ready(node)).map(|node| node.name()));
     if from.is_empty() && !entries.is_empty() {
         return Vec::new();
     }
@@ -137,13 +128,10 @@ pub(super) fn to_backend(
     forwarded(cx, owner, addresses, &endpoints)
 }
 
-/// Returns the nodes, if the caller may list them.
-fn visible_nodes(cx: &Context<'_>) -> Option<Vec<Arc<Node>>> {
-    sees_nodes(cx).then(|| cx.list::<Node>("").ok()).flatten()
-}
-
-fn sees_nodes(cx: &Context<'_>) -> bool {
-    cx.may_list("", "nodes", "")
+/// Whether a node has one of the addresses.
+pub(super) fn has_address(node: &Node, addresses: &[&str]) -> bool {
+    let mut own = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
+    own.any(|it| addresses.contains(&it.address.as_str()))
 }
 
 /// Returns the nodes of endpoints, each with the reason why it matters.
@@ -165,11 +153,11 @@ fn check(cx: &Context<'_>, subject: &ObjectId, from: &[&str], targets: &BTreeMap
             return paths;
         }
     };
-    let sees_nodes = sees_nodes(cx);
+    let sees_nodes = cx.may_list("", "nodes", "");
     let is_certain = !from.is_empty();
     let is_running = |host: &&&HostStatus| {
         if sees_nodes {
-            matches!(cx.get::<Node>("", &host.name), Ok(Some(node)) if node.true_condition("Ready").is_some())
+            matches!(cx.get::<Node>("", &host.name), Ok(Some(node)) if is_node_ready(&node))
         } else {
             host.current_report().is_some()
         }

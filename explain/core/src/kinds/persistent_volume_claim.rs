@@ -9,11 +9,11 @@ use api_typed::pod::{is_terminal, node_name, phase};
 use api_typed::storage::{blocks_deletion, bound_volume_name, pod_claims, requested_bytes, storage_bytes};
 use explain_types::fix::{Fix, Risk, Write};
 use explain_types::{Finding, ObjectId, Verdict};
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 
 use super::backups;
 use super::overlay_network::add;
-use super::volumes::replicas::Replicated;
+use super::volumes::replicas::{Replicated, outage};
 use super::volumes::{files, local_volume, shortage, size, state_of, users};
 use crate::context::{Context, ExplainResult};
 
@@ -30,11 +30,8 @@ pub fn explain(cx: &Context<'_>, claim: &PersistentVolumeClaim) -> ExplainResult
     }
     let id = ObjectId::of(claim);
     if let Some(name) = bound_volume_name(claim) {
-        // The answer names a permission that is missing.
-        let volume = cx.get::<PersistentVolume>("", name).ok().flatten();
-        let node = volume.as_deref().and_then(node_of).map(|node| ObjectId::named::<Node>("", node));
-        let mut causes = node.map(|node| cx.causes(&node)).unwrap_or_default();
-        causes.retain(|cause| ["Unreachable", "NotReady"].contains(&cause.reason.as_str()));
+        let volume = local_volume(cx, claim);
+        let causes = volume.as_deref().and_then(node_of).map(|node| outage(cx, node)).unwrap_or_default();
         return Ok(vec![if causes.is_empty() {
             not_grown(claim)
                 .unwrap_or_else(|| Finding::healthy("Bound", id, format!("is bound to the volume {name}")))
@@ -55,10 +52,10 @@ pub fn explain(cx: &Context<'_>, claim: &PersistentVolumeClaim) -> ExplainResult
 
 /// Adds what endangers the data of a bound claim, although its pods work.
 pub fn amend(cx: &Context<'_>, id: &ObjectId, findings: &mut Vec<Finding>) {
-    if !id.is::<PersistentVolumeClaim>() || Verdict::of(findings) > Verdict::Notice {
+    if Verdict::of(findings) > Verdict::Notice {
         return;
     }
-    let Ok(Some(claim)) = cx.get::<PersistentVolumeClaim>(&id.namespace, &id.name) else { return };
+    let Some(claim) = cx.find::<PersistentVolumeClaim>(id) else { return };
     if claim.is_terminating() || bound_volume_name(&claim).is_none() {
         return;
     }

@@ -100,9 +100,7 @@ pub fn explain(cx: &Context<'_>, pod: &Pod) -> ExplainResult {
 /// Explains a deleted pod. Only its node can confirm that it has stopped.
 fn terminating(subject: &Subject<'_>) -> Finding {
     let node = node_name(subject.pod).filter(|name| subject.may_get("nodes", "", name));
-    let mut causes =
-        node.map(|name| subject.cx.causes(&ObjectId::named::<Node>("", name))).unwrap_or_default();
-    causes.retain(|cause| cause.reason == "Unreachable");
+    let causes = node.map(|name| subject.cx.node_problems(name, &["Unreachable"])).unwrap_or_default();
     let message = "stays Terminating until its node confirms that it has stopped";
     if !causes.is_empty() {
         return Finding::broken("NodeNotReady", subject.id(), message).because(causes);
@@ -218,7 +216,7 @@ fn setting_up(subject: &Subject<'_>) -> Finding {
     let evidence =
         last.map(|event| format!("last event, {} ago: {}", duration(subject.age(event.time)), event.message));
     if let Some(node) = node_name(subject.pod).filter(|_| verdict != Verdict::Starting) {
-        let mut problems = subject.cx.causes(&ObjectId::named::<Node>("", node));
+        let mut problems = subject.cx.node_causes(node);
         problems.retain(|problem| problem.verdict >= verdict);
         causes.extend(problems);
     }
@@ -262,7 +260,7 @@ fn not_ready(subject: &Subject<'_>) -> Finding {
     // The node controller marks the pods of a lost node like this. The caller may be unable to read that node.
     let finding = Finding::unknown("NotReady", subject.id(), "is not ready, although its containers were")
         .with_evidence(ready.and_then(|ready| ready.message.clone()));
-    let node = node_name(pod).map(|node| subject.cx.causes(&ObjectId::named::<Node>("", node)));
+    let node = node_name(pod).map(|node| subject.cx.node_causes(node));
     finding.because(node.unwrap_or_default())
 }
 

@@ -2,7 +2,6 @@
 
 use explain_types::servers::{KIND, UNREACHABLE};
 use explain_types::{Finding, ObjectId};
-use k8s_openapi::api::core::v1::Node;
 
 use crate::context::Context;
 
@@ -31,8 +30,7 @@ fn with_cause(cx: &Context<'_>, finding: Finding) -> Finding {
         return finding;
     }
 
-    let mut causes = cx.causes(&ObjectId::named::<Node>("", &finding.object.name));
-    causes.retain(|cause| cause.reason == UNREACHABLE);
+    let causes = cx.node_problems(&finding.object.name, &[UNREACHABLE]);
     finding.because(causes)
 }
 

@@ -144,8 +144,7 @@ fn is_harmless(service: &Service, port: &ServicePort, problem: &Finding) -> bool
 /// Returns the Service that has a DNS alias in a namespace, if the caller may list its Services.
 pub(super) fn with_alias(cx: &Context<'_>, namespace: &str, alias: &str) -> Option<Arc<Service>> {
     let owners = cx.cached(namespace, || {
-        let may_list = cx.may_list("", "services", namespace);
-        let services = may_list.then(|| cx.list::<Service>(namespace).ok()).flatten().unwrap_or_default();
+        let services = cx.list_if_allowed::<Service>(namespace);
         let aliases =
             services.iter().flat_map(|it| dns_aliases(it).into_iter().map(|name| (name, Arc::clone(it))));
         Aliases(aliases.collect())

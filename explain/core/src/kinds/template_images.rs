@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use api_typed::condition::HasConditions as _;
-use api_typed::object::TypedObject;
 use explain_types::{Finding, ObjectId, Verdict};
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::batch::v1::{CronJob, Job};
@@ -47,40 +46,26 @@ pub fn amend(cx: &Context<'_>, id: &ObjectId, findings: &mut Vec<Finding>) {
 }
 
 fn needs(cx: &Context<'_>, id: &ObjectId) -> Option<Needs> {
-    fn read<K: TypedObject>(
-        cx: &Context<'_>,
-        id: &ObjectId,
-        template: fn(&K) -> Option<(&PodTemplateSpec, bool)>,
-    ) -> Option<Needs> {
-        let object = id.is::<K>().then(|| cx.get::<K>(&id.namespace, &id.name))?.ok()??;
-        template(&object).map(|(template, is_idle)| Needs { images: images(template), is_idle })
-    }
-    let needs = read::<Deployment>(cx, id, |it| Some((&it.spec.template, it.spec.replicas == Some(0))))
-        .or_else(|| read::<StatefulSet>(cx, id, |it| Some((&it.spec.template, it.spec.replicas == Some(0)))))
-        .or_else(|| read::<DaemonSet>(cx, id, |it| Some((&it.spec.template, false))))
-        .or_else(|| {
-            read::<ReplicaSet>(cx, id, |it| Some((it.spec.template.as_ref()?, it.spec.replicas == Some(0))))
-        })
-        .or_else(|| {
-            read::<ReplicationController>(cx, id, |it| {
-                let spec = it.spec.as_ref()?;
-                Some((spec.template.as_ref()?, spec.replicas == Some(0)))
-            })
-        })
-        .or_else(|| {
-            read::<Job>(cx, id, |it| {
-                let ends = ["Complete", "SuccessCriteriaMet", "Failed", "FailureTarget"];
-                let spec =
-                    it.spec.as_ref().filter(|_| ends.iter().all(|end| it.true_condition(end).is_none()))?;
-                Some((&spec.template, spec.suspend == Some(true)))
-            })
-        })
-        .or_else(|| {
-            read::<CronJob>(cx, id, |it| {
-                Some((&it.spec.job_template.spec.as_ref()?.template, it.spec.suspend == Some(true)))
-            })
-        });
-    needs.filter(|needs| !needs.images.is_empty() && cx.is_terminating(id) != Ok(true))
+    let (images, is_idle) = if let Some(it) = cx.find::<Deployment>(id) {
+        (images(&it.spec.template), it.spec.replicas == Some(0))
+    } else if let Some(it) = cx.find::<StatefulSet>(id) {
+        (images(&it.spec.template), it.spec.replicas == Some(0))
+    } else if let Some(it) = cx.find::<DaemonSet>(id) {
+        (images(&it.spec.template), false)
+    } else if let Some(it) = cx.find::<ReplicaSet>(id) {
+        (images(it.spec.template.as_ref()?), it.spec.replicas == Some(0))
+    } else if let Some(it) = cx.find::<ReplicationController>(id) {
+        let spec = it.spec.as_ref()?;
+        (images(spec.template.as_ref()?), spec.replicas == Some(0))
+    } else if let Some(it) = cx.find::<Job>(id) {
+        let ends = ["Complete", "SuccessCriteriaMet", "Failed", "FailureTarget"];
+        let spec = it.spec.as_ref().filter(|_| ends.iter().all(|end| it.true_condition(end).is_none()))?;
+        (images(&spec.template), spec.suspend == Some(true))
+    } else {
+        let it = cx.find::<CronJob>(id)?;
+        (images(&it.spec.job_template.spec.as_ref()?.template), it.spec.suspend == Some(true))
+    };
+    (!images.is_empty() && cx.is_terminating(id) != Ok(true)).then_some(Needs { images, is_idle })
 }
 
 /// Returns the images that the pods of a template pull from the cluster.

@@ -3,18 +3,19 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use annotations_core::class::{Class, Dialect};
+use annotations_core::class::Dialect;
 use api_typed::gateway_api::GROUP;
 use api_typed::pod::is_ready;
-use controller_core::network_rules::{class_of, dialect};
+use controller_core::network_rules::dialect;
 use explain_types::{Finding, Fix, ObjectId, Write};
 use k8s_openapi::api::core::v1::{Pod, ServicePort};
-use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
+use k8s_openapi::api::networking::v1::Ingress;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use serde_json::Value;
 
 use super::Backend;
 use crate::Context;
+use crate::kinds::ingress;
 use crate::observation::GatewayError;
 
 /// Age after which an error of a gateway says nothing about the present.
@@ -188,13 +189,8 @@ fn annotations(cx: &Context<'_>, backend: &Backend<'_>, ends: &[&str]) -> Vec<Se
 }
 
 fn is_for_traefik(cx: &Context<'_>, backend: &Backend<'_>) -> bool {
-    let id = backend.owner;
-    if !id.is::<Ingress>() {
-        return false;
-    }
-    let Ok(Some(found)) = cx.get::<Ingress>(&id.namespace, &id.name) else { return false };
-    let classes = cx.list::<IngressClass>("").unwrap_or_default();
-    let classes: Vec<Class> = classes.iter().map(|class| class_of(class)).collect();
+    let Some(found) = cx.find::<Ingress>(backend.owner) else { return false };
+    let classes = ingress::classes(cx).unwrap_or_default();
     matches!(dialect(&classes, &found), Ok(Dialect::Traefik))
 }
 

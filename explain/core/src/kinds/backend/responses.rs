@@ -131,10 +131,7 @@ pub fn redirect_loop(cx: &Context<'_>, owner: &ObjectId) -> Option<Finding> {
 
 /// Returns the value of the annotation of an Ingress whose key has this end.
 fn annotation(cx: &Context<'_>, owner: &ObjectId, end: &str) -> Option<String> {
-    if !owner.is::<Ingress>() {
-        return None;
-    }
-    let Ok(Some(ingress)) = cx.get::<Ingress>(&owner.namespace, &owner.name) else { return None };
+    let ingress = cx.find::<Ingress>(owner)?;
     let (_, value) = ingress.metadata.annotations.iter().flatten().find(|(key, _)| key.ends_with(end))?;
     Some(value.clone())
 }

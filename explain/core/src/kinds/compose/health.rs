@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use api_typed::app::{App, RolloutPolicy, WorkloadState};
-use apiserver_core::cluster_state::orlop_registry::{APPS, GROUP};
 use explain_types::{Finding, Fix, ObjectId, Verdict};
 use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::Probe;
@@ -134,11 +133,9 @@ fn port(probe: &Probe) -> Option<u16> {
 /// Returns the seconds in which a service must be healthy, and whether its first start has failed the rollout.
 fn deadline(member: &Member<'_>) -> (i64, bool) {
     let origin = &member.origin;
-    let default = (i64::from(RolloutPolicy::default().progress_deadline_seconds), false);
-    if !member.cx.may_get(GROUP, APPS, &origin.namespace, &origin.app) {
-        return default;
-    }
-    let Ok(Some(app)) = member.cx.get::<App>(&origin.namespace, &origin.app) else { return default };
+    let Some(app) = member.cx.get_if_allowed::<App>(&origin.namespace, &origin.app) else {
+        return (i64::from(RolloutPolicy::default().progress_deadline_seconds), false);
+    };
 
     let mut workloads = app.status.iter().flat_map(|status| &status.workloads);
     let has_failed = workloads.any(|it| it.name == member.workload.name && it.state == WorkloadState::Failed);

@@ -68,17 +68,10 @@ impl<'a> Member<'a> {
 
     /// Returns `environment`, if the caller may read its Secret. Of a value, only a host and a port may be shown.
     pub fn environment(&self) -> Option<BTreeMap<String, String>> {
-        let namespace = self.pod.namespace();
-        let [get, list] = ["get", "list"].map(|verb| Permission::new(verb, "", "secrets", namespace));
-
         let mut values = BTreeMap::new();
         for source in self.container.env_from.iter().flatten() {
             let name = &source.secret_ref.as_ref()?.name;
-            if !self.cx.may(&list, "") && !self.cx.may(&get, name) {
-                return None;
-            }
-            let Ok(Some(secret)) = self.cx.secret_with_values(namespace, name) else { return None };
-            let data = secret.data.into_iter().flatten();
+            let data = self.cx.readable_secret(self.pod.namespace(), name)?.data.into_iter().flatten();
             values.extend(data.map(|(name, value)| (name, String::from_utf8_lossy(&value.0).into_owned())));
         }
         Some(values)

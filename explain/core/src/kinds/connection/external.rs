@@ -32,14 +32,10 @@ pub(super) struct Entry {
 /// Returns the port of one of `services` that has the address and port of the destination.
 pub(super) fn find(cx: &Context<'_>, services: &[Arc<Service>], to: &Destination) -> Option<Entry> {
     let address: IpAddr = to.host.parse().ok()?;
-    let may_list = cx.may_list("", "nodes", "");
-    let nodes = if may_list { cx.list::<Node>("").unwrap_or_default() } else { Vec::new() };
-    let node = nodes.into_iter().find(|node| {
-        node.status
-            .iter()
-            .flat_map(|status| status.addresses.iter().flatten())
-            .any(|it| it.address == to.host)
-    });
+    let node = cx
+        .list_if_allowed::<Node>("")
+        .into_iter()
+        .find(|node| overlay_network::has_address(node, &[&to.host]));
     let number = i32::from(to.port);
     // The gateways answer for their Services themselves.
     services.iter().filter(|found| !load_balancer::is_gateway(found)).find_map(|found| {
@@ -78,9 +74,7 @@ pub(super) fn follow(
         }
     }
     if let Some(node) = &entry.node {
-        let mut causes = cx.causes(&ObjectId::of::<Node>(node));
-        causes.retain(|cause| cause.reason == "Unreachable");
-        traffic.problems.extend(causes);
+        traffic.problems.extend(cx.node_problems(node.name(), &["Unreachable"]));
         // The node of a pod translates an external IP itself.
         let is_translated = client.is_some() && !entry.is_node_port && has_external_ip(found, &to.host);
         if !targets.is_empty() && !is_translated {

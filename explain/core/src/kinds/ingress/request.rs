@@ -5,7 +5,7 @@ use std::sync::Arc;
 use annotations_core::class::Dialect;
 use annotations_core::reading::Reading;
 use api_typed::object::Object;
-use api_typed::traefik::{self, Middleware};
+use api_typed::traefik::Middleware;
 use client_core::object::ObjectRef;
 use controller_core::network_rules::{
     IngressObjects, dialect, ingress_host_covers, path_match_in, path_text,
@@ -152,15 +152,12 @@ fn fragments(
         }
     };
 
-    let may_list = cx.may_list(traefik::GROUP, "middlewares", namespace);
-    let middlewares =
-        if may_list { cx.list::<Middleware>(namespace).unwrap_or_default() } else { Vec::new() };
+    let middlewares = &cx.list_if_allowed::<Middleware>(namespace);
     // The answer names the permission if it is missing.
     let services = &cx.list::<Service>(namespace).unwrap_or_default();
     let classes = &cx.list::<IngressClass>("")?;
 
-    Ok(IngressObjects { ingresses, classes, services, middlewares: &middlewares, read: &read }
-        .fragments(cx.now()))
+    Ok(IngressObjects { ingresses, classes, services, middlewares, read: &read }.fragments(cx.now()))
 }
 
 /// Returns the backend that a route was translated from, with its field.

@@ -20,10 +20,7 @@ pub(super) fn start_failures(cx: &Context<'_>, job: &Job, spec: &JobSpec) -> Vec
 }
 
 fn never_started(cx: &Context<'_>, job: &Job) -> Option<Finding> {
-    if !cx.may_list("", "events", job.namespace()) {
-        return None;
-    }
-    let Ok(mut events) = cx.list::<Event>(job.namespace()) else { return None };
+    let mut events = cx.list_if_allowed::<Event>(job.namespace());
     events.retain(|event| {
         let object = &event.involved_object;
         let generated_from = object.name.as_deref().and_then(|name| Some(name.rsplit_once('-')?.0));

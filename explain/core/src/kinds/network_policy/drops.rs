@@ -7,7 +7,7 @@ use api_typed::object::Object;
 use api_typed::observation::PolicyDrop;
 use api_typed::pod::{addresses, is_terminal};
 use cidr_core::IpFamily;
-use explain_types::{Finding, Fix, ObjectId, Permission, Verdict};
+use explain_types::{Finding, Fix, ObjectId, Verdict};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use proxy_core::network_policy::Direction;
@@ -24,9 +24,7 @@ struct ByAddress(BTreeMap<String, Arc<Pod>>);
 /// Returns notices about the wanted drops of a pod. Dropping can be what the policy is for.
 pub fn notices(cx: &Context<'_>, pod: &Pod, is_wanted: &dyn Fn(&PolicyDrop) -> bool) -> Vec<Finding> {
     // The number of observations is limited, so nodes are asked only where there are policies.
-    let permission = Permission::new("list", "networking.k8s.io", "networkpolicies", pod.namespace());
-    if !cx.may(&permission, "") || !cx.list::<NetworkPolicy>(pod.namespace()).is_ok_and(|all| !all.is_empty())
-    {
+    if cx.list_if_allowed::<NetworkPolicy>(pod.namespace()).is_empty() {
         return Vec::new();
     }
     let drops = cx.policy_drops(pod).unwrap_or_default().iter().filter(|packet| is_wanted(packet));

@@ -46,10 +46,7 @@ pub fn silence(cx: &Context<'_>, node: &str) -> Option<SignedDuration> {
 /// Adds the problems of a running node that are no cause for the failure of one of its pods.
 pub fn amend(cx: &Context<'_>, id: &ObjectId, findings: &mut Vec<Finding>) {
     // The other findings say it if the node cannot be read.
-    let Some(Ok(Some(node))) = id.is::<Node>().then(|| cx.get::<Node>("", &id.name)) else { return };
-    if !is_running(cx, &node) {
-        return;
-    }
+    let Some(node) = cx.find::<Node>(id).filter(|node| is_running(cx, node)) else { return };
 
     let has_no_path = findings.iter().any(|it| matches!(it.reason.as_str(), "NoPath" | "PeerUnreachable"));
     let network = if has_no_path { None } else { pod_network(cx, &node) };

@@ -7,6 +7,7 @@ use api_typed::object::Object as _;
 use api_typed::pod::is_ready;
 use api_typed::pod_failure::ContainerFailure;
 use api_typed::service::cluster_ips;
+use controller_core::network_rules::{is_headless, publishes_not_ready};
 use explain_types::fix::{Fix, Risk, Write};
 use explain_types::{Finding, ObjectId, Verdict};
 use k8s_openapi::api::core::v1::{Pod, Service};
@@ -107,17 +108,11 @@ pub fn problems(container: &PodContainer<'_>, lines: &[String]) -> Vec<Finding> 
 /// Returns the finding that a pod fails to look up names that its own headless Service has only for ready pods.
 pub fn unpublished_peers(subject: &Subject<'_>, lines: &[String]) -> Option<Finding> {
     let cx = subject.cx;
-    let namespace = subject.pod.namespace();
-    if is_ready(subject.pod) || !cx.may_list("", "services", namespace) {
+    if is_ready(subject.pod) {
         return None;
     }
-    let mut services = cx.list::<Service>(namespace).ok()?;
-    services.retain(|service| {
-        let is_unpublished = service.spec.as_ref().is_some_and(|spec| {
-            spec.cluster_ip.as_deref() == Some("None") && spec.publish_not_ready_addresses != Some(true)
-        });
-        is_unpublished && selects(service, subject.pod)
-    });
+    let mut services = cx.list_if_allowed::<Service>(subject.pod.namespace());
+    services.retain(|it| is_headless(it) && !publishes_not_ready(it) && selects(it, subject.pod));
     if services.is_empty() {
         return None;
     }
@@ -150,13 +145,13 @@ fn needs_readiness(subject: &Subject<'_>, service: &Service, host: &str) -> bool
     let Some((member, _)) = host.split_once('.').filter(|(_, rest)| is_service(rest)) else {
         return is_service(host);
     };
-    subject.may_get("pods", namespace, member)
-        && subject.cx.get::<Pod>(namespace, member).ok().flatten().is_some_and(|pod| {
-            !is_ready(&pod) && pod.spec.as_ref().and_then(|spec| spec.subdomain.as_deref()) == Some(name)
-        })
+    subject.cx.get_if_allowed::<Pod>(namespace, member).is_some_and(|pod| {
+        !is_ready(&pod) && pod.spec.as_ref().and_then(|spec| spec.subdomain.as_deref()) == Some(name)
+    })
 }
 
-fn selects(service: &Service, pod: &Pod) -> bool {
+/// Whether the selector of a Service matches a pod.
+pub fn selects(service: &Service, pod: &Pod) -> bool {
     let selector = service.spec.as_ref().and_then(|spec| spec.selector.as_ref());
     service.namespace() == pod.namespace()
         && selector.is_some_and(|selector| {
@@ -198,10 +193,10 @@ fn service_of(subject: &Subject<'_>, host: &str) -> Option<Arc<Service>> {
     let mut labels = host.split('.');
     let name = labels.next()?;
     let namespace = labels.next().unwrap_or(own);
-    if labels.next().is_some_and(|label| label != "svc") || !subject.may_get("services", namespace, name) {
+    if labels.next().is_some_and(|label| label != "svc") {
         return None;
     }
-    subject.cx.get::<Service>(namespace, name).ok()?
+    subject.cx.get_if_allowed::<Service>(namespace, name)
 }
 
 /// Returns the different words that can be a host, each with the port that follows it.

@@ -2,8 +2,7 @@
 
 use api_typed::condition::HasConditions as _;
 use api_typed::pod::node_name;
-use explain_types::{Finding, ObjectId, Verdict};
-use k8s_openapi::api::core::v1::Node;
+use explain_types::{Finding, Verdict};
 
 use super::subject::Subject;
 use super::{exit, resources};
@@ -59,7 +58,7 @@ fn evicted(subject: &Subject<'_>, message: &str) -> Finding {
             None => finding.advice("raise the ephemeral-storage limits, or write to a claim"),
         };
     }
-    let node = node_name(subject.pod).map(|node| subject.cx.causes(&ObjectId::named::<Node>("", node)));
+    let node = node_name(subject.pod).map(|node| subject.cx.node_causes(node));
     finding
         .advice("request what the pod uses: a node first evicts pods that exceed their requests")
         .because(node.into_iter().flatten().filter(|cause| cause.verdict == Verdict::Broken))

@@ -38,13 +38,12 @@ pub fn rejected(container: &PodContainer<'_>, lines: &[String]) -> Option<Findin
 fn service_link(container: &PodContainer<'_>, line: &str) -> Option<Finding> {
     let subject = container.subject;
     let cx = subject.cx;
-    let namespace = subject.pod.namespace();
-    if !mentions(line, &["tcp://", "udp://"]) || !cx.may_list("", "services", namespace) {
+    if !mentions(line, &["tcp://", "udp://"]) {
         return None;
     }
     let is_overridden =
         |name: &str| container.spec.env.iter().flatten().any(|variable| variable.name == name);
-    let services = cx.list::<Service>(namespace).ok()?;
+    let services = cx.list_if_allowed::<Service>(subject.pod.namespace());
     let (service, name, value) = services.iter().find_map(|service| {
         let service: &Service = service;
         let (name, value) = service_env_vars(subject.pod, std::iter::once(service))

@@ -16,7 +16,7 @@ use api_typed::storage::{
 use explain_types::fix::{Fix, Risk, Write};
 use explain_types::{Finding, ObjectId};
 use k8s_openapi::api::apps::v1::Deployment;
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::{CSIDriver, StorageClass};
 use serde_json::json;
 
@@ -79,8 +79,7 @@ pub(super) fn attached_elsewhere(
     let message =
         format!("can be attached to one node only, and pod {} uses it on {other_node}", other.name());
     if other.is_terminating() {
-        let causes = cx.causes(&ObjectId::named::<Node>("", other_node));
-        return Some(Finding::waiting("WaitsForDetach", id, message, causes));
+        return Some(Finding::waiting("WaitsForDetach", id, message, cx.node_causes(other_node)));
     }
     let mut finding = Finding::broken("AttachedElsewhere", id, message).field("spec.accessModes");
     let workload = cx.pod_template(pod).object;
@@ -214,12 +213,7 @@ fn remount(cx: &Context<'_>, mut fix: Fix, pod: &Pod) -> Fix {
     if template.object.kind == "StatefulSet" {
         return fix.write(Write::delete(ObjectId::of(pod)));
     }
-    let deployment = if template.object.is::<Deployment>() {
-        cx.get::<Deployment>(&template.object.namespace, &template.object.name).ok().flatten()
-    } else {
-        None
-    };
-    let Some(deployment) = deployment else { return fix };
+    let Some(deployment) = cx.find::<Deployment>(&template.object) else { return fix };
     if deployment.spec.strategy.as_ref().and_then(|strategy| strategy.type_.as_deref()) != Some("Recreate") {
         fix.summary.push_str(", with the strategy Recreate");
         fix = fix.write(Write::set(template.object.clone(), "spec.strategy", json!({"type": "Recreate"})));

@@ -120,10 +120,8 @@ fn running(cx: &Context<'_>, name: &str) -> Option<Arc<Node>> {
 }
 
 /// Returns the findings that a node is down.
-fn outage(cx: &Context<'_>, node: &str) -> Vec<Finding> {
-    let mut causes = cx.causes(&ObjectId::named::<Node>("", node));
-    causes.retain(|cause| ["Unreachable", "NotReady"].contains(&cause.reason.as_str()));
-    causes
+pub fn outage(cx: &Context<'_>, node: &str) -> Vec<Finding> {
+    cx.node_problems(node, &["Unreachable", "NotReady"])
 }
 
 /// Returns the root cause for the problem that a node reports.
@@ -137,9 +135,7 @@ fn cause(cx: &Context<'_>, node: &str, problem: &Problem) -> Finding {
         Reason::Failed => (BEHIND, "read the logs of the agents of both nodes"),
     };
 
-    let mut known = cx.causes(&id);
-    known.retain(|it| it.reason == "DiskPressure");
-    let full_disk = known.pop().or_else(|| shortage::of_disk(cx, node));
+    let full_disk = cx.node_problems(node, &["DiskPressure"]).pop().or_else(|| shortage::of_disk(cx, node));
     full_disk.filter(|_| problem.reason == Reason::NoSpace).unwrap_or_else(|| {
         let message = format!("cannot protect its volumes: {}", problem.message);
         Finding::broken(reason, id, message).fix(Fix::guess(advice))

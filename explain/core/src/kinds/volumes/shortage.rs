@@ -41,12 +41,11 @@ pub fn of_claim(cx: &Context<'_>, claim: &PersistentVolumeClaim, is_local: bool)
     }
 
     let finding = Finding::broken("NearlyFull", ObjectId::of(claim), describe(shortage)).field(REQUEST);
-    if is_local && is_limited_by_disk(usage) {
-        let mut causes = cx.causes(&ObjectId::named::<Node>("", node));
-        causes.retain(|cause| cause.reason == "DiskPressure");
-        if let Some(cause) = causes.pop().or_else(|| of_disk(cx, node)) {
-            return Some(finding.because([cause]));
-        }
+    if is_local
+        && is_limited_by_disk(usage)
+        && let Some(cause) = cx.node_problems(node, &["DiskPressure"]).pop().or_else(|| of_disk(cx, node))
+    {
+        return Some(finding.because([cause]));
     }
     Some(with_more_space(cx, finding, claim, &pod, usage, is_local))
 }

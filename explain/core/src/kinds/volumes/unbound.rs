@@ -14,7 +14,7 @@ use api_typed::storage::{
 use explain_types::fix::{Fix, Risk, Write};
 use explain_types::{Finding, ObjectId, Verdict};
 use jiff::SignedDuration;
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::{CSIDriver, StorageClass};
 use serde_json::{Value, json};
 
@@ -209,9 +209,7 @@ impl Unbound<'_> {
     fn provisioning(&self, class: &StorageClass) -> Finding {
         let id = ObjectId::of(self.claim);
         let provisioner = &class.provisioner;
-        let node = selected_node(self.claim)
-            .map(|node| self.cx.causes(&ObjectId::named::<Node>("", node)))
-            .unwrap_or_default();
+        let node = selected_node(self.claim).map(|node| self.cx.node_causes(node)).unwrap_or_default();
         if Verdict::of(&node) == Verdict::Broken {
             return self
                 .broken("NodeCannotProvision", "", "waits for its node to create the volume")

@@ -9,9 +9,10 @@ use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use super::Check;
+use crate::kinds::pod::dependencies::selects;
 use crate::kinds::pod::subject::mentions;
 use crate::kinds::service::sockets::{Listening, listening};
-use crate::kinds::service::{ports, protocol, selector_of};
+use crate::kinds::service::{ports, protocol};
 
 /// Parts of the lines with which a program reports its port.
 const LISTENING: [&str; 4] = ["listen", "running on", "serving", "started on"];
@@ -68,19 +69,10 @@ impl Check<'_> {
 
         // The target of a Service can be any container of the pod.
         let pod = self.subject.pod;
-        let may_list = self.subject.cx.may_list("", "services", pod.namespace());
-        if self.subject.spec.containers.len() == 1
-            && may_list
-            && let Ok(services) = self.subject.cx.list::<Service>(pod.namespace())
-        {
-            for service in &services {
-                let selector = service.spec.as_ref().and_then(|spec| spec.selector.as_ref());
-                if selector.is_some_and(|it| !it.is_empty() && selector_of(it).matches(&pod.metadata.labels))
-                {
-                    let tcp = ports(service).iter().filter(|port| protocol(port) == "TCP");
-                    known.extend(tcp.filter_map(|port| target_port(port, pod)));
-                }
-            }
+        if self.subject.spec.containers.len() == 1 {
+            let services = self.subject.cx.list_if_allowed::<Service>(pod.namespace());
+            let all = services.iter().filter(|it| selects(it, pod)).flat_map(|it| ports(it));
+            known.extend(all.filter(|it| protocol(it) == "TCP").filter_map(|it| target_port(it, pod)));
         }
         known
     }
