@@ -8,12 +8,11 @@ use api_typed::service::ip_families;
 use controller_core::network_rules::{BackendError, PortRef, find_backend_port, target_port};
 use explain_types::{Finding, Fix, ObjectId, Verdict};
 use k8s_openapi::api::core::v1::{Service, ServicePort};
-use proxy_core::network_policy::Direction;
 use serde_json::{Value, json};
 
 pub use self::responses::{redirect_loop, refusals, too_large};
 use super::alternatives;
-use super::network_policy::flow::{self, Connection, Peer};
+use super::network_policy::flow::{self, Connection};
 use super::service::{self, effect, port_list, ports};
 use crate::{Context, Unreadable};
 
@@ -74,16 +73,9 @@ fn check(cx: &Context<'_>, backend: &Backend<'_>) -> Result<Option<Finding>, Unr
     }
     // The gateway holds a request for an idle Service until it has a pod.
     causes.retain(|cause| cause.reason != service::IDLE);
+    let family = ip_families(&service).first().copied().unwrap_or(cx.config().primary_family());
     for (pod, port) in &traffic.targets {
-        let connection = Connection {
-            pod,
-            direction: Direction::Ingress,
-            family: ip_families(&service).first().copied().unwrap_or(cx.config().primary_family()),
-            peer: Peer::Gateway,
-            protocol: "TCP",
-            port: *port,
-            client_port,
-        };
+        let connection = Connection { client_port, ..Connection::from_gateway(pod, family, *port) };
         causes.extend(flow::check(cx, &connection)?);
     }
     if !causes.is_empty() {

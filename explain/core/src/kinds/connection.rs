@@ -142,18 +142,8 @@ fn dropped_by_policies(
 ) -> Vec<Finding> {
     let mut causes = Vec::new();
     for (pod, port) in targets {
-        let protocol = to.protocol();
-        let port = *port;
-        let client_port = to.port;
-        let egress = Connection {
-            pod: client,
-            direction: Direction::Egress,
-            peer: Peer::Pod(pod),
-            family,
-            protocol,
-            port,
-            client_port,
-        };
+        let egress = Connection::egress(client, Peer::Pod(pod), family, to.protocol(), *port);
+        let egress = Connection { client_port: to.port, ..egress };
         let ingress = Connection { pod, direction: Direction::Ingress, peer: Peer::Pod(client), ..egress };
         for side in [egress, ingress] {
             causes.extend(
@@ -228,18 +218,8 @@ fn to_service(
     if let Some(port) = ports(found).get(index).filter(|_| managed_selector(found).is_none())
         && let Some((address, port)) = service::without_selector::endpoint(cx, found, port, family)?
     {
-        let direction = Direction::Egress;
-        let peer = Peer::Address(address);
-        let connection = Connection {
-            pod: client,
-            direction,
-            peer,
-            family,
-            protocol: to.protocol(),
-            port,
-            client_port: to.port,
-        };
-        traffic.problems.extend(flow::check(cx, &connection)?);
+        let connection = Connection::egress(client, Peer::Address(address), family, to.protocol(), port);
+        traffic.problems.extend(flow::check(cx, &Connection { client_port: to.port, ..connection })?);
     }
     let is_local =
         found.spec.as_ref().and_then(|spec| spec.internal_traffic_policy.as_deref()) == Some("Local");
@@ -418,17 +398,8 @@ fn to_outside(
     to: &Destination,
 ) -> Result<Traffic, Unreadable> {
     let family = cx.config().primary_family();
-    let direction = Direction::Egress;
     let peer = Peer::Address(address.unwrap_or(some_address(family)));
-    let connection = Connection {
-        pod: client,
-        direction,
-        peer,
-        family,
-        protocol: to.protocol(),
-        port: to.port,
-        client_port: to.port,
-    };
+    let connection = Connection::egress(client, peer, family, to.protocol(), to.port);
     let Some(dropped) = flow::check(cx, &connection)? else {
         let message = format!(
             "may connect to {}, but that is no pod or Service, so the rest of the way is not known",
@@ -439,7 +410,7 @@ fn to_outside(
     if address.is_some() {
         return Ok(failed(dropped));
     }
-    let (verdict, drops) = if flow::has_ip_blocks(cx, client.namespace(), direction)? {
+    let (verdict, drops) = if flow::has_ip_blocks(cx, client.namespace(), Direction::Egress)? {
         (Verdict::Unknown, "allows only some addresses, and may drop")
     } else {
         (Verdict::Broken, "drops")

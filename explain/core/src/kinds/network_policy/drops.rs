@@ -42,17 +42,10 @@ fn notice(cx: &Context<'_>, pod: &Pod, packet: &PolicyDrop) -> Option<Finding> {
         }
         ByAddress(index)
     });
+    let peer = pods.0.get(&address.to_string()).map_or(Peer::Address(address), |it| Peer::Pod(it.as_ref()));
     let connection = Connection {
-        pod,
-        family: IpFamily::of(packet.peer),
         direction: if packet.egress { Direction::Egress } else { Direction::Ingress },
-        peer: pods
-            .0
-            .get(&address.to_string())
-            .map_or(Peer::Address(address), |peer| Peer::Pod(peer.as_ref())),
-        protocol: &packet.protocol,
-        port: packet.port,
-        client_port: packet.port,
+        ..Connection::egress(pod, peer, IpFamily::of(address), &packet.protocol, packet.port)
     };
     let finding = flow::check(cx, &connection).ok()??;
     if finding.fixes.iter().all(|fix| fix.writes.is_empty()) {
@@ -67,11 +60,7 @@ fn notice(cx: &Context<'_>, pod: &Pod, packet: &PolicyDrop) -> Option<Finding> {
 /// Returns the policy's notice that it drops the gateway's connections to a port of one of the pods.
 pub(super) fn of_gateway(cx: &Context<'_>, id: &ObjectId, pods: &[Arc<Pod>], port: u16) -> Option<Finding> {
     pods.iter().find_map(|pod| {
-        let direction = Direction::Ingress;
-        let peer = Peer::Gateway;
-        let family = cx.config().primary_family();
-        let connection =
-            Connection { pod, direction, peer, family, protocol: "TCP", port, client_port: port };
+        let connection = Connection::from_gateway(pod, cx.config().primary_family(), port);
         let finding = flow::check(cx, &connection).ok()??;
         Some(Finding { verdict: Verdict::Notice, object: id.clone(), fixes: Vec::new(), ..finding })
     })

@@ -61,6 +61,20 @@ pub(super) struct Dropped {
     pub policies: Vec<Arc<NetworkPolicy>>,
 }
 
+// === impl Connection ===
+
+impl<'a> Connection<'a> {
+    /// Returns a connection that a pod opens.
+    pub fn egress(pod: &'a Pod, peer: Peer<'a>, family: IpFamily, protocol: &'a str, port: u16) -> Self {
+        Self { pod, direction: Direction::Egress, peer, family, protocol, port, client_port: port }
+    }
+
+    /// Returns a connection of the gateways to a pod.
+    pub fn from_gateway(pod: &'a Pod, family: IpFamily, port: u16) -> Self {
+        Self { direction: Direction::Ingress, ..Self::egress(pod, Peer::Gateway, family, "TCP", port) }
+    }
+}
+
 /// Returns the address of the cluster DNS in the primary family.
 pub fn dns_address(cx: &Context<'_>) -> IpAddr {
     dns_address_in(cx, cx.config().primary_family())
@@ -95,16 +109,7 @@ pub fn has_ip_blocks(cx: &Context<'_>, namespace: &str, direction: Direction) ->
 /// Returns the finding that the DNS queries of a pod are dropped.
 pub fn to_dns(cx: &Context<'_>, pod: &Pod) -> Result<Option<Finding>, Unreadable> {
     let peer = Peer::Address(dns_address(cx));
-    let family = cx.config().primary_family();
-    let connection = Connection {
-        pod,
-        direction: Direction::Egress,
-        peer,
-        family,
-        protocol: "UDP",
-        port: 53,
-        client_port: 53,
-    };
+    let connection = Connection::egress(pod, peer, cx.config().primary_family(), "UDP", 53);
     let Some(dropped) = evaluate(cx, &connection)? else { return Ok(None) };
     let id = main_policy(&dropped);
     let ports = json!([{"port": 53, "protocol": "UDP"}, {"port": 53, "protocol": "TCP"}]);
