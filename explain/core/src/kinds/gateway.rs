@@ -43,10 +43,8 @@ pub fn problems(cx: &Context<'_>, gateway: &Gateway, listeners: &[usize]) -> Vec
         return vec![finding.with_evidence(others).fix_field(fix, OWN_CLASS)];
     }
     let order = conditions(status).find(|condition| condition["type"] == acme_core::source::CONDITION);
-    let uses_tls = listeners
-        .iter()
-        .filter_map(|index| gateway.spec.listeners.get(*index))
-        .any(|it| !it.tls.certificate_refs.is_empty());
+    let specs = || listeners.iter().filter_map(|index| gateway.spec.listeners.get(*index));
+    let uses_tls = specs().any(|it| !it.tls.certificate_refs.is_empty());
     let mut findings = Vec::from_iter(
         order.filter(|_| uses_tls).and_then(|condition| tls_secret::order_problem(cx, &id, condition)),
     );
@@ -67,10 +65,7 @@ pub fn problems(cx: &Context<'_>, gateway: &Gateway, listeners: &[usize]) -> Vec
             None if gateway.spec.addresses.is_empty()
                 && matches!(&found, Ok(Some(class)) if class.spec.controller_name == CONTROLLER_NAME) =>
             {
-                let ports: Vec<u16> = listeners
-                    .iter()
-                    .filter_map(|index| Some(gateway.spec.listeners.get(*index)?.port))
-                    .collect();
+                let ports: Vec<u16> = specs().map(|it| it.port).collect();
                 Vec::from_iter(port_problem(cx, &id, &ports))
             }
             None => Vec::new(),

@@ -40,8 +40,7 @@ pub fn amend_node(cx: &Context<'_>, id: &ObjectId, findings: &mut Vec<Finding>) 
         // The answer names the observation that is missing.
         Err(Unavailable::NotCollected) => return,
         Err(error) => {
-            let message = format!("has unknown paths to other nodes, because {error}");
-            return add(findings, vec![Finding::unknown("PathUnknown", id.clone(), message)]);
+            return add(findings, vec![unknown(id, error)]);
         }
     };
     let pairs = || network.pairs.iter().filter(|pair| pair.nodes.contains(&id.name));
@@ -69,6 +68,10 @@ pub(super) fn add(findings: &mut Vec<Finding>, more: Vec<Finding>) {
     if Verdict::of(findings) > Verdict::Notice {
         findings.retain(|finding| finding.verdict != Verdict::Healthy);
     }
+}
+
+fn unknown(id: &ObjectId, error: &Unavailable) -> Finding {
+    Finding::unknown("PathUnknown", id.clone(), format!("has unknown paths to other nodes, because {error}"))
 }
 
 fn evaluate(cx: &Context<'_>) -> Result<Network, Unavailable> {
@@ -147,11 +150,7 @@ fn check(cx: &Context<'_>, subject: &ObjectId, from: &[&str], targets: &BTreeMap
     }
     let reports = match cx.network() {
         Ok((status, _)) => Reports::new(status, &|_| false),
-        Err(error) => {
-            let message = format!("has unknown paths to other nodes, because {error}");
-            paths.problems.push(Finding::unknown("PathUnknown", subject.clone(), message));
-            return paths;
-        }
+        Err(error) => return Paths { problems: vec![unknown(subject, &error)], ..paths },
     };
     let sees_nodes = cx.may_list("", "nodes", "");
     let is_certain = !from.is_empty();

@@ -24,7 +24,6 @@ use api_typed::condition::{Condition as _, HasConditions as _};
 use api_typed::object::Object as _;
 use api_typed::pod::{holds_state, is_ready, is_terminal, node_name, phase};
 use api_typed::pod_failure::{is_lost, is_stopped_by_node, is_stuck_terminating};
-use explain_types::fix::{Fix, Write};
 use explain_types::{Finding, ObjectId, Verdict};
 use k8s_openapi::api::core::v1::{Node, Pod};
 
@@ -32,8 +31,8 @@ pub(super) use self::hints::advice;
 pub(super) use self::log::errors;
 pub(super) use self::paths::MISSING_FILE;
 pub use self::requests::follow_errors;
-pub(super) use self::subject::mentions;
-use self::subject::{PodEvent, Subject, duration};
+use self::subject::{PodEvent, Subject};
+pub(super) use self::subject::{duration, mentions};
 pub(super) use self::template::missing_config;
 use super::{scheduling, volumes};
 use crate::context::{Context, ExplainResult};
@@ -137,13 +136,8 @@ fn node_problem(subject: &Subject<'_>, name: &str) -> Option<Finding> {
     let Some(node) = cx.get::<Node>("", name).ok()? else {
         let template = cx.pod_template(subject.pod);
         let summary = "remove nodeName, so that the scheduler chooses a node";
-        let fix = if template.is_mutable() {
-            // The fix is dropped if the scheduler has set the name, because the template then has none.
-            let field = template.field("spec.nodeName");
-            Fix::simulated(summary).write(Write::remove(template.object, field))
-        } else {
-            Fix::guess(format!("{summary}, and create {} again", template.object))
-        };
+        // The fix is dropped if the scheduler has set the name, because the template then has none.
+        let fix = scheduling::change(&template, summary, "spec.nodeName", None);
         let message = format!("is bound to node {name}, which does not exist");
         let finding = Finding::broken("NodeNotFound", subject.id(), message).field("spec.nodeName");
         return Some(finding.with_evidence(cx.not_found(&id).evidence).fix(fix));

@@ -171,27 +171,22 @@ impl Refusal<'_> {
         if name == "default" {
             return Finding::starting("NotCreatedYet", id, "does not exist yet; a controller creates it");
         }
-        let finding = cx.not_found(&id);
-        match (cx.similar_name(&id), &self.pod) {
-            (Some(similar), Some((_, template))) => {
-                let write =
-                    Write::set(template.object.clone(), template.field("spec.serviceAccountName"), &*similar);
-                finding.fix(Fix::simulated(format!("use the ServiceAccount {similar}")).write(write))
-            }
-            _ => finding
-                .fix(Fix::simulated("create it, without permissions").write(Write::create(id, json!({})))),
-        }
+        let create =
+            Fix::simulated("create it, without permissions").write(Write::create(id.clone(), json!({})));
+        cx.not_found(&id).fix(self.use_similar(cx, &id, "spec.serviceAccountName").unwrap_or(create))
     }
 
     fn missing_class(&self, cx: &Context<'_>, id: &ObjectId, field: &str) -> Finding {
-        let finding = cx.not_found(id);
-        match (cx.similar_name(id), &self.pod) {
-            (Some(similar), Some((_, template))) => {
-                let write = Write::set(template.object.clone(), template.field(field), &*similar);
-                finding.fix(Fix::simulated(format!("use the {} {similar}", id.kind)).write(write))
-            }
-            _ => finding.advice(format!("create it, or remove {field} from the template")),
-        }
+        let advice = Fix::guess(format!("create it, or remove {field} from the template"));
+        cx.not_found(id).fix(self.use_similar(cx, id, field).unwrap_or(advice))
+    }
+
+    /// Returns the fix that makes a field of the template name an object like the missing one.
+    fn use_similar(&self, cx: &Context<'_>, missing: &ObjectId, field: &str) -> Option<Fix> {
+        let similar = cx.similar_name(missing)?;
+        let (_, template) = self.pod.as_ref()?;
+        let fix = Fix::simulated(format!("use the {} {similar}", missing.kind));
+        Some(fix.set(template.object.clone(), template.field(field), similar))
     }
 
     fn limit_range(&self, cx: &Context<'_>) -> Option<Finding> {

@@ -4,6 +4,7 @@ mod attachment;
 mod grant;
 pub(super) mod request;
 
+use api::json::fields::items;
 use api_typed::gateway_api::{
     GROUP, Gateway, GatewayKind, ListenerSpec, Reference, ReferenceGrant, RouteKind, RouteSpec,
 };
@@ -67,7 +68,7 @@ impl<'a> Route<'a> {
     }
 
     fn entries(&self) -> &'a [Value] {
-        self.status["parents"].as_array().map(Vec::as_slice).unwrap_or_default()
+        items(&self.status["parents"])
     }
 
     fn unresolved(&self) -> Option<&'a Value> {

@@ -19,7 +19,7 @@ use api_typed::object::Object as _;
 use explain_types::fix::{Fix, Write};
 use explain_types::{Finding, ObjectId, Verdict};
 use jiff::SignedDuration;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use scheduler_core::node::NodeInfo;
 use scheduler_core::{PodInfo, Reason};
 use serde_json::Value;
@@ -306,6 +306,22 @@ impl Unschedulable<'_> {
             .filter(|(_, reasons)| is_contended(reasons))
             .map(|(node, _)| node.as_ref())
             .collect()
+    }
+
+    /// Returns the claims of the pod that exist and can be read.
+    fn claims(&self) -> impl Iterator<Item = Arc<PersistentVolumeClaim>> {
+        let keys = self.info.claims.iter().map(|used| &used.key);
+        keys.filter_map(|key| self.cx.get::<PersistentVolumeClaim>(&key.namespace, &key.name).ok()?)
+    }
+
+    /// Returns the fix that sets a field of the pod's template.
+    fn set(&self, summary: &str, field: &str, value: impl Into<Value>) -> Fix {
+        change(self.template, summary, field, Some(value.into()))
+    }
+
+    /// Returns the fix that makes the spread constraint at `path` a preference.
+    fn schedule_anyway(&self, path: &str) -> Fix {
+        self.set("make the constraint a preference", &format!("{path}.whenUnsatisfiable"), "ScheduleAnyway")
     }
 
     /// Returns a finding about a field of the pod's template.

@@ -1,6 +1,6 @@
 //! Mutating and validating webhook configurations: whether their webhooks can be called.
 
-use api::selector::LabelSelector;
+use api::json::fields::items;
 use explain_types::fix::{Fix, Risk};
 use explain_types::{Finding, ObjectId, Verdict};
 use k8s_openapi::api::apps::v1::Deployment;
@@ -19,27 +19,17 @@ const PORT_NOT_FOUND: &str = "PortNotFound";
 
 pub fn explain(cx: &Context<'_>, id: &ObjectId, configuration: &Value) -> ExplainResult {
     let mut findings = Vec::new();
-    for (index, hook) in webhooks(configuration).enumerate() {
+    for (index, hook) in items(&configuration["webhooks"]).iter().enumerate() {
         let causes = backend(cx, id, index, hook);
         if !causes.is_empty() {
             let finding = unreachable(id, index, hook, causes);
-            let ignores = hook["failurePolicy"] == "Ignore";
-            findings.push(if ignores {
-                Finding { verdict: finding.verdict.min(Verdict::Notice), ..finding }
-            } else {
-                finding
-            });
+            let worst = if hook["failurePolicy"] == "Ignore" { Verdict::Notice } else { Verdict::Broken };
+            findings.push(Finding { verdict: finding.verdict.min(worst), ..finding });
         }
     }
-    if findings.is_empty() {
-        let finding = Finding::healthy("NoProblem", id.clone(), "refers to no Service with a problem");
-        findings.push(
-            finding.evidence(
-                "its webhooks were not called, so their certificates and responses are not checked",
-            ),
-        );
-    }
-    Ok(findings)
+    let healthy = Finding::healthy("NoProblem", id.clone(), "refers to no Service with a problem")
+        .evidence("its webhooks were not called, so their certificates and responses are not checked");
+    Ok(service::or_healthy(findings, healthy))
 }
 
 /// Returns the finding that a webhook has failed or denied a request; `None` if it no longer can.
@@ -52,7 +42,7 @@ pub fn refusal(cx: &Context<'_>, name: &str, message: &str) -> Option<Finding> {
         };
         for configuration in &configurations {
             let Some((index, hook)) =
-                webhooks(configuration).enumerate().find(|(_, hook)| hook["name"] == name)
+                items(&configuration["webhooks"]).iter().enumerate().find(|(_, hook)| hook["name"] == name)
             else {
                 continue;
             };
@@ -78,10 +68,6 @@ pub fn refusal(cx: &Context<'_>, name: &str, message: &str) -> Option<Finding> {
         }
     }
     None
-}
-
-fn webhooks(configuration: &Value) -> impl Iterator<Item = &Value> {
-    configuration["webhooks"].as_array().into_iter().flatten()
 }
 
 fn unreachable(id: &ObjectId, index: usize, hook: &Value, causes: Vec<Finding>) -> Finding {
@@ -164,7 +150,7 @@ fn backend(cx: &Context<'_>, id: &ObjectId, index: usize, hook: &Value) -> Vec<F
 fn scaled_to_zero(cx: &Context<'_>, service: &ObjectId) -> Option<Finding> {
     let object = cx.get::<Service>(&service.namespace, &service.name).ok()??;
     let labels = object.spec.as_ref()?.selector.as_ref().filter(|labels| !labels.is_empty())?;
-    let selector = LabelSelector::from_map(labels.iter().map(|(key, value)| (key.as_str(), value.as_str())));
+    let selector = service::selector_of(labels);
     let mut deployments = cx.list::<Deployment>(&service.namespace).ok()?;
     deployments
         .retain(|it| it.spec.template.metadata.as_ref().is_some_and(|meta| selector.matches(&meta.labels)));

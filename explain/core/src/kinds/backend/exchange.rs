@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use annotations_core::class::Dialect;
+use api::json::fields::items;
 use api_typed::gateway_api::GROUP;
 use api_typed::pod::is_ready;
 use controller_core::network_rules::dialect;
@@ -151,20 +152,13 @@ fn settings(
         let is_tls_port = port.port == 443 || name.starts_with("https");
         if found.is_empty() && is_tls_port && is_for_traefik(cx, backend) {
             let value = format!("{} {name}, for which the class of Traefik uses TLS", port.port);
-            found.push(Setting {
-                object: backend.service.clone(),
-                field: format!("spec.ports[{index}]"),
-                value,
-            });
+            found.push(Setting::new(&backend.service, format!("spec.ports[{index}]"), value));
         }
         return found;
     }
     found.extend(protocols.filter(|it| stage != Stage::Http2 || !it.value.eq_ignore_ascii_case("http")));
-    found.extend(port.app_protocol.clone().map(|value| Setting {
-        object: backend.service.clone(),
-        field: format!("spec.ports[{index}].appProtocol"),
-        value,
-    }));
+    let field = format!("spec.ports[{index}].appProtocol");
+    found.extend(port.app_protocol.clone().map(|value| Setting::new(&backend.service, field, value)));
     found
 }
 
@@ -181,7 +175,7 @@ fn annotations(cx: &Context<'_>, backend: &Backend<'_>, ends: &[&str]) -> Vec<Se
             if is_for_service == (id == &backend.service) && ends.iter().any(|end| key.ends_with(*end)) {
                 let field = format!("metadata.annotations[{key}]");
                 let value = value.as_str().unwrap_or_default();
-                found.push(Setting { object: id.clone(), field, value: value.trim().to_owned() });
+                found.push(Setting::new(id, field, value.trim().to_owned()));
             }
         }
     }
@@ -198,7 +192,7 @@ fn rule_timeouts(cx: &Context<'_>, backend: &Backend<'_>) -> Option<Setting> {
     let index: usize = backend.path.strip_prefix("spec.rules[")?.split_once(']')?.0.parse().ok()?;
     let route = cx.get_json(backend.owner).ok()??;
     let value = route["spec"]["rules"][index].get("timeouts")?.to_string();
-    Some(Setting { object: backend.owner.clone(), field: format!("spec.rules[{index}].timeouts"), value })
+    Some(Setting::new(backend.owner, format!("spec.rules[{index}].timeouts"), value))
 }
 
 fn tls_policy(cx: &Context<'_>, backend: &Backend<'_>) -> Option<Setting> {
@@ -207,15 +201,9 @@ fn tls_policy(cx: &Context<'_>, backend: &Backend<'_>) -> Option<Setting> {
     cx.resource(GROUP, kind).filter(|_| backend.owner.kind != "Ingress")?;
     let is_target = |target: &Value| target["name"] == service.name.as_str();
     let policies = cx.list_json(GROUP, kind, &service.namespace).ok()?;
-    let policy = policies
-        .iter()
-        .find(|it| it["spec"]["targetRefs"].as_array().into_iter().flatten().any(is_target))?;
+    let policy = policies.iter().find(|it| items(&it["spec"]["targetRefs"]).iter().any(is_target))?;
     let object = ObjectId::new(GROUP, kind, &service.namespace, policy["metadata"]["name"].as_str()?);
-    Some(Setting {
-        object,
-        field: "spec.validation".to_owned(),
-        value: policy["spec"]["validation"].to_string(),
-    })
+    Some(Setting::new(&object, "spec.validation".to_owned(), policy["spec"]["validation"].to_string()))
 }
 
 /// Returns the finding that an Ingress uses plain HTTP for a port on which a probe succeeds with TLS. Such a server
@@ -275,6 +263,10 @@ impl Stage {
 // === impl Setting ===
 
 impl Setting {
+    fn new(object: &ObjectId, field: String, value: String) -> Self {
+        Self { object: object.clone(), field, value }
+    }
+
     fn is_tls(&self) -> bool {
         ["https", "grpcs", "true"].iter().any(|value| self.value.eq_ignore_ascii_case(value))
     }

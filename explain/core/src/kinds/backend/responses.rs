@@ -7,7 +7,6 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use api::json::fields::items;
-use api::time::human_duration;
 use api_typed::load_balancer::is_load_balancer;
 use api_typed::object::Object as _;
 use api_typed::pod::{addresses, ready_since};
@@ -15,13 +14,15 @@ use controller_core::network_rules::managed_selector;
 use explain_types::{Finding, Fix, ObjectId, Permission, Verdict};
 use gateway_core::error_counts::error_rate::Rise;
 use gateway_core::error_counts::failures::{Scope, Series, service_name};
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, Service};
 use k8s_openapi::api::networking::v1::Ingress;
 use serde_json::Value;
 
 use super::Backend;
+use crate::kinds::pod::duration;
 use crate::kinds::{compose, pod, service};
+use crate::write_request::value_at;
 use crate::{Context, Unreadable};
 
 /// Minimum time after the last failure for which a route stays broken. One burst of errors is too short for an alert.
@@ -393,8 +394,7 @@ fn prefix<'v>(backend: &Backend<'_>, owner: &'v Value) -> Option<(String, &'v st
     let name = if backend.owner.is::<Ingress>() { "path" } else { "matches[0].path.value" };
     let field = format!("{rule}.{name}");
 
-    let pointer = format!("/{}", field.replace(['.', '['], "/").replace(']', ""));
-    let path = owner.pointer(&pointer)?.as_str()?;
+    let path = value_at(owner, &field)?.as_str()?;
     (path.len() > 1).then_some((field, path))
 }
 
@@ -426,10 +426,6 @@ fn for_path(cx: &Context<'_>, owner: &ObjectId, series: &Series) -> String {
     } else {
         " for one path".to_owned()
     }
-}
-
-fn duration(seconds: u64) -> String {
-    human_duration(SignedDuration::from_secs(i64::try_from(seconds).unwrap_or(i64::MAX)))
 }
 
 #[test]

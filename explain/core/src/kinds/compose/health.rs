@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 
 use api_typed::app::{App, RolloutPolicy, WorkloadState};
 use explain_types::{Finding, Fix, ObjectId, Verdict};
-use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::Probe;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use super::member::Member;
 use super::{PROBE_FAILS, addresses, wording};
+use crate::kinds::pod::duration;
 use crate::kinds::service::START_SECONDS;
 use crate::kinds::service::sockets::{Listening, listening, only_loopback};
 
@@ -51,8 +51,7 @@ pub(super) fn amend(member: &Member<'_>, findings: &mut [Finding]) {
         return;
     }
     if cause.is_none() && !is_overdue {
-        let allowed = api::time::human_duration(SignedDuration::from_secs(deadline));
-        finding.evidence.push(format!("{ALLOWED} {allowed}"));
+        finding.evidence.push(format!("{ALLOWED} {}", duration(deadline)));
         return;
     }
 

@@ -75,14 +75,6 @@ fn notice(member: &Member<'_>, path: &str, written: u64) -> Option<Finding> {
 
 /// Returns the name and the path of a named volume that is mounted inside of a directory.
 fn named_volume_below<'a>(member: &Member<'a>, directory: &str) -> Option<(&'a str, &'a str)> {
-    let volumes = member.pod.spec.as_ref()?.volumes.as_ref()?;
     let prefix = format!("{directory}/");
-
-    let mut below =
-        member.container.volume_mounts.iter().flatten().filter(|it| it.mount_path.starts_with(&prefix));
-    below.find_map(|mount| {
-        let claim =
-            volumes.iter().find(|volume| volume.name == mount.name)?.persistent_volume_claim.as_ref()?;
-        Some((claim.claim_name.as_str(), mount.mount_path.as_str()))
-    })
+    member.claims().into_iter().find(|(_, path)| path.starts_with(&prefix))
 }

@@ -11,7 +11,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, KeyToPath, Secret, Volume};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
-use super::subject::{PodContainer, Subject, duration};
+use super::subject::{PodContainer, Subject, duration, listed};
 use crate::near_match;
 use crate::view::Unreadable;
 
@@ -19,8 +19,6 @@ use crate::view::Unreadable;
 const ROOT_CA: &str = "kube-root-ca.crt";
 /// Maximum number of words of a log that are compared with the names of variables.
 const MAX_WORDS: usize = 16;
-/// Maximum number of keys that are listed.
-const MAX_LISTED_KEYS: usize = 8;
 
 /// Use of a ConfigMap or Secret by a pod.
 pub struct Reference<'a> {
@@ -329,15 +327,14 @@ impl<'a> Reference<'a> {
         }
         let keys = source.keys(!self.volume.is_empty());
         let missing = self.keys.iter().filter(|(key, _)| !keys.contains(key)).map(|(key, field)| {
-            let listed = keys[..keys.len().min(MAX_LISTED_KEYS)].join(", ");
-            let more = if keys.len() > MAX_LISTED_KEYS { ", ..." } else { "" };
+            let known = if keys.is_empty() {
+                "it has no keys".to_owned()
+            } else {
+                format!("its keys: {}", listed(&keys))
+            };
             let finding = Finding::broken("KeyNotFound", id.clone(), format!("has no key {key}"))
                 .evidence(format!("the pod names it in {field}"))
-                .evidence(if keys.is_empty() {
-                    "it has no keys".to_owned()
-                } else {
-                    format!("its keys: {listed}{more}")
-                });
+                .evidence(known);
             match near_match::closest(key, keys.iter().copied()) {
                 Some(similar) => {
                     finding.fix(subject.set(Fix::guess(format!("use the key {similar}")), field, similar))

@@ -1,5 +1,6 @@
 //! The pod that is explained: its containers, its events, and the place at which its spec can be changed.
 
+use std::borrow::Borrow;
 use std::cell::OnceCell;
 use std::fmt;
 
@@ -15,6 +16,7 @@ use serde_json::Value;
 
 use crate::context::Context;
 use crate::view::PodTemplate;
+use crate::write_request::value_at;
 
 /// Maximum number of names in an enumeration.
 const MAX_LISTED: usize = 8;
@@ -120,11 +122,11 @@ impl<'a> Subject<'a> {
         // Admission and the StatefulSet controller insert containers and volumes, so only their names are reliable.
         let (list, rest) = path.split_once('[')?;
         let (index, rest) = rest.split_once(']')?;
-        let name = at(&pod, &format!("{list}[{index}].name"))?;
+        let name = value_at(&pod, &format!("{list}[{index}].name"))?;
         let list = template.field(list);
-        let index = at(&workload, &list)?.as_array()?.iter().position(|item| item["name"] == *name)?;
+        let index = value_at(&workload, &list)?.as_array()?.iter().position(|item| item["name"] == *name)?;
         let field = format!("{list}[{index}]{rest}");
-        let is_current = match (at(&workload, &field), at(&pod, path)) {
+        let is_current = match (value_at(&workload, &field), value_at(&pod, path)) {
             // Resources have defaults that only pods get.
             (None, Some(_)) => path.contains(".resources."),
             (written, actual) => written == actual,
@@ -248,8 +250,8 @@ impl fmt::Display for PodContainer<'_> {
 }
 
 /// Formats seconds as the column AGE does.
-pub fn duration(seconds: i64) -> String {
-    api::time::human_duration(SignedDuration::from_secs(seconds))
+pub fn duration(seconds: impl TryInto<i64>) -> String {
+    api::time::human_duration(SignedDuration::from_secs(seconds.try_into().unwrap_or(i64::MAX)))
 }
 
 /// Whether a text contains one of the lower-case `parts`, in any case.
@@ -263,14 +265,10 @@ pub fn is_shell(program: &str) -> bool {
 }
 
 /// Enumerates the first names.
-pub fn listed(names: &[String]) -> String {
+pub fn listed(names: &[impl Borrow<str>]) -> String {
     match names.get(..MAX_LISTED) {
         _ if names.is_empty() => "none".to_owned(),
         Some(first) if names.len() > MAX_LISTED => format!("{}, ...", first.join(", ")),
         _ => names.join(", "),
     }
-}
-
-fn at<'v>(object: &'v Value, path: &str) -> Option<&'v Value> {
-    object.pointer(&format!("/{}", path.replace(['.', '['], "/").replace(']', "")))
 }

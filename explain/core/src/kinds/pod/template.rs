@@ -16,6 +16,5 @@ pub fn missing_config(cx: &Context<'_>, pod: &Pod) -> Vec<Finding> {
     references.extend(subject.containers().iter().flat_map(config::variable_references));
 
     // The answer names a permission that is missing.
-    let Ok(missing) = config::missing(&subject, &references) else { return Vec::new() };
-    missing
+    config::missing(&subject, &references).unwrap_or_default()
 }

@@ -7,10 +7,10 @@ use api_typed::object::Object as _;
 use api_typed::shared_volume::{SERVER_LABEL, is_shared};
 use api_typed::size::human_size;
 use api_typed::storage::{bound_volume_name, requested_bytes, volume_node_affinity};
-use explain_types::fix::Fix;
+use explain_types::fix::{Fix, Risk};
 use explain_types::shell::quote;
 use explain_types::{Finding, ObjectId};
-use k8s_openapi::api::core::v1::{Node, NodeSelectorRequirement, PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::core::v1::{Node, NodeSelectorRequirement, PersistentVolume};
 use scheduler_core::Reason;
 use scheduler_core::node::NodeInfo;
 use serde_json::json;
@@ -72,13 +72,8 @@ impl Unschedulable<'_> {
                 first.key
             ));
         }
-        findings.push(
-            finding.fix(tolerate.risk(explain_types::Risk::AffectsOthers)).fix(
-                Fix::guess("remove the taint, if it is obsolete")
-                    .command(untaint)
-                    .risk(explain_types::Risk::AffectsOthers),
-            ),
-        );
+        let untaint = Fix::guess("remove the taint, if it is obsolete").command(untaint);
+        findings.push(finding.fix(tolerate.risk(Risk::AffectsOthers)).fix(untaint.risk(Risk::AffectsOthers)));
         findings
     }
 
@@ -135,28 +130,20 @@ impl Unschedulable<'_> {
         let same_value =
             self.cluster.nodes.values().flat_map(|node| &node.labels).filter(|(_, other)| *other == value);
         if let Some(meant) = closest(value, self.values_of(key)) {
-            finding.evidence(format!("{key}={meant} is on {}", self.nodes_with(key, meant))).fix(change(
-                self.template,
-                &format!("select {key}={meant}"),
-                &field,
-                Some(meant.into()),
-            ))
+            let fix = self.set(&format!("select {key}={meant}"), &field, meant);
+            finding.evidence(format!("{key}={meant} is on {}", self.nodes_with(key, meant))).fix(fix)
         } else if let Some(meant) = closest(key, same_value.map(|(key, _)| key.as_str())) {
             let mut selector = self.info.equivalence_class.required.node_selector.clone();
             selector.remove(key);
             selector.insert(meant.to_owned(), value.to_owned());
-            finding.evidence(format!("{meant}={value} is on {}", self.nodes_with(meant, value))).fix(change(
-                self.template,
-                &format!("select {meant}={value}"),
-                "spec.nodeSelector",
-                Some(json!(selector)),
-            ))
+            let fix = self.set(&format!("select {meant}={value}"), "spec.nodeSelector", json!(selector));
+            finding.evidence(format!("{meant}={value} is on {}", self.nodes_with(meant, value))).fix(fix)
         } else if let Some(own) = node.labels.get(key) {
             // Other workloads may select the present value, so the node keeps it.
             let summary = format!("select {key}={own}, if the pods can run on such a node");
             finding
                 .evidence(self.describe_label(key))
-                .fix(change(self.template, &summary, &field, Some(own.as_str().into())))
+                .fix(self.set(&summary, &field, own.as_str()))
                 .advice(format!("add a node with {key}={value}"))
         } else if AGENT_LABELS.contains(&key) {
             finding.evidence(self.describe_label(key)).fix(remove)
@@ -193,7 +180,7 @@ impl Unschedulable<'_> {
                         "{NODE_AFFINITY}.nodeSelectorTerms[{term_index}].matchExpressions[{index}].values"
                     );
                     let summary = format!("require {}={meant}", wanted.key);
-                    finding = finding.fix(change(self.template, &summary, &field, Some(json!([meant]))));
+                    finding = finding.fix(self.set(&summary, &field, json!([meant])));
                 }
             }
         }
@@ -205,15 +192,9 @@ impl Unschedulable<'_> {
             self.info.spread.iter().position(|spread| spread.required && &*spread.term.topology == key);
         let path = format!("spec.topologySpreadConstraints[{}]", index.unwrap_or(0));
         let message = format!("must be spread over {key}, but {} has no such label", node.name);
-        let summary = "make the constraint a preference";
         self.about_template("NoTopologyLabel", &format!("{path}.topologyKey"), message)
             .evidence(self.describe_label(key))
-            .fix(change(
-                self.template,
-                summary,
-                &format!("{path}.whenUnsatisfiable"),
-                Some("ScheduleAnyway".into()),
-            ))
+            .fix(self.schedule_anyway(&path))
             .advice(format!("give the nodes the label {key}"))
     }
 
@@ -223,11 +204,7 @@ impl Unschedulable<'_> {
         let message = format!("cannot have its volumes on {}: {}", node.name, describe(reason, &names));
         let mut finding = self.about_template("VolumesDoNotFit", "spec.volumes", message);
         let mut first_move = None;
-        for used in &self.info.claims {
-            let Ok(Some(claim)) = self.cx.get::<PersistentVolumeClaim>(&used.key.namespace, &used.key.name)
-            else {
-                continue;
-            };
+        for claim in self.claims() {
             let local = volumes::local_volume(self.cx, &claim);
             if first_move.is_none() && local.is_some_and(|it| node_of(&it) != Some(&*node.name)) {
                 first_move = Some(volumes::files::move_command(&claim, &node.name));
@@ -262,8 +239,7 @@ impl Unschedulable<'_> {
     /// Returns the evidence that a claim for many writers keeps its pods from other nodes.
     pub(super) fn shared_local_claim(&self) -> Option<String> {
         self.reasons.values().flatten().find(|reason| Obstacle::of(reason) == Obstacle::VolumeElsewhere)?;
-        self.info.claims.iter().find_map(|used| {
-            let claim = self.cx.get::<PersistentVolumeClaim>(&used.key.namespace, &used.key.name).ok()??;
+        self.claims().find_map(|claim| {
             let volume = self.cx.get::<PersistentVolume>("", bound_volume_name(&claim)?).ok()??;
             let name = claim.name();
             let node = api_typed::local_volume::node_of(&volume)?;

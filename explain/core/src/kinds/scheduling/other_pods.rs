@@ -2,16 +2,17 @@
 //!
 //! If those pods are the old ones of a rollout, the explanation of the Deployment adds that.
 
+use api_typed::object::Object as _;
 use api_typed::storage::claim_access_modes;
 use explain_types::fix::Fix;
 use explain_types::{Finding, ObjectId};
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::Pod;
 use scheduler_core::node::NodeInfo;
 use scheduler_core::selector::PodSelector;
 
 use super::cluster::PlacedPod;
 use super::obstacle::Obstacle;
-use super::{Unschedulable, change, enumerate};
+use super::{Unschedulable, enumerate};
 
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 
@@ -100,9 +101,7 @@ impl Unschedulable<'_> {
                 "the constraint allows {emptier}, where the pod does not fit for other reasons"
             ));
         }
-        let field = format!("{path}.whenUnsatisfiable");
-        let summary = "make the constraint a preference";
-        finding.fix(change(self.template, summary, &field, Some("ScheduleAnyway".into())))
+        finding.fix(self.schedule_anyway(&path))
     }
 
     pub(super) fn host_port(&self, port: &str) -> Finding {
@@ -118,12 +117,9 @@ impl Unschedulable<'_> {
     }
 
     pub(super) fn claim_in_use(&self) -> Finding {
-        for used in &self.info.claims {
-            let Ok(Some(claim)) = self.cx.get::<PersistentVolumeClaim>(&used.key.namespace, &used.key.name)
-            else {
-                continue;
-            };
-            let blockers = self.placed(|pod| pod.info.claims.iter().any(|other| other.key == used.key));
+        for claim in self.claims() {
+            let key = claim.key();
+            let blockers = self.placed(|pod| pod.info.claims.iter().any(|other| other.key == key));
             if !blockers.is_empty()
                 && claim_access_modes(&claim).iter().any(|mode| mode == "ReadWriteOncePod")
             {

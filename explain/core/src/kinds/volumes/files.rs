@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use api::time::human_duration;
 use api_admin::restore::RestoreLock;
 use api_typed::local_volume::{MOVING_FROM, NodeRequests, Space, node_of};
 use api_typed::node::is_node_ready;
@@ -17,12 +16,12 @@ use api_typed::storage::{claim_key, is_bound_to, volume_phase};
 use explain_types::fix::{Fix, Risk};
 use explain_types::shell::quote;
 use explain_types::{Finding, ObjectId, Verdict};
-use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim};
 
 use super::replicas::{self, Replicated};
 use crate::context::Context;
 use crate::kinds::backups::with_restore;
+use crate::kinds::pod::duration;
 use crate::kinds::scheduling::enumerate;
 use crate::kinds::workload::counted;
 use crate::observation::NodeStorage;
@@ -110,7 +109,7 @@ pub fn missing(
             "mount the disk of {name} again; if it is lost, use the file on {other}, which may be older"
         );
         let fix = Fix::guess(summary).command(adopt_command(claim, volume, &other)).risk(Risk::DeletesData);
-        let evidence = format!("{other} has a file of the volume, last written {} ago", describe_age(age));
+        let evidence = format!("{other} has a file of the volume, last written {} ago", duration(age));
         return Some(finding.evidence(evidence).fix(fix));
     }
 
@@ -168,11 +167,8 @@ pub fn second_file(
     // The file in use is usually the last one written, also if it has started from an old backup.
     let writes = if age < own_age { "has newer writes than" } else { "may have writes that are missing in" };
     let message = format!("has a second file of its volume {name} on {other}, which {writes} the one in use");
-    let evidence = format!(
-        "it was last written {} ago, and that on {node} {} ago",
-        describe_age(age),
-        describe_age(own_age)
-    );
+    let evidence =
+        format!("it was last written {} ago, and that on {node} {} ago", duration(age), duration(own_age));
 
     let delete = format!("if its writes are not needed, delete {}/{name}* on {other}", storage.directory);
     let how = if Record::of(volume).is_some() {
@@ -415,10 +411,6 @@ fn adopt_command(claim: &PersistentVolumeClaim, volume: &PersistentVolume, node:
 /// Returns the command that moves the volume of a claim to a node.
 pub fn move_command(claim: &PersistentVolumeClaim, node: &str) -> String {
     format!("orlop volume move {} -n {} --to-node {}", claim.name(), claim.namespace(), quote(node))
-}
-
-fn describe_age(seconds: u64) -> String {
-    human_duration(SignedDuration::from_secs(i64::try_from(seconds).unwrap_or(i64::MAX)))
 }
 
 #[test]

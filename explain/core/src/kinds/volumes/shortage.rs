@@ -1,17 +1,16 @@
 //! Disks and volumes that are about to be full. They need a person before writes fail, but are no cause of a failure.
 
-use api::time::human_duration;
 use api_typed::auto_expand;
 use api_typed::object::Object as _;
 use api_typed::pod::node_name;
 use api_typed::size::human_size;
 use explain_types::fix::Fix;
 use explain_types::{Finding, ObjectId};
-use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim};
 
 use super::bound::{NEARLY_FULL, REQUEST, is_limited_by_disk, with_more_space, writer};
 use crate::context::Context;
+use crate::kinds::pod::duration;
 use crate::observation::Shortage;
 
 /// Returns the finding that the disk of a node is about to be full.
@@ -63,8 +62,7 @@ fn describe(shortage: &Shortage) -> String {
         format!("{} of {} is left", human_size(usage.available_bytes), human_size(usage.capacity_bytes));
     match usage.available_bytes.saturating_mul(60).checked_div(*growth_bytes_per_hour) {
         Some(minutes) => {
-            let seconds = i64::try_from(minutes.max(1).saturating_mul(60)).unwrap_or(i64::MAX);
-            let time = human_duration(SignedDuration::from_secs(seconds));
+            let time = duration(minutes.max(1).saturating_mul(60));
             format!(
                 "will be full in about {time}: {left}, and it fills by {} per hour",
                 human_size(*growth_bytes_per_hour)
