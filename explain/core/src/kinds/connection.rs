@@ -378,13 +378,9 @@ fn to_address(
         return external::follow(cx, Some(client), &entry, to);
     }
     let pods = cx.list_visible::<Pod>();
-    let mut all = pods.items.into_iter();
-    match (
-        all.find(|pod| {
-            !uses_host_network(pod) && !is_terminal(pod) && addresses(pod).contains(&text.as_str())
-        }),
-        pods.incomplete,
-    ) {
+    let has_address =
+        |pod: &Pod| !uses_host_network(pod) && !is_terminal(pod) && addresses(pod).contains(&text.as_str());
+    match (pods.items.into_iter().find(|pod| has_address(pod)), pods.incomplete) {
         (Some(pod), _) => Ok(to_pods(cx, vec![pod], to)),
         (None, Some(error)) => Err(error),
         (None, None) => to_outside(cx, client, Some(address), to),

@@ -119,15 +119,8 @@ fn blocked(
     interval: SignedDuration,
 ) -> Finding {
     let durations = finished.iter().filter_map(|job| {
-        Some(
-            job.status
-                .as_ref()?
-                .completion_time
-                .as_ref()?
-                .0
-                .duration_since(job.creation_timestamp())
-                .as_secs(),
-        )
+        let end = job.status.as_ref()?.completion_time.as_ref()?.0;
+        Some(end.duration_since(job.creation_timestamp()).as_secs())
     });
     let usual = durations.max();
     let age = cx.age(job.creation_timestamp()).as_secs();

@@ -89,12 +89,8 @@ pub fn explain(cx: &Context<'_>, budget: &PodDisruptionBudget) -> ExplainResult 
         let message = format!("never allows an eviction, such as that of pod/{}: {counts}", first.name());
         Finding::new(verdict, "NeverAllowsDisruption", id, message).field(field).advice(summary)
     } else {
-        Finding::waiting(
-            "BudgetUsedUp",
-            id,
-            format!("allows no eviction now: {counts}"),
-            unavailable(cx, &pods),
-        )
+        let message = format!("allows no eviction now: {counts}");
+        Finding::waiting("BudgetUsedUp", id, message, unavailable(cx, &pods))
     };
     Ok(vec![finding.with_evidence(drained)])
 }

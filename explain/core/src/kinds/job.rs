@@ -35,9 +35,8 @@ pub fn explain(cx: &Context<'_>, job: &Job) -> ExplainResult {
     }
     if spec.suspend == Some(true) {
         let finding = Finding::notice("Suspended", id, "is suspended").field("spec.suspend");
-        return Ok(vec![
-            finding.fix_field(Fix::guess("resume it, unless a queue is meant to do that"), false),
-        ]);
+        let resume = Fix::guess("resume it, unless a queue is meant to do that");
+        return Ok(vec![finding.fix_field(resume, false)]);
     }
     if spec.parallelism == Some(0) {
         return Ok(vec![

@@ -39,9 +39,7 @@ pub fn amend_node(cx: &Context<'_>, id: &ObjectId, findings: &mut Vec<Finding>) 
         Ok(network) => network,
         // The answer names the observation that is missing.
         Err(Unavailable::NotCollected) => return,
-        Err(error) => {
-            return add(findings, vec![unknown(id, error)]);
-        }
+        Err(error) => return add(findings, vec![unknown(id, error)]),
     };
     let pairs = || network.pairs.iter().filter(|pair| pair.nodes.contains(&id.name));
     let mut own: Vec<Finding> = network.findings.iter().filter(|it| it.object == *id).cloned().collect();

@@ -318,12 +318,8 @@ pub(super) fn port_list(service: &Service) -> String {
 }
 
 pub(super) fn external_name(service: &Service) -> Option<&str> {
-    service
-        .spec
-        .as_ref()
-        .filter(|spec| spec.type_.as_deref() == Some("ExternalName"))?
-        .external_name
-        .as_deref()
+    let spec = service.spec.as_ref().filter(|spec| spec.type_.as_deref() == Some("ExternalName"))?;
+    spec.external_name.as_deref()
 }
 
 pub(super) fn selector_of(labels: &Labels) -> LabelSelector {

@@ -99,12 +99,8 @@ fn missing_pod(cx: &Context<'_>, set: &StatefulSet, pods: &[Arc<Pod>], wanted: u
         let claim_id = ObjectId::named::<PersistentVolumeClaim>(set.namespace(), &claim_name);
         if cx.is_terminating(&claim_id) == Ok(true) {
             let message = format!("creates pod {name} when its previous claim {claim_name} is deleted");
-            return Some(Finding::waiting(
-                "ClaimTerminating",
-                ObjectId::of(set),
-                message,
-                cx.causes(&claim_id),
-            ));
+            let causes = cx.causes(&claim_id);
+            return Some(Finding::waiting("ClaimTerminating", ObjectId::of(set), message, causes));
         }
         let source = PersistentVolumeClaimVolumeSource { claim_name, read_only: None };
         volumes.retain(|volume| volume.name != claim.name());

@@ -248,7 +248,9 @@ fn not_found(cx: &Context<'_>, pod: &Pod, host: &str) -> Option<Finding> {
             format!("is not found as {host} from namespace {}: its name is {name}", pod.namespace());
         let fix = Fix::guess(format!("make the client connect to {name}"));
         let finding = Finding::broken(reason, ObjectId::of::<Service>(other), message).field(field).fix(fix);
-        let line = |name| format!("namespace {} has a Service with a similar name: {name}", wanted.namespace);
+        let line = |name: String| {
+            format!("namespace {} has a Service with a similar name: {name}", wanted.namespace)
+        };
         return Some(finding.with_evidence(cx.similar_name(&wanted).map(line)));
     }
     Some(cx.not_found(&wanted).evidence(format!("so the name {host} is not resolved")))

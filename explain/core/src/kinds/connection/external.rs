@@ -32,10 +32,8 @@ pub(super) struct Entry {
 /// Returns the port of one of `services` that has the address and port of the destination.
 pub(super) fn find(cx: &Context<'_>, services: &[Arc<Service>], to: &Destination) -> Option<Entry> {
     let address: IpAddr = to.host.parse().ok()?;
-    let node = cx
-        .list_if_allowed::<Node>("")
-        .into_iter()
-        .find(|node| overlay_network::has_address(node, &[&to.host]));
+    let nodes = cx.list_if_allowed::<Node>("");
+    let node = nodes.into_iter().find(|node| overlay_network::has_address(node, &[&to.host]));
     let number = i32::from(to.port);
     // The gateways answer for their Services themselves.
     services.iter().filter(|found| !load_balancer::is_gateway(found)).find_map(|found| {

@@ -284,11 +284,8 @@ impl<'a> Check<'a> {
         open.retain(|port| is_alone || is_declared(*port));
         open.sort_unstable();
         open.dedup();
-        let is_warm = self.container.restarts() > 0
-            || self
-                .container
-                .running_since()
-                .is_some_and(|since| self.subject.age(since) > self.allowed_seconds());
+        let uptime = self.container.running_since().map(|since| self.subject.age(since));
+        let is_warm = self.container.restarts() > 0 || uptime.is_some_and(|it| it > self.allowed_seconds());
         let &[open] = open.as_slice() else { return None };
         let is_evident = !is_declared(port) && (self.kind != "Startup" || is_declared(open));
         if !is_warm && !is_evident {

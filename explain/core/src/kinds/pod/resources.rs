@@ -61,12 +61,8 @@ pub fn too_low(container: &PodContainer<'_>) -> Option<Finding> {
 /// Returns what the usage of a running pod says about its limits.
 pub fn notices(subject: &Subject<'_>, containers: &[PodContainer<'_>]) -> Vec<Finding> {
     let running = || containers.iter().filter(|container| container.running_since().is_some());
-    let has_size_limit = subject
-        .spec
-        .volumes
-        .iter()
-        .flatten()
-        .any(|it| it.empty_dir.as_ref().is_some_and(|dir| dir.size_limit.is_some()));
+    let mut empty_dirs = subject.spec.volumes.iter().flatten().filter_map(|it| it.empty_dir.as_ref());
+    let has_size_limit = empty_dirs.any(|dir| dir.size_limit.is_some());
     if !running().any(|it| has_size_limit || limit(it, "cpu").or(limit(it, "memory")).is_some()) {
         return Vec::new();
     }

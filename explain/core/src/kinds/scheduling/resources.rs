@@ -33,15 +33,9 @@ impl Unschedulable<'_> {
         let largest = sizes.max().unwrap_or(0);
         let requests = format!("requests {} of {resource} for each pod", show(wanted, resource));
         if largest == 0 {
-            return self
-                .about_template(
-                    "NoNodeWithResource",
-                    &request.field,
-                    format!("{requests}, but no node has any"),
-                )
-                .advice(format!(
-                    "install the device plugin that provides {resource}, or remove the request"
-                ));
+            let message = format!("{requests}, but no node has any");
+            let advice = format!("install the device plugin that provides {resource}, or remove the request");
+            return self.about_template("NoNodeWithResource", &request.field, message).advice(advice);
         }
         let message = if wanted > largest {
             format!("{requests}, more than any node has: the largest has {}", show(largest, resource))

@@ -225,12 +225,8 @@ impl Unbound<'_> {
                     .evidence(failure);
             }
         }
-        let first_pod = self
-            .pods
-            .iter()
-            .map(|pod| pod.creation_timestamp())
-            .min()
-            .filter(|_| waits_for_first_consumer(class));
+        let pod_times = self.pods.iter().map(|pod| pod.creation_timestamp());
+        let first_pod = pod_times.min().filter(|_| waits_for_first_consumer(class));
         let created = self.claim.creation_timestamp();
         let age = self.cx.age(first_pod.map_or(created, |time| time.max(created)));
         if age >= FIRST_ATTEMPT && !self.is_installed(provisioner) {
