@@ -97,7 +97,7 @@ pub fn explain(cx: &Context<'_>, from: &ObjectId, to: &Destination) -> ExplainRe
         );
         Finding::unknown("PortNotObserved", from.clone(), message)
     };
-    Ok(vec![paths.evidence.into_iter().fold(finding, Finding::evidence)])
+    Ok(vec![finding.with_evidence(paths.evidence)])
 }
 
 /// Follows a connection to the sockets of its host. The text names the Service on the way, if there is one.
@@ -142,18 +142,8 @@ fn dropped_by_policies(
 ) -> Vec<Finding> {
     let mut causes = Vec::new();
     for (pod, port) in targets {
-        let protocol = to.protocol();
-        let port = *port;
-        let client_port = to.port;
-        let egress = Connection {
-            pod: client,
-            direction: Direction::Egress,
-            peer: Peer::Pod(pod),
-            family,
-            protocol,
-            port,
-            client_port,
-        };
+        let egress = Connection::egress(client, Peer::Pod(pod), family, to.protocol(), *port);
+        let egress = Connection { client_port: to.port, ..egress };
         let ingress = Connection { pod, direction: Direction::Ingress, peer: Peer::Pod(client), ..egress };
         for side in [egress, ingress] {
             causes.extend(
@@ -228,18 +218,8 @@ fn to_service(
     if let Some(port) = ports(found).get(index).filter(|_| managed_selector(found).is_none())
         && let Some((address, port)) = service::without_selector::endpoint(cx, found, port, family)?
     {
-        let direction = Direction::Egress;
-        let peer = Peer::Address(address);
-        let connection = Connection {
-            pod: client,
-            direction,
-            peer,
-            family,
-            protocol: to.protocol(),
-            port,
-            client_port: to.port,
-        };
-        traffic.problems.extend(flow::check(cx, &connection)?);
+        let connection = Connection::egress(client, Peer::Address(address), family, to.protocol(), port);
+        traffic.problems.extend(flow::check(cx, &Connection { client_port: to.port, ..connection })?);
     }
     let is_local =
         found.spec.as_ref().and_then(|spec| spec.internal_traffic_policy.as_deref()) == Some("Local");
@@ -249,12 +229,11 @@ fn to_service(
     if let Some(node) = node_name(client).filter(|_| is_local && !traffic.targets.is_empty())
         && !service::ready_pods(cx, found)?.0.iter().any(|pod| node_name(pod) == Some(node))
     {
-        let id = ObjectId::of(found);
-        let field = "spec.internalTrafficPolicy";
-        let fix = Fix::simulated("use the endpoints of all nodes").set(id.clone(), field, "Cluster");
         let message =
             format!("has the internalTrafficPolicy Local, and no endpoint on the client's node {node}");
-        traffic.problems.push(Finding::broken("NoLocalEndpoints", id, message).field(field).fix(fix));
+        let finding = Finding::broken("NoLocalEndpoints", ObjectId::of(found), message);
+        let fix = Fix::simulated("use the endpoints of all nodes");
+        traffic.problems.push(finding.field("spec.internalTrafficPolicy").fix_field(fix, "Cluster"));
     }
     Ok(traffic)
 }
@@ -399,13 +378,9 @@ fn to_address(
         return external::follow(cx, Some(client), &entry, to);
     }
     let pods = cx.list_visible::<Pod>();
-    let mut all = pods.items.into_iter();
-    match (
-        all.find(|pod| {
-            !uses_host_network(pod) && !is_terminal(pod) && addresses(pod).contains(&text.as_str())
-        }),
-        pods.incomplete,
-    ) {
+    let has_address =
+        |pod: &Pod| !uses_host_network(pod) && !is_terminal(pod) && addresses(pod).contains(&text.as_str());
+    match (pods.items.into_iter().find(|pod| has_address(pod)), pods.incomplete) {
         (Some(pod), _) => Ok(to_pods(cx, vec![pod], to)),
         (None, Some(error)) => Err(error),
         (None, None) => to_outside(cx, client, Some(address), to),
@@ -419,17 +394,8 @@ fn to_outside(
     to: &Destination,
 ) -> Result<Traffic, Unreadable> {
     let family = cx.config().primary_family();
-    let direction = Direction::Egress;
     let peer = Peer::Address(address.unwrap_or(some_address(family)));
-    let connection = Connection {
-        pod: client,
-        direction,
-        peer,
-        family,
-        protocol: to.protocol(),
-        port: to.port,
-        client_port: to.port,
-    };
+    let connection = Connection::egress(client, peer, family, to.protocol(), to.port);
     let Some(dropped) = flow::check(cx, &connection)? else {
         let message = format!(
             "may connect to {}, but that is no pod or Service, so the rest of the way is not known",
@@ -440,7 +406,7 @@ fn to_outside(
     if address.is_some() {
         return Ok(failed(dropped));
     }
-    let (verdict, drops) = if flow::has_ip_blocks(cx, client.namespace(), direction)? {
+    let (verdict, drops) = if flow::has_ip_blocks(cx, client.namespace(), Direction::Egress)? {
         (Verdict::Unknown, "allows only some addresses, and may drop")
     } else {
         (Verdict::Broken, "drops")

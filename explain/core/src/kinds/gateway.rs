@@ -36,22 +36,15 @@ pub fn problems(cx: &Context<'_>, gateway: &Gateway, listeners: &[usize]) -> Vec
     // The status says enough if the class cannot be read.
     let found = cx.get::<GatewayClass>("", class);
     if matches!(found, Ok(None)) {
-        let fix = Fix::simulated(format!("use the class {OWN_CLASS}")).set(
-            id.clone(),
-            "spec.gatewayClassName",
-            OWN_CLASS,
-        );
+        let fix = Fix::simulated(format!("use the class {OWN_CLASS}"));
         let message = format!("is not served: the GatewayClass {class} does not exist");
-        let mut finding =
-            Finding::broken("ClassNotFound", id, message).field("spec.gatewayClassName").fix(fix);
-        finding.evidence.extend(alternatives::of(cx, &ObjectId::named::<GatewayClass>("", class)));
-        return vec![finding];
+        let finding = Finding::broken("ClassNotFound", id, message).field("spec.gatewayClassName");
+        let others = alternatives::of(cx, &ObjectId::named::<GatewayClass>("", class));
+        return vec![finding.with_evidence(others).fix_field(fix, OWN_CLASS)];
     }
     let order = conditions(status).find(|condition| condition["type"] == acme_core::source::CONDITION);
-    let uses_tls = listeners
-        .iter()
-        .filter_map(|index| gateway.spec.listeners.get(*index))
-        .any(|it| !it.tls.certificate_refs.is_empty());
+    let specs = || listeners.iter().filter_map(|index| gateway.spec.listeners.get(*index));
+    let uses_tls = specs().any(|it| !it.tls.certificate_refs.is_empty());
     let mut findings = Vec::from_iter(
         order.filter(|_| uses_tls).and_then(|condition| tls_secret::order_problem(cx, &id, condition)),
     );
@@ -72,10 +65,7 @@ pub fn problems(cx: &Context<'_>, gateway: &Gateway, listeners: &[usize]) -> Vec
             None if gateway.spec.addresses.is_empty()
                 && matches!(&found, Ok(Some(class)) if class.spec.controller_name == CONTROLLER_NAME) =>
             {
-                let ports: Vec<u16> = listeners
-                    .iter()
-                    .filter_map(|index| Some(gateway.spec.listeners.get(*index)?.port))
-                    .collect();
+                let ports: Vec<u16> = specs().map(|it| it.port).collect();
                 Vec::from_iter(port_problem(cx, &id, &ports))
             }
             None => Vec::new(),
@@ -147,7 +137,7 @@ pub fn of_condition(
 
 /// Returns the finding that nodes cannot listen on one of the ports, if the caller may see nodes.
 pub fn port_problem(cx: &Context<'_>, id: &ObjectId, ports: &[u16]) -> Option<Finding> {
-    let nodes = cx.may_list("", "nodes", "").then(|| cx.list::<Node>("").ok()).flatten()?;
+    let nodes = cx.list_if_allowed::<Node>("");
     let names_port = |message: &&str| {
         let mut numbers = message
             .split(':')

@@ -24,7 +24,6 @@ use api_typed::condition::{Condition as _, HasConditions as _};
 use api_typed::object::Object as _;
 use api_typed::pod::{holds_state, is_ready, is_terminal, node_name, phase};
 use api_typed::pod_failure::{is_lost, is_stopped_by_node, is_stuck_terminating};
-use explain_types::fix::{Fix, Write};
 use explain_types::{Finding, ObjectId, Verdict};
 use k8s_openapi::api::core::v1::{Node, Pod};
 
@@ -32,8 +31,8 @@ pub(super) use self::hints::advice;
 pub(super) use self::log::errors;
 pub(super) use self::paths::MISSING_FILE;
 pub use self::requests::follow_errors;
-pub(super) use self::subject::mentions;
-use self::subject::{PodEvent, Subject, duration};
+use self::subject::{PodEvent, Subject};
+pub(super) use self::subject::{duration, mentions};
 pub(super) use self::template::missing_config;
 use super::{scheduling, volumes};
 use crate::context::{Context, ExplainResult};
@@ -77,13 +76,12 @@ pub fn explain(cx: &Context<'_>, pod: &Pod) -> ExplainResult {
         }
     }
     let containers = subject.containers();
-    let mut findings: Vec<Finding> =
-        containers.iter().flat_map(|container| container::explain(&subject, container)).collect();
+    let mut findings: Vec<Finding> = containers.iter().flat_map(container::explain).collect();
     findings.extend(resources::notices(&subject, &containers));
     findings.extend(config::notices(&subject, &containers));
     if is_ready(pod) {
         findings.extend(volume_notice(&subject));
-        findings.extend(containers.iter().flat_map(|container| paths::notices(&subject, container)));
+        findings.extend(containers.iter().flat_map(paths::notices));
         if findings.is_empty() {
             findings.push(Finding::healthy("Ready", subject.id(), "is running and ready"));
         }
@@ -101,9 +99,7 @@ pub fn explain(cx: &Context<'_>, pod: &Pod) -> ExplainResult {
 /// Explains a deleted pod. Only its node can confirm that it has stopped.
 fn terminating(subject: &Subject<'_>) -> Finding {
     let node = node_name(subject.pod).filter(|name| subject.may_get("nodes", "", name));
-    let mut causes =
-        node.map(|name| subject.cx.causes(&ObjectId::named::<Node>("", name))).unwrap_or_default();
-    causes.retain(|cause| cause.reason == "Unreachable");
+    let causes = node.map(|name| subject.cx.node_problems(name, &["Unreachable"])).unwrap_or_default();
     let message = "stays Terminating until its node confirms that it has stopped";
     if !causes.is_empty() {
         return Finding::broken("NodeNotReady", subject.id(), message).because(causes);
@@ -116,11 +112,10 @@ fn terminating(subject: &Subject<'_>) -> Finding {
         return Finding::starting("Terminating", subject.id(), "is shutting down");
     }
 
-    let mut finding = Finding::broken("StuckTerminating", subject.id(), message)
+    Finding::broken("StuckTerminating", subject.id(), message)
         .evidence("its grace period has been over for more than a minute")
-        .advice("read in the log of its node why a container does not stop or a volume stays mounted");
-    finding.evidence.extend(last_of_node(subject).map(|event| format!("last event: {}", event.message)));
-    finding
+        .advice("read in the log of its node why a container does not stop or a volume stays mounted")
+        .with_evidence(last_of_node(subject).map(|event| format!("last event: {}", event.message)))
 }
 
 /// Returns the last event, except for that of the scheduler, whose time is more precise and can seem later.
@@ -141,17 +136,11 @@ fn node_problem(subject: &Subject<'_>, name: &str) -> Option<Finding> {
     let Some(node) = cx.get::<Node>("", name).ok()? else {
         let template = cx.pod_template(subject.pod);
         let summary = "remove nodeName, so that the scheduler chooses a node";
-        let fix = if template.is_mutable() {
-            // The fix is dropped if the scheduler has set the name, because the template then has none.
-            let field = template.field("spec.nodeName");
-            Fix::simulated(summary).write(Write::remove(template.object, field))
-        } else {
-            Fix::guess(format!("{summary}, and create {} again", template.object))
-        };
+        // The fix is dropped if the scheduler has set the name, because the template then has none.
+        let fix = scheduling::change(&template, summary, "spec.nodeName", None);
         let message = format!("is bound to node {name}, which does not exist");
-        let mut finding = Finding::broken("NodeNotFound", subject.id(), message).field("spec.nodeName");
-        finding.evidence = cx.not_found(&id).evidence;
-        return Some(finding.fix(fix));
+        let finding = Finding::broken("NodeNotFound", subject.id(), message).field("spec.nodeName");
+        return Some(finding.with_evidence(cx.not_found(&id).evidence).fix(fix));
     };
     if node.true_condition("Ready").is_some() && super::node::silence(cx, name).is_none() {
         return None;
@@ -193,7 +182,7 @@ fn setting_up(subject: &Subject<'_>) -> Finding {
         return Finding::broken("VolumesNotMounted", subject.id(), "cannot mount its volumes")
             .because(causes);
     }
-    if let Some(finding) = subject.containers().iter().find_map(|it| resources::too_low(subject, it)) {
+    if let Some(finding) = subject.containers().iter().find_map(resources::too_low) {
         return finding;
     }
 
@@ -218,16 +207,14 @@ fn setting_up(subject: &Subject<'_>) -> Finding {
         }
         _ => (Verdict::Starting, "Creating", "is being started by its node".to_owned()),
     };
-    let mut finding = Finding::new(verdict, reason, subject.id(), message);
-    finding.evidence.extend(
-        last.map(|event| format!("last event, {} ago: {}", duration(subject.age(event.time)), event.message)),
-    );
+    let evidence =
+        last.map(|event| format!("last event, {} ago: {}", duration(subject.age(event.time)), event.message));
     if let Some(node) = node_name(subject.pod).filter(|_| verdict != Verdict::Starting) {
-        let mut problems = subject.cx.causes(&ObjectId::named::<Node>("", node));
+        let mut problems = subject.cx.node_causes(node);
         problems.retain(|problem| problem.verdict >= verdict);
         causes.extend(problems);
     }
-    finding.because(causes)
+    Finding::new(verdict, reason, subject.id(), message).with_evidence(evidence).because(causes)
 }
 
 /// Returns the verdict about a start that is overdue. A large image or volume can take that long without a fault.
@@ -257,21 +244,17 @@ fn not_ready(subject: &Subject<'_>) -> Finding {
         containers.iter().find(|it| it.running_since().is_none() && it.current_exit().is_none_or(is_lost))
     {
         let verdict = if age > START_SECONDS { overdue_verdict(subject, &[]) } else { Verdict::Starting };
-        let mut finding =
-            Finding::new(verdict, "Creating", subject.id(), format!("waits for the start of its {waiting}"));
-        finding
-            .evidence
-            .extend(subject.events().last().map(|event| format!("last event: {}", event.message)));
-        return finding;
+        let message = format!("waits for the start of its {waiting}");
+        let evidence = subject.events().last().map(|event| format!("last event: {}", event.message));
+        return Finding::new(verdict, "Creating", subject.id(), message).with_evidence(evidence);
     }
     if let Some(finding) = gates::explain(subject, age) {
         return finding;
     }
     // The node controller marks the pods of a lost node like this. The caller may be unable to read that node.
-    let mut finding =
-        Finding::unknown("NotReady", subject.id(), "is not ready, although its containers were");
-    finding.evidence.extend(ready.and_then(|ready| ready.message.clone()));
-    let node = node_name(pod).map(|node| subject.cx.causes(&ObjectId::named::<Node>("", node)));
+    let finding = Finding::unknown("NotReady", subject.id(), "is not ready, although its containers were")
+        .with_evidence(ready.and_then(|ready| ready.message.clone()));
+    let node = node_name(pod).map(|node| subject.cx.node_causes(node));
     finding.because(node.unwrap_or_default())
 }
 

@@ -19,7 +19,7 @@ use api_typed::object::Object as _;
 use explain_types::fix::{Fix, Write};
 use explain_types::{Finding, ObjectId, Verdict};
 use jiff::SignedDuration;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use scheduler_core::node::NodeInfo;
 use scheduler_core::{PodInfo, Reason};
 use serde_json::Value;
@@ -90,14 +90,10 @@ fn explain(cx: &Context<'_>, pod: &Pod, info: &PodInfo, template: &PodTemplate) 
     let reasons = match result {
         Ok(reasons) => reasons,
         Err(reason) => {
-            let verdict = Verdict::of(&claims).max(Verdict::Starting);
+            let evidence = claims.is_empty().then(|| reason.to_string());
             let finding =
-                Finding::new(verdict, "WaitsForClaim", id, "cannot be scheduled without its claims");
-            return if claims.is_empty() {
-                finding.evidence(reason.to_string())
-            } else {
-                finding.because(claims)
-            };
+                Finding::waiting("WaitsForClaim", id, "cannot be scheduled without its claims", claims);
+            return finding.with_evidence(evidence);
         }
     };
     if reasons.is_empty() {
@@ -163,7 +159,7 @@ fn reported(cx: &Context<'_>, pod: &Pod, claims: Vec<Finding>) -> Finding {
             // A claim that cannot be read need not be the cause.
             let finding = Finding::broken("Unschedulable", id, "fits on no node")
                 .evidence(format!("the scheduler reports: {message}"));
-            return needs::of(pod, message).into_iter().fold(finding, Finding::evidence);
+            return finding.with_evidence(needs::of(pod, message));
         }
         None if cx.age(pod.creation_timestamp()) < BINDING => {
             Finding::starting("Scheduling", id, "waits for the scheduler")
@@ -188,10 +184,7 @@ fn fits(cx: &Context<'_>, cluster: &Cluster, pod: &Pod, node: &str) -> Finding {
     let finding =
         Finding::unknown("NotScheduled", id, format!("fits on {node}, but has not been bound to it"));
     let attempt = last_attempt(pod).map(|message| format!("the last attempt of the scheduler: {message}"));
-    attempt
-        .into_iter()
-        .fold(finding, Finding::evidence)
-        .advice("if this lasts, check the servers with: orlop status")
+    finding.with_evidence(attempt).advice("if this lasts, check the servers with: orlop status")
 }
 
 fn last_attempt(pod: &Pod) -> Option<&str> {
@@ -252,13 +245,8 @@ impl Unschedulable<'_> {
             1 => "does not fit on the only node".to_owned(),
             count => format!("fits on none of the {count} nodes"),
         };
-        let verdict = Verdict::of(&causes).max(Verdict::Starting);
-        let finding = Finding::new(verdict, "Unschedulable", ObjectId::of(self.pod), message);
-        self.summary()
-            .into_iter()
-            .chain(self.shared_local_claim())
-            .fold(finding, Finding::evidence)
-            .because(causes)
+        let finding = Finding::waiting("Unschedulable", ObjectId::of(self.pod), message, causes);
+        finding.with_evidence(self.summary()).with_evidence(self.shared_local_claim())
     }
 
     fn causes(&self, node: &NodeInfo, reason: &Reason) -> Vec<Finding> {
@@ -318,6 +306,22 @@ impl Unschedulable<'_> {
             .filter(|(_, reasons)| is_contended(reasons))
             .map(|(node, _)| node.as_ref())
             .collect()
+    }
+
+    /// Returns the claims of the pod that exist and can be read.
+    fn claims(&self) -> impl Iterator<Item = Arc<PersistentVolumeClaim>> {
+        let keys = self.info.claims.iter().map(|used| &used.key);
+        keys.filter_map(|key| self.cx.get::<PersistentVolumeClaim>(&key.namespace, &key.name).ok()?)
+    }
+
+    /// Returns the fix that sets a field of the pod's template.
+    fn set(&self, summary: &str, field: &str, value: impl Into<Value>) -> Fix {
+        change(self.template, summary, field, Some(value.into()))
+    }
+
+    /// Returns the fix that makes the spread constraint at `path` a preference.
+    fn schedule_anyway(&self, path: &str) -> Fix {
+        self.set("make the constraint a preference", &format!("{path}.whenUnsatisfiable"), "ScheduleAnyway")
     }
 
     /// Returns a finding about a field of the pod's template.

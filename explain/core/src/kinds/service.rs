@@ -16,7 +16,7 @@ use api_typed::pod::{addresses, is_ready, is_terminal};
 use api_typed::service::cluster_ips;
 use cidr_core::IpFamily;
 use controller_core::network_rules::{managed_selector, publishes_not_ready};
-use explain_types::{Finding, Fix, ObjectId, Permission, Verdict, Write};
+use explain_types::{Finding, Fix, ObjectId, Permission, Verdict};
 use k8s_openapi::api::core::v1::{Endpoints, Pod, Service, ServicePort};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
@@ -144,8 +144,7 @@ fn is_harmless(service: &Service, port: &ServicePort, problem: &Finding) -> bool
 /// Returns the Service that has a DNS alias in a namespace, if the caller may list its Services.
 pub(super) fn with_alias(cx: &Context<'_>, namespace: &str, alias: &str) -> Option<Arc<Service>> {
     let owners = cx.cached(namespace, || {
-        let may_list = cx.may_list("", "services", namespace);
-        let services = may_list.then(|| cx.list::<Service>(namespace).ok()).flatten().unwrap_or_default();
+        let services = cx.list_if_allowed::<Service>(namespace);
         let aliases =
             services.iter().flat_map(|it| dns_aliases(it).into_iter().map(|name| (name, Arc::clone(it))));
         Aliases(aliases.collect())
@@ -319,12 +318,8 @@ pub(super) fn port_list(service: &Service) -> String {
 }
 
 pub(super) fn external_name(service: &Service) -> Option<&str> {
-    service
-        .spec
-        .as_ref()
-        .filter(|spec| spec.type_.as_deref() == Some("ExternalName"))?
-        .external_name
-        .as_deref()
+    let spec = service.spec.as_ref().filter(|spec| spec.type_.as_deref() == Some("ExternalName"))?;
+    spec.external_name.as_deref()
 }
 
 pub(super) fn selector_of(labels: &Labels) -> LabelSelector {
@@ -357,10 +352,9 @@ pub(super) fn alias(cx: &Context<'_>, id: ObjectId, name: &str) -> Finding {
         let message = format!(
             "is an ExternalName alias of {name}, which is not resolved: search domains do not apply to an alias"
         );
-        let write = Write::set(id.clone(), "spec.externalName", full.as_str());
-        let fix = Fix::simulated(format!("use the fully qualified name {full}")).write(write);
+        let fix = Fix::simulated(format!("use the fully qualified name {full}"));
         let finding = Finding::broken("AliasNotQualified", id, message).field("spec.externalName");
-        return finding.evidence(format!("the fully qualified name is {full}")).fix(fix);
+        return finding.evidence(format!("the fully qualified name is {full}")).fix_field(fix, full);
     }
     let message = format!("is an alias of {name}");
     let inner = name.strip_suffix(&format!(".svc.{}", cx.config().cluster_domain)).unwrap_or_default();
@@ -411,11 +405,9 @@ pub(super) fn load_balancer_problem(cx: &Context<'_>, service: &Service) -> Opti
             let message = "has no external address, and no controller has said why";
             let is_new = without_status(cx, service) == Verdict::Starting;
             let verdict = if is_new { Verdict::Starting } else { Verdict::Broken };
-            let mut finding = Finding::new(verdict, "NoExternalAddress", id, message);
-            finding.evidence.extend(
-                class.map(|class| format!("spec.loadBalancerClass leaves it to the controller of {class}")),
-            );
-            Some(finding)
+            let evidence =
+                class.map(|class| format!("spec.loadBalancerClass leaves it to the controller of {class}"));
+            Some(Finding::new(verdict, "NoExternalAddress", id, message).with_evidence(evidence))
         }
         _ => None,
     }

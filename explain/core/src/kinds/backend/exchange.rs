@@ -3,18 +3,20 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use annotations_core::class::{Class, Dialect};
+use annotations_core::class::Dialect;
+use api::json::fields::items;
 use api_typed::gateway_api::GROUP;
 use api_typed::pod::is_ready;
-use controller_core::network_rules::{class_of, dialect};
+use controller_core::network_rules::dialect;
 use explain_types::{Finding, Fix, ObjectId, Write};
 use k8s_openapi::api::core::v1::{Pod, ServicePort};
-use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
+use k8s_openapi::api::networking::v1::Ingress;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use serde_json::Value;
 
 use super::Backend;
 use crate::Context;
+use crate::kinds::ingress;
 use crate::observation::GatewayError;
 
 /// Age after which an error of a gateway says nothing about the present.
@@ -150,20 +152,13 @@ fn settings(
         let is_tls_port = port.port == 443 || name.starts_with("https");
         if found.is_empty() && is_tls_port && is_for_traefik(cx, backend) {
             let value = format!("{} {name}, for which the class of Traefik uses TLS", port.port);
-            found.push(Setting {
-                object: backend.service.clone(),
-                field: format!("spec.ports[{index}]"),
-                value,
-            });
+            found.push(Setting::new(&backend.service, format!("spec.ports[{index}]"), value));
         }
         return found;
     }
     found.extend(protocols.filter(|it| stage != Stage::Http2 || !it.value.eq_ignore_ascii_case("http")));
-    found.extend(port.app_protocol.clone().map(|value| Setting {
-        object: backend.service.clone(),
-        field: format!("spec.ports[{index}].appProtocol"),
-        value,
-    }));
+    let field = format!("spec.ports[{index}].appProtocol");
+    found.extend(port.app_protocol.clone().map(|value| Setting::new(&backend.service, field, value)));
     found
 }
 
@@ -180,7 +175,7 @@ fn annotations(cx: &Context<'_>, backend: &Backend<'_>, ends: &[&str]) -> Vec<Se
             if is_for_service == (id == &backend.service) && ends.iter().any(|end| key.ends_with(*end)) {
                 let field = format!("metadata.annotations[{key}]");
                 let value = value.as_str().unwrap_or_default();
-                found.push(Setting { object: id.clone(), field, value: value.trim().to_owned() });
+                found.push(Setting::new(id, field, value.trim().to_owned()));
             }
         }
     }
@@ -188,13 +183,8 @@ fn annotations(cx: &Context<'_>, backend: &Backend<'_>, ends: &[&str]) -> Vec<Se
 }
 
 fn is_for_traefik(cx: &Context<'_>, backend: &Backend<'_>) -> bool {
-    let id = backend.owner;
-    if !id.is::<Ingress>() {
-        return false;
-    }
-    let Ok(Some(found)) = cx.get::<Ingress>(&id.namespace, &id.name) else { return false };
-    let classes = cx.list::<IngressClass>("").unwrap_or_default();
-    let classes: Vec<Class> = classes.iter().map(|class| class_of(class)).collect();
+    let Some(found) = cx.find::<Ingress>(backend.owner) else { return false };
+    let classes = ingress::classes(cx).unwrap_or_default();
     matches!(dialect(&classes, &found), Ok(Dialect::Traefik))
 }
 
@@ -202,7 +192,7 @@ fn rule_timeouts(cx: &Context<'_>, backend: &Backend<'_>) -> Option<Setting> {
     let index: usize = backend.path.strip_prefix("spec.rules[")?.split_once(']')?.0.parse().ok()?;
     let route = cx.get_json(backend.owner).ok()??;
     let value = route["spec"]["rules"][index].get("timeouts")?.to_string();
-    Some(Setting { object: backend.owner.clone(), field: format!("spec.rules[{index}].timeouts"), value })
+    Some(Setting::new(backend.owner, format!("spec.rules[{index}].timeouts"), value))
 }
 
 fn tls_policy(cx: &Context<'_>, backend: &Backend<'_>) -> Option<Setting> {
@@ -211,15 +201,9 @@ fn tls_policy(cx: &Context<'_>, backend: &Backend<'_>) -> Option<Setting> {
     cx.resource(GROUP, kind).filter(|_| backend.owner.kind != "Ingress")?;
     let is_target = |target: &Value| target["name"] == service.name.as_str();
     let policies = cx.list_json(GROUP, kind, &service.namespace).ok()?;
-    let policy = policies
-        .iter()
-        .find(|it| it["spec"]["targetRefs"].as_array().into_iter().flatten().any(is_target))?;
+    let policy = policies.iter().find(|it| items(&it["spec"]["targetRefs"]).iter().any(is_target))?;
     let object = ObjectId::new(GROUP, kind, &service.namespace, policy["metadata"]["name"].as_str()?);
-    Some(Setting {
-        object,
-        field: "spec.validation".to_owned(),
-        value: policy["spec"]["validation"].to_string(),
-    })
+    Some(Setting::new(&object, "spec.validation".to_owned(), policy["spec"]["validation"].to_string()))
 }
 
 /// Returns the finding that an Ingress uses plain HTTP for a port on which a probe succeeds with TLS. Such a server
@@ -253,9 +237,9 @@ fn contradicted_by_probe(
         format!("sends plain HTTP to port {port} of the pods of {}, which speaks TLS", backend.service);
     let finding = Finding::broken("BackendNeedsTls", backend.owner.clone(), message);
     let finding = finding.evidence("their readiness probe succeeds on this port with the scheme HTTPS");
-    let write =
-        Write::set(backend.owner.clone(), "metadata.annotations[orlop.dev/backend-protocol]", "HTTPS");
-    Some(finding.field("metadata.annotations").fix(Fix::guess("use HTTPS to the backend").write(write)))
+    let field = "metadata.annotations[orlop.dev/backend-protocol]";
+    let fix = Fix::guess("use HTTPS to the backend").set(backend.owner.clone(), field, "HTTPS");
+    Some(finding.field("metadata.annotations").fix(fix))
 }
 
 // === impl Stage ===
@@ -279,6 +263,10 @@ impl Stage {
 // === impl Setting ===
 
 impl Setting {
+    fn new(object: &ObjectId, field: String, value: String) -> Self {
+        Self { object: object.clone(), field, value }
+    }
+
     fn is_tls(&self) -> bool {
         ["https", "grpcs", "true"].iter().any(|value| self.value.eq_ignore_ascii_case(value))
     }

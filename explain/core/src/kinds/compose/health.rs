@@ -3,14 +3,13 @@
 use std::collections::BTreeSet;
 
 use api_typed::app::{App, RolloutPolicy, WorkloadState};
-use apiserver_core::cluster_state::orlop_registry::{APPS, GROUP};
 use explain_types::{Finding, Fix, ObjectId, Verdict};
-use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::Probe;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use super::member::Member;
 use super::{PROBE_FAILS, addresses, wording};
+use crate::kinds::pod::duration;
 use crate::kinds::service::START_SECONDS;
 use crate::kinds::service::sockets::{Listening, listening, only_loopback};
 
@@ -52,8 +51,7 @@ pub(super) fn amend(member: &Member<'_>, findings: &mut [Finding]) {
         return;
     }
     if cause.is_none() && !is_overdue {
-        let allowed = api::time::human_duration(SignedDuration::from_secs(deadline));
-        finding.evidence.push(format!("{ALLOWED} {allowed}"));
+        finding.evidence.push(format!("{ALLOWED} {}", duration(deadline)));
         return;
     }
 
@@ -67,10 +65,8 @@ pub(super) fn amend(member: &Member<'_>, findings: &mut [Finding]) {
         .field(format!("{}.{field}", member.path()));
     if cause.is_none() {
         let lines = member.log(false);
-        failure.evidence = std::mem::take(&mut finding.evidence);
-        failure
-            .evidence
-            .extend(lines.iter().rev().take(LOG_LINES).rev().map(|line| format!("log: {}", line.trim())));
+        let last = lines.iter().rev().take(LOG_LINES).rev().map(|line| format!("log: {}", line.trim()));
+        failure = failure.with_evidence(std::mem::take(&mut finding.evidence)).with_evidence(last);
     }
     *finding = failure.because(cause);
 }
@@ -136,11 +132,9 @@ fn port(probe: &Probe) -> Option<u16> {
 /// Returns the seconds in which a service must be healthy, and whether its first start has failed the rollout.
 fn deadline(member: &Member<'_>) -> (i64, bool) {
     let origin = &member.origin;
-    let default = (i64::from(RolloutPolicy::default().progress_deadline_seconds), false);
-    if !member.cx.may_get(GROUP, APPS, &origin.namespace, &origin.app) {
-        return default;
-    }
-    let Ok(Some(app)) = member.cx.get::<App>(&origin.namespace, &origin.app) else { return default };
+    let Some(app) = member.cx.get_if_allowed::<App>(&origin.namespace, &origin.app) else {
+        return (i64::from(RolloutPolicy::default().progress_deadline_seconds), false);
+    };
 
     let mut workloads = app.status.iter().flat_map(|status| &status.workloads);
     let has_failed = workloads.any(|it| it.name == member.workload.name && it.state == WorkloadState::Failed);

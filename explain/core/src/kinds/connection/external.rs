@@ -19,8 +19,6 @@ use crate::kinds::service::{self, Traffic, ports};
 use crate::kinds::{overlay_network, warnings};
 use crate::{Context, Destination, Unreadable};
 
-const POLICY: &str = "spec.externalTrafficPolicy";
-
 /// Port of a Service at which a connection arrives.
 pub(super) struct Entry {
     service: Arc<Service>,
@@ -34,14 +32,8 @@ pub(super) struct Entry {
 /// Returns the port of one of `services` that has the address and port of the destination.
 pub(super) fn find(cx: &Context<'_>, services: &[Arc<Service>], to: &Destination) -> Option<Entry> {
     let address: IpAddr = to.host.parse().ok()?;
-    let may_list = cx.may_list("", "nodes", "");
-    let nodes = if may_list { cx.list::<Node>("").unwrap_or_default() } else { Vec::new() };
-    let node = nodes.into_iter().find(|node| {
-        node.status
-            .iter()
-            .flat_map(|status| status.addresses.iter().flatten())
-            .any(|it| it.address == to.host)
-    });
+    let nodes = cx.list_if_allowed::<Node>("");
+    let node = nodes.into_iter().find(|node| overlay_network::has_address(node, &[&to.host]));
     let number = i32::from(to.port);
     // The gateways answer for their Services themselves.
     services.iter().filter(|found| !load_balancer::is_gateway(found)).find_map(|found| {
@@ -80,9 +72,7 @@ pub(super) fn follow(
         }
     }
     if let Some(node) = &entry.node {
-        let mut causes = cx.causes(&ObjectId::of::<Node>(node));
-        causes.retain(|cause| cause.reason == "Unreachable");
-        traffic.problems.extend(causes);
+        traffic.problems.extend(cx.node_problems(node.name(), &["Unreachable"]));
         // The node of a pod translates an external IP itself.
         let is_translated = client.is_some() && !entry.is_node_port && has_external_ip(found, &to.host);
         if !targets.is_empty() && !is_translated {
@@ -148,17 +138,15 @@ fn without_local_endpoint(
     if nodes.contains(node) {
         return Ok(None);
     }
-    let id = ObjectId::of(found);
     let message = format!(
         "has the externalTrafficPolicy Local and no endpoint on {node}, which drops connections from other hosts and their pods"
     );
     let fix =
-        Fix::simulated("use the endpoints of all nodes; pods then no longer see the addresses of clients")
-            .set(id.clone(), POLICY, "Cluster");
-    let finding = Finding::broken("NoLocalEndpoints", id, message)
-        .field(POLICY)
+        Fix::simulated("use the endpoints of all nodes; pods then no longer see the addresses of clients");
+    let finding = Finding::broken("NoLocalEndpoints", ObjectId::of(found), message)
+        .field("spec.externalTrafficPolicy")
         .evidence(format!("its endpoints are on {}", Vec::from_iter(nodes).join(", ")));
-    Ok(Some(finding.fix(fix).advice("connect to a node that has an endpoint")))
+    Ok(Some(finding.fix_field(fix, "Cluster").advice("connect to a node that has an endpoint")))
 }
 
 /// Returns the findings of the policies. If they can see one of several addresses, the result is known only if it is the

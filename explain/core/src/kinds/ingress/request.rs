@@ -5,7 +5,7 @@ use std::sync::Arc;
 use annotations_core::class::Dialect;
 use annotations_core::reading::Reading;
 use api_typed::object::Object;
-use api_typed::traefik::{self, Middleware};
+use api_typed::traefik::Middleware;
 use client_core::object::ObjectRef;
 use controller_core::network_rules::{
     IngressObjects, dialect, ingress_host_covers, path_match_in, path_text,
@@ -152,15 +152,12 @@ fn fragments(
         }
     };
 
-    let may_list = cx.may_list(traefik::GROUP, "middlewares", namespace);
-    let middlewares =
-        if may_list { cx.list::<Middleware>(namespace).unwrap_or_default() } else { Vec::new() };
+    let middlewares = &cx.list_if_allowed::<Middleware>(namespace);
     // The answer names the permission if it is missing.
     let services = &cx.list::<Service>(namespace).unwrap_or_default();
     let classes = &cx.list::<IngressClass>("")?;
 
-    Ok(IngressObjects { ingresses, classes, services, middlewares: &middlewares, read: &read }
-        .fragments(cx.now()))
+    Ok(IngressObjects { ingresses, classes, services, middlewares, read: &read }.fragments(cx.now()))
 }
 
 /// Returns the backend that a route was translated from, with its field.
@@ -237,14 +234,13 @@ fn no_rule(ingress: &Ingress, host: &str, request: &str) -> Finding {
     if of_host.is_empty() {
         let mut hosts: Vec<&str> = all.iter().map(|path| path.host).collect();
         hosts.dedup();
-        let mut finding =
+        let finding =
             Finding::broken("NoRuleForHost", id, format!("has no rule for {host}, so the response is 404"))
                 .field("spec.rules")
                 .evidence(format!("its hostnames are {}; a wildcard stands for one label", hosts.join(", ")));
-        finding.fixes.extend(
-            closest(host, hosts).map(|name| Fix::guess(format!("ask for {name}, or correct that hostname"))),
-        );
-        return finding;
+        let fix =
+            closest(host, hosts).map(|name| Fix::guess(format!("ask for {name}, or correct that hostname")));
+        return finding.optional_fix(fix);
     }
 
     let would_match = |path: &&&Path<'_>| {
@@ -254,12 +250,8 @@ fn no_rule(ingress: &Ingress, host: &str, request: &str) -> Finding {
         let field = format!("{}.pathType", path.field);
         let message =
             format!("responds to {request} with 404: the path {} has the type Exact", path_text(path.spec));
-        let fix = Fix::simulated("use the type Prefix, which also matches the paths below it").set(
-            id.clone(),
-            field.as_str(),
-            "Prefix",
-        );
-        return Finding::broken("ExactPath", id, message).field(field).fix(fix);
+        let fix = Fix::simulated("use the type Prefix, which also matches the paths below it");
+        return Finding::broken("ExactPath", id, message).field(field).fix_field(fix, "Prefix");
     }
 
     let listed: Vec<String> =

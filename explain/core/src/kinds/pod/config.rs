@@ -11,7 +11,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, KeyToPath, Secret, Volume};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
-use super::subject::{PodContainer, Subject, duration};
+use super::subject::{PodContainer, Subject, duration, listed};
 use crate::near_match;
 use crate::view::Unreadable;
 
@@ -19,8 +19,6 @@ use crate::view::Unreadable;
 const ROOT_CA: &str = "kube-root-ca.crt";
 /// Maximum number of words of a log that are compared with the names of variables.
 const MAX_WORDS: usize = 16;
-/// Maximum number of keys that are listed.
-const MAX_LISTED_KEYS: usize = 8;
 
 /// Use of a ConfigMap or Secret by a pod.
 pub struct Reference<'a> {
@@ -150,7 +148,7 @@ pub fn notices(subject: &Subject<'_>, containers: &[PodContainer<'_>]) -> Vec<Fi
             let gone =
                 if reference.is_optional { Vec::new() } else { reference.missing(subject, source.as_ref()) };
             let finding = if gone.is_empty() {
-                source.and_then(|source| outdated(subject, container, reference, &source, since))
+                source.and_then(|source| outdated(container, reference, &source, since))
             } else {
                 Some(
                     Finding::notice("ConfigGone", subject.id(), "runs, but could not start again")
@@ -165,12 +163,12 @@ pub fn notices(subject: &Subject<'_>, containers: &[PodContainer<'_>]) -> Vec<Fi
 }
 
 fn outdated(
-    subject: &Subject<'_>,
     container: &PodContainer<'_>,
     reference: &Reference<'_>,
     source: &Source,
     since: Timestamp,
 ) -> Option<Finding> {
+    let subject = container.subject;
     let mut keys: Vec<&str> = reference.keys.iter().map(|(key, _)| *key).collect();
     let what = if reference.volume.is_empty() {
         "variables"
@@ -203,7 +201,8 @@ fn outdated(
 }
 
 /// Returns a hint about a Secret with variables of the container that was changed after its creation.
-pub fn changed_secret(subject: &Subject<'_>, container: &PodContainer<'_>) -> Option<String> {
+pub fn changed_secret(container: &PodContainer<'_>) -> Option<String> {
+    let subject = container.subject;
     let references = variable_references(container);
     references.iter().filter(|it| it.is_secret && it.is_readable(subject)).find_map(|reference| {
         let Ok(Some(source)) = reference.read(subject) else { return None };
@@ -218,11 +217,8 @@ pub fn changed_secret(subject: &Subject<'_>, container: &PodContainer<'_>) -> Op
 }
 
 /// Returns a variable of the container that is almost one which its log names and which it lacks.
-pub fn misspelled_variable(
-    subject: &Subject<'_>,
-    container: &PodContainer<'_>,
-    lines: &[String],
-) -> Option<Finding> {
+pub fn misspelled_variable(container: &PodContainer<'_>, lines: &[String]) -> Option<Finding> {
+    let subject = container.subject;
     let words =
         lines.iter().rev().flat_map(|line| line.split(|it: char| !it.is_ascii_alphanumeric() && it != '_'));
     let is_variable = |word: &&str| {
@@ -250,7 +246,7 @@ pub fn misspelled_variable(
     let message = format!("sets {found}, but the log names {wanted}");
     if let Some(index) = own.iter().position(|variable| variable.name == found) {
         let field = container.field(&format!("env[{index}].name"));
-        let finding = subject.broken("MisspelledVariable", container, &message);
+        let finding = container.broken("MisspelledVariable", &message);
         return Some(finding.fix(subject.set(fix, &field, wanted)).field(field));
     }
     let (reference, source, key) = sources.iter().find_map(|(reference, source)| {
@@ -270,10 +266,8 @@ pub fn misspelled_variable(
 }
 
 /// Returns the object, the key and the value of each variable that a container takes from a readable ConfigMap.
-pub fn variable_values(
-    subject: &Subject<'_>,
-    container: &PodContainer<'_>,
-) -> Vec<(ObjectId, String, String)> {
+pub fn variable_values(container: &PodContainer<'_>) -> Vec<(ObjectId, String, String)> {
+    let subject = container.subject;
     let mut values = Vec::new();
     for reference in
         variable_references(container).iter().filter(|it| !it.is_secret && it.is_readable(subject))
@@ -333,15 +327,14 @@ impl<'a> Reference<'a> {
         }
         let keys = source.keys(!self.volume.is_empty());
         let missing = self.keys.iter().filter(|(key, _)| !keys.contains(key)).map(|(key, field)| {
-            let listed = keys[..keys.len().min(MAX_LISTED_KEYS)].join(", ");
-            let more = if keys.len() > MAX_LISTED_KEYS { ", ..." } else { "" };
+            let known = if keys.is_empty() {
+                "it has no keys".to_owned()
+            } else {
+                format!("its keys: {}", listed(&keys))
+            };
             let finding = Finding::broken("KeyNotFound", id.clone(), format!("has no key {key}"))
                 .evidence(format!("the pod names it in {field}"))
-                .evidence(if keys.is_empty() {
-                    "it has no keys".to_owned()
-                } else {
-                    format!("its keys: {listed}{more}")
-                });
+                .evidence(known);
             match near_match::closest(key, keys.iter().copied()) {
                 Some(similar) => {
                     finding.fix(subject.set(Fix::guess(format!("use the key {similar}")), field, similar))

@@ -2,8 +2,7 @@
 
 use api_typed::condition::HasConditions as _;
 use api_typed::pod::node_name;
-use explain_types::{Finding, ObjectId, Verdict};
-use k8s_openapi::api::core::v1::Node;
+use explain_types::{Finding, Verdict};
 
 use super::subject::Subject;
 use super::{exit, resources};
@@ -33,7 +32,7 @@ pub fn explain(subject: &Subject<'_>) -> Vec<Finding> {
     // Sidecars are stopped when the others have ended.
     let failed = containers.iter().filter(|it| !it.is_init || it.must_complete()).filter_map(|container| {
         let last = container.last_exit().filter(|last| last.exit_code != 0)?;
-        Some(exit::explain(subject, container, last))
+        Some(exit::explain(container, last))
     });
     let mut findings: Vec<Finding> = failed.collect();
     if findings.is_empty() {
@@ -55,11 +54,11 @@ fn evicted(subject: &Subject<'_>, message: &str) -> Finding {
         let containers = subject.containers();
         let named = containers.iter().find(|it| message.starts_with(&format!("Container {} ", it.spec.name)));
         return match named.or(containers.first().filter(|_| containers.len() == 1)) {
-            Some(container) => resources::at_limit(subject, container, finding, "ephemeral-storage"),
+            Some(container) => resources::at_limit(container, finding, "ephemeral-storage"),
             None => finding.advice("raise the ephemeral-storage limits, or write to a claim"),
         };
     }
-    let node = node_name(subject.pod).map(|node| subject.cx.causes(&ObjectId::named::<Node>("", node)));
+    let node = node_name(subject.pod).map(|node| subject.cx.node_causes(node));
     finding
         .advice("request what the pod uses: a node first evicts pods that exceed their requests")
         .because(node.into_iter().flatten().filter(|cause| cause.verdict == Verdict::Broken))

@@ -1,5 +1,6 @@
 //! The pod that is explained: its containers, its events, and the place at which its spec can be changed.
 
+use std::borrow::Borrow;
 use std::cell::OnceCell;
 use std::fmt;
 
@@ -15,6 +16,7 @@ use serde_json::Value;
 
 use crate::context::Context;
 use crate::view::PodTemplate;
+use crate::write_request::value_at;
 
 /// Maximum number of names in an enumeration.
 const MAX_LISTED: usize = 8;
@@ -29,6 +31,8 @@ pub struct Subject<'a> {
 
 /// Container with its status. It is displayed as `container main` or `init container setup`.
 pub struct PodContainer<'a> {
+    /// Its pod.
+    pub subject: &'a Subject<'a>,
     pub spec: &'a Container,
     pub status: Option<&'a ContainerStatus>,
     /// Whether it is in `initContainers`, as sidecars are.
@@ -70,21 +74,16 @@ impl<'a> Subject<'a> {
     }
 
     /// Returns the init containers, then the regular ones.
-    pub fn containers(&self) -> Vec<PodContainer<'a>> {
+    pub fn containers(&self) -> Vec<PodContainer<'_>> {
         let pod = self.pod;
         let spec = self.spec;
         let init = spec.init_containers.iter().flatten().enumerate().map(|item| (true, item));
         let all = init.chain(spec.containers.iter().enumerate().map(|item| (false, item)));
         all.map(|(is_init, (index, spec))| {
             let status = container_statuses(pod).find(|status| status.name == spec.name);
-            PodContainer { spec, status, is_init, index }
+            PodContainer { subject: self, spec, status, is_init, index }
         })
         .collect()
-    }
-
-    /// Returns what is wrong with a container.
-    pub fn failure<'c>(&self, container: &PodContainer<'c>) -> Option<ContainerFailure<'c>> {
-        pod_failure::of_container(self.pod, container.status?, self.cx.now())
     }
 
     /// Returns the events about the pod, oldest first.
@@ -96,18 +95,6 @@ impl<'a> Subject<'a> {
             events.sort_by_key(|event| event.time);
             events
         })
-    }
-
-    /// Returns the last event about a container whose message contains `text`.
-    pub fn last_event(&self, container: &PodContainer<'_>, text: &str) -> Option<&PodEvent> {
-        let name = format!("{{{}}}", container.spec.name);
-        self.events().iter().rfind(|event| event.field_path.ends_with(&name) && event.message.contains(text))
-    }
-
-    /// Returns a broken finding about a container. The message continues `container main`.
-    pub fn broken(&self, reason: &str, container: &PodContainer<'_>, message: &str) -> Finding {
-        let message = format!("has a problem: {container} {message}");
-        Finding::broken(reason, self.id(), message).field(container.path())
     }
 
     /// Adds the change of a field of the pod to a fix, at the workload. The fix stays advice if that has changed.
@@ -135,11 +122,11 @@ impl<'a> Subject<'a> {
         // Admission and the StatefulSet controller insert containers and volumes, so only their names are reliable.
         let (list, rest) = path.split_once('[')?;
         let (index, rest) = rest.split_once(']')?;
-        let name = at(&pod, &format!("{list}[{index}].name"))?;
+        let name = value_at(&pod, &format!("{list}[{index}].name"))?;
         let list = template.field(list);
-        let index = at(&workload, &list)?.as_array()?.iter().position(|item| item["name"] == *name)?;
+        let index = value_at(&workload, &list)?.as_array()?.iter().position(|item| item["name"] == *name)?;
         let field = format!("{list}[{index}]{rest}");
-        let is_current = match (at(&workload, &field), at(&pod, path)) {
+        let is_current = match (value_at(&workload, &field), value_at(&pod, path)) {
             // Resources have defaults that only pods get.
             (None, Some(_)) => path.contains(".resources."),
             (written, actual) => written == actual,
@@ -173,6 +160,29 @@ impl<'a> PodContainer<'a> {
     /// Returns the path of a field of the container.
     pub fn field(&self, field: &str) -> String {
         format!("{}.{field}", self.path())
+    }
+
+    /// Returns what is wrong with it.
+    pub fn failure(&self) -> Option<ContainerFailure<'a>> {
+        pod_failure::of_container(self.subject.pod, self.status?, self.subject.cx.now())
+    }
+
+    /// Returns the last event about it whose message contains `text`.
+    pub fn last_event(&self, text: &str) -> Option<&'a PodEvent> {
+        let name = format!("{{{}}}", self.spec.name);
+        let mut events = self.subject.events().iter();
+        events.rfind(|event| event.field_path.ends_with(&name) && event.message.contains(text))
+    }
+
+    /// Returns a broken finding about it. The message continues `container main`.
+    pub fn broken(&self, reason: &str, message: &str) -> Finding {
+        let message = format!("has a problem: {self} {message}");
+        Finding::broken(reason, self.subject.id(), message).field(self.path())
+    }
+
+    /// Like [`Subject::set`], for one of its fields.
+    pub fn set(&self, fix: Fix, field: &str, value: impl Into<Value>) -> Fix {
+        self.subject.set(fix, &self.field(field), value)
     }
 
     /// Whether later containers wait for its end.
@@ -240,8 +250,8 @@ impl fmt::Display for PodContainer<'_> {
 }
 
 /// Formats seconds as the column AGE does.
-pub fn duration(seconds: i64) -> String {
-    api::time::human_duration(SignedDuration::from_secs(seconds))
+pub fn duration(seconds: impl TryInto<i64>) -> String {
+    api::time::human_duration(SignedDuration::from_secs(seconds.try_into().unwrap_or(i64::MAX)))
 }
 
 /// Whether a text contains one of the lower-case `parts`, in any case.
@@ -255,14 +265,10 @@ pub fn is_shell(program: &str) -> bool {
 }
 
 /// Enumerates the first names.
-pub fn listed(names: &[String]) -> String {
+pub fn listed(names: &[impl Borrow<str>]) -> String {
     match names.get(..MAX_LISTED) {
         _ if names.is_empty() => "none".to_owned(),
         Some(first) if names.len() > MAX_LISTED => format!("{}, ...", first.join(", ")),
         _ => names.join(", "),
     }
-}
-
-fn at<'v>(object: &'v Value, path: &str) -> Option<&'v Value> {
-    object.pointer(&format!("/{}", path.replace(['.', '['], "/").replace(']', "")))
 }

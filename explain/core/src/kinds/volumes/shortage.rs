@@ -1,17 +1,16 @@
 //! Disks and volumes that are about to be full. They need a person before writes fail, but are no cause of a failure.
 
-use api::time::human_duration;
 use api_typed::auto_expand;
 use api_typed::object::Object as _;
 use api_typed::pod::node_name;
 use api_typed::size::human_size;
 use explain_types::fix::Fix;
 use explain_types::{Finding, ObjectId};
-use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim};
 
 use super::bound::{NEARLY_FULL, REQUEST, is_limited_by_disk, with_more_space, writer};
 use crate::context::Context;
+use crate::kinds::pod::duration;
 use crate::observation::Shortage;
 
 /// Returns the finding that the disk of a node is about to be full.
@@ -41,12 +40,11 @@ pub fn of_claim(cx: &Context<'_>, claim: &PersistentVolumeClaim, is_local: bool)
     }
 
     let finding = Finding::broken("NearlyFull", ObjectId::of(claim), describe(shortage)).field(REQUEST);
-    if is_local && is_limited_by_disk(usage) {
-        let mut causes = cx.causes(&ObjectId::named::<Node>("", node));
-        causes.retain(|cause| cause.reason == "DiskPressure");
-        if let Some(cause) = causes.pop().or_else(|| of_disk(cx, node)) {
-            return Some(finding.because([cause]));
-        }
+    if is_local
+        && is_limited_by_disk(usage)
+        && let Some(cause) = cx.node_problems(node, &["DiskPressure"]).pop().or_else(|| of_disk(cx, node))
+    {
+        return Some(finding.because([cause]));
     }
     Some(with_more_space(cx, finding, claim, &pod, usage, is_local))
 }
@@ -64,8 +62,7 @@ fn describe(shortage: &Shortage) -> String {
         format!("{} of {} is left", human_size(usage.available_bytes), human_size(usage.capacity_bytes));
     match usage.available_bytes.saturating_mul(60).checked_div(*growth_bytes_per_hour) {
         Some(minutes) => {
-            let seconds = i64::try_from(minutes.max(1).saturating_mul(60)).unwrap_or(i64::MAX);
-            let time = human_duration(SignedDuration::from_secs(seconds));
+            let time = duration(minutes.max(1).saturating_mul(60));
             format!(
                 "will be full in about {time}: {left}, and it fills by {} per hour",
                 human_size(*growth_bytes_per_hour)
