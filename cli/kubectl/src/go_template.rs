@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
+use crate::error::{Error, message};
+
 mod eval;
 mod functions;
 mod parse;
@@ -64,17 +66,6 @@ enum Term {
     Pipeline(Pipeline),
 }
 
-/// Error of a template.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Error {
-    /// Syntax error.
-    #[error("error parsing template: {0}")]
-    Parse(String),
-    /// Error while applying the template to a value.
-    #[error("error executing template: {0}")]
-    Eval(String),
-}
-
 // === impl GoTemplate ===
 
 impl GoTemplate {
@@ -90,7 +81,7 @@ impl GoTemplate {
 }
 
 fn eval_error<T>(text: impl Into<String>) -> Result<T, Error> {
-    Err(Error::Eval(text.into()))
+    message(format!("error executing template: {}", text.into()))
 }
 
 #[cfg(test)]

@@ -2,11 +2,12 @@
 
 use serde_json::Value;
 
+use crate::error::{Error, Result};
+
 mod eval;
 mod parse;
 
-pub use eval::EvalError;
-use parse::SyntaxError;
+pub use eval::eval_error;
 
 /// Parsed template.
 #[derive(Clone, Debug, PartialEq)]
@@ -58,63 +59,51 @@ enum Comparison {
     GreaterOrEqual,
 }
 
-/// Error of a template.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Error {
-    /// Syntax error.
-    #[error("error parsing jsonpath {template}, {reason}")]
-    Parse {
-        /// Text of the template.
-        template: String,
-        /// Description of the syntax error.
-        reason: SyntaxError,
-    },
-    /// Error while applying the template to a value.
-    #[error(transparent)]
-    Eval(EvalError),
-}
-
 // === impl Template ===
 
 impl Template {
     /// Parses a template.
-    pub fn parse(text: &str) -> Result<Self, Error> {
-        parse::template(text).map(Self).map_err(|reason| Error::Parse { template: text.to_owned(), reason })
+    pub fn parse(text: &str) -> Result<Self> {
+        parse::template(text).map(Self).map_err(|reason| parse_error(text, &reason))
     }
 
     /// Parses a single path, with or without braces and leading dot.
-    pub fn relaxed(text: &str) -> Result<Self, Error> {
+    pub fn relaxed(text: &str) -> Result<Self> {
         let inner = text.strip_prefix('{').and_then(|text| text.strip_suffix('}')).unwrap_or(text);
         let inner = inner.strip_prefix('.').unwrap_or(inner);
         if inner.is_empty() || inner.contains(['{', '}']) {
-            return Err(Error::Parse { template: text.to_owned(), reason: SyntaxError::NotOnePath });
+            return Err(parse_error(text, "it must be one path such as .metadata.name"));
         }
         let dot = if inner.starts_with('[') { "" } else { "." };
         Self::parse(&format!("{{{dot}{inner}}}"))
     }
 
     /// Applies the template to a value. Missing fields result in empty text.
-    pub fn render(&self, value: &Value) -> Result<String, Error> {
+    pub fn render(&self, value: &Value) -> Result<String> {
         let mut out = String::new();
-        eval::render(&self.0, value, &mut out).map_err(Error::Eval)?;
+        eval::render(&self.0, value, &mut out)?;
         Ok(out)
     }
 
     /// Fails if the template names a field that the value does not have.
-    pub fn require_fields(&self, value: &Value) -> Result<(), Error> {
-        eval::require_fields(&self.0, value).map_err(Error::Eval)
+    pub fn require_fields(&self, value: &Value) -> Result<()> {
+        eval::require_fields(&self.0, value)
     }
 
     /// Returns all values that the paths of the template find.
-    pub fn find<'a>(&self, value: &'a Value) -> Result<Vec<&'a Value>, Error> {
+    pub fn find<'a>(&self, value: &'a Value) -> Result<Vec<&'a Value>> {
         let mut found = Vec::new();
         for node in &self.0 {
             if let TemplateNode::Path(steps) = node {
-                found.extend(eval::walk(steps, vec![value]).map_err(Error::Eval)?);
+                found.extend(eval::walk(steps, vec![value])?);
             }
         }
         Ok(found)
     }
+}
+
+fn parse_error(template: &str, reason: &str) -> Error {
+    Error::Message(format!("error parsing jsonpath {template}, {reason}"))
 }
 
 /// Formats a value for template output: strings without quotes, objects and lists as JSON.

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::client_config::text_at;
 use super::discovery::qualified;
 use super::error::{Error, Result, message};
-use super::go_template::{self, GoTemplate};
+use super::go_template::GoTemplate;
 use super::jsonpath::{self, Template};
 use super::{tabwriter, yaml};
 use crate::terminal_text::{StreamFilter, escape};
@@ -130,21 +130,6 @@ impl OutputFormat {
 pub fn print_line(line: &str) -> Result<()> {
     writeln!(std::io::stdout(), "{}", escape(line))?;
     Ok(())
-}
-
-impl From<jsonpath::Error> for Error {
-    fn from(error: jsonpath::Error) -> Self {
-        Self::Message(match error {
-            jsonpath::Error::Eval(reason) => format!("error executing jsonpath: {reason}"),
-            parse => parse.to_string(),
-        })
-    }
-}
-
-impl From<go_template::Error> for Error {
-    fn from(error: go_template::Error) -> Self {
-        Self::Message(error.to_string())
-    }
 }
 
 fn read_template(path: &str) -> Result<String> {

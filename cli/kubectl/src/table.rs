@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use super::jsonpath::{self, Template};
 use super::tabwriter;
+use crate::error::Result;
 use crate::terminal_text::escape_cell;
 
 /// `Table` of meta.k8s.io/v1.
@@ -137,13 +138,13 @@ impl TablePrinter {
 }
 
 /// Sorts rows by a field. The rows must contain the whole objects.
-pub fn sort(rows: &mut Vec<Row>, path: &Template) -> Result<(), jsonpath::Error> {
+pub fn sort(rows: &mut Vec<Row>, path: &Template) -> Result<()> {
     let mut keys = Vec::with_capacity(rows.len());
     for row in rows.iter() {
         keys.push(path.find(&row.object)?.first().copied().cloned());
     }
     if !keys.is_empty() && keys.iter().all(Option::is_none) {
-        return Err(jsonpath::Error::Eval(jsonpath::EvalError::NotFound));
+        return Err(jsonpath::eval_error("couldn't find any field with that path"));
     }
 
     let mut keyed: Vec<(Option<Value>, Row)> = keys.into_iter().zip(rows.drain(..)).collect();

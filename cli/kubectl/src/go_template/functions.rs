@@ -94,7 +94,7 @@ pub(super) fn call<'a>(name: &str, arguments: &[Data<'a>]) -> Result<Data<'a>, E
         ("len", [Value::Array(items)]) => items.len().into(),
         ("len", [Value::Object(map)]) => map.len().into(),
         ("slice", [value, bounds @ ..]) if bounds.len() <= 3 => {
-            slice(value, bounds).ok_or_else(|| Error::Eval("slice index out of range".to_owned()))?
+            slice(value, bounds).map_or_else(|| eval_error("slice index out of range"), Ok)?
         }
         ("eq", [first, others @ ..]) if !others.is_empty() => others
             .iter()
@@ -153,7 +153,7 @@ fn compare(left: &Value, right: &Value) -> Result<Ordering, Error> {
         },
         _ => None,
     };
-    order.ok_or_else(|| Error::Eval("incompatible types for comparison".to_owned()))
+    order.map_or_else(|| eval_error("incompatible types for comparison"), Ok)
 }
 
 /// Joins values like Go's `fmt.Sprint`: with a blank between two values that are not strings.

@@ -36,7 +36,7 @@ pub(super) fn template(text: &str) -> Result<GoTemplate, Error> {
 }
 
 fn error<T>(text: impl Into<String>) -> Result<T, Error> {
-    Err(Error::Parse(text.into()))
+    Err(Error::Message(format!("error parsing template: {}", text.into())))
 }
 
 fn is_name(c: char) -> bool {
@@ -277,9 +277,8 @@ impl<'a> Parser<'a> {
         }
         if self.rest.starts_with(|c: char| c.is_ascii_digit() || matches!(c, '+' | '-' | '.')) {
             let text = self.take_while(|c| is_name(c) || matches!(c, '+' | '-' | '.'));
-            return number(text)
-                .map(Term::Literal)
-                .ok_or_else(|| Error::Parse(format!("bad number {text:?}")));
+            let Some(number) = number(text) else { return error(format!("bad number {text:?}")) };
+            return Ok(Term::Literal(number));
         }
         match self.take_while(is_name) {
             "" => self.unexpected(),

@@ -5,26 +5,17 @@ use std::cmp::Ordering;
 use serde_json::Value;
 
 use super::{Comparison, Operand, PathSegment, TemplateNode, text_of};
+use crate::error::{Error, Result};
 
 /// Maximum number of values that a path may find.
 const MAX_VALUES: usize = 1_000_000;
 
-/// Why a template cannot be applied to a value.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum EvalError {
-    #[error("the path finds too many values")]
-    TooManyValues,
-    #[error("array index out of bounds: index {index}, length {length}")]
-    OutOfBounds { index: i64, length: usize },
-    #[error("can only compare one element at a time")]
-    SeveralOperands,
-    #[error("couldn't find any field with that path")]
-    NotFound,
-    #[error("{0} is not found")]
-    MissingField(String),
+/// Returns the error of a template that cannot be applied to a value.
+pub fn eval_error(reason: &str) -> Error {
+    Error::Message(format!("error executing jsonpath: {reason}"))
 }
 
-pub(super) fn render(nodes: &[TemplateNode], value: &Value, out: &mut String) -> Result<(), EvalError> {
+pub(super) fn render(nodes: &[TemplateNode], value: &Value, out: &mut String) -> Result<()> {
     for node in nodes {
         match node {
             TemplateNode::Text(text) => out.push_str(text),
@@ -46,7 +37,7 @@ pub(super) fn render(nodes: &[TemplateNode], value: &Value, out: &mut String) ->
     Ok(())
 }
 
-pub(super) fn require_fields(nodes: &[TemplateNode], value: &Value) -> Result<(), EvalError> {
+pub(super) fn require_fields(nodes: &[TemplateNode], value: &Value) -> Result<()> {
     for node in nodes {
         let (TemplateNode::Path(steps) | TemplateNode::Range(steps, _)) = node else { continue };
         let mut values = vec![value];
@@ -57,7 +48,7 @@ pub(super) fn require_fields(nodes: &[TemplateNode], value: &Value) -> Result<()
                 && had_values
                 && values.is_empty()
             {
-                return Err(EvalError::MissingField(name.clone()));
+                return Err(eval_error(&format!("{name} is not found")));
             }
         }
         if let TemplateNode::Range(_, body) = node {
@@ -67,14 +58,14 @@ pub(super) fn require_fields(nodes: &[TemplateNode], value: &Value) -> Result<()
     Ok(())
 }
 
-pub(super) fn walk<'a>(steps: &[PathSegment], start: Vec<&'a Value>) -> Result<Vec<&'a Value>, EvalError> {
+pub(super) fn walk<'a>(steps: &[PathSegment], start: Vec<&'a Value>) -> Result<Vec<&'a Value>> {
     let mut values = start;
     for step in steps {
         let mut next = Vec::new();
         for value in values {
             apply(step, value, &mut next)?;
             if next.len() > MAX_VALUES {
-                return Err(EvalError::TooManyValues);
+                return Err(eval_error("the path finds too many values"));
             }
         }
         values = next;
@@ -82,7 +73,7 @@ pub(super) fn walk<'a>(steps: &[PathSegment], start: Vec<&'a Value>) -> Result<V
     Ok(values)
 }
 
-fn apply<'a>(step: &PathSegment, value: &'a Value, next: &mut Vec<&'a Value>) -> Result<(), EvalError> {
+fn apply<'a>(step: &PathSegment, value: &'a Value, next: &mut Vec<&'a Value>) -> Result<()> {
     match step {
         PathSegment::Field(name) => next.extend(value.get(name)),
         PathSegment::Wildcard => children(value, next),
@@ -92,7 +83,9 @@ fn apply<'a>(step: &PathSegment, value: &'a Value, next: &mut Vec<&'a Value>) ->
             let position = from_start(*index, items.len());
             let found = usize::try_from(position).ok().and_then(|at| items.get(at));
             let length = items.len();
-            next.push(found.ok_or(EvalError::OutOfBounds { index: *index, length })?);
+            let missing =
+                || eval_error(&format!("array index out of bounds: index {index}, length {length}"));
+            next.push(found.ok_or_else(missing)?);
         }
         PathSegment::Slice(from, to, step) => {
             let Value::Array(items) = value else { return Ok(()) };
@@ -143,11 +136,7 @@ fn descend<'a>(value: &'a Value, next: &mut Vec<&'a Value>) {
     }
 }
 
-fn matches(
-    left: &Operand,
-    comparison: Option<&(Comparison, Operand)>,
-    item: &Value,
-) -> Result<bool, EvalError> {
+fn matches(left: &Operand, comparison: Option<&(Comparison, Operand)>, item: &Value) -> Result<bool> {
     let left = operand(left, item)?;
     let Some((comparison, right)) = comparison else { return Ok(left.is_some()) };
     let right = operand(right, item)?;
@@ -163,7 +152,7 @@ fn matches(
     })
 }
 
-fn operand<'a>(operand: &'a Operand, item: &'a Value) -> Result<Option<&'a Value>, EvalError> {
+fn operand<'a>(operand: &'a Operand, item: &'a Value) -> Result<Option<&'a Value>> {
     match operand {
         Operand::Literal(value) => Ok(Some(value)),
         Operand::Path(steps) => {
@@ -171,7 +160,7 @@ fn operand<'a>(operand: &'a Operand, item: &'a Value) -> Result<Option<&'a Value
             match found.as_slice() {
                 [] => Ok(None),
                 [one] => Ok(Some(*one)),
-                _ => Err(EvalError::SeveralOperands),
+                _ => Err(eval_error("can only compare one element at a time")),
             }
         }
     }

@@ -4,42 +4,8 @@ use serde_json::Value;
 
 use super::{Comparison, Operand, PathSegment, TemplateNode};
 
-type Parsed<T> = Result<T, SyntaxError>;
-
-/// Reason why the text of a template is invalid.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum SyntaxError {
-    #[error("unclosed action")]
-    UnclosedAction,
-    #[error("not in range, nothing to end")]
-    EndWithoutRange,
-    #[error("too many nested ranges")]
-    NestedRanges,
-    #[error("unclosed range: {{end}} is missing")]
-    UnclosedRange,
-    #[error("a field name is missing")]
-    MissingField,
-    #[error("unterminated quoted string")]
-    UnterminatedString,
-    #[error("unterminated array")]
-    UnterminatedArray,
-    #[error("too many nested filters")]
-    NestedFilters,
-    #[error("unterminated filter")]
-    UnterminatedFilter,
-    #[error("step must be > 0")]
-    Step,
-    #[error("unrecognized text in action: {0:?}")]
-    Text(String),
-    #[error("unrecognized character in action: U+{code:04X} '{0}'", code = u32::from(*.0))]
-    Character(char),
-    #[error("unrecognized identifier {0:?}")]
-    Identifier(String),
-    #[error("invalid array index {0}")]
-    Index(String),
-    #[error("it must be one path such as .metadata.name")]
-    NotOnePath,
-}
+/// Result of parsing, with the reason why the text is invalid.
+type Parsed<T> = Result<T, String>;
 
 /// Maximum nesting of ranges and filters, because the parser is recursive.
 const MAX_DEPTH: usize = 32;
@@ -58,18 +24,18 @@ pub(super) fn template(text: &str) -> Parsed<Vec<TemplateNode>> {
         if !before.is_empty() {
             nodes.push(TemplateNode::Text(before.to_owned()));
         }
-        let end = action_end(action).ok_or(SyntaxError::UnclosedAction)?;
+        let end = action_end(action).ok_or("unclosed action")?;
         let inside = action.get(1..end).unwrap_or_default();
         rest = action.get(end + 1..).unwrap_or_default();
         match inside.trim() {
             "end" => {
-                let (steps, outer) = open.pop().ok_or(SyntaxError::EndWithoutRange)?;
+                let (steps, outer) = open.pop().ok_or("not in range, nothing to end")?;
                 let body = std::mem::replace(&mut nodes, outer);
                 nodes.push(TemplateNode::Range(steps, body));
             }
             word if word == "range" || word.starts_with("range ") => {
                 if open.len() >= MAX_DEPTH {
-                    return Err(SyntaxError::NestedRanges);
+                    return Err("too many nested ranges".to_owned());
                 }
                 let mut cursor = Cursor::new(word.get(5..).unwrap_or_default(), 0);
                 let steps = cursor.path()?;
@@ -79,7 +45,7 @@ pub(super) fn template(text: &str) -> Parsed<Vec<TemplateNode>> {
             _ => nodes.append(&mut action_nodes(inside)?),
         }
     }
-    if open.is_empty() { Ok(nodes) } else { Err(SyntaxError::UnclosedRange) }
+    if open.is_empty() { Ok(nodes) } else { Err("unclosed range: {end} is missing".to_owned()) }
 }
 
 /// Returns the position of the brace that closes the action at the start of `text`. Ignores braces in quotes.
@@ -146,7 +112,8 @@ impl<'a> Cursor<'a> {
 
     fn expect_end(&mut self) -> Parsed<()> {
         self.skip_blanks();
-        if self.rest.is_empty() { Ok(()) } else { Err(SyntaxError::Text(self.rest.to_owned())) }
+        let rest = self.rest;
+        if rest.is_empty() { Ok(()) } else { Err(format!("unrecognized text in action: {rest:?}")) }
     }
 
     /// Parses a path up to a blank or an operator.
@@ -172,7 +139,9 @@ impl<'a> Cursor<'a> {
             }
         }
         match self.peek() {
-            Some(c) if steps.is_empty() && !rooted && !terminates(c) => Err(SyntaxError::Character(c)),
+            Some(c) if steps.is_empty() && !rooted && !terminates(c) => {
+                Err(format!("unrecognized character in action: U+{:04X} '{c}'", u32::from(c)))
+            }
             _ => Ok(steps),
         }
     }
@@ -193,14 +162,14 @@ impl<'a> Cursor<'a> {
         }
         self.rest = self.rest.get(end..).unwrap_or_default();
         match &*name {
-            "" => Err(SyntaxError::MissingField),
+            "" => Err("a field name is missing".to_owned()),
             "*" => Ok(PathSegment::Wildcard),
             _ => Ok(PathSegment::Field(name)),
         }
     }
 
     fn quoted(&mut self) -> Parsed<String> {
-        let quote = self.peek().ok_or(SyntaxError::UnterminatedString)?;
+        let quote = self.peek().ok_or("unterminated quoted string")?;
         let mut text = String::new();
         let mut rest = self.rest.char_indices().skip(1);
         while let Some((at, c)) = rest.next() {
@@ -219,14 +188,14 @@ impl<'a> Cursor<'a> {
                 c => text.push(c),
             }
         }
-        Err(SyntaxError::UnterminatedString)
+        Err("unterminated quoted string".to_owned())
     }
 
     fn bracket(&mut self) -> Parsed<PathSegment> {
         if self.rest.starts_with("[?(") {
             return self.filter();
         }
-        let end = bracket_end(self.rest).ok_or(SyntaxError::UnterminatedArray)?;
+        let end = bracket_end(self.rest).ok_or("unterminated array")?;
         let inside = self.rest.get(1..end).unwrap_or_default();
         self.rest = self.rest.get(end + 1..).unwrap_or_default();
         let parts = split_commas(inside);
@@ -242,11 +211,11 @@ impl<'a> Cursor<'a> {
 
     fn filter(&mut self) -> Parsed<PathSegment> {
         if self.depth >= MAX_DEPTH {
-            return Err(SyntaxError::NestedFilters);
+            return Err("too many nested filters".to_owned());
         }
-        let end = bracket_end(self.rest).ok_or(SyntaxError::UnterminatedFilter)?;
+        let end = bracket_end(self.rest).ok_or("unterminated filter")?;
         let inside = self.rest.get(3..end).unwrap_or_default();
-        let inside = inside.trim_end().strip_suffix(')').ok_or(SyntaxError::UnterminatedFilter)?;
+        let inside = inside.trim_end().strip_suffix(')').ok_or("unterminated filter")?;
         self.rest = self.rest.get(end + 1..).unwrap_or_default();
         let mut cursor = Cursor::new(inside, self.depth + 1);
         let left = cursor.operand()?;
@@ -282,7 +251,7 @@ impl<'a> Cursor<'a> {
                 self.rest = rest;
                 // Error ignored: the next line returns a syntax error.
                 let literal: Option<Value> = serde_json::from_str(word).ok();
-                literal.map(Operand::Literal).ok_or_else(|| SyntaxError::Identifier(word.to_owned()))
+                literal.map(Operand::Literal).ok_or_else(|| format!("unrecognized identifier {word:?}"))
             }
         }
     }
@@ -328,7 +297,7 @@ fn split_commas(text: &str) -> Vec<&str> {
 /// Parses one part of `[…]`: an index, a slice, a quoted field name or `*`.
 fn subscript(text: &str, depth: usize) -> Parsed<PathSegment> {
     let text = text.trim();
-    let invalid = || SyntaxError::Index(text.to_owned());
+    let invalid = || format!("invalid array index {text}");
     if text == "*" {
         return Ok(PathSegment::Wildcard);
     }
@@ -348,7 +317,7 @@ fn subscript(text: &str, depth: usize) -> Parsed<PathSegment> {
         [from, to] => Ok(PathSegment::Slice(number(from)?, number(to)?, 1)),
         [from, to, step] => match number(step)?.unwrap_or(1) {
             step if step > 0 => Ok(PathSegment::Slice(number(from)?, number(to)?, step)),
-            _ => Err(SyntaxError::Step),
+            _ => Err("step must be > 0".to_owned()),
         },
         _ => Err(invalid()),
     }

@@ -75,7 +75,10 @@ fn filters() {
 fn invalid_templates_are_rejected() {
     let value = pod_list();
     let out = Template::parse("{.items[7].metadata}").expect("a template").render(&value);
-    assert_eq!(out.expect_err("too far").to_string(), "array index out of bounds: index 7, length 3");
+    assert_eq!(
+        out.expect_err("too far").to_string(),
+        "error executing jsonpath: array index out of bounds: index 7, length 3"
+    );
     for invalid in [
         "{.a",
         "{range .items[*]}x",
