@@ -7,7 +7,7 @@ use crate::error::{Error, Result};
 mod eval;
 mod parse;
 
-pub use eval::eval_error;
+pub use eval::{compare, eval_error};
 
 /// Parsed template.
 #[derive(Clone, Debug, PartialEq)]
@@ -35,8 +35,8 @@ enum PathSegment {
     Index(i64),
     /// Items from start to end (exclusive), with a step.
     Slice(Option<i64>, Option<i64>, i64),
-    /// Values that any of the paths finds.
-    Union(Vec<Vec<PathSegment>>),
+    /// Values that any of the segments selects.
+    Union(Vec<PathSegment>),
     /// Items for which the comparison is true, or for which the operand exists if there is no comparison.
     Filter(Operand, Option<(Comparison, Operand)>),
     /// The value and all nested objects and lists (`..`).

@@ -145,14 +145,7 @@ fn equal(left: &Value, right: &Value) -> Result<bool, Error> {
 }
 
 fn compare(left: &Value, right: &Value) -> Result<Ordering, Error> {
-    let order = match (left, right) {
-        (Value::String(left), Value::String(right)) => Some(left.cmp(right)),
-        (Value::Number(left), Value::Number(right)) => match (left.as_i64(), right.as_i64()) {
-            (Some(left), Some(right)) => Some(left.cmp(&right)),
-            _ => left.as_f64().partial_cmp(&right.as_f64()),
-        },
-        _ => None,
-    };
+    let order = crate::jsonpath::compare(left, right).filter(|_| left.is_string() || left.is_number());
     order.map_or_else(|| eval_error("incompatible types for comparison"), Ok)
 }
 

@@ -20,12 +20,8 @@ pub(super) fn render(nodes: &[TemplateNode], value: &Value, out: &mut String) ->
         match node {
             TemplateNode::Text(text) => out.push_str(text),
             TemplateNode::Path(steps) => {
-                for (at, found) in walk(steps, vec![value])?.into_iter().enumerate() {
-                    if at > 0 {
-                        out.push(' ');
-                    }
-                    out.push_str(&text_of(found));
-                }
+                let found: Vec<String> = walk(steps, vec![value])?.into_iter().map(text_of).collect();
+                out.push_str(&found.join(" "));
             }
             TemplateNode::Range(steps, body) => {
                 for found in walk(steps, vec![value])? {
@@ -95,11 +91,7 @@ fn apply<'a>(step: &PathSegment, value: &'a Value, next: &mut Vec<&'a Value>) ->
             let step = usize::try_from(*step).unwrap_or(1).max(1);
             next.extend(items.get(from..to).unwrap_or_default().iter().step_by(step));
         }
-        PathSegment::Union(paths) => {
-            for path in paths {
-                next.extend(walk(path, vec![value])?);
-            }
-        }
+        PathSegment::Union(steps) => steps.iter().try_for_each(|step| apply(step, value, next))?,
         PathSegment::Filter(left, comparison) => {
             let Value::Array(items) = value else { return Ok(()) };
             for item in items {
@@ -155,18 +147,16 @@ fn matches(left: &Operand, comparison: Option<&(Comparison, Operand)>, item: &Va
 fn operand<'a>(operand: &'a Operand, item: &'a Value) -> Result<Option<&'a Value>> {
     match operand {
         Operand::Literal(value) => Ok(Some(value)),
-        Operand::Path(steps) => {
-            let found = walk(steps, vec![item])?;
-            match found.as_slice() {
-                [] => Ok(None),
-                [one] => Ok(Some(*one)),
-                _ => Err(eval_error("can only compare one element at a time")),
-            }
-        }
+        Operand::Path(steps) => match walk(steps, vec![item])?.as_slice() {
+            [] => Ok(None),
+            [one] => Ok(Some(*one)),
+            _ => Err(eval_error("can only compare one element at a time")),
+        },
     }
 }
 
-fn compare(left: &Value, right: &Value) -> Option<Ordering> {
+/// Orders strings, booleans or numbers. Other values have an order only if they are equal.
+pub fn compare(left: &Value, right: &Value) -> Option<Ordering> {
     match (left, right) {
         (Value::String(left), Value::String(right)) => Some(left.cmp(right)),
         (Value::Bool(left), Value::Bool(right)) => Some(left.cmp(right)),

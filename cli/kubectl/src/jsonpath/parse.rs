@@ -198,15 +198,9 @@ impl<'a> Cursor<'a> {
         let end = bracket_end(self.rest).ok_or("unterminated array")?;
         let inside = self.rest.get(1..end).unwrap_or_default();
         self.rest = self.rest.get(end + 1..).unwrap_or_default();
-        let parts = split_commas(inside);
-        match parts.as_slice() {
-            [one] => subscript(one, self.depth),
-            many => many
-                .iter()
-                .map(|part| subscript(part, self.depth).map(|step| vec![step]))
-                .collect::<Parsed<_>>()
-                .map(PathSegment::Union),
-        }
+        let parts = split_commas(inside).into_iter().map(|part| subscript(part, self.depth));
+        let mut steps = parts.collect::<Parsed<Vec<PathSegment>>>()?;
+        Ok(if steps.len() == 1 { steps.remove(0) } else { PathSegment::Union(steps) })
     }
 
     fn filter(&mut self) -> Parsed<PathSegment> {
