@@ -244,36 +244,20 @@ fn warn_about_non_root_user(pod: &Value, container: &Value) {
     }
 }
 
-/// Value of a flag that is not `KEY=VALUE`.
-#[derive(Debug, thiserror::Error)]
-#[error("must be formatted as key=value")]
-struct InvalidPair;
-
-/// Why the file of `--custom` cannot be used.
-#[derive(Debug, thiserror::Error)]
-enum ProfileError {
-    #[error(transparent)]
-    Read(#[from] std::io::Error),
-    #[error(transparent)]
-    Syntax(#[from] yaml::ParseError),
-    #[error("the file does not contain a container spec")]
-    NoContainer,
-    #[error("{0} is not modifiable via custom profile")]
-    FixedField(&'static str),
-}
-
-fn parse_pair(text: &str) -> Result<(String, String), InvalidPair> {
-    let (name, value) = text.split_once('=').ok_or(InvalidPair)?;
+fn parse_pair(text: &str) -> Result<(String, String)> {
+    let Some((name, value)) = text.split_once('=') else { return message("must be formatted as key=value") };
     Ok((name.to_owned(), value.to_owned()))
 }
 
-fn read_custom_profile(path: &str) -> Result<Value, ProfileError> {
+fn read_custom_profile(path: &str) -> Result<Value> {
     let bytes = std::fs::read(path)?;
-    let profile = yaml::parse(&bytes)?.pop().filter(Value::is_object);
-    let profile = profile.ok_or(ProfileError::NoContainer)?;
+    let mut documents = yaml::parse(&bytes).map_err(|error| Error::Message(error.to_string()))?;
+    let Some(profile) = documents.pop().filter(Value::is_object) else {
+        return message("the file does not contain a container spec");
+    };
     let fixed = ["name", "command", "image", "lifecycle", "volumeDevices"];
     match fixed.into_iter().find(|field| profile.get(field).is_some()) {
-        Some(field) => Err(ProfileError::FixedField(field)),
+        Some(field) => message(format!("{field} is not modifiable via custom profile")),
         None => Ok(profile),
     }
 }
