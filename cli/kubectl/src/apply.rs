@@ -226,9 +226,9 @@ impl Applier<'_> {
         for attempt in 1.. {
             let live = match client.get_object(&resolved.target).await {
                 Err(error) if error.is_not_found() => return self.create(resolved, modified).await,
-                live => live.map_err(|source| {
-                    error_with_source("retrieving current configuration of", resolved, source)
-                })?,
+                live => {
+                    live.map_err(|source| resolved.error("retrieving current configuration of", source))?
+                }
             };
             if live["metadata"]["annotations"].get(LAST_APPLIED).is_none() {
                 report!(
@@ -257,7 +257,7 @@ impl Applier<'_> {
                 Err(error) if self.arguments.force && (error.is_conflict() || error.code() == Some(422)) => {
                     return self.replace(resolved, modified, live).await;
                 }
-                Err(source) => return Err(error_with_source("applying patch from", resolved, source)),
+                Err(source) => return Err(resolved.error("applying patch from", source)),
                 Ok(object) => return Ok((object, "configured")),
             }
         }
@@ -268,11 +268,8 @@ impl Applier<'_> {
         if self.arguments.dry_run == DryRun::Client {
             return Ok((modified, "created"));
         }
-        let namespace = resolved.target.key.namespace_opt();
-        let created =
-            self.session.client.create_object(&resolved.api.resource, namespace, &modified, self.params);
-        let object = created.await.map_err(|source| error_with_source("creating", resolved, source))?;
-        Ok((object, "created"))
+        let created = resolved.create(&self.session.client, &modified, self.params).await;
+        Ok((created.map_err(|source| resolved.error("creating", source))?, "created"))
     }
 
     /// Deletes `live` and creates `modified`. If the server rejects that, creates `live` again.
@@ -308,15 +305,8 @@ impl Applier<'_> {
         patch.subresource.clone_from(&self.arguments.subresource);
         patch.params = WriteParams { force: self.arguments.force_conflicts, ..self.params.clone() };
         let applied = self.session.client.patch_object(&resolved.target, &patch).await;
-        Ok((
-            applied.map_err(|source| error_with_source("applying patch from", resolved, source))?,
-            "serverside-applied",
-        ))
+        Ok((applied.map_err(|source| resolved.error("applying patch from", source))?, "serverside-applied"))
     }
-}
-
-fn error_with_source(action: &'static str, resolved: &ManifestObject, source: client::ClientError) -> Error {
-    Error::Sourced { action, source_name: resolved.source.clone(), source }
 }
 
 /// Returns the object with itself as last-applied annotation.

@@ -237,36 +237,29 @@ pub(crate) async fn create_all(
     }
     let mut errors = Vec::new();
     let (mut new_kinds, objects) = NewKinds::resolve(session, documents).await?;
-    for resolved in objects {
+    for mut resolved in objects {
         if let Err(error) = new_kinds.wait(session, &resolved, options.dry_run).await {
             errors.push(session.connection_error(error));
             continue;
         }
         let has_last_applied = resolved.value["metadata"]["annotations"].get(LAST_APPLIED).is_some();
-        let value = if options.save_config || has_last_applied {
-            with_last_applied(&resolved.value)
-        } else {
-            resolved.value
-        };
+        if options.save_config || has_last_applied {
+            resolved.value = with_last_applied(&resolved.value);
+        }
         if options.dry_run == DryRun::Client {
-            new_kinds.record_written(&value);
-            show(&output, options, value, "created")?;
+            new_kinds.record_written(&resolved.value);
+            show(&output, options, resolved.value, "created")?;
             continue;
         }
-        let namespace = resolved.target.key.namespace_opt();
-        match session.client.create_object(&resolved.api.resource, namespace, &value, &params).await {
+        match resolved.create(&session.client, &resolved.value, &params).await {
             Ok(object) => {
-                new_kinds.record_written(&value);
+                new_kinds.record_written(&resolved.value);
                 show(&output, options, object, operation)?;
             }
             Err(source) if resolved.source.is_empty() => {
                 errors.push(session.connection_error(flags_error(source, &resolved.api.resource.kind)))
             }
-            Err(source) => errors.push(session.connection_error(Error::Sourced {
-                action: "creating",
-                source_name: resolved.source,
-                source,
-            })),
+            Err(source) => errors.push(session.connection_error(resolved.error("creating", source))),
         }
     }
     Error::all(errors)

@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 use api_typed::object::ObjectKey;
 use clap::Args;
 use client::core::object::ObjectRef;
+use client::params::WriteParams;
+use client::{Client, ClientError};
 use futures::future::BoxFuture;
 use serde_json::Value;
 
@@ -53,6 +55,25 @@ pub struct ManifestObject {
     pub api: ApiResource,
     /// Reference to the object.
     pub target: ObjectRef,
+}
+
+// === impl ManifestObject ===
+
+impl ManifestObject {
+    /// Creates `value`, which is a version of this object, in the namespace of this object.
+    pub(crate) async fn create(
+        &self,
+        client: &Client,
+        value: &Value,
+        params: &WriteParams,
+    ) -> Result<Value, ClientError> {
+        client.create_object(&self.api.resource, self.target.key.namespace_opt(), value, params).await
+    }
+
+    /// Returns the error of a request, with the path of the manifest. `action` is a word such as `creating`.
+    pub(crate) fn error(&self, action: &'static str, source: ClientError) -> Error {
+        Error::Sourced { action, source_name: self.source.clone(), source }
+    }
 }
 
 // === impl FilenameArgs ===

@@ -189,20 +189,12 @@ pub async fn replace(arguments: &ReplaceArgs) -> Result<()> {
             }
             if arguments.force {
                 arguments.recreate.delete(&session, &manifest.target, params.dry_run).await?;
-                let namespace = manifest.target.key.namespace_opt();
-                return Ok(session
-                    .client
-                    .create_object(&manifest.api.resource, namespace, &manifest.value, &params)
-                    .await?);
+                return Ok(manifest.create(&session.client, &manifest.value, &params).await?);
             }
             let subresource = arguments.subresource.as_deref();
             let request =
                 session.client.replace_object(&manifest.target, subresource, &manifest.value, &params);
-            request.await.map_err(|source| Error::Sourced {
-                action: "replacing",
-                source_name: manifest.source.clone(),
-                source,
-            })
+            request.await.map_err(|source| manifest.error("replacing", source))
         };
         match result.await {
             Ok(object) if output.is_table() => {

@@ -140,14 +140,7 @@ async fn dry_run(session: &CliSession, arguments: &DiffArgs, object: &ManifestOb
             request.params = WriteParams { force: arguments.force_conflicts, ..DryRun::Server.params() };
             client.patch_object(target, &request).await?
         } else if live.is_null() {
-            client
-                .create_object(
-                    &target.resource,
-                    target.key.namespace_opt(),
-                    &object.value,
-                    &DryRun::Server.params(),
-                )
-                .await?
+            object.create(client, &object.value, &DryRun::Server.params()).await?
         } else if let Some((kind, body)) = patch(object, &modified, &live) {
             client.patch_object(target, &DryRun::Server.patch(kind, body)).await?
         } else {
