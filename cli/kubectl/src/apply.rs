@@ -10,11 +10,12 @@ use super::client_config::{CliSession, GlobalArgs, text_at};
 use super::discovery::ApiResource;
 use super::error::{Error, Result, message};
 use super::flag_help;
+use super::flag_values::parse_selector;
 use super::manifest::{FilenameArgs, ManifestObject};
 use super::new_kinds::NewKinds;
 use super::print_flags::PrintArgs;
 use super::printers::{name_of, print_line};
-use super::resource_builder::DryRun;
+use super::resource_builder::{DryRun, ResourceInfo};
 use super::three_way_merge::{self, MergeInput};
 use crate::help::examples;
 
@@ -110,16 +111,11 @@ pub async fn run(arguments: &ApplyArgs) -> Result<()> {
         field_manager: None,
         force: false,
     };
-    let selector = arguments
-        .selector
-        .as_deref()
-        .map(api::selector::LabelSelector::parse)
-        .transpose()
-        .map_err(|error| Error::Message(error.to_string()))?;
+    let selector = parse_selector(arguments.selector.as_deref().unwrap_or_default())?;
     let mut errors = Vec::new();
     let mut applied = Vec::new();
     let (mut new_kinds, mut objects) = NewKinds::resolve(&session, documents).await?;
-    objects.retain(|object| selector.as_ref().is_none_or(|selector| matches_labels(selector, &object.value)));
+    objects.retain(|object| matches_labels(&selector, &object.value));
     if objects.is_empty() {
         return message("no objects passed to apply");
     }
@@ -249,7 +245,10 @@ impl Applier<'_> {
                 ));
             }
             if self.arguments.dry_run == DryRun::Client {
-                return Ok((patch_locally(resolved, kind, live, &body), "configured"));
+                let found = ResourceInfo::new(&resolved.api, live);
+                let patched = found.patch(self.session, &Patch::new(kind, body), DryRun::Client).await;
+                // Error ignored: without the server's defaulting and admission, the result is only an estimate.
+                return Ok((patched.unwrap_or(found.value), "configured"));
             }
             let patch = Patch { params: self.params.clone(), ..Patch::new(kind, body) };
             match client.patch_object(&resolved.target, &patch).await {
@@ -379,18 +378,6 @@ pub(crate) fn merge(api: &ApiResource, documents: MergeInput<'_>) -> Option<(Pat
         Some(id) => Some((PatchType::Strategic, three_way_merge::strategic(schemas, id, documents)?)),
         None => Some((PatchType::Merge, three_way_merge::json_merge(documents)?)),
     }
-}
-
-/// Applies the patch locally, without the server's defaulting and admission. For `--dry-run=client`.
-fn patch_locally(resolved: &ManifestObject, kind: PatchType, live: Value, body: &Value) -> Value {
-    let resource = &resolved.api.resource;
-    let schemas = api::schema::builtin();
-    let mut patched = live.clone();
-    let result = match (kind, schemas.type_of(&resource.group, &resource.version, &resource.kind)) {
-        (PatchType::Strategic, Some(id)) => api::patch::strategic(schemas, id, &mut patched, body),
-        _ => api::patch::merge(&mut patched, body),
-    };
-    if result.is_ok() { patched } else { live }
 }
 
 #[cfg(test)]

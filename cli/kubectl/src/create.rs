@@ -7,6 +7,7 @@ use serde_json::Value;
 use super::apply::{LAST_APPLIED, field_validation, with_last_applied};
 use super::client_config::{CliSession, GlobalArgs, text_at};
 use super::error::{Error, Result, message};
+use super::flag_values::parse_selector;
 use super::manifest::{self, Document, FilenameArgs};
 use super::new_kinds::NewKinds;
 use super::print_flags::{self, ObjectPrinter, PrintArgs};
@@ -158,8 +159,7 @@ pub async fn run(arguments: &CreateArgs) -> Result<()> {
 /// Returns the selected objects of the manifests, after the user has edited them.
 fn read_manifests(arguments: &CreateArgs) -> Result<Vec<Document>> {
     arguments.files.require()?;
-    let selector = api::selector::LabelSelector::parse(arguments.selector.as_deref().unwrap_or_default())
-        .map_err(|error| Error::Message(error.to_string()))?;
+    let selector = parse_selector(arguments.selector.as_deref().unwrap_or_default())?;
     let mut documents = Vec::new();
     for document in arguments.files.read()? {
         if !selector.matches(&document.value["metadata"]["labels"]) {

@@ -19,9 +19,14 @@ pub fn pairs(noun: &str, texts: &[String]) -> Result<Value> {
     entries.collect::<Result<Map<String, Value>>>().map(Value::Object)
 }
 
+/// Parses a label selector. An empty one selects everything.
+pub fn parse_selector(text: &str) -> Result<LabelSelector> {
+    LabelSelector::parse(text).map_err(|error| Error::Message(error.to_string()))
+}
+
 /// Returns a LabelSelector object from the text of a selector.
 pub fn label_selector(text: &str) -> Result<Value> {
-    let parsed = LabelSelector::parse(text).map_err(|error| Error::Message(error.to_string()))?;
+    let parsed = parse_selector(text)?;
     let mut selector = json!({});
     let mut expressions = Vec::new();
     for requirement in parsed.requirements() {

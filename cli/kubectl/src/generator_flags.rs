@@ -1,13 +1,14 @@
 //! Flags of `run` and `expose`, and the creation of the objects that they generate.
 
 use api_typed::object::ObjectKey;
-use clap::{Args, ValueEnum};
+use clap::Args;
 use client::core::object::{ObjectRef, RestMapping};
 use serde_json::Value;
 
 use super::apply::with_last_applied;
 use super::client_config::{CliSession, text_at};
 use super::error::{Error, Result, message};
+use super::patch::PatchTypeArg;
 use super::print_flags::PrintArgs;
 use super::resource_builder::DryRun;
 use super::{flag_help, yaml};
@@ -19,8 +20,8 @@ pub struct GeneratedArgs {
     #[arg(long, value_name = "JSON")]
     overrides: Option<String>,
     /// Patch type of --overrides
-    #[arg(long, value_name = "TYPE", value_enum, default_value_t = OverrideType::Merge)]
-    override_type: OverrideType,
+    #[arg(long, value_name = "TYPE", value_enum, default_value_t = PatchTypeArg::Merge)]
+    override_type: PatchTypeArg,
     /// Save the object in the last-applied annotation, for later `apply`
     #[arg(long)]
     save_config: bool,
@@ -28,14 +29,6 @@ pub struct GeneratedArgs {
     pub dry_run: DryRun,
     #[command(flatten)]
     pub print: PrintArgs,
-}
-
-/// Values of `--override-type`.
-#[derive(Clone, Copy, Debug, ValueEnum)]
-enum OverrideType {
-    Json,
-    Merge,
-    Strategic,
 }
 
 /// Returns the API resource of Services.
@@ -62,8 +55,8 @@ impl GeneratedArgs {
             .unwrap_or_default();
         let schemas = api::schema::builtin();
         let result = match (self.override_type, schemas.type_of("", "v1", text_at(&object, "/kind"))) {
-            (OverrideType::Json, _) => api::patch::json(&mut object, &patch),
-            (OverrideType::Strategic, Some(id)) => api::patch::strategic(schemas, id, &mut object, &patch),
+            (PatchTypeArg::Json, _) => api::patch::json(&mut object, &patch),
+            (PatchTypeArg::Strategic, Some(id)) => api::patch::strategic(schemas, id, &mut object, &patch),
             _ => api::patch::merge(&mut object, &patch),
         };
         result.map_err(|error| invalid(error.to_string()))?;

@@ -86,8 +86,7 @@ pub async fn annotate(arguments: &AnnotateArgs) -> Result<()> {
 }
 
 async fn run(arguments: &MetadataArgs, kind: MetadataField) -> Result<()> {
-    let (changes, words): (Vec<String>, Vec<String>) =
-        arguments.selection.names.words.iter().cloned().partition(|word| is_change(word));
+    let (selection, changes) = arguments.selection.split_changes(is_change);
     if changes.is_empty() && !arguments.list {
         return message(format!("at least one {} update is required", kind.field.trim_end_matches('s')));
     }
@@ -95,7 +94,6 @@ async fn run(arguments: &MetadataArgs, kind: MetadataField) -> Result<()> {
     let output = arguments.print.printer()?;
     let manager = arguments.field_manager.as_deref().unwrap_or(kind.manager);
     let session = CliSession::open_unless_local(&arguments.connection, manager, arguments.local).await?;
-    let selection = arguments.selection.with_words(words);
     let mut errors = Vec::new();
     for found in selection.find(&session).await? {
         if let Err(error) = change(arguments, kind, &session, &found, &changes, &output).await {

@@ -47,9 +47,9 @@ pub struct PatchArgs {
     connection: GlobalArgs,
 }
 
-/// Values of `--type`.
+/// Values of `--type` and `--override-type`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum PatchTypeArg {
+pub(crate) enum PatchTypeArg {
     Json,
     Merge,
     Strategic,

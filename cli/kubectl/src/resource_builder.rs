@@ -144,6 +144,12 @@ impl ResourceArgs {
         arguments
     }
 
+    /// Splits the positional arguments into resources and changes, such as `KEY=VALUE`.
+    pub(crate) fn split_changes(&self, is_change: fn(&str) -> bool) -> (ResourceArgs, Vec<String>) {
+        let (changes, words) = self.names.words.iter().cloned().partition(|word: &String| is_change(word));
+        (self.with_words(words), changes)
+    }
+
     /// Returns references to all objects. Objects given by name may not exist; selected ones are listed from the
     /// server.
     pub async fn targets(&self, session: &CliSession) -> Result<Vec<(ApiResource, ObjectRef)>> {

@@ -86,7 +86,7 @@ struct ChangeOptions {
 pub async fn run(arguments: &SetArgs) -> Result<()> {
     match &arguments.action {
         SetCommand::Image(change) => {
-            let (selection, pairs) = split(&change.selection, |word| word.contains('='));
+            let (selection, pairs) = change.selection.split_changes(|word| word.contains('='));
             if pairs.is_empty() {
                 return message("at least one image update is required");
             }
@@ -128,12 +128,6 @@ impl ChangeOptions {
     async fn open(&self, connection: &GlobalArgs) -> Result<CliSession> {
         CliSession::open_unless_local(connection, &self.field_manager, self.local).await
     }
-}
-
-/// Splits the positional arguments into resources and changes.
-fn split(selection: &ResourceArgs, is_change: fn(&str) -> bool) -> (ResourceArgs, Vec<String>) {
-    let (changes, words) = selection.names.words.iter().cloned().partition(|word: &String| is_change(word));
-    (selection.with_words(words), changes)
 }
 
 fn parse_quantities(pairs: &[String]) -> Result<Map<String, Value>> {
@@ -220,13 +214,11 @@ fn matches_wildcards(pattern: &str, name: &str) -> bool {
 }
 
 fn image_patch(object: &Value, pairs: &[String]) -> Result<Option<Value>> {
-    let Some((_, spec)) = pod_spec(object) else { return message("the object has no pod template") };
-    let names: Vec<&str> = ["initContainers", "containers"]
-        .iter()
-        .filter_map(|kind| spec.get(*kind).and_then(Value::as_array))
-        .flatten()
-        .map(|container| text_at(container, "/name"))
-        .collect();
+    if pod_spec(object).is_none() {
+        return message("the object has no pod template");
+    }
+    let names: Vec<&str> =
+        env::containers(object, "*").map(|container| text_at(container, "/name")).collect();
     let mut images = Vec::new();
     for pair in pairs {
         let (name, image) = pair.split_once('=').unwrap_or((pair, ""));

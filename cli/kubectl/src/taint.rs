@@ -47,15 +47,13 @@ struct TaintChange {
 
 /// Runs `taint`.
 pub async fn run(arguments: &TaintArgs) -> Result<()> {
-    let is_change = |word: &String| word.contains(':') || word.contains('=') || word.ends_with('-');
-    let (changes, words): (Vec<String>, Vec<String>) =
-        arguments.selection.names.words.iter().cloned().partition(is_change);
+    let is_change = |word: &str| word.contains([':', '=']) || word.ends_with('-');
+    let (selection, changes) = arguments.selection.split_changes(is_change);
     if changes.is_empty() {
         return message("at least one taint update is required");
     }
     let changes: Vec<TaintChange> = changes.iter().map(|text| parse(text)).collect::<Result<_>>()?;
     let session = CliSession::open(&arguments.connection, &arguments.field_manager).await?;
-    let selection = arguments.selection.with_words(words);
     let mut errors = Vec::new();
     for found in selection.find(&session).await? {
         if let Err(error) = taint(arguments, &session, &found, &changes).await {

@@ -13,6 +13,7 @@ use super::prune::PruneArgs;
 use super::{LAST_APPLIED, MAX_ATTEMPTS, annotations_of, patch, with_last_applied};
 use crate::client_config::{CliSession, GlobalArgs};
 use crate::error::{Error, Result, message};
+use crate::flag_values::parse_selector;
 use crate::help::examples;
 use crate::manifest::{self, FilenameArgs, ManifestObject};
 use crate::printers::without_managed_fields;
@@ -78,8 +79,7 @@ pub async fn run(arguments: &DiffArgs) -> Result<()> {
 async fn compare(arguments: &DiffArgs) -> Result<()> {
     arguments.files.require()?;
     let selector = arguments.selector.as_deref();
-    let labels = api::selector::LabelSelector::parse(selector.unwrap_or_default())
-        .map_err(|error| Error::Message(error.to_string()))?;
+    let labels = parse_selector(selector.unwrap_or_default())?;
     let documents = arguments.files.read()?;
     let manager = if arguments.server_side { "kubectl" } else { "kubectl-client-side-apply" };
     let session =

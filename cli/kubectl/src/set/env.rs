@@ -7,7 +7,7 @@ use clap::Args;
 use client::core::object::ObjectRef;
 use serde_json::{Value, json};
 
-use super::{AssignmentArgs, containers_patch, is_selected, patch_each, pod_spec, split};
+use super::{AssignmentArgs, containers_patch, is_selected, patch_each, pod_spec};
 use crate::client_config::{CliSession, GlobalArgs, text_at};
 use crate::error::{Error, Result, message};
 use crate::printers::{name_of, print_line};
@@ -42,7 +42,8 @@ pub(super) struct EnvArgs {
 
 /// Runs `set env`.
 pub(super) async fn run(change: &AssignmentArgs, arguments: &EnvArgs, connection: &GlobalArgs) -> Result<()> {
-    let (selection, mut pairs) = split(&change.selection, |word| word.contains('=') || word.ends_with('-'));
+    let (selection, mut pairs) =
+        change.selection.split_changes(|word| word.contains('=') || word.ends_with('-'));
     pairs.extend(arguments.env.iter().cloned());
     let mut changes = parse_changes(&pairs)?;
     if arguments.resolve && !arguments.list {
@@ -153,7 +154,7 @@ fn env_patch(existing: &[Value], changes: &[Value]) -> Option<Value> {
     }
 }
 
-fn containers<'a>(object: &'a Value, pattern: &'a str) -> impl Iterator<Item = &'a Value> {
+pub(super) fn containers<'a>(object: &'a Value, pattern: &'a str) -> impl Iterator<Item = &'a Value> {
     let spec = pod_spec(object).map_or(&Value::Null, |(_, spec)| spec);
     let all = ["containers", "initContainers"].into_iter().filter_map(move |kind| spec[kind].as_array());
     all.flatten().filter(move |container| is_selected(pattern, text_at(container, "/name")))
