@@ -5,6 +5,7 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
 use super::client_config::{CliSession, GlobalArgs, text_at};
+use super::describe::rule_rows;
 use super::error::{Error, Result, message};
 use super::print_flags::PrintArgs;
 use super::printers::print_line;
@@ -149,25 +150,11 @@ async fn list_permissions(session: &CliSession, no_headers: bool) -> Result<()> 
     let response =
         review(session, "authorization.k8s.io/v1", "SelfSubjectRulesReview", "selfsubjectrulesreviews", spec)
             .await?;
-    let words = |rule: &Value, name: &str| {
-        items(&rule[name]).iter().filter_map(Value::as_str).map(str::to_owned).collect::<Vec<_>>()
-    };
+
     let mut text =
         String::from(if no_headers { "" } else { "Resources\tNon-Resource URLs\tResource Names\tVerbs\n" });
-    for rule in items(&response["status"]["resourceRules"]) {
-        let groups = words(rule, "apiGroups");
-        for resource in words(rule, "resources") {
-            for group in &groups {
-                let name = super::discovery::qualified(&resource, group);
-                let names = words(rule, "resourceNames").join(" ");
-                text.push_str(&format!("{name}\t[]\t[{names}]\t[{}]\n", words(rule, "verbs").join(" ")));
-            }
-        }
-    }
-    for rule in items(&response["status"]["nonResourceRules"]) {
-        for url in words(rule, "nonResourceURLs") {
-            text.push_str(&format!("\t[{url}]\t[]\t[{}]\n", words(rule, "verbs").join(" ")));
-        }
-    }
+    let rules =
+        ["resourceRules", "nonResourceRules"].into_iter().flat_map(|list| items(&response["status"][list]));
+    text.extend(rules.flat_map(rule_rows).map(|row| row + "\n"));
     print_line(tabwriter::align(&text, tabwriter::TABLE).trim_end())
 }

@@ -29,6 +29,7 @@ mod text;
 mod volume;
 mod workload;
 
+pub(crate) use generic::rule_rows;
 pub use pod::template_text;
 use text::PrefixWriter;
 pub use text::age_of;
@@ -244,7 +245,8 @@ fn without_pods(error: Error) -> Vec<Value> {
     Vec::new()
 }
 
-fn owned_by(object: &Value, owner: &Value) -> bool {
+/// Whether an object has an owner reference to `owner`.
+pub(crate) fn owned_by(object: &Value, owner: &Value) -> bool {
     let uid = text_at(owner, "/metadata/uid");
     let owners = object.pointer("/metadata/ownerReferences").and_then(Value::as_array);
     owners.into_iter().flatten().any(|reference| text_at(reference, "/uid") == uid)

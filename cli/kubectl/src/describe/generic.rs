@@ -109,20 +109,24 @@ pub fn role(text: &mut PrefixWriter, object: &Value) {
     text.labels_and_annotations(object);
     text.line(0, "PolicyRule:");
     text.titles(1, &["Resources", "Non-Resource URLs", "Resource Names", "Verbs"]);
-    let words = |rule: &Value, name: &str| -> Vec<String> { items(&rule[name]).iter().map(plain).collect() };
-    for rule in items(&object["rules"]) {
-        let verbs = words(rule, "verbs").join(" ");
-        let names = words(rule, "resourceNames").join(" ");
-        for resource in words(rule, "resources") {
-            for group in words(rule, "apiGroups") {
-                let resource = crate::discovery::qualified(&resource, &group);
-                text.line(1, format!("{resource}\t[]\t[{names}]\t[{verbs}]"));
-            }
-        }
-        for url in words(rule, "nonResourceURLs") {
-            text.line(1, format!("\t[{url}]\t[]\t[{verbs}]"));
+    items(&object["rules"]).iter().flat_map(rule_rows).for_each(|row| text.line(1, row));
+}
+
+/// Returns the rows of a table for an RBAC rule: one for each resource and each non-resource URL.
+pub fn rule_rows(rule: &Value) -> Vec<String> {
+    let words = |name: &str| -> Vec<String> { items(&rule[name]).iter().map(plain).collect() };
+    let verbs = words("verbs").join(" ");
+    let names = words("resourceNames").join(" ");
+
+    let mut rows = Vec::new();
+    for resource in words("resources") {
+        for group in words("apiGroups") {
+            let resource = crate::discovery::qualified(&resource, &group);
+            rows.push(format!("{resource}\t[]\t[{names}]\t[{verbs}]"));
         }
     }
+    rows.extend(words("nonResourceURLs").iter().map(|url| format!("\t[{url}]\t[]\t[{verbs}]")));
+    rows
 }
 
 /// Writes a RoleBinding or ClusterRoleBinding.

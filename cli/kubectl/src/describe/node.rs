@@ -30,26 +30,7 @@ pub(super) fn write(text: &mut PrefixWriter, node: &Value, related: &RelatedObje
     text.lines(0, "Taints", &taints);
     text.field(0, "Unschedulable", node["spec"]["unschedulable"] == true);
     lease(text, related.lease.as_ref());
-    let conditions = items(&node["status"]["conditions"]);
-    if !conditions.is_empty() {
-        text.line(0, "Conditions:");
-        text.line(1, "Type\tStatus\tLastHeartbeatTime\tLastTransitionTime\tReason\tMessage");
-        text.line(1, "----\t------\t-----------------\t------------------\t------\t-------");
-        for condition in conditions {
-            let field = |pointer: &str| text_at(condition, pointer);
-            let heartbeat = long_time(field("/lastHeartbeatTime"));
-            let transition = long_time(field("/lastTransitionTime"));
-            let cells = [
-                field("/type"),
-                field("/status"),
-                &heartbeat,
-                &transition,
-                field("/reason"),
-                field("/message"),
-            ];
-            text.line(1, cells.join(" \t"));
-        }
-    }
+    text.timed_conditions(node, "LastHeartbeatTime", "lastHeartbeatTime", "");
     text.line(0, "Addresses:");
     for address in items(&node["status"]["addresses"]) {
         text.field(1, text_at(address, "/type"), text_at(address, "/address"));

@@ -6,7 +6,7 @@ use api::kinds::{short_access_modes, storage_class_name};
 use jiff::Timestamp;
 use serde_json::Value;
 
-use super::text::{PrefixWriter, age_of, long_time, pairs, plain};
+use super::text::{PrefixWriter, age_of, pairs, plain};
 use super::volume;
 use crate::client_config::text_at;
 
@@ -62,7 +62,7 @@ pub fn claim(text: &mut PrefixWriter, claim: &Value, pods: &[Value], now: Timest
     let users: Vec<String> =
         pods.iter().filter(uses_claim).map(|pod| plain(&pod["metadata"]["name"])).collect();
     text.lines(0, "Used By", &users);
-    write_conditions(text, &claim["status"]["conditions"]);
+    text.timed_conditions(claim, "LastProbeTime", "lastProbeTime", "0001-01-01T00:00:00Z");
 }
 
 /// Writes a StorageClass.
@@ -109,28 +109,6 @@ fn write_terms(text: &mut PrefixWriter, level: usize, terms: &Value, field: &str
     for (index, term) in items(terms).iter().enumerate() {
         let requirements = items(&term[field]).iter().map(show).collect::<Vec<_>>();
         text.lines(level, &format!("Term {index}"), &requirements);
-    }
-}
-
-fn write_conditions(text: &mut PrefixWriter, conditions: &Value) {
-    if conditions[0].is_null() {
-        return;
-    }
-    text.line(0, "Conditions:");
-    text.line(1, "Type\tStatus\tLastProbeTime\tLastTransitionTime\tReason\tMessage");
-    text.line(1, "----\t------\t-----------------\t------------------\t------\t-------");
-    for condition in items(conditions) {
-        let cell = |field: &str| plain(&condition[field]);
-        let time = |field: &str| long_time(condition[field].as_str().unwrap_or("0001-01-01T00:00:00Z"));
-        let cells = [
-            cell("type"),
-            cell("status"),
-            time("lastProbeTime"),
-            time("lastTransitionTime"),
-            cell("reason"),
-            cell("message"),
-        ];
-        text.line(1, cells.join(" \t"));
     }
 }
 

@@ -138,6 +138,30 @@ impl PrefixWriter {
         }
     }
 
+    /// Writes the conditions of an object with two times: that of the last transition, and the one in `field`, whose
+    /// column is `title`. `missing` stands for a time that is not set.
+    pub fn timed_conditions(&mut self, object: &Value, title: &str, field: &str, missing: &str) {
+        let conditions = items(&object["status"]["conditions"]);
+        if conditions.is_empty() {
+            return;
+        }
+
+        self.line(0, "Conditions:");
+        self.line(1, format!("Type\tStatus\t{title}\tLastTransitionTime\tReason\tMessage"));
+        self.line(1, "----\t------\t-----------------\t------------------\t------\t-------");
+        for condition in conditions {
+            let cells = ["type", "status", field, "lastTransitionTime", "reason", "message"].map(|name| {
+                let value = &condition[name];
+                if name.ends_with("Time") {
+                    long_time(value.as_str().unwrap_or(missing))
+                } else {
+                    plain(value)
+                }
+            });
+            self.line(1, cells.join(" \t"));
+        }
+    }
+
     /// Returns the text.
     pub fn finish(self) -> String {
         self.0

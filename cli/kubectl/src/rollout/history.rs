@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::{ConsentArgs, app, print_failure, revision_of};
 use crate::client_config::{CliSession, text_at};
-use crate::describe::template_text;
+use crate::describe::{owned_by, template_text};
 use crate::error::{Result, message};
 use crate::pod_lookup::selector_of;
 use crate::print_flags::ObjectPrinter;
@@ -236,13 +236,11 @@ async fn list_revisions(session: &CliSession, found: &ResourceInfo) -> Result<Ve
         }
         other => return message(format!("no history viewer has been implemented for \"{other}\"")),
     };
-    let uid = text_at(&found.value, "/metadata/uid");
     let selector = selector_of(&found.value);
     let mut revisions = Vec::new();
     let params = ListParams { label_selector: selector, ..ListParams::all() };
     visit_list(session, &kind, found.target.key.namespace_opt(), params, |object| {
-        let owners = object.pointer("/metadata/ownerReferences").and_then(Value::as_array);
-        if owners.into_iter().flatten().any(|owner| text_at(owner, "/uid") == uid) {
+        if owned_by(&object, &found.value) {
             let number =
                 object.get("revision").and_then(Value::as_i64).unwrap_or_else(|| revision_of(&object));
             revisions.push(Revision { number, object });
