@@ -13,6 +13,9 @@ use super::{flag_help, tabwriter};
 
 mod reconcile;
 
+/// API group of the reviews of permissions.
+const AUTHORIZATION: &str = "authorization.k8s.io";
+
 /// Show your permissions and identity, or reconcile roles and bindings
 #[derive(Args, Debug)]
 pub struct AuthArgs {
@@ -58,14 +61,7 @@ pub async fn run(arguments: &AuthArgs) -> Result<()> {
         AuthCommand::CanI { words, subresource, all_namespaces, quiet, .. } => {
             let namespace = if *all_namespaces { "" } else { &session.namespace };
             let spec = review_spec(&session, words, subresource.as_deref(), namespace).await?;
-            let response = review(
-                &session,
-                "authorization.k8s.io/v1",
-                "SelfSubjectAccessReview",
-                "selfsubjectaccessreviews",
-                spec,
-            )
-            .await?;
+            let response = review(&session, AUTHORIZATION, "SelfSubjectAccessReview", spec).await?;
             let allowed = response.pointer("/status/allowed").and_then(Value::as_bool).unwrap_or(false);
             if !quiet {
                 let reason = match text_at(&response, "/status/reason") {
@@ -79,14 +75,7 @@ pub async fn run(arguments: &AuthArgs) -> Result<()> {
         }
         AuthCommand::Whoami(print) => {
             let output = print.printer()?;
-            let response = review(
-                &session,
-                "authentication.k8s.io/v1",
-                "SelfSubjectReview",
-                "selfsubjectreviews",
-                json!({}),
-            )
-            .await?;
+            let response = review(&session, "authentication.k8s.io", "SelfSubjectReview", json!({})).await?;
             if !output.is_table() {
                 return output.print(response);
             }
@@ -115,16 +104,14 @@ async fn review_spec(
     let (word, name) = resource.split_once('/').unwrap_or((resource, ""));
     let (group, plural) = match word {
         "*" => ("*".to_owned(), "*".to_owned()),
-        word => {
-            match session.discovery().await.map_err(|error| session.connection_error(error))?.find(word) {
-                Ok(api) => (api.resource.group.to_string(), api.resource.plural.to_string()),
-                Err(_) => {
-                    report!("Warning: the server doesn't have a resource type '{word}'\n");
-                    let (plural, group) = word.split_once('.').unwrap_or((word, ""));
-                    (group.to_owned(), plural.to_owned())
-                }
+        word => match session.discovery().await?.find(word) {
+            Ok(api) => (api.resource.group.to_string(), api.resource.plural.to_string()),
+            Err(_) => {
+                report!("Warning: the server doesn't have a resource type '{word}'\n");
+                let (plural, group) = word.split_once('.').unwrap_or((word, ""));
+                (group.to_owned(), plural.to_owned())
             }
-        }
+        },
     };
     Ok(json!({"resourceAttributes": {
         "namespace": namespace, "verb": verb, "group": group, "resource": plural,
@@ -133,13 +120,13 @@ async fn review_spec(
 }
 
 /// Creates a review object, and returns it with the server's status.
-async fn review(session: &CliSession, version: &str, kind: &str, plural: &str, spec: Value) -> Result<Value> {
-    let mut body = json!({"apiVersion": version, "kind": kind});
+async fn review(session: &CliSession, group: &str, kind: &str, spec: Value) -> Result<Value> {
+    let mut body = json!({"apiVersion": format!("{group}/v1"), "kind": kind});
     if spec.as_object().is_some_and(|spec| !spec.is_empty()) {
         body["spec"] = spec;
     }
-    let (group, version) = api::registry::split_api_version(version);
-    let resource = client::core::object::RestMapping::new(group, version, kind, plural, false);
+    let plural = format!("{}s", kind.to_lowercase());
+    let resource = client::core::object::RestMapping::new(group, "v1", kind, plural, false);
     let response =
         session.client.create_object(&resource, None, &body, &client::params::WriteParams::default()).await;
     response.map_err(|error| session.connection_error(error.into()))
@@ -147,9 +134,7 @@ async fn review(session: &CliSession, version: &str, kind: &str, plural: &str, s
 
 async fn list_permissions(session: &CliSession, no_headers: bool) -> Result<()> {
     let spec = json!({"namespace": session.namespace});
-    let response =
-        review(session, "authorization.k8s.io/v1", "SelfSubjectRulesReview", "selfsubjectrulesreviews", spec)
-            .await?;
+    let response = review(session, AUTHORIZATION, "SelfSubjectRulesReview", spec).await?;
 
     let mut text =
         String::from(if no_headers { "" } else { "Resources\tNon-Resource URLs\tResource Names\tVerbs\n" });

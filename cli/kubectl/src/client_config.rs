@@ -474,6 +474,11 @@ impl CliSession {
         error
     }
 
+    /// Reads the JSON at an API path. Its errors are those of [`CliSession::connection_error`].
+    pub(crate) async fn get_path(&self, path: &str) -> Result<Value> {
+        self.client.get_path(path).await.map_err(|error| self.connection_error(error.into()))
+    }
+
     /// Returns the API resource for a name such as `po` or `deployments.apps`.
     pub async fn find(&self, word: &str) -> Result<ApiResource> {
         Ok(self.discovery().await?.find(word)?.clone())

@@ -163,8 +163,7 @@ async fn request_foreground(session: &CliSession, pod: &mut Value) -> Result<()>
     {
         return Ok(());
     }
-    let version = session.client.get_path::<Value>("/version").await;
-    let version = version.map_err(|error| session.connection_error(error.into()))?;
+    let version = session.get_path("/version").await?;
     if text_at(&version, "/gitVersion").ends_with("+orlop") {
         let container = pod_lookup::container(pod, None)?;
         pod["metadata"]["annotations"][CONTAINER_OPTIONS] = foreground_options(&container).into();

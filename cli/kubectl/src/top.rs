@@ -8,12 +8,12 @@ use api::json::fields::items;
 use api::quantity::Quantity;
 use api::url_encoding;
 use clap::{Args, Subcommand, ValueEnum};
-use client::ClientError;
+use client::core::object::RestMapping;
 use client::params::ListParams;
 use serde_json::Value;
 
 use super::client_config::{CliSession, GlobalArgs, text_at};
-use super::error::{Error, Result, message};
+use super::error::{Result, message};
 use super::resource_builder::take_items;
 use super::{flag_help, tabwriter};
 use crate::help::examples;
@@ -130,7 +130,8 @@ async fn nodes(session: &CliSession, arguments: &TopNodeArgs) -> Result<()> {
     if metrics.is_empty() {
         return message("metrics not available yet");
     }
-    let nodes = session.client.list_page(&node_resource(), None, &ListParams::all()).await;
+    let resource = RestMapping::new("", "v1", "Node", "nodes", false);
+    let nodes = session.client.list_page(&resource, None, &ListParams::all()).await;
     let nodes = nodes.map_err(|error| session.connection_error(error.into()))?;
     let capacity = |name: &str| {
         let node = items(&nodes["items"]).iter().find(|node| text_at(node, "/metadata/name") == name);
@@ -140,7 +141,7 @@ async fn nodes(session: &CliSession, arguments: &TopNodeArgs) -> Result<()> {
         .iter()
         .map(|node| {
             let name = text_at(node, "/metadata/name");
-            let usage = node.get("usage").map(Usage::parse).unwrap_or_default();
+            let usage = Usage::parse(&node["usage"]);
             (usage, node_row(name, usage, capacity(name)))
         })
         .collect();
@@ -152,10 +153,6 @@ async fn nodes(session: &CliSession, arguments: &TopNodeArgs) -> Result<()> {
 fn node_capacity(node: &Value, arguments: &TopNodeArgs) -> Option<Usage> {
     let field = if arguments.show_capacity { "/status/capacity" } else { "/status/allocatable" };
     node.pointer(field).map(Usage::parse)
-}
-
-fn node_resource() -> client::core::object::RestMapping {
-    client::core::object::RestMapping::new("", "v1", "Node", "nodes", false)
 }
 
 fn node_row(name: &str, usage: Usage, capacity: Option<Usage>) -> Vec<String> {
@@ -217,9 +214,7 @@ fn pod_rows(pod: &Value, with_namespace: bool, per_container: bool) -> Vec<(Usag
     }
     let usages: Vec<(&str, Usage)> = items(&pod["containers"])
         .iter()
-        .map(|container| {
-            (text_at(container, "/name"), container.get("usage").map(Usage::parse).unwrap_or_default())
-        })
+        .map(|container| (text_at(container, "/name"), Usage::parse(&container["usage"])))
         .collect();
     let row = |name: Option<&str>, usage: Usage| {
         let cells = pod_cells.iter().cloned().chain(name.map(str::to_owned));
@@ -254,8 +249,7 @@ impl TopCommonArgs {
                 url_encoding::encode(fields)
             ),
         };
-        let response: Result<Value, ClientError> = session.client.get_path(&path).await;
-        let mut response = response.map_err(|error| session.connection_error(Error::Server(error)))?;
+        let mut response = session.get_path(&path).await?;
         Ok(if name.is_some() { vec![response] } else { take_items(&mut response) })
     }
 
@@ -268,12 +262,9 @@ impl TopCommonArgs {
     }
 
     fn print(&self, titles: &[&str], rows: Vec<(Usage, Vec<String>)>) -> Result<()> {
-        let mut lines: Vec<String> = Vec::new();
-        if !self.no_headers {
-            lines.push(titles.join("\t"));
-        }
-        lines.extend(rows.into_iter().map(|(_, cells)| cells.join("\t")));
-        let text: String = lines.into_iter().map(|line| line + "\t\n").collect();
+        let header = (!self.no_headers).then(|| titles.join("\t"));
+        let lines = header.into_iter().chain(rows.into_iter().map(|(_, cells)| cells.join("\t")));
+        let text: String = lines.map(|line| line + "\t\n").collect();
         std::io::stdout().write_all(tabwriter::align(&text, tabwriter::TABLE).as_bytes())?;
         Ok(())
     }

@@ -77,6 +77,5 @@ pub async fn run(arguments: &VersionArgs) -> Result<()> {
 }
 
 async fn server_version(connection: &GlobalArgs) -> Result<Value> {
-    let session = CliSession::open(connection, "kubectl").await?;
-    session.client.get_path("/version").await.map_err(|error| session.connection_error(error.into()))
+    CliSession::open(connection, "kubectl").await?.get_path("/version").await
 }

@@ -57,11 +57,7 @@ impl CreateJobArgs {
             (None, Some(from)) => {
                 let cron_jobs = RestMapping::new("batch", "v1", "CronJob", "cronjobs", true);
                 let path = cron_jobs.object_path(Some(&session.namespace), cron_job_name(from)?, None);
-                let cron_job: Value = session
-                    .client
-                    .get_path(&path)
-                    .await
-                    .map_err(|error| session.connection_error(error.into()))?;
+                let cron_job = session.get_path(&path).await?;
                 instantiate(&cron_job, &mut job);
             }
             _ => return message("either --image or --from must be specified"),
