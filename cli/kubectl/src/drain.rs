@@ -2,13 +2,15 @@
 
 mod volumes;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use api::component;
 use api::flag_duration::parse_duration;
+use api::json::fields::items;
 use clap::Args;
 use client::Client;
-use client::core::writes::{PatchType, Precondition};
+use client::core::writes::PatchType;
 use client::params::{DeleteOptions, ListParams};
 use futures::future::BoxFuture;
 use http::Method;
@@ -250,31 +252,26 @@ impl DrainArgs {
         let (pods, _) =
             list_in_chunks(session, &pod_lookup::resource(), None, params, self.chunk_size).await?;
         let mut to_evict = Vec::new();
-        let mut refused: Vec<(&'static str, String)> = Vec::new();
-        let mut warnings: Vec<(&'static str, String)> = Vec::new();
+        // Names of pods, by reason.
+        let mut refused: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+        let mut warnings: BTreeMap<&str, Vec<String>> = BTreeMap::new();
         for pod in pods {
+            let name = namespaced_name(&pod);
             match self.delete_status(&pod) {
                 PodDeleteStatus::Evict => to_evict.push(pod),
                 PodDeleteStatus::EvictWithWarning(reason) => {
-                    warnings.push((reason, namespaced_name(&pod)));
+                    warnings.entry(reason).or_default().push(name);
                     to_evict.push(pod);
                 }
-                PodDeleteStatus::Skip(reason) => {
-                    warnings.extend(reason.map(|reason| (reason, namespaced_name(&pod))));
-                }
-                PodDeleteStatus::Error(reason) => refused.push((reason, namespaced_name(&pod))),
+                PodDeleteStatus::Skip(None) => {}
+                PodDeleteStatus::Skip(Some(reason)) => warnings.entry(reason).or_default().push(name),
+                PodDeleteStatus::Error(reason) => refused.entry(reason).or_default().push(name),
             }
         }
-        let by_reason = |list: &[(&'static str, String)]| {
-            let mut reasons: Vec<&str> = list.iter().map(|(reason, _)| *reason).collect();
-            reasons.sort_unstable();
-            reasons.dedup();
-            let with_pods = |reason: &str| {
-                let pods: Vec<&str> =
-                    list.iter().filter(|(other, _)| *other == reason).map(|(_, pod)| &**pod).collect();
-                format!("{reason}: {}", pods.join(", "))
-            };
-            reasons.into_iter().map(with_pods).collect::<Vec<_>>().join("; ")
+
+        let by_reason = |groups: &BTreeMap<&str, Vec<String>>| {
+            let texts = groups.iter().map(|(reason, pods)| format!("{reason}: {}", pods.join(", ")));
+            texts.collect::<Vec<_>>().join("; ")
         };
         if !refused.is_empty() {
             return message(format!(
@@ -289,8 +286,7 @@ impl DrainArgs {
     }
 
     fn delete_status(&self, pod: &Value) -> PodDeleteStatus {
-        let annotations = pod.pointer("/metadata/annotations");
-        if annotations.is_some_and(|all| all.get(MIRROR_POD_ANNOTATION).is_some()) {
+        if pod["metadata"]["annotations"].get(MIRROR_POD_ANNOTATION).is_some() {
             return PodDeleteStatus::Skip(None);
         }
         let due = text_at(pod, "/metadata/deletionTimestamp").parse::<jiff::Timestamp>();
@@ -309,10 +305,9 @@ impl DrainArgs {
         if finished {
             return PodDeleteStatus::Evict;
         }
-        let volumes = pod.pointer("/spec/volumes").and_then(Value::as_array);
-        if volumes.into_iter().flatten().any(|volume| volume.get("emptyDir").is_some())
-            && !self.delete_emptydir_data
-        {
+        let has_empty_dir =
+            items(&pod["spec"]["volumes"]).iter().any(|volume| volume.get("emptyDir").is_some());
+        if has_empty_dir && !self.delete_emptydir_data {
             return PodDeleteStatus::Error(
                 "Pods with local storage (use --delete-emptydir-data to override)",
             );
@@ -371,12 +366,7 @@ impl DrainArgs {
         let grace_period_seconds = (self.grace_period >= 0).then_some(self.grace_period);
         let dry_run = self.nodes.dry_run == DryRun::Server;
         let result = if self.disable_eviction {
-            let options = DeleteOptions {
-                precondition: Precondition::none(),
-                grace_period_seconds,
-                dry_run,
-                ..DeleteOptions::default()
-            };
+            let options = DeleteOptions { grace_period_seconds, dry_run, ..DeleteOptions::default() };
             session.client.delete_object(&target, &options).await.map(drop)
         } else {
             let mut eviction = json!({
