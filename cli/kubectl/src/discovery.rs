@@ -179,20 +179,16 @@ impl Discovery {
     }
 
     fn lookup(&self, word: &str) -> Option<&ApiResource> {
-        let mut matching = self.resources.iter().filter(|known| known.preferred && known.has_name(word));
         // If several groups have a resource of this name, the server's order decides.
-        if let Some(found) = matching.next() {
+        if let Some(found) = self.resources.iter().find(|known| known.preferred && known.has_name(word)) {
             return Some(found);
         }
         let (name, rest) = word.split_once('.')?;
-        let in_group = |known: &&ApiResource| known.has_name(name) && known.resource.group == rest;
-        if let Some(found) = self.resources.iter().find(in_group) {
-            return Some(found);
-        }
         let (version, group) = rest.split_once('.').unwrap_or((rest, ""));
-        self.resources.iter().find(|known| {
-            known.has_name(name) && known.resource.version == version && known.resource.group == group
-        })
+        let named = || self.resources.iter().filter(|known| known.has_name(name));
+        let in_version =
+            |known: &&ApiResource| known.resource.version == version && known.resource.group == group;
+        named().find(|known| known.resource.group == rest).or_else(|| named().find(in_version))
     }
 
     /// Returns the resource for `apiVersion` and `kind` of a manifest.

@@ -14,7 +14,7 @@ use super::discovery::ApiResource;
 use super::error::{Error, Result, message};
 use super::jsonpath::Template;
 use super::print_flags::PrintArgs;
-use super::printers::{OutputFormat, in_columns, list_of, without_managed_fields, write_json};
+use super::printers::{OutputFormat, in_columns, list_of, without_managed_fields};
 use super::raw_request::query_suffix;
 use super::resource_builder::{self, PAGE_SIZE, ParsedResources, ResourceArgs, visit_list};
 use super::table::{self, PrintOptions, Table, TablePrinter};
@@ -434,7 +434,6 @@ impl GetOperation<'_> {
         let mut out = std::io::stdout().lock();
         match self.output {
             OutputFormat::Yaml => writeln!(out, "---\n{}", yaml::to_string(&item).trim_end())?,
-            OutputFormat::Json => write_json(&item, &mut out)?,
             OutputFormat::CustomColumns(columns) => {
                 out.write_all(in_columns(columns, &item, false)?.as_bytes())?
             }
@@ -452,13 +451,9 @@ impl GetOperation<'_> {
         printer: &mut TablePrinter,
     ) -> Result<Option<String>> {
         let object: Value = serde_json::from_str(event.object.get()).map_err(client::ClientError::Decode)?;
-        let version = [
-            text_at(&object, "/metadata/resourceVersion"),
-            text_at(&object, "/rows/0/object/metadata/resourceVersion"),
-        ]
-        .into_iter()
-        .find(|version| !version.is_empty())
-        .map(str::to_owned);
+        let pointers = ["/metadata/resourceVersion", "/rows/0/object/metadata/resourceVersion"];
+        let versions = pointers.map(|pointer| text_at(&object, pointer));
+        let version = versions.into_iter().find(|version| !version.is_empty()).map(str::to_owned);
         if event.kind == "BOOKMARK" {
             return Ok(version);
         }

@@ -2,6 +2,7 @@
 
 use std::cmp::Ordering;
 
+use api::json::fields::text;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -80,8 +81,8 @@ pub struct PrintOptions {
 #[derive(Debug, Default)]
 pub struct TablePrinter {
     columns: Vec<Column>,
-    titles: Vec<String>,
-    titles_pending: bool,
+    /// Header line, until it has been printed.
+    titles: Option<Vec<String>>,
     rows: Vec<Vec<String>>,
     widths: Vec<usize>,
 }
@@ -93,13 +94,9 @@ impl TablePrinter {
     pub fn add(&mut self, table: Table, options: &PrintOptions) {
         if !table.column_definitions.is_empty() && self.columns.is_empty() {
             self.columns = table.column_definitions;
-            self.titles = table
-                .event
-                .iter()
-                .map(|_| "EVENT".to_owned())
-                .chain(titles(&self.columns, options))
-                .collect();
-            self.titles_pending = !options.no_headers;
+            let event = table.event.iter().map(|_| "EVENT".to_owned());
+            self.titles =
+                (!options.no_headers).then(|| event.chain(titles(&self.columns, options)).collect());
         }
         for row in table.rows {
             self.rows.push(table.event.iter().cloned().chain(cells(&self.columns, &row, options)).collect());
@@ -114,8 +111,8 @@ impl TablePrinter {
     /// Returns the rows that were added since the last call, as aligned text.
     pub fn take(&mut self) -> String {
         let mut rows = std::mem::take(&mut self.rows);
-        if std::mem::take(&mut self.titles_pending) {
-            rows.insert(0, self.titles.clone());
+        if let Some(titles) = self.titles.take() {
+            rows.insert(0, titles);
         }
         rows.iter_mut().flatten().for_each(|cell| *cell = escape_cell(cell));
         for row in &rows {
@@ -214,18 +211,11 @@ fn cells(columns: &[Column], row: &Row, options: &PrintOptions) -> Vec<String> {
         out.push(value.unwrap_or_default().to_owned());
     }
     if options.show_labels {
-        out.push(label_text(row.object.pointer("/metadata/labels")));
+        let pairs: Vec<String> =
+            labels.into_iter().flatten().map(|(key, value)| format!("{key}={}", text(value))).collect();
+        out.push(if pairs.is_empty() { "<none>".to_owned() } else { pairs.join(",") });
     }
     out
-}
-
-/// Formats labels as `a=b,c=d`, or `<none>`.
-fn label_text(labels: Option<&Value>) -> String {
-    let labels = labels.and_then(Value::as_object).filter(|labels| !labels.is_empty());
-    let Some(labels) = labels else { return "<none>".to_owned() };
-    let pairs: Vec<String> =
-        labels.iter().map(|(key, value)| format!("{key}={}", value.as_str().unwrap_or_default())).collect();
-    pairs.join(",")
 }
 
 fn cell_text(cell: &Value) -> String {

@@ -93,8 +93,9 @@ fn object_field(
     patch: &mut Map<String, Value>,
 ) {
     let MergeInput { modified, current, .. } = documents;
-    match (modified, current) {
-        (Value::Object(new), Value::Object(_)) => {
+    let merged_list = schema.zip(field).filter(|(_, field)| field.strategy.merge);
+    match (modified, current, merged_list) {
+        (Value::Object(new), Value::Object(_), _) => {
             let inner = match field.map(|field| &field.kind) {
                 Some(FieldType::Object(id)) => schema.map(|(schemas, _)| (schemas, *id)),
                 // Maps of strings, such as labels, are merged key by key.
@@ -108,19 +109,13 @@ fn object_field(
                 patch.insert(name.to_owned(), Value::Object(changes));
             }
         }
-        (Value::Array(_), Value::Array(_)) => match (schema, field) {
-            (Some((schemas, _)), Some(field)) if field.strategy.merge => {
-                match (&field.merge_key, field.kind.object()) {
-                    (Some(key), Some(id)) => keyed_list((schemas, id), field, key, name, documents, patch),
-                    _ => scalar_list(name, documents, patch),
-                }
+        (Value::Array(_), Value::Array(_), Some(((schemas, _), field))) => {
+            match (&field.merge_key, field.kind.object()) {
+                (Some(key), Some(id)) => keyed_list((schemas, id), field, key, name, documents, patch),
+                _ => scalar_list(name, documents, patch),
             }
-            _ if equal(modified, current) => {}
-            _ => {
-                patch.insert(name.to_owned(), modified.clone());
-            }
-        },
-        (modified, current) if equal(modified, current) => {}
+        }
+        _ if equal(modified, current) => {}
         _ => {
             patch.insert(name.to_owned(), modified.clone());
         }

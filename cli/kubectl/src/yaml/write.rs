@@ -12,7 +12,7 @@ pub fn to_string(value: &Value) -> String {
         Value::Object(map) if !map.is_empty() => out.map(map, 0, true),
         Value::Array(items) if !items.is_empty() => out.list(items, 0, true),
         scalar => {
-            out.scalar(scalar, 2, false);
+            out.scalar(scalar, 2);
             out.newline();
         }
     }
@@ -49,7 +49,7 @@ impl Writer {
                 }
                 scalar => {
                     self.text.push(' ');
-                    self.scalar(scalar, indent + 2, false);
+                    self.scalar(scalar, indent + 2);
                     self.newline();
                 }
             }
@@ -66,21 +66,18 @@ impl Writer {
                 Value::Object(inner) if !inner.is_empty() => self.map(inner, indent + 2, true),
                 Value::Array(inner) if !inner.is_empty() => self.list(inner, indent + 2, true),
                 scalar => {
-                    self.scalar(scalar, indent + 2, false);
+                    self.scalar(scalar, indent + 2);
                     self.newline();
                 }
             }
         }
     }
 
-    fn scalar(&mut self, value: &Value, indent: usize, key: bool) {
+    /// Writes a scalar, an empty list or an empty map. Except for strings, they look as in JSON.
+    fn scalar(&mut self, value: &Value, indent: usize) {
         match value {
-            Value::Null => self.text.push_str("null"),
-            Value::Bool(flag) => self.text.push_str(if *flag { "true" } else { "false" }),
-            Value::Number(number) => self.text.push_str(&number.to_string()),
-            Value::String(text) => self.string(text, indent, key),
-            Value::Array(_) => self.text.push_str("[]"),
-            Value::Object(_) => self.text.push_str("{}"),
+            Value::String(text) => self.string(text, indent, false),
+            other => self.text.push_str(&other.to_string()),
         }
     }
 
