@@ -89,20 +89,11 @@ enum RolloutCommand {
         consent: ConsentArgs,
     },
     /// Pause the rollout
-    Pause {
-        #[command(flatten)]
-        selection: ResourceArgs,
-    },
+    Pause(ResourceArgs),
     /// Resume a paused rollout
-    Resume {
-        #[command(flatten)]
-        selection: ResourceArgs,
-    },
+    Resume(ResourceArgs),
     /// Restart all pods with a rolling update
-    Restart {
-        #[command(flatten)]
-        selection: ResourceArgs,
-    },
+    Restart(ResourceArgs),
 }
 
 /// Runs `rollout`.
@@ -116,9 +107,9 @@ pub async fn run(arguments: &RolloutArgs) -> Result<()> {
         RolloutCommand::Status { selection, .. }
         | RolloutCommand::History { selection, .. }
         | RolloutCommand::Undo { selection, .. }
-        | RolloutCommand::Pause { selection }
-        | RolloutCommand::Resume { selection }
-        | RolloutCommand::Restart { selection } => selection,
+        | RolloutCommand::Pause(selection)
+        | RolloutCommand::Resume(selection)
+        | RolloutCommand::Restart(selection) => selection,
     };
     if selection.is_empty() {
         return message("required resource not specified");
@@ -150,9 +141,9 @@ async fn run_action(
         RolloutCommand::Undo { to_revision, dry_run, consent, .. } => {
             history::undo(session, found, *to_revision, *dry_run, *consent, output).await
         }
-        RolloutCommand::Pause { .. } => pause(session, found, true, output).await,
-        RolloutCommand::Resume { .. } => pause(session, found, false, output).await,
-        RolloutCommand::Restart { .. } => restart(session, found, output).await,
+        RolloutCommand::Pause(_) => pause(session, found, true, output).await,
+        RolloutCommand::Resume(_) => pause(session, found, false, output).await,
+        RolloutCommand::Restart(_) => restart(session, found, output).await,
     }
 }
 

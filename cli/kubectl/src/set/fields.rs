@@ -26,10 +26,7 @@ pub enum FieldCommand {
     },
     /// Set the service account of a workload's pods: TYPE NAME ACCOUNT
     #[command(visible_alias = "sa")]
-    Serviceaccount {
-        #[command(flatten)]
-        target: FieldArgs,
-    },
+    Serviceaccount(FieldArgs),
     /// Add users, groups or service accounts to a RoleBinding or ClusterRoleBinding
     Subject {
         #[command(flatten)]
@@ -74,7 +71,7 @@ pub async fn run(command: &FieldCommand, connection: &GlobalArgs) -> Result<()> 
             })
             .await
         }
-        FieldCommand::Serviceaccount { target } => {
+        FieldCommand::Serviceaccount(target) => {
             let (selection, account) = split_last(&target.selection, "serviceaccount is required")?;
             update(target, &selection, connection, "serviceaccount updated", &|object, _| {
                 let Some((pointer, spec)) = super::pod_spec(object) else {
