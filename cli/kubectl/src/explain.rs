@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use api::json::fields::text;
+use api::json::fields::{items, text};
 use clap::Args;
 use serde_json::Value;
 
@@ -125,11 +125,8 @@ impl<'a> Schemas<'a> {
     /// Returns the schema of a kind.
     fn kind(&self, group: &str, version: &str, kind: &str) -> Option<&'a Value> {
         let has_kind = |schema: &&Value| {
-            let kinds = schema["x-kubernetes-group-version-kind"].as_array();
-            kinds
-                .into_iter()
-                .flatten()
-                .any(|one| one["group"] == group && one["version"] == version && one["kind"] == kind)
+            let mut kinds = items(&schema["x-kubernetes-group-version-kind"]).iter();
+            kinds.any(|one| one["group"] == group && one["version"] == version && one["kind"] == kind)
         };
         self.0.as_object()?.values().find(has_kind)
     }

@@ -74,11 +74,8 @@ pub async fn run(arguments: &ExposeArgs) -> Result<()> {
     let objects: Vec<Value> = if resources.files.is_empty() {
         resources.find(&session).await?.into_iter().map(|found| found.value).collect()
     } else {
-        manifest::resolve(&session, resources.files.read()?)
-            .await?
-            .into_iter()
-            .map(|found| found.value)
-            .collect()
+        let resolved = manifest::resolve(&session, resources.files.read()?).await?;
+        resolved.into_iter().map(|found| found.value).collect()
     };
     for object in objects {
         let mut service = arguments.service(&object)?;

@@ -51,12 +51,8 @@ pub async fn one_within(session: &CliSession, word: &str, timeout: Duration) -> 
 
 /// Sorts running pods first, then ready pods, then older pods.
 fn sort_key(pod: &Value) -> (bool, bool, String) {
-    let ready = condition(pod, "Ready") == "True";
-    (
-        text_at(pod, "/status/phase") != "Running",
-        !ready,
-        text_at(pod, "/metadata/creationTimestamp").to_owned(),
-    )
+    let created = text_at(pod, "/metadata/creationTimestamp").to_owned();
+    (text_at(pod, "/status/phase") != "Running", condition(pod, "Ready") != "True", created)
 }
 
 /// Returns the status of a condition, such as `True`; empty if the object does not have it.

@@ -75,16 +75,15 @@ fn command(text: &mut PrefixWriter, container: &Value, level: usize) {
 }
 
 fn states(text: &mut PrefixWriter, status: &Value, level: usize) {
-    state(text, "State", status.get("state"), level);
-    if status.get("lastState").and_then(|state| state.get("terminated")).is_some() {
-        state(text, "Last State", status.get("lastState"), level);
+    state(text, "State", &status["state"], level);
+    if status["lastState"].get("terminated").is_some() {
+        state(text, "Last State", &status["lastState"], level);
     }
     text.field(level, "Ready", if status["ready"] == true { "True" } else { "False" });
     text.field(level, "Restart Count", number_at(status, "/restartCount"));
 }
 
-fn state(text: &mut PrefixWriter, title: &str, state: Option<&Value>, level: usize) {
-    let state = state.unwrap_or(&Value::Null);
+fn state(text: &mut PrefixWriter, title: &str, state: &Value, level: usize) {
     if let Some(running) = state.get("running") {
         text.field(level, title, "Running");
         text.field(level + 1, "Started", long_time(text_at(running, "/startedAt")));

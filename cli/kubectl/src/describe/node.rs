@@ -2,7 +2,7 @@
 
 use api::component::json::pod_resources;
 use api::component::resources::ResourceKind;
-use api::json::fields::items;
+use api::json::fields::{entries, items};
 use api::quantity::Quantity;
 use jiff::Timestamp;
 use serde_json::Value;
@@ -60,10 +60,7 @@ fn lease(text: &mut PrefixWriter, lease: Option<&Value>) {
 
 /// Returns the roles of a node, from its labels.
 pub fn roles(node: &Value) -> Vec<String> {
-    let labels = node.pointer("/metadata/labels").and_then(Value::as_object);
-    let mut roles: Vec<String> = labels
-        .into_iter()
-        .flatten()
+    let mut roles: Vec<String> = entries(&node["metadata"]["labels"])
         .filter_map(|(label, value)| match label.strip_prefix("node-role.kubernetes.io/") {
             Some(role) => Some(role.to_owned()),
             None if label == "kubernetes.io/role" => value.as_str().map(str::to_owned),
@@ -132,8 +129,7 @@ fn pods(text: &mut PrefixWriter, node: &Value, pods: &[Value], now: Timestamp) {
     text.line(1, "Resource\tRequests\tLimits");
     text.line(1, "--------\t--------\t------");
     const FIRST: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
-    let allocatable_names = node.pointer("/status/allocatable").and_then(Value::as_object);
-    let others = allocatable_names.into_iter().flatten().map(|(name, _)| name.as_str());
+    let others = entries(&node["status"]["allocatable"]).map(|(name, _)| name);
     let others = others.filter(|name| *name != "pods" && !FIRST.contains(name));
     for resource in FIRST.into_iter().chain(others) {
         let total = sum(pods.iter().map(|pod| pod_totals(pod, resource)));

@@ -1,6 +1,6 @@
 //! Describes a pod or a pod template.
 
-use api::json::fields::{items, number_at};
+use api::json::fields::{entries, items, number_at};
 use serde_json::Value;
 
 use super::container;
@@ -116,13 +116,9 @@ pub fn write_template(text: &mut PrefixWriter, template: Option<&Value>) {
     let Some(template) = template.filter(|template| !template.is_null()) else {
         return text.line(0, "  <unset>");
     };
-    template_body(text, template);
-}
 
-fn template_body(text: &mut PrefixWriter, template: &Value) {
     text.pairs(1, "Labels", template.pointer("/metadata/labels"));
-    if template.pointer("/metadata/annotations").and_then(Value::as_object).is_some_and(|all| !all.is_empty())
-    {
+    if entries(&template["metadata"]["annotations"]).next().is_some() {
         text.annotations(1, template.pointer("/metadata/annotations"));
     }
     text.unless_empty(1, "Service Account", text_at(template, "/spec/serviceAccountName"));

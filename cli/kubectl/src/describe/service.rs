@@ -14,17 +14,13 @@ pub fn write(text: &mut PrefixWriter, service: &Value, slices: &[Value]) {
     text.header(service);
     text.field_or_none(0, "Selector", &pairs(service.pointer("/spec/selector"), "=").join(","));
     text.field(0, "Type", text_at(service, "/spec/type"));
-    let words = |pointer: &str| {
-        let list = service.pointer(pointer).and_then(Value::as_array);
-        let words: Vec<String> = list.into_iter().flatten().map(plain).collect();
-        words.join(",")
-    };
+    let words = |name: &str| items(&service["spec"][name]).iter().map(plain).collect::<Vec<_>>().join(",");
     let field = |pointer: &str| service.pointer(pointer).map(plain).unwrap_or_default();
     text.unless_empty(0, "IP Family Policy", &field("/spec/ipFamilyPolicy"));
-    text.field_or_none(0, "IP Families", &words("/spec/ipFamilies"));
+    text.field_or_none(0, "IP Families", &words("ipFamilies"));
     text.field(0, "IP", text_at(service, "/spec/clusterIP"));
-    text.field_or_none(0, "IPs", &words("/spec/clusterIPs"));
-    text.unless_empty(0, "External IPs", &words("/spec/externalIPs"));
+    text.field_or_none(0, "IPs", &words("clusterIPs"));
+    text.unless_empty(0, "External IPs", &words("externalIPs"));
     text.unless_empty(0, "Desired LoadBalancer IP", &field("/spec/loadBalancerIP"));
     text.unless_empty(0, "External Name", &field("/spec/externalName"));
     text.unless_empty(0, "LoadBalancer Ingress", &load_balancer_addresses(service));
@@ -35,19 +31,19 @@ pub fn write(text: &mut PrefixWriter, service: &Value, slices: &[Value]) {
     text.unless_empty(0, "External Traffic Policy", &field("/spec/externalTrafficPolicy"));
     text.unless_empty(0, "Internal Traffic Policy", &field("/spec/internalTrafficPolicy"));
     text.unless_empty(0, "HealthCheck NodePort", &field("/spec/healthCheckNodePort"));
-    text.unless_empty(0, "LoadBalancer Source Ranges", &words("/spec/loadBalancerSourceRanges"));
+    text.unless_empty(0, "LoadBalancer Source Ranges", &words("loadBalancerSourceRanges"));
     text.unless_empty(0, "Traffic Distribution", &field("/spec/trafficDistribution"));
 }
 
 /// Returns the addresses of a service or an Ingress.
 pub fn load_balancer_addresses(service: &Value) -> String {
-    let entries = service.pointer("/status/loadBalancer/ingress").and_then(Value::as_array);
+    let entries = items(&service["status"]["loadBalancer"]["ingress"]);
     let address = |entry| match (text_at(entry, "/ip"), text_at(entry, "/ipMode")) {
         ("", _) => text_at(entry, "/hostname").to_owned(),
         (ip, "") => ip.to_owned(),
         (ip, mode) => format!("{ip} ({mode})"),
     };
-    entries.into_iter().flatten().map(address).collect::<Vec<_>>().join(", ")
+    entries.iter().map(address).collect::<Vec<_>>().join(", ")
 }
 
 fn port_lines(text: &mut PrefixWriter, port: &Value, slices: &[Value]) {
@@ -75,15 +71,10 @@ pub fn endpoints(port_name: &str, slices: &[Value]) -> String {
         else {
             continue;
         };
-        for endpoint in items(&slice["endpoints"]) {
-            let ready = endpoint.pointer("/conditions/ready").and_then(Value::as_bool).unwrap_or(true);
-            for address in items(&endpoint["addresses"]) {
-                if ready {
-                    let ip = plain(address);
-                    let host = if ip.contains(':') { format!("[{ip}]") } else { ip };
-                    found.push(format!("{host}:{}", plain(port)));
-                }
-            }
+        let ready = items(&slice["endpoints"]).iter().filter(|it| it["conditions"]["ready"] != false);
+        for ip in ready.flat_map(|endpoint| items(&endpoint["addresses"])).map(plain) {
+            let host = if ip.contains(':') { format!("[{ip}]") } else { ip };
+            found.push(format!("{host}:{}", plain(port)));
         }
     }
     let more = found.len().saturating_sub(MAX_ENDPOINTS);

@@ -69,11 +69,9 @@ impl PrefixWriter {
 
     /// Writes annotations. Long ones are shortened.
     pub fn annotations(&mut self, level: usize, map: Option<&Value>) {
-        let Some(map) = map.and_then(Value::as_object) else {
-            return self.field(level, "Annotations", "<none>");
-        };
+        let map = map.and_then(Value::as_object).into_iter().flatten();
         let mut first = true;
-        for (key, value) in map.iter().filter(|(key, _)| *key != HIDDEN_ANNOTATION) {
+        for (key, value) in map.filter(|(key, _)| *key != HIDDEN_ANNOTATION) {
             let value = value.as_str().unwrap_or_default().trim_end_matches('\n');
             let title = if std::mem::take(&mut first) { "Annotations:" } else { "" };
             if value.len() + key.len() + 2 <= ANNOTATION_WIDTH && !value.contains('\n') {

@@ -1,9 +1,9 @@
 //! Describes the volumes of a pod, and the sources of PersistentVolumes.
 
-use api::json::fields::{items, number_at};
+use api::json::fields::{entries, items, number_at};
 use serde_json::Value;
 
-use super::text::{PrefixWriter, pairs, plain};
+use super::text::{PrefixWriter, pairs, plain_or};
 use crate::client_config::text_at;
 
 /// Writes all volumes.
@@ -46,8 +46,7 @@ fn write(text: &mut PrefixWriter, volume: &Value, level: usize) {
     if let Some(source) = volume.get("emptyDir") {
         text.field(level, "Type", "EmptyDir (a temporary directory that shares a pod's lifetime)");
         text.field(level, "Medium", text_at(source, "/medium"));
-        let limit = source.get("sizeLimit").map(plain).unwrap_or_default();
-        text.field(level, "SizeLimit", if limit.is_empty() { "<unset>".to_owned() } else { limit });
+        text.field(level, "SizeLimit", plain_or(&source["sizeLimit"], "<unset>"));
     } else if let Some(source) = volume.get("hostPath") {
         text.field(level, "Type", "HostPath (bare host directory volume)");
         text.field(level, "Path", text_at(source, "/path"));
@@ -94,12 +93,7 @@ fn write(text: &mut PrefixWriter, volume: &Value, level: usize) {
             }
         }
     } else {
-        let kind = volume
-            .as_object()
-            .into_iter()
-            .flatten()
-            .map(|(name, _)| name.as_str())
-            .find(|name| *name != "name");
+        let kind = entries(volume).map(|(name, _)| name).find(|name| *name != "name");
         text.field(level, "Type", kind.unwrap_or("<unknown>"));
     }
 }
