@@ -5,12 +5,16 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
 use super::client_config::{CliSession, GlobalArgs, text_at};
+use super::describe::rule_rows;
 use super::error::{Error, Result, message};
 use super::print_flags::PrintArgs;
 use super::printers::print_line;
 use super::{flag_help, tabwriter};
 
 mod reconcile;
+
+/// API group of the reviews of permissions.
+const AUTHORIZATION: &str = "authorization.k8s.io";
 
 /// Show your permissions and identity, or reconcile roles and bindings
 #[derive(Args, Debug)]
@@ -57,14 +61,7 @@ pub async fn run(arguments: &AuthArgs) -> Result<()> {
         AuthCommand::CanI { words, subresource, all_namespaces, quiet, .. } => {
             let namespace = if *all_namespaces { "" } else { &session.namespace };
             let spec = review_spec(&session, words, subresource.as_deref(), namespace).await?;
-            let response = review(
-                &session,
-                "authorization.k8s.io/v1",
-                "SelfSubjectAccessReview",
-                "selfsubjectaccessreviews",
-                spec,
-            )
-            .await?;
+            let response = review(&session, AUTHORIZATION, "SelfSubjectAccessReview", spec).await?;
             let allowed = response.pointer("/status/allowed").and_then(Value::as_bool).unwrap_or(false);
             if !quiet {
                 let reason = match text_at(&response, "/status/reason") {
@@ -78,14 +75,7 @@ pub async fn run(arguments: &AuthArgs) -> Result<()> {
         }
         AuthCommand::Whoami(print) => {
             let output = print.printer()?;
-            let response = review(
-                &session,
-                "authentication.k8s.io/v1",
-                "SelfSubjectReview",
-                "selfsubjectreviews",
-                json!({}),
-            )
-            .await?;
+            let response = review(&session, "authentication.k8s.io", "SelfSubjectReview", json!({})).await?;
             if !output.is_table() {
                 return output.print(response);
             }
@@ -114,16 +104,14 @@ async fn review_spec(
     let (word, name) = resource.split_once('/').unwrap_or((resource, ""));
     let (group, plural) = match word {
         "*" => ("*".to_owned(), "*".to_owned()),
-        word => {
-            match session.discovery().await.map_err(|error| session.connection_error(error))?.find(word) {
-                Ok(api) => (api.resource.group.to_string(), api.resource.plural.to_string()),
-                Err(_) => {
-                    report!("Warning: the server doesn't have a resource type '{word}'\n");
-                    let (plural, group) = word.split_once('.').unwrap_or((word, ""));
-                    (group.to_owned(), plural.to_owned())
-                }
+        word => match session.discovery().await?.find(word) {
+            Ok(api) => (api.resource.group.to_string(), api.resource.plural.to_string()),
+            Err(_) => {
+                report!("Warning: the server doesn't have a resource type '{word}'\n");
+                let (plural, group) = word.split_once('.').unwrap_or((word, ""));
+                (group.to_owned(), plural.to_owned())
             }
-        }
+        },
     };
     Ok(json!({"resourceAttributes": {
         "namespace": namespace, "verb": verb, "group": group, "resource": plural,
@@ -132,13 +120,13 @@ async fn review_spec(
 }
 
 /// Creates a review object, and returns it with the server's status.
-async fn review(session: &CliSession, version: &str, kind: &str, plural: &str, spec: Value) -> Result<Value> {
-    let mut body = json!({"apiVersion": version, "kind": kind});
+async fn review(session: &CliSession, group: &str, kind: &str, spec: Value) -> Result<Value> {
+    let mut body = json!({"apiVersion": format!("{group}/v1"), "kind": kind});
     if spec.as_object().is_some_and(|spec| !spec.is_empty()) {
         body["spec"] = spec;
     }
-    let (group, version) = api::registry::split_api_version(version);
-    let resource = client::core::object::RestMapping::new(group, version, kind, plural, false);
+    let plural = format!("{}s", kind.to_lowercase());
+    let resource = client::core::object::RestMapping::new(group, "v1", kind, plural, false);
     let response =
         session.client.create_object(&resource, None, &body, &client::params::WriteParams::default()).await;
     response.map_err(|error| session.connection_error(error.into()))
@@ -146,28 +134,12 @@ async fn review(session: &CliSession, version: &str, kind: &str, plural: &str, s
 
 async fn list_permissions(session: &CliSession, no_headers: bool) -> Result<()> {
     let spec = json!({"namespace": session.namespace});
-    let response =
-        review(session, "authorization.k8s.io/v1", "SelfSubjectRulesReview", "selfsubjectrulesreviews", spec)
-            .await?;
-    let words = |rule: &Value, name: &str| {
-        items(&rule[name]).iter().filter_map(Value::as_str).map(str::to_owned).collect::<Vec<_>>()
-    };
+    let response = review(session, AUTHORIZATION, "SelfSubjectRulesReview", spec).await?;
+
     let mut text =
         String::from(if no_headers { "" } else { "Resources\tNon-Resource URLs\tResource Names\tVerbs\n" });
-    for rule in items(&response["status"]["resourceRules"]) {
-        let groups = words(rule, "apiGroups");
-        for resource in words(rule, "resources") {
-            for group in &groups {
-                let name = super::discovery::qualified(&resource, group);
-                let names = words(rule, "resourceNames").join(" ");
-                text.push_str(&format!("{name}\t[]\t[{names}]\t[{}]\n", words(rule, "verbs").join(" ")));
-            }
-        }
-    }
-    for rule in items(&response["status"]["nonResourceRules"]) {
-        for url in words(rule, "nonResourceURLs") {
-            text.push_str(&format!("\t[{url}]\t[]\t[{}]\n", words(rule, "verbs").join(" ")));
-        }
-    }
+    let rules =
+        ["resourceRules", "nonResourceRules"].into_iter().flat_map(|list| items(&response["status"][list]));
+    text.extend(rules.flat_map(rule_rows).map(|row| row + "\n"));
     print_line(tabwriter::align(&text, tabwriter::TABLE).trim_end())
 }

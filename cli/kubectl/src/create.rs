@@ -7,6 +7,7 @@ use serde_json::Value;
 use super::apply::{LAST_APPLIED, field_validation, with_last_applied};
 use super::client_config::{CliSession, GlobalArgs, text_at};
 use super::error::{Error, Result, message};
+use super::flag_values::parse_selector;
 use super::manifest::{self, Document, FilenameArgs};
 use super::new_kinds::NewKinds;
 use super::print_flags::{self, ObjectPrinter, PrintArgs};
@@ -158,8 +159,7 @@ pub async fn run(arguments: &CreateArgs) -> Result<()> {
 /// Returns the selected objects of the manifests, after the user has edited them.
 fn read_manifests(arguments: &CreateArgs) -> Result<Vec<Document>> {
     arguments.files.require()?;
-    let selector = api::selector::LabelSelector::parse(arguments.selector.as_deref().unwrap_or_default())
-        .map_err(|error| Error::Message(error.to_string()))?;
+    let selector = parse_selector(arguments.selector.as_deref().unwrap_or_default())?;
     let mut documents = Vec::new();
     for document in arguments.files.read()? {
         if !selector.matches(&document.value["metadata"]["labels"]) {
@@ -237,36 +237,29 @@ pub(crate) async fn create_all(
     }
     let mut errors = Vec::new();
     let (mut new_kinds, objects) = NewKinds::resolve(session, documents).await?;
-    for resolved in objects {
+    for mut resolved in objects {
         if let Err(error) = new_kinds.wait(session, &resolved, options.dry_run).await {
             errors.push(session.connection_error(error));
             continue;
         }
         let has_last_applied = resolved.value["metadata"]["annotations"].get(LAST_APPLIED).is_some();
-        let value = if options.save_config || has_last_applied {
-            with_last_applied(&resolved.value)
-        } else {
-            resolved.value
-        };
+        if options.save_config || has_last_applied {
+            resolved.value = with_last_applied(&resolved.value);
+        }
         if options.dry_run == DryRun::Client {
-            new_kinds.record_written(&value);
-            show(&output, options, value, "created")?;
+            new_kinds.record_written(&resolved.value);
+            show(&output, options, resolved.value, "created")?;
             continue;
         }
-        let namespace = resolved.target.key.namespace_opt();
-        match session.client.create_object(&resolved.api.resource, namespace, &value, &params).await {
+        match resolved.create(&session.client, &resolved.value, &params).await {
             Ok(object) => {
-                new_kinds.record_written(&value);
+                new_kinds.record_written(&resolved.value);
                 show(&output, options, object, operation)?;
             }
             Err(source) if resolved.source.is_empty() => {
                 errors.push(session.connection_error(flags_error(source, &resolved.api.resource.kind)))
             }
-            Err(source) => errors.push(session.connection_error(Error::Sourced {
-                action: "creating",
-                source_name: resolved.source,
-                source,
-            })),
+            Err(source) => errors.push(session.connection_error(resolved.error("creating", source))),
         }
     }
     Error::all(errors)

@@ -2,7 +2,7 @@
 
 use api::component::json::pod_resources;
 use api::component::resources::ResourceKind;
-use api::json::fields::items;
+use api::json::fields::{entries, items};
 use api::quantity::Quantity;
 use jiff::Timestamp;
 use serde_json::Value;
@@ -30,26 +30,7 @@ pub(super) fn write(text: &mut PrefixWriter, node: &Value, related: &RelatedObje
     text.lines(0, "Taints", &taints);
     text.field(0, "Unschedulable", node["spec"]["unschedulable"] == true);
     lease(text, related.lease.as_ref());
-    let conditions = items(&node["status"]["conditions"]);
-    if !conditions.is_empty() {
-        text.line(0, "Conditions:");
-        text.line(1, "Type\tStatus\tLastHeartbeatTime\tLastTransitionTime\tReason\tMessage");
-        text.line(1, "----\t------\t-----------------\t------------------\t------\t-------");
-        for condition in conditions {
-            let field = |pointer: &str| text_at(condition, pointer);
-            let heartbeat = long_time(field("/lastHeartbeatTime"));
-            let transition = long_time(field("/lastTransitionTime"));
-            let cells = [
-                field("/type"),
-                field("/status"),
-                &heartbeat,
-                &transition,
-                field("/reason"),
-                field("/message"),
-            ];
-            text.line(1, cells.join(" \t"));
-        }
-    }
+    text.timed_conditions(node, "LastHeartbeatTime", "lastHeartbeatTime", "");
     text.line(0, "Addresses:");
     for address in items(&node["status"]["addresses"]) {
         text.field(1, text_at(address, "/type"), text_at(address, "/address"));
@@ -79,10 +60,7 @@ fn lease(text: &mut PrefixWriter, lease: Option<&Value>) {
 
 /// Returns the roles of a node, from its labels.
 pub fn roles(node: &Value) -> Vec<String> {
-    let labels = node.pointer("/metadata/labels").and_then(Value::as_object);
-    let mut roles: Vec<String> = labels
-        .into_iter()
-        .flatten()
+    let mut roles: Vec<String> = entries(&node["metadata"]["labels"])
         .filter_map(|(label, value)| match label.strip_prefix("node-role.kubernetes.io/") {
             Some(role) => Some(role.to_owned()),
             None if label == "kubernetes.io/role" => value.as_str().map(str::to_owned),
@@ -151,8 +129,7 @@ fn pods(text: &mut PrefixWriter, node: &Value, pods: &[Value], now: Timestamp) {
     text.line(1, "Resource\tRequests\tLimits");
     text.line(1, "--------\t--------\t------");
     const FIRST: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
-    let allocatable_names = node.pointer("/status/allocatable").and_then(Value::as_object);
-    let others = allocatable_names.into_iter().flatten().map(|(name, _)| name.as_str());
+    let others = entries(&node["status"]["allocatable"]).map(|(name, _)| name);
     let others = others.filter(|name| *name != "pods" && !FIRST.contains(name));
     for resource in FIRST.into_iter().chain(others) {
         let total = sum(pods.iter().map(|pod| pod_totals(pod, resource)));

@@ -69,11 +69,9 @@ impl PrefixWriter {
 
     /// Writes annotations. Long ones are shortened.
     pub fn annotations(&mut self, level: usize, map: Option<&Value>) {
-        let Some(map) = map.and_then(Value::as_object) else {
-            return self.field(level, "Annotations", "<none>");
-        };
+        let map = map.and_then(Value::as_object).into_iter().flatten();
         let mut first = true;
-        for (key, value) in map.iter().filter(|(key, _)| *key != HIDDEN_ANNOTATION) {
+        for (key, value) in map.filter(|(key, _)| *key != HIDDEN_ANNOTATION) {
             let value = value.as_str().unwrap_or_default().trim_end_matches('\n');
             let title = if std::mem::take(&mut first) { "Annotations:" } else { "" };
             if value.len() + key.len() + 2 <= ANNOTATION_WIDTH && !value.contains('\n') {
@@ -135,6 +133,30 @@ impl PrefixWriter {
             let rest = cells.get(1..).unwrap_or_default();
             let end = if columns.len() > 2 { "" } else { " " };
             self.line(1, format!("{first} \t{}{end}", rest.join("\t")));
+        }
+    }
+
+    /// Writes the conditions of an object with two times: that of the last transition, and the one in `field`, whose
+    /// column is `title`. `missing` stands for a time that is not set.
+    pub fn timed_conditions(&mut self, object: &Value, title: &str, field: &str, missing: &str) {
+        let conditions = items(&object["status"]["conditions"]);
+        if conditions.is_empty() {
+            return;
+        }
+
+        self.line(0, "Conditions:");
+        self.line(1, format!("Type\tStatus\t{title}\tLastTransitionTime\tReason\tMessage"));
+        self.line(1, "----\t------\t-----------------\t------------------\t------\t-------");
+        for condition in conditions {
+            let cells = ["type", "status", field, "lastTransitionTime", "reason", "message"].map(|name| {
+                let value = &condition[name];
+                if name.ends_with("Time") {
+                    long_time(value.as_str().unwrap_or(missing))
+                } else {
+                    plain(value)
+                }
+            });
+            self.line(1, cells.join(" \t"));
         }
     }
 

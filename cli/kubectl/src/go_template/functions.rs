@@ -94,7 +94,7 @@ pub(super) fn call<'a>(name: &str, arguments: &[Data<'a>]) -> Result<Data<'a>, E
         ("len", [Value::Array(items)]) => items.len().into(),
         ("len", [Value::Object(map)]) => map.len().into(),
         ("slice", [value, bounds @ ..]) if bounds.len() <= 3 => {
-            slice(value, bounds).ok_or_else(|| Error::Eval("slice index out of range".to_owned()))?
+            slice(value, bounds).map_or_else(|| eval_error("slice index out of range"), Ok)?
         }
         ("eq", [first, others @ ..]) if !others.is_empty() => others
             .iter()
@@ -145,15 +145,8 @@ fn equal(left: &Value, right: &Value) -> Result<bool, Error> {
 }
 
 fn compare(left: &Value, right: &Value) -> Result<Ordering, Error> {
-    let order = match (left, right) {
-        (Value::String(left), Value::String(right)) => Some(left.cmp(right)),
-        (Value::Number(left), Value::Number(right)) => match (left.as_i64(), right.as_i64()) {
-            (Some(left), Some(right)) => Some(left.cmp(&right)),
-            _ => left.as_f64().partial_cmp(&right.as_f64()),
-        },
-        _ => None,
-    };
-    order.ok_or_else(|| Error::Eval("incompatible types for comparison".to_owned()))
+    let order = crate::jsonpath::compare(left, right).filter(|_| left.is_string() || left.is_number());
+    order.map_or_else(|| eval_error("incompatible types for comparison"), Ok)
 }
 
 /// Joins values like Go's `fmt.Sprint`: with a blank between two values that are not strings.
