@@ -64,9 +64,9 @@ pub fn register(registry: &mut impl Registry) {
 
 /// Creates all controllers, with an empty cache.
 pub fn manager(settings: &ControllerSettings) -> ControllerManager {
-    let mut builder = ManagerBuilder::new(settings);
+    let mut builder = ManagerBuilder { settings, manager: ControllerManager::default() };
     register(&mut builder);
-    builder.build()
+    builder.manager
 }
 
 /// Returns the RBAC roles of all controllers.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use api::rbac::Rule;
 use client_core::clock::{ClockStep, MonotonicTime};
 use jiff::Timestamp;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use rand::RngCore;
 
 use crate::framework::cache::{Cache, Key};
@@ -60,23 +60,9 @@ pub struct Context<'a> {
     pub failure: Option<&'a ReconcileFailure>,
 }
 
-/// What a controller remembers between two reconciles, behind its own lock.
-#[derive(Debug, Default)]
-pub struct ControllerState<T>(Mutex<T>);
-
-// === impl ControllerState ===
-
-impl<T> ControllerState<T> {
-    /// Creates the state.
-    pub fn new(state: T) -> Self {
-        Self(Mutex::new(state))
-    }
-
-    /// Locks the state. Several keys of a controller are reconciled at the same time.
-    pub fn lock(&self) -> MutexGuard<'_, T> {
-        self.0.lock()
-    }
-}
+/// What a controller remembers between two reconciles. It needs a lock, because several keys of a controller are
+/// reconciled at the same time.
+pub type ControllerState<T> = Mutex<T>;
 
 /// Returns the rule that allows `verbs` on `resources` of an API group, for [`Controller::RULES`].
 pub const fn rule(

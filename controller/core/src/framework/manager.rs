@@ -35,6 +35,7 @@ const COOLDOWN_PER_OBJECT: Duration = Duration::from_millis(1);
 pub(crate) const MIN_OBJECTS_FOR_COOLDOWN: usize = 20;
 
 /// All controllers, with their cache and work queues.
+#[derive(Default)]
 pub struct ControllerManager {
     snapshot: Mutex<Arc<CacheSnapshot>>,
     controllers: Vec<RegisteredController>,
@@ -66,37 +67,19 @@ type ReconcileFunction = Box<dyn Fn(&Cache, &Key, &mut Context) -> Plan + Send +
 
 /// Adds the registered controllers to a manager.
 pub(crate) struct ManagerBuilder<'s> {
-    settings: &'s ControllerSettings,
-    controllers: Vec<RegisteredController>,
-    watches: WatchedKinds,
+    pub(crate) settings: &'s ControllerSettings,
+    pub(crate) manager: ControllerManager,
 }
 
 // === impl ManagerBuilder ===
 
-impl<'s> ManagerBuilder<'s> {
-    /// Creates a builder without controllers.
-    pub(crate) fn new(settings: &'s ControllerSettings) -> Self {
-        Self { settings, controllers: Vec::new(), watches: WatchedKinds::default() }
-    }
-
-    /// Returns the manager of the added controllers, with an empty cache.
-    pub(crate) fn build(self) -> ControllerManager {
-        ControllerManager {
-            snapshot: Mutex::default(),
-            controllers: self.controllers,
-            watches: self.watches,
-            clock: Mutex::default(),
-        }
-    }
-}
-
 impl Registry for ManagerBuilder<'_> {
     fn add<C: Controller>(&mut self, new: impl FnOnce(&ControllerSettings) -> C) {
         let controller = Arc::new(new(self.settings));
-        let types = self.watches.add(&controller, self.controllers.len());
+        let types = self.manager.watches.add(&controller, self.manager.controllers.len());
 
         let stepped = Arc::clone(&controller);
-        self.controllers.push(RegisteredController {
+        self.manager.controllers.push(RegisteredController {
             name: C::NAME,
             event_source: C::EVENT_SOURCE,
             rules: C::RULES,
@@ -128,9 +111,9 @@ impl ControllerManager {
         let keys = {
             let mut snapshot = self.snapshot.lock();
             let before = snapshot.unpack_counts();
-            let mut update = CacheUpdate::new(self, &mut snapshot, now);
+            let mut update = CacheUpdate { manager: self, snapshot: &mut snapshot, now, keys: Vec::new() };
             change(&mut update);
-            let keys = update.into_keys();
+            let keys = update.keys;
             snapshot.make_room_since(&before, now);
             CacheSnapshot::limit_unpacked(&mut snapshot, now);
             keys

@@ -21,27 +21,15 @@ use crate::framework::write::{RestMapping, WriteTarget};
 
 /// Changes the cache, and collects the affected keys.
 pub struct CacheUpdate<'m> {
-    manager: &'m ControllerManager,
-    snapshot: &'m mut Arc<CacheSnapshot>,
-    now: Timestamp,
-    keys: Vec<(ControllerIndex, Key)>,
+    pub(super) manager: &'m ControllerManager,
+    pub(super) snapshot: &'m mut Arc<CacheSnapshot>,
+    pub(super) now: Timestamp,
+    pub(super) keys: Vec<(ControllerIndex, Key)>,
 }
 
 // === impl CacheUpdate ===
 
-impl<'m> CacheUpdate<'m> {
-    pub(super) fn new(
-        manager: &'m ControllerManager,
-        snapshot: &'m mut Arc<CacheSnapshot>,
-        now: Timestamp,
-    ) -> Self {
-        Self { manager, snapshot, now, keys: Vec::new() }
-    }
-
-    pub(super) fn into_keys(self) -> Vec<(ControllerIndex, Key)> {
-        self.keys
-    }
-
+impl CacheUpdate<'_> {
     /// Applies a change that an informer reports.
     pub fn apply<K: TypedObject>(&mut self, change: CacheChange<K>) {
         self.apply_any(&CachedKind::of::<K>(), change.into_any());
