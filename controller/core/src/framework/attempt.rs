@@ -58,8 +58,6 @@ pub struct Attempt<'m> {
     operations: BTreeMap<u64, Operation>,
     next_id: u64,
     in_flight: usize,
-    /// Combined result of the current batch of writes.
-    batch: ReconcileResult,
     result: Option<ReconcileResult>,
     events: Vec<EventInfo>,
 }
@@ -121,7 +119,6 @@ impl<'m> Attempt<'m> {
             operations: BTreeMap::new(),
             next_id: 0,
             in_flight: 0,
-            batch: ReconcileResult::Done,
             result: None,
             events: Vec::new(),
         }
@@ -237,7 +234,6 @@ impl<'m> Attempt<'m> {
 
     /// Starts the next batch of writes, after the previous one has ended.
     fn continue_execution(&mut self, mut execution: PlanExecution) {
-        execution.record_result(std::mem::replace(&mut self.batch, ReconcileResult::Done));
         let Some(writes) = execution.next_actions() else {
             self.result = Some(execution.outcome());
             return;
@@ -298,8 +294,9 @@ impl<'m> Attempt<'m> {
     }
 
     fn write_ended(&mut self, result: ReconcileResult) {
-        let batch = std::mem::replace(&mut self.batch, ReconcileResult::Done);
-        self.batch = batch.and(result);
+        if let Some(execution) = &mut self.execution {
+            execution.record_result(result);
+        }
     }
 
     // === live reads ===
@@ -335,16 +332,10 @@ impl<'m> Attempt<'m> {
         response: Result<Bytes, ClientError>,
     ) {
         let result = match &read {
-            LiveRead::Get(_) => metadata_in(response).map(|metadata| match metadata {
-                Some(metadata) => LiveReadResult::Found(Box::new(metadata)),
-                None => LiveReadResult::Absent,
-            }),
-            LiveRead::GetObject(_) | LiveRead::GetScale(_) => {
-                existing(response).map(|document| match document {
-                    Some(document) => LiveReadResult::Document(Box::new(document)),
-                    None => LiveReadResult::Absent,
-                })
-            }
+            LiveRead::Get(_) => metadata_in(response)
+                .map(|metadata| metadata.map(Box::new).map_or(LiveReadResult::Absent, LiveReadResult::Found)),
+            LiveRead::GetObject(_) | LiveRead::GetScale(_) => existing(response)
+                .map(|document| document.map_or(LiveReadResult::Absent, LiveReadResult::Document)),
             LiveRead::Path(_) | LiveRead::AccessReview(_) => {
                 response.and_then(|response| decode(&response)).map(LiveReadResult::Document)
             }

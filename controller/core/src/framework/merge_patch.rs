@@ -10,23 +10,12 @@ pub fn diff(old: &Value, new: &Value) -> Option<Value> {
     match (old, new) {
         (old, new) if old == new => None,
         (Value::Object(old), Value::Object(new)) => {
-            let mut patch = Map::new();
-            for (name, value) in new {
-                match old.get(name) {
-                    Some(old_value) => {
-                        if let Some(change) = diff(old_value, value) {
-                            patch.insert(name.clone(), change);
-                        }
-                    }
-                    None => {
-                        patch.insert(name.clone(), value.clone());
-                    }
-                }
-            }
-            for name in old.keys().filter(|name| !new.contains_key(*name)) {
-                patch.insert(name.clone(), Value::Null);
-            }
-            Some(Value::Object(patch))
+            let changed = new.iter().filter_map(|(name, value)| match old.get(name) {
+                Some(old_value) => Some((name.clone(), diff(old_value, value)?)),
+                None => Some((name.clone(), value.clone())),
+            });
+            let removed = old.keys().filter(|name| !new.contains_key(*name));
+            Some(Value::Object(changed.chain(removed.map(|name| (name.clone(), Value::Null))).collect()))
         }
         (_, new) => Some(new.clone()),
     }
@@ -43,9 +32,7 @@ pub fn diff_field<T: Serialize + PartialEq>(field: &str, old: &T, new: &T) -> Op
         return None;
     }
     let change = diff(&to_json(old), &to_json(new))?;
-    let mut body = Map::new();
-    body.insert(field.to_owned(), change);
-    Some(Value::Object(body))
+    Some(Value::Object(Map::from_iter([(field.to_owned(), change)])))
 }
 
 /// Converts zero to `None`, because the API omits zero values.

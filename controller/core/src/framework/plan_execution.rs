@@ -5,14 +5,12 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use api_typed::object::ObjectKey;
 use client_core::clock::ClockReading;
 use client_core::error::ClientError;
 use client_core::object::ObjectRef;
 use client_core::work_queue::WorkQueue;
 use client_core::writes::ApiWrite;
 use jiff::Timestamp;
-use serde_json::Value;
 
 use crate::framework::cache::Key;
 use crate::framework::plan::{
@@ -58,8 +56,8 @@ pub struct LiveReadRounds(usize);
 pub struct WriteRetry {
     /// Object of a create. `None` for other writes, which are not retried.
     created_object: Option<ObjectRef>,
+    /// Number of attempts whose outcome is unknown.
     retries: u32,
-    outcome_unknown: bool,
 }
 
 /// What to do after a failed write.
@@ -138,7 +136,7 @@ impl PlanExecution {
         None
     }
 
-    /// Records the combined result of the latest batch.
+    /// Records the result of a write of the latest batch.
     pub fn record_result(&mut self, outcome: ReconcileResult) {
         let before = std::mem::replace(&mut self.outcome, ReconcileResult::Done);
         self.outcome = before.and(outcome);
@@ -176,26 +174,23 @@ impl WriteRetry {
     /// Creates the state before the first attempt.
     pub fn new(write: &ApiWrite) -> Self {
         let created_object = match write {
-            ApiWrite::Create { resource, namespace, object } => {
-                let name = object.pointer("/metadata/name").and_then(Value::as_str).unwrap_or_default();
-                let key = ObjectKey::new(namespace.as_str(), name);
-                Some(ObjectRef { resource: resource.clone(), key })
+            ApiWrite::Create { resource, .. } => {
+                Some(ObjectRef { resource: resource.clone(), key: write.key() })
             }
             _ => None,
         };
-        Self { created_object, retries: 0, outcome_unknown: false }
+        Self { created_object, retries: 0 }
     }
 
     /// Decides what to do after a failed attempt.
     pub fn failed(&mut self, error: &ClientError) -> RetryDecision {
         let Some(created_object) = &self.created_object else { return RetryDecision::Fail };
-        if self.outcome_unknown && error.is_already_exists() {
+        if self.retries > 0 && error.is_already_exists() {
             return RetryDecision::Read(created_object.clone());
         }
         if !error.is_outcome_unknown() || self.retries == MAX_CREATE_RETRIES {
             return RetryDecision::Fail;
         }
-        self.outcome_unknown = true;
         self.retries += 1;
         RetryDecision::Again(INITIAL_BACKOFF * 3_u32.pow(self.retries - 1))
     }
@@ -242,6 +237,7 @@ pub fn requeue(
 
 #[cfg(test)]
 mod tests {
+    use api_typed::object::ObjectKey;
     use client_core::object::RestMapping;
     use http::StatusCode;
     use k8s_openapi::api::core::v1::Pod;
