@@ -13,9 +13,9 @@ use serde_json::json;
 use crate::framework::api_resources::ApiResources;
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, rule};
-use crate::framework::merge_patch::{diff_field, to_json};
+use crate::framework::merge_patch::to_json;
 use crate::framework::plan::{
-    LiveRead, LiveReadResult, LiveReadResults, Plan, PlannedWrite, delete_listed, status_patch, target_of,
+    LiveRead, LiveReadResult, LiveReadResults, Plan, PlannedWrite, delete_listed, target_of,
 };
 use crate::framework::time::after;
 use crate::framework::watches::{ChangeKind, MetadataChange, Watches};
@@ -120,9 +120,7 @@ fn reconcile(
     let conditions = conditions(namespace, discovery, &failures, &remaining, now);
     let mut status = namespace.status.clone().unwrap_or_default();
     status.conditions = Some(conditions);
-    if let Some(body) = diff_field("status", &namespace.status, &Some(status)) {
-        plan.push_finally(status_patch::<Namespace>(&namespace.metadata, body));
-    }
+    plan.push_status(namespace, &namespace.status, &Some(status));
     plan.requeue_at(after(now, RETRY_SECONDS));
     plan
 }

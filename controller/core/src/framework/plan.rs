@@ -8,8 +8,10 @@ use api_typed::object::{Object as _, TypedObject};
 use client_core::event_correlator::EventType;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use serde::Serialize;
 use serde_json::Value;
 
+use crate::framework::merge_patch::diff_field;
 use crate::framework::write::{
     ApiWrite, ObjectKey, ObjectRef, PatchType, Precondition, Propagation, RestMapping,
 };
@@ -181,6 +183,13 @@ impl Plan {
         self.steps.push(Step::Finally(action));
     }
 
+    /// Adds the write of a status that has changed. It is executed even after a failure.
+    pub fn push_status<K: TypedObject, S: Serialize + PartialEq>(&mut self, object: &K, old: &S, new: &S) {
+        if let Some(body) = diff_field("status", old, new) {
+            self.push_finally(status_patch::<K>(object.metadata(), body));
+        }
+    }
+
     /// Adds independent writes, if there are any.
     pub fn push_parallel(&mut self, actions: Vec<PlannedWrite>) {
         if !actions.is_empty() {
@@ -225,9 +234,9 @@ impl PlannedWrite {
         self
     }
 
-    /// Executes the write only if the live precondition holds.
-    pub fn guarded(mut self, guard: LivePrecondition) -> Self {
-        self.guard = Some(guard);
+    /// Executes the write only if a live read shows that `owner` exists, and is not being deleted.
+    pub fn guarded_by<K: TypedObject>(mut self, owner: &K) -> Self {
+        self.guard = Some(LivePrecondition { target: ObjectRef::to(owner), uid: owner.uid().to_owned() });
         self
     }
 

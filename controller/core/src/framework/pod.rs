@@ -1,20 +1,18 @@
 //! What controllers count and compare in the state of pods.
 
+use std::sync::Arc;
+
 use api_typed::object::Object as _;
 use api_typed::pod::{addresses, container_statuses, is_ready, is_terminal, node_name, ready_condition};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 
-/// Returns the next time at which a ready pod becomes available.
-pub fn next_available<'a>(
-    pods: impl IntoIterator<Item = &'a Pod>,
-    min_ready_seconds: i32,
-    now: Timestamp,
-) -> Option<Timestamp> {
-    pods.into_iter()
-        .filter_map(|pod| ready_condition(pod).available_at(min_ready_seconds))
-        .filter(|at| *at > now)
-        .min()
+use crate::framework::plan::Plan;
+
+/// Requests a reconcile for the next time at which a ready pod becomes available.
+pub fn requeue_until_available(pods: &[Arc<Pod>], min_ready_seconds: i32, now: Timestamp, plan: &mut Plan) {
+    let times = pods.iter().filter_map(|pod| ready_condition(pod).available_at(min_ready_seconds));
+    times.filter(|at| *at > now).for_each(|at| plan.requeue_at(at));
 }
 
 /// Returns the highest restart count of the pod's containers.

@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use serde_json::json;
 
-use crate::framework::plan::{LivePrecondition, PlannedWrite, patch_with_uid, target_of};
+use crate::framework::plan::{PlannedWrite, patch_with_uid};
 use crate::framework::pod::affects_endpoints;
 use crate::framework::watches::Change;
 use crate::framework::write::PatchType;
@@ -86,8 +86,7 @@ fn adopt<O: TypedObject, K: TypedObject>(
 ) -> PlannedWrite {
     let mut body = finalizer.map_or_else(|| json!({}), |name| finalizer::strategic_patch(name, true));
     body["metadata"]["ownerReferences"] = json!([controller_reference(owner)]);
-    let guard = LivePrecondition { target: target_of::<O>(owner.metadata()), uid: owner.uid().to_owned() };
-    patch_with_uid::<K>(object.metadata(), None, PatchType::Strategic, body).guarded(guard)
+    patch_with_uid::<K>(object.metadata(), None, PatchType::Strategic, body).guarded_by(owner)
 }
 
 fn release<O: TypedObject, K: TypedObject>(owner: &O, object: &Arc<K>) -> PlannedWrite {

@@ -25,7 +25,7 @@ use rand::RngCore;
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, ControllerState, rule};
 use crate::framework::plan::{EventInfo, InvolvedObject, Plan};
-use crate::framework::pod::next_available;
+use crate::framework::pod::requeue_until_available;
 use crate::framework::selector;
 use crate::framework::watches::{Change, Watches};
 use crate::workloads::controller_ref::{affects_owner, claim};
@@ -171,9 +171,7 @@ pub fn reconcile(
     history::delete_old_revisions(set, &revisions.owned, &pods.owned, &hash, &mut plan);
     status::write(input, &by_node, &hash, now, &mut plan);
     let min_ready = set.spec.min_ready_seconds.unwrap_or(0);
-    if let Some(at) = next_available(pods.owned.iter().map(|pod| &**pod), min_ready, now) {
-        plan.requeue_at(at);
-    }
+    requeue_until_available(&pods.owned, min_ready, now, &mut plan);
     plan
 }
 

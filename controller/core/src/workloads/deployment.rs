@@ -27,8 +27,7 @@ use serde_json::json;
 use self::replica_sets::PlannedReplicaSets;
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, rule};
-use crate::framework::merge_patch::diff_field;
-use crate::framework::plan::{EventInfo, InvolvedObject, Plan, ReconcileFailure, status_patch};
+use crate::framework::plan::{EventInfo, InvolvedObject, Plan, ReconcileFailure};
 use crate::framework::selector;
 use crate::framework::time::ClockSteps;
 use crate::framework::watches::{Change, Watches};
@@ -125,7 +124,7 @@ pub fn reconcile(input: &DeploymentInput, now: Timestamp) -> Plan {
     let mut next = status::StatusBuilder::new(deployment, input.clock_steps);
     if deployment.is_terminating() {
         next.count(&sets, now);
-        status::write(deployment, next, &mut plan);
+        next.write(&mut plan);
         return plan;
     }
     next.pause_or_resume(now);
@@ -159,7 +158,7 @@ pub fn reconcile(input: &DeploymentInput, now: Timestamp) -> Plan {
     if let Some(at) = next.deadline(now) {
         plan.requeue_at(at);
     }
-    status::write(deployment, next, &mut plan);
+    next.write(&mut plan);
     // Must follow the status patch, which requires the unchanged resourceVersion.
     write_revision(deployment, &sets, &mut plan);
     plan
@@ -189,9 +188,7 @@ fn reject_empty_selector(deployment: &Deployment) -> Plan {
     let mut next = deployment.status.clone().unwrap_or_default();
     if next.observed_generation < deployment.metadata.generation {
         next.observed_generation = deployment.metadata.generation;
-        if let Some(body) = diff_field("status", &deployment.status, &Some(next)) {
-            plan.push_finally(status_patch::<Deployment>(&deployment.metadata, body));
-        }
+        plan.push_status(deployment, &deployment.status, &Some(next));
     }
     plan
 }

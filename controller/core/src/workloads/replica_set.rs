@@ -30,7 +30,7 @@ use crate::framework::merge_patch::to_json;
 use crate::framework::plan::{
     EventInfo, InvolvedObject, Plan, PlannedWrite, ReconcileFailure, create, delete,
 };
-use crate::framework::pod::next_available;
+use crate::framework::pod::requeue_until_available;
 use crate::framework::selector::matches;
 use crate::framework::watches::Watches;
 use crate::workloads::controller_ref::{affects_owner, claim};
@@ -151,9 +151,7 @@ pub fn reconcile<O: TypedObject>(input: &ReplicaSetInput<O>, now: Timestamp, rng
         }
     }
     let min_ready = spec.min_ready_seconds.unwrap_or(0);
-    if let Some(at) = next_available(active.iter().map(|pod| &**pod), min_ready, now) {
-        plan.requeue_at(at);
-    }
+    requeue_until_available(&active, min_ready, now, &mut plan);
     plan
 }
 

@@ -25,7 +25,7 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::plan::{InvolvedObject, Plan};
-use crate::framework::pod::next_available;
+use crate::framework::pod::requeue_until_available;
 use crate::framework::watches::{Change, Watches};
 use crate::workloads::blocker::{Blocker, ReportedBlockers};
 use crate::workloads::controller_ref::{ClaimOptions, claim, claim_with};
@@ -144,9 +144,7 @@ impl Controller for StatefulSetController {
         health::record_working_revisions(&state, &mut plan);
         status::write(&state, failure.as_ref().or(blocker.as_ref()), &mut plan);
         self.blockers.report(&InvolvedObject::of(set), blocker, &mut plan);
-        if let Some(at) = next_available(state.pods.values().copied(), state.min_ready_seconds(), cx.now) {
-            plan.requeue_at(at);
-        }
+        requeue_until_available(&pods, state.min_ready_seconds(), cx.now, &mut plan);
         plan
     }
 }

@@ -10,8 +10,7 @@ use super::history;
 use super::live::Live;
 use super::start_times::Starts;
 use crate::framework::cache::Cache;
-use crate::framework::plan::{EventInfo, InvolvedObject, LivePrecondition, LiveReadResults, PlannedWrite};
-use crate::framework::write::ObjectRef;
+use crate::framework::plan::{EventInfo, InvolvedObject, LiveReadResults, PlannedWrite};
 
 /// Stage of the target revision, which decides which objects the controller writes.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -103,6 +102,6 @@ impl View<'_> {
 
     /// Makes a write that creates or adopts an object depend on the App. The cache may not show its deletion yet.
     pub fn guarded(&self, write: PlannedWrite) -> PlannedWrite {
-        write.guarded(LivePrecondition { target: ObjectRef::to(self.app), uid: self.app.uid().to_owned() })
+        write.guarded_by(self.app)
     }
 }

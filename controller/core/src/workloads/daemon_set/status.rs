@@ -8,8 +8,8 @@ use k8s_openapi::api::apps::v1::{DaemonSet, DaemonSetStatus};
 
 use super::DaemonSetInput;
 use super::nodes::{ByNode, node_eligibilities};
-use crate::framework::merge_patch::{diff_field, non_zero};
-use crate::framework::plan::{Plan, status_patch};
+use crate::framework::merge_patch::non_zero;
+use crate::framework::plan::Plan;
 
 /// Adds a write for the status if it has changed.
 pub fn write(input: &DaemonSetInput, by_node: &ByNode, hash: &str, now: Timestamp, plan: &mut Plan) {
@@ -46,18 +46,12 @@ pub fn write(input: &DaemonSetInput, by_node: &ByNode, hash: &str, now: Timestam
     next.updated_number_scheduled = non_zero(updated);
     next.number_available = non_zero(available);
     next.number_unavailable = non_zero(desired - available);
-    store(set, next, plan);
+    plan.push_status(set, &set.status, &Some(next));
 }
 
 /// Increments the collision count: the next hash will differ.
 pub fn increment_collision_count(set: &DaemonSet, plan: &mut Plan) {
     let mut next = set.status.clone().unwrap_or_default();
     next.collision_count = Some(next.collision_count.unwrap_or(0) + 1);
-    store(set, next, plan);
-}
-
-fn store(set: &DaemonSet, next: DaemonSetStatus, plan: &mut Plan) {
-    if let Some(body) = diff_field("status", &set.status, &Some(next)) {
-        plan.push_finally(status_patch::<DaemonSet>(&set.metadata, body));
-    }
+    plan.push_status(set, &set.status, &Some(next));
 }

@@ -7,8 +7,8 @@ use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentCondition, DeploymentStatus, ReplicaSetCondition};
 
 use super::replica_sets::{PlannedReplicaSet, PlannedReplicaSets};
-use crate::framework::merge_patch::{diff_field, non_zero};
-use crate::framework::plan::{Plan, ReconcileFailure, status_patch};
+use crate::framework::merge_patch::non_zero;
+use crate::framework::plan::{Plan, ReconcileFailure};
 use crate::framework::time::{ClockSteps, after};
 
 const PROGRESSING: &str = "Progressing";
@@ -216,12 +216,10 @@ impl<'a> StatusBuilder<'a> {
         let since = self.clock_steps.adjust(current.last_update_time.as_ref()?.0, now);
         Some(after(since, self.deadline_seconds?.saturating_add(1))).filter(|at| *at > now)
     }
-}
 
-/// Adds a write for the status if it has changed.
-pub fn write(deployment: &Deployment, builder: StatusBuilder, plan: &mut Plan) {
-    if let Some(body) = diff_field("status", &deployment.status, &Some(builder.status)) {
-        plan.push_finally(status_patch::<Deployment>(&deployment.metadata, body));
+    /// Adds a write for the status if it has changed.
+    pub fn write(self, plan: &mut Plan) {
+        plan.push_status(self.deployment, &self.deployment.status, &Some(self.status));
     }
 }
 

@@ -10,8 +10,7 @@ use serde_json::json;
 
 use super::SetState;
 use crate::framework::plan::{
-    EventInfo, InvolvedObject, LivePrecondition, Plan, PlannedWrite, create, merge_patch_at_revision,
-    target_of,
+    EventInfo, InvolvedObject, Plan, PlannedWrite, create, merge_patch_at_revision,
 };
 use crate::workloads::blocker::Blocker;
 
@@ -132,20 +131,13 @@ fn set_owner(
         return None;
     }
     owners.extend(desired);
-    // After a deletion with `--cascade=orphan`, a stale cache must not set the owner again: the data would be lost.
-    let guard = LivePrecondition {
-        target: target_of::<super::StatefulSet>(&set.metadata),
-        uid: set.uid().to_owned(),
-    };
     let failure = EventInfo::warning(
         &subject,
         "FailedUpdate",
         format!("Error setting the owner of claim {}: ", claim.name()),
     );
     let body = json!({"metadata": {"ownerReferences": owners}});
-    Some(
-        merge_patch_at_revision::<PersistentVolumeClaim>(&claim.metadata, None, body)
-            .guarded(guard)
-            .on_failure(failure),
-    )
+    let write = merge_patch_at_revision::<PersistentVolumeClaim>(&claim.metadata, None, body);
+    // After a deletion with `--cascade=orphan`, a stale cache must not set the owner again: the data would be lost.
+    Some(write.guarded_by(set).on_failure(failure))
 }

@@ -6,8 +6,8 @@ use api_typed::pod::{is_available, is_ready, phase};
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetCondition, StatefulSetStatus};
 
 use super::{SetState, revision_of};
-use crate::framework::merge_patch::{diff_field, non_zero};
-use crate::framework::plan::{Plan, status_patch};
+use crate::framework::merge_patch::non_zero;
+use crate::framework::plan::Plan;
 use crate::framework::pod::count;
 use crate::workloads::blocker::Blocker;
 
@@ -51,18 +51,12 @@ pub(super) fn write(state: &SetState, blocker: Option<&Blocker>, plan: &mut Plan
         collision_count: stored.collision_count.or(Some(0)),
         conditions: Some(conditions).filter(|conditions| !conditions.is_empty()),
     };
-    store(state.set, next, plan);
+    plan.push_status(state.set, &state.set.status, &Some(next));
 }
 
 /// Increments the collision count: the next revision gets another name.
 pub(super) fn increment_collision_count(set: &StatefulSet, plan: &mut Plan) {
     let mut next = set.status.clone().unwrap_or_default();
     next.collision_count = Some(next.collision_count.unwrap_or(0).saturating_add(1));
-    store(set, next, plan);
-}
-
-fn store(set: &StatefulSet, next: StatefulSetStatus, plan: &mut Plan) {
-    if let Some(body) = diff_field("status", &set.status, &Some(next)) {
-        plan.push_finally(status_patch::<StatefulSet>(&set.metadata, body));
-    }
+    plan.push_status(set, &set.status, &Some(next));
 }
