@@ -18,19 +18,20 @@ use api_typed::pod::{is_active, is_terminal, node_name};
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::core::v1::{Node, Pod, PodTemplateSpec};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use rand::RngCore;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use self::lost_nodes::{LostNodeTracker, LostNodes};
 use self::scaling::{Scaling, ScalingInput};
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::manager::MIN_OBJECTS_FOR_COOLDOWN;
-use crate::framework::merge_patch::to_json;
+use crate::framework::merge_patch::diff_field;
 use crate::framework::plan::{
-    EventInfo, InvolvedObject, Plan, PlannedWrite, ReconcileFailure, create, delete,
+    EventInfo, InvolvedObject, Plan, PlannedWrite, ReconcileFailure, create, delete, status_patch,
 };
-use crate::framework::pod::requeue_until_available;
+use crate::framework::pod::{count, requeue_until_available};
 use crate::framework::selector::matches;
 use crate::framework::watches::Watches;
 use crate::workloads::controller_ref::{affects_owner, claim};
@@ -138,10 +139,10 @@ pub fn reconcile<O: TypedObject>(input: &ReplicaSetInput<O>, now: Timestamp, rng
     let defer_status =
         is_scaling && !has_cooldown && failure.is_none() && scaling.changes() <= BURST_REPLICAS;
     if !defer_status {
-        let terminating = input.counts_terminating.then(|| terminating.count());
+        let terminating = input.counts_terminating.then(|| count(terminating));
         let status = status::next(set, &active, terminating, failure, now);
-        if let Some(action) = status::write(owner, set.status.as_ref(), &status) {
-            plan.push_finally(action);
+        if let Some(body) = diff_field("status", &set.status, &Some(status)) {
+            plan.push_finally(status_patch::<O>(owner.metadata(), body));
             // Only with a change of the status, so that the events are not repeated at every reconcile.
             plan.events.extend(scaling.exempt.iter().map(|(pod, reason)| {
                 let pod = describe(&scaling_input, pod);
@@ -172,8 +173,9 @@ fn scale<O: TypedObject>(
     let deletions: Vec<PlannedWrite> = replaced.chain(surplus).take(BURST_REPLICAS).collect();
     plan.push_parallel(deletions);
     let missing = scaling.missing.min(BURST_REPLICAS);
-    let creations = (0..missing)
-        .map(|index| create_pod(owner, input, scaling.to_replace.get(index).map(Arc::as_ref), &subject, rng));
+    let creations = (0..missing).map(|index| {
+        create_replica(owner, input, scaling.to_replace.get(index).map(Arc::as_ref), &subject, rng)
+    });
     plan.push_slow_start(creations.collect());
 }
 
@@ -185,7 +187,7 @@ fn describe(input: &ScalingInput, pod: &Pod) -> String {
     }
 }
 
-fn create_pod<O: TypedObject>(
+fn create_replica<O: TypedObject>(
     owner: &O,
     input: &ScalingInput,
     replaces: Option<&Pod>,
@@ -199,7 +201,12 @@ fn create_pod<O: TypedObject>(
         document["metadata"]["annotations"][REPLACES] = old.name().into();
         message = format!("{message}, to replace {}", describe(input, old));
     }
-    create::<Pod>(Some(owner.namespace()), document)
+    create_pod(document, subject, message)
+}
+
+/// Returns the write that creates a pod, with events about its owner. `message` reports the success.
+pub(crate) fn create_pod(document: Value, subject: &InvolvedObject, message: String) -> PlannedWrite {
+    create::<Pod>(Some(&subject.namespace), document)
         .on_success(EventInfo::normal(subject, "SuccessfulCreate", message))
         .on_failure(EventInfo::warning(subject, "FailedCreate", "Error creating: "))
 }
@@ -217,23 +224,16 @@ pub(crate) fn pod_from_template<O: TypedObject>(
     template: Option<&PodTemplateSpec>,
     pod_name: &str,
 ) -> Value {
-    let template_meta = template.and_then(|template| template.metadata.as_ref());
-    let mut meta = serde_json::Map::new();
-    meta.insert("name".into(), pod_name.into());
-    meta.insert("namespace".into(), owner.namespace().into());
-    meta.insert("generateName".into(), format!("{}-", owner.name()).into());
-    meta.insert("ownerReferences".into(), Value::Array(vec![to_json(&controller_reference(owner))]));
-    if let Some(template_meta) = template_meta {
-        if let Some(labels) = &template_meta.labels {
-            meta.insert("labels".into(), to_json(labels));
-        }
-        if let Some(annotations) = &template_meta.annotations {
-            meta.insert("annotations".into(), to_json(annotations));
-        }
-        if let Some(finalizers) = &template_meta.finalizers {
-            meta.insert("finalizers".into(), to_json(finalizers));
-        }
-    }
-    let spec = template.and_then(|template| template.spec.as_ref()).map_or(Value::Null, to_json);
-    serde_json::json!({ "metadata": meta, "spec": spec })
+    let inherited = template.and_then(|template| template.metadata.clone()).unwrap_or_default();
+    let metadata = ObjectMeta {
+        name: Some(pod_name.to_owned()),
+        namespace: Some(owner.namespace().to_owned()),
+        generate_name: Some(format!("{}-", owner.name())),
+        owner_references: Some(vec![controller_reference(owner)]),
+        labels: inherited.labels,
+        annotations: inherited.annotations,
+        finalizers: inherited.finalizers,
+        ..ObjectMeta::default()
+    };
+    json!({"metadata": metadata, "spec": template.and_then(|template| template.spec.as_ref())})
 }

@@ -12,10 +12,10 @@ use super::backoff::{Backoff, FAILURE_COUNT, IGNORED_FAILURE_COUNT, IndexFailure
 use super::progress::{COMPLETION_INDEX, FailureAction, Progress};
 use super::{MAX_PODS_PER_PLAN, TRACKING_FINALIZER};
 use crate::framework::controller::Context;
-use crate::framework::plan::{EventInfo, InvolvedObject, Plan, PlannedWrite, create};
+use crate::framework::plan::{InvolvedObject, Plan, PlannedWrite};
 use crate::workloads::blocker::Blocker;
-use crate::workloads::replica_set::pod_from_template;
 use crate::workloads::replica_set::rank::pods_to_delete;
+use crate::workloads::replica_set::{self, pod_from_template};
 
 /// Environment variable with the completion index.
 const INDEX_VARIABLE: &str = "JOB_COMPLETION_INDEX";
@@ -117,10 +117,7 @@ fn create_pod(progress: &Progress, index: Option<i32>, cx: &mut Context) -> Plan
     let pod_name = generate_name(&prefix, cx.rng);
     let mut document = pod_from_template(job, Some(&template), &pod_name);
     document["metadata"]["generateName"] = prefix.into();
-    let subject = InvolvedObject::of(job);
-    create::<Pod>(Some(job.namespace()), document)
-        .on_success(EventInfo::normal(&subject, "SuccessfulCreate", format!("Created pod: {pod_name}")))
-        .on_failure(EventInfo::warning(&subject, "FailedCreate", "Error creating: "))
+    replica_set::create_pod(document, &InvolvedObject::of(job), format!("Created pod: {pod_name}"))
 }
 
 /// Sets the label, annotations, host name and environment variable of an index (KEP-2214).

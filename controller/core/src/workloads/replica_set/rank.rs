@@ -1,6 +1,6 @@
 //! Selects the pods to delete when a ReplicaSet is scaled down.
 
-use std::cmp::{Ordering, Reverse};
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -40,19 +40,18 @@ struct DeletionRank {
     ready: bool,
     deletion_cost: i32,
     colocated: Reverse<usize>,
-    ready_age: Age,
+    /// Unknown comes first.
+    ready_age: Option<LogAge>,
     restarts: Reverse<i32>,
-    age: Age,
+    age: LogAge,
     uid: String,
 }
 
-/// Logarithm of an age. Unknown comes first, then young before old.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Age(Option<i32>);
+/// Logarithm of an age; `None` unless the age is positive. Young comes before old.
+type LogAge = Option<u32>;
 
 impl DeletionRank {
-    fn of(pod: &Pod, pods_by_node: &BTreeMap<String, usize>, now: Timestamp) -> DeletionRank {
-        let ready = is_ready(pod);
+    fn of(pod: &Pod, pods_by_node: &BTreeMap<&str, usize>, now: Timestamp) -> DeletionRank {
         DeletionRank {
             assigned: node_name(pod).is_some(),
             phase: match phase(pod) {
@@ -60,34 +59,25 @@ impl DeletionRank {
                 "Running" => 2,
                 _ => 1,
             },
-            ready,
+            ready: is_ready(pod),
             deletion_cost: pod.annotation(DELETION_COST).and_then(|cost| cost.parse().ok()).unwrap_or(0),
             colocated: Reverse(node_name(pod).and_then(|node| pods_by_node.get(node)).copied().unwrap_or(0)),
-            ready_age: Age(if ready { ready_since(pod).map(|since| log_age(since, now)) } else { None }),
+            ready_age: ready_since(pod).map(|since| log_age(since, now)),
             restarts: Reverse(max_restarts(pod)),
-            age: Age(Some(log_age(pod.creation_timestamp(), now))),
+            age: log_age(pod.creation_timestamp(), now),
             uid: pod.uid().to_owned(),
         }
     }
 }
 
-fn log_age(since: Timestamp, now: Timestamp) -> i32 {
-    let nanoseconds = now.duration_since(since).as_nanos();
-    match nanoseconds.cmp(&0) {
-        Ordering::Greater => i32::try_from(nanoseconds.ilog2()).unwrap_or(i32::MAX),
-        _ => -1,
-    }
+fn log_age(since: Timestamp, now: Timestamp) -> LogAge {
+    now.duration_since(since).as_nanos().checked_ilog2()
 }
 
-fn count_pods_by_node(related: &[Arc<Pod>]) -> BTreeMap<String, usize> {
+fn count_pods_by_node(related: &[Arc<Pod>]) -> BTreeMap<&str, usize> {
     let mut pods_by_node = BTreeMap::new();
     for node in related.iter().filter(|pod| is_active(pod)).filter_map(|pod| node_name(pod)) {
-        match pods_by_node.get_mut(node) {
-            Some(count) => *count += 1,
-            None => {
-                pods_by_node.insert(node.to_owned(), 1);
-            }
-        }
+        *pods_by_node.entry(node).or_default() += 1;
     }
     pods_by_node
 }

@@ -3,15 +3,15 @@
 use std::sync::Arc;
 
 use api_typed::condition;
-use api_typed::object::TypedObject;
+use api_typed::object::Object as _;
 use api_typed::pod::{is_available, is_ready};
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetCondition, ReplicaSetStatus};
 use k8s_openapi::api::core::v1::Pod;
 
-use crate::framework::merge_patch::diff_field;
-use crate::framework::plan::{PlannedWrite, ReconcileFailure, status_patch};
-use crate::framework::selector::Labels;
+use crate::framework::merge_patch::non_zero;
+use crate::framework::plan::ReconcileFailure;
+use crate::framework::pod::count;
 
 const REPLICA_FAILURE: &str = "ReplicaFailure";
 
@@ -19,43 +19,26 @@ const REPLICA_FAILURE: &str = "ReplicaFailure";
 pub fn next(
     set: &ReplicaSet,
     active: &[Arc<Pod>],
-    terminating: Option<usize>,
+    terminating: Option<i32>,
     failure: Option<&ReconcileFailure>,
     now: Timestamp,
 ) -> ReplicaSetStatus {
     let spec = &set.spec;
     let min_ready = spec.min_ready_seconds.unwrap_or(0);
-    let no_labels = Labels::new();
-    let template_labels = spec
-        .template
-        .as_ref()
-        .and_then(|template| template.metadata.as_ref()?.labels.as_ref())
-        .unwrap_or(&no_labels);
+    let template_labels = spec.template.as_ref().and_then(|it| it.metadata.as_ref()?.labels.as_ref());
     let fully_labeled = |pod: &Pod| {
-        template_labels
-            .iter()
-            .all(|(key, value)| pod.metadata.labels.as_ref().and_then(|have| have.get(key)) == Some(value))
+        template_labels.into_iter().flatten().all(|(key, value)| pod.label(key) == Some(value.as_str()))
     };
     let mut status = set.status.clone().unwrap_or_default();
-    status.replicas = count(active.len());
-    status.fully_labeled_replicas = non_zero(active.iter().filter(|pod| fully_labeled(pod)).count());
-    status.ready_replicas = non_zero(active.iter().filter(|pod| is_ready(pod)).count());
+    status.replicas = count(active.iter());
+    status.fully_labeled_replicas = non_zero(count(active.iter().filter(|pod| fully_labeled(pod))));
+    status.ready_replicas = non_zero(count(active.iter().filter(|pod| is_ready(pod))));
     status.available_replicas =
-        non_zero(active.iter().filter(|pod| is_available(pod, min_ready, now)).count());
-    status.terminating_replicas = terminating.map(count);
+        non_zero(count(active.iter().filter(|pod| is_available(pod, min_ready, now))));
+    status.terminating_replicas = terminating;
     status.observed_generation = set.metadata.generation.filter(|generation| *generation != 0);
     condition(&mut status, failure, now);
     status
-}
-
-/// Returns the write for a changed status.
-pub fn write<O: TypedObject>(
-    owner: &O,
-    old: Option<&ReplicaSetStatus>,
-    next: &ReplicaSetStatus,
-) -> Option<PlannedWrite> {
-    let body = diff_field("status", &old, &Some(next))?;
-    Some(status_patch::<O>(owner.metadata(), body))
 }
 
 fn condition(status: &mut ReplicaSetStatus, failure: Option<&ReconcileFailure>, now: Timestamp) {
@@ -76,13 +59,4 @@ fn condition(status: &mut ReplicaSetStatus, failure: Option<&ReconcileFailure>, 
         None => drop(condition::remove(&mut conditions, REPLICA_FAILURE)),
     }
     status.conditions = Some(conditions).filter(|conditions| !conditions.is_empty());
-}
-
-fn count(number: usize) -> i32 {
-    i32::try_from(number).unwrap_or(i32::MAX)
-}
-
-/// Converts zero to `None`, because the API omits zero values.
-fn non_zero(number: usize) -> Option<i32> {
-    Some(count(number)).filter(|number| *number != 0)
 }
