@@ -13,15 +13,17 @@ mod update;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use api::component::revision::CONTROLLER_REVISION_HASH;
 use api::rbac::{READ, Rule};
 use api_typed::node::taints;
 use api_typed::object::Object as _;
+use api_typed::pod::is_available;
 use client_core::clock::ClockStep;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet};
-use k8s_openapi::api::core::v1::{Node, Pod};
-use rand::RngCore;
+use k8s_openapi::api::core::v1::{Node, Pod, PodSpec};
 
+use self::node_eligibility::{NodeEligibility, NodeRequirements};
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, ControllerState, rule};
 use crate::framework::plan::{EventInfo, InvolvedObject, Plan};
@@ -42,16 +44,15 @@ pub struct DaemonSetController {
     backoffs: ControllerState<PodBackoffs>,
 }
 
-/// Input of [`reconcile`].
-pub struct DaemonSetInput<'a> {
-    /// DaemonSet.
-    pub daemon_set: &'a DaemonSet,
-    /// Its pods, and the pods without a controller in its namespace.
-    pub pods: Vec<Arc<Pod>>,
-    /// Its ControllerRevisions, and those without a controller in its namespace.
-    pub revisions: Vec<Arc<ControllerRevision>>,
-    /// All nodes of the cluster.
-    pub nodes: Vec<Arc<Node>>,
+/// A DaemonSet with its nodes and pods.
+struct SetState<'a> {
+    set: &'a DaemonSet,
+    /// Names of all nodes of the cluster, with their eligibility.
+    nodes: Vec<(&'a str, NodeEligibility)>,
+    by_node: nodes::ByNode,
+    /// Hash of the current template.
+    hash: &'a str,
+    now: Timestamp,
 }
 
 /// Backoff for replacing failed pods, by DaemonSet and node. Each failure doubles the delay.
@@ -105,13 +106,47 @@ impl Controller for DaemonSetController {
 
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
         let Some(set) = cache.get::<DaemonSet>(key) else { return Plan::default() };
-        let input = DaemonSetInput {
-            daemon_set: set,
-            pods: cache.claimable(&**set),
-            revisions: cache.claimable(&**set),
-            nodes: cache.all::<Node>().cloned().collect(),
+        let set: &DaemonSet = set;
+        let mut plan = Plan::default();
+        if selector::selects_all(&set.spec.selector) {
+            let message = "This daemon set is selecting all pods. A non-empty selector is required.";
+            plan.events.push(EventInfo::warning(&InvolvedObject::of(set), "SelectingAll", message));
+            return plan;
+        }
+        if set.is_terminating() {
+            return plan;
+        }
+
+        let pods = claim(set, &set.spec.selector, cache.claimable::<Pod>(set));
+        let revisions = claim(set, &set.spec.selector, cache.claimable::<ControllerRevision>(set));
+        plan.push_parallel(pods.patches);
+        plan.push_parallel(revisions.patches);
+        let Some(hash) = history::sync(set, &revisions.owned, &mut plan) else {
+            // Another revision has this name: the increased collision count leads to another name.
+            status::increment_collision_count(set, &mut plan);
+            return plan;
         };
-        reconcile(&input, &self.backoffs, cx.now, cx.rng)
+
+        let requirements =
+            NodeRequirements::of(set.spec.template.spec.as_ref().unwrap_or(&PodSpec::default()));
+        let state = SetState {
+            set,
+            nodes: cache.all::<Node>().map(|node| (node.name(), requirements.eligibility(node))).collect(),
+            by_node: nodes::by_node(&pods.owned),
+            hash: &hash,
+            now: cx.now,
+        };
+
+        let mut changes = nodes::plan_pod_changes(&state, &self.backoffs, &mut plan);
+        if state.is_rolling() {
+            update::rolling_update(&state, &mut changes);
+        }
+        changes.write_into(set, &hash, cx.rng, &mut plan);
+
+        history::delete_old_revisions(set, &revisions.owned, &pods.owned, &hash, &mut plan);
+        status::write(&state, &mut plan);
+        requeue_until_available(&pods.owned, set.spec.min_ready_seconds.unwrap_or(0), cx.now, &mut plan);
+        plan
     }
 
     fn clock_stepped(&self, step: ClockStep) {
@@ -128,51 +163,26 @@ fn affects_eligibility(change: &Change<Node>) -> bool {
     change.differs(|node| (&node.metadata.labels, taints(node)))
 }
 
-/// Reconciles a DaemonSet.
-pub fn reconcile(
-    input: &DaemonSetInput,
-    backoffs: &ControllerState<PodBackoffs>,
-    now: Timestamp,
-    rng: &mut dyn RngCore,
-) -> Plan {
-    let set = input.daemon_set;
-    let mut plan = Plan::default();
-    if selector::selects_all(&set.spec.selector) {
-        let message = "This daemon set is selecting all pods. A non-empty selector is required.";
-        plan.events.push(EventInfo::warning(&InvolvedObject::of(set), "SelectingAll", message));
-        return plan;
-    }
-    if set.is_terminating() {
-        return plan;
-    }
-    let pods = claim(set, &set.spec.selector, input.pods.iter().cloned());
-    let revisions = claim(set, &set.spec.selector, input.revisions.iter().cloned());
-    plan.push_parallel(pods.patches);
-    plan.push_parallel(revisions.patches);
-    let Some(hash) = history::sync(set, &revisions.owned, &mut plan) else {
-        // Another revision has this name: the increased collision count leads to another name.
-        status::increment_collision_count(set, &mut plan);
-        return plan;
-    };
+// === impl SetState ===
 
-    let by_node = nodes::by_node(&pods.owned);
-    let mut changes = nodes::PodChanges::default();
-    nodes::plan_pod_changes(input, &by_node, &hash, backoffs, now, &mut changes);
-    let on_delete =
-        set.spec.update_strategy.as_ref().and_then(|strategy| strategy.type_.as_deref()) == Some("OnDelete");
-    if !on_delete {
-        update::rolling_update(input, &by_node, &hash, now, &mut changes);
+impl SetState<'_> {
+    fn pods_on(&self, node: &str) -> &[Arc<Pod>] {
+        self.by_node.get(node).map(Vec::as_slice).unwrap_or_default()
     }
-    plan.events.append(&mut changes.events);
-    if let Some(at) = changes.requeue_at {
-        plan.requeue_at(at);
+
+    /// Returns whether the controller replaces the pods of other templates.
+    fn is_rolling(&self) -> bool {
+        self.set.spec.update_strategy.as_ref().and_then(|it| it.type_.as_deref()) != Some("OnDelete")
     }
-    changes.write_into(set, &hash, rng, &mut plan);
-    history::delete_old_revisions(set, &revisions.owned, &pods.owned, &hash, &mut plan);
-    status::write(input, &by_node, &hash, now, &mut plan);
-    let min_ready = set.spec.min_ready_seconds.unwrap_or(0);
-    requeue_until_available(&pods.owned, min_ready, now, &mut plan);
-    plan
+
+    /// Returns whether a pod has the current template.
+    fn is_updated(&self, pod: &Pod) -> bool {
+        pod.label(CONTROLLER_REVISION_HASH) == Some(self.hash)
+    }
+
+    fn is_available(&self, pod: &Pod) -> bool {
+        is_available(pod, self.set.spec.min_ready_seconds.unwrap_or(0), self.now)
+    }
 }
 
 // === impl PodBackoff ===

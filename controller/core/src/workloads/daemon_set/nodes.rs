@@ -1,25 +1,21 @@
 //! Determines for each node which pods are missing, surplus, failed or finished.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use api::component::revision::CONTROLLER_REVISION_HASH;
 use api::generate_name;
 use api_typed::object::Object as _;
-use api_typed::pod::{is_available, is_ready, node_name, phase};
-use jiff::Timestamp;
+use api_typed::pod::{is_ready, node_name, phase};
 use k8s_openapi::api::apps::v1::DaemonSet;
-use k8s_openapi::api::core::v1::{Node, Pod, PodSpec};
+use k8s_openapi::api::core::v1::Pod;
 use rand::RngCore;
 
-use super::node_eligibility::{
-    NodeEligibility, NodeRequirements, set_node_affinity, target_node, tolerations,
-};
-use super::{DaemonSetInput, PodBackoffs, update};
+use super::node_eligibility::{set_node_affinity, target_node, tolerations};
+use super::{PodBackoffs, SetState, update};
 use crate::framework::controller::ControllerState;
-use crate::framework::merge_patch::to_json;
-use crate::framework::plan::{EventInfo, InvolvedObject, Plan, create};
-use crate::workloads::replica_set::{delete_pod, pod_from_template};
+use crate::framework::plan::{EventInfo, InvolvedObject, Plan};
+use crate::workloads::replica_set::{create_pod, delete_pod, pod_from_template};
 
 /// Maximum number of pods to create or delete in one plan.
 const BURST_REPLICAS: usize = 250;
@@ -34,10 +30,6 @@ pub struct PodChanges {
     pub create: Vec<String>,
     /// Pods to delete.
     pub delete: Vec<Arc<Pod>>,
-    /// Events to record.
-    pub events: Vec<EventInfo>,
-    /// Time at which the next failed pod may be replaced.
-    pub requeue_at: Option<Timestamp>,
 }
 
 /// Groups pods by node.
@@ -56,71 +48,56 @@ pub fn by_node(pods: &[Arc<Pod>]) -> ByNode {
     by_node
 }
 
-/// Returns all nodes with their eligibility for the DaemonSet.
-pub fn node_eligibilities<'a>(
-    input: &'a DaemonSetInput,
-) -> impl Iterator<Item = (&'a Arc<Node>, NodeEligibility)> {
-    let template = &input.daemon_set.spec.template;
-    let requirements = NodeRequirements::of(template.spec.as_ref().unwrap_or(&PodSpec::default()));
-    input.nodes.iter().map(move |node| (node, requirements.eligibility(node)))
-}
-
 /// Finds missing, failed, finished and surplus pods.
-pub fn plan_pod_changes(
-    input: &DaemonSetInput,
-    by_node: &ByNode,
-    hash: &str,
+pub(super) fn plan_pod_changes(
+    state: &SetState,
     backoffs: &ControllerState<PodBackoffs>,
-    now: Timestamp,
-    changes: &mut PodChanges,
-) {
-    for (node, eligible) in node_eligibilities(input) {
-        let node = node.name();
-        match by_node.get(node).map(Vec::as_slice) {
-            None | Some([]) if eligible.should_run => changes.create.push(node.to_owned()),
-            Some(pods) if eligible.should_continue_running => {
-                check_node_pods(input, node, pods, hash, backoffs, now, changes)
+    plan: &mut Plan,
+) -> PodChanges {
+    let mut changes = PodChanges::default();
+    for &(node, eligible) in &state.nodes {
+        match state.pods_on(node) {
+            [] if eligible.should_run => changes.create.push(node.to_owned()),
+            [] => {}
+            _ if eligible.should_continue_running => {
+                check_node_pods(state, node, backoffs, &mut changes, plan)
             }
-            Some(pods) => changes.delete.extend(pods.iter().filter(|pod| !pod.is_terminating()).cloned()),
-            None => {}
+            pods => changes.delete.extend(pods.iter().filter(|pod| !pod.is_terminating()).cloned()),
         }
     }
     // Pods with an affinity for a deleted node can never be scheduled.
-    let names: std::collections::BTreeSet<&str> = input.nodes.iter().map(|node| node.name()).collect();
-    for (_, pods) in by_node.iter().filter(|(node, _)| !names.contains(node.as_str())) {
+    let names: BTreeSet<&str> = state.nodes.iter().map(|(name, _)| *name).collect();
+    for (_, pods) in state.by_node.iter().filter(|(node, _)| !names.contains(node.as_str())) {
         let is_unschedulable = |pod: &&Arc<Pod>| node_name(pod).is_none() && !pod.is_terminating();
         changes.delete.extend(pods.iter().filter(is_unschedulable).cloned());
     }
+    changes
 }
 
 fn check_node_pods(
-    input: &DaemonSetInput,
+    state: &SetState,
     node: &str,
-    pods: &[Arc<Pod>],
-    hash: &str,
     backoffs: &ControllerState<PodBackoffs>,
-    now: Timestamp,
     changes: &mut PodChanges,
+    plan: &mut Plan,
 ) {
-    let set = input.daemon_set;
+    let set = state.set;
     let subject = InvolvedObject::of(set);
     let mut running: Vec<&Arc<Pod>> = Vec::new();
-    for pod in pods.iter().filter(|pod| !pod.is_terminating()) {
+    for pod in state.pods_on(node).iter().filter(|pod| !pod.is_terminating()) {
         let pod_description = format!("{}/{} on node {node}", pod.namespace(), pod.name());
         match phase(pod) {
-            "Failed" => match backoffs.lock().may_replace(set.uid(), node, pod.uid(), now) {
+            "Failed" => match backoffs.lock().may_replace(set.uid(), node, pod.uid(), state.now) {
                 Ok(()) => {
                     let message = format!("Found failed daemon pod {pod_description}, will try to kill it");
-                    changes.events.push(EventInfo::warning(&subject, "FailedDaemonPod", message));
+                    plan.events.push(EventInfo::warning(&subject, "FailedDaemonPod", message));
                     changes.delete.push(Arc::clone(pod));
                 }
-                Err(at) => {
-                    changes.requeue_at = Some(changes.requeue_at.map_or(at, |earlier| earlier.min(at)))
-                }
+                Err(at) => plan.requeue_at(at),
             },
             "Succeeded" => {
                 let message = format!("Found succeeded daemon pod {pod_description}, will try to delete it");
-                changes.events.push(EventInfo::normal(&subject, "SucceededDaemonPod", message));
+                plan.events.push(EventInfo::normal(&subject, "SucceededDaemonPod", message));
                 changes.delete.push(Arc::clone(pod));
             }
             _ => running.push(pod),
@@ -128,23 +105,21 @@ fn check_node_pods(
     }
     // Scheduled pods before unscheduled ones, then older before younger.
     running.sort_by_key(|pod| (node_name(pod).is_none(), pod.creation_timestamp()));
-    if !update::surges(input) {
+    if !update::surges(state) {
         changes.delete.extend(running.into_iter().skip(1).cloned());
         return;
     }
     if running.len() < 2 {
         return;
     }
-    let is_new = |pod: &&Arc<Pod>| pod.label(CONTROLLER_REVISION_HASH) == Some(hash);
-    let newest = running.iter().copied().find(is_new);
-    let oldest = running.iter().copied().find(|pod| !is_new(pod));
+    let newest = running.iter().copied().find(|pod| state.is_updated(pod));
+    let oldest = running.iter().copied().find(|pod| !state.is_updated(pod));
     let is_kept = |pod: &Arc<Pod>| [newest, oldest].into_iter().flatten().any(|each| Arc::ptr_eq(each, pod));
     changes.delete.extend(running.iter().copied().filter(|pod| !is_kept(pod)).cloned());
-    if let (Some(newest), Some(oldest)) = (newest, oldest) {
-        let min_ready = set.spec.min_ready_seconds.unwrap_or(0);
-        if !is_ready(oldest) || is_available(newest, min_ready, now) {
-            changes.delete.push(Arc::clone(oldest));
-        }
+    if let (Some(newest), Some(oldest)) = (newest, oldest)
+        && (!is_ready(oldest) || state.is_available(newest))
+    {
+        changes.delete.push(Arc::clone(oldest));
     }
 }
 
@@ -160,23 +135,14 @@ impl PodChanges {
         if let Some(generation) = set.annotation("deprecated.daemonset.template.generation") {
             meta.labels.get_or_insert_default().insert("pod-template-generation".into(), generation.into());
         }
-        let mut spec = template.spec.take().unwrap_or_default();
-        spec.tolerations = Some(tolerations(&spec));
+        let spec = template.spec.get_or_insert_default();
+        spec.tolerations = Some(tolerations(spec));
+
         let creations = self.create.iter().take(BURST_REPLICAS).map(|node| {
             let pod_name = generate_name(&format!("{}-", set.name()), rng);
-            let mut pod_spec = spec.clone();
-            set_node_affinity(&mut pod_spec, node);
-            let mut document = pod_from_template(set, Some(&template), &pod_name);
-            if let Some(field) = document.get_mut("spec") {
-                *field = to_json(&pod_spec);
-            }
-            create::<Pod>(Some(set.namespace()), document)
-                .on_success(EventInfo::normal(
-                    &subject,
-                    "SuccessfulCreate",
-                    format!("Created pod: {pod_name}"),
-                ))
-                .on_failure(EventInfo::warning(&subject, "FailedCreate", "Error creating: "))
+            set_node_affinity(template.spec.get_or_insert_default(), node);
+            let document = pod_from_template(set, Some(&template), &pod_name);
+            create_pod(document, &subject, format!("Created pod: {pod_name}"))
         });
         plan.push_slow_start(creations.collect());
         let deletions = self.delete.iter().take(BURST_REPLICAS).map(|pod| delete_pod(pod, &subject));

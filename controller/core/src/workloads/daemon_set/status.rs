@@ -1,28 +1,23 @@
 //! Status of a DaemonSet.
 
-use api::component::revision::CONTROLLER_REVISION_HASH;
-use api_typed::object::Object as _;
-use api_typed::pod::{is_available, is_ready};
-use jiff::Timestamp;
+use api_typed::pod::is_ready;
 use k8s_openapi::api::apps::v1::{DaemonSet, DaemonSetStatus};
 
-use super::DaemonSetInput;
-use super::nodes::{ByNode, node_eligibilities};
+use super::SetState;
 use crate::framework::merge_patch::non_zero;
 use crate::framework::plan::Plan;
 
 /// Adds a write for the status if it has changed.
-pub fn write(input: &DaemonSetInput, by_node: &ByNode, hash: &str, now: Timestamp, plan: &mut Plan) {
-    let set = input.daemon_set;
-    let min_ready = set.spec.min_ready_seconds.unwrap_or(0);
+pub(super) fn write(state: &SetState, plan: &mut Plan) {
+    let set = state.set;
     let mut desired = 0;
     let mut current = 0;
     let mut misscheduled = 0;
     let mut ready = 0;
     let mut available = 0;
     let mut updated = 0;
-    for (node, eligible) in node_eligibilities(input) {
-        let pods = by_node.get(node.name()).map(Vec::as_slice).unwrap_or_default();
+    for (node, eligible) in &state.nodes {
+        let pods = state.pods_on(node);
         if !eligible.should_run {
             misscheduled += i32::from(!pods.is_empty());
             continue;
@@ -33,9 +28,9 @@ pub fn write(input: &DaemonSetInput, by_node: &ByNode, hash: &str, now: Timestam
         current += 1;
         if is_ready(oldest) {
             ready += 1;
-            available += i32::from(is_available(oldest, min_ready, now));
+            available += i32::from(state.is_available(oldest));
         }
-        updated += i32::from(oldest.label(CONTROLLER_REVISION_HASH) == Some(hash));
+        updated += i32::from(state.is_updated(oldest));
     }
     let mut next: DaemonSetStatus = set.status.clone().unwrap_or_default();
     next.observed_generation = set.metadata.generation.filter(|generation| *generation != 0);

@@ -3,34 +3,28 @@
 
 use std::sync::Arc;
 
-use api::component::revision::CONTROLLER_REVISION_HASH;
 use api_typed::object::Object as _;
-use api_typed::pod::{is_available, is_ready};
-use jiff::Timestamp;
+use api_typed::pod::is_ready;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
-use super::DaemonSetInput;
-use super::nodes::{ByNode, PodChanges, node_eligibilities};
+use super::SetState;
+use super::nodes::PodChanges;
 use crate::workloads::int_or_percent::{Round, scaled_value};
 
-fn limit(input: &DaemonSetInput, surge: bool, total: i32) -> i32 {
-    let strategy = input.daemon_set.spec.update_strategy.as_ref();
-    let rolling = strategy.and_then(|strategy| strategy.rolling_update.as_ref());
-    let value =
-        rolling.and_then(
-            |rolling| {
-                if surge { rolling.max_surge.as_ref() } else { rolling.max_unavailable.as_ref() }
-            },
-        );
-    let default = IntOrString::Int(if surge { 0 } else { 1 });
-    scaled_value(value.unwrap_or(&default), total, Round::Up).max(0)
+/// Returns `maxSurge` and `maxUnavailable` for a number of nodes.
+fn limits(state: &SetState, total: i32) -> (i32, i32) {
+    let rolling = state.set.spec.update_strategy.as_ref().and_then(|it| it.rolling_update.as_ref());
+    let scaled = |value: &IntOrString| scaled_value(value, total, Round::Up);
+    let surge = rolling.and_then(|it| it.max_surge.as_ref()).map_or(0, scaled);
+    let unavailable = rolling.and_then(|it| it.max_unavailable.as_ref()).map_or(1, scaled);
+    (surge, unavailable)
 }
 
 /// Returns whether new pods may run beside old ones (`maxSurge`).
-pub fn surges(input: &DaemonSetInput) -> bool {
-    let strategy = input.daemon_set.spec.update_strategy.as_ref();
-    strategy.and_then(|strategy| strategy.type_.as_deref()) != Some("OnDelete") && limit(input, true, 100) > 0
+pub(super) fn surges(state: &SetState) -> bool {
+    let (surge, _) = limits(state, 100);
+    state.is_rolling() && surge > 0
 }
 
 /// Pods of one node: one with the current template and one with an older template.
@@ -42,14 +36,11 @@ struct NodePods<'a> {
 }
 
 /// Finds the pods of a node, ignoring those that will be deleted.
-fn find_pods<'a>(pods: &'a [Arc<Pod>], to_delete: &[Arc<Pod>], hash: &str) -> NodePods<'a> {
+fn find_pods<'a>(state: &'a SetState, node: &str, to_delete: &[Arc<Pod>]) -> NodePods<'a> {
     let mut node_pods = NodePods { new: None, old: None, has_surplus: false };
-    for pod in pods.iter().filter(|pod| !to_delete.iter().any(|each| Arc::ptr_eq(each, pod))) {
-        let is_new = pod.label(CONTROLLER_REVISION_HASH) == Some(hash);
-        let slot = if is_new { &mut node_pods.new } else { &mut node_pods.old };
-        if pod.is_terminating() {
-            continue;
-        }
+    let is_deleted = |pod: &Arc<Pod>| pod.is_terminating() || to_delete.iter().any(|it| Arc::ptr_eq(it, pod));
+    for pod in state.pods_on(node).iter().filter(|pod| !is_deleted(pod)) {
+        let slot = if state.is_updated(pod) { &mut node_pods.new } else { &mut node_pods.old };
         node_pods.has_surplus |= slot.is_some();
         slot.get_or_insert(pod);
     }
@@ -57,48 +48,29 @@ fn find_pods<'a>(pods: &'a [Arc<Pod>], to_delete: &[Arc<Pod>], hash: &str) -> No
 }
 
 /// Selects the pods to replace now.
-pub fn rolling_update(
-    input: &DaemonSetInput,
-    by_node: &ByNode,
-    hash: &str,
-    now: Timestamp,
-    changes: &mut PodChanges,
-) {
-    let desired: Vec<&str> = node_eligibilities(input)
-        .filter(|(_, eligible)| eligible.should_run)
-        .map(|(node, _)| node.name())
-        .collect();
+pub(super) fn rolling_update(state: &SetState, changes: &mut PodChanges) {
+    let eligible = state.nodes.iter().filter(|(_, eligibility)| eligibility.should_run);
+    let desired: Vec<&str> = eligible.map(|(node, _)| *node).collect();
     let total = i32::try_from(desired.len()).unwrap_or(i32::MAX);
-    let surge = limit(input, true, total);
-    let unavailable = limit(input, false, total);
+    let (surge, unavailable) = limits(state, total);
     if surge > 0 {
-        update_with_surge(input, &desired, by_node, hash, surge, now, changes);
+        update_with_surge(state, &desired, surge, changes);
     } else {
-        update_by_replacing(input, &desired, by_node, hash, unavailable.max(1), now, changes);
+        update_by_replacing(state, &desired, unavailable.max(1), changes);
     }
 }
 
-fn update_by_replacing(
-    input: &DaemonSetInput,
-    nodes: &[&str],
-    by_node: &ByNode,
-    hash: &str,
-    limit: i32,
-    now: Timestamp,
-    changes: &mut PodChanges,
-) {
-    let min_ready = input.daemon_set.spec.min_ready_seconds.unwrap_or(0);
+fn update_by_replacing(state: &SetState, nodes: &[&str], limit: i32, changes: &mut PodChanges) {
     let mut missing = 0;
     let mut candidates = Vec::new();
     let to_delete = changes.delete.clone();
     for node in nodes {
-        let pods = by_node.get(*node).map(Vec::as_slice).unwrap_or_default();
-        let node_pods = find_pods(pods, &to_delete, hash);
+        let node_pods = find_pods(state, node, &to_delete);
         match (node_pods.new, node_pods.old) {
             _ if node_pods.has_surplus => missing += 1,
             (None, None) => missing += 1,
-            (Some(new), _) => missing += i32::from(!is_available(new, min_ready, now)),
-            (None, Some(old)) if is_available(old, min_ready, now) => candidates.push(old),
+            (Some(new), _) => missing += i32::from(!state.is_available(new)),
+            (None, Some(old)) if state.is_available(old) => candidates.push(old),
             (None, Some(old)) => {
                 // The pod is unavailable anyway.
                 missing += 1;
@@ -110,34 +82,23 @@ fn update_by_replacing(
     changes.delete.extend(candidates.into_iter().take(available).cloned());
 }
 
-fn update_with_surge(
-    input: &DaemonSetInput,
-    nodes: &[&str],
-    by_node: &ByNode,
-    hash: &str,
-    limit: i32,
-    now: Timestamp,
-    changes: &mut PodChanges,
-) {
-    let min_ready = input.daemon_set.spec.min_ready_seconds.unwrap_or(0);
+fn update_with_surge(state: &SetState, nodes: &[&str], limit: i32, changes: &mut PodChanges) {
     let mut surging = 0;
     let mut candidates = Vec::new();
     let to_delete = changes.delete.clone();
-    for (node, pods) in nodes.iter().filter_map(|node| Some((*node, by_node.get(*node)?))) {
-        let node_pods = find_pods(pods, &to_delete, hash);
+    for &node in nodes {
+        let node_pods = find_pods(state, node, &to_delete);
         match (node_pods.new, node_pods.old) {
             _ if node_pods.has_surplus => surging += 1,
             (_, None) => {}
-            (None, Some(old)) if is_available(old, min_ready, now) => candidates.push(node),
+            (None, Some(old)) if state.is_available(old) => candidates.push(node),
             (None, Some(old)) => {
                 changes.create.push(node.to_owned());
                 if !is_ready(old) {
                     changes.delete.push(Arc::clone(old));
                 }
             }
-            (Some(new), Some(old)) if is_available(new, min_ready, now) => {
-                changes.delete.push(Arc::clone(old))
-            }
+            (Some(new), Some(old)) if state.is_available(new) => changes.delete.push(Arc::clone(old)),
             (Some(_), Some(_)) => surging += 1,
         }
     }
