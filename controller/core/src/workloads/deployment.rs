@@ -12,13 +12,10 @@ mod strategy;
 #[cfg(test)]
 mod tests;
 
-use std::sync::Arc;
-
 use api::rbac::Rule;
 use api_typed::object::Object as _;
 use api_typed::pod::is_terminal;
 use client_core::clock::ClockStep;
-use jiff::Timestamp;
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use k8s_openapi::api::core::v1::Pod;
@@ -27,7 +24,7 @@ use serde_json::json;
 use self::replica_sets::PlannedReplicaSets;
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, rule};
-use crate::framework::plan::{EventInfo, InvolvedObject, Plan, ReconcileFailure};
+use crate::framework::plan::{EventInfo, InvolvedObject, Plan, patch_with_uid};
 use crate::framework::selector;
 use crate::framework::time::ClockSteps;
 use crate::framework::watches::{Change, Watches};
@@ -39,22 +36,6 @@ use crate::workloads::quota_wait;
 #[derive(Default)]
 pub struct DeploymentController {
     clock_steps: ClockSteps,
-}
-
-/// Input of [`reconcile`].
-pub struct DeploymentInput<'a> {
-    /// Deployment.
-    pub deployment: &'a Deployment,
-    /// Its ReplicaSets, and those without a controller in its namespace.
-    pub replica_sets: Vec<Arc<ReplicaSet>>,
-    /// Returns the ReplicaSet with a name in the Deployment's namespace, whoever owns it.
-    pub by_name: &'a dyn Fn(&str) -> Option<Arc<ReplicaSet>>,
-    /// Returns whether a ReplicaSet has unfinished pods. Only used by the strategy `Recreate`.
-    pub has_running_pods: &'a dyn Fn(&ReplicaSet) -> bool,
-    /// Failure of the previous attempt.
-    pub failure: Option<&'a ReconcileFailure>,
-    /// Steps of the clock, which do not count for the progress deadline.
-    pub clock_steps: &'a ClockSteps,
 }
 
 impl Controller for DeploymentController {
@@ -81,18 +62,57 @@ impl Controller for DeploymentController {
 
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
         let Some(deployment) = cache.get::<Deployment>(key) else { return Plan::default() };
-        let by_name = |set: &str| cache.named::<ReplicaSet>(&key.namespace, set).cloned();
-        let has_running_pods =
-            |set: &ReplicaSet| cache.owned_by::<Pod>(set.uid()).any(|pod| !is_terminal(pod));
-        let input = DeploymentInput {
-            deployment,
-            replica_sets: cache.claimable(&**deployment),
-            by_name: &by_name,
-            has_running_pods: &has_running_pods,
-            failure: cx.failure,
-            clock_steps: &self.clock_steps,
-        };
-        reconcile(&input, cx.now)
+        let deployment: &Deployment = deployment;
+        let now = cx.now;
+        let mut plan = Plan::default();
+        let spec = &deployment.spec;
+        if selector::selects_all(&spec.selector) {
+            return reject_empty_selector(deployment);
+        }
+        let claimed = claim(deployment, &spec.selector, cache.claimable::<ReplicaSet>(deployment));
+        plan.push_parallel(claimed.patches);
+        let mut sets = PlannedReplicaSets::new(deployment, claimed.owned);
+        let mut next = status::StatusBuilder::new(deployment, &self.clock_steps);
+        if deployment.is_terminating() {
+            next.count(&sets, now);
+            next.write(&mut plan);
+            return plan;
+        }
+        next.pause_or_resume(now);
+
+        let paused = spec.paused.unwrap_or(false);
+        if paused || proportional_scaling::is_due(&sets) {
+            sets.sync_revision();
+            proportional_scaling::scale(&mut sets);
+        }
+        if paused {
+            sets.delete_old_sets();
+        } else if sets.is_rolling() {
+            strategy::rolling_update(cache, &mut sets);
+        } else {
+            strategy::recreate(cache, &mut sets);
+        }
+        if sets.collided {
+            next.increment_collision_count();
+        }
+
+        sets.sync_max_surge();
+        next.record_new_set(&sets, now);
+        next.count(&sets, now);
+        if !paused {
+            next.progress(&sets, cx.failure, now);
+            if next.is_complete(&sets) {
+                sets.delete_old_sets();
+            }
+        }
+        sets.write_into(&mut plan);
+        if let Some(at) = next.deadline(now) {
+            plan.requeue_at(at);
+        }
+        next.write(&mut plan);
+        // Must follow the status patch, which requires the unchanged resourceVersion.
+        write_revision(deployment, &sets, &mut plan);
+        plan
     }
 
     fn clock_stepped(&self, step: ClockStep) {
@@ -110,74 +130,16 @@ fn recreating_deployment(change: &Change<Pod>) -> Option<Key> {
     (strategy.type_.as_deref() == Some("Recreate")).then_some(key)
 }
 
-/// Reconciles a Deployment.
-pub fn reconcile(input: &DeploymentInput, now: Timestamp) -> Plan {
-    let deployment = input.deployment;
-    let mut plan = Plan::default();
-    let spec = &deployment.spec;
-    if selector::selects_all(&spec.selector) {
-        return reject_empty_selector(deployment);
-    }
-    let claimed = claim(deployment, &spec.selector, input.replica_sets.iter().cloned());
-    plan.push_parallel(claimed.patches);
-    let mut sets = PlannedReplicaSets::new(deployment, claimed.owned);
-    let mut next = status::StatusBuilder::new(deployment, input.clock_steps);
-    if deployment.is_terminating() {
-        next.count(&sets, now);
-        next.write(&mut plan);
-        return plan;
-    }
-    next.pause_or_resume(now);
-
-    let paused = spec.paused.unwrap_or(false);
-    let recreate = spec.strategy.as_ref().and_then(|strategy| strategy.type_.as_deref()) == Some("Recreate");
-    let continue_rollout = if paused || proportional_scaling::is_due(&sets) {
-        sets.sync_revision();
-        proportional_scaling::scale(&mut sets);
-        !paused
-    } else {
-        true
-    };
-    if paused {
-        sets.delete_old_sets();
-    } else if recreate {
-        strategy::recreate(input, &mut sets, &mut next);
-    } else {
-        strategy::rolling_update(input, &mut sets, &mut next);
-    }
-    sets.sync_max_surge();
-    next.record_new_set(&sets, now);
-    next.count(&sets, now);
-    if continue_rollout {
-        next.progress(&sets, input.failure, now);
-        if next.is_complete(&sets) {
-            sets.delete_old_sets();
-        }
-    }
-    sets.write_into(&mut plan);
-    if let Some(at) = next.deadline(now) {
-        plan.requeue_at(at);
-    }
-    next.write(&mut plan);
-    // Must follow the status patch, which requires the unchanged resourceVersion.
-    write_revision(deployment, &sets, &mut plan);
-    plan
-}
-
 /// Copies the revision annotation from the newest ReplicaSet to the Deployment. Uses the status subresource, because a
 /// change of annotations in the main resource would increment the generation.
 fn write_revision(deployment: &Deployment, sets: &PlannedReplicaSets, plan: &mut Plan) {
     let Some(revision) = sets.new_revision() else { return };
-    if annotations::revision_text(&deployment.metadata) == Some(revision.as_str()) {
+    if deployment.annotation(annotations::REVISION) == Some(revision.as_str()) {
         return;
     }
     let body = json!({"metadata": {"annotations": {annotations::REVISION: revision}}});
-    plan.push_sequential(crate::framework::plan::patch_with_uid::<Deployment>(
-        &deployment.metadata,
-        Some("status"),
-        PatchType::Merge,
-        body,
-    ));
+    let write = patch_with_uid::<Deployment>(&deployment.metadata, Some("status"), PatchType::Merge, body);
+    plan.push_sequential(write);
 }
 
 fn reject_empty_selector(deployment: &Deployment) -> Plan {

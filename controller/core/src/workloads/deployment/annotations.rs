@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use api_typed::auto_rollback;
-use api_typed::object::Object as _;
 pub use api_typed::replica_set::{DESIRED_REPLICAS, MAX_REPLICAS, max_surge};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
@@ -24,11 +23,6 @@ const NOT_COPIED: [&str; 9] = [
     auto_rollback::OBSERVED_GENERATION,
     auto_rollback::RECORD,
 ];
-
-/// Returns the revision as text.
-pub fn revision_text(meta: &ObjectMeta) -> Option<&str> {
-    meta.annotation(REVISION)
-}
 
 /// Returns the revision as a number, or 0 if there is none.
 pub fn revision(annotations: &BTreeMap<String, String>) -> i64 {
@@ -66,9 +60,4 @@ pub fn raise_revision(annotations: &mut BTreeMap<String, String>, to: i64) {
 pub fn record_sizes(annotations: &mut BTreeMap<String, String>, desired: i32, max: i32) {
     annotations.insert(DESIRED_REPLICAS.into(), desired.to_string());
     annotations.insert(MAX_REPLICAS.into(), max.to_string());
-}
-
-/// Returns a recorded size.
-pub fn recorded_size(annotations: &BTreeMap<String, String>, key: &str) -> Option<i32> {
-    annotations.get(key)?.parse().ok()
 }

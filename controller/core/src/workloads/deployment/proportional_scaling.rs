@@ -33,16 +33,16 @@ pub fn scale(sets: &mut PlannedReplicaSets) {
 /// Returns the only ReplicaSet with pods. If none has pods, returns the new or the youngest one. `None` if several have
 /// pods.
 fn only_active(sets: &PlannedReplicaSets) -> Option<usize> {
-    let active: Vec<usize> = indices(sets).filter(|index| sets.at(*index).replicas > 0).collect();
-    match active.as_slice() {
+    match active_indices(sets).as_slice() {
         [] => sets.new_index().or_else(|| sets.old_indices().last().copied()),
         [one] => Some(*one),
         _ => None,
     }
 }
 
-fn indices(sets: &PlannedReplicaSets) -> std::ops::Range<usize> {
-    0..sets.iter().count()
+/// Returns the indices of the ReplicaSets with pods.
+fn active_indices(sets: &PlannedReplicaSets) -> Vec<usize> {
+    sets.iter().enumerate().filter(|(_, set)| set.replicas > 0).map(|(index, _)| index).collect()
 }
 
 /// Returns whether the new ReplicaSet alone has all pods.
@@ -58,7 +58,7 @@ fn is_saturated(sets: &PlannedReplicaSets) -> bool {
 fn scale_proportionally(sets: &mut PlannedReplicaSets) {
     let allowed = if sets.desired_replicas() > 0 { sets.max_total_replicas() } else { 0 };
     let change = allowed - sets.total();
-    let mut active: Vec<usize> = indices(sets).filter(|index| sets.at(*index).replicas > 0).collect();
+    let mut active = active_indices(sets);
     // Largest first. Of equal ones, the younger grows and the older shrinks first.
     active.sort_by_key(|index| {
         let age_rank = if change > 0 { usize::MAX - index } else { *index };

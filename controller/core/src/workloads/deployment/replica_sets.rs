@@ -5,13 +5,14 @@ use std::sync::Arc;
 
 use api::component::revision::{POD_TEMPLATE_HASH, revision_hash};
 use api_typed::object::{Object as _, controller_reference};
-use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
+use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet, ReplicaSetStatus};
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use serde_json::{Value, json};
 
 use super::annotations;
+use crate::framework::cache::Cache;
 use crate::framework::merge_patch::{diff, to_json};
 use crate::framework::plan::{EventInfo, InvolvedObject, Plan, PlannedWrite, create, delete, patch_with_uid};
 use crate::framework::write::PatchType;
@@ -56,10 +57,7 @@ impl PlannedReplicaSet {
         }
     }
 
-    fn status_count(
-        &self,
-        read: impl Fn(&k8s_openapi::api::apps::v1::ReplicaSetStatus) -> Option<i32>,
-    ) -> i32 {
+    fn status_count(&self, read: impl Fn(&ReplicaSetStatus) -> Option<i32>) -> i32 {
         self.object.as_ref().and_then(|object| read(object.status.as_ref()?)).unwrap_or(0)
     }
 
@@ -85,7 +83,7 @@ impl PlannedReplicaSet {
 
     /// Returns a size that was recorded in an annotation at the last scaling.
     pub fn recorded_size(&self, key: &str) -> Option<i32> {
-        annotations::recorded_size(&self.annotations, key)
+        self.annotations.get(key)?.parse().ok()
     }
 
     fn revision(&self) -> i64 {
@@ -228,7 +226,7 @@ impl<'a> PlannedReplicaSets<'a> {
     }
 
     /// Finds the new ReplicaSet, or plans its creation with the currently allowed size.
-    pub fn ensure_new(&mut self, by_name: &dyn Fn(&str) -> Option<Arc<ReplicaSet>>) {
+    pub fn ensure_new(&mut self, cache: &Cache) {
         if self.new.is_some() {
             return self.sync_revision();
         }
@@ -236,7 +234,7 @@ impl<'a> PlannedReplicaSets<'a> {
         let collisions = self.deployment.status.as_ref().and_then(|status| status.collision_count);
         let hash = revision_hash(&to_json(&spec.template), collisions);
         let set_name = format!("{}-{hash}", self.deployment.name());
-        if by_name(&set_name).is_some() {
+        if cache.named::<ReplicaSet>(self.deployment.namespace(), &set_name).is_some() {
             self.collided = true;
             return;
         }

@@ -1,15 +1,18 @@
 //! The update strategies `RollingUpdate` and `Recreate`.
 
-use super::DeploymentInput;
+use api_typed::object::Object as _;
+use api_typed::pod::is_terminal;
+use k8s_openapi::api::core::v1::Pod;
+
 use super::replica_sets::PlannedReplicaSets;
-use super::status::StatusBuilder;
+use crate::framework::cache::Cache;
 
 /// Scales the ReplicaSets within `maxSurge` and `maxUnavailable`, as far as possible without further progress of the
 /// pods.
-pub fn rolling_update(input: &DeploymentInput, sets: &mut PlannedReplicaSets, next: &mut StatusBuilder) {
-    sets.ensure_new(input.by_name);
+pub fn rolling_update(cache: &Cache, sets: &mut PlannedReplicaSets) {
+    sets.ensure_new(cache);
     if sets.collided {
-        return next.increment_collision_count();
+        return;
     }
     // Each iteration moves a size towards its goal, or ends the loop.
     while scale_up_new(sets) | scale_down_old(sets) {}
@@ -58,7 +61,7 @@ fn scale_down_old(sets: &mut PlannedReplicaSets) -> bool {
 }
 
 /// Stops all old pods, waits until they have finished, then starts the new ones.
-pub fn recreate(input: &DeploymentInput, sets: &mut PlannedReplicaSets, next: &mut StatusBuilder) {
+pub fn recreate(cache: &Cache, sets: &mut PlannedReplicaSets) {
     sets.sync_revision();
     let old = sets.old_indices();
     let mut stopped = false;
@@ -69,17 +72,14 @@ pub fn recreate(input: &DeploymentInput, sets: &mut PlannedReplicaSets, next: &m
     }
     let running = old.iter().any(|index| {
         let set = sets.at(*index);
-        set.current_replicas() > 0
-            || set.object.as_ref().is_some_and(|object| (input.has_running_pods)(object))
+        let mut pods = set.object.iter().flat_map(|object| cache.owned_by::<Pod>(object.uid()));
+        set.current_replicas() > 0 || pods.any(|pod| !is_terminal(pod))
     });
     if stopped || running {
         return;
     }
     if sets.new_set().is_none() {
-        sets.ensure_new(input.by_name);
-        if sets.collided {
-            return next.increment_collision_count();
-        }
+        sets.ensure_new(cache);
     }
     let desired = sets.desired_replicas();
     if let Some(index) = sets.new_index().filter(|index| sets.at(*index).replicas != desired) {
