@@ -18,13 +18,13 @@ use k8s_openapi::api::core::v1::{ContainerState, Pod};
 use serde_json::json;
 
 use super::live::Live;
-use super::objects::{Change, Postponed, cached_workload, is_prunable};
+use super::objects::{self, Change, cached_workload, is_prunable};
 use super::readiness::Readiness;
 use super::view::{Stage, View};
 use crate::framework::cache::Cache;
 use crate::framework::plan::{Plan, PlannedWrite, create, patch_with_uid};
 use crate::framework::time::after;
-use crate::framework::write::{ApiWrite, ObjectRef, PatchType, Precondition, Propagation};
+use crate::framework::write::{ObjectRef, PatchType, Precondition, Propagation};
 use crate::workloads::job::finished_condition;
 
 /// Seconds after its creation in which a pod that does not run yet is expected to.
@@ -323,8 +323,8 @@ fn end_earlier(view: &View, run: &JobRuns) -> Option<Change> {
         Found::Own(job) if protected(view, std::slice::from_ref(run)).is_empty() => {
             Some(Ok(deletion(view, job)))
         }
-        Found::Own(job) => Some(Err(Postponed(waiting_for(job)))),
-        Found::Unknown(why) => Some(Err(Postponed(why))),
+        Found::Own(job) => Some(Err(waiting_for(job))),
+        Found::Unknown(why) => Some(Err(why)),
         Found::Absent | Found::Foreign => None,
     }
 }
@@ -341,7 +341,7 @@ pub(super) fn stop<'a>(view: &View<'a>, workload: &Workload, runs: &[JobRuns]) -
     let stopping = Readiness::new(WorkloadState::Progressing, "is being stopped");
     match running.map(|run| find(view, run)) {
         Some(Found::Own(job)) => (stopping, Ok(deletion(view, job))),
-        Some(Found::Unknown(why)) => (stopping, Err(Postponed(why))),
+        Some(Found::Unknown(why)) => (stopping, Err(why)),
         _ => (Readiness::new(WorkloadState::Completed, "is stopped"), Ok(None)),
     }
 }
@@ -374,8 +374,8 @@ fn follow<'a>(
     let starting = Readiness::new(WorkloadState::Progressing, "is being created");
     let job = match find(view, run) {
         Found::Own(job) => job,
-        Found::Foreign => return (starting, Err(Postponed(format!("another {id} exists; delete it")))),
-        Found::Unknown(why) => return (starting, Err(Postponed(why))),
+        Found::Foreign => return (starting, Err(format!("another {id} exists; delete it"))),
+        Found::Unknown(why) => return (starting, Err(why)),
         Found::Absent => {
             let object = app::desired_object(view.app, workload.entry, run.revision);
             let write = create::<Job>(Some(view.app.namespace()), object).ignore_missing_or_existing();
@@ -446,13 +446,9 @@ pub(super) fn clean_up(
 
 /// Returns the deletion of a Job, unless it has begun. It fails if the Job has a result that the cache lacks.
 fn deletion(view: &View, job: &Job) -> Option<PlannedWrite> {
-    let write = ApiWrite::Delete {
-        target: ObjectRef::to(job),
-        precondition: Precondition::same_version(job),
-        grace_period_seconds: None,
-        // The Job exists until its pods have stopped, so two runs never overlap.
-        propagation: Some(Propagation::Foreground),
-    };
-    let write = view.reported(write.into(), "FailedDelete", &format!("delete Job/{}", job.name()));
-    (!job.is_terminating()).then(|| write.ignore_missing_or_existing())
+    let id = ObjectId::new("batch", "Job", job.name());
+    let precondition = Precondition::same_version(job);
+    // The Job exists until its pods have stopped, so two runs never overlap.
+    let write = objects::deletion(view, &id, ObjectRef::to(job), precondition, Propagation::Foreground);
+    (!job.is_terminating()).then_some(write)
 }

@@ -27,17 +27,9 @@ pub(super) const RETRY_SECONDS: i64 = 2;
 /// Length of `status.pruned` from which it is cleared at the next revision.
 const MAX_PRUNED: usize = 1000;
 
-/// The write that an object needs, if any.
-pub(super) type Change = Result<Option<PlannedWrite>, Postponed>;
-
-/// Reason why an object cannot be written now. It is looked at again after [`RETRY_SECONDS`].
-pub(super) struct Postponed(pub String);
-
-impl From<String> for Postponed {
-    fn from(reason: String) -> Self {
-        Self(reason)
-    }
-}
+/// The write that an object needs, if any. The error says why it cannot be written now; it is looked at again after
+/// [`RETRY_SECONDS`].
+pub(super) type Change = Result<Option<PlannedWrite>, String>;
 
 /// Returns the objects whose state a reconcile needs.
 pub(super) fn relevant(spec: &AppSpec, status: &AppStatus) -> BTreeSet<ObjectId> {
@@ -104,7 +96,7 @@ pub(super) fn apply(view: &View, entry: &Value, plan: &mut Plan) -> Change {
         return Ok(None);
     }
     let live = match view.live(&id) {
-        Live::Unknown(error) => return Err(Postponed(format!("cannot read {id}: {error}"))),
+        Live::Unknown(error) => return Err(format!("cannot read {id}: {error}")),
         Live::Found(meta) if is_applied(view, &id, &meta)? => return Ok(None),
         Live::Found(meta) => Some(meta),
         Live::Absent => None,
@@ -224,9 +216,9 @@ fn secret_data(view: &View, name: &str, plan: &mut Plan) -> Result<Value, String
 pub(super) fn adopt_secret(view: &View, name: &str) -> Change {
     let id = secret_id(name);
     let live = match view.live(&id) {
-        Live::Unknown(error) => return Err(Postponed(format!("cannot read {id}: {error}"))),
+        Live::Unknown(error) => return Err(format!("cannot read {id}: {error}")),
         Live::Found(meta) if !meta.is_terminating() => meta,
-        _ => return Err(Postponed(format!("{id} does not exist; deploy again to create it"))),
+        _ => return Err(format!("{id} does not exist; deploy again to create it")),
     };
     let is_free = live.controller().is_none_or(|owner| is_app(owner) && owner.uid != view.app.uid());
     if !is_free || live.label(APP_LABEL) != Some(view.app.name()) {
@@ -289,7 +281,8 @@ pub(super) fn is_prunable(app: &App, object: &ObjectMeta) -> bool {
     object.controller().map_or(object.label(APP_LABEL) == Some(app.name()), |owner| owner.uid == app.uid())
 }
 
-fn deletion(
+/// Returns the deletion of an object of the App.
+pub(super) fn deletion(
     view: &View,
     id: &ObjectId,
     target: ObjectRef,

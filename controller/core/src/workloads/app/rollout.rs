@@ -15,7 +15,7 @@ use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::batch::v1::Job;
 
 use super::live::Live;
-use super::objects::{self, Postponed, RETRY_SECONDS};
+use super::objects::{self, RETRY_SECONDS};
 use super::readiness::Readiness;
 use super::view::{Stage, View};
 use super::writers::{self, Takeover};
@@ -75,7 +75,7 @@ impl<'a> Rollout<'a> {
         for change in changes {
             match change {
                 Ok(write) => rollout.object_writes.extend(write),
-                Err(Postponed(why)) => {
+                Err(why) => {
                     plan.requeue_at(after(view.now, RETRY_SECONDS));
                     rollout.blocker.get_or_insert(why);
                 }
@@ -114,9 +114,9 @@ impl<'a> Rollout<'a> {
             let deletion = if is_job { jobs::stop_superseded(view, workload, &inputs(), runs) } else { None };
             (Readiness::new(WorkloadState::Waiting, why), Ok(deletion))
         } else if let Some(why) = self.wait_for_others(view, workload, plan) {
-            (applying(), Err(Postponed(why)))
+            (applying(), Err(why))
         } else if jobs::has_just_become_one_shot(workload, runs) {
-            (applying(), Err(Postponed("has completed".to_owned())))
+            (applying(), Err("has completed".to_owned()))
         } else if workload.kind == WorkloadKind::Job && is_stopped(workload.entry) {
             jobs::stop(view, workload, runs)
         } else if workload.kind == WorkloadKind::Job {
@@ -138,7 +138,7 @@ impl<'a> Rollout<'a> {
         let is_applied = matches!(change, Ok(None));
         match change {
             Ok(write) => self.workload_writes.extend(write.filter(|_| self.blocker.is_none())),
-            Err(Postponed(why)) => {
+            Err(why) => {
                 plan.requeue_at(after(view.now, RETRY_SECONDS));
                 readiness.message = why;
             }
