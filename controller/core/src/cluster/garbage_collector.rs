@@ -60,8 +60,25 @@ impl Controller for GarbageCollector {
         w.api_resources(Self::resources_removed);
     }
 
+    /// Reconciles one object of the graph.
+    ///
+    /// An owner is absent if its deletion was seen. An owner that the graph does not contain is looked up with a live read;
+    /// it is absent if it is not found or has another uid. The object itself is deleted only at the revision that the graph
+    /// has seen.
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
-        reconcile(&self.graph.lock(), &key.name, cache.resources(), cx.live_reads, cx.now)
+        let graph = self.graph.lock();
+        let uid = &*key.name;
+        let Some(node) = graph.node(uid) else { return Plan::default() };
+        if node.is_terminating && node.has(ORPHAN) {
+            return orphan(&graph, uid, node);
+        }
+        if node.is_terminating && node.has(FOREGROUND) {
+            return foreground(&graph, uid, node, cache.resources());
+        }
+        if node.is_terminating || node.owners.is_empty() {
+            return Plan::default();
+        }
+        collect(&graph, uid, node, cache.resources(), cx.live_reads, cx.now)
     }
 }
 
@@ -92,31 +109,6 @@ impl GarbageCollector {
             |owner: &OwnerRef| new.contains(&(owner.api_version.to_string(), owner.kind.to_string()));
         self.graph.lock().owned_by(is_new).cloned().map(Key::cluster).collect()
     }
-}
-
-/// Reconciles one object of the graph.
-///
-/// An owner is absent if its deletion was seen. An owner that the graph does not contain is looked up with a live read;
-/// it is absent if it is not found or has another uid. The object itself is deleted only at the revision that the graph
-/// has seen.
-fn reconcile(
-    graph: &DependencyGraph,
-    uid: &str,
-    resources: &ApiResources,
-    live_read_results: &LiveReadResults,
-    now: Timestamp,
-) -> Plan {
-    let Some(node) = graph.node(uid) else { return Plan::default() };
-    if node.is_terminating && node.has(ORPHAN) {
-        return orphan(graph, uid, node);
-    }
-    if node.is_terminating && node.has(FOREGROUND) {
-        return foreground(graph, uid, node, resources);
-    }
-    if node.is_terminating || node.owners.is_empty() {
-        return Plan::default();
-    }
-    collect(graph, uid, node, resources, live_read_results, now)
 }
 
 /// Removes the owner from its dependents, then removes its finalizer.
@@ -262,7 +254,7 @@ fn owner_state(
 
 // === writes ===
 
-fn patch(node: &GraphNode, uid: &str, kind: PatchType, body: serde_json::Value) -> PlannedWrite {
+fn patch(node: &GraphNode, uid: &str, body: serde_json::Value) -> PlannedWrite {
     PlannedWrite::from(ApiWrite::Patch {
         target: ObjectRef { resource: RestMapping::clone(&node.resource), key: node.key.clone() },
         subresource: None,
@@ -270,7 +262,7 @@ fn patch(node: &GraphNode, uid: &str, kind: PatchType, body: serde_json::Value) 
             uid: Some(uid.to_owned()),
             resource_version: Some(node.revision.to_string()),
         },
-        kind,
+        kind: PatchType::Merge,
         body,
     })
     .ignore_missing_or_existing()
@@ -280,20 +272,15 @@ fn patch(node: &GraphNode, uid: &str, kind: PatchType, body: serde_json::Value) 
 fn remove_owners(node: &GraphNode, uid: &str, removed: &[&str]) -> PlannedWrite {
     let remaining =
         node.owners.iter().filter(|owner| !removed.contains(&&*owner.uid)).map(OwnerRef::document);
-    patch(
-        node,
-        uid,
-        PatchType::Merge,
-        json!({"metadata": {"ownerReferences": remaining.collect::<Vec<_>>()}}),
-    )
+    patch(node, uid, json!({"metadata": {"ownerReferences": remaining.collect::<Vec<_>>()}}))
 }
 
 fn unblock_owner_deletion(node: &GraphNode, uid: &str) -> PlannedWrite {
     let owners =
         node.owners.iter().map(|owner| OwnerRef { block_owner_deletion: false, ..owner.clone() }.document());
-    patch(node, uid, PatchType::Merge, json!({"metadata": {"ownerReferences": owners.collect::<Vec<_>>()}}))
+    patch(node, uid, json!({"metadata": {"ownerReferences": owners.collect::<Vec<_>>()}}))
 }
 
 fn remove_finalizer(node: &GraphNode, uid: &str, finalizer: &str) -> PlannedWrite {
-    patch(node, uid, PatchType::Merge, finalizer::merge_patch(&node.finalizers, finalizer, false))
+    patch(node, uid, finalizer::merge_patch(&node.finalizers, finalizer, false))
 }

@@ -42,13 +42,6 @@ pub struct NodeLifecycleController {
     health: ControllerState<NodeHealthTracker>,
 }
 
-/// Input of [`reconcile`].
-struct NodeLifecycleInput<'a> {
-    node: &'a Node,
-    /// Pods on the node.
-    pods: Vec<Arc<Pod>>,
-}
-
 impl Controller for NodeLifecycleController {
     const NAME: &'static str = "node-controller";
     const RULES: &'static [Rule] = &[
@@ -76,8 +69,8 @@ impl Controller for NodeLifecycleController {
 
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
         let Some(node) = cache.get::<Node>(key) else { return Plan::default() };
-        let input = NodeLifecycleInput { node, pods: cache.on_node(&key.name).cloned().collect() };
-        reconcile(&input, &mut self.health.lock(), cx.now)
+        let pods: Vec<&Arc<Pod>> = cache.on_node(&key.name).collect();
+        reconcile(node, &pods, &mut self.health.lock(), cx.now)
     }
 }
 
@@ -114,8 +107,7 @@ fn unready_node_of(change: &Change<Pod>) -> Option<Key> {
 }
 
 /// Reconciles a node: its conditions, its taints, and the readiness of its pods.
-fn reconcile(input: &NodeLifecycleInput, tracker: &mut NodeHealthTracker, now: Timestamp) -> Plan {
-    let node = input.node;
+fn reconcile(node: &Node, pods: &[&Arc<Pod>], tracker: &mut NodeHealthTracker, now: Timestamp) -> Plan {
     let mut plan = Plan::default();
     let responsiveness = tracker.responsiveness(node.name());
     let is_unresponsive = responsiveness.is_unresponsive();
@@ -134,7 +126,7 @@ fn reconcile(input: &NodeLifecycleInput, tracker: &mut NodeHealthTracker, now: T
     let is_failing = is_unresponsive || ready == "False";
     if let Some(denial) = limit_eviction(node, &mut desired.no_execute, is_failing, tracker)
         && previous_denial != Some(denial)
-        && !input.pods.is_empty()
+        && !pods.is_empty()
     {
         plan.events.extend(eviction_withheld(node, denial, is_unresponsive));
     }
@@ -145,7 +137,7 @@ fn reconcile(input: &NodeLifecycleInput, tracker: &mut NodeHealthTracker, now: T
         plan.push_parallel(set_conditions_unknown(node, now).into_iter().collect());
     }
     if reported == "False" || responsiveness == Responsiveness::Lost {
-        let ready_pods = input.pods.iter().filter(|pod| is_ready(pod));
+        let ready_pods = pods.iter().filter(|pod| is_ready(pod));
         plan.push_parallel(ready_pods.map(|pod| set_pod_not_ready(pod, now)).collect());
     }
     plan

@@ -29,10 +29,7 @@ impl Controller for PodCertificateCleaner {
         let mut plan = Plan::default();
         let request = cache.get::<PodCertificateRequest>(key).map(|it| &**it);
         let Some(request) = request.filter(|it| !it.is_terminating()) else { return plan };
-        let deadline = after(request.creation_timestamp(), MAX_AGE_SECONDS);
-        if cx.now < deadline {
-            plan.requeue_at(deadline);
-        } else {
+        if plan.is_due(after(request.creation_timestamp(), MAX_AGE_SECONDS), cx.now) {
             plan.push_sequential(delete::<PodCertificateRequest>(&request.metadata));
         }
         plan

@@ -19,12 +19,12 @@ use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, ControllerState, rule};
 use crate::framework::node::lifecycle_state;
 use crate::framework::plan::{
-    LiveRead, LiveReadResult, LiveReadResults, Plan, PlannedWrite, delete_with, patch_with_uid, target_of,
+    LiveRead, LiveReadResult, LiveReadResults, Plan, PlannedWrite, delete_with, patch_with_uid,
 };
 use crate::framework::settings::ControllerSettings;
 use crate::framework::time::after;
 use crate::framework::watches::{Change, Watches};
-use crate::framework::write::PatchType;
+use crate::framework::write::{ObjectRef, PatchType};
 
 /// How long a node must be missing before its pods are deleted.
 const ORPHAN_QUARANTINE_SECONDS: i64 = 40;
@@ -73,8 +73,18 @@ impl Controller for PodGarbageCollector {
         }
 
         let pods: Vec<Arc<Pod>> = cache.on_node(&key.name).cloned().collect();
-        let node = cache.get::<Node>(key).map(Arc::as_ref);
-        plan_node(&key.name, node, &pods, &mut self.missing_nodes.lock(), cx.live_reads, cx.now)
+        let Some(node) = cache.get::<Node>(key) else {
+            return plan_orphans(&key.name, &pods, &mut self.missing_nodes.lock(), cx.live_reads, cx.now);
+        };
+        self.missing_nodes.lock().remove(&*key.name);
+
+        let mut plan = Plan::default();
+        let out_of_service = taints(node).iter().any(|taint| taint.key == OUT_OF_SERVICE);
+        if out_of_service && !is_node_ready(node) {
+            let message = "PodGC: node is out of service";
+            force_delete(pods.iter().filter(|pod| pod.is_terminating()), message, cx.now, &mut plan);
+        }
+        plan
     }
 
     fn clock_stepped(&self, step: ClockStep) {
@@ -132,27 +142,7 @@ impl PodGarbageCollector {
     }
 }
 
-/// Reconciles the pods of a node.
-fn plan_node(
-    node_name: &str,
-    node: Option<&Node>,
-    pods: &[Arc<Pod>],
-    missing: &mut MissingNodes,
-    live_read_results: &LiveReadResults,
-    now: Timestamp,
-) -> Plan {
-    let Some(node) = node else { return plan_orphans(node_name, pods, missing, live_read_results, now) };
-    missing.remove(node_name);
-
-    let mut plan = Plan::default();
-    let out_of_service = taints(node).iter().any(|taint| taint.key == OUT_OF_SERVICE);
-    if out_of_service && !is_node_ready(node) {
-        let message = "PodGC: node is out of service";
-        force_delete(pods.iter().filter(|pod| pod.is_terminating()), message, now, &mut plan);
-    }
-    plan
-}
-
+/// Reconciles the pods of a missing node.
 fn plan_orphans(
     node: &str,
     pods: &[Arc<Pod>],
@@ -172,16 +162,12 @@ fn plan_orphans(
         missing.retain(|_, since| now < after(*since, MISSING_NODE_RETENTION_SECONDS));
     }
     let since = *missing.entry(node.to_owned()).or_insert(now);
-    let deadline = after(since, ORPHAN_QUARANTINE_SECONDS);
-    if now < deadline {
-        plan.requeue_at(deadline);
+    if !plan.is_due(after(since, ORPHAN_QUARANTINE_SECONDS), now) {
         return plan;
     }
 
     // The cache may lag behind, so confirm with the API server that the node is gone.
-    let mut node_object = Node::default();
-    node_object.metadata.name = Some(node.to_owned());
-    let live_read = LiveRead::Get(target_of::<Node>(&node_object.metadata));
+    let live_read = LiveRead::Get(ObjectRef::of::<Node>(Key::cluster(node)));
     match live_read_results.get(&live_read) {
         None => return Plan::with_live_reads(vec![live_read]),
         Some(LiveReadResult::Absent) => {

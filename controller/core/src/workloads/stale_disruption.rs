@@ -34,25 +34,17 @@ impl Controller for StaleDisruptionController {
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
         let mut plan = Plan::default();
         let Some(pod) = cache.get::<Pod>(key) else { return plan };
-        match stale_at(pod) {
-            None => {}
-            Some(time) if time > cx.now => plan.requeue_at(time),
-            Some(_) => {
-                // JSON, because only null removes a field.
-                let reset = json!({"type": DISRUPTION_TARGET, "status": "False", "reason": null, "message": null,
-                    "observedGeneration": pod.metadata.generation});
-                let condition = condition::changed_at(reset, &api::time::format(cx.now));
-                let body = json!({
-                    "metadata": {"resourceVersion": pod.metadata.resource_version},
-                    "status": {"conditions": [condition]},
-                });
-                plan.push_sequential(patch_with_uid::<Pod>(
-                    &pod.metadata,
-                    Some("status"),
-                    PatchType::Strategic,
-                    body,
-                ));
-            }
+        if stale_at(pod).is_some_and(|time| plan.is_due(time, cx.now)) {
+            // JSON, because only null removes a field.
+            let reset = json!({"type": DISRUPTION_TARGET, "status": "False", "reason": null, "message": null,
+                "observedGeneration": pod.metadata.generation});
+            let condition = condition::changed_at(reset, &api::time::format(cx.now));
+            let body = json!({
+                "metadata": {"resourceVersion": pod.metadata.resource_version},
+                "status": {"conditions": [condition]},
+            });
+            let write = patch_with_uid::<Pod>(&pod.metadata, Some("status"), PatchType::Strategic, body);
+            plan.push_sequential(write);
         }
         plan
     }

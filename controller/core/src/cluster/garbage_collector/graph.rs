@@ -319,13 +319,11 @@ impl OwnerRef {
             "name": &*self.name,
             "uid": &*self.uid,
         });
-        if let Value::Object(map) = &mut document {
-            for (field, set) in
-                [("controller", self.controller), ("blockOwnerDeletion", self.block_owner_deletion)]
-            {
-                if set {
-                    map.insert(field.into(), true.into());
-                }
+        for (field, set) in
+            [("controller", self.controller), ("blockOwnerDeletion", self.block_owner_deletion)]
+        {
+            if set {
+                document[field] = true.into();
             }
         }
         document

@@ -1,5 +1,6 @@
 //! Taints of a node, derived from its conditions.
 
+use api::component::taints::{NOT_READY, UNREACHABLE};
 use api_typed::condition::HasConditions as _;
 use api_typed::node::taints;
 use api_typed::time::to_api_time;
@@ -10,8 +11,6 @@ use serde_json::json;
 use crate::framework::merge_patch::to_json;
 use crate::framework::plan::{Plan, merge_patch_at_revision};
 
-const NOT_READY: &str = "node.kubernetes.io/not-ready";
-const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
 const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
 const PRESSURES: [(&str, &str); 4] = [
     ("MemoryPressure", "node.kubernetes.io/memory-pressure"),
