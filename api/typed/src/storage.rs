@@ -18,7 +18,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use serde_json::{Value, json};
 
 use crate::component::{label_selector, node_selector_term};
-use crate::object::{Object, ObjectKey};
+use crate::object::{Object as _, ObjectKey, Resource as _};
 use crate::pod::{is_shut_down, node_name};
 
 /// Value of `volumeMode` for block devices.
@@ -318,15 +318,7 @@ pub fn match_rank(volume: &PersistentVolume) -> (usize, i64) {
 
 /// Returns the `claimRef` that reserves a volume for a claim.
 pub fn reference_to(claim: &PersistentVolumeClaim) -> ObjectReference {
-    ObjectReference {
-        api_version: Some("v1".to_owned()),
-        kind: Some("PersistentVolumeClaim".to_owned()),
-        namespace: claim.metadata.namespace.clone(),
-        name: claim.metadata.name.clone(),
-        uid: claim.metadata.uid.clone(),
-        resource_version: claim.metadata.resource_version.clone(),
-        field_path: None,
-    }
+    ObjectReference { resource_version: claim.metadata.resource_version.clone(), ..claim.object_ref(&()) }
 }
 
 /// Returns the merge patch that reserves a volume for a claim. Send it with the resourceVersion of the volume, so that

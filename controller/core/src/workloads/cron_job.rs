@@ -9,7 +9,7 @@ mod tests;
 use api::component::cron_job::SCHEDULE_CHANGED_AT;
 use api::cron::{Schedule, time_zone};
 use api::rbac::{READ, Rule};
-use api_typed::object::{Object as _, controller_reference};
+use api_typed::object::{Object as _, Resource as _, controller_reference};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use k8s_openapi::api::batch::v1::{CronJob, CronJobStatus, Job};
@@ -117,15 +117,8 @@ fn observe(
         if scheduled > known(&stored.last_schedule_time)
             && active.iter().all(|each| each.uid != job.metadata.uid)
         {
-            active.push(ObjectReference {
-                api_version: Some("batch/v1".into()),
-                kind: Some("Job".into()),
-                namespace: job.metadata.namespace.clone(),
-                name: job.metadata.name.clone(),
-                uid: job.metadata.uid.clone(),
-                resource_version: job.metadata.resource_version.clone(),
-                field_path: None,
-            });
+            let resource_version = job.metadata.resource_version.clone();
+            active.push(ObjectReference { resource_version, ..job.object_ref(&()) });
         }
         if scheduled > known(&status.last_schedule_time) {
             status.last_schedule_time = scheduled;
