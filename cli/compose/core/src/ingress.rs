@@ -35,7 +35,7 @@ pub fn ingress(name: &str, service: &str, port: u16, hosts: &[String], issuer: O
     object
 }
 
-pub(crate) fn has_certificate(host: &str, issuer: Option<&str>) -> bool {
+fn has_certificate(host: &str, issuer: Option<&str>) -> bool {
     match issuer {
         Some(issuer) => issuer != "none",
         None => host.rsplit_once('.').is_some_and(|(_, domain)| !PRIVATE_DOMAINS.contains(&domain)),

@@ -49,8 +49,7 @@ pub use lifecycle::{BY_COMMAND, Operation, OperationError, operate};
 pub use names::{object_name, service_label};
 pub use one_service::service_requirements;
 pub use outputs::{
-    Build, BuildSecret, MountSource, PACKED_FILE, PublishedPort, PullPolicy, Refused, Requirements, Route,
-    Translation,
+    Build, BuildSecret, MountSource, PACKED_FILE, PullPolicy, Refused, Requirements, Translation,
 };
 pub use plan::{Current, plan};
 pub use replicas::{replica_remarks, replicate_by_default};

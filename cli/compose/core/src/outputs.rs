@@ -114,40 +114,8 @@ pub struct Translation {
     pub spec: AppSpec,
     /// The Secrets that `spec.secrets` names.
     pub secrets: Vec<HashedSecret>,
-    /// Ports that are reachable from outside of the cluster.
-    pub ports: Vec<PublishedPort>,
-    /// Hosts that the gateway serves.
-    pub routes: Vec<Route>,
     /// All warnings, ordered by file and line. Those of the loader are not included.
     pub warnings: Vec<Diagnostic>,
-}
-
-/// A port that is reachable from outside of the cluster.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PublishedPort {
-    /// Compose service.
-    pub service: String,
-    /// LoadBalancer Service that has the addresses. `None` for a `hostPort`, which is on the nodes of the pods.
-    pub load_balancer: Option<String>,
-    /// Public port.
-    pub port: u16,
-    /// Port of the containers.
-    pub target: u16,
-    /// `TCP`, `UDP` or `SCTP`.
-    pub protocol: &'static str,
-}
-
-/// A host that the gateway serves.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Route {
-    /// Compose service.
-    pub service: String,
-    /// Name of the Ingress.
-    pub ingress: String,
-    /// Hostname.
-    pub host: String,
-    /// Whether it gets a certificate.
-    pub tls: bool,
 }
 
 /// All reasons why a project cannot be deployed. Displays them one per line.

@@ -8,9 +8,8 @@ use serde_json::{Value, json};
 
 use crate::context::{Context, Key};
 use crate::extension::EXTENSION;
-use crate::ingress::{has_certificate, ingress};
+use crate::ingress::ingress;
 use crate::names::object_name;
-use crate::outputs::{PublishedPort, Route};
 use crate::ports::{self, Port, TCP};
 use crate::workload::{Kind, Workload, Workloads};
 
@@ -20,15 +19,10 @@ const PLACEHOLDER_PORT: u16 = 65535;
 /// Maximum number of aliases of a Service that the cluster's DNS serves.
 const MAX_ALIASES: usize = 64;
 
-/// Adds the Services and Ingresses, and returns what is reachable from outside.
-pub(crate) fn add<'a>(
-    cx: &mut Context<'a>,
-    workloads: &Workloads<'_, 'a>,
-    issuer: Option<&str>,
-) -> (Vec<PublishedPort>, Vec<Route>) {
+/// Adds the Services and Ingresses.
+pub(crate) fn add<'a>(cx: &mut Context<'a>, workloads: &Workloads<'_, 'a>, issuer: Option<&str>) {
     let has_hosts = workloads.values().flat_map(|it| &it.members).any(|member| !member.hosts.is_empty());
-    let mut published = Vec::new();
-    let mut routes = Vec::new();
+    let mut publishers = BTreeMap::new();
     // The names of services come before all aliases.
     let mut owners: BTreeMap<String, &str> =
         workloads.iter().map(|(main, it)| (it.name.clone(), *main)).collect();
@@ -38,11 +32,10 @@ pub(crate) fn add<'a>(
         if workload.network_mode() != "none" && (serves || !ends) {
             add_cluster_ip(cx, workload, &mut owners);
         }
-        add_load_balancer(cx, workload, has_hosts, &mut published);
-        routes.extend(add_ingresses(cx, workload, issuer));
+        add_load_balancer(cx, workload, has_hosts, &mut publishers);
+        add_ingresses(cx, workload, issuer);
     }
-    cx.requirements.uses_node_ports = has_hosts || !published.is_empty();
-    (published, routes)
+    cx.requirements.uses_node_ports = has_hosts || !publishers.is_empty();
 }
 
 fn service_port((number, protocol): Port, target: u16, app_protocol: Option<&str>) -> Value {
@@ -138,11 +131,12 @@ fn aliases<'a>(
     names.into_iter().collect()
 }
 
+/// `publishers` has the first service that publishes each port.
 fn add_load_balancer<'a>(
     cx: &mut Context<'a>,
     workload: &Workload<'_, 'a>,
     has_hosts: bool,
-    all: &mut Vec<PublishedPort>,
+    publishers: &mut BTreeMap<Port, String>,
 ) {
     let name = format!("{}-public", workload.name);
     let has_pool = ports::has_pool(cx);
@@ -151,8 +145,8 @@ fn add_load_balancer<'a>(
         for (&(port, protocol), published) in &member.ports.published {
             let key = &published.key;
             let is_on_nodes = published.on_host || !has_pool;
-            if let Some(other) = all.iter().find(|other| (other.port, other.protocol) == (port, protocol)) {
-                cx.refuse(key, format!("{} publishes port {port} too; choose another one", other.service));
+            if let Some(other) = publishers.get(&(port, protocol)) {
+                cx.refuse(key, format!("{other} publishes port {port} too; choose another one"));
             } else if let Some(problem) =
                 ports::unavailable(cx, (port, protocol), has_hosts).filter(|_| is_on_nodes)
             {
@@ -166,14 +160,7 @@ fn add_load_balancer<'a>(
             if !published.on_host {
                 service_ports.push(service_port((port, protocol), published.target, None));
             }
-            let load_balancer = (!published.on_host).then(|| name.clone());
-            all.push(PublishedPort {
-                service: member.service.name.clone(),
-                load_balancer,
-                port,
-                target: published.target,
-                protocol,
-            });
+            publishers.entry((port, protocol)).or_insert_with(|| member.service.name.clone());
         }
     }
     let key = workload.key().at("ports");
@@ -188,8 +175,7 @@ fn add_load_balancer<'a>(
     }
 }
 
-fn add_ingresses<'a>(cx: &mut Context<'a>, workload: &Workload<'_, 'a>, issuer: Option<&str>) -> Vec<Route> {
-    let mut routes = Vec::new();
+fn add_ingresses<'a>(cx: &mut Context<'a>, workload: &Workload<'_, 'a>, issuer: Option<&str>) {
     for member in &workload.members {
         let Some(port) = member.http_port else { continue };
         let name = object_name(&member.service.name);
@@ -200,12 +186,5 @@ fn add_ingresses<'a>(cx: &mut Context<'a>, workload: &Workload<'_, 'a>, issuer: 
         let mut object = ingress(&name, &workload.name, port, &member.hosts, issuer);
         object["metadata"]["labels"] = workload.selector(cx);
         cx.add(&key, ("networking.k8s.io/v1", "Ingress"), &name, object);
-        routes.extend(member.hosts.iter().map(|host| Route {
-            service: member.service.name.clone(),
-            ingress: name.clone(),
-            host: host.clone(),
-            tls: has_certificate(host, issuer),
-        }));
     }
-    routes
 }

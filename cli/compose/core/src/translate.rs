@@ -90,8 +90,7 @@ pub(crate) fn run(project: &Project, options: &Options, inputs: &Inputs) -> Outc
     }
     placement::apply(cx, &workloads, &mut templates);
     networks::add_policies(cx);
-    let (ports, routes) =
-        services::add(cx, &workloads, options.issuer.as_deref().or(extension.issuer.as_deref()));
+    services::add(cx, &workloads, options.issuer.as_deref().or(extension.issuer.as_deref()));
     rollout::add(cx, &workloads, templates);
     replicas::add_defaults(cx, &extension.replication);
     let rollout = rollout::policy(cx, &workloads, &extension);
@@ -113,7 +112,7 @@ pub(crate) fn run(project: &Project, options: &Options, inputs: &Inputs) -> Outc
     let warnings = context.warnings.into_iter().collect();
     Outcome {
         requirements: context.requirements,
-        translation: Translation { spec, secrets, ports, routes, warnings },
+        translation: Translation { spec, secrets, warnings },
         refusals: context.refusals.into_iter().collect(),
     }
 }
