@@ -33,8 +33,6 @@ pub struct Requirements {
     pub uses_node_ports: bool,
     /// Whether volumes, constraints or requests limit the nodes of a service.
     pub needs_nodes: bool,
-    /// Warnings that need no inputs. The translation repeats them.
-    pub warnings: Vec<Diagnostic>,
 }
 
 /// An image to build.
@@ -124,8 +122,6 @@ pub struct Translation {
 pub struct Refused {
     /// The reasons, ordered by file and line.
     pub refusals: Vec<Diagnostic>,
-    /// Warnings about the rest.
-    pub warnings: Vec<Diagnostic>,
 }
 
 // === impl MountSource ===

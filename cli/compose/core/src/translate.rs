@@ -46,13 +46,8 @@ pub(crate) struct Outcome {
 /// # Errors
 /// With all keys that cannot be obeyed.
 pub fn requirements(project: &Project, options: &Options) -> Result<Requirements, Refused> {
-    let Outcome { requirements, translation, refusals } = run(project, options, &Inputs::default());
-    let warnings = translation.warnings;
-    if refusals.is_empty() {
-        Ok(Requirements { warnings, ..requirements })
-    } else {
-        Err(Refused { refusals, warnings })
-    }
+    let Outcome { requirements, refusals, .. } = run(project, options, &Inputs::default());
+    if refusals.is_empty() { Ok(requirements) } else { Err(Refused { refusals }) }
 }
 
 /// Returns the objects of a project.
@@ -61,11 +56,7 @@ pub fn requirements(project: &Project, options: &Options) -> Result<Requirements
 /// With all keys that cannot be obeyed, or that conflict with the inputs.
 pub fn translate(project: &Project, options: &Options, inputs: &Inputs) -> Result<Translation, Refused> {
     let Outcome { translation, refusals, .. } = run(project, options, inputs);
-    if refusals.is_empty() {
-        Ok(translation)
-    } else {
-        Err(Refused { refusals, warnings: translation.warnings })
-    }
+    if refusals.is_empty() { Ok(translation) } else { Err(Refused { refusals }) }
 }
 
 pub(crate) fn run(project: &Project, options: &Options, inputs: &Inputs) -> Outcome {
