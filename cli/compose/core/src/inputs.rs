@@ -141,9 +141,8 @@ impl Cluster {
         volume.map_or(selected_node(claim), node_of)
     }
 
-    /// Returns the pod templates of the App's current workloads.
-    pub(crate) fn previous_templates(&self) -> impl Iterator<Item = &serde_json::Value> {
-        let objects = self.previous.iter().flat_map(|spec| &spec.objects);
-        objects.filter_map(|object| object.pointer("/spec/template"))
+    /// Returns the current objects of the App.
+    pub(crate) fn previous_objects(&self) -> impl Iterator<Item = &serde_json::Value> {
+        self.previous.iter().flat_map(|spec| &spec.objects)
     }
 }

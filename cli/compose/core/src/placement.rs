@@ -21,7 +21,7 @@ use crate::context::{Context, Key, prune};
 use crate::mounts::claim_volume;
 use crate::names::object_name;
 use crate::storage::CLAIM;
-use crate::template::{PREFERRED, Template};
+use crate::template::{PREFERRED, REQUIRED, Template};
 use crate::workload::{Kind, Workload, Workloads};
 
 /// Label of a pod with claims, whose value is one of them. Pods with the same value are on one node.
@@ -197,7 +197,7 @@ fn join_group(cx: &Context<'_>, claims: &BTreeSet<String>, has_peers: bool, temp
     let (name, source) = claim_volume(&claim);
     let labels = json!({APP_LABEL: cx.options.name, VOLUME_GROUP: name});
     let term = json!({"labelSelector": {"matchLabels": labels}, "topologyKey": HOSTNAME});
-    template.push(&["affinity", "podAffinity", "requiredDuringSchedulingIgnoredDuringExecution"], term);
+    template.push(&["affinity", "podAffinity", REQUIRED], term);
     template.labels.insert(VOLUME_GROUP.to_owned(), name.clone());
     template.volumes.insert(name, source);
 
@@ -221,7 +221,7 @@ fn previous_node<'a>(cx: &Context<'a>, template: &Template) -> Option<&'a str> {
     // A renamed service is recognized by its paths.
     let has_path =
         |location: &Location| matches!(location, Location::Host(path) if template.host_paths.contains(path));
-    let mut entries = cx.inputs.cluster.previous.iter().flat_map(|spec| &spec.objects);
+    let mut entries = cx.inputs.cluster.previous_objects();
     let own = Some(template.previous(cx)).filter(|entry| !entry.is_null());
     let entry = own.or_else(|| entries.find(|entry| written_locations(entry).iter().any(has_path)))?;
     entry["spec"]["template"]["spec"]["nodeSelector"][HOSTNAME].as_str()
@@ -289,11 +289,8 @@ fn constraints_of(cx: &mut Context<'_>, service: &Service) -> Vec<Constraint> {
     if let Some(platform) =
         service.platform.as_ref().or(built_for.filter(|all| all.len() == 1).and_then(<[_]>::first))
     {
-        let (os, rest) = platform.split_once('/').unwrap_or(if platform == "linux" {
-            ("linux", "")
-        } else {
-            ("linux", platform)
-        });
+        let without_os = if platform == "linux" { "" } else { platform.as_str() };
+        let (os, rest) = platform.split_once('/').unwrap_or(("linux", without_os));
         if os != "linux" {
             cx.refuse(&key.at("platform"), "nodes run Linux; write linux/amd64 or linux/arm64");
         }
@@ -301,20 +298,19 @@ fn constraints_of(cx: &mut Context<'_>, service: &Service) -> Vec<Constraint> {
         constraints.extend(name.map(|name| Constraint::new(ARCHITECTURE, Some(go_arch(name)), false)));
     }
     for (index, text) in service.deploy.iter().flat_map(|deploy| &deploy.placement.constraints).enumerate() {
-        match Constraint::parse(text) {
-            Some(constraint) => {
-                if constraint.label == CONTROL_PLANE {
-                    let message = format!("a manager is a node with the label {CONTROL_PLANE}; set it with orlop label node");
-                    cx.warn(&key.at("deploy").at("placement").at("constraints").at(index), message);
-                }
-                constraints.push(constraint);
-            }
-            None => cx.refuse(
-                &key.at("deploy").at("placement").at("constraints").at(index),
-                "must compare node.hostname, node.role, node.platform.os, node.platform.arch or node.labels.NAME with \
-                 == or !=",
-            ),
+        let key = key.at("deploy").at("placement").at("constraints").at(index);
+        let Some(constraint) = Constraint::parse(text) else {
+            let message = "must compare node.hostname, node.role, node.platform.os, node.platform.arch or node.labels.NAME \
+                 with == or !=";
+            cx.refuse(&key, message);
+            continue;
+        };
+        if constraint.label == CONTROL_PLANE {
+            let message =
+                format!("a manager is a node with the label {CONTROL_PLANE}; set it with orlop label node");
+            cx.warn(&key, message);
         }
+        constraints.push(constraint);
     }
     constraints
 }
@@ -340,10 +336,7 @@ fn add_spreading(cx: &mut Context<'_>, workload: &Workload<'_, '_>, template: &m
             }
             Some(1) => {
                 let term = json!({"labelSelector": selector, "topologyKey": HOSTNAME});
-                template.push(
-                    &["affinity", "podAntiAffinity", "requiredDuringSchedulingIgnoredDuringExecution"],
-                    term,
-                );
+                template.push(&["affinity", "podAntiAffinity", REQUIRED], term);
             }
             Some(_) => cx.warn(&key, "is ignored unless it is 1; replicas are spread over the nodes"),
         }
@@ -386,8 +379,7 @@ impl Constraint {
             (None, false) => "Exists",
             (None, true) => "DoesNotExist",
         };
-        let required =
-            &mut template.spec["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"];
+        let required = &mut template.spec["affinity"]["nodeAffinity"][REQUIRED];
         let all = required.pointer("/nodeSelectorTerms/0/matchExpressions").and_then(|all| all.as_array());
         let mut all = all.cloned().unwrap_or_default();
         all.push(json!({"key": self.label, "operator": operator, "values": self.value.as_slice()}));

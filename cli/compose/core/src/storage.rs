@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Component, Path};
 
+use api::json::fields::items;
 use api::names::is_dns1123_subdomain;
 use api::quantity::Quantity;
 use api_typed::annotations::AUTO_EXPAND;
@@ -174,8 +175,7 @@ fn check_change(cx: &mut Context<'_>, key: &Key<'_>, name: &str, extension: &Vol
     }
 
     // A claim that has grown by itself is larger than `size` too, so the previous entry counts.
-    let mut entries = cluster.previous.iter().flat_map(|spec| &spec.objects);
-    let entry = entries.find(|it| it["kind"] == CLAIM.1 && it["metadata"]["name"] == name);
+    let entry = cluster.previous_objects().find(|it| it["kind"] == CLAIM.1 && it["metadata"]["name"] == name);
     let previous = entry.and_then(|it| it["spec"]["resources"]["requests"]["storage"].as_str());
     let bytes = |size: Option<&str>| size?.parse::<Quantity>().ok().map(|it| it.value());
     let minimum = bytes(previous).unwrap_or(0).min(requested_bytes(claim));
@@ -379,7 +379,7 @@ fn data<'a>(
         // The image is no longer needed, but dropping it would replace the pods. It exists while a revision has it.
         Some(first) if uses.policy.is_some() => {
             let mut volumes =
-                cluster.previous_templates().filter_map(|it| it["spec"]["volumes"].as_array()).flatten();
+                cluster.previous_objects().flat_map(|it| items(&it["spec"]["template"]["spec"]["volumes"]));
             volumes.any(|volume| volume["image"]["reference"] == first).then(|| first.to_owned())
         }
         Some(first) if current.is_some_and(|current| digest(current) != digest(first)) => {

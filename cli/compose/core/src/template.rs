@@ -10,6 +10,8 @@ use serde_json::{Value, json};
 
 use crate::context::{Context, Key, prune};
 
+/// Field of `nodeAffinity`, `podAffinity` and `podAntiAffinity`.
+pub(crate) const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 /// Field of `podAffinity`.
 pub(crate) const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
 
@@ -54,7 +56,7 @@ impl Template {
     /// Returns the workload that the App has for the same service, or null.
     pub fn previous<'a>(&self, cx: &Context<'a>) -> &'a Value {
         let service = json!(self.labels.get(SERVICE_LABEL));
-        let mut objects = cx.inputs.cluster.previous.iter().flat_map(|spec| &spec.objects);
+        let mut objects = cx.inputs.cluster.previous_objects();
         let found = objects.find(|it| it["spec"]["template"]["metadata"]["labels"][SERVICE_LABEL] == service);
         found.unwrap_or(&Value::Null)
     }

@@ -35,26 +35,20 @@ pub(super) fn add_losses(comparison: &Comparison, plan: &mut Plan) {
             };
             // The claims of a StatefulSet are created with its pods.
             let is_deleted = old.kind != WorkloadKind::StatefulSet && is_missing(&location);
-            match mounts.get(path) {
+            let reason = match mounts.get(path) {
                 Some((next, its)) if *next == location && *its != part => {
-                    add(object, format!("{service} gets another directory of {location} at {path}"));
+                    format!("{service} gets another directory of {location} at {path}")
                 }
                 Some((next, _)) if *next != location => {
-                    add(
-                        object,
-                        format!(
-                            "{service} gets {next} at {path}; {location} is kept, but no longer used there"
-                        ),
-                    );
+                    format!("{service} gets {next} at {path}; {location} is kept, but no longer used there")
                 }
-                Some(_) if is_deleted => {
-                    add(object, format!("it was deleted, so {service} starts with an empty {path}"))
-                }
+                Some(_) if is_deleted => format!("it was deleted, so {service} starts with an empty {path}"),
                 None if !is_written(&location, part) => {
-                    add(object, format!("{service} no longer uses {location} at {path}; its data is kept"));
+                    format!("{service} no longer uses {location} at {path}; its data is kept")
                 }
-                _ => {}
-            }
+                _ => continue,
+            };
+            add(object, reason);
         }
     }
 
