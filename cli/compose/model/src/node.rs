@@ -69,15 +69,9 @@ impl Node {
 
     /// Returns the node at a path of keys and list indexes, such as `["ports", "0", "mode"]`.
     pub fn find(&self, path: &[&str]) -> Option<&Node> {
-        path.iter().try_fold(self, |node, step| node.child(step))
-    }
-
-    /// Returns the location of the node at `path`, or else of its nearest ancestor that exists.
-    pub fn locate(&self, path: &[&str]) -> Location {
-        match path.split_first().and_then(|(step, rest)| Some((self.child(step)?, rest))) {
-            Some((child, rest)) => child.locate(rest),
-            None => self.location.clone(),
-        }
+        path.iter().try_fold(self, |node, step| {
+            node.get(step).or_else(|| node.items().get(step.parse::<usize>().ok()?))
+        })
     }
 
     /// Returns the entries of a mapping, ordered by key. Other values have none.
@@ -111,10 +105,6 @@ impl Node {
             Value::List(items) => items.iter().map(Node::to_json).collect(),
             Value::Map(map) => map.iter().map(|(key, node)| (key.clone(), node.to_json())).collect(),
         }
-    }
-
-    fn child(&self, step: &str) -> Option<&Node> {
-        self.get(step).or_else(|| self.items().get(step.parse::<usize>().ok()?))
     }
 
     /// Returns a node with another value at the same location.

@@ -51,14 +51,10 @@ pub struct Network {
     pub name: String,
     /// Network driver.
     pub driver: Option<String>,
-    /// Options of the driver.
-    pub driver_opts: BTreeMap<String, String>,
     /// Whether the network exists outside of the project.
     pub external: bool,
     /// Whether the network has no route to the outside.
     pub internal: bool,
-    /// Labels.
-    pub labels: BTreeMap<String, String>,
 }
 
 /// An entry of the top-level `volumes`.
@@ -76,8 +72,6 @@ pub struct Volume {
     pub driver_opts: BTreeMap<String, String>,
     /// Whether the volume exists outside of the project.
     pub external: bool,
-    /// Labels.
-    pub labels: BTreeMap<String, String>,
 }
 
 /// An entry of the top-level `secrets` or `configs`.
@@ -98,8 +92,4 @@ pub struct FileObject {
     pub content: Option<String>,
     /// Whether the object exists outside of the project.
     pub external: bool,
-    /// Secret driver.
-    pub driver: Option<String>,
-    /// Labels.
-    pub labels: BTreeMap<String, String>,
 }

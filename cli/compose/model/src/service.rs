@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use serde::Deserialize;
 
-use crate::node::{Location, Node};
+use crate::node::Node;
 use crate::units::de;
 
 /// A service.
@@ -83,7 +83,6 @@ pub struct Service {
     pub pre_start: Vec<Hook>,
     pub pre_stop: Vec<Hook>,
     pub privileged: bool,
-    pub profiles: Vec<String>,
     /// `if_not_present` is replaced by `missing`.
     pub pull_policy: Option<String>,
     pub pull_refresh_after: Option<String>,
@@ -113,11 +112,6 @@ pub struct Service {
 }
 
 impl Service {
-    /// Returns the location of a key, such as `["ports", "0"]`, or else of its nearest ancestor.
-    pub fn locate(&self, path: &[&str]) -> Location {
-        self.source.locate(path)
-    }
-
     /// Returns `scale`, or else `deploy.replicas`, or else 1.
     pub fn replicas(&self) -> i64 {
         self.scale.or(self.deploy.as_ref().and_then(|deploy| deploy.replicas)).unwrap_or(1)
@@ -137,8 +131,6 @@ pub struct Build {
     pub additional_contexts: BTreeMap<String, String>,
     /// Arguments without a value are left out.
     pub args: BTreeMap<String, String>,
-    #[serde(deserialize_with = "de::hosts")]
-    pub extra_hosts: Vec<(String, String)>,
     pub labels: BTreeMap<String, String>,
     pub network: Option<String>,
     pub no_cache: bool,
@@ -244,7 +236,6 @@ pub struct DeviceRequest {
     pub driver: Option<String>,
     /// -1 means all.
     pub count: i64,
-    pub options: BTreeMap<String, String>,
 }
 
 /// `deploy.restart_policy`.
@@ -313,7 +304,6 @@ pub struct ServiceNetwork {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub struct Port {
-    pub name: Option<String>,
     /// `ingress` by default, or `host`. Not validated.
     pub mode: String,
     pub host_ip: Option<String>,

@@ -160,7 +160,7 @@ secrets:
         Vec::from_iter(web.volumes.iter().map(|it| it.relative_source.clone())),
         [Some("./data".into()), None]
     );
-    assert_eq!(web.locate(&["ports", "1", "mode"]).to_string(), "compose.yaml:7");
+    assert_eq!(web.source.find(&["ports", "1", "mode"]).unwrap().location.to_string(), "compose.yaml:7");
     assert_eq!((web.secrets[0].mode, project.secrets["token"].content.as_deref()), (Some(0o440), Some("a")));
     assert_eq!(web.healthcheck.as_ref().unwrap().interval, Some(Duration::from_secs(60)));
     assert!(web.depends_on.is_empty() && project.disabled_services.contains("debug"));
