@@ -5,7 +5,7 @@ use units_core::{format_duration, parse_compose_duration};
 use crate::error::{Diagnostic, Result, key_path, suggest};
 use crate::node::{Node, Value};
 use crate::schema::Type;
-use crate::syntax::Origin;
+use crate::syntax::{Origin, string_as};
 use crate::units::parse_bytes;
 
 /// Converts the value at `path`. Null passes, because it keeps the value of an earlier file.
@@ -20,6 +20,10 @@ pub(crate) fn convert(
     }
     match (expected, &mut node.value) {
         (Type::Any, _) => Ok(()),
+        (Type::StringAs(key, inner), _) => {
+            string_as(node, key);
+            convert(origin, node, inner, path)
+        }
         (Type::Converted(function, inner), _) => {
             function(origin, node).map_err(|error| error.below(path))?;
             convert(origin, node, inner, path)
@@ -88,6 +92,7 @@ fn scalar(node: &Node, expected: &Type) -> Option<Value> {
 pub(crate) fn mismatch(node: &Node, expected: &Type) -> Diagnostic {
     let wanted = match expected {
         Type::Converted(_, inner)
+        | Type::StringAs(_, inner)
         | Type::Merged(_, inner)
         | Type::Required(inner)
         | Type::Nullable(inner)

@@ -37,6 +37,8 @@ pub(crate) enum Type {
     Object(&'static [(&'static str, Type)]),
     /// A number or an object.
     NumberOr(&'static Type),
+    /// An object, or a string that stands for one with only this key.
+    StringAs(&'static str, &'static Type),
     /// A value that a function converts or checks first.
     Converted(fn(&mut Origin<'_, '_>, &mut Node) -> Result<()>, &'static Type),
     /// A value for which a function prepares the earlier and the later value before they are merged.
@@ -70,6 +72,7 @@ impl Type {
     pub fn layers(&self) -> impl Iterator<Item = &Type> {
         std::iter::successors(Some(self), |layer| match layer {
             Self::Converted(_, inner)
+            | Self::StringAs(_, inner)
             | Self::Merged(_, inner)
             | Self::Required(inner)
             | Self::Nullable(inner)

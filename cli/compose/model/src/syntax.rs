@@ -24,7 +24,7 @@ pub(crate) struct Origin<'a, 'b> {
 }
 
 /// Replaces a string by a mapping that has it at `key`.
-fn string_as(node: &mut Node, key: &str) {
+pub(crate) fn string_as(node: &mut Node, key: &str) {
     if node.as_str().is_some() {
         node.value = Map::from([(key.to_owned(), node.clone())]).into();
     }
@@ -50,26 +50,6 @@ pub(crate) fn string_as_list(_: &mut Origin<'_, '_>, node: &mut Node) -> Result<
     if node.as_str().is_some() {
         node.value = vec![node.clone()].into();
     }
-    Ok(())
-}
-
-pub(crate) fn string_as_path(_: &mut Origin<'_, '_>, node: &mut Node) -> Result<()> {
-    string_as(node, "path");
-    Ok(())
-}
-
-pub(crate) fn string_as_source(_: &mut Origin<'_, '_>, node: &mut Node) -> Result<()> {
-    string_as(node, "source");
-    Ok(())
-}
-
-pub(crate) fn string_as_context(_: &mut Origin<'_, '_>, node: &mut Node) -> Result<()> {
-    string_as(node, "context");
-    Ok(())
-}
-
-pub(crate) fn string_as_service(_: &mut Origin<'_, '_>, node: &mut Node) -> Result<()> {
-    string_as(node, "service");
     Ok(())
 }
 

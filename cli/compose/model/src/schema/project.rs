@@ -9,7 +9,7 @@ use crate::syntax::{self, Origin};
 
 pub(crate) const PROJECT: Type = Object(&[
     ("configs", Converted(check_names, &Map(&Converted(syntax::external_name, &CONFIG)))),
-    ("include", List(&Converted(syntax::string_as_path, &INCLUDE), Allowed)),
+    ("include", List(&StringAs("path", &INCLUDE), Allowed)),
     ("models", Map(&MODEL)),
     ("name", Text),
     ("networks", Map(&Nullable(&Converted(syntax::external_name, &NETWORK)))),

@@ -12,7 +12,7 @@ pub(crate) const SERVICE: Type = Object(&[
     ("annotations", LABELS),
     ("attach", Kept(&Bool)),
     ("blkio_config", BLKIO),
-    ("build", Converted(syntax::string_as_context, &BUILD)),
+    ("build", StringAs("context", &BUILD)),
     ("cap_add", SET),
     ("cap_drop", SET),
     ("cgroup", OneOf(&["host", "private"])),
@@ -46,7 +46,7 @@ pub(crate) const SERVICE: Type = Object(&[
     ),
     ("environment", VARIABLES),
     ("expose", List(&Scalar, Replaced(text))),
-    ("extends", Converted(syntax::string_as_service, &Object(&[("file", COMPOSE_FILE), ("service", Text)]))),
+    ("extends", StringAs("service", &Object(&[("file", COMPOSE_FILE), ("service", Text)]))),
     ("external_links", DISTINCT),
     ("extra_hosts", HOSTS),
     ("gpus", Converted(syntax::gpus, &List(&DEVICE_REQUEST, Allowed))),
@@ -161,8 +161,8 @@ const BLKIO: Type = Object(&[
     ("weight_device", List(&Object(&[("path", Text), ("weight", Kept(&Int(0, 65535)))]), Allowed)),
 ]);
 
-const FILE_REFERENCE: Type = Converted(
-    syntax::string_as_source,
+const FILE_REFERENCE: Type = StringAs(
+    "source",
     &Object(&[("gid", Text), ("mode", Mode), ("source", Text), ("target", Text), ("uid", Text)]),
 );
 
@@ -241,8 +241,8 @@ const WATCH: Type = Object(&[
 const DEVICE: Type =
     Object(&[("permissions", Text), ("source", Required(&Text)), ("target", Required(&Text))]);
 
-const ENV_FILE: Type = Converted(
-    syntax::string_as_path,
+const ENV_FILE: Type = StringAs(
+    "path",
     &Object(&[("format", OneOf(&["raw", ".env", ""])), ("path", Required(&PATH)), ("required", Kept(&Bool))]),
 );
 
