@@ -9,7 +9,6 @@ use admin::status::report::Health;
 use api::component::idle::{SCALED_TO_ZERO, ScaledToZero};
 use api::component::revision::POD_TEMPLATE_HASH;
 use api::json::fields::{items, number_at};
-use api::selector::LabelSelector;
 use explain_types::ObjectId;
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::batch::v1::CronJob;
@@ -147,7 +146,7 @@ fn attach_services(
         let has_selector = selector.as_object().is_some_and(|labels| !labels.is_empty());
         let mut selected: BTreeSet<&ObjectId> = BTreeSet::new();
         if has_selector {
-            let pods = index.select(namespace, selector, &LabelSelector::everything());
+            let pods = index.select(namespace, selector);
             selected.extend(
                 pods.into_iter().filter_map(|pod| workload_of.get(&(namespace, fields::name(pod))).copied()),
             );

@@ -3,13 +3,11 @@
 use std::collections::BTreeMap;
 
 use admin::status::observation::Objects;
-use api::selector::LabelSelector;
 use serde_json::Value;
 
-/// Pods by namespace, and by each of their labels.
+/// Pods by their namespace and each of their labels.
 #[derive(Default)]
 pub struct PodIndex<'a> {
-    by_namespace: BTreeMap<&'a str, Vec<&'a Value>>,
     by_label: BTreeMap<(&'a str, &'a str, &'a str), Vec<&'a Value>>,
 }
 
@@ -18,7 +16,6 @@ impl<'a> PodIndex<'a> {
     pub fn new(pods: &'a Objects) -> Self {
         let mut index = Self::default();
         for ((namespace, _), pod) in pods {
-            index.by_namespace.entry(namespace).or_default().push(pod);
             for (key, value) in pairs(&pod["metadata"]["labels"]) {
                 index.by_label.entry((namespace, key, value)).or_default().push(pod);
             }
@@ -26,13 +23,11 @@ impl<'a> PodIndex<'a> {
         index
     }
 
-    /// Returns the pods that have all `labels`, which is a JSON object, and match `selector`.
-    pub fn select(&self, namespace: &'a str, labels: &'a Value, selector: &LabelSelector) -> Vec<&'a Value> {
+    /// Returns the pods that have all `labels`, which is a JSON object with at least one entry.
+    pub fn select(&self, namespace: &'a str, labels: &'a Value) -> Vec<&'a Value> {
         let lists = pairs(labels).map(|(key, value)| self.by_label.get(&(namespace, key, value)));
-        let shortest = lists.min_by_key(|pods| pods.map_or(0, Vec::len));
-        let candidates = shortest.unwrap_or_else(|| self.by_namespace.get(namespace));
-        let matches = |pod: &&Value| has_labels(pod, labels) && selector.matches(&pod["metadata"]["labels"]);
-        candidates.into_iter().flatten().copied().filter(matches).collect()
+        let shortest = lists.min_by_key(|pods| pods.map_or(0, Vec::len)).flatten();
+        shortest.into_iter().flatten().copied().filter(|pod| has_labels(pod, labels)).collect()
     }
 }
 
