@@ -16,11 +16,7 @@ use super::table::{MAX_ROWS, gaps};
 use crate::session::selected_namespace;
 use crate::stream::{Paging, Refresh, Stream, decode, field_equals};
 
-pub async fn run(stream: &Stream) -> Result<()> {
-    stream.follow(|| read(stream)).await
-}
-
-async fn read(stream: &Stream) -> Result<(Value, Refresh)> {
+pub async fn read(stream: &Stream) -> Result<(Value, Refresh)> {
     let object: Option<ObjectId> = decode(&stream.params["object"])?;
     let (namespace, params) = match object.clone() {
         Some(ObjectId { kind, namespace, name, .. }) => {

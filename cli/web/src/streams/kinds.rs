@@ -9,11 +9,7 @@ use serde_json::{Value, json};
 
 use crate::stream::{Refresh, Stream};
 
-pub async fn run(stream: &Stream) -> Result<()> {
-    stream.follow(|| read(stream)).await
-}
-
-async fn read(stream: &Stream) -> Result<(Value, Refresh)> {
+pub async fn read(stream: &Stream) -> Result<(Value, Refresh)> {
     let session = &stream.session;
     let namespace = Some(stream.text("namespace")).filter(|it| !it.is_empty()).unwrap_or("default");
     let spec = json!({"spec": {"namespace": namespace}});

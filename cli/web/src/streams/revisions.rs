@@ -13,11 +13,7 @@ use crate::stream::{Refresh, Stream};
 
 mod diff;
 
-pub async fn run(stream: &Stream) -> Result<()> {
-    stream.follow(|| read(stream)).await
-}
-
-async fn read(stream: &Stream) -> Result<(Value, Refresh)> {
+pub async fn read(stream: &Stream) -> Result<(Value, Refresh)> {
     let found = stream.object().await?;
     let all = revisions(&stream.session.cli(""), &found).await?;
     let describe = |(index, revision): (usize, &Revision)| {

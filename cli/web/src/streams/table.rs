@@ -16,21 +16,13 @@ use crate::stream::{Paging, Refresh, Stream, decode};
 /// Maximum number of objects that are read.
 pub const MAX_ROWS: u32 = 10_000;
 
-/// Sends a page of the objects of `group` and `kind`.
-pub async fn run(stream: &Stream) -> Result<()> {
-    stream.follow(|| read(stream)).await
-}
-
-/// Sends the names of all namespaces.
-pub async fn namespaces(stream: &Stream) -> Result<()> {
-    let read = || async {
-        let resource = RestMapping::of::<Namespace>();
-        let params = ListParams::all();
-        let list = stream.session.client.list_page(&resource, None, &params).await?;
-        let names = items(&list["items"]).iter().map(name).collect();
-        Ok((names, Refresh::with_list(resource, "", params, &list)))
-    };
-    stream.follow(read).await
+/// Reads the names of all namespaces.
+pub async fn namespaces(stream: &Stream) -> Result<(Value, Refresh)> {
+    let resource = RestMapping::of::<Namespace>();
+    let params = ListParams::all();
+    let list = stream.session.client.list_page(&resource, None, &params).await?;
+    let names = items(&list["items"]).iter().map(name).collect();
+    Ok((names, Refresh::with_list(resource, "", params, &list)))
 }
 
 /// Reads an object or a collection as a Table.
@@ -53,7 +45,8 @@ pub fn gaps(list: &Value) -> Value {
     json!(is_cut.then(|| [format!("only the first {MAX_ROWS} objects were read; choose a namespace")]))
 }
 
-async fn read(stream: &Stream) -> Result<(Value, Refresh)> {
+/// Reads a page of the objects of `group` and `kind`.
+pub async fn read(stream: &Stream) -> Result<(Value, Refresh)> {
     let resource = stream.session.resource(stream.text("group"), stream.text("kind")).await?.resource;
     let namespace = stream.text("namespace");
     let path = format!("{}?limit={MAX_ROWS}", resource.collection_path(selected_namespace(namespace)?));
