@@ -18,24 +18,15 @@ pub struct ManifestQueue {
     files: BTreeMap<String, TrackedFile>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct TrackedFile {
     stamp: FileStamp,
-    state: FileState,
+    /// Error of the last attempt; empty if it succeeded. `None` if there was none since the file has changed.
+    error: Option<String>,
     /// Number of consecutive failures.
     failures: u32,
-    /// Error of the last attempt; empty if it succeeded.
-    error: String,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum FileState {
-    /// The file has just changed, so another process may still write it.
-    Changed,
-    /// The file must be applied at this time.
-    Due(Instant),
-    /// The file was applied.
-    Applied,
+    /// Time of the next attempt, after a failure.
+    retry_at: Option<Instant>,
 }
 
 // === impl ManifestQueue ===
@@ -47,19 +38,12 @@ impl ManifestQueue {
         self.files.retain(|file, _| listing.contains_key(file));
         let mut due = Vec::new();
         for (file, stamp) in listing {
-            let tracked = self.files.get_mut(&file).filter(|tracked| tracked.stamp == stamp);
-            let Some(tracked) = tracked else {
-                let changed =
-                    TrackedFile { stamp, state: FileState::Changed, failures: 0, error: String::new() };
-                self.files.insert(file, changed);
+            let Some(tracked) = self.files.get(&file).filter(|tracked| tracked.stamp == stamp) else {
+                // The file has just changed, so another process may still write it.
+                self.files.insert(file, TrackedFile { stamp, ..TrackedFile::default() });
                 continue;
             };
-            let is_due = match tracked.state {
-                FileState::Changed => true,
-                FileState::Due(at) => at <= now,
-                FileState::Applied => false,
-            };
-            if is_due {
+            if tracked.error.is_none() || tracked.retry_at.is_some_and(|at| at <= now) {
                 due.push(file);
             }
         }
@@ -70,18 +54,14 @@ impl ManifestQueue {
     /// that of the previous attempt, and must be logged.
     pub fn finish(&mut self, file: &str, error: &str, now: Instant) -> bool {
         let Some(tracked) = self.files.get_mut(file) else { return true };
-        let is_first = tracked.state == FileState::Changed;
         if error.is_empty() {
-            tracked.state = FileState::Applied;
+            tracked.retry_at = None;
             tracked.failures = 0;
         } else {
-            let delay = exponential(FIRST_RETRY, MAX_RETRY, tracked.failures);
-            tracked.state = FileState::Due(now + delay);
+            tracked.retry_at = Some(now + exponential(FIRST_RETRY, MAX_RETRY, tracked.failures));
             tracked.failures += 1;
         }
-        let differs = is_first || tracked.error != error;
-        error.clone_into(&mut tracked.error);
-        differs
+        tracked.error.replace(error.to_owned()).is_none_or(|previous| previous != error)
     }
 }
 
