@@ -15,13 +15,11 @@ use kubectl::report;
 use kubectl::watch_until::watch_until;
 
 use super::RunArgs;
-use crate::cluster::Target;
 use crate::compose::deployed::{Deployed, service_and_command, template_of};
 use crate::draft::Deployment;
 use crate::flags::RolloutArgs;
 use crate::from_compose;
 use crate::project::{Disk, ProjectArgs, own_directory, print_warnings};
-use crate::record::Record;
 use crate::watch::{Root, Watcher};
 
 /// Time to wait until a new namespace has its ServiceAccount.
@@ -51,20 +49,16 @@ pub async fn read(arguments: &RunArgs, project: &ProjectArgs, connection: &Globa
     let service = service_and_command(&arguments.words).0;
     let watcher = Watcher::disabled().with_named(project.named_files());
     let loaded = load(options.clone(), service, &watcher)?;
-    let directory = own_directory(&loaded, &options);
     let (session, name) = project.open(connection).await?;
-    let target = Target { client: session.client.clone(), name, namespace: session.namespace.clone() };
-    let mut state = target.state().await?;
-    check_deployed(arguments, &loaded, state.app.as_ref())?;
-
-    // With a key of their own, the Secrets have names of their own, and can be deleted with the pod.
-    state.hash_key = rand::random::<[u8; 32]>().to_vec();
-    state.has_hash_key = true;
     let mut flags = RolloutArgs::defaults()?;
     flags.consent.yes = arguments.yes;
-    let record = Record::of(state.app.as_ref())?;
-    let mut deployment =
-        Deployment { target, state, record, directory, review: None, flags: &flags, watcher: &watcher };
+    let mut deployment = Deployment::open(&session, name, &flags, &watcher).await?;
+    deployment.directory = own_directory(&loaded, &options);
+    check_deployed(arguments, &loaded, deployment.state.app.as_ref())?;
+
+    // With a key of their own, the Secrets have names of their own, and can be deleted with the pod.
+    deployment.state.hash_key = rand::random::<[u8; 32]>().to_vec();
+    deployment.state.has_hash_key = true;
     let draft = from_compose::draft(&mut deployment, &loaded, Some(service)).await?;
 
     if !deployment.state.has_namespace {
