@@ -61,25 +61,22 @@ async fn watch_app(
             Ok(None::<()>)
         };
 
-        let is_unanswered = match watch_until(&target.client, &reference, Some(WATCH_TIME), check).await {
-            Ok(_) => {
-                if *sender.borrow() == Stage::Unseen {
-                    report!("The App controller has not begun yet; `orlop status` shows whether it runs");
-                }
-                // The next watch resets this with its first answer.
-                outage.get_or_insert_with(Instant::now).elapsed() > MAX_OUTAGE
+        match watch_until(&target.client, &reference, Some(WATCH_TIME), check).await {
+            Ok(_) if *sender.borrow() == Stage::Unseen => {
+                report!("The App controller has not begun yet; `orlop status` shows whether it runs");
             }
+            Ok(_) => {}
             Err(Error::Server(error)) if error.is_transient() || error.is_outcome_unknown() => {
                 if outage.is_none() {
                     report!("warning: cannot read the App, trying again: {error}");
                 }
                 tokio::time::sleep(RETRY_INTERVAL).await;
-                outage.get_or_insert_with(Instant::now).elapsed() > MAX_OUTAGE
             }
             Err(error) => return anyhow!(error).context(unknown_result(target)),
-        };
+        }
 
-        if is_unanswered {
+        // The next watch resets this with its first answer.
+        if outage.get_or_insert_with(Instant::now).elapsed() > MAX_OUTAGE {
             return anyhow!("the API server does not answer").context(unknown_result(target));
         }
     }
