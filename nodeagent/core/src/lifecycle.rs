@@ -296,7 +296,6 @@ impl PodStateMachine {
                     sandbox.removed.complete(outcome.is_ok(), now);
                 }
             }
-            PodEvent::Resized { id, outcome } => self.container_resized(&id, outcome, now),
             PodEvent::EndpointsDrained => self.drain_until = self.drain_until.map(|_| now),
             PodEvent::StatusPatched(outcome) => self.status_patched(outcome, now),
             PodEvent::Deleted(outcome) => self.delete.complete(outcome.is_ok(), now),

@@ -1,6 +1,5 @@
 //! Starts the probes of a pod's containers, and acts on their results.
 
-use cri::ContainerId;
 use jiff::Timestamp;
 
 use super::{PodAction, PodStateMachine, PodWorkerState};
@@ -48,12 +47,11 @@ impl PodStateMachine {
 
     pub(super) fn probe_finished(
         &mut self,
-        id: &ContainerId,
+        index: usize,
         kind: ProbeType,
         outcome: &ProbeResult,
         now: Timestamp,
     ) {
-        let Some(index) = self.find_instance(id) else { return };
         let pod = self.pod.clone();
         let managed = &mut self.containers[index];
         let Some(worker) = managed.probe_workers.iter_mut().find(|worker| worker.kind() == kind) else {

@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 
 use api_typed::condition::{self, Condition as _, HasConditions as _};
-use cri::{ContainerId, SandboxId};
+use cri::SandboxId;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod, PodCondition, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
@@ -189,11 +189,10 @@ impl PodStateMachine {
 
     pub(super) fn container_resized(
         &mut self,
-        id: &ContainerId,
+        index: usize,
         outcome: Result<(), ResizeError>,
         now: Timestamp,
     ) {
-        let Some(index) = self.find_instance(id) else { return };
         let managed = &mut self.containers[index];
         let step = managed.resize.step;
         let error = match outcome {

@@ -228,43 +228,41 @@ impl PodStateMachine {
     }
 
     pub(super) fn container_event(&mut self, event: PodEvent, now: Timestamp) {
+        let index = match &event {
+            PodEvent::Pulling { container }
+            | PodEvent::ImagePulled { container, .. }
+            | PodEvent::Created { container, .. }
+            | PodEvent::Started { container, .. } => self.find_container(container),
+            PodEvent::UserResolved { id, .. }
+            | PodEvent::HookFinished { id, .. }
+            | PodEvent::Stopped { id, .. }
+            | PodEvent::ProbeFinished { id, .. }
+            | PodEvent::Resized { id, .. } => self.find_instance(id),
+            _ => None,
+        };
+        let Some(index) = index else { return };
+
         match event {
-            PodEvent::Pulling { container } => {
-                if let Some(index) = self.find_container(&container) {
-                    let managed = &self.containers[index];
-                    let image =
-                        managed.spec(&self.pod).and_then(|it| it.image.as_deref()).unwrap_or_default();
-                    let message = format!("Pulling image \"{image}\"");
-                    self.record_event(false, "Pulling", message, Some(index));
-                }
+            PodEvent::Pulling { .. } => {
+                let spec = self.containers[index].spec(&self.pod);
+                let image = spec.and_then(|it| it.image.as_deref()).unwrap_or_default();
+                let message = format!("Pulling image \"{image}\"");
+                self.record_event(false, "Pulling", message, Some(index));
             }
-            PodEvent::ImagePulled { container, outcome } => {
-                if let Some(index) = self.find_container(&container) {
-                    self.on_image_pulled(index, outcome, now);
-                }
+            PodEvent::ImagePulled { outcome, .. } => self.on_image_pulled(index, outcome, now),
+            PodEvent::Created { outcome, .. } => self.container_created(index, outcome, now),
+            PodEvent::Started { outcome, .. } => self.container_started(index, outcome, now),
+            PodEvent::UserResolved { user, .. } => {
+                self.containers[index].user = Some(LinuxContainerUser {
+                    uid: user.uid.into(),
+                    gid: user.gid.into(),
+                    supplemental_groups: Some(user.groups.into_iter().map(i64::from).collect()),
+                });
             }
-            PodEvent::Created { container, outcome } => {
-                if let Some(index) = self.find_container(&container) {
-                    self.container_created(index, outcome, now);
-                }
-            }
-            PodEvent::Started { container, outcome } => {
-                if let Some(index) = self.find_container(&container) {
-                    self.container_started(index, outcome, now);
-                }
-            }
-            PodEvent::UserResolved { id, user } => {
-                if let Some(index) = self.find_instance(&id) {
-                    self.containers[index].user = Some(LinuxContainerUser {
-                        uid: user.uid.into(),
-                        gid: user.gid.into(),
-                        supplemental_groups: Some(user.groups.into_iter().map(i64::from).collect()),
-                    });
-                }
-            }
-            PodEvent::HookFinished { id, hook, outcome } => self.hook_finished(&id, hook, outcome, now),
-            PodEvent::Stopped { id, outcome } => self.container_stopped(&id, outcome, now),
-            PodEvent::ProbeFinished { id, kind, outcome } => self.probe_finished(&id, kind, &outcome, now),
+            PodEvent::HookFinished { hook, outcome, .. } => self.hook_finished(index, hook, outcome, now),
+            PodEvent::Stopped { outcome, .. } => self.container_stopped(index, outcome, now),
+            PodEvent::ProbeFinished { kind, outcome, .. } => self.probe_finished(index, kind, &outcome, now),
+            PodEvent::Resized { outcome, .. } => self.container_resized(index, outcome, now),
             _ => {}
         }
     }
@@ -273,7 +271,7 @@ impl PodStateMachine {
         self.containers.iter().position(|managed| *managed.name == *container)
     }
 
-    pub(super) fn find_instance(&self, id: &ContainerId) -> Option<usize> {
+    fn find_instance(&self, id: &ContainerId) -> Option<usize> {
         self.containers.iter().position(|managed| managed.id() == Some(id))
     }
 
@@ -443,12 +441,11 @@ impl PodStateMachine {
 
     fn hook_finished(
         &mut self,
-        id: &ContainerId,
+        index: usize,
         hook: LifecycleHook,
         outcome: Result<(), HookError>,
         now: Timestamp,
     ) {
-        let Some(index) = self.find_instance(id) else { return };
         let grace = pod::termination_grace_period(&self.pod);
         let managed = &mut self.containers[index];
         match hook {

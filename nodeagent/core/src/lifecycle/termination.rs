@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use api_typed::condition::Condition as _;
 use api_typed::object::Object as _;
-use cri::{ContainerId, RuntimeError};
+use cri::RuntimeError;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PodCondition;
 
@@ -262,11 +262,10 @@ impl PodStateMachine {
 
     pub(super) fn container_stopped(
         &mut self,
-        id: &ContainerId,
+        index: usize,
         outcome: Result<(), RuntimeError>,
         now: Timestamp,
     ) {
-        let Some(index) = self.find_instance(id) else { return };
         let managed = &mut self.containers[index];
         match outcome {
             Ok(()) => managed.mark_killed(("Error", ""), now),
