@@ -1,10 +1,11 @@
 //! Relist, as by the kubelet's PLEG: merges a runtime listing into the known state. Listings may be stale: they can add
 //! containers and advance states, but only remove containers that were known before the listing started.
 
+use api_typed::pod::container_statuses;
 use cri::{ContainerState, ContainerStatus, SandboxStatus};
 use jiff::Timestamp;
 
-use super::container::{ContainerType, Instance, NOT_LOCATED};
+use super::container::{Instance, NOT_LOCATED};
 use super::status::container_id;
 use super::{PodStateMachine, PodWorkerState, RuntimePodStatus};
 use crate::pod;
@@ -73,34 +74,22 @@ impl PodStateMachine {
     fn restore(&mut self, now: Timestamp) {
         let pod = self.pod.clone();
         let status = pod::status(&pod);
-        let lists: [(&[ContainerType], _); 3] = [
-            (&[ContainerType::Init, ContainerType::Sidecar], &status.init_container_statuses),
-            (&[ContainerType::App], &status.container_statuses),
-            (&[ContainerType::Ephemeral], &status.ephemeral_container_statuses),
-        ];
-        for (roles, list) in lists {
-            for api in list.iter().flatten() {
-                let Some(managed) = self
-                    .containers
-                    .iter_mut()
-                    .find(|managed| *managed.name == *api.name && roles.contains(&managed.role))
-                else {
-                    continue;
-                };
-                if managed.current.is_none() {
-                    managed.restore_from_status(api, now);
-                }
-                managed.resize.actuated.clone_from(&api.resources);
-                if managed.current.as_ref().and_then(container_id) == api.container_id {
-                    managed.user = api.user.as_ref().and_then(|user| user.linux.clone());
-                }
-                let count = u32::try_from(api.restart_count).unwrap_or(0);
-                managed.next_attempt = managed.next_attempt.max(count);
-                if api.started == Some(true) {
-                    managed.probe_workers.iter_mut().for_each(|worker| worker.restore(api.ready, now));
-                }
-                managed.update_readiness();
+        let ephemeral = status.ephemeral_container_statuses.iter().flatten();
+        for api in container_statuses(&pod).chain(ephemeral) {
+            let Some(managed) = self.containers.iter_mut().find(|it| *it.name == *api.name) else { continue };
+            if managed.current.is_none() {
+                managed.restore_from_status(api, now);
             }
+            managed.resize.actuated.clone_from(&api.resources);
+            if managed.current.as_ref().and_then(container_id) == api.container_id {
+                managed.user = api.user.as_ref().and_then(|user| user.linux.clone());
+            }
+            let count = u32::try_from(api.restart_count).unwrap_or(0);
+            managed.next_attempt = managed.next_attempt.max(count);
+            if api.started == Some(true) {
+                managed.probe_workers.iter_mut().for_each(|worker| worker.restore(api.ready, now));
+            }
+            managed.update_readiness();
         }
         // Containers that still run get their grace period.
         self.had_finished &= !self.containers.iter().any(|managed| managed.is_running());

@@ -11,6 +11,7 @@
 use std::collections::BTreeMap;
 
 use api_typed::condition::{self, Condition as _, HasConditions as _};
+use api_typed::pod::container_statuses;
 use cri::SandboxId;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod, PodCondition, ResourceRequirements};
@@ -172,8 +173,7 @@ impl PodStateMachine {
         if self.pod.true_condition(IN_PROGRESS).is_none() {
             return;
         }
-        let status = pod::status(&self.pod);
-        for reported in status.init_container_statuses.iter().chain(&status.container_statuses).flatten() {
+        for reported in container_statuses(&self.pod) {
             let was_running = reported.state.as_ref().is_some_and(|it| it.running.is_some());
             let last = reported.last_state.as_ref().and_then(|it| it.terminated.as_ref());
             for managed in self.containers.iter_mut().filter(|it| *it.name == *reported.name) {

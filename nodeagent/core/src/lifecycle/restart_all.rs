@@ -2,6 +2,7 @@
 //! first init container on. Sandbox, IP address and volumes stay.
 
 use api_typed::condition::{self, HasConditions as _};
+use api_typed::pod::container_statuses;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PodCondition;
 
@@ -48,9 +49,8 @@ impl PodStateMachine {
 
     /// Continues a restart that a previous agent has begun, according to the pod's status.
     pub(super) fn restore_restart_all(&mut self) {
-        let status = pod::status(&self.pod);
         self.restarting_all = self.pod.true_condition(CONDITION).is_some();
-        for reported in status.init_container_statuses.iter().chain(&status.container_statuses).flatten() {
+        for reported in container_statuses(&self.pod) {
             let reason = reported.state.as_ref().and_then(|it| it.waiting.as_ref()?.reason.as_deref());
             for managed in self.containers.iter_mut().filter(|it| *it.name == *reported.name) {
                 managed.superseded = reason == Some(WAITING.0)
