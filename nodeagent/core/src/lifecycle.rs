@@ -178,7 +178,10 @@ impl PodStateMachine {
 
     /// Returns whether all containers have stopped and will not be started again.
     pub fn is_stopped(&self) -> bool {
-        self.is_terminal()
+        matches!(
+            self.state,
+            PodWorkerState::Terminated | PodWorkerState::CleaningUp | PodWorkerState::Removed
+        )
     }
 
     /// Returns whether the first attempt to release the pod's volumes and devices has not ended yet.

@@ -23,10 +23,7 @@ pub fn is_plausible_deadline(at: Timestamp, now: Timestamp, longest: Duration) -
 
 /// Returns the earlier of two timestamps, where `None` means never.
 pub fn earliest(a: Option<Timestamp>, b: Option<Timestamp>) -> Option<Timestamp> {
-    match (a, b) {
-        (Some(a), Some(b)) => Some(a.min(b)),
-        (a, b) => a.or(b),
-    }
+    a.into_iter().chain(b).min()
 }
 
 #[cfg(test)]

@@ -1,7 +1,5 @@
 //! State of one container of the pod: its instances, actions in flight, and reasons for waiting.
 
-use std::borrow::Cow;
-
 use api_typed::awaited_ports::AwaitedPorts;
 use cri::{ContainerId, ContainerState, ContainerStatus, Image, SandboxId};
 use jiff::Timestamp;
@@ -251,37 +249,23 @@ impl ManagedContainer {
             return true;
         }
         let policy = spec.map_or(RestartPolicy::Always, |it| pod::container_restart_policy(pod, it));
-        let policy = match self.role {
-            ContainerType::Sidecar => RestartPolicy::Always,
-            ContainerType::Ephemeral => RestartPolicy::Never,
-            ContainerType::Init if policy == RestartPolicy::Always => RestartPolicy::OnFailure,
-            ContainerType::App | ContainerType::Init => policy,
-        };
-        match policy {
-            RestartPolicy::Always => true,
-            RestartPolicy::OnFailure => exit_code != 0,
-            RestartPolicy::Never => false,
+        match (self.role, policy) {
+            (ContainerType::Sidecar, _) | (ContainerType::App, RestartPolicy::Always) => true,
+            (ContainerType::Ephemeral, _) | (_, RestartPolicy::Never) => false,
+            (ContainerType::App | ContainerType::Init, _) => exit_code != 0,
         }
     }
 
     /// Makes `instance` the current one and the current one the previous. Returns the previous one that was dropped.
     pub(super) fn set_current_instance(&mut self, instance: Instance) -> Option<Instance> {
         self.next_attempt = self.next_attempt.max(instance.status.attempt.saturating_add(1));
-        let dropped = match self.current.replace(instance) {
-            Some(old) => self.previous.replace(old),
-            None => None,
-        };
-        self.start_phase = StartPhase::None;
-        self.stop_phase = StopPhase::NotStopping;
-        self.restarting = false;
+        let dropped = self.current.replace(instance).and_then(|old| self.previous.replace(old));
+        self.reset_phases();
         self.superseded = false;
         self.restarts_for_resize = false;
         self.user = None;
         self.shifted_exit = None;
         self.backoff_event_sent = false;
-        self.probe_workers.clear();
-        self.started = false;
-        self.ready = false;
         dropped.filter(|it| !it.status.id.0.is_empty())
     }
 
@@ -316,7 +300,7 @@ impl ManagedContainer {
         self.ready = self.started && readiness;
     }
 
-    /// Resets all progress after the current instance has exited.
+    /// Resets all progress after the current instance has exited, or was replaced.
     pub(super) fn reset_phases(&mut self) {
         self.probe_workers.clear();
         self.stop_phase = StopPhase::NotStopping;
@@ -333,7 +317,7 @@ impl ManagedContainer {
         let running = state.and_then(|it| it.running.as_ref());
         let last_terminated = status.last_state.as_ref().and_then(|it| it.terminated.as_ref());
         let Some(id) = status.container_id.as_deref().filter(|id| !id.is_empty()) else { return };
-        let exited = match (terminated.or(if running.is_none() { last_terminated } else { None }), running) {
+        let exited = match (terminated.or(last_terminated.filter(|_| running.is_none())), running) {
             (Some(terminated), _) => ContainerState::Exited {
                 started_at: terminated.started_at.as_ref().map(|time| time.0),
                 finished_at: terminated.finished_at.as_ref().map_or(now, |time| time.0),
@@ -391,15 +375,6 @@ fn killed_state(
         oom_killed: false,
         reason: reason.to_owned(),
         message: message.to_owned(),
-    }
-}
-
-/// Returns `reason`, or `Completed` or `Error` if it is empty.
-pub(super) fn exit_reason(reason: &str, exit_code: i32) -> Cow<'_, str> {
-    match (reason, exit_code) {
-        ("", 0) => Cow::Borrowed("Completed"),
-        ("", _) => Cow::Borrowed("Error"),
-        (reason, _) => Cow::Borrowed(reason),
     }
 }
 

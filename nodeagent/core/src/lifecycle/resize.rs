@@ -236,7 +236,7 @@ impl PodStateMachine {
         let in_progress =
             resizing().any(|managed| !managed.resize.error.as_ref().is_some_and(ResizeError::is_pending));
         for (kind, is_true, error) in
-            [(PENDING, pending.is_some(), pending), (IN_PROGRESS, in_progress && !self.is_terminal(), failed)]
+            [(PENDING, pending.is_some(), pending), (IN_PROGRESS, in_progress && !self.is_stopped(), failed)]
         {
             if !is_true {
                 condition::remove(conditions, kind);

@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::{
     ContainerStatus as ApiStatus, ContainerUser, HostIP, PodCondition, PodIP, PodStatus,
 };
 
-use super::container::{ContainerType, ImagePull, Instance, ManagedContainer, exit_reason};
+use super::container::{ContainerType, ImagePull, Instance, ManagedContainer};
 use super::{PodAction, PodStateMachine, PodWorkerState, StatusPatchError, restart_all, status_patch};
 use crate::{pod, qos, saturating_time};
 
@@ -56,7 +56,6 @@ impl PodStateMachine {
     pub(super) fn status_patched(&mut self, outcome: Result<u64, StatusPatchError>, now: Timestamp) {
         match outcome {
             Ok(revision) => {
-                self.patch.complete(true, now);
                 self.patch.reset();
                 let seen = self.pod.revision().is_some_and(|seen| seen >= revision);
                 self.acknowledged = self.sent.take().filter(|_| !seen).map(|status| (revision, status));
@@ -115,31 +114,18 @@ impl PodStateMachine {
     fn set_addresses(&self, status: &mut PodStatus) {
         let ips: Vec<_> = if pod::host_network(&self.pod) {
             self.settings.host_ips.clone()
+        } else if let Some(sandbox) = self.sandboxes.last().filter(|it| it.status.ready) {
+            sandbox.status.ips.clone()
+        } else if self.state == PodWorkerState::Syncing {
+            Vec::new()
         } else {
-            self.sandboxes
-                .last()
-                .filter(|it| it.status.ready)
-                .map_or_else(|| self.last_reported_ips(), |sandbox| sandbox.status.ips.clone())
+            // A finished pod keeps its IPs.
+            self.reported_status().pod_ips.iter().flatten().filter_map(|it| it.ip.parse().ok()).collect()
         };
         if !ips.is_empty() {
             status.pod_ip = ips.first().map(ToString::to_string);
             status.pod_ips = Some(ips.iter().map(|ip| PodIP { ip: ip.to_string() }).collect());
         }
-    }
-
-    /// Returns the IPs from the last reported status: a finished pod keeps them.
-    fn last_reported_ips(&self) -> Vec<std::net::IpAddr> {
-        if self.state == PodWorkerState::Syncing {
-            return Vec::new();
-        }
-        self.reported_status().pod_ips.iter().flatten().filter_map(|it| it.ip.parse().ok()).collect()
-    }
-
-    pub(super) fn is_terminal(&self) -> bool {
-        matches!(
-            self.state,
-            PodWorkerState::Terminated | PodWorkerState::CleaningUp | PodWorkerState::Removed
-        )
     }
 
     /// Returns `status.phase`. A pod never leaves a terminal phase, whoever has set it (`generateAPIPodStatus` in the
@@ -148,7 +134,7 @@ impl PodStateMachine {
         if let Some(terminal) = &self.terminal_phase {
             return &terminal.phase;
         }
-        if self.is_terminal() {
+        if self.is_stopped() {
             let failed = self.failure.is_some()
                 || self.containers.iter().any(|managed| match managed.role {
                     ContainerType::Sidecar | ContainerType::Ephemeral => false,
@@ -180,7 +166,7 @@ impl PodStateMachine {
     fn set_conditions(&self, status: &mut PodStatus, phase: &str, now: Timestamp) {
         let generation = self.pod.metadata.generation;
         let finished = matches!(phase, "Succeeded" | "Failed");
-        let sandbox = self.current_sandbox().is_some() && !self.is_terminal();
+        let sandbox = self.current_sandbox().is_some() && !self.is_stopped();
         let succeeded = phase == "Succeeded";
         // A pod that failed during initialization keeps `Initialized: False`, because users look there for the reason.
         let app_ran = || {
@@ -416,14 +402,19 @@ fn terminated_state(instance: &Instance) -> ApiState {
     else {
         return ApiState::default();
     };
-    let reason = if *oom_killed { "OOMKilled".into() } else { exit_reason(reason, *exit_code) };
+    let reason = match reason.as_str() {
+        _ if *oom_killed => "OOMKilled",
+        "" if *exit_code == 0 => "Completed",
+        "" => "Error",
+        reason => reason,
+    };
     ApiState {
         terminated: Some(ContainerStateTerminated {
             container_id: container_id(instance),
             exit_code: *exit_code,
             finished_at: Some(to_api_time(*finished_at)),
             message: (!message.is_empty()).then(|| message.clone()),
-            reason: Some(reason.into_owned()),
+            reason: Some(reason.to_owned()),
             signal: None,
             // Clients compute durations from it, also for a container that never ran.
             started_at: Some(to_api_time(started_at.unwrap_or(*finished_at))),

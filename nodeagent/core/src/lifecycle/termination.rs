@@ -42,27 +42,24 @@ impl PodStateMachine {
                 self.begin_stop(deleted, now);
             }
         }
-        if self.state == PodWorkerState::Terminating
-            && self.pod.metadata.deletion_grace_period_seconds != self.stop_grace
-        {
-            self.stop_grace = self.pod.metadata.deletion_grace_period_seconds;
-            let deadline =
-                self.stop_grace.map(|grace| saturating_time::saturating_add(now, pod::seconds(grace)));
-            self.stop_deadline = saturating_time::earliest(self.stop_deadline, deadline);
-        }
-        if self.state == PodWorkerState::Terminating && self.removed_from_api {
-            // The pod was force-deleted while it was terminating: the rest of its grace period does not count.
-            self.stop_deadline = saturating_time::earliest(
-                self.stop_deadline,
-                Some(saturating_time::saturating_add(now, MIN_GRACE_PERIOD)),
-            );
-        }
         if self.state == PodWorkerState::Terminating {
-            self.stop_deadline = saturating_time::earliest(self.stop_deadline, self.kill_deadline);
+            self.shorten_stop_deadline(now);
         }
         if self.state == PodWorkerState::Terminated && self.is_deleted() {
             self.state = PodWorkerState::CleaningUp;
         }
+    }
+
+    fn shorten_stop_deadline(&mut self, now: Timestamp) {
+        let grace = self.pod.metadata.deletion_grace_period_seconds;
+        let has_changed = std::mem::replace(&mut self.stop_grace, grace) != grace;
+        let changed =
+            grace.filter(|_| has_changed).map(|it| saturating_time::saturating_add(now, pod::seconds(it)));
+
+        // If the pod was force-deleted while it was terminating, the rest of its grace period does not count.
+        let forced = self.removed_from_api.then(|| saturating_time::saturating_add(now, MIN_GRACE_PERIOD));
+        self.stop_deadline =
+            [self.stop_deadline, changed, forced, self.kill_deadline].into_iter().flatten().min();
     }
 
     /// Returns whether the pod is being deleted, or was removed from the API.
@@ -94,7 +91,7 @@ impl PodStateMachine {
 
     /// Stops the pod without its grace period.
     pub(super) fn evict(&mut self, Eviction { message, is_disruption }: Eviction, now: Timestamp) {
-        if self.is_evicted() || self.is_terminal() {
+        if self.is_evicted() || self.is_stopped() {
             return;
         }
         self.record_event(true, eviction::REASON, message.clone(), None);
