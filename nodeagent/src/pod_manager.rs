@@ -219,7 +219,7 @@ impl PodManager {
         });
 
         if let Some(rejection) = rejection {
-            handle.send(PodEvent::Rejected { reason: rejection.reason, message: rejection.message });
+            handle.send(PodEvent::Rejected(rejection));
         }
 
         self.workers().insert(uid.to_owned(), handle.clone());

@@ -247,7 +247,7 @@ impl SimKubelet {
         self.pod_workers.borrow_mut().insert(uid.to_owned(), worker);
         if let Some(rejection) = rejection {
             self.sim().trace(format_args!("{} rejects {uid}: {}", self.name, rejection.message));
-            self.send_event(uid, PodEvent::Rejected { reason: rejection.reason, message: rejection.message });
+            self.send_event(uid, PodEvent::Rejected(rejection));
         }
     }
 

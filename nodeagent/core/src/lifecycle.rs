@@ -42,6 +42,7 @@ pub use self::interface::{
 };
 use self::retry::RetryState;
 pub use self::status_patch::{status_patch, strategic_list};
+use crate::admission::AdmitRejection;
 pub use crate::admission::ResizeError;
 use crate::{pod, saturating_time};
 
@@ -281,7 +282,7 @@ impl PodStateMachine {
         match event {
             PodEvent::PodUpdated(pod) => self.pod_updated(pod),
             PodEvent::PodRemoved => self.removed_from_api = true,
-            PodEvent::Rejected { reason, message } => self.reject(reason, message),
+            PodEvent::Rejected(rejection) => self.reject(rejection),
             PodEvent::Evicted(eviction) => self.evict(eviction, now),
             PodEvent::Relisted(relist) => self.relisted(relist, now),
             PodEvent::VolumesMounted(outcome) => self.volumes_mounted(outcome, now),
@@ -342,7 +343,7 @@ impl PodStateMachine {
         self.pod = pod;
     }
 
-    fn reject(&mut self, reason: String, message: String) {
+    fn reject(&mut self, AdmitRejection { reason, message }: AdmitRejection) {
         self.record_event(true, reason.clone(), message.clone(), None);
         self.failure = Some(PodFailure { reason, message, kind: FailureKind::Rejected });
     }

@@ -15,7 +15,7 @@ use super::action_errors::{
     Cause, CreateContainerError, HookError, ImagePullError, MountVolumesError, ReleaseVolumesError,
     RunSandboxError, StatusPatchError,
 };
-use crate::admission::ResizeError;
+use crate::admission::{AdmitRejection, ResizeError};
 use crate::eviction::Eviction;
 use crate::probe_worker::{ProbeResult, ProbeType};
 
@@ -153,12 +153,7 @@ pub enum PodEvent {
     /// Result of [`PodAction::DeletePod`].
     Deleted(Result<(), Cause>),
     /// Node admission has rejected the pod.
-    Rejected {
-        /// For example `OutOfcpu`.
-        reason: String,
-        /// Human-readable message.
-        message: String,
-    },
+    Rejected(AdmitRejection),
     /// The node stops all its pods. Can be sent again with a shorter grace period.
     NodeStopping {
         /// Why the node stops.
