@@ -77,12 +77,7 @@ async fn run_probe(
     let Some(spec) = pod::container(pod, container) else {
         return ProbeResult::Unknown("no such container".into());
     };
-    let probe: Option<&Probe> = match kind {
-        ProbeType::Startup => spec.startup_probe.as_ref(),
-        ProbeType::Liveness => spec.liveness_probe.as_ref(),
-        ProbeType::Readiness => spec.readiness_probe.as_ref(),
-    };
-    let Some(probe) = probe else {
+    let Some(probe) = kind.of(spec) else {
         let Some(awaited) = AwaitedPorts::of(pod) else { return ProbeResult::Success };
         // An error is a failure, because only failures bring the wait to an end.
         return match listening_sockets(node, pod).await {
@@ -169,14 +164,12 @@ pub(crate) async fn run_hook(
         lifecycle.and_then(|it| if pre_stop { it.pre_stop.as_ref() } else { it.post_start.as_ref() });
     let Some(handler) = handler else { return Ok(()) };
     if let Some(exec) = &handler.exec {
-        let output = node.runtime.exec_sync(id, exec.command.clone().unwrap_or_default(), timeout).await;
-        return match output {
-            Ok(output) if output.exit_code == 0 => Ok(()),
-            Ok(output) => {
-                let stderr = String::from_utf8_lossy(&output.stderr).trim_end().to_owned();
-                Err(HookError::Exited { code: output.exit_code, stderr })
-            }
-            Err(error) => Err(error.into()),
+        let output = node.runtime.exec_sync(id, exec.command.clone().unwrap_or_default(), timeout).await?;
+        let stderr = String::from_utf8_lossy(&output.stderr).trim_end().to_owned();
+        return if output.exit_code == 0 {
+            Ok(())
+        } else {
+            Err(HookError::Exited { code: output.exit_code, stderr })
         };
     }
     let work = async {
@@ -203,10 +196,8 @@ fn resolve_port(port: &IntOrString, spec: &Container) -> Result<u16, TargetError
         IntOrString::Int(number) => *number,
         IntOrString::String(name) => {
             let named = spec.ports.iter().flatten().find(|it| it.name.as_deref() == Some(name));
-            match named.map(|it| it.container_port).or_else(|| name.parse().ok()) {
-                Some(number) => number,
-                None => return Err(TargetError::UnknownPort(name.clone())),
-            }
+            let number = named.map(|it| it.container_port).or_else(|| name.parse().ok());
+            number.ok_or_else(|| TargetError::UnknownPort(name.clone()))?
         }
     };
     u16::try_from(number).map_err(|_| TargetError::InvalidPort(number))

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use client_core::clock::ClockStep;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Probe;
+use k8s_openapi::api::core::v1::{Container, Probe};
 
 use crate::{pod, saturating_time};
 
@@ -230,6 +230,15 @@ impl ProbeWorker {
 // === impl ProbeType ===
 
 impl ProbeType {
+    /// Returns the probe of this type that a container has.
+    pub fn of(self, container: &Container) -> Option<&Probe> {
+        match self {
+            Self::Startup => container.startup_probe.as_ref(),
+            Self::Liveness => container.liveness_probe.as_ref(),
+            Self::Readiness => container.readiness_probe.as_ref(),
+        }
+    }
+
     /// Returns the name used in events.
     pub fn as_str(self) -> &'static str {
         match self {

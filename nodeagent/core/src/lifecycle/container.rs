@@ -274,16 +274,12 @@ impl ManagedContainer {
         let Some(container) = self.spec(pod) else { return };
         let is_first = self.role == ContainerType::App && self.index == 0;
         let awaited = AwaitedPorts::of(pod).filter(|_| is_first && container.startup_probe.is_none());
-        let probe_workers: Vec<ProbeWorker> = [
-            (ProbeType::Startup, &container.startup_probe),
-            (ProbeType::Liveness, &container.liveness_probe),
-            (ProbeType::Readiness, &container.readiness_probe),
-        ]
-        .into_iter()
-        .filter(|_| !matches!(self.role, ContainerType::Init | ContainerType::Ephemeral))
-        .filter_map(|(kind, probe)| Some(ProbeWorker::new(kind, probe.as_ref()?, started)))
-        .chain(awaited.map(|it| ProbeWorker::awaiting_ports(it.seconds, started)))
-        .collect();
+        let probe_workers: Vec<ProbeWorker> = [ProbeType::Startup, ProbeType::Liveness, ProbeType::Readiness]
+            .into_iter()
+            .filter(|_| !matches!(self.role, ContainerType::Init | ContainerType::Ephemeral))
+            .filter_map(|kind| Some(ProbeWorker::new(kind, kind.of(container)?, started)))
+            .chain(awaited.map(|it| ProbeWorker::awaiting_ports(it.seconds, started)))
+            .collect();
         self.probe_workers = probe_workers;
         self.update_readiness();
     }

@@ -64,10 +64,7 @@ impl PodStateMachine {
 
         let name = managed.name.clone();
         let needs_restart = result == Some(false) && kind != ProbeType::Readiness && !managed.restarting;
-        let probe_spec = managed.spec(&pod).and_then(|spec| match kind {
-            ProbeType::Startup => spec.startup_probe.as_ref(),
-            _ => spec.liveness_probe.as_ref(),
-        });
+        let probe_spec = managed.spec(&pod).and_then(|spec| kind.of(spec));
         let grace = probe_spec
             .and_then(|probe| probe.termination_grace_period_seconds)
             .map_or_else(|| pod::termination_grace_period(&pod), pod::seconds);
