@@ -10,29 +10,11 @@ use crate::pod;
 /// Error that prevents creating the container. Shown as `CreateContainerConfigError`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SecurityContextError {
-    /// `runAsUser` is 0.
-    #[error("container's runAsUser breaks non-root policy (pod: \"{pod}\", container: {container})")]
-    RunAsUser {
-        /// Name of the pod.
-        pod: String,
-        /// Name of the container.
-        container: String,
-    },
-    /// The image runs as root.
-    #[error("container has runAsNonRoot and image will run as root (pod: \"{pod}\", container: {container})")]
-    RootImage {
-        /// Name of the pod.
-        pod: String,
-        /// Name of the container.
-        container: String,
-    },
-    /// The image has a user name instead of a uid, so it is unknown whether it is root.
-    #[error(
-        "container has runAsNonRoot and image has non-numeric user ({user}), cannot verify user is non-root (pod: \"{pod}\", container: {container})"
-    )]
-    NamedUser {
-        /// User name from the image.
-        user: String,
+    /// The container would run as root, or might, in spite of `runAsNonRoot`.
+    #[error("{problem} (pod: \"{pod}\", container: {container})")]
+    NonRoot {
+        /// Message of the kubelet.
+        problem: String,
         /// Name of the pod.
         pod: String,
         /// Name of the container.
@@ -61,8 +43,12 @@ pub fn effective_security_context(
     let capabilities = container_context.capabilities.unwrap_or_default();
     let run_as_user = container_context.run_as_user.or(pod_context.run_as_user);
     let non_root = container_context.run_as_non_root.or(pod_context.run_as_non_root).unwrap_or(false);
-    if non_root && (run_as_user.is_some() || !has_named_user) {
-        check_non_root(pod, container, run_as_user, image)?;
+    if non_root
+        && (run_as_user.is_some() || !has_named_user)
+        && let Some(problem) = non_root_violation(run_as_user, image)
+    {
+        let container = container.name.clone();
+        return Err(SecurityContextError::NonRoot { problem, pod: pod::full_name(pod), container });
     }
     let profile = container_context.seccomp_profile.as_ref().or(pod_context.seccomp_profile.as_ref());
     let mut groups: Vec<i64> = pod_context.supplemental_groups.unwrap_or_default();
@@ -107,22 +93,19 @@ fn seccomp(profile: Option<&SeccompProfile>, profiles: &Path) -> Result<SeccompM
     }
 }
 
-fn check_non_root(
-    pod: &Pod,
-    container: &Container,
-    user: Option<i64>,
-    image: &Image,
-) -> Result<(), SecurityContextError> {
-    let pod = pod::full_name(pod);
-    let container = container.name.clone();
+/// Returns why `runAsNonRoot` forbids this `runAsUser`, or else the user of the image.
+fn non_root_violation(user: Option<i64>, image: &Image) -> Option<String> {
     if let Some(user) = user {
-        return if user == 0 { Err(SecurityContextError::RunAsUser { pod, container }) } else { Ok(()) };
+        return (user == 0).then(|| "container's runAsUser breaks non-root policy".to_owned());
     }
+
     let name = image.user.split(':').next().unwrap_or_default();
-    match name.parse::<i64>() {
-        Ok(0) => Err(SecurityContextError::RootImage { pod, container }),
-        Ok(_) => Ok(()),
-        Err(_) if name.is_empty() => Err(SecurityContextError::RootImage { pod, container }),
-        Err(_) => Err(SecurityContextError::NamedUser { user: name.to_owned(), pod, container }),
-    }
+    let problem = match name.parse::<i64>() {
+        Ok(uid) if uid != 0 => return None,
+        Err(_) if !name.is_empty() => {
+            format!("has non-numeric user ({name}), cannot verify user is non-root")
+        }
+        _ => "will run as root".to_owned(),
+    };
+    Some(format!("container has runAsNonRoot and image {problem}"))
 }
