@@ -134,23 +134,18 @@ pub fn resource_field_value(
         "requests" => qos::resource_quantity(requests, name),
         _ => return Err(unknown()),
     };
-    let default = |milli: bool| match (list, milli) {
-        ("limits", true) => context.node_cpu_milli,
-        ("limits", false) if name == "memory" => context.node_memory,
-        ("limits", false) if name == "ephemeral-storage" => context.node_disk,
+    let default = match (list, name) {
+        ("limits", "cpu") => context.node_cpu_milli,
+        ("limits", "memory") => context.node_memory,
+        ("limits", "ephemeral-storage") => context.node_disk,
         _ => 0,
     };
+    let amount = quantity.map_or(default, |it| qos::in_units(name, it));
+
     let divisor: Option<Quantity> = selector.divisor.as_ref().and_then(|it| it.0.parse().ok());
     let divisor = divisor.filter(|it: &Quantity| !it.is_zero());
-    let (amount, divisor_value) = if name == "cpu" {
-        (
-            quantity.map_or_else(|| default(true), |it| it.milli_value()),
-            divisor.map_or(1000, |it| it.milli_value()),
-        )
-    } else {
-        (quantity.map_or_else(|| default(false), |it| it.value()), divisor.map_or(1, |it| it.value()))
-    };
-    let divisor_value = divisor_value.max(1);
+    let unit = if name == "cpu" { 1000 } else { 1 };
+    let divisor_value = divisor.map_or(unit, |it| qos::in_units(name, it)).max(1);
     Ok((amount / divisor_value + i64::from(amount % divisor_value > 0)).to_string())
 }
 
