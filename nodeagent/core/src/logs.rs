@@ -113,28 +113,16 @@ pub fn tail_start(end: &[u8], lines: u64) -> Option<usize> {
     }
     let mut count = 0;
     let mut at = end.len();
-    while let Some(start) = line_before(end, at) {
-        let full = parse(&end[start..at]).is_none_or(|line| !line.partial);
-        if full {
+    for line in end.split_inclusive(|byte| *byte == b'\n').rev() {
+        if parse(line).is_none_or(|line| !line.partial) {
             if count == lines {
                 return Some(at);
             }
             count += 1;
         }
-        at = start;
-        if start == 0 {
-            break;
-        }
+        at -= line.len();
     }
     None
-}
-
-fn line_before(bytes: &[u8], at: usize) -> Option<usize> {
-    let body = bytes[..at].strip_suffix(b"\n").unwrap_or(&bytes[..at]);
-    if at == 0 {
-        return None;
-    }
-    Some(body.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1))
 }
 
 /// Returns the end of a container's output as termination message: the last 80 lines, at most 2048 bytes.
