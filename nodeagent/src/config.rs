@@ -15,6 +15,7 @@ use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::Taint;
 use nodeagent_core::eviction::EvictionConfig;
 use nodeagent_core::lifecycle::NodeStopReason;
+use nodeagent_core::network_files::DnsConfig;
 use nodeagent_core::node_shutdown::ShutdownGracePeriods;
 use nodeagent_core::reservation::Reserved;
 use tokio::io::DuplexStream;
@@ -172,6 +173,15 @@ impl KubeletConfig {
             network_observer: None,
             pod_fence: None,
             image_services: None,
+        }
+    }
+
+    /// Returns the current DNS settings for pods.
+    pub(crate) fn dns(&self) -> DnsConfig {
+        DnsConfig {
+            cluster_dns: self.cluster_dns.clone(),
+            cluster_domain: self.cluster_domain.clone(),
+            node_resolv_conf: self.resolv_conf.borrow().clone(),
         }
     }
 

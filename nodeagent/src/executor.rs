@@ -21,16 +21,15 @@ use k8s_openapi::api::core::v1::{Container, Pod, Service};
 use nodeagent_core::container_options::limit_resources;
 use nodeagent_core::cri_config::{self, RunContainerOptions};
 use nodeagent_core::lifecycle::{
-    CreateContainerError, LifecycleHook, PodAction, PodEvent, PodEventInfo, ReleaseVolumesError, ResizeError,
+    CreateContainerError, PodAction, PodEvent, PodEventInfo, ReleaseVolumesError, ResizeError,
     RuntimePodStatus,
 };
-use nodeagent_core::network_files::{self, DnsConfig};
-use nodeagent_core::{dra, env, pod, pod_fields, qos, security_context};
+use nodeagent_core::{dra, env, network_files, pod, pod_fields, qos, security_context};
 
 use self::sandbox::run_sandbox;
 pub(crate) use self::status_writer::{delete_pod, patch_status};
 use crate::context::{KubeletContext, until_listed};
-use crate::image_manager::{self, ImageManager};
+use crate::image_manager::ImageManager;
 use crate::kept_logs::KeptLogs;
 use crate::pod_worker::{ActionExecutor, EventQueue};
 use crate::{container_file, container_log, endpoint_drain, prober, volumes};
@@ -187,11 +186,7 @@ impl KubeletContext {
         let dir = self.pod_dir(pod.uid());
         std::fs::create_dir_all(&dir)?;
 
-        let settings = DnsConfig {
-            cluster_dns: self.config.cluster_dns.clone(),
-            cluster_domain: self.config.cluster_domain.clone(),
-            node_resolv_conf: self.config.resolv_conf.borrow().clone(),
-        };
+        let settings = self.config.dns();
         let node_hosts = if pod::host_network(pod) { self.node_hosts() } else { String::new() };
         let hosts = network_files::hosts_file(
             pod,
@@ -234,6 +229,7 @@ impl KubeletContext {
 }
 
 /// Action executor of one pod on a real node.
+#[derive(Clone)]
 pub(crate) struct PodActionExecutor {
     pub(crate) node: Arc<KubeletContext>,
     pub(crate) pods: Weak<dyn NodePods>,
@@ -243,15 +239,13 @@ pub(crate) struct PodActionExecutor {
 
 impl ActionExecutor for PodActionExecutor {
     fn perform(&self, pod: &Arc<Pod>, action: PodAction, events: &EventQueue) {
-        let node = self.node.clone();
-        let pods = self.pods.clone();
-        let pod = pod.clone();
-        let events = events.clone();
         if let PodAction::RecordEvent(event_info) = action {
-            return record_event(&node.recorder, &pod, event_info);
+            return record_event(&self.node.recorder, pod, event_info);
         }
 
-        let first_seen = self.first_seen;
+        let executor = self.clone();
+        let pod = pod.clone();
+        let events = events.clone();
         let needs_disk = !matches!(
             action,
             PodAction::Probe { .. }
@@ -261,8 +255,8 @@ impl ActionExecutor for PodActionExecutor {
         );
 
         let run = async move {
-            if let Some(event) = execute(&node, &pods, &pod, action, &events, first_seen).await {
-                node.pod_starts.lock().count(&pod, &event);
+            if let Some(event) = execute(&executor, &pod, action, &events).await {
+                executor.node.pod_starts.lock().count(&pod, &event);
                 events.send(event);
             }
         };
@@ -277,7 +271,7 @@ impl ActionExecutor for PodActionExecutor {
 }
 
 /// Records a Kubernetes Event about a pod.
-pub(crate) fn record_event(recorder: &EventRecorder, pod: &Pod, event_info: PodEventInfo) {
+fn record_event(recorder: &EventRecorder, pod: &Pod, event_info: PodEventInfo) {
     let kind = if event_info.warning { EventType::Warning } else { EventType::Normal };
     let mut event = EventInfo::new_for(pod, kind, event_info.reason, event_info.message);
     event.regarding.field_path = Some(event_info.field_path).filter(|path| !path.is_empty());
@@ -289,16 +283,15 @@ fn config_error(error: impl std::fmt::Display) -> CreateContainerError {
 }
 
 async fn execute(
-    node: &Arc<KubeletContext>,
-    pods: &Weak<dyn NodePods>,
+    executor: &PodActionExecutor,
     pod: &Arc<Pod>,
     action: PodAction,
     events: &EventQueue,
-    first_seen: Instant,
 ) -> Option<PodEvent> {
+    let PodActionExecutor { node, pods, first_seen } = executor;
     Some(match action {
         PodAction::MountVolumes => {
-            PodEvent::VolumesMounted(volumes::set_up(node, pod, Some(first_seen)).await)
+            PodEvent::VolumesMounted(volumes::set_up(node, pod, Some(*first_seen)).await)
         }
         PodAction::ReleaseVolumes => {
             PodEvent::VolumesReleased(release(node, pod.uid(), dra::uses_claims(pod)).await)
@@ -307,7 +300,9 @@ async fn execute(
             PodEvent::Unmounted(keep_logs_and_clean_up(node, pod).await.map_err(Arc::new))
         }
         PodAction::PullImage { container } => {
-            let outcome = pull_image(node, pod, &container, events, first_seen).await;
+            let on_pull = || events.send(PodEvent::Pulling { container: container.clone() });
+            let outcome =
+                ImageManager { node, pod, since: *first_seen }.ensure_images(&container, on_pull).await;
             PodEvent::ImagePulled { container, outcome }
         }
         PodAction::RunSandbox { attempt } => {
@@ -324,7 +319,7 @@ async fn execute(
         PodAction::CreateContainer { container, attempt, sandbox, image, resources } => {
             let with_resources = resources.map(|it| Arc::new(pod::with_resources(pod, &container, &it)));
             let pod = with_resources.as_ref().unwrap_or(pod);
-            let outcome = node.create_container(pod, &container, attempt, &sandbox, image, first_seen).await;
+            let outcome = node.create_container(pod, &container, attempt, &sandbox, image, *first_seen).await;
             PodEvent::Created { container, outcome }
         }
         PodAction::StartContainer { container, id } => {
@@ -339,8 +334,7 @@ async fn execute(
             return None;
         }
         PodAction::RunHook { container, id, hook, timeout } => {
-            let outcome =
-                prober::run_hook(node, pod, &container, &id, hook == LifecycleHook::PreStop, timeout).await;
+            let outcome = prober::run_hook(node, pod, &container, &id, hook, timeout).await;
             PodEvent::HookFinished { id, hook, outcome }
         }
         PodAction::Probe { container, id, kind, timeout } => {
@@ -360,23 +354,9 @@ async fn execute(
             PodEvent::StatusPatched(patch_status(&node.client, pod, body.to_string()).await)
         }
         PodAction::DeletePod { uid } => PodEvent::Deleted(delete_pod(&node.client, pod, uid).await),
-        PodAction::RecordEvent(event_info) => {
-            record_event(&node.recorder, pod, event_info);
-            return None;
-        }
+        // `perform` has recorded it, without a task.
+        PodAction::RecordEvent(_) => return None,
     })
-}
-
-/// Pulls the images of a container, unless the node has them and may use them.
-async fn pull_image(
-    node: &KubeletContext,
-    pod: &Pod,
-    container: &str,
-    events: &EventQueue,
-    first_seen: Instant,
-) -> image_manager::Outcome {
-    let on_pull = || events.send(PodEvent::Pulling { container: container.to_owned() });
-    ImageManager { node, pod, since: first_seen }.ensure_images(container, on_pull).await
 }
 
 /// Stops a container, and relists its pod, so that the worker has the exit status before it gets the result.

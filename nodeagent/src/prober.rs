@@ -14,9 +14,9 @@ use api_typed::object::Object as _;
 use api_typed::observation::ListeningSocket;
 use client::core::event_correlator::EventType;
 use cri::{ContainerId, RuntimeError};
-use k8s_openapi::api::core::v1::{Container, HTTPGetAction, LifecycleHandler, Pod, Probe};
+use k8s_openapi::api::core::v1::{Container, HTTPGetAction, Pod, Probe};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use nodeagent_core::lifecycle::HookError;
+use nodeagent_core::lifecycle::{HookError, LifecycleHook};
 use nodeagent_core::probe_worker::{ProbeResult, ProbeType};
 use nodeagent_core::{env, pod, sockets};
 
@@ -155,13 +155,15 @@ pub(crate) async fn run_hook(
     pod: &Pod,
     container: &str,
     id: &ContainerId,
-    pre_stop: bool,
+    hook: LifecycleHook,
     timeout: Duration,
 ) -> Result<(), HookError> {
     let Some(spec) = pod::container(pod, container) else { return Ok(()) };
     let lifecycle = spec.lifecycle.as_ref();
-    let handler: Option<&LifecycleHandler> =
-        lifecycle.and_then(|it| if pre_stop { it.pre_stop.as_ref() } else { it.post_start.as_ref() });
+    let handler = lifecycle.and_then(|it| match hook {
+        LifecycleHook::PostStart => it.post_start.as_ref(),
+        LifecycleHook::PreStop => it.pre_stop.as_ref(),
+    });
     let Some(handler) = handler else { return Ok(()) };
     if let Some(exec) = &handler.exec {
         let output = node.runtime.exec_sync(id, exec.command.clone().unwrap_or_default(), timeout).await?;

@@ -19,7 +19,7 @@ use http_body_util::Full;
 use k8s_openapi::api::core::v1::{Pod, Volume};
 use nodeagent_core::disk_thresholds::volume_reserve;
 use nodeagent_core::eviction::Signal;
-use nodeagent_core::network_files::{self, DnsConfig};
+use nodeagent_core::network_files;
 use nodeagent_core::pod;
 use nodeagent_core::volume::usage::VolumeUsage;
 use serving::{TEXT, respond};
@@ -132,12 +132,7 @@ async fn sockets_of(node: &KubeletContext, pod: &Pod) -> Result<Vec<ListeningSoc
 
 async fn failed_lookups(node: &KubeletContext, pod: &Pod) -> Result<Vec<FailedLookup>, ObserveError> {
     let ips = sandbox(node, pod).await?.ips;
-    let settings = DnsConfig {
-        cluster_dns: node.config.cluster_dns.clone(),
-        cluster_domain: node.config.cluster_domain.clone(),
-        node_resolv_conf: node.config.resolv_conf.borrow().clone(),
-    };
-    let search = network_files::cluster_search(pod, &settings).ok_or(ObserveError::OtherDns)?;
+    let search = network_files::cluster_search(pod, &node.config.dns()).ok_or(ObserveError::OtherDns)?;
     observer(node)?.failed_lookups(&ips, &search).ok_or(ObserveError::OtherDns)
 }
 
