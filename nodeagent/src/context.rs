@@ -19,7 +19,7 @@ use nodeagent_core::heartbeat::Acks;
 use nodeagent_core::lifecycle::{NodeSettings, NodeStopReason};
 use nodeagent_core::node_status::NodeHealth;
 use nodeagent_core::stats::StatsCollector;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::task::TaskTracker;
 
@@ -69,8 +69,9 @@ pub(crate) struct KubeletContext {
     pub(crate) acks: watch::Sender<Acks>,
     pub(crate) watchdog: Watchdog,
     pub(crate) pod_starts: Mutex<PodStartMetrics>,
-    stats: Mutex<StatsCollector>,
-    probe_metrics: Mutex<ProbeMetrics>,
+    /// Resource usage of the node and its containers.
+    pub(crate) stats: Mutex<StatsCollector>,
+    pub(crate) probe_metrics: Mutex<ProbeMetrics>,
 }
 
 /// Asks the runtime for its sandboxes, containers or images until it answers.
@@ -89,16 +90,6 @@ pub(crate) async fn until_listed<'a, T>(
 // === impl KubeletContext ===
 
 impl KubeletContext {
-    /// Returns the resource usage of the node and its containers.
-    pub(crate) fn stats(&self) -> MutexGuard<'_, StatsCollector> {
-        self.stats.lock()
-    }
-
-    /// Returns the counters of probes.
-    pub(crate) fn probe_metrics(&self) -> MutexGuard<'_, ProbeMetrics> {
-        self.probe_metrics.lock()
-    }
-
     pub(crate) fn new(
         config: KubeletConfig,
         client: Client,

@@ -339,7 +339,7 @@ async fn execute(
         }
         PodAction::Probe { container, id, kind, timeout } => {
             let outcome = prober::probe(node, pod, &container, &id, kind, timeout).await;
-            node.probe_metrics().count(pod, &container, kind, &outcome);
+            node.probe_metrics.lock().count(pod, &container, kind, &outcome);
             PodEvent::ProbeFinished { id, kind, outcome }
         }
         PodAction::Resize { container, id, admit_only } => {

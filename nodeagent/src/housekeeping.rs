@@ -30,7 +30,7 @@ pub(crate) async fn run(pods: Arc<PodManager>) {
         round = round.wrapping_add(1);
         rotate_logs(&pods).await;
         refresh_volumes(&pods, round);
-        pods.node.probe_metrics().retain(|uid| pods.workers().contains_key(uid));
+        pods.node.probe_metrics.lock().retain(|uid| pods.workers().contains_key(uid));
         if round.is_multiple_of(IMAGE_GC_ROUNDS) {
             collect_images(&pods).await;
         }
@@ -49,7 +49,7 @@ pub(crate) async fn collect_stats(pods: Arc<PodManager>) {
         match tokio::try_join!(node.runtime.node_stats(), node.runtime.stats()) {
             Ok((node_stats, containers)) => {
                 let sample = StatsSample { at, node: node_stats, containers };
-                node.stats().add_sample(started_at.elapsed(), sample.clone());
+                node.stats.lock().add_sample(started_at.elapsed(), sample.clone());
                 let handles: Vec<_> = pods.workers().values().cloned().collect();
                 pods.history.record(node, handles, sample).await;
             }
@@ -113,7 +113,7 @@ fn volume_images(pods: &PodManager) -> BTreeSet<String> {
 
 /// Removes old releases of the cluster's images, and other unused images if the disk is nearly full.
 pub(crate) async fn collect_images(pods: &PodManager) {
-    let Some(disk) = machine::disk(&pods.node.config) else { return };
+    let Some(disk) = machine::disk(&pods.node.config.data_dir) else { return };
     let runtime = &pods.node.runtime;
     let (Ok(images), Ok(containers)) = (runtime.list_images().await, runtime.list_containers().await) else {
         return;

@@ -272,8 +272,7 @@ impl LocalDisk {
 
 impl Accounts {
     fn disk(&self) -> io::Result<Observation> {
-        machine::disk_of(&self.data_dir)
-            .ok_or_else(|| io::Error::other("the free space of the disk is unknown"))
+        machine::disk(&self.data_dir).ok_or_else(|| io::Error::other("the free space of the disk is unknown"))
     }
 }
 

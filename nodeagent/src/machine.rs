@@ -28,7 +28,7 @@ pub(crate) fn machine_info(config: &KubeletConfig, runtime_version: &str) -> Mac
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let memory = config.memory_bytes.or_else(|| meminfo("MemTotal:")).unwrap_or(0);
     let threshold = config.eviction.hard.amount(Signal::MemoryAvailable, memory.unsigned_abs());
-    let bytes = disk(config).map_or(0, |disk| disk.capacity);
+    let bytes = disk(&config.data_dir).map_or(0, |disk| disk.capacity);
     let release = read_trimmed("/etc/os-release");
     let name = release.lines().find_map(|line| line.strip_prefix("PRETTY_NAME="));
     let uname = nix::sys::utsname::uname().ok();
@@ -79,7 +79,7 @@ pub(crate) fn observe(config: &KubeletConfig, below_limits: Option<u64>) -> BTre
     let inodes = nix::sys::statvfs::statvfs(&config.data_dir).ok().filter(|found| found.files() > 0);
     let observed = [
         (Signal::MemoryAvailable, memory()),
-        (Signal::NodeFsAvailable, disk(config)),
+        (Signal::NodeFsAvailable, disk(&config.data_dir)),
         (
             Signal::NodeFsInodesFree,
             inodes.map(|it| Observation { capacity: it.files(), available: it.files_available() }),
@@ -97,13 +97,8 @@ fn process_ids() -> Option<Observation> {
     Some(Observation { capacity, available: capacity.saturating_sub(used) })
 }
 
-/// Returns capacity and free space of the file system with the node's data, in bytes. `None` if unknown.
-pub(crate) fn disk(config: &KubeletConfig) -> Option<Observation> {
-    disk_of(&config.data_dir)
-}
-
-/// Returns the size and the free space of the file system with a directory.
-pub(crate) fn disk_of(dir: &Path) -> Option<Observation> {
+/// Returns capacity and free space of the file system with a directory, in bytes. `None` if unknown.
+pub(crate) fn disk(dir: &Path) -> Option<Observation> {
     let found = nix::sys::statvfs::statvfs(dir).ok()?;
     let bytes = |blocks: u64| blocks.saturating_mul(found.fragment_size());
     Some(Observation { capacity: bytes(found.blocks()), available: bytes(found.blocks_available()) })

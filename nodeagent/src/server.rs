@@ -65,19 +65,20 @@ async fn handle_request(method: &Method, path: &str, pods: &PodManager) -> Respo
         "/runningpods" => from_runtime(JSON, running_pods_json(pods).await),
         "/stats/summary" => {
             let refs = container_refs(pods).await;
-            let summary = refs.map(|refs| pods.node.stats().summary(&pods.node.config.node_name, &refs));
+            let summary = refs.map(|refs| pods.node.stats.lock().summary(&pods.node.config.node_name, &refs));
             from_runtime(JSON, summary.map(|summary| summary.to_string()))
         }
         "/metrics/resource" => {
             let refs = container_refs(pods).await;
-            from_runtime(PROMETHEUS, refs.map(|refs| resource::render(pods.node.stats().latest(), &refs)))
+            let text = refs.map(|refs| resource::render(pods.node.stats.lock().latest(), &refs));
+            from_runtime(PROMETHEUS, text)
         }
         "/metrics/cadvisor" => from_runtime(PROMETHEUS, cadvisor_metrics(pods).await),
         "/metrics/gateway" => {
             let config = &pods.node.config;
             respond(StatusCode::OK, PROMETHEUS, (config.gateway_metrics)(config.data_dir.clone()).await)
         }
-        "/metrics/probes" => respond(StatusCode::OK, PROMETHEUS, pods.node.probe_metrics().render()),
+        "/metrics/probes" => respond(StatusCode::OK, PROMETHEUS, pods.node.probe_metrics.lock().render()),
         "/metrics/slis" => respond(StatusCode::OK, PROMETHEUS, metrics::health()),
         "/metrics" => from_runtime(PROMETHEUS, agent_metrics(pods).await),
         path if let Some(rest) =

@@ -45,8 +45,6 @@ pub use self::unpublish::unmount_volumes;
 use crate::config::KubeletConfig;
 use crate::kubelet_dir::KubeletDir;
 use crate::local_disk::LocalDisk;
-use crate::object_cache::ReferencedObjects;
-use crate::token_manager::TokenManager;
 
 /// File in the node's state directory with the [`MountTable`].
 const TABLE_FILE: &str = "volume-mounts.json";
@@ -119,13 +117,6 @@ struct ClaimState {
     usage: Option<VolumeUsage>,
     /// `None` unless the claim asks to be expanded when it fills.
     fullness: Option<FullnessWatch>,
-}
-
-/// Credentials that a volume can need.
-#[derive(Clone, Copy)]
-pub(crate) struct Credentials<'a> {
-    pub(crate) objects: &'a ReferencedObjects,
-    pub(crate) tokens: &'a TokenManager,
 }
 
 /// Cause why a volume cannot be published or unpublished.

@@ -43,7 +43,7 @@ use crate::certificate_manager::CertificateError;
 use crate::context::KubeletContext;
 use crate::lazy_informer::NotSynced;
 use crate::userns_manager;
-use crate::volume_manager::{Credentials, MountError, PodVolume};
+use crate::volume_manager::{MountError, PodVolume};
 
 /// File in a pod's directory with the `volumes` of its spec, so that they can be torn down without the pod.
 const RECORD_FILE: &str = "volumes.json";
@@ -170,8 +170,7 @@ impl VolumeContext<'_> {
 
     /// Returns the volume for the volume manager.
     fn pod_volume(&self) -> PodVolume<'_> {
-        let credentials = Credentials { objects: &self.node.objects, tokens: &self.node.tokens };
-        PodVolume { pod: self.pod, name: self.name, credentials }
+        PodVolume { pod: self.pod, name: self.name, objects: &self.node.objects, tokens: &self.node.tokens }
     }
 
     /// Replaces the files of a volume whose content comes from the API.

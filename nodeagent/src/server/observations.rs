@@ -161,7 +161,7 @@ async fn usage(node: &KubeletContext, handle: &PodHandle) -> Result<PodUsage, Ob
     };
     let measured = tokio::task::spawn_blocking(read).await?;
     let containers =
-        measured.iter().map(|(metrics, it)| node.stats().usage(&it.id, &it.name, metrics)).collect();
+        measured.iter().map(|(metrics, it)| node.stats.lock().usage(&it.id, &it.name, metrics)).collect();
     let specs: &[Volume] = pod::spec(&pod).volumes.as_deref().unwrap_or_default();
     let measurements: Vec<_> = specs.iter().map(|volume| volume_usage(node, pod.uid(), volume)).collect();
     let usages = futures::future::join_all(measurements).await;

@@ -21,18 +21,21 @@ use parking_lot::Mutex;
 use serde_json::json;
 
 use super::driver::{DriverError, DriverFuture, NodeDriver, Request, blocking};
-use super::{ClaimState, Credentials, MountError, Published, VolumeManager, ownership, with_timeout};
+use super::{ClaimState, MountError, Published, VolumeManager, ownership, with_timeout};
 use crate::kubelet_dir::create_dirs;
+use crate::object_cache::ReferencedObjects;
+use crate::token_manager::TokenManager;
 
 /// Lifetime in seconds of a token for a driver that requests none.
 const TOKEN_SECONDS: i64 = 3600;
 
-/// Volume in the spec of a pod.
+/// Volume in the spec of a pod, with the sources of the credentials that it can need.
 #[derive(Clone, Copy)]
 pub(crate) struct PodVolume<'a> {
     pub(crate) pod: &'a Pod,
     pub(crate) name: &'a str,
-    pub(crate) credentials: Credentials<'a>,
+    pub(crate) objects: &'a ReferencedObjects,
+    pub(crate) tokens: &'a TokenManager,
 }
 
 fn still_in_use(pod: &str) -> MountError {
@@ -46,7 +49,7 @@ impl VolumeManager {
         let Some(reference) = storage::pod_claims(at.pod).find(|it| it.volume.name == at.name) else {
             return Ok(());
         };
-        let saved = &at.credentials.objects.saved;
+        let saved = &at.objects.saved;
         let claim: PersistentVolumeClaim =
             saved.get(at.pod, Some(at.pod.namespace()), &reference.name).await?;
         let name = spec::bound_volume(at.pod, &reference, &claim)?;
@@ -267,7 +270,7 @@ async fn publish_request(
     let mut tokens = serde_json::Map::new();
     for wanted in &policy.tokens {
         let seconds = wanted.expiration_seconds.unwrap_or(TOKEN_SECONDS);
-        let token = at.credentials.tokens.get(at.pod, &wanted.audience, seconds).await?;
+        let token = at.tokens.get(at.pod, &wanted.audience, seconds).await?;
         let status = json!({"token": &*token.value, "expirationTimestamp": token.expires_at});
         tokens.insert(wanted.audience.clone(), status);
     }
@@ -285,8 +288,7 @@ pub(super) async fn secret(
     key: Option<&ObjectKey>,
 ) -> Result<BTreeMap<String, String>, MountError> {
     let Some(key) = key else { return Ok(BTreeMap::new()) };
-    let secret =
-        at.credentials.objects.secrets.get(at.pod, &key.namespace, &key.name, Some(Instant::now())).await?;
+    let secret = at.objects.secrets.get(at.pod, &key.namespace, &key.name, Some(Instant::now())).await?;
     let secret =
         secret.ok_or_else(|| MountError::Refused(format!("secret {key} of the volume not found")))?;
     let data = secret.data.iter().flatten();

@@ -16,7 +16,9 @@ use tonic::Code;
 
 use self::fakes::{FakeApi, FakeDriver};
 use super::*;
+use crate::object_cache::ReferencedObjects;
 use crate::plugin_registry::{self, PluginHandler};
+use crate::token_manager::TokenManager;
 
 const NODE: &str = "/api/v1/nodes/n";
 const CLAIM: &str = "/api/v1/namespaces/shop/persistentvolumeclaims/data";
@@ -78,7 +80,7 @@ impl TestNode {
         let pod: Pod = serde_json::from_value(pod).unwrap();
         let objects = &ReferencedObjects::new(&self.api.client(), None);
         let tokens = &TokenManager::new(self.api.client(), objects.saved.clone());
-        let at = PodVolume { pod: &pod, name: "v", credentials: Credentials { objects, tokens } };
+        let at = PodVolume { pod: &pod, name: "v", objects, tokens };
         let outcome = match &pod.spec.as_ref().unwrap().volumes.as_ref().unwrap()[0].csi {
             Some(source) => {
                 self.manager.set_up_inline(at, VolumeSpec::of_inline_csi(&pod, "v", source)).await
