@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_typed::object::Object as _;
-use cri::{ContainerState, ContainerStatus, ExecRequest, RuntimeError, SandboxId};
+use cri::{ContainerId, ContainerState, ExecRequest, RuntimeError, SandboxId};
 use futures::StreamExt as _;
 use nodeagent_core::pod;
 use proto::tunnel::{
@@ -38,13 +38,6 @@ const IMAGE_BUFFER_BYTES: usize = 256 * 1024;
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 type Frames = mpsc::Sender<Frame>;
-
-/// Converts a channel receiver to a stream.
-fn into_stream(receiver: mpsc::Receiver<Frame>) -> impl futures::Stream<Item = Frame> + Send {
-    futures::stream::unfold(receiver, |mut receiver| async {
-        receiver.recv().await.map(|item| (item, receiver))
-    })
-}
 
 /// Error of a session: HTTP status code and message.
 struct HttpError(u32, String);
@@ -118,8 +111,8 @@ async fn serve_session(
     session_request: SessionRequest,
     pods: Arc<PodManager>,
 ) -> Result<(), tonic::Status> {
-    let (frames, out) = mpsc::channel(16);
-    let mut request = Request::new(into_stream(out));
+    let (frames, mut out) = mpsc::channel(16);
+    let mut request = Request::new(futures::stream::poll_fn(move |cx| out.poll_recv(cx)));
     request.metadata_mut().insert("orlop-session", session_request.session.into());
     let mut incoming = client.session(request).await?.into_inner();
 
@@ -161,16 +154,14 @@ async fn serve_request(
     let netns = pods.node.config.netns.as_deref();
     match request {
         Some(session_request::Request::Exec(exec)) => {
-            let (_, status) =
-                find_running_container(pods, &exec.namespace, &exec.pod, &exec.uid, &exec.container)?;
+            let id = running_container(pods, &exec.namespace, &exec.pod, &exec.uid, &exec.container)?;
             let config =
                 ExecRequest { command: exec.command, stdin: exec.stdin, tty: exec.tty, terminal_size: None };
-            exec::run(&*pods.node.runtime, &status.id, config, incoming, frames).await
+            exec::run(&*pods.node.runtime, &id, config, incoming, frames).await
         }
         Some(session_request::Request::Attach(attach)) => {
-            let (_, status) =
-                find_running_container(pods, &attach.namespace, &attach.pod, &attach.uid, &attach.container)?;
-            let session = pods.node.runtime.attach(&status.id).await.map_err(to_http_error)?;
+            let id = running_container(pods, &attach.namespace, &attach.pod, &attach.uid, &attach.container)?;
+            let session = pods.node.runtime.attach(&id).await.map_err(to_http_error)?;
             exec::attach(session, incoming, frames).await
         }
         Some(session_request::Request::Logs(request)) => logs::read(pods, request, incoming, frames).await,
@@ -181,29 +172,27 @@ async fn serve_request(
                 .map_err(|_| HttpError(400, format!("{:?} is not an IP address", dial.address)))?;
             let port = u16::try_from(dial.port).map_err(|_| HttpError(400, "invalid port".into()))?;
             let stream = netns_tcp::connect(netns, SocketAddr::new(ip, port), CONNECT_TIMEOUT).await;
-            copy_bidirectional(stream, incoming, frames).await
+            copy_bidirectional(stream.map_err(|error| HttpError(502, error.to_string()))?, incoming, frames)
+                .await
         }
         Some(session_request::Request::PortForward(forward)) => {
-            let handle = pods
-                .find(&forward.namespace, &forward.pod, &forward.uid)
-                .ok_or_else(|| not_found(&forward.pod))?;
+            let handle = find_pod(pods, &forward.namespace, &forward.pod, &forward.uid)?;
             let port = u16::try_from(forward.port).map_err(|_| HttpError(400, "invalid port".into()))?;
-            copy_bidirectional(Ok(connect_to_pod(pods, &handle, port).await?), incoming, frames).await
+            copy_bidirectional(connect_to_pod(pods, &handle, port).await?, incoming, frames).await
         }
         Some(session_request::Request::KubeletApi(_)) => {
             let (client_io, server_io) = tokio::io::duplex(CHUNK_BYTES);
             let _serving = AbortOnDropHandle::new(tokio::spawn(server::serve(server_io, pods.clone())));
-            copy_bidirectional(Ok(client_io), incoming, frames).await
+            copy_bidirectional(client_io, incoming, frames).await
         }
         Some(session_request::Request::Blobs(_)) => {
             let (client_io, server_io) = tokio::io::duplex(IMAGE_BUFFER_BYTES);
             // The task exits when the connection is closed, after it has cleaned up.
             tokio::spawn(image_services(pods)?.serve_blobs(server_io));
-            copy_bidirectional(Ok(client_io), incoming, frames).await
+            copy_bidirectional(client_io, incoming, frames).await
         }
         Some(session_request::Request::Build(build)) => {
-            let handle =
-                pods.find(&build.namespace, &build.pod, &build.uid).ok_or_else(|| not_found(&build.pod))?;
+            let handle = find_pod(pods, &build.namespace, &build.pod, &build.uid)?;
             let sandbox = ready_sandbox(pods, &handle).await?;
             let pod = RunningBuildPod::new(pods.node.clone(), handle.pod(), sandbox)
                 .await
@@ -211,7 +200,7 @@ async fn serve_request(
 
             let (client_io, server_io) = tokio::io::duplex(IMAGE_BUFFER_BYTES);
             tokio::spawn(image_services(pods)?.serve_build(Arc::new(pod), server_io));
-            copy_bidirectional(Ok(client_io), incoming, frames).await
+            copy_bidirectional(client_io, incoming, frames).await
         }
         None => Err(HttpError(501, "this version of the node agent does not support the request".into())),
     }
@@ -233,8 +222,9 @@ async fn ready_sandbox(pods: &PodManager, handle: &PodHandle) -> Result<SandboxI
         .ok_or_else(|| HttpError(500, format!("failed to find sandbox of pod {}", pod.name())))
 }
 
-fn not_found(pod: &str) -> HttpError {
-    HttpError(404, format!("pods \"{pod}\" not found on this node"))
+fn find_pod(pods: &PodManager, namespace: &str, name: &str, uid: &str) -> Result<PodHandle, HttpError> {
+    let not_found = || HttpError(404, format!("pods \"{name}\" not found on this node"));
+    pods.find(namespace, name, uid).ok_or_else(not_found)
 }
 
 fn to_http_error(error: RuntimeError) -> HttpError {
@@ -249,22 +239,21 @@ fn default_container(pod: &k8s_openapi::api::core::v1::Pod, named: &str) -> Stri
     if named.is_empty() { first } else { named.to_owned() }
 }
 
-fn find_running_container(
+fn running_container(
     pods: &PodManager,
     namespace: &str,
     name: &str,
     uid: &str,
     container: &str,
-) -> Result<(PodHandle, ContainerStatus), HttpError> {
-    let handle = pods.find(namespace, name, uid).ok_or_else(|| not_found(name))?;
+) -> Result<ContainerId, HttpError> {
+    let handle = find_pod(pods, namespace, name, uid)?;
     let container = default_container(&handle.pod(), container);
-    let status = {
-        let state_machine = handle.state_machine();
-        state_machine.container_instances(&container).and_then(|(current, _)| current.cloned())
-    };
 
-    match status {
-        Some(status) if matches!(status.state, ContainerState::Running { .. }) => Ok((handle, status)),
+    let state_machine = handle.state_machine();
+    match state_machine.container_instances(&container) {
+        Some((Some(status), _)) if matches!(status.state, ContainerState::Running { .. }) => {
+            Ok(status.id.clone())
+        }
         _ => Err(HttpError(500, format!("container not found (\"{container}\")"))),
     }
 }
@@ -295,11 +284,10 @@ async fn connect_to_pod(pods: &PodManager, handle: &PodHandle, port: u16) -> Res
 /// Copies data between a TCP connection and the tunnel until the server closes the session or the connection fails.
 /// Each direction can be closed separately.
 async fn copy_bidirectional(
-    stream: std::io::Result<impl AsyncRead + AsyncWrite>,
+    stream: impl AsyncRead + AsyncWrite,
     mut incoming: mpsc::Receiver<Frame>,
     frames: &Frames,
 ) -> Result<(), HttpError> {
-    let stream = stream.map_err(|error| HttpError(502, error.to_string()))?;
     send(frames, frame::Frame::Ready(true)).await;
 
     let (mut read, mut write) = tokio::io::split(stream);

@@ -9,7 +9,7 @@ use nodeagent_core::logs::LogOptions;
 use proto::tunnel::{Frame, Logs, frame};
 use tokio::sync::mpsc;
 
-use super::{Frames, HttpError, default_container, not_found, send};
+use super::{Frames, HttpError, default_container, find_pod, send};
 use crate::container_log;
 use crate::pod_manager::{MAX_LOG_FOLLOWERS, PodManager};
 use crate::pod_worker::PodHandle;
@@ -21,32 +21,26 @@ pub(super) async fn read(
     incoming: mpsc::Receiver<Frame>,
     frames: &Frames,
 ) -> Result<(), HttpError> {
-    let handle =
-        pods.find(&request.namespace, &request.pod, &request.uid).ok_or_else(|| not_found(&request.pod))?;
+    let handle = find_pod(pods, &request.namespace, &request.pod, &request.uid)?;
     let pod = handle.pod();
     let container = default_container(&pod, &request.container);
     let status = find_container(&handle, &container, &request)?;
     let path = pods.node.logs.path(&pod, &container, status.attempt);
     let log_options = log_options(&request);
     let follow = request.follow;
-    let permit = match follow {
-        true => Some(pods.log_followers.clone().try_acquire_owned().map_err(|_| {
-            HttpError(
-                429,
-                format!("{MAX_LOG_FOLLOWERS} logs are already being followed on this node; try again later"),
-            )
-        })?),
-        false => None,
-    };
+    let permit =
+        follow.then(|| pods.log_followers.clone().try_acquire_owned()).transpose().map_err(|_| {
+            let message =
+                format!("{MAX_LOG_FOLLOWERS} logs are already being followed on this node; try again later");
+            HttpError(429, message)
+        })?;
     send(frames, frame::Frame::Ready(true)).await;
     let (sender, chunks) = mpsc::channel::<Vec<u8>>(4);
     let has_ended = move || {
         let state_machine = handle.state_machine();
-        let current = state_machine
-            .container_instances(&container)
-            .and_then(|(current, _)| current.map(|it| (it.id.clone(), it.state.clone())));
+        let current = state_machine.container_instances(&container).and_then(|(current, _)| current);
         let is_running = current
-            .is_some_and(|(id, state)| id == status.id && !matches!(state, ContainerState::Exited { .. }));
+            .is_some_and(|it| it.id == status.id && !matches!(it.state, ContainerState::Exited { .. }));
         !is_running || state_machine.state() == PodWorkerState::Removed
     };
     let reader = tokio::task::spawn_blocking(move || {
@@ -71,17 +65,11 @@ fn find_container(handle: &PodHandle, container: &str, request: &Logs) -> Result
     let (current, previous) = state_machine
         .container_instances(container)
         .ok_or_else(|| HttpError(400, format!("container {container} is not valid for pod {pod}")))?;
-    let chosen = if request.previous { previous } else { current };
-    chosen.cloned().ok_or_else(|| {
-        HttpError(
-            400,
-            if request.previous {
-                format!("previous terminated container \"{container}\" in pod \"{pod}\" not found")
-            } else {
-                state_machine.missing_log_reason(container)
-            },
-        )
-    })
+    if request.previous {
+        let missing = || format!("previous terminated container \"{container}\" in pod \"{pod}\" not found");
+        return previous.cloned().ok_or_else(|| HttpError(400, missing()));
+    }
+    current.cloned().ok_or_else(|| HttpError(400, state_machine.missing_log_reason(container)))
 }
 
 /// Converts the request to log options.
