@@ -54,9 +54,7 @@ pub(crate) fn write(
     let new_version = new_version.keep();
     let name = new_version.file_name().unwrap_or_default();
     let next = dir.join(NEW_DATA_DIR);
-    if fs::symlink_metadata(&next).is_ok() {
-        fs::remove_file(&next)?;
-    }
+    hostfile::ignore_not_found(fs::remove_file(&next))?;
     symlink(name, &next)?;
     fs::rename(&next, dir.join(DATA_DIR))?;
     update_symlinks(dir, files)?;
@@ -76,13 +74,11 @@ fn is_version(target: &Path) -> bool {
 }
 
 fn is_unchanged(new_version: &Path, files: &VolumePayload) -> bool {
-    let mut found = 0;
     let all_there = files.iter().all(|(path, file)| {
-        found += 1;
         container_file::read(&new_version.join(path), file.content.len() as u64 + 1)
             .is_ok_and(|content| content == file.content)
     });
-    all_there && count_files(new_version) == found
+    all_there && count_files(new_version) == files.len()
 }
 
 fn count_files(dir: &Path) -> usize {
