@@ -150,7 +150,7 @@ async fn register_until_done(
 
 async fn register(handlers: &[&dyn PluginHandler], socket: &Path) -> Result<(), RegisterError> {
     let info = unix_grpc::call(socket, GET_INFO, InfoRequest {}, CALL_TIMEOUT).await?;
-    let outcome = match handler_for(handlers, &info.r#type) {
+    let outcome = match handlers.iter().find(|handler| handler.plugin_type() == info.r#type) {
         Some(handler) => handler.register(socket, info).await.map_err(RegisterError::Refused),
         None => Err(RegisterError::UnsupportedType(info.r#type)),
     };
@@ -163,10 +163,6 @@ async fn register(handlers: &[&dyn PluginHandler], socket: &Path) -> Result<(), 
     let status = RegistrationStatus { plugin_registered: outcome.is_ok(), error };
     let notified = unix_grpc::call(socket, NOTIFY_REGISTRATION_STATUS, status, CALL_TIMEOUT).await;
     outcome.and(notified.map(drop).map_err(RegisterError::Registrar))
-}
-
-fn handler_for<'a>(handlers: &[&'a dyn PluginHandler], plugin_type: &str) -> Option<&'a dyn PluginHandler> {
-    handlers.iter().copied().find(|handler| handler.plugin_type() == plugin_type)
 }
 
 fn sockets(dir: &Path) -> Vec<Socket> {

@@ -22,7 +22,6 @@ mod tests;
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use api_typed::object::Object as _;
@@ -198,14 +197,6 @@ impl PodStateMachine {
     /// Returns the latest version of the pod.
     pub fn pod(&self) -> &Arc<Pod> {
         &self.pod
-    }
-
-    /// Returns the IP of the pod's sandbox, or that of the node with `hostNetwork`.
-    pub fn address(&self) -> Option<IpAddr> {
-        if pod::host_network(&self.pod) {
-            return self.settings.host_ips.first().copied();
-        }
-        self.current_sandbox().and_then(|sandbox| sandbox.status.ips.first().copied())
     }
 
     /// Returns the current and the previous instance of a container.

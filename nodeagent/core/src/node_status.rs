@@ -116,13 +116,9 @@ pub fn status(
     now: Timestamp,
 ) -> NodeStatus {
     let conditions = conditions(health, old.and_then(|it| it.conditions.as_deref()).unwrap_or_default(), now);
-    let mut addresses: Vec<_> = machine
-        .addresses
-        .iter()
-        .map(|ip| NodeAddress { address: ip.to_string(), type_: "InternalIP".into() })
-        .collect();
-    let external = machine.external_addresses.iter();
-    addresses.extend(external.map(|ip| NodeAddress { address: ip.to_string(), type_: "ExternalIP".into() }));
+    let address = |ip: &IpAddr, kind: &str| NodeAddress { address: ip.to_string(), type_: kind.to_owned() };
+    let mut addresses: Vec<_> = machine.addresses.iter().map(|ip| address(ip, "InternalIP")).collect();
+    addresses.extend(machine.external_addresses.iter().map(|ip| address(ip, "ExternalIP")));
     addresses.push(NodeAddress { address: machine.name.clone(), type_: "Hostname".into() });
     NodeStatus {
         addresses: Some(addresses),

@@ -106,7 +106,6 @@ impl Nodes<'_> {
         let mut config = KubeletConfig::new(name, PathBuf::from("/"), vec![node_ip(index)]);
         config.cpu_milli = Some(32_000);
         config.memory_bytes = Some(64 << 30);
-        config.max_pods = 110;
         let machine = machine::machine_info(&config, HOLLOW_RUNTIME);
         (config, machine)
     }

@@ -22,7 +22,9 @@ impl PodStateMachine {
         if self.state == PodWorkerState::Restoring {
             return Some(LocalPod::Unknown);
         }
-        let address = self.current_sandbox().and(self.address())?;
+        let sandbox = self.current_sandbox()?;
+        let ips = if pod::host_network(&self.pod) { &self.settings.host_ips } else { &sandbox.status.ips };
+        let address = *ips.first()?;
         let is_ready = self.containers.iter().all(|managed| managed.ready || !managed.affects_readiness());
         Some(LocalPod::Running { address, is_ready: is_ready && self.readiness_gates().0 })
     }
