@@ -22,7 +22,6 @@ mod tests;
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use api_typed::object::Object as _;
@@ -42,6 +41,7 @@ pub use self::interface::{
 };
 use self::retry::RetryState;
 pub use self::status_patch::{status_patch, strategic_list};
+use crate::admission::AdmitRejection;
 pub use crate::admission::ResizeError;
 use crate::{pod, saturating_time};
 
@@ -178,7 +178,10 @@ impl PodStateMachine {
 
     /// Returns whether all containers have stopped and will not be started again.
     pub fn is_stopped(&self) -> bool {
-        self.is_terminal()
+        matches!(
+            self.state,
+            PodWorkerState::Terminated | PodWorkerState::CleaningUp | PodWorkerState::Removed
+        )
     }
 
     /// Returns whether the first attempt to release the pod's volumes and devices has not ended yet.
@@ -194,14 +197,6 @@ impl PodStateMachine {
     /// Returns the latest version of the pod.
     pub fn pod(&self) -> &Arc<Pod> {
         &self.pod
-    }
-
-    /// Returns the IP of the pod's sandbox, or that of the node with `hostNetwork`.
-    pub fn address(&self) -> Option<IpAddr> {
-        if pod::host_network(&self.pod) {
-            return self.settings.host_ips.first().copied();
-        }
-        self.current_sandbox().and_then(|sandbox| sandbox.status.ips.first().copied())
     }
 
     /// Returns the current and the previous instance of a container.
@@ -278,7 +273,7 @@ impl PodStateMachine {
         match event {
             PodEvent::PodUpdated(pod) => self.pod_updated(pod),
             PodEvent::PodRemoved => self.removed_from_api = true,
-            PodEvent::Rejected { reason, message } => self.reject(reason, message),
+            PodEvent::Rejected(rejection) => self.reject(rejection),
             PodEvent::Evicted(eviction) => self.evict(eviction, now),
             PodEvent::Relisted(relist) => self.relisted(relist, now),
             PodEvent::VolumesMounted(outcome) => self.volumes_mounted(outcome, now),
@@ -296,7 +291,6 @@ impl PodStateMachine {
                     sandbox.removed.complete(outcome.is_ok(), now);
                 }
             }
-            PodEvent::Resized { id, outcome } => self.container_resized(&id, outcome, now),
             PodEvent::EndpointsDrained => self.drain_until = self.drain_until.map(|_| now),
             PodEvent::StatusPatched(outcome) => self.status_patched(outcome, now),
             PodEvent::Deleted(outcome) => self.delete.complete(outcome.is_ok(), now),
@@ -340,7 +334,7 @@ impl PodStateMachine {
         self.pod = pod;
     }
 
-    fn reject(&mut self, reason: String, message: String) {
+    fn reject(&mut self, AdmitRejection { reason, message }: AdmitRejection) {
         self.record_event(true, reason.clone(), message.clone(), None);
         self.failure = Some(PodFailure { reason, message, kind: FailureKind::Rejected });
     }

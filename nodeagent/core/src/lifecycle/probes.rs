@@ -1,6 +1,5 @@
 //! Starts the probes of a pod's containers, and acts on their results.
 
-use cri::ContainerId;
 use jiff::Timestamp;
 
 use super::{PodAction, PodStateMachine, PodWorkerState};
@@ -48,12 +47,11 @@ impl PodStateMachine {
 
     pub(super) fn probe_finished(
         &mut self,
-        id: &ContainerId,
+        index: usize,
         kind: ProbeType,
         outcome: &ProbeResult,
         now: Timestamp,
     ) {
-        let Some(index) = self.find_instance(id) else { return };
         let pod = self.pod.clone();
         let managed = &mut self.containers[index];
         let Some(worker) = managed.probe_workers.iter_mut().find(|worker| worker.kind() == kind) else {
@@ -66,10 +64,7 @@ impl PodStateMachine {
 
         let name = managed.name.clone();
         let needs_restart = result == Some(false) && kind != ProbeType::Readiness && !managed.restarting;
-        let probe_spec = managed.spec(&pod).and_then(|spec| match kind {
-            ProbeType::Startup => spec.startup_probe.as_ref(),
-            _ => spec.liveness_probe.as_ref(),
-        });
+        let probe_spec = managed.spec(&pod).and_then(|spec| kind.of(spec));
         let grace = probe_spec
             .and_then(|probe| probe.termination_grace_period_seconds)
             .map_or_else(|| pod::termination_grace_period(&pod), pod::seconds);

@@ -11,7 +11,8 @@
 use std::collections::BTreeMap;
 
 use api_typed::condition::{self, Condition as _, HasConditions as _};
-use cri::{ContainerId, SandboxId};
+use api_typed::pod::container_statuses;
+use cri::SandboxId;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod, PodCondition, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
@@ -172,8 +173,7 @@ impl PodStateMachine {
         if self.pod.true_condition(IN_PROGRESS).is_none() {
             return;
         }
-        let status = pod::status(&self.pod);
-        for reported in status.init_container_statuses.iter().chain(&status.container_statuses).flatten() {
+        for reported in container_statuses(&self.pod) {
             let was_running = reported.state.as_ref().is_some_and(|it| it.running.is_some());
             let last = reported.last_state.as_ref().and_then(|it| it.terminated.as_ref());
             for managed in self.containers.iter_mut().filter(|it| *it.name == *reported.name) {
@@ -189,11 +189,10 @@ impl PodStateMachine {
 
     pub(super) fn container_resized(
         &mut self,
-        id: &ContainerId,
+        index: usize,
         outcome: Result<(), ResizeError>,
         now: Timestamp,
     ) {
-        let Some(index) = self.find_instance(id) else { return };
         let managed = &mut self.containers[index];
         let step = managed.resize.step;
         let error = match outcome {
@@ -237,7 +236,7 @@ impl PodStateMachine {
         let in_progress =
             resizing().any(|managed| !managed.resize.error.as_ref().is_some_and(ResizeError::is_pending));
         for (kind, is_true, error) in
-            [(PENDING, pending.is_some(), pending), (IN_PROGRESS, in_progress && !self.is_terminal(), failed)]
+            [(PENDING, pending.is_some(), pending), (IN_PROGRESS, in_progress && !self.is_stopped(), failed)]
         {
             if !is_true {
                 condition::remove(conditions, kind);
