@@ -47,9 +47,9 @@ use crate::backup_key;
 pub use crate::backup_key::TARGET_VARIABLE;
 pub use crate::restored_cluster::RestoreModeArgs;
 use crate::{blocking, local_error};
+use kubectl::RunningCommand;
 use kubectl::client_config::{CliSession, GlobalArgs};
 use kubectl::error::{Error, Result};
-use kubectl::{RunningCommand, tabwriter};
 
 /// Subcommands of `orlop backup` that need no data directory.
 #[derive(Subcommand, Debug)]
@@ -308,6 +308,5 @@ fn inspect(arguments: SourceArgs) -> anyhow::Result<()> {
     };
     let members: Vec<String> = contents.state.members.iter().map(name).collect();
     kubectl::report!("servers: {}", members.join(", "));
-    std::io::stdout().lock().write_all(tabwriter::align(&text, tabwriter::TABLE).as_bytes())?;
-    Ok(())
+    Ok(crate::print_table(&text)?)
 }

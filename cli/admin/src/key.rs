@@ -3,7 +3,6 @@
 pub(crate) mod leaked;
 mod wireguard;
 
-use std::io::Write as _;
 use std::time::Duration;
 
 use api::flag_duration::parse_duration;
@@ -14,9 +13,9 @@ use client::Client;
 use http::Method;
 use serde_json::Value;
 
+use kubectl::RunningCommand;
 use kubectl::client_config::{CliSession, GlobalArgs, refresh_servers};
 use kubectl::error::{Error, Result};
-use kubectl::{RunningCommand, tabwriter};
 
 /// How often the progress of a rotation is checked.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -135,8 +134,7 @@ async fn list(arguments: &KeyListArgs) -> Result<()> {
         text.push_str(&format!("{line}\n"));
     }
     text.extend(wireguard::list_line(&session).await?);
-    std::io::stdout().lock().write_all(tabwriter::align(&text, tabwriter::TABLE).as_bytes())?;
-    Ok(())
+    crate::print_table(&text)
 }
 
 async fn status(session: &CliSession) -> Result<KeyringStatus> {

@@ -24,9 +24,12 @@ pub mod upgrade;
 pub mod volume;
 pub mod why;
 
+use std::io::Write as _;
+
 use futures::future::BoxFuture;
 use kubectl::client_config::CliSession;
 use kubectl::error::Error;
+use kubectl::tabwriter;
 
 /// Converts an error of a local operation, such as reading a file, with its causes.
 pub fn local_error(error: impl Into<anyhow::Error>) -> Error {
@@ -47,6 +50,11 @@ fn run_blocking(
     command: Box<dyn FnOnce() -> anyhow::Result<()> + Send>,
 ) -> BoxFuture<'static, Result<(), Error>> {
     Box::pin(async { tokio::task::spawn_blocking(command).await.map_err(local_error)?.map_err(local_error) })
+}
+
+/// Prints lines whose cells are separated by tabs, as a table.
+fn print_table(text: &str) -> Result<(), Error> {
+    Ok(std::io::stdout().write_all(tabwriter::align(text, tabwriter::TABLE).as_bytes())?)
 }
 
 /// Returns the cluster of a session, for work on its volumes.

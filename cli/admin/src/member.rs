@@ -1,17 +1,15 @@
 //! `orlop member`: manages the control plane servers (Raft members) of a cluster.
 
-use std::io::Write as _;
-
 use api_admin::{MEMBERS, MemberInfo};
 use clap::{Args, Subcommand};
 use client::Client;
 use http::Method;
-use serde_json::Value;
+use serde_json::{Value, json};
 
+use kubectl::RunningCommand;
 use kubectl::client_config::{CliSession, GlobalArgs};
 use kubectl::error::{Error, Result};
 use kubectl::printers::write_json;
-use kubectl::{RunningCommand, tabwriter};
 
 /// Subcommands of `orlop member` that need no data directory.
 #[derive(Subcommand, Debug)]
@@ -72,10 +70,8 @@ async fn members(session: &CliSession) -> Result<Vec<MemberInfo>> {
 async fn list(arguments: &MemberListArgs) -> Result<()> {
     let session = CliSession::open(&arguments.connection, "orlop").await?;
     let members = members(&session).await?;
-    let mut out = std::io::stdout().lock();
     if arguments.output.is_some() {
-        let value = serde_json::to_value(&members).map_err(|error| Error::Message(error.to_string()))?;
-        return write_json(&value, &mut out);
+        return write_json(&json!(members), &mut std::io::stdout().lock());
     }
     let mut text = "ID\tNAME\tROLE\tLEADER\tADDRESS\tAPPLIED\n".to_owned();
     for member in members {
@@ -86,8 +82,7 @@ async fn list(arguments: &MemberListArgs) -> Result<()> {
             member.id, member.name, member.role, member.address
         ));
     }
-    out.write_all(tabwriter::align(&text, tabwriter::TABLE).as_bytes())?;
-    Ok(())
+    crate::print_table(&text)
 }
 
 /// Sends a request about one member. `done` is the end of the message after success.

@@ -17,9 +17,9 @@ use client::params::{DeleteOptions, ListParams, WriteParams};
 use futures::future::BoxFuture;
 use http::Method;
 use jiff::{SignedDuration, Timestamp};
+use kubectl::RunningCommand;
 use kubectl::client_config::{CliSession, GlobalArgs, text_at};
 use kubectl::error::{Error, Result};
-use kubectl::{RunningCommand, tabwriter};
 use overlay::status::NetworkStatus;
 use rand::Rng;
 use serde_json::{Value, json};
@@ -214,8 +214,7 @@ async fn list(arguments: &TokenListArgs) -> Result<()> {
         let expires = if expires.is_empty() { "never" } else { &expires };
         text.push_str(&format!("{}\t{role}\t{expires}\n", data("token-id")));
     }
-    std::io::stdout().lock().write_all(tabwriter::align(&text, tabwriter::TABLE).as_bytes())?;
-    Ok(())
+    crate::print_table(&text)
 }
 
 fn decode_base64(base64: &str) -> String {

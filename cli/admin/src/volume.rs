@@ -1,7 +1,6 @@
 //! `orlop volume`: moves local volumes between nodes, and recovers their replaced files.
 
 use std::collections::BTreeSet;
-use std::io::Write as _;
 
 use backup::{Cluster, Lags};
 use backup_core::volume_file::Choice;
@@ -9,8 +8,8 @@ use clap::{Args, Subcommand};
 use client::Client;
 use explain_types::review::Question;
 use jiff::Timestamp;
+use kubectl::RunningCommand;
 use kubectl::client_config::{CliSession, GlobalArgs};
-use kubectl::{RunningCommand, tabwriter};
 
 use crate::plan_output::PlanOutputArgs;
 use crate::{blocking, cluster_of};
@@ -155,7 +154,7 @@ fn list_replaced(cluster: &Cluster, namespace: &str, claim: &str) -> anyhow::Res
         let time = time.filter(|_| file.has_time()).map_or("<unknown>".to_owned(), |it| it.to_string());
         text.push_str(&format!("{}\t{}\t{time}\t{claim}\t{kept}\n", file.number, file.node));
     }
-    std::io::stdout().lock().write_all(tabwriter::align(&text, tabwriter::TABLE).as_bytes())?;
+    crate::print_table(&text)?;
     kubectl::report!("nothing was changed; use one of these files with --file");
     Ok(())
 }

@@ -1,12 +1,9 @@
 //! `orlop backup list`, `verify`, `check` and `delete`, which need a repository but no cluster.
 
-use std::io::Write as _;
-
 use anyhow::{Result, ensure};
 use backup::{Backup, Check, Mode, Repository};
 use clap::Args;
 use kubectl::client_config::GlobalArgs;
-use kubectl::tabwriter;
 
 use super::RepositoryArgs;
 use super::repository::age;
@@ -76,7 +73,7 @@ pub(super) fn list(ListArgs { source, .. }: ListArgs) -> Result<()> {
             backup.cluster()
         ));
     }
-    std::io::stdout().lock().write_all(tabwriter::align(&text, tabwriter::TABLE).as_bytes())?;
+    crate::print_table(&text)?;
     for damage in &catalog.unreadable {
         kubectl::report!("{damage}");
     }

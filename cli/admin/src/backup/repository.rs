@@ -2,8 +2,6 @@
 
 pub(super) mod restore_data;
 
-use std::io::Write as _;
-
 use anyhow::Context as _;
 use api::time::human_duration;
 use api_typed::size::human_size;
@@ -18,7 +16,6 @@ use k8s_openapi::Resource as _;
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolume};
 use kubectl::client_config::{CliSession, GlobalArgs};
 use kubectl::error::Result;
-use kubectl::tabwriter;
 use kubectl::terminal_text::escape_cell;
 
 use super::{BackupContents, RepositoryArgs};
@@ -159,7 +156,7 @@ fn print_report(report: &Report, is_plan: bool, output: &PlanOutputArgs) -> anyh
         for row in report.rows(is_plan) {
             text.push_str(&format!("{}\n", row.map(escape_cell).join("\t")));
         }
-        std::io::stdout().lock().write_all(tabwriter::align(&text, tabwriter::TABLE).as_bytes())?;
+        crate::print_table(&text)?;
     }
 
     kubectl::report!("{}{}", if is_plan { "plan: " } else { "" }, report.totals(is_plan));
