@@ -17,6 +17,7 @@ pub mod node;
 pub mod plan;
 pub mod plan_output;
 mod restored_cluster;
+mod secrets;
 mod server_addresses;
 pub mod status;
 pub mod token;

@@ -3,12 +3,14 @@
 use api_admin::logins::{CREATOR_KEY, Login, NAMESPACE, SECRET_TYPE, USER_KEY, id, object_name};
 use api_typed::object::ObjectKey;
 use client::core::object::{ObjectRef, RestMapping};
-use client::params::{DeleteOptions, ListParams};
+use client::params::DeleteOptions;
 use client::{Client, ClientError};
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::api::rbac::v1::RoleBinding;
 use kubectl::error::Result;
 use kubectl::report;
+
+use crate::secrets;
 
 /// Record of a login that is not revoked.
 pub struct Record {
@@ -22,9 +24,7 @@ pub struct Record {
 
 /// Returns all logins that are not revoked.
 pub async fn list(client: &Client) -> Result<Vec<Record>> {
-    let params = ListParams::all().fields(format!("type={SECRET_TYPE}"));
-    let secrets = client.list::<Secret>(Some(NAMESPACE), &params).await?.items;
-    Ok(secrets.iter().filter_map(Record::of).collect())
+    Ok(secrets::of_type(client, SECRET_TYPE).await?.iter().filter_map(Record::of).collect())
 }
 
 /// Revokes a login, unless it is revoked already, and deletes the RoleBinding of a CI job.
@@ -83,10 +83,9 @@ impl Record {
             return None;
         }
 
-        let text = |key: &str| Some(String::from_utf8_lossy(&secret.data.as_ref()?.get(key)?.0).into_owned());
         Some(Record {
-            login: Login { user: text(USER_KEY)?, uid },
-            creator: text(CREATOR_KEY)?,
+            login: Login { user: secrets::text(secret, USER_KEY)?, uid },
+            creator: secrets::text(secret, CREATOR_KEY)?,
             created: metadata.creation_timestamp.as_ref()?.0.to_string(),
         })
     }

@@ -9,21 +9,22 @@ use std::time::Duration;
 use admin_client::JoinToken;
 use api::flag_duration::parse_duration;
 use api_admin::bootstrap_token;
-use api_typed::object::ObjectKey;
 use clap::{Args, Subcommand};
 use client::Client;
-use client::core::object::{ObjectRef, RestMapping};
-use client::params::{DeleteOptions, ListParams, WriteParams};
+use client::core::object::RestMapping;
+use client::params::{DeleteOptions, WriteParams};
 use futures::future::BoxFuture;
 use http::Method;
 use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::Secret;
 use kubectl::RunningCommand;
-use kubectl::client_config::{CliSession, GlobalArgs, text_at};
+use kubectl::client_config::{CliSession, GlobalArgs};
 use kubectl::error::{Error, Result};
 use overlay::status::NetworkStatus;
 use rand::Rng;
-use serde_json::{Value, json};
+use serde_json::json;
 
+use crate::secrets;
 use crate::server_addresses::join_addresses;
 
 const NAMESPACE: &str = "kube-system";
@@ -97,17 +98,6 @@ pub fn run(arguments: &TokenArgs) -> RunningCommand<'_> {
     })
 }
 
-fn secrets() -> RestMapping {
-    RestMapping::new("", "v1", "Secret", "secrets", true)
-}
-
-fn target(id: &str) -> ObjectRef {
-    ObjectRef {
-        resource: secrets(),
-        key: ObjectKey::new(NAMESPACE, format!("{}{id}", bootstrap_token::SECRET_PREFIX)),
-    }
-}
-
 async fn create(arguments: &TokenCreateArgs) -> Result<()> {
     let session = CliSession::open(&arguments.connection, "orlop").await?;
     let token = create_token(&session.client, arguments.for_server, arguments.ttl).await;
@@ -167,14 +157,15 @@ pub(crate) async fn store_token(client: &Client, token: &JoinToken, options: Tok
     if is_single_use {
         object["stringData"][bootstrap_token::SINGLE_USE] = "true".into();
     }
-    client.create_object(&secrets(), Some(NAMESPACE), &object, &WriteParams::default()).await?;
+    let resource = RestMapping::of::<Secret>();
+    client.create_object(&resource, Some(NAMESPACE), &object, &WriteParams::default()).await?;
     Ok(())
 }
 
 /// Revokes the join token with this ID.
 pub(crate) async fn revoke_token(client: &Client, id: &str) -> Result<()> {
-    let _: Value = client.delete_object(&target(id), &DeleteOptions::default()).await?;
-    Ok(())
+    let name = format!("{}{id}", bootstrap_token::SECRET_PREFIX);
+    Ok(client.delete::<Secret>(Some(NAMESPACE), &name, &DeleteOptions::default()).await?)
 }
 
 /// Returns the value of `--join`.
@@ -198,12 +189,11 @@ pub(crate) fn random_text(length: usize) -> String {
 
 async fn list(arguments: &TokenListArgs) -> Result<()> {
     let session = CliSession::open(&arguments.connection, "orlop").await?;
-    let params = ListParams::all().fields(format!("type={}", bootstrap_token::SECRET_TYPE));
-    let page = session.client.list_page(&secrets(), Some(NAMESPACE), &params).await;
-    let page = page.map_err(|error| session.connection_error(error.into()))?;
+    let secrets = secrets::of_type(&session.client, bootstrap_token::SECRET_TYPE).await;
+    let secrets = secrets.map_err(|error| session.connection_error(error))?;
     let mut text = "ID\tFOR\tEXPIRES\n".to_owned();
-    for secret in page["items"].as_array().into_iter().flatten() {
-        let data = |field: &str| decode_base64(text_at(secret, &format!("/data/{field}")));
+    for secret in &secrets {
+        let data = |key: &str| secrets::text(secret, key).unwrap_or_default();
         let groups = data("auth-extra-groups");
         let role = match groups.as_str() {
             api_admin::SERVER_BOOTSTRAPPERS => "server",
@@ -215,13 +205,6 @@ async fn list(arguments: &TokenListArgs) -> Result<()> {
         text.push_str(&format!("{}\t{role}\t{expires}\n", data("token-id")));
     }
     crate::print_table(&text)
-}
-
-fn decode_base64(base64: &str) -> String {
-    use base64::Engine as _;
-    // Error ignored: the API server has validated the base64 of a Secret.
-    let bytes = base64::engine::general_purpose::STANDARD.decode(base64).unwrap_or_default();
-    String::from_utf8(bytes).unwrap_or_default()
 }
 
 async fn delete(arguments: &TokenDeleteArgs) -> Result<()> {

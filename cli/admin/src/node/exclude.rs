@@ -29,6 +29,7 @@ use super::remove;
 use super::remove_plan::{self, Removal};
 use crate::key::leaked;
 use crate::plan_output::PlanOutputArgs;
+use crate::secrets;
 
 /// Namespace of the join tokens, and of the ConfigMap with the [`Exposure`].
 const NAMESPACE: &str = "kube-system";
@@ -221,10 +222,6 @@ fn pods_of(node: &str) -> ListParams {
     ListParams::all().fields(format!("spec.nodeName={node}"))
 }
 
-async fn secrets_of_type(client: &Client, secret_type: &str) -> Result<Vec<Secret>> {
-    Ok(client.list(Some(NAMESPACE), &ListParams::all().fields(format!("type={secret_type}"))).await?.items)
-}
-
 /// Adds what the node can read to `exposure`. Returns the namespaces of its pods.
 async fn collect(
     client: &Client,
@@ -232,7 +229,7 @@ async fn collect(
     volumes: &[PersistentVolume],
     exposure: &mut Exposure,
 ) -> Result<BTreeSet<String>> {
-    for secret in secrets_of_type(client, fragment::SECRET_TYPE).await? {
+    for secret in secrets::of_type(client, fragment::SECRET_TYPE).await? {
         exposure.add_fragment(&secret)?;
     }
 
@@ -264,7 +261,7 @@ async fn revoke(client: &Client, secret_type: &str) -> Result<()> {
     let review: Value = admin_client::post(client, SELF_REVIEW, &review).await?;
     let own = text_at(&review, "/status/userInfo/uid");
 
-    for secret in secrets_of_type(client, secret_type).await?.iter().filter(|it| it.uid() != own) {
+    for secret in secrets::of_type(client, secret_type).await?.iter().filter(|it| it.uid() != own) {
         match client.delete::<Secret>(Some(NAMESPACE), secret.name(), &DeleteOptions::default()).await {
             Err(error) if !error.is_not_found() => return Err(error.into()),
             _ => report!("{} revoked", secret.name()),
