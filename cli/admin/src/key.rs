@@ -32,7 +32,7 @@ pub struct KeyArgs {
 #[derive(Subcommand, Debug)]
 enum KeyCommand {
     /// List keys and the progress of rotations
-    List(KeyListArgs),
+    List(GlobalArgs),
     /// Rotate a key. The old key stays valid for an overlap period
     Rotate(KeyRotateArgs),
     /// Stop accepting previous keys now instead of after the overlap period
@@ -50,12 +50,6 @@ enum KeyType {
     Encryption,
     /// WireGuard keys of the nodes
     Wireguard,
-}
-
-#[derive(Args, Debug)]
-struct KeyListArgs {
-    #[command(flatten)]
-    connection: GlobalArgs,
 }
 
 #[derive(Args, Debug)]
@@ -84,7 +78,7 @@ struct KeyPruneArgs {
 pub fn run(arguments: &KeyArgs) -> RunningCommand<'_> {
     Box::pin(async move {
         match &arguments.command {
-            KeyCommand::List(arguments) => list(arguments).await,
+            KeyCommand::List(connection) => list(connection).await,
             KeyCommand::Rotate(arguments) => {
                 rotate(arguments).await?;
                 // A prune can follow before the kubeconfig would learn the CA by itself.
@@ -119,8 +113,8 @@ impl KeyType {
     }
 }
 
-async fn list(arguments: &KeyListArgs) -> Result<()> {
-    let session = CliSession::open(&arguments.connection, "orlop").await?;
+async fn list(connection: &GlobalArgs) -> Result<()> {
+    let session = CliSession::open(connection, "orlop").await?;
     let status = status(&session).await?;
     let mut text = "KEY\tCURRENT\tNEXT\tPREVIOUS (VALID UNTIL)\tWAITING FOR\n".to_owned();
     for key in [KeyType::Ca, KeyType::ServiceAccount, KeyType::Encryption] {

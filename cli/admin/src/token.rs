@@ -41,7 +41,7 @@ enum TokenCommand {
     /// Create a join token and print the join command
     Create(TokenCreateArgs),
     /// List join tokens (without their secrets)
-    List(TokenListArgs),
+    List(GlobalArgs),
     /// Revoke join tokens
     Delete(TokenDeleteArgs),
 }
@@ -57,12 +57,6 @@ struct TokenCreateArgs {
     /// Print only the token
     #[arg(short, long)]
     quiet: bool,
-    #[command(flatten)]
-    connection: GlobalArgs,
-}
-
-#[derive(Args, Debug)]
-struct TokenListArgs {
     #[command(flatten)]
     connection: GlobalArgs,
 }
@@ -92,7 +86,7 @@ pub fn run(arguments: &TokenArgs) -> RunningCommand<'_> {
     Box::pin(async move {
         match &arguments.command {
             TokenCommand::Create(arguments) => create(arguments).await,
-            TokenCommand::List(arguments) => list(arguments).await,
+            TokenCommand::List(connection) => list(connection).await,
             TokenCommand::Delete(arguments) => delete(arguments).await,
         }
     })
@@ -187,8 +181,8 @@ pub(crate) fn random_text(length: usize) -> String {
     (0..length).map(|_| char::from(ALPHABET[rng.random_range(0..ALPHABET.len())])).collect()
 }
 
-async fn list(arguments: &TokenListArgs) -> Result<()> {
-    let session = CliSession::open(&arguments.connection, "orlop").await?;
+async fn list(connection: &GlobalArgs) -> Result<()> {
+    let session = CliSession::open(connection, "orlop").await?;
     let secrets = secrets::of_type(&session.client, bootstrap_token::SECRET_TYPE).await;
     let secrets = secrets.map_err(|error| session.connection_error(error))?;
     let mut text = "ID\tFOR\tEXPIRES\n".to_owned();

@@ -71,8 +71,7 @@ async fn explain(arguments: &WhyArgs) -> Result<()> {
     };
     if arguments.fix {
         print(&answer)?;
-        let options = fix::Options { is_confirmed: arguments.yes, timeout: arguments.timeout };
-        return fix::run(&session.client, &question, &answer, &options).await;
+        return fix::run(&session.client, &question, &answer, arguments).await;
     }
     let printed = match arguments.output {
         Some(_) => write_json(&json!(answer), &mut std::io::stdout().lock()),

@@ -16,25 +16,18 @@ use kubectl::report;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
-use super::{ask, print};
+use super::{WhyArgs, ask, print};
 use crate::local_error;
 
 /// Interval at which the result is checked.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-
-pub(super) struct Options {
-    /// Whether the user has agreed beforehand.
-    pub is_confirmed: bool,
-    /// Time for the writes and their effect.
-    pub timeout: Duration,
-}
 
 /// Applies the fixes of `answer`, and no others. Succeeds only if the problem is gone.
 pub(super) async fn run(
     client: &Client,
     question: &Question,
     answer: &Answer,
-    options: &Options,
+    arguments: &WhyArgs,
 ) -> Result<()> {
     if answer.verdict <= Verdict::Starting {
         return print_line("Nothing to fix.");
@@ -44,7 +37,7 @@ pub(super) async fn run(
         return message("there is no fix that can be applied automatically; nothing was changed");
     }
     describe(&fixes).iter().try_for_each(|line| print_line(line))?;
-    if !options.is_confirmed {
+    if !arguments.yes {
         confirm("Apply these changes?", "nothing was changed").await?;
         // The user may have taken long.
         let current = ask(client, question).await?;
@@ -60,7 +53,7 @@ pub(super) async fn run(
     for (index, request) in requests.iter().enumerate() {
         let is_last = index + 1 == requests.len();
         if let Err(error) =
-            apply(client, request, !is_last, options.timeout.saturating_sub(start.elapsed())).await
+            apply(client, request, !is_last, arguments.timeout.saturating_sub(start.elapsed())).await
         {
             report!(
                 "{index} of {} changes were completed; that of {} was not",
@@ -80,11 +73,11 @@ pub(super) async fn run(
         if is_fixed(answer, &current) {
             return print(&current);
         }
-        if start.elapsed() >= options.timeout {
+        if start.elapsed() >= arguments.timeout {
             print(&current)?;
             return message(format!(
                 "the fix was applied, but has not solved the problem within {:?}",
-                options.timeout
+                arguments.timeout
             ));
         }
     }
