@@ -264,7 +264,7 @@ pub fn open(
     }
     let repository = source.repository.open(mode)?;
     let backup = repository.find(source.backup.as_deref(), Wanted::default())?;
-    Ok((source.repository.read_state(&repository, &backup)?, Some((repository, backup))))
+    Ok((contents::read(&repository, &backup)?, Some((repository, backup))))
 }
 
 /// Returns the size, revision and time of a backup, for a message.

@@ -4,9 +4,10 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 use api_admin::BackupMetadata;
+use backup::{Backup, Repository};
 use backup_core::image::{self, Selected};
 use backup_core::namespace::StoredObject;
-use store_core::backup::{self, BackupError};
+use store_core::backup::BackupError;
 use store_core::checkpoint::CheckpointData;
 
 use crate::backup_key;
@@ -46,14 +47,22 @@ impl BackupContents {
     }
 }
 
+/// Reads and verifies the objects of a backup in a repository.
+pub(super) fn read(repository: &Repository, backup: &Backup) -> Result<BackupContents> {
+    let mut file = tempfile::NamedTempFile::new()?;
+    repository.read_state(backup, &mut file)?;
+    open(file.path(), repository.key())
+}
+
 /// Reads and verifies a backup.
 ///
 /// # Errors
 /// When a file cannot be read, the key is wrong, or the backup is damaged.
 pub fn open(file: &Path, key: &str) -> Result<BackupContents> {
     let key = backup_key::to_bytes(key)?;
-    let read =
-        std::fs::File::open(file).map_err(BackupError::Read).and_then(|opened| backup::read(opened, key));
+    let read = std::fs::File::open(file)
+        .map_err(BackupError::Read)
+        .and_then(|opened| store_core::backup::read(opened, key));
     let read = read.map_err(|error| match error {
         BackupError::Crypt(store_core::crypt::CryptError::WrongKey { .. }) => {
             anyhow::anyhow!("the given key is not the encryption key of this backup")

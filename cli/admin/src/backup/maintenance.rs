@@ -5,8 +5,8 @@ use backup::{Backup, Check, Mode, Repository};
 use clap::Args;
 use kubectl::client_config::GlobalArgs;
 
-use super::RepositoryArgs;
 use super::repository::age;
+use super::{RepositoryArgs, contents};
 
 /// Arguments of a command that needs only a repository.
 #[derive(Args, Clone, Debug)]
@@ -93,7 +93,7 @@ pub(super) fn verify(ListArgs { source, .. }: ListArgs) -> Result<()> {
     }
     let mut intact = 0;
     for backup in catalog.backups.iter().filter(|backup| damages.iter().all(|it| it.backup != backup.id)) {
-        if let Err(error) = source.read_state(&repository, backup) {
+        if let Err(error) = contents::read(&repository, backup) {
             kubectl::report!("backup {} is damaged: {error:#}", backup.id);
             continue;
         }

@@ -18,7 +18,7 @@ use kubectl::client_config::{CliSession, GlobalArgs};
 use kubectl::error::Result;
 use kubectl::terminal_text::escape_cell;
 
-use super::{BackupContents, RepositoryArgs};
+use super::{RepositoryArgs, contents};
 use crate::plan_output::PlanOutputArgs;
 use crate::{blocking, cluster_of, restored_cluster};
 
@@ -116,18 +116,18 @@ pub(super) async fn restore_volumes(arguments: &RestoreVolumesArgs) -> Result<()
 /// Runs `orlop backup restore-namespace`.
 pub(super) async fn restore_namespace(arguments: &RestoreNamespaceArgs) -> Result<()> {
     let name = arguments.name.clone();
-    let source = arguments.common.source.clone();
     let common = arguments.common.continuing(&name).await?;
     let is_default = common.backup.is_none();
     let work = move |restore: &Restore| {
-        let contents = source.read_state(restore.repository, restore.backup)?;
-        backup::restore_namespace(restore, objects_for(&contents, &name)?, &name, is_default)
+        backup::restore_namespace(restore, objects_for(restore, &name)?, &name, is_default)
     };
     common.run(Some(arguments.name.clone()), work).await
 }
 
 /// Returns the objects of a namespace, all Namespaces and all PersistentVolumes.
-fn objects_for(contents: &BackupContents, name: &str) -> anyhow::Result<Vec<StoredObject>> {
+fn objects_for(restore: &Restore, name: &str) -> anyhow::Result<Vec<StoredObject>> {
+    let contents = contents::read(restore.repository, restore.backup)?;
+
     let mut objects = Vec::new();
     for (key, stored) in contents.state.snapshot.prefix(b"/") {
         let key = String::from_utf8_lossy(key);

@@ -3,11 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail};
-use backup::{Backup, Location, Mode, Repository, Target};
+use backup::{Location, Mode, Repository, Target};
 use clap::Args;
 use explain_types::shell::quote;
 
-use super::contents::{self, BackupContents};
 use crate::backup_key::{self, TARGET_VARIABLE};
 
 /// Environment variable by which the server of a test restore makes the repository read-only for its commands.
@@ -88,16 +87,6 @@ impl RepositoryArgs {
     /// See [`Self::target`] and [`Repository::open`].
     pub fn open(&self, mode: Mode) -> Result<Repository> {
         Repository::open(&self.target()?, mode, |line| kubectl::report!("{line}"))
-    }
-
-    /// Reads and verifies the objects of a backup.
-    ///
-    /// # Errors
-    /// When they cannot be read, or are damaged.
-    pub fn read_state(&self, repository: &Repository, backup: &Backup) -> Result<BackupContents> {
-        let mut file = tempfile::NamedTempFile::new()?;
-        repository.read_state(backup, &mut file)?;
-        contents::open(file.path(), repository.key())
     }
 }
 

@@ -10,7 +10,7 @@ use kubectl::client_config::CliSession;
 use kubectl::error::Result;
 
 use super::maintenance::{self, ListArgs};
-use super::{RepositoryArgs, record};
+use super::{contents, record};
 use crate::{blocking, cluster_of, local_error, restored_cluster};
 
 /// Arguments of `orlop backup verify`.
@@ -36,7 +36,7 @@ pub(super) async fn run(VerifyArgs { latest, common }: &VerifyArgs) -> Result<()
     let source = common.source.clone();
 
     // Only the inner result is recorded: a wrong key of this user says nothing about the backups.
-    let read = move || anyhow::Ok(read_latest(&source, &source.open(mode)?, &cluster.known_identity()?));
+    let read = move || anyhow::Ok(read_latest(&source.open(mode)?, &cluster.known_identity()?));
     let result = tokio::task::spawn_blocking(read).await.map_err(local_error)?.map_err(local_error)?;
 
     let error = result.as_ref().err().map(|error| format!("{error:#}"));
@@ -48,11 +48,11 @@ pub(super) async fn run(VerifyArgs { latest, common }: &VerifyArgs) -> Result<()
     result.map_err(local_error)
 }
 
-fn read_latest(source: &RepositoryArgs, repository: &Repository, cluster: &ClusterId) -> anyhow::Result<()> {
+fn read_latest(repository: &Repository, cluster: &ClusterId) -> anyhow::Result<()> {
     let backup = repository.find(None, Wanted { cluster: Some(cluster), namespace: None })?;
     let problems = Vec::from_iter(repository.verify_backup(&backup)?.into_iter().map(|it| it.problem));
     anyhow::ensure!(problems.is_empty(), "backup {} cannot be restored: {}", backup.id, problems.join("; "));
-    source.read_state(repository, &backup)?;
+    contents::read(repository, &backup)?;
 
     kubectl::report!("backup {} is intact", backup.id);
     Ok(())

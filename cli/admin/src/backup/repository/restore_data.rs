@@ -41,11 +41,9 @@ pub async fn run(arguments: &RestoreDataArgs) -> Result<()> {
     let common =
         CommonRestoreArgs { overwrite: true, ..arguments.common.continuing(&request.to_namespace).await? };
 
-    let source = common.source.clone();
     let is_default = common.backup.is_none();
     let work = move |restore: &Restore| {
-        let contents = source.read_state(restore.repository, restore.backup)?;
-        backup::restore_data(restore, &objects_for(&contents, &request.namespace)?, &request, is_default)
+        backup::restore_data(restore, &objects_for(restore, &request.namespace)?, &request, is_default)
     };
     common.run(Some(namespace), work).await
 }
