@@ -29,7 +29,7 @@ pub const SCHEDULER_LEASE: &str = "kube-scheduler";
 pub const CONTROLLER_LEASE: &str = "kube-controller-manager";
 
 /// State of the scheduled backups.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct BackupRecord {
     /// Holder identity of the last elected server that had a schedule.
@@ -104,21 +104,14 @@ impl BackupRecord {
     pub fn resumed(previous: Option<Self>, server: &str, schedule: &str, now: Timestamp) -> Self {
         let unchanged = previous.as_ref().filter(|previous| previous.schedule == schedule);
         let since = unchanged.map_or(now, |previous| previous.since.min(now));
-        let results = previous.map(|it| (it.last_success, it.error, it.warning, it.verification));
-        let (last_success, error, warning, verification) = results.unwrap_or_default();
-        let server = server.to_owned();
-        let schedule = schedule.to_owned();
         Self {
-            server,
-            schedule,
+            server: server.to_owned(),
+            schedule: schedule.to_owned(),
             repository: String::new(),
             key_file: String::new(),
             since,
             running_since: None,
-            last_success,
-            error,
-            warning,
-            verification,
+            ..previous.unwrap_or_default()
         }
     }
 

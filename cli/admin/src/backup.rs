@@ -88,7 +88,7 @@ pub enum BackupCommand {
 }
 
 /// Arguments of `orlop backup create`.
-#[derive(Args, Debug)]
+#[derive(Args, Debug, Default)]
 pub struct BackupCreateArgs {
     /// File to write, instead of a repository. It contains all objects, but not the data of volumes and images
     #[arg(requires = "key", conflicts_with_all = ["repository", "RetentionArgs", "freeze_timeout"])]
@@ -191,11 +191,8 @@ pub(crate) async fn create_file(file: PathBuf, key_file: PathBuf, connection: &G
     let arguments = BackupCreateArgs {
         file: Some(file),
         source: RepositoryArgs { key_file: Some(key_file), ..RepositoryArgs::default() },
-        require_repository: false,
-        retention: RetentionArgs::default(),
-        freeze_timeout: Duration::ZERO,
-        format_version: None,
         connection: connection.clone(),
+        ..BackupCreateArgs::default()
     };
     create(&arguments).await
 }

@@ -160,13 +160,10 @@ async fn plan(
     let lost_images = remove_plan::lost_images(cluster, name, &remove::list_images(client).await?);
     let removal = Removal {
         name,
-        evicted: None,
-        images: &[],
         server: remove_plan::server_of(cluster, name),
-        is_installed: false,
-        is_dead: false,
         abandoned: &abandoned,
         lost_images: &lost_images,
+        ..Removal::default()
     };
     let mut plan = removal.plan(cluster);
     plan.warnings.extend(remove_plan::replica_plan(cluster, name, volumes, false).warnings);

@@ -24,6 +24,7 @@ use super::cluster::{Cluster, is_other_machine, is_voter};
 use super::host::{HostFacts, Installation};
 
 /// Removal of a node that has passed the checks.
+#[derive(Default)]
 pub struct Removal<'a> {
     /// Name of the node.
     pub name: &'a str,
