@@ -10,7 +10,7 @@ use clap::Args;
 use client::Client;
 use http::{HeaderValue, Method, header};
 use kubectl::client_config::{CliSession, GlobalArgs};
-use kubectl::error::{Error, Result};
+use kubectl::error::{Error, Result, message};
 use kubectl::{RunningCommand, report};
 use sha2::{Digest as _, Sha256};
 use upgrade_core::api::{
@@ -105,7 +105,7 @@ fn check(cluster: &Cluster, request: &Request) -> Result<()> {
     if !obstacles.is_empty() {
         let can_skip = cluster.api_version > 0 && obstacles.contains("\n  node/");
         let advice = if can_skip { "\nTo upgrade without a node, add --skip-node NAME" } else { "" };
-        return Err(Error::Message(format!("cannot upgrade; nothing was changed:{obstacles}{advice}")));
+        return message(format!("cannot upgrade; nothing was changed:{obstacles}{advice}"));
     }
 
     for reason in cluster.hosts.keys().filter_map(|name| cluster.left_out(name, request)) {
@@ -152,14 +152,13 @@ fn read(path: &Path) -> Result<(Binary, Vec<u8>)> {
 
 fn describe(path: &Path, content: &[u8]) -> Result<Binary> {
     let Some((architecture, version)) = elf_architecture(content).zip(version::find(content)) else {
-        let path = path.display();
-        return Err(Error::Message(format!(
-            "{path} is not a Linux binary of Orlop; select one with --binary"
-        )));
+        return message(format!(
+            "{} is not a Linux binary of Orlop; select one with --binary",
+            path.display()
+        ));
     };
     if elf_length(content).is_none_or(|length| length > content.len() as u64) {
-        let path = path.display();
-        return Err(Error::Message(format!("{path} is shorter than its header says; download it again")));
+        return message(format!("{} is shorter than its header says; download it again", path.display()));
     }
     let build = Build::new(version, architecture);
     Ok(Binary { digest: hex::encode(Sha256::digest(content)), size: content.len() as u64, build })
@@ -199,14 +198,10 @@ async fn wait(client: &Client, request: &Request, rollout: &Rollout, timeout: Du
         let cluster = match read.map_err(local_error).and_then(|read| Ok(read?)) {
             Ok(cluster) => cluster,
             Err(_) if changed_at.elapsed() < timeout => continue,
-            Err(error) => {
-                return Err(Error::Message(format!("the result of the upgrade is unknown: {error}")));
-            }
+            Err(error) => return message(format!("the result of the upgrade is unknown: {error}")),
         };
         if cluster.rollout.as_ref().is_none_or(|current| current.id != rollout.id) {
-            return Err(Error::Message(
-                "another upgrade has replaced this one; see `orlop status`".to_owned(),
-            ));
+            return message("another upgrade has replaced this one; see `orlop status`");
         }
         for (name, host) in cluster.hosts.iter().filter(|(name, host)| rollout.includes(name, host)) {
             let Some(phase) = host.report.as_ref().and_then(|report| report.phase(rollout)) else { continue };
@@ -261,8 +256,8 @@ fn result(
         if cluster.version >= rollout.binary.build.protocol {
             return Some(Ok(()));
         }
-        let message = "all hosts run the new binary, but the cluster version has not been raised yet; see `orlop status`";
-        return (idle >= timeout).then(|| Err(message.to_owned()));
+        let problem = "all hosts run the new binary, but the cluster version has not been raised yet; see `orlop status`";
+        return (idle >= timeout).then(|| Err(problem.to_owned()));
     } else if cluster.has_failed() {
         "the upgrade has stopped. Repeat it to try again, or end it with the previous binary and --allow-downgrade. Not upgraded"
     } else if running.is_empty() {
