@@ -114,16 +114,8 @@ pub(super) async fn run(
     let body = settings.map_or(Ok(Vec::new()), serde_json::to_vec).map_err(local_error)?;
     let request =
         Client::new_request_with_body(Method::POST, &format!("{BACKUP}?{query}"), "application/json", body)?;
-    let mut body = match session.client.stream(request).await {
-        Ok(response) => response.into_body(),
-        // Such a server takes this for the request of a backup file.
-        Err(error) if error.to_string().contains("invalid request body") => {
-            return message(
-                "the server is of an earlier release; upgrade it, or use --repository and --key-file",
-            );
-        }
-        Err(error) => return Err(session.connection_error(error.into())),
-    };
+    let response = session.client.stream(request).await;
+    let mut body = response.map_err(|error| session.connection_error(error.into()))?.into_body();
 
     let mut received: Vec<u8> = Vec::new();
     while let Ok(Some(Ok(frame))) = tokio::time::timeout(SILENCE_TIMEOUT, body.frame()).await {

@@ -30,8 +30,6 @@ const IS_SERVING: &str =
     r#"exec orlop get --raw /api/v1/namespaces/kube-system --kubeconfig "$1" --request-timeout 5s"#;
 /// Script that sends the request `$3` to the path `$2`.
 const POST: &str = r#"printf %s "$3" | orlop create --raw "$2" -f - --kubeconfig "$1""#;
-/// Advice for a server that does not know the path of logins.
-const UPGRADE_ADVICE: &str = "\nIts release has no logins; upgrade the cluster from that server";
 
 /// Arguments of `orlop login DESTINATION`.
 #[derive(Args, Debug)]
@@ -153,8 +151,7 @@ impl Server<'_> {
         // Error ignored: the other lines are warnings or errors, which are shown if there is no response.
         let response = output.text.lines().find_map(|line| serde_json::from_str::<LoginResponse>(line).ok());
         let Some(response) = response else {
-            let advice = if output.text.contains("(NotFound)") { UPGRADE_ADVICE } else { "" };
-            return message(format!("cannot create a login on {}:\n{}{advice}", self.node, output.text));
+            return message(format!("cannot create a login on {}:\n{}", self.node, output.text));
         };
 
         let credentials = Credentials::new(&format!("https://{}", self.address), &key, &response);

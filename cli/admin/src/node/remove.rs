@@ -338,7 +338,6 @@ async fn copy_images(client: &Client, name: &str, is_dry_run: bool) -> Result<Ve
             "{}; make another node ready, with free disk space, or give them up with `orlop delete image NAME -n NAMESPACE`",
             outcome.failures.join("; ")
         ),
-        Err(error) if error.is_not_found() => "the server is older than this client; upgrade it".to_owned(),
         Err(error) => describe(&error.into()),
     };
     message(format!("cannot copy the images of node {name} to other nodes: {problem}"))
