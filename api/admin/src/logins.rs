@@ -2,7 +2,6 @@
 //!
 //! The record is a Secret in kube-system. Its UID is in the subject of the certificate.
 
-use std::fmt;
 use std::time::Duration;
 
 use rustls_pki_types::CertificateDer;
@@ -78,7 +77,8 @@ pub struct Login {
 }
 
 /// Name that a login cannot have.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("invalid name {0:?}: use 1 to {MAX_NAME_LENGTH} letters, digits and characters of -_.@")]
 pub struct InvalidName(String);
 
 /// Whether the name of a login may contain this character. A colon would make it look like that of a CI job.
@@ -106,17 +106,6 @@ pub fn id(uid: &str) -> &str {
 pub fn object_name(uid: &str) -> String {
     format!("orlop-login-{}", id(uid))
 }
-
-// === impl InvalidName ===
-
-impl fmt::Display for InvalidName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let name = &self.0;
-        write!(f, "invalid name {name:?}: use 1 to {MAX_NAME_LENGTH} letters, digits and characters of -_.@")
-    }
-}
-
-impl std::error::Error for InvalidName {}
 
 // === impl Login ===
 
