@@ -122,12 +122,8 @@ fn move_volumes(
         return if dry_run { Ok(plan_output.print(&moves.plan)?) } else { moves.execute(cluster) };
     }
 
-    let choice = Choice { adopt, overwrite };
-    if dry_run {
-        Ok(plan_output.print(&backup::plan_move(cluster, namespace, &claims, &to_node, choice)?)?)
-    } else {
-        backup::move_volumes(cluster, namespace, &claims, &to_node, choice)
-    }
+    let checked = backup::check_move(cluster, namespace, &claims, &to_node, Choice { adopt, overwrite })?;
+    if dry_run { Ok(plan_output.print(&checked.plan())?) } else { checked.execute() }
 }
 
 fn fail_over(cluster: &Cluster, arguments: &VolumeFailoverArgs, lags: &Lags) -> anyhow::Result<()> {

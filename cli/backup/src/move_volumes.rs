@@ -31,83 +31,19 @@ struct Move<'a> {
 }
 
 /// Move that has passed its checks, and has changed nothing yet.
-struct CheckedMove<'a> {
+pub struct CheckedMove<'a> {
     this: Move<'a>,
     volumes: Vec<PersistentVolume>,
     /// How the moves begin that have not begun before, by their index in `volumes`.
     starts: Vec<(usize, Start)>,
 }
 
-/// Moves the volumes of claims to a node. Their pods are deleted, and their replacements wait until the data is there.
-/// `choice` decides about a file that the node has, for example from before it was lost.
-///
-/// # Errors
-/// Before any pod is stopped, when a claim cannot be moved or does not fit. After a later error, the data is still on the
-/// previous node. Unless the message says that the move was cancelled, another call continues it, or cancels it if it
-/// names that node.
-pub fn move_volumes(
-    cluster: &Cluster,
-    namespace: &str,
-    claims: &[String],
-    to: &str,
-    choice: Choice,
-) -> Result<()> {
-    let CheckedMove { mut this, mut volumes, starts } = check_move(cluster, namespace, claims, to, choice)?;
-
-    // All are assigned first: a pod that uses several of them can be scheduled only if they are on one node.
-    for (index, start) in starts {
-        volumes[index] = this.begin(&volumes[index], start)?;
-    }
-    for volume in &volumes {
-        match volume.annotation(MOVING_FROM) {
-            None => {
-                let claim = claim_of(volume);
-                ensure!(
-                    this.destination.exists(&id_of(volume))?,
-                    "{claim} is assigned to node {to}, which does not have its file; name a node that has it, or use `orlop backup restore-volumes`"
-                );
-                cluster.delete_pods_elsewhere(volume, to)?;
-                (cluster.report)(&format!("{claim} is already on node {to}"));
-            }
-            Some(from) if from == to => cancel(cluster, volume, to)?,
-            Some(from) => {
-                if let Err(error) = this.finish(volume, from) {
-                    let advice = match this.roll_back(&volumes) {
-                        Ok(()) => "The move was cancelled".to_owned(),
-                        Err(_) => format!("Run the command again, or cancel it with --to-node {from}"),
-                    };
-                    bail!("cannot move {}: {error:#}. {advice}", claim_of(volume));
-                }
-            }
-        }
-    }
-    Ok(())
-}
-
-/// Makes the checks of [`move_volumes`], and returns what it would do.
+/// Checks the move of the volumes of claims to a node. `choice` decides about a file that the node has, for example from
+/// before it was lost.
 ///
 /// # Errors
 /// When a claim cannot be moved or does not fit.
-pub fn plan_move(
-    cluster: &Cluster,
-    namespace: &str,
-    claims: &[String],
-    to: &str,
-    choice: Choice,
-) -> Result<Plan> {
-    let CheckedMove { volumes, starts, .. } = check_move(cluster, namespace, claims, to, choice)?;
-
-    let mut plan = Plan::default();
-    for (index, volume) in volumes.iter().enumerate() {
-        let start = starts.iter().find(|(other, _)| *other == index).map(|(_, start)| *start);
-        // The pods of an interrupted move also wait until it is finished or cancelled.
-        let interrupted = volume.annotation(MOVING_FROM).map(|_| Start::Copy);
-        move_steps::add_to_plan(&mut plan, &claim_of(volume), to, start.or(interrupted));
-    }
-    Ok(plan)
-}
-
-fn check_move<'a>(
+pub fn check_move<'a>(
     cluster: &'a Cluster,
     namespace: &str,
     claims: &[String],
@@ -185,6 +121,63 @@ fn cancel(cluster: &Cluster, volume: &PersistentVolume, from: &str) -> Result<()
 
 fn reread(cluster: &Cluster, volume: &PersistentVolume) -> Result<PersistentVolume> {
     cluster.get(None, volume.name())?.context("the PersistentVolume was deleted")
+}
+
+// === impl CheckedMove ===
+
+impl CheckedMove<'_> {
+    /// Returns what the move would do.
+    pub fn plan(&self) -> Plan {
+        let to = self.this.node.name();
+        let mut plan = Plan::default();
+        for (index, volume) in self.volumes.iter().enumerate() {
+            let start = self.starts.iter().find(|(other, _)| *other == index).map(|(_, start)| *start);
+            // The pods of an interrupted move also wait until it is finished or cancelled.
+            let interrupted = volume.annotation(MOVING_FROM).map(|_| Start::Copy);
+            move_steps::add_to_plan(&mut plan, &claim_of(volume), to, start.or(interrupted));
+        }
+        plan
+    }
+
+    /// Moves the volumes. Their pods are deleted, and their replacements wait until the data is there.
+    ///
+    /// # Errors
+    /// After an error, the data is still on the previous node. Unless the message says that the move was cancelled, another
+    /// move continues it, or cancels it if it names that node.
+    pub fn execute(self) -> Result<()> {
+        let Self { mut this, mut volumes, starts } = self;
+        let cluster = this.cluster;
+        let to = this.node.name().to_owned();
+
+        // All are assigned first: a pod that uses several of them can be scheduled only if they are on one node.
+        for (index, start) in starts {
+            volumes[index] = this.begin(&volumes[index], start)?;
+        }
+        for volume in &volumes {
+            match volume.annotation(MOVING_FROM) {
+                None => {
+                    let claim = claim_of(volume);
+                    ensure!(
+                        this.destination.exists(&id_of(volume))?,
+                        "{claim} is assigned to node {to}, which does not have its file; name a node that has it, or use `orlop backup restore-volumes`"
+                    );
+                    cluster.delete_pods_elsewhere(volume, &to)?;
+                    (cluster.report)(&format!("{claim} is already on node {to}"));
+                }
+                Some(from) if from == to => cancel(cluster, volume, &to)?,
+                Some(from) => {
+                    if let Err(error) = this.finish(volume, from) {
+                        let advice = match this.roll_back(&volumes) {
+                            Ok(()) => "The move was cancelled".to_owned(),
+                            Err(_) => format!("Run the command again, or cancel it with --to-node {from}"),
+                        };
+                        bail!("cannot move {}: {error:#}. {advice}", claim_of(volume));
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
 }
 
 // === impl Cluster ===
