@@ -19,6 +19,7 @@ use k8s_openapi::api::core::v1::PersistentVolume;
 use parking_lot::Mutex;
 use transfer::Size;
 
+use crate::chunk_reader::read_chunks;
 use crate::cluster::{Cluster, MOVING_FROM, claim_of, id_of, require_no_takeover};
 use crate::image_data;
 use crate::namespace_lock::locked_backups;
@@ -34,16 +35,6 @@ struct Connection {
     client: transfer::Client,
     /// First error other than a changed file.
     error: Option<io::Error>,
-}
-
-/// Reads one file from a node.
-struct FileReader {
-    connection: Arc<Mutex<Connection>>,
-    /// Indexes of the volume and of the file in the listing.
-    position: (usize, usize),
-    size: u64,
-    received: u64,
-    buffer: Bytes,
 }
 
 /// Settings of a backup.
@@ -186,17 +177,7 @@ fn read_group(
         for (index, (volume, listing)) in group.volumes.iter().zip(listings).enumerate() {
             let sizes = Vec::from_iter(listing.entries.iter().map(|it| it.size));
             let shared = connection.clone();
-            let open = move |entry: usize| -> Box<dyn Read + Send> {
-                let connection = shared.clone();
-                let position = (index, entry);
-                Box::new(FileReader {
-                    connection,
-                    position,
-                    size: sizes[entry],
-                    received: 0,
-                    buffer: Bytes::new(),
-                })
-            };
+            let open = move |entry: usize| read_file(shared.clone(), index, entry, sizes[entry]);
 
             let files = Files { entries: listing.entries, open: Box::new(open) };
             let claim = claim_of(volume);
@@ -225,33 +206,25 @@ fn read_group(
     bail!("files have changed during each of {MAX_ATTEMPTS} attempts; try again")
 }
 
-impl Read for FileReader {
-    /// Fills all of `output` unless the file ends: rustic_core shrinks its buffer after each shorter read.
-    fn read(&mut self, output: &mut [u8]) -> io::Result<usize> {
-        let mut filled = 0;
-        while filled < output.len() {
-            if self.buffer.is_empty() {
-                if self.received >= self.size {
-                    break;
-                }
-                let Connection { client, error } = &mut *self.connection.lock();
-                let data = match error {
-                    Some(_) => None,
-                    None => client.read(self.position.0, self.position.1, self.received).unwrap_or_else(
-                        |failure| {
-                            *error = Some(failure);
-                            None
-                        },
-                    ),
-                };
-                self.buffer = data.ok_or_else(|| io::Error::other("the file cannot be read"))?.into();
-                self.received += self.buffer.len() as u64;
-            }
-
-            let part = self.buffer.split_to(self.buffer.len().min(output.len() - filled));
-            output[filled..][..part.len()].copy_from_slice(&part);
-            filled += part.len();
+/// Returns a reader for a file on a node. `volume` and `entry` are its indexes in the listing.
+fn read_file(shared: Arc<Mutex<Connection>>, volume: usize, entry: usize, size: u64) -> Box<dyn Read + Send> {
+    let mut received = 0;
+    read_chunks(Box::new(move || {
+        if received >= size {
+            return Ok(Bytes::new());
         }
-        Ok(filled)
-    }
+
+        let mut connection = shared.lock();
+        if connection.error.is_none() {
+            match connection.client.read(volume, entry, received) {
+                Ok(Some(data)) => {
+                    received += data.len() as u64;
+                    return Ok(data.into());
+                }
+                Ok(None) => {}
+                Err(error) => connection.error = Some(error),
+            }
+        }
+        Err(io::Error::other("the file cannot be read"))
+    }))
 }

@@ -4,6 +4,7 @@
 //! Everything runs in the process of the command, which reaches the nodes through the API server. So no node has the key
 //! or the credentials of a repository. All functions block, and need a Tokio runtime that runs on another thread.
 
+mod chunk_reader;
 mod cluster;
 mod conditions;
 mod create;

@@ -4,7 +4,7 @@ use std::io::{self, Read, Write};
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, anyhow};
-use bytes::{Buf as _, Bytes};
+use bytes::Bytes;
 use client::Client;
 use futures::StreamExt as _;
 use images::{Document, verified};
@@ -14,6 +14,7 @@ use registry_core::{API_VERSION, Image};
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc};
 
+use crate::chunk_reader::read_chunks;
 use crate::cluster::Cluster;
 
 /// Maximum number of downloads at the same time. rustic_core reads one file for each CPU.
@@ -49,13 +50,6 @@ pub(crate) struct ClusterRegistry {
     runtime: Handle,
     name: ImageName,
     downloads: Arc<Semaphore>,
-}
-
-/// Receives a blob from the thread that downloads it. An empty chunk marks its verified end.
-struct Download {
-    chunks: mpsc::Receiver<Result<Bytes>>,
-    buffer: Bytes,
-    has_ended: bool,
 }
 
 /// Sends a blob to the thread that uploads it.
@@ -113,7 +107,7 @@ impl Registry for ClusterRegistry {
     }
 
     fn download(&self, blob: &Descriptor) -> Result<Box<dyn Read + Send>> {
-        let (sender, chunks) = mpsc::channel(QUEUED_CHUNKS);
+        let (sender, mut chunks) = mpsc::channel::<Result<Bytes>>(QUEUED_CHUNKS);
         let this = self.clone();
         let blob = blob.clone();
         // The streams of the client cannot move between threads, but a reader must.
@@ -122,7 +116,11 @@ impl Registry for ClusterRegistry {
             // Without a reader, nobody needs the result.
             let _ = sender.blocking_send(result.map(|()| Bytes::new()));
         })?;
-        Ok(Box::new(Download { chunks, buffer: Bytes::new(), has_ended: false }))
+        // The end is an empty chunk, which is sent only after the content was verified.
+        Ok(read_chunks(Box::new(move || {
+            let chunk = chunks.blocking_recv().unwrap_or_else(|| Err(anyhow!("the download has stopped")));
+            chunk.map_err(|error| io::Error::other(format!("{error:#}")))
+        })))
     }
 
     fn upload(&self, blob: &Descriptor, content: Content) -> Result<()> {
@@ -143,27 +141,6 @@ impl Registry for ClusterRegistry {
     fn put_manifest(&self, reference: &Reference, entry: &ManifestEntry, bytes: Bytes) -> Result<()> {
         let document = Document::parse(bytes, Some(&entry.media_type))?;
         self.runtime.block_on(self.repository().restore_manifest(reference, &document, entry.push_time))
-    }
-}
-
-// === impl Download ===
-
-impl Read for Download {
-    /// Fills all of `output` unless the blob ends: rustic_core shrinks its buffer after each shorter read.
-    fn read(&mut self, output: &mut [u8]) -> io::Result<usize> {
-        let mut filled = 0;
-        while filled < output.len() && !self.has_ended {
-            if self.buffer.is_empty() {
-                let chunk =
-                    self.chunks.blocking_recv().unwrap_or_else(|| Err(anyhow!("the download has stopped")));
-                self.buffer = chunk.map_err(|error| io::Error::other(format!("{error:#}")))?;
-                self.has_ended = self.buffer.is_empty();
-            }
-            let length = self.buffer.len().min(output.len() - filled);
-            self.buffer.copy_to_slice(&mut output[filled..][..length]);
-            filled += length;
-        }
-        Ok(filled)
     }
 }
 
