@@ -164,6 +164,16 @@ impl Cluster {
         Ok(())
     }
 
+    /// Sends a strategic merge patch for the status of an object, unless it is gone or another one has its name by now.
+    pub(crate) fn patch_status<K: TypedObject>(&self, object: &K, body: Value) -> Result<(), ClientError> {
+        let key = object.key();
+        let patch = Patch::new(PatchType::Strategic, body).with_subresource("status");
+        match self.block_on(self.client.patch::<K>(key.namespace_opt(), &key.name, &patch)) {
+            Err(error) if !error.is_not_found() && !error.is_conflict() => Err(error),
+            _ => Ok(()),
+        }
+    }
+
     /// Sets or removes an annotation.
     pub(crate) fn annotate<K: TypedObject>(
         &self,
@@ -271,13 +281,7 @@ impl Cluster {
             body["status"]["phase"] = json!("Failed");
         }
 
-        let patch = Patch::new(PatchType::Strategic, body).with_subresource("status");
-        match self.block_on(self.client.patch::<Pod>(Some(pod.namespace()), pod.name(), &patch)) {
-            Err(error) if !error.is_not_found() && !error.is_conflict() => {
-                Err(error).with_context(|| format!("cannot stop pod {}", pod.key()))
-            }
-            _ => Ok(()),
-        }
+        self.patch_status(pod, body).with_context(|| format!("cannot stop pod {}", pod.key()))
     }
 
     /// Returns the Jobs whose running pods use a volume.

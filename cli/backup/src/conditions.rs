@@ -6,8 +6,6 @@ use anyhow::{Context as _, Result};
 use api_typed::local_volume::node_of;
 use api_typed::object::Object as _;
 use backup_core::condition::{Outcome, after_backup};
-use client::core::writes::PatchType;
-use client::params::Patch;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use serde_json::json;
@@ -30,13 +28,7 @@ pub fn set_conditions(cluster: &Cluster, outcome: Outcome) -> Result<()> {
         // Null removes the previous time.
         merged["lastProbeTime"] = json!(condition.last_probe_time);
         let body = json!({"metadata": {"uid": claim.uid()}, "status": {"conditions": [merged]}});
-        let patch = Patch::new(PatchType::Strategic, body).with_subresource("status");
-        let request =
-            cluster.client.patch::<PersistentVolumeClaim>(Some(claim.namespace()), claim.name(), &patch);
-        match cluster.block_on(request) {
-            Err(error) if error.is_not_found() || error.is_conflict() => {}
-            result => result.map(drop).with_context(|| format!("cannot update claim {}", claim.key()))?,
-        }
+        cluster.patch_status(&claim, body).with_context(|| format!("cannot update claim {}", claim.key()))?;
     }
     Ok(())
 }
