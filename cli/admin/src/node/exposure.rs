@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use api::component::pod_references::references;
-use api_typed::storage::claim_ref;
+use api_typed::storage::claim_key;
 use gateway_core::fragment::{self, Fragment};
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Secret, ServiceAccount};
@@ -43,9 +43,8 @@ impl Exposure {
 
     /// Adds the Secrets that nodes pass to the CSI driver of the volume of the claim `NAMESPACE/NAME`.
     fn add_claim(&mut self, claim: &str, volumes: &[PersistentVolume]) {
-        let is_bound = |volume: &&PersistentVolume| {
-            claim_ref(volume).is_some_and(|it| key_of(&it.namespace, &it.name) == claim)
-        };
+        let is_bound =
+            |volume: &&PersistentVolume| claim_key(volume).is_some_and(|it| it.to_string() == claim);
         for csi in volumes.iter().filter(is_bound).filter_map(|it| it.spec.as_ref()?.csi.as_ref()) {
             let secrets =
                 [&csi.node_stage_secret_ref, &csi.node_publish_secret_ref, &csi.node_expand_secret_ref];

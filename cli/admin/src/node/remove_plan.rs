@@ -9,7 +9,7 @@ use api_typed::condition::HasConditions as _;
 use api_typed::node::is_node_ready;
 use api_typed::object::Object as _;
 use api_typed::replicated_volume::Replicated;
-use api_typed::storage::{claim_ref, volume_node_affinity};
+use api_typed::storage::{claim_key, volume_node_affinity};
 use backup_core::move_steps::{self, Start};
 use command_plan::{Action, Impact, Object, Plan, Step};
 use k8s_openapi::Resource as _;
@@ -200,9 +200,8 @@ pub fn stranded_claims(cluster: &Cluster, name: &str, volumes: &[PersistentVolum
         let fits = |node: &&Node| affinity.matches(node.name(), &node.metadata.labels);
         affinity.terms.is_some() && cluster.nodes.iter().filter(fits).map(|node| node.name()).eq([name])
     };
-    let claims = volumes.iter().filter(|volume| is_stranded(volume)).filter_map(claim_ref);
-    let text = |field: &Option<String>| field.clone().unwrap_or_default();
-    claims.map(|claim| format!("{}/{}", text(&claim.namespace), text(&claim.name))).collect()
+    let claims = volumes.iter().filter(|volume| is_stranded(volume)).filter_map(claim_key);
+    claims.map(|claim| claim.to_string()).collect()
 }
 
 /// Returns the advice for those volumes of the node `name` that can use a replica, if there are any.
