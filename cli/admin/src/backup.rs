@@ -47,9 +47,9 @@ use crate::backup_key;
 pub use crate::backup_key::TARGET_VARIABLE;
 pub use crate::restored_cluster::RestoreModeArgs;
 use crate::{blocking, local_error};
+use kubectl::RunningCommand;
 use kubectl::client_config::{CliSession, GlobalArgs};
 use kubectl::error::{Error, Result};
-use kubectl::{RunningCommand, tabwriter};
 
 /// Subcommands of `orlop backup` that need no data directory.
 #[derive(Subcommand, Debug)]
@@ -88,7 +88,7 @@ pub enum BackupCommand {
 }
 
 /// Arguments of `orlop backup create`.
-#[derive(Args, Debug)]
+#[derive(Args, Debug, Default)]
 pub struct BackupCreateArgs {
     /// File to write, instead of a repository. It contains all objects, but not the data of volumes and images
     #[arg(requires = "key", conflicts_with_all = ["repository", "RetentionArgs", "freeze_timeout"])]
@@ -191,11 +191,8 @@ pub(crate) async fn create_file(file: PathBuf, key_file: PathBuf, connection: &G
     let arguments = BackupCreateArgs {
         file: Some(file),
         source: RepositoryArgs { key_file: Some(key_file), ..RepositoryArgs::default() },
-        require_repository: false,
-        retention: RetentionArgs::default(),
-        freeze_timeout: Duration::ZERO,
-        format_version: None,
         connection: connection.clone(),
+        ..BackupCreateArgs::default()
     };
     create(&arguments).await
 }
@@ -264,7 +261,7 @@ pub fn open(
     }
     let repository = source.repository.open(mode)?;
     let backup = repository.find(source.backup.as_deref(), Wanted::default())?;
-    Ok((source.repository.read_state(&repository, &backup)?, Some((repository, backup))))
+    Ok((contents::read(&repository, &backup)?, Some((repository, backup))))
 }
 
 /// Returns the size, revision and time of a backup, for a message.
@@ -308,6 +305,5 @@ fn inspect(arguments: SourceArgs) -> anyhow::Result<()> {
     };
     let members: Vec<String> = contents.state.members.iter().map(name).collect();
     kubectl::report!("servers: {}", members.join(", "));
-    std::io::stdout().lock().write_all(tabwriter::align(&text, tabwriter::TABLE).as_bytes())?;
-    Ok(())
+    Ok(crate::print_table(&text)?)
 }

@@ -3,7 +3,6 @@
 pub(crate) mod leaked;
 mod wireguard;
 
-use std::io::Write as _;
 use std::time::Duration;
 
 use api::flag_duration::parse_duration;
@@ -14,9 +13,9 @@ use client::Client;
 use http::Method;
 use serde_json::Value;
 
+use kubectl::RunningCommand;
 use kubectl::client_config::{CliSession, GlobalArgs, refresh_servers};
 use kubectl::error::{Error, Result};
-use kubectl::{RunningCommand, tabwriter};
 
 /// How often the progress of a rotation is checked.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -33,7 +32,7 @@ pub struct KeyArgs {
 #[derive(Subcommand, Debug)]
 enum KeyCommand {
     /// List keys and the progress of rotations
-    List(KeyListArgs),
+    List(GlobalArgs),
     /// Rotate a key. The old key stays valid for an overlap period
     Rotate(KeyRotateArgs),
     /// Stop accepting previous keys now instead of after the overlap period
@@ -51,12 +50,6 @@ enum KeyType {
     Encryption,
     /// WireGuard keys of the nodes
     Wireguard,
-}
-
-#[derive(Args, Debug)]
-struct KeyListArgs {
-    #[command(flatten)]
-    connection: GlobalArgs,
 }
 
 #[derive(Args, Debug)]
@@ -85,7 +78,7 @@ struct KeyPruneArgs {
 pub fn run(arguments: &KeyArgs) -> RunningCommand<'_> {
     Box::pin(async move {
         match &arguments.command {
-            KeyCommand::List(arguments) => list(arguments).await,
+            KeyCommand::List(connection) => list(connection).await,
             KeyCommand::Rotate(arguments) => {
                 rotate(arguments).await?;
                 // A prune can follow before the kubeconfig would learn the CA by itself.
@@ -120,8 +113,8 @@ impl KeyType {
     }
 }
 
-async fn list(arguments: &KeyListArgs) -> Result<()> {
-    let session = CliSession::open(&arguments.connection, "orlop").await?;
+async fn list(connection: &GlobalArgs) -> Result<()> {
+    let session = CliSession::open(connection, "orlop").await?;
     let status = status(&session).await?;
     let mut text = "KEY\tCURRENT\tNEXT\tPREVIOUS (VALID UNTIL)\tWAITING FOR\n".to_owned();
     for key in [KeyType::Ca, KeyType::ServiceAccount, KeyType::Encryption] {
@@ -135,8 +128,7 @@ async fn list(arguments: &KeyListArgs) -> Result<()> {
         text.push_str(&format!("{line}\n"));
     }
     text.extend(wireguard::list_line(&session).await?);
-    std::io::stdout().lock().write_all(tabwriter::align(&text, tabwriter::TABLE).as_bytes())?;
-    Ok(())
+    crate::print_table(&text)
 }
 
 async fn status(session: &CliSession) -> Result<KeyringStatus> {

@@ -1,7 +1,6 @@
 //! `orlop volume`: moves local volumes between nodes, and recovers their replaced files.
 
 use std::collections::BTreeSet;
-use std::io::Write as _;
 
 use backup::{Cluster, Lags};
 use backup_core::volume_file::Choice;
@@ -9,8 +8,8 @@ use clap::{Args, Subcommand};
 use client::Client;
 use explain_types::review::Question;
 use jiff::Timestamp;
+use kubectl::RunningCommand;
 use kubectl::client_config::{CliSession, GlobalArgs};
-use kubectl::{RunningCommand, tabwriter};
 
 use crate::plan_output::PlanOutputArgs;
 use crate::{blocking, cluster_of};
@@ -123,12 +122,8 @@ fn move_volumes(
         return if dry_run { Ok(plan_output.print(&moves.plan)?) } else { moves.execute(cluster) };
     }
 
-    let choice = Choice { adopt, overwrite };
-    if dry_run {
-        Ok(plan_output.print(&backup::plan_move(cluster, namespace, &claims, &to_node, choice)?)?)
-    } else {
-        backup::move_volumes(cluster, namespace, &claims, &to_node, choice)
-    }
+    let checked = backup::check_move(cluster, namespace, &claims, &to_node, Choice { adopt, overwrite })?;
+    if dry_run { Ok(plan_output.print(&checked.plan())?) } else { checked.execute() }
 }
 
 fn fail_over(cluster: &Cluster, arguments: &VolumeFailoverArgs, lags: &Lags) -> anyhow::Result<()> {
@@ -155,7 +150,7 @@ fn list_replaced(cluster: &Cluster, namespace: &str, claim: &str) -> anyhow::Res
         let time = time.filter(|_| file.has_time()).map_or("<unknown>".to_owned(), |it| it.to_string());
         text.push_str(&format!("{}\t{}\t{time}\t{claim}\t{kept}\n", file.number, file.node));
     }
-    std::io::stdout().lock().write_all(tabwriter::align(&text, tabwriter::TABLE).as_bytes())?;
+    crate::print_table(&text)?;
     kubectl::report!("nothing was changed; use one of these files with --file");
     Ok(())
 }

@@ -4,6 +4,7 @@
 //! Everything runs in the process of the command, which reaches the nodes through the API server. So no node has the key
 //! or the credentials of a repository. All functions block, and need a Tokio runtime that runs on another thread.
 
+mod chunk_reader;
 mod cluster;
 mod conditions;
 mod create;
@@ -31,7 +32,7 @@ pub use conditions::set_conditions;
 pub use create::{CreateOptions, create};
 pub use lost_nodes::is_unreported;
 pub use move_replicated::{Lags, ReplicaMoves, check_failover, check_replica_moves, move_replicas_off};
-pub use move_volumes::{move_volumes, plan_move};
+pub use move_volumes::{CheckedMove, check_move};
 pub use recover_volume::{
     ReplacedFile, check_kept_files, delete_kept_files, recover_volumes, replaced_files,
 };

@@ -1,15 +1,12 @@
 //! `orlop backup list`, `verify`, `check` and `delete`, which need a repository but no cluster.
 
-use std::io::Write as _;
-
 use anyhow::{Result, ensure};
 use backup::{Backup, Check, Mode, Repository};
 use clap::Args;
 use kubectl::client_config::GlobalArgs;
-use kubectl::tabwriter;
 
-use super::RepositoryArgs;
 use super::repository::age;
+use super::{RepositoryArgs, contents};
 
 /// Arguments of a command that needs only a repository.
 #[derive(Args, Clone, Debug)]
@@ -76,7 +73,7 @@ pub(super) fn list(ListArgs { source, .. }: ListArgs) -> Result<()> {
             backup.cluster()
         ));
     }
-    std::io::stdout().lock().write_all(tabwriter::align(&text, tabwriter::TABLE).as_bytes())?;
+    crate::print_table(&text)?;
     for damage in &catalog.unreadable {
         kubectl::report!("{damage}");
     }
@@ -96,7 +93,7 @@ pub(super) fn verify(ListArgs { source, .. }: ListArgs) -> Result<()> {
     }
     let mut intact = 0;
     for backup in catalog.backups.iter().filter(|backup| damages.iter().all(|it| it.backup != backup.id)) {
-        if let Err(error) = source.read_state(&repository, backup) {
+        if let Err(error) = contents::read(&repository, backup) {
             kubectl::report!("backup {} is damaged: {error:#}", backup.id);
             continue;
         }

@@ -2,8 +2,6 @@
 
 pub(super) mod restore_data;
 
-use std::io::Write as _;
-
 use anyhow::Context as _;
 use api::time::human_duration;
 use api_typed::size::human_size;
@@ -18,10 +16,9 @@ use k8s_openapi::Resource as _;
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolume};
 use kubectl::client_config::{CliSession, GlobalArgs};
 use kubectl::error::Result;
-use kubectl::tabwriter;
 use kubectl::terminal_text::escape_cell;
 
-use super::{BackupContents, RepositoryArgs};
+use super::{RepositoryArgs, contents};
 use crate::plan_output::PlanOutputArgs;
 use crate::{blocking, cluster_of, restored_cluster};
 
@@ -119,18 +116,18 @@ pub(super) async fn restore_volumes(arguments: &RestoreVolumesArgs) -> Result<()
 /// Runs `orlop backup restore-namespace`.
 pub(super) async fn restore_namespace(arguments: &RestoreNamespaceArgs) -> Result<()> {
     let name = arguments.name.clone();
-    let source = arguments.common.source.clone();
     let common = arguments.common.continuing(&name).await?;
     let is_default = common.backup.is_none();
     let work = move |restore: &Restore| {
-        let contents = source.read_state(restore.repository, restore.backup)?;
-        backup::restore_namespace(restore, objects_for(&contents, &name)?, &name, is_default)
+        backup::restore_namespace(restore, objects_for(restore, &name)?, &name, is_default)
     };
     common.run(Some(arguments.name.clone()), work).await
 }
 
 /// Returns the objects of a namespace, all Namespaces and all PersistentVolumes.
-fn objects_for(contents: &BackupContents, name: &str) -> anyhow::Result<Vec<StoredObject>> {
+fn objects_for(restore: &Restore, name: &str) -> anyhow::Result<Vec<StoredObject>> {
+    let contents = contents::read(restore.repository, restore.backup)?;
+
     let mut objects = Vec::new();
     for (key, stored) in contents.state.snapshot.prefix(b"/") {
         let key = String::from_utf8_lossy(key);
@@ -159,7 +156,7 @@ fn print_report(report: &Report, is_plan: bool, output: &PlanOutputArgs) -> anyh
         for row in report.rows(is_plan) {
             text.push_str(&format!("{}\n", row.map(escape_cell).join("\t")));
         }
-        std::io::stdout().lock().write_all(tabwriter::align(&text, tabwriter::TABLE).as_bytes())?;
+        crate::print_table(&text)?;
     }
 
     kubectl::report!("{}{}", if is_plan { "plan: " } else { "" }, report.totals(is_plan));
