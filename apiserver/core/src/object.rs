@@ -6,9 +6,9 @@ use api::json::fields::items;
 use api::work;
 use bytes::{Bytes, BytesMut};
 use serde_json::{Map, Value, json};
-use store_core::Value as Stored;
+use store_core::{Snapshot, Value as Stored};
 
-use crate::{json_scan, json_write};
+use crate::{json_scan, json_write, storage_keys};
 
 /// Initial buffer size for an encoded object. Most objects are smaller.
 const INITIAL_CAPACITY: usize = 2048;
@@ -86,6 +86,11 @@ pub fn parse(bytes: &[u8]) -> Option<Value> {
     work::charge(bytes.len());
     // Error ignored: stored objects are valid JSON, and for other bytes `None` says that they are not.
     serde_json::from_slice(bytes).ok()
+}
+
+/// Returns a stored object, parsed. `namespace` is empty for cluster-scoped objects.
+pub fn find(snapshot: &Snapshot, group: &str, plural: &str, namespace: &str, name: &str) -> Option<Value> {
+    parse(&snapshot.get(&storage_keys::object(group, plural, namespace, name))?.value())
 }
 
 /// Encodes an object for the store, with the offset at which the store inserts the revision.

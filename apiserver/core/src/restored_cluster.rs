@@ -56,8 +56,7 @@ impl Origin {
 
 /// Whether an administrator has told this cluster to take over the nodes of its backup.
 pub fn takes_over(snapshot: &Snapshot, cluster: &RestoredCluster) -> bool {
-    let stored = snapshot.get(&storage_keys::object("", "configmaps", NAMESPACE, RECORD));
-    let Some(map) = stored.and_then(|entry| object::parse(&entry.value())) else { return false };
+    let Some(map) = object::find(snapshot, "", "configmaps", NAMESPACE, RECORD) else { return false };
 
     // The record of another cluster does not count, and no record ends a test.
     let expected = RestoredCluster { id: cluster.id.clone(), mode: RestoreMode::TakeOver };

@@ -92,8 +92,7 @@ fn resolve(snapshot: &Snapshot, namespace: &str, endpoint: &Value) -> Option<(Op
     {
         return None;
     }
-    let key = storage_keys::object("", "pods", namespace, target["name"].as_str()?);
-    let pod = object::parse(&snapshot.get(&key)?.value())?;
+    let pod = object::find(snapshot, "", "pods", namespace, target["name"].as_str()?)?;
     let has_address = pod["status"]["podIP"] == address
         || items(&pod["status"]["podIPs"]).iter().any(|ip| ip["ip"] == address);
     let node = pod["spec"]["nodeName"].as_str().filter(|node| has_address && !node.is_empty())?;

@@ -8,7 +8,6 @@ use api_typed::app::{APPLIED_DIGEST, CONTROLLER, ObjectId, SERVICE_LABEL, is_sto
 
 use super::plugin::prelude::*;
 use crate::cluster_state::orlop_registry::{APPS, GROUP};
-use crate::storage_keys;
 
 pub const PLUGIN: Plugin = Plugin { handles, validate, ..Plugin::NO_OP };
 
@@ -77,8 +76,7 @@ fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
 
 /// Returns whether the App that controls an object exists, and is not being deleted.
 fn has_active_owner(call: &RequestContext<'_>, owned: &Value, app: &str) -> bool {
-    let key = storage_keys::object(GROUP, APPS, call.namespace(), app);
-    let stored = call.state.snapshot.get(&key).and_then(|entry| object::parse(&entry.value()));
+    let stored = object::find(call.state.snapshot, GROUP, APPS, call.namespace(), app);
     stored.zip(controller_of(owned)).is_some_and(|(stored, owner)| {
         owner["uid"] == meta(&stored, "uid") && meta(&stored, "deletionTimestamp").is_empty()
     })

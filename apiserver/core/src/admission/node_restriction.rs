@@ -440,6 +440,5 @@ fn driver_of_claim(call: &RequestContext<'_>, name: &str) -> String {
 
 /// Returns a stored object, or null if it does not exist.
 fn parsed(call: &RequestContext<'_>, group: &str, plural: &str, namespace: &str, name: &str) -> Value {
-    let entry = call.state.snapshot.get(&storage_keys::object(group, plural, namespace, name));
-    entry.and_then(|entry| object::parse(&entry.value())).unwrap_or_default()
+    object::find(call.state.snapshot, group, plural, namespace, name).unwrap_or_default()
 }

@@ -65,11 +65,11 @@ fn charge_quotas(
     }
     let mut usage = resource.usage(new, call.now);
     if call.is(kinds::RESOURCE_CLAIM) {
-        let stored = |key: bytes::Bytes| {
-            call.state.snapshot.get(&key).and_then(|entry| object::parse(&entry.value())).unwrap_or_default()
+        let snapshot = call.state.snapshot;
+        let class = |name: &str| {
+            object::find(snapshot, resource.group, "deviceclasses", "", name).unwrap_or_default()
         };
-        let class = |name: &str| stored(storage_keys::object(resource.group, "deviceclasses", "", name));
-        let pod = |name: &str| stored(storage_keys::object("", "pods", call.namespace(), name));
+        let pod = |name: &str| object::find(snapshot, "", "pods", call.namespace(), name).unwrap_or_default();
         quota::add_extended_resources(new, &class, &pod, call.now, &mut usage);
     }
     let negative: Vec<&str> =

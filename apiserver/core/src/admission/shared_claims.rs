@@ -28,8 +28,8 @@ fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
     } else if new["spec"] != admission.attributes.old["spec"] {
         let names = &kinds::PERSISTENT_VOLUME_CLAIM.names;
         admission.warnings.extend(warning(new, |claim| {
-            let key = storage_keys::object(names.group, names.plural, call.namespace(), claim);
-            let stored = call.state.snapshot.get(&key).and_then(|entry| object::parse(&entry.value()));
+            let stored =
+                object::find(call.state.snapshot, names.group, names.plural, call.namespace(), claim);
             stored.is_some_and(|claim| is_unshared(&claim))
         }));
     }

@@ -37,8 +37,7 @@ impl Unavailable {
 pub fn route(snapshot: &Snapshot, backend: &ServiceBackend) -> Result<WebhookRoute, Unavailable> {
     let ServiceBackend { namespace, name, port, .. } = backend;
     let subject = format!("service/{name} in {namespace:?}");
-    let entry = snapshot.get(&storage_keys::object("", "services", namespace, name));
-    let Some(service) = entry.and_then(|entry| object::parse(&entry.value())) else {
+    let Some(service) = object::find(snapshot, "", "services", namespace, name) else {
         return Err(Unavailable { reason: "ServiceNotFound", message: format!("{subject} is not present") });
     };
     if service["spec"]["type"] == "ExternalName"

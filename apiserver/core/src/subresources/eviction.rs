@@ -120,8 +120,7 @@ fn budget_of<'a>(call: &RequestContext<'a>, pod: &Value) -> PlanResult<Option<Bu
 /// was done recently.
 fn request_replacement(call: &RequestContext<'_>, entry: &KeyValue, mut pod: Value) -> Option<Txn> {
     controller_of(&pod)?;
-    let node = storage_keys::object("", "nodes", "", pod["spec"]["nodeName"].as_str()?);
-    let node = object::parse(&call.state.snapshot.get(&node)?.value())?;
+    let node = object::find(call.state.snapshot, "", "nodes", "", pod["spec"]["nodeName"].as_str()?)?;
     let until =
         pod["metadata"]["annotations"][SURGE_UNTIL].as_str().and_then(|text| api::time::parse(text).ok());
     let is_recent = until.is_some_and(|until| until.duration_since(call.now) > SURGE_DURATION / 2);

@@ -9,7 +9,7 @@ use serde_json::Value;
 use store_core::Snapshot;
 
 use crate::webhook_calls::{WebhookError, WebhookRoute, WebhookTarget};
-use crate::{object, service_endpoints, storage_keys};
+use crate::{object, service_endpoints};
 
 /// Default port of a service reference.
 const PORT: u64 = 443;
@@ -54,8 +54,7 @@ impl WebhookClientConfig {
             WebhookAddress::Url(_) => WebhookRoute::Host,
             WebhookAddress::Service { namespace, name, port, .. } => {
                 let missing = |why: String| WebhookError::Call(format!("Post {url:?}: {why}"));
-                let key = storage_keys::object("", "services", namespace, name);
-                let service = snapshot.get(&key).and_then(|entry| object::parse(&entry.value()));
+                let service = object::find(snapshot, "", "services", namespace, name);
                 let service = service.ok_or_else(|| missing(format!("service {name:?} not found")))?;
                 let port_name = service_endpoints::port_name(&service, *port)
                     .ok_or_else(|| missing(format!("no service port {port} found for service {name:?}")))?;

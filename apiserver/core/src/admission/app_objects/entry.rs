@@ -178,18 +178,14 @@ pub(super) fn authorize(
 
 /// Returns an object in the namespace of the request.
 pub(super) fn stored(call: &RequestContext<'_>, kind: &Kind, name: &str) -> Option<Value> {
-    stored_in(call, (kind.names.group, kind.names.plural), name)
+    object::find(call.state.snapshot, kind.names.group, kind.names.plural, call.namespace(), name)
 }
 
 /// Returns the content of a revision; `None` if its ControllerRevision is missing or was changed.
 pub(super) fn stored_spec(call: &RequestContext<'_>, revision: &Revision) -> Option<AppSpec> {
-    revision.verified_spec(&stored_in(call, ("apps", "controllerrevisions"), &revision.name)?["data"])
-}
-
-/// Returns an object of a group and resource in the namespace of the request.
-fn stored_in(call: &RequestContext<'_>, (group, plural): (&str, &str), name: &str) -> Option<Value> {
-    let key = storage_keys::object(group, plural, call.namespace(), name);
-    object::parse(&call.state.snapshot.get(&key)?.value())
+    let stored =
+        object::find(call.state.snapshot, "apps", "controllerrevisions", call.namespace(), &revision.name)?;
+    revision.verified_spec(&stored["data"])
 }
 
 /// Returns an error that does not repeat the value of its field.

@@ -1,5 +1,6 @@
 //! Parameters of a policy: the objects that its bindings refer to.
 
+use api::json::fields::text;
 use api::selector::{LabelSelector, SelectorError};
 use serde_json::Value;
 
@@ -34,35 +35,31 @@ pub(crate) fn collect(
     if kind.is_null() || reference.is_null() {
         return Ok(vec![Value::Null]);
     }
-    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let version = text(&kind["apiVersion"]);
+    let api_version = text(&kind["apiVersion"]);
     let kind = text(&kind["kind"]);
-    let (group, version) = version.rsplit_once('/').unwrap_or(("", &version));
+    let (group, version) = api_version.rsplit_once('/').unwrap_or(("", api_version));
     let mut resources = call.state.of_version(group, version);
-    let unknown = || {
-        let api_version = if group.is_empty() { version.to_owned() } else { format!("{group}/{version}") };
-        ParamsError::UnknownKind { api_version, kind: kind.clone() }
+    let unknown = || ParamsError::UnknownKind {
+        api_version: api::registry::api_version(group, version).into_owned(),
+        kind: kind.to_owned(),
     };
     let resource =
         resources.find(|resource| *resource.kind == *kind && resource.is_stored()).ok_or_else(unknown)?;
     let mut namespace = text(&reference["namespace"]);
     match (resource.namespaced(), namespace.is_empty()) {
         (true, true) if call.namespace().is_empty() => return Err(ParamsError::MissingNamespace),
-        (true, true) => namespace = call.namespace().to_owned(),
+        (true, true) => namespace = call.namespace(),
         (false, false) => return Err(ParamsError::UnexpectedNamespace),
         _ => {}
     }
     let group = resource.storage_group();
     let snapshot = call.state.snapshot;
     let found: Vec<Value> = match reference["name"].as_str().filter(|name| !name.is_empty()) {
-        Some(name) => {
-            let entry = snapshot.get(&storage_keys::object(group, &resource.plural, &namespace, name));
-            entry.and_then(|entry| object::parse(&entry.value())).into_iter().collect()
-        }
+        Some(name) => Vec::from_iter(object::find(snapshot, group, &resource.plural, namespace, name)),
         None => {
             let selector =
                 LabelSelector::from_object(&reference["selector"]).map_err(ParamsError::Selector)?;
-            let prefix = storage_keys::namespace_prefix(group, &resource.plural, &namespace);
+            let prefix = storage_keys::namespace_prefix(group, &resource.plural, namespace);
             let entries = snapshot.prefix(prefix.as_bytes());
             let objects = entries.filter_map(|(_, entry)| object::parse(&entry.value()));
             objects.filter(|object| selector.matches(&object["metadata"]["labels"])).collect()

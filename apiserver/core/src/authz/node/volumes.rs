@@ -129,6 +129,5 @@ fn is_reserved_for(volume: &Value, claim: &Value) -> bool {
 
 /// Returns a stored object of the core group, or null if it does not exist.
 fn stored(state: &ClusterState<'_>, plural: &str, namespace: &str, name: &str) -> Value {
-    let entry = state.snapshot.get(&storage_keys::object("", plural, namespace, name));
-    entry.and_then(|entry| object::parse(&entry.value())).unwrap_or_default()
+    object::find(state.snapshot, "", plural, namespace, name).unwrap_or_default()
 }
