@@ -12,7 +12,7 @@ use store_core::{Compare, Condition, Op, Txn, Value as Stored};
 use crate::cluster_state::crd_index::CrdIndex;
 use crate::cluster_state::orlop_registry;
 use crate::errors::{self, ApiError};
-use crate::object::{self, meta, meta_mut};
+use crate::object::{self, meta};
 use crate::request_context::RequestContext;
 use crate::storage_keys;
 
@@ -71,12 +71,7 @@ pub(crate) fn release_names(call: &RequestContext<'_>, definition: &Value, txn: 
 
 /// Marks a CRD as terminating. Its objects are deleted before it.
 pub(crate) fn mark_terminating(call: &RequestContext<'_>, definition: &mut Value) {
-    let finalizers = meta_mut(definition).entry("finalizers").or_insert_with(|| Value::Array(Vec::new()));
-    if let Value::Array(finalizers) = finalizers
-        && !finalizers.iter().any(|finalizer| finalizer == CLEANUP_FINALIZER)
-    {
-        finalizers.push(CLEANUP_FINALIZER.into());
-    }
+    object::add_finalizer(definition, CLEANUP_FINALIZER);
     set_terminating(definition, &api::time::format(call.now));
 }
 

@@ -47,12 +47,27 @@ pub fn map_field_mut<'a>(map: &'a mut Map<String, Value>, field: &str) -> &'a mu
 /// Sets a field, or removes it if the value is null.
 pub fn set_or_remove(map: &mut Map<String, Value>, field: &str, value: Value) {
     match value {
-        Value::Null => {
-            map.remove(field);
-        }
-        value => {
-            map.insert(field.to_owned(), value);
-        }
+        Value::Null => map.remove(field),
+        value => map.insert(field.to_owned(), value),
+    };
+}
+
+/// Appends items to the list in `field`. Creates it if it is missing, and leaves a value of another type.
+pub fn append(map: &mut Map<String, Value>, field: &str, added: impl IntoIterator<Item = Value>) {
+    if let Value::Array(list) = map.entry(field).or_insert_with(|| json!([])) {
+        list.extend(added);
+    }
+}
+
+/// Returns the strings in a list.
+pub fn strings(list: &Value) -> Vec<String> {
+    items(list).iter().filter_map(Value::as_str).map(str::to_owned).collect()
+}
+
+/// Adds a finalizer, unless the object has it.
+pub fn add_finalizer(object: &mut Value, finalizer: &str) {
+    if !finalizers(object).iter().any(|each| each == finalizer) {
+        append(meta_mut(object), "finalizers", [finalizer.into()]);
     }
 }
 

@@ -18,14 +18,9 @@ fn mutate(admission: &mut Admission<'_>, pod: &mut Value) -> PlanResult<()> {
                 matches!(toleration["key"].as_str(), None | Some("")) || toleration["key"] == key;
             matches_key && matches!(toleration["effect"].as_str(), None | Some("" | "NoExecute"))
         });
-        if tolerated {
-            continue;
-        }
-        let tolerations =
-            object::object_field_mut(pod, "spec").entry("tolerations").or_insert_with(|| json!([]));
-        if let Value::Array(tolerations) = tolerations {
-            tolerations.push(json!({"key": key, "operator": "Exists", "effect": "NoExecute",
-                "tolerationSeconds": seconds}));
+        if !tolerated {
+            let toleration = json!({"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": seconds});
+            object::append(object::object_field_mut(pod, "spec"), "tolerations", [toleration]);
         }
     }
     Ok(())

@@ -62,11 +62,9 @@ fn merge_scheduling(scheduling: &Value, pod: &mut Value) -> Result<(), SelectorC
     }
     let tolerations = items(&scheduling["tolerations"]);
     if !tolerations.is_empty() {
-        let own = object::object_field_mut(pod, "spec").entry("tolerations").or_insert_with(|| json!([]));
-        if let Value::Array(own) = own {
-            let new: Vec<Value> = tolerations.iter().filter(|each| !own.contains(each)).cloned().collect();
-            own.extend(new);
-        }
+        let own = items(&pod["spec"]["tolerations"]);
+        let new: Vec<Value> = tolerations.iter().filter(|each| !own.contains(each)).cloned().collect();
+        object::append(object::object_field_mut(pod, "spec"), "tolerations", new);
     }
     Ok(())
 }

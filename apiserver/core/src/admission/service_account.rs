@@ -79,10 +79,7 @@ fn mount_token(suffix: &str, spec: &mut serde_json::Map<String, Value>) {
         }
     }
     if mounted && existing.is_none() {
-        let volumes = spec.entry("volumes").or_insert_with(|| json!([]));
-        if let Value::Array(volumes) = volumes {
-            volumes.push(token_volume(&name));
-        }
+        object::append(spec, "volumes", [token_volume(&name)]);
     }
 }
 

@@ -19,12 +19,8 @@ fn finalizer(admission: &Admission<'_>) -> Option<&'static str> {
 }
 
 fn mutate(admission: &mut Admission<'_>, new: &mut Value) -> PlanResult<()> {
-    if let Some(finalizer) = finalizer(admission)
-        && let Value::Array(finalizers) =
-            object::meta_mut(new).entry("finalizers").or_insert_with(|| json!([]))
-        && !finalizers.iter().any(|each| each == finalizer)
-    {
-        finalizers.push(finalizer.into());
+    if let Some(finalizer) = finalizer(admission) {
+        object::add_finalizer(new, finalizer);
     }
     Ok(())
 }

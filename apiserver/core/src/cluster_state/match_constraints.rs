@@ -9,6 +9,8 @@ use api::registry::Resource;
 use api::selector::LabelSelector;
 use serde_json::Value;
 
+use crate::object;
+
 /// Operation of a request, as in the `operations` of a rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AdmissionOperation {
@@ -190,9 +192,7 @@ impl MatchConstraints {
 
 impl MatchRule {
     fn read(rule: &Value) -> MatchRule {
-        let texts = |field: &str| -> Vec<String> {
-            items(&rule[field]).iter().filter_map(Value::as_str).map(str::to_owned).collect()
-        };
+        let texts = |field: &str| object::strings(&rule[field]);
         MatchRule {
             groups: texts("apiGroups"),
             versions: texts("apiVersions"),

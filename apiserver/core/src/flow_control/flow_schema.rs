@@ -6,7 +6,7 @@ use api::json::fields::items;
 use http::HeaderValue;
 use serde_json::Value;
 
-use crate::object;
+use crate::object::{self, strings};
 use crate::request::RequestInfo;
 use crate::user::User;
 
@@ -190,10 +190,6 @@ impl PathRule {
 /// Returns the UID of an object as the value of a header.
 pub(super) fn uid(object: &Value) -> Option<HeaderValue> {
     HeaderValue::from_str(object["metadata"]["uid"].as_str()?).ok()
-}
-
-fn strings(list: &Value) -> Vec<String> {
-    items(list).iter().filter_map(Value::as_str).map(str::to_owned).collect()
 }
 
 fn lists(entries: &[String], value: &str) -> bool {

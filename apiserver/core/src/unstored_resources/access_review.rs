@@ -1,6 +1,5 @@
 //! Access and identity reviews, such as TokenReview and SubjectAccessReview: computed on request, never stored.
 
-use api::json::fields::items;
 use api::kind::Action;
 use http::StatusCode;
 use serde_json::{Value, json};
@@ -47,8 +46,7 @@ pub(crate) fn plan(call: &RequestContext<'_>, action: Action) -> PlanResult {
 fn token(call: &RequestContext<'_>, review: &Value) -> Value {
     let config = call.state.config;
     let text = review["spec"]["token"].as_str().unwrap_or_default();
-    let requested: Vec<String> =
-        items(&review["spec"]["audiences"]).iter().filter_map(Value::as_str).map(str::to_owned).collect();
+    let requested = object::strings(&review["spec"]["audiences"]);
     let audiences = if requested.is_empty() { &config.audiences } else { &requested };
     match authn::verify(call.state.snapshot, config, text, audiences, call.now) {
         Ok((user, shared)) => json!({"authenticated": true, "user": user.to_json(), "audiences": shared}),
@@ -57,13 +55,12 @@ fn token(call: &RequestContext<'_>, review: &Value) -> Value {
 }
 
 fn subject(spec: &Value) -> User {
-    let mut user = User {
+    User {
         name: spec["user"].as_str().unwrap_or_default().to_owned(),
         uid: spec["uid"].as_str().unwrap_or_default().to_owned(),
+        groups: object::strings(&spec["groups"]),
         ..User::default()
-    };
-    user.groups = items(&spec["groups"]).iter().filter_map(Value::as_str).map(str::to_owned).collect();
-    user
+    }
 }
 
 fn access(call: &RequestContext<'_>, user: &User, spec: &Value) -> Result<Value, ApiError> {

@@ -23,22 +23,15 @@ pub(crate) fn of_request(call: &RequestContext<'_>) -> Value {
         match name.as_str() {
             flag if FLAGS.contains(&flag) => drop(map.insert(flag.into(), info.flag(flag).into())),
             "container" => drop(map.insert(name.clone(), value.as_str().into())),
-            "command" => push(map.entry("command").or_insert_with(|| json!([])), value.as_str().into()),
+            "command" => object::append(map, "command", [Value::from(value.as_str())]),
             "ports" => {
-                let ports = map.entry("ports").or_insert_with(|| json!([]));
                 let numbers = value.split(',').filter_map(|port| port.parse::<u16>().ok());
-                numbers.for_each(|port| push(ports, port.into()));
+                object::append(map, "ports", numbers.map(Value::from));
             }
             _ => {}
         }
     }
     options
-}
-
-fn push(list: &mut Value, item: Value) {
-    if let Value::Array(items) = list {
-        items.push(item);
-    }
 }
 
 /// Returns the request with other options.
