@@ -5,14 +5,14 @@
 
 use std::time::Duration;
 
-use api::json::fields::items;
+use api::json::fields::{items, text};
 use api::registry::Resource;
 use api::status::Status;
 use bytes::Bytes;
 use serde_json::{Value, json};
 
 use crate::cluster_state::ClusterState;
-use crate::errors::{self, ApiError};
+use crate::errors;
 use crate::object::{self, meta};
 use crate::plan_types::PlanError;
 use crate::request_context::RequestContext;
@@ -161,28 +161,28 @@ fn convert_objects(
     let mut pending = Vec::new();
     for batch in outdated.chunks(BATCH) {
         let first = &objects[batch[0]];
-        let failed =
-            |why: String| PlanError::from(ApiError::from(Status::unknown_reason(failure_of(first, &why))));
+        let invalid = |why: String| {
+            let source = format!("{}, Kind={}", text(&first["apiVersion"]), text(&first["kind"]));
+            PlanError::from(Status::unknown_reason(format!("conversion webhook for {source} {why}")))
+        };
+        // The message has no prefix, unlike that of an admission webhook.
+        let failed = |error: &WebhookError| {
+            let (WebhookError::Call(why) | WebhookError::Response(why)) = error;
+            invalid(format!("failed: {why}"))
+        };
         let webhook_call =
             build_call(state.snapshot, converter, target_version, batch.iter().map(|at| &objects[*at]))
-                .map_err(|error| failed(message(&error)))?;
+                .map_err(|error| failed(&error))?;
         let response = match responses.get(&webhook_call) {
             None => {
                 pending.push(webhook_call);
                 continue;
             }
-            Some(Err(error)) => return Err(failed(message(error))),
+            Some(Err(error)) => return Err(failed(error)),
             Some(Ok(response)) => response,
         };
         let originals: Vec<&Value> = batch.iter().map(|at| &objects[*at]).collect();
-        let converted = read(response, target_version, &originals).map_err(|why| match why {
-            InvalidConversion::Failed(why) => failed(why),
-            InvalidConversion::Objects(why) => ApiError::from(Status::unknown_reason(format!(
-                "conversion webhook for {} {why}",
-                kind(first)
-            )))
-            .into(),
-        })?;
+        let converted = read(response, target_version, &originals).map_err(invalid)?;
         for (at, object) in batch.iter().zip(converted) {
             objects[*at] = object;
         }
@@ -208,95 +208,43 @@ fn build_call<'o>(
     Ok(WebhookCall::new(ReviewKind::Conversion, target, &request))
 }
 
-/// Returns the message of an error, without the prefix for admission webhooks.
-fn message(error: &WebhookError) -> String {
-    match error {
-        WebhookError::Call(why) | WebhookError::Response(why) => why.clone(),
-    }
-}
-
-fn kind(object: &Value) -> String {
-    let text = |field: &str| object[field].as_str().unwrap_or_default();
-    format!("{}, Kind={}", text("apiVersion"), text("kind"))
-}
-
-fn failure_of(object: &Value, why: &str) -> String {
-    format!("conversion webhook for {} failed: {why}", kind(object))
-}
-
-/// Error in a conversion response.
-enum InvalidConversion {
-    /// The response reports a failure.
-    Failed(String),
-    /// The objects in the response do not match those in the request.
-    Objects(String),
-}
-
 /// Returns the converted objects of a response. They keep their metadata, except for labels and annotations.
-fn read(
-    response: &Value,
-    target_version: &str,
-    originals: &[&Value],
-) -> Result<Vec<Value>, InvalidConversion> {
+fn read(response: &Value, target_version: &str, originals: &[&Value]) -> Result<Vec<Value>, String> {
     let result = &response["result"];
     let status = result["status"].as_str().unwrap_or_default();
     if status != "Success" {
-        return Err(InvalidConversion::Failed(
-            match result["message"].as_str().filter(|message| !message.is_empty()) {
-                Some(message) => message.to_owned(),
-                None => format!("response.result.status was '{status}', not 'Success'"),
-            },
-        ));
+        return Err(match text(&result["message"]) {
+            "" => format!("failed: response.result.status was '{status}', not 'Success'"),
+            message => format!("failed: {message}"),
+        });
     }
     let converted = items(&response["convertedObjects"]);
     if converted.len() != originals.len() {
-        let found = converted.len();
-        let expected = originals.len();
-        return Err(InvalidConversion::Objects(format!("returned {found} objects, expected {expected}")));
+        return Err(format!("returned {} objects, expected {}", converted.len(), originals.len()));
     }
     let checked = converted.iter().zip(originals).enumerate().map(|(at, (object, original))| {
-        check_converted(object.clone(), original, target_version).map_err(|why| {
-            InvalidConversion::Objects(format!("returned invalid converted object at index {at}: {why}"))
-        })
+        check_converted(object.clone(), original, target_version)
+            .map_err(|why| format!("returned invalid converted object at index {at}: {why}"))
     });
     checked.collect()
 }
 
-/// How a converted object differs from what was requested.
-#[derive(Debug, thiserror::Error)]
-enum InvalidObject {
-    #[error("invalid groupVersion (expected {expected}, received {found})")]
-    Version { expected: String, found: String },
-    #[error("invalid kind (expected {expected}, received {found})")]
-    Kind { expected: String, found: String },
-    #[error("must have the same {word}: {expected} != {found}")]
-    Identity { word: &'static str, expected: String, found: String },
-    #[error("metadata.{field} must be a map of strings")]
-    NotStrings { field: &'static str },
-    #[error("converted item is not a JSON object")]
-    NotAnObject,
-}
-
 /// Checks a converted object against the original. Only labels and annotations may differ in the metadata.
-fn check_converted(
-    mut object: Value,
-    original: &Value,
-    target_version: &str,
-) -> Result<Value, InvalidObject> {
+fn check_converted(mut object: Value, original: &Value, target_version: &str) -> Result<Value, String> {
     let version = object["apiVersion"].as_str().unwrap_or_default();
     if version != target_version {
-        return Err(InvalidObject::Version { expected: target_version.into(), found: version.into() });
+        return Err(format!("invalid groupVersion (expected {target_version}, received {version})"));
     }
-    let text = |object: &Value, field: &str| object[field].as_str().unwrap_or_default().to_owned();
-    let kinds = (text(original, "kind"), text(&object, "kind"));
-    if kinds.0 != kinds.1 {
-        return Err(InvalidObject::Kind { expected: kinds.0, found: kinds.1 });
+    let expected = text(&original["kind"]);
+    let found = text(&object["kind"]);
+    if expected != found {
+        return Err(format!("invalid kind (expected {expected}, received {found})"));
     }
     for (field, word) in [("name", "name"), ("namespace", "namespace"), ("uid", "UID")] {
         let expected = meta(original, field);
         let found = meta(&object, field);
         if expected != found {
-            return Err(InvalidObject::Identity { word, expected: expected.into(), found: found.into() });
+            return Err(format!("must have the same {word}: {expected} != {found}"));
         }
     }
     let mut metadata = original["metadata"].clone();
@@ -304,7 +252,7 @@ fn check_converted(
         let value = object["metadata"][field].clone();
         let texts = value.as_object().is_some_and(|map| map.values().all(Value::is_string));
         if !value.is_null() && !texts {
-            return Err(InvalidObject::NotStrings { field });
+            return Err(format!("metadata.{field} must be a map of strings"));
         }
         if let Value::Object(metadata) = &mut metadata {
             object::set_or_remove(metadata, field, value);
@@ -312,7 +260,7 @@ fn check_converted(
     }
     match &mut object {
         Value::Object(map) => map.insert("metadata".to_owned(), metadata),
-        _ => return Err(InvalidObject::NotAnObject),
+        _ => return Err("converted item is not a JSON object".into()),
     };
     Ok(object)
 }
@@ -332,7 +280,7 @@ mod tests {
         change(&mut converted);
         let found =
             check_converted(converted, &object("v1", "w"), "example.com/v2").map(|it| it["metadata"].clone());
-        assert_eq!(found.map_err(|error| error.to_string()), expected.map_err(str::to_owned));
+        assert_eq!(found, expected.map_err(str::to_owned));
     }
 
     #[test]

@@ -40,21 +40,6 @@ pub(crate) struct ServiceRef<'a> {
     pub name: &'a str,
 }
 
-/// Why a Service cannot have the address that it requests.
-#[derive(Debug, thiserror::Error)]
-enum AddressError {
-    #[error("failed to allocate IP: not an {0} address")]
-    WrongFamily(IpFamily),
-    #[error("failed to allocate a serviceIP: range is full")]
-    Full,
-    #[error(
-        "failed to allocate IP {address}: the provided IP is not in the valid range. The range of valid IPs is {ranges}"
-    )]
-    OutOfRange { address: IpAddr, ranges: String },
-    #[error("failed to allocate IP {address}: provided IP is already allocated")]
-    Allocated { address: IpAddr },
-}
-
 /// Range from which new addresses can be allocated.
 struct ServiceRange {
     cidr: IpNet,
@@ -282,8 +267,8 @@ impl ServiceAllocation<'_, '_> {
                 Some(text) => self.check_requested_address(text, family),
                 None => self.free_address(ids, family),
             };
-            let address = address
-                .map_err(|why| FieldError::invalid("spec.clusterIPs", json!(requested), why.to_string()))?;
+            let address =
+                address.map_err(|why| FieldError::invalid("spec.clusterIPs", json!(requested), why))?;
             if index >= requested.len() {
                 fields.cluster_ips.push(address.to_string());
             }
@@ -298,9 +283,9 @@ impl ServiceAllocation<'_, '_> {
         Ok(fields)
     }
 
-    fn check_requested_address(&mut self, text: &str, family: IpFamily) -> Result<IpAddr, AddressError> {
+    fn check_requested_address(&mut self, text: &str, family: IpFamily) -> Result<IpAddr, String> {
         let address = text.parse::<IpAddr>().ok().filter(|address| family.has(*address));
-        let address = address.ok_or(AddressError::WrongFamily(family))?;
+        let address = address.ok_or_else(|| format!("failed to allocate IP: not an {family} address"))?;
         let key = address_claim(address);
         // A Service keeps its address while the range is being deleted.
         if !self.held.contains(&*String::from_utf8_lossy(&key)) {
@@ -310,18 +295,24 @@ impl ServiceAllocation<'_, '_> {
             let Some(range) = ranges(self.call, family).find(|range| is_host(range.cidr)) else {
                 let valid: Vec<String> =
                     ranges(self.call, family).map(|range| range.cidr.to_string()).collect();
-                return Err(AddressError::OutOfRange { address, ranges: valid.join(", ") });
+                return Err(format!(
+                    "failed to allocate IP {address}: the provided IP is not in the valid range. The range of valid IPs is {}",
+                    valid.join(", ")
+                ));
             };
             self.txn.compares.extend(range.unchanged);
         }
-        if self.is_free(&key) { Ok(address) } else { Err(AddressError::Allocated { address }) }
+        if !self.is_free(&key) {
+            return Err(format!("failed to allocate IP {address}: provided IP is already allocated"));
+        }
+        Ok(address)
     }
 
     /// Returns a free address of the first range that has one.
-    fn free_address(&mut self, ids: &mut IdGenerator<'_>, family: IpFamily) -> Result<IpAddr, AddressError> {
+    fn free_address(&mut self, ids: &mut IdGenerator<'_>, family: IpFamily) -> Result<IpAddr, String> {
         let found =
             ranges(self.call, family).find_map(|range| Some((self.free_address_in(range.cidr, ids)?, range)));
-        let (address, range) = found.ok_or(AddressError::Full)?;
+        let (address, range) = found.ok_or("failed to allocate a serviceIP: range is full")?;
         self.txn.compares.extend(range.unchanged);
         Ok(address)
     }

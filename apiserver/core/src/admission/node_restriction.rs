@@ -126,50 +126,39 @@ fn create_csr(call: &RequestContext<'_>, request: &Value) -> Result<(), ApiError
     }
 }
 
-/// Why a node may not create a PodCertificateRequest.
-#[derive(Debug, thiserror::Error)]
-enum CertificateDenial {
-    #[error("PodCertificateRequest.Spec.NodeName={node:?}, which is not the requesting node {own:?}")]
-    OtherNode { node: String, own: String },
-    #[error("{prefix} {name:?} with UID {uid:?} named in the PodCertificateRequest not found")]
-    NotFound { prefix: &'static str, name: String, uid: String },
-    #[error("pod {pod_name:?} is not running on node {own:?} named in the PodCertificateRequest")]
-    PodElsewhere { pod_name: String, own: String },
-    #[error("pod {pod_name:?} is a mirror pod")]
-    MirrorPod { pod_name: String },
-    #[error("serviceAccountName ({account:?}) differs from that of pod {pod_name:?}")]
-    OtherAccount { pod_name: String, account: String },
-    #[error("pod {pod_name:?} does not mount a podCertificate projected volume for signer {signer:?}")]
-    OtherSigner { pod_name: String, signer: String },
-}
-
 /// A node may request certificates only for its own pods, with their true identity, and from the signers that they name.
-fn check_pod_certificate_request(call: &RequestContext<'_>, spec: &Value) -> Result<(), CertificateDenial> {
+fn check_pod_certificate_request(call: &RequestContext<'_>, spec: &Value) -> Result<(), String> {
     let field = |name: &str| spec[name].as_str().unwrap_or_default();
     let own = call.user.node().unwrap_or_default();
     let node = field("nodeName");
     if node != own {
-        return Err(CertificateDenial::OtherNode { node: node.into(), own: own.into() });
+        return Err(format!(
+            "PodCertificateRequest.Spec.NodeName={node:?}, which is not the requesting node {own:?}"
+        ));
     }
-    let named = |plural: &str, namespace: &str, prefix: &'static str| {
+    let named = |plural: &str, namespace: &str, prefix: &str| {
         let name = field(&format!("{prefix}Name"));
         let uid = field(&format!("{prefix}UID"));
         let object = parsed(call, "", plural, namespace, name);
         let found = (object["metadata"]["uid"] == uid).then_some(object);
-        found.ok_or_else(|| CertificateDenial::NotFound { prefix, name: name.into(), uid: uid.into() })
+        found.ok_or_else(|| {
+            format!("{prefix} {name:?} with UID {uid:?} named in the PodCertificateRequest not found")
+        })
     };
     named("nodes", "", "node")?;
     let pod = named("pods", call.namespace(), "pod")?;
     let pod_name = format!("{}/{}", call.namespace(), field("podName"));
     let account = field("serviceAccountName");
     if pod["spec"]["nodeName"] != own {
-        return Err(CertificateDenial::PodElsewhere { pod_name, own: own.into() });
+        return Err(format!(
+            "pod {pod_name:?} is not running on node {own:?} named in the PodCertificateRequest"
+        ));
     }
     if is_mirror(&pod) {
-        return Err(CertificateDenial::MirrorPod { pod_name });
+        return Err(format!("pod {pod_name:?} is a mirror pod"));
     }
     if pod["spec"]["serviceAccountName"] != account {
-        return Err(CertificateDenial::OtherAccount { pod_name, account: account.into() });
+        return Err(format!("serviceAccountName ({account:?}) differs from that of pod {pod_name:?}"));
     }
     named("serviceaccounts", call.namespace(), "serviceAccount")?;
     let signer = field("signerName");
@@ -183,7 +172,7 @@ fn check_pod_certificate_request(call: &RequestContext<'_>, spec: &Value) -> Res
     {
         return Ok(());
     }
-    Err(CertificateDenial::OtherSigner { pod_name, signer: signer.into() })
+    Err(format!("pod {pod_name:?} does not mount a podCertificate projected volume for signer {signer:?}"))
 }
 
 /// A node may create only its own Node object, without restricted labels and without a subnet. After the object was

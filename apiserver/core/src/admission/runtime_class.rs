@@ -1,5 +1,7 @@
 //! RuntimeClass: sets a pod's overhead, node selector and tolerations from its runtime class.
 
+use api::json::fields::text;
+
 use super::plugin::prelude::*;
 
 pub const PLUGIN: Plugin = Plugin { handles: |admission| admission.creates(kinds::POD), mutate, validate };
@@ -39,25 +41,17 @@ fn class_of(admission: &Admission<'_>, pod: &Value) -> PlanResult<Value> {
     class.ok_or_else(|| admission.forbidden(pod, format!("pod rejected: RuntimeClass {name:?} not found")))
 }
 
-/// Label for which a pod and its class select different values.
-#[derive(Debug, thiserror::Error)]
-#[error(
-    "conflict: runtimeClass.scheduling.nodeSelector[{key}] = {required}; pod.spec.nodeSelector[{key}] = {own}"
-)]
-struct SelectorConflict {
-    key: String,
-    required: String,
-    own: String,
-}
-
 /// Merges the node selector and the tolerations of a class into a pod.
-fn merge_scheduling(scheduling: &Value, pod: &mut Value) -> Result<(), SelectorConflict> {
+fn merge_scheduling(scheduling: &Value, pod: &mut Value) -> Result<(), String> {
     for (key, required) in scheduling["nodeSelector"].as_object().into_iter().flatten() {
         let selector = object::map_field_mut(object::object_field_mut(pod, "spec"), "nodeSelector");
         let own = selector.entry(key.clone()).or_insert_with(|| required.clone());
         if own != required {
-            let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-            return Err(SelectorConflict { key: key.clone(), required: text(required), own: text(own) });
+            return Err(format!(
+                "conflict: runtimeClass.scheduling.nodeSelector[{key}] = {}; pod.spec.nodeSelector[{key}] = {}",
+                text(required),
+                text(own)
+            ));
         }
     }
     let tolerations = items(&scheduling["tolerations"]);

@@ -121,45 +121,26 @@ fn validate(admission: &mut Admission<'_>, pod: &Value) -> PlanResult<()> {
     result.map_err(|why| admission.forbidden(pod, why))
 }
 
-/// Reference that a pod may not have.
-#[derive(Debug, thiserror::Error)]
-enum ForbiddenReference {
-    #[error("a mirror pod may not reference service accounts")]
-    MirrorAccount,
-    #[error("a mirror pod may not reference secrets")]
-    MirrorSecret,
-    #[error("a mirror pod may not use ServiceAccountToken volume projections")]
-    MirrorToken,
-    #[error(
-        "imagePullSecrets[{index}].name={secret} is not allowed because service account {account} does not reference that imagePullSecret"
-    )]
-    PullSecret { index: usize, secret: String, account: String },
-    #[error(
-        "{usage} secret.secretName={secret} is not allowed because service account {account} does not reference that secret"
-    )]
-    Secret { usage: String, secret: String, account: String },
-}
-
-fn check_mirror_pod(pod: &Value, account: &str) -> Result<(), ForbiddenReference> {
+fn check_mirror_pod(pod: &Value, account: &str) -> Result<(), String> {
     if !account.is_empty() {
-        return Err(ForbiddenReference::MirrorAccount);
+        return Err("a mirror pod may not reference service accounts".into());
     }
     if pod_references::references(pod)
         .iter()
         .any(|reference| reference.resource == kinds::SECRET.names.plural)
     {
-        return Err(ForbiddenReference::MirrorSecret);
+        return Err("a mirror pod may not reference secrets".into());
     }
     let mut sources =
         items(&pod["spec"]["volumes"]).iter().flat_map(|volume| items(&volume["projected"]["sources"]));
     match sources.any(|source| source["serviceAccountToken"].is_object()) {
-        true => Err(ForbiddenReference::MirrorToken),
+        true => Err("a mirror pod may not use ServiceAccountToken volume projections".into()),
         false => Ok(()),
     }
 }
 
 /// Checks that a pod uses only Secrets that its service account lists.
-fn check_secrets(account: &Value, spec: &Value) -> Result<(), ForbiddenReference> {
+fn check_secrets(account: &Value, spec: &Value) -> Result<(), String> {
     for volume in items(&spec["volumes"]) {
         check_mountable(account, &volume["secret"]["secretName"], "volume with")?;
     }
@@ -167,21 +148,17 @@ fn check_secrets(account: &Value, spec: &Value) -> Result<(), ForbiddenReference
     check_environment(account, &spec["containers"], "container")?;
     for (index, secret) in items(&spec["imagePullSecrets"]).iter().enumerate() {
         if !items(&account["imagePullSecrets"]).contains(secret) {
-            return Err(ForbiddenReference::PullSecret {
-                index,
-                secret: secret["name"].to_string(),
-                account: meta(account, "name").into(),
-            });
+            return Err(format!(
+                "imagePullSecrets[{index}].name={} is not allowed because service account {} does not reference that imagePullSecret",
+                secret["name"],
+                meta(account, "name")
+            ));
         }
     }
     Ok(())
 }
 
-fn check_environment(
-    account: &Value,
-    containers: &Value,
-    container_type: &str,
-) -> Result<(), ForbiddenReference> {
+fn check_environment(account: &Value, containers: &Value, container_type: &str) -> Result<(), String> {
     for container in items(containers) {
         let name = container["name"].as_str().unwrap_or_default();
         for variable in items(&container["env"]) {
@@ -198,13 +175,12 @@ fn check_environment(
 }
 
 /// Checks that the account lists a Secret. `secret` is its name, or null if `usage` refers to none.
-fn check_mountable(account: &Value, secret: &Value, usage: &str) -> Result<(), ForbiddenReference> {
+fn check_mountable(account: &Value, secret: &Value, usage: &str) -> Result<(), String> {
     if secret.is_null() || items(&account["secrets"]).iter().any(|listed| listed["name"] == *secret) {
         return Ok(());
     }
-    Err(ForbiddenReference::Secret {
-        usage: usage.into(),
-        secret: secret.to_string(),
-        account: meta(account, "name").into(),
-    })
+    Err(format!(
+        "{usage} secret.secretName={secret} is not allowed because service account {} does not reference that secret",
+        meta(account, "name")
+    ))
 }

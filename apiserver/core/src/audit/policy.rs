@@ -85,21 +85,6 @@ struct GroupResources {
     resource_names: Vec<String>,
 }
 
-/// Reason why a rule of a policy is invalid.
-#[derive(Debug, thiserror::Error)]
-enum RuleError {
-    #[error("level: must be one of None, Metadata, Request, RequestResponse")]
-    Level,
-    #[error("nonResourceURLs: cannot be combined with resources or namespaces")]
-    UrlsAndResources,
-    #[error("nonResourceURLs: {url:?} must begin with /, and only end with *")]
-    Url { url: String },
-    #[error("resources: {group:?} is not the name of an API group")]
-    Group { group: String },
-    #[error("resources: resourceNames requires at least one resource")]
-    NamesWithoutResource,
-}
-
 // === impl AuditPolicy ===
 
 impl AuditPolicy {
@@ -156,24 +141,24 @@ fn remove_nulls(value: &mut Value) {
 // === impl Rule ===
 
 impl Rule {
-    fn validate(&self) -> Result<(), RuleError> {
+    fn validate(&self) -> Result<(), String> {
         if self.level.is_none() {
-            return Err(RuleError::Level);
+            return Err("level: must be one of None, Metadata, Request, RequestResponse".into());
         }
         if self.is_for_resources() && !self.non_resource_urls.is_empty() {
-            return Err(RuleError::UrlsAndResources);
+            return Err("nonResourceURLs: cannot be combined with resources or namespaces".into());
         }
         for url in self.non_resource_urls.iter().filter(|url| *url != "*") {
             if !url.starts_with('/') || url.strip_suffix('*').unwrap_or(url).contains('*') {
-                return Err(RuleError::Url { url: url.clone() });
+                return Err(format!("nonResourceURLs: {url:?} must begin with /, and only end with *"));
             }
         }
         for GroupResources { group, resources, resource_names } in &self.resources {
             if !matches!(group.as_str(), "" | "*") && !api::names::is_dns1123_subdomain(group) {
-                return Err(RuleError::Group { group: group.clone() });
+                return Err(format!("resources: {group:?} is not the name of an API group"));
             }
             if resources.is_empty() && !resource_names.is_empty() {
-                return Err(RuleError::NamesWithoutResource);
+                return Err("resources: resourceNames requires at least one resource".into());
             }
         }
         Ok(())
