@@ -293,7 +293,7 @@ fn run(action: Action, call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> 
             _ => Err(Status::method_not_allowed_here().into()),
         },
         Action::Scale => scale::plan(call, ids),
-        Action::Binding => binding::plan(call, ids),
+        Action::Binding => binding::plan(call),
         Action::Eviction => eviction::plan(call),
         Action::Token => token_request::plan(call, ids),
         Action::Finalize => namespace_finalize::plan(call, ids),

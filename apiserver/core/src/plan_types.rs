@@ -81,8 +81,8 @@ type Finish = Box<dyn FnOnce(&[u64]) -> Response + Send>;
 enum TemplateKind {
     /// A response that does not depend on the revisions.
     Fixed(Response),
-    /// The stored value of operation `op`.
-    Stored { op: usize, value: Value, status: StatusCode, headers: Vec<(HeaderName, HeaderValue)> },
+    /// The stored value of the first operation.
+    Stored { value: Value, status: StatusCode, headers: Vec<(HeaderName, HeaderValue)> },
     /// A response that is built from the revisions.
     FromRevisions(Finish),
 }
@@ -170,32 +170,23 @@ impl RequestPlan {
 // === impl ResponseTemplate ===
 
 impl ResponseTemplate {
-    /// Returns a response that does not depend on the revisions.
-    pub fn fixed(response: Response) -> ResponseTemplate {
-        ResponseTemplate { kind: TemplateKind::Fixed(response), protobuf: false, headers: Vec::new() }
+    fn new(kind: TemplateKind) -> ResponseTemplate {
+        ResponseTemplate { kind, protobuf: false, headers: Vec::new() }
     }
 
-    /// Returns a response with the value that operation `op` stores.
-    pub fn stored(
-        op: usize,
-        value: Value,
-        status: StatusCode,
-        headers: Vec<(HeaderName, HeaderValue)>,
-    ) -> ResponseTemplate {
-        ResponseTemplate {
-            kind: TemplateKind::Stored { op, value, status, headers },
-            protobuf: false,
-            headers: Vec::new(),
-        }
+    /// Returns a response that does not depend on the revisions.
+    pub fn fixed(response: Response) -> ResponseTemplate {
+        ResponseTemplate::new(TemplateKind::Fixed(response))
+    }
+
+    /// Returns a response with the value that the first operation stores.
+    pub fn stored(value: Value, status: StatusCode, headers: Vec<(HeaderName, HeaderValue)>) -> Self {
+        ResponseTemplate::new(TemplateKind::Stored { value, status, headers })
     }
 
     /// Returns a response that is built from the revisions of the operations.
     pub fn from_revisions(finish: impl FnOnce(&[u64]) -> Response + Send + 'static) -> ResponseTemplate {
-        ResponseTemplate {
-            kind: TemplateKind::FromRevisions(Box::new(finish)),
-            protobuf: false,
-            headers: Vec::new(),
-        }
+        ResponseTemplate::new(TemplateKind::FromRevisions(Box::new(finish)))
     }
 
     /// Renders the response for the result of the transaction.
@@ -204,8 +195,8 @@ impl ResponseTemplate {
         let mut response = match self.kind {
             TemplateKind::Fixed(response) => response,
             TemplateKind::FromRevisions(finish) => finish(revisions),
-            TemplateKind::Stored { op, value, status, headers } => {
-                let revision = revisions.get(op).copied().unwrap_or_default();
+            TemplateKind::Stored { value, status, headers } => {
+                let revision = revisions.first().copied().unwrap_or_default();
                 Response { headers, ..Response::json(status, object::stored_bytes(&value, revision)) }
             }
         };

@@ -149,6 +149,13 @@ impl<'a> RequestContext<'a> {
         Status::forbidden(self.resource, name, why).into()
     }
 
+    /// Signs a service account token with the current key.
+    pub fn sign_token(&self, claims: &Value) -> Result<String, ApiError> {
+        let key = self.state.config.signing_keys.first();
+        let key = key.ok_or_else(|| errors::internal("no token signing key is configured"))?;
+        key.sign(claims).map_err(|error| errors::internal(&error.to_string()))
+    }
+
     pub fn output(&self) -> ResponseEncoder {
         ResponseEncoder::new(
             self.served.clone(),

@@ -62,11 +62,6 @@ pub(crate) fn before_update(
     }
 }
 
-/// Validates a new object.
-pub(crate) fn validate_create(resource: &Resource, object: &Value) -> Vec<FieldError> {
-    api::validation::create(resource, object)
-}
-
 /// Validates a changed object.
 pub(crate) fn validate_update(
     resource: &Resource,
@@ -122,18 +117,8 @@ pub(crate) enum PatchType {
     Strategic,
 }
 
-/// Applies a patch to an object of a resource.
-pub(crate) fn patch(
-    resource: &Resource,
-    kind: PatchType,
-    object: &mut Value,
-    patch: &Value,
-) -> Result<(), ApiError> {
-    patch_typed(resource.schema, kind, object, patch)
-}
-
 /// Applies a patch to an object with this schema.
-pub(crate) fn patch_typed(
+pub(crate) fn patch(
     schema: TypeId,
     kind: PatchType,
     object: &mut Value,

@@ -6,7 +6,6 @@ use base64::prelude::BASE64_STANDARD;
 
 use super::plugin::prelude::*;
 use crate::authn::token_secret::Claims;
-use crate::errors;
 use crate::user::User;
 
 pub const PLUGIN: Plugin = Plugin {
@@ -30,9 +29,7 @@ fn mutate(admission: &mut Admission<'_>, secret: &mut Value) -> PlanResult<()> {
         account: annotation(ACCOUNT_NAME),
         account_uid: annotation(ACCOUNT_UID),
     };
-    let key = call.state.config.signing_keys.first();
-    let key = key.ok_or_else(|| errors::internal("no token signing key is configured"))?;
-    let token = key.sign(&claims.to_json()).map_err(|error| errors::internal(&error.to_string()))?;
+    let token = call.sign_token(&claims.to_json())?;
     object::object_field_mut(secret, "data").insert(TOKEN.into(), BASE64_STANDARD.encode(token).into());
     Ok(())
 }

@@ -59,6 +59,13 @@ impl<'a> ExpectedKind<'a> {
         }
     }
 
+    /// Returns a built-in kind that is the body of a subresource, such as `Scale`.
+    pub fn builtin(group: &'a str, version: &'a str, kind: &'a str) -> ExpectedKind<'a> {
+        let schemas = api::schema::builtin();
+        let schema = schemas.type_of(group, version, kind).unwrap_or_default();
+        ExpectedKind { group, version, kind, schemas, schema }
+    }
+
     pub fn api_version(&self) -> String {
         api::registry::api_version(self.group, self.version).into_owned()
     }

@@ -3,16 +3,14 @@
 use api::component::condition;
 use api::field_error::FieldError;
 use api::kinds;
-use api::schema;
 use api::status::{GroupResource, Status};
 use bytes::Bytes;
 use http::StatusCode;
 use serde_json::{Map, Value, json};
-use store_core::{Compare, Condition, Op, Txn, Value as Stored};
+use store_core::{Condition, Op, Txn, Value as Stored};
 
 use crate::admission::Admission;
 use crate::errors::{self, ApiError};
-use crate::id_generator::IdGenerator;
 use crate::json_edit::JsonEdits;
 use crate::object::{self, meta};
 use crate::plan_types::{CommitPlan, PlanResult, RequestPlan, ResponseTemplate};
@@ -24,10 +22,8 @@ use crate::{json_scan, storage_keys};
 const RESOURCE: GroupResource<'static> = GroupResource { group: "", resource: "pods/binding" };
 
 /// Plans the creation of a Binding.
-pub(crate) fn plan(call: &RequestContext<'_>, _ids: &mut IdGenerator<'_>) -> PlanResult {
-    let schema = schema::builtin().type_of("", "v1", "Binding").unwrap_or_default();
-    let expected =
-        ExpectedKind { group: "", version: "v1", kind: "Binding", schemas: schema::builtin(), schema };
+pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
+    let expected = ExpectedKind::builtin("", "v1", "Binding");
     let mut binding = body::read(call.request, expected)?.object;
     call.check_namespace(&mut binding)?;
     let path_name = if call.is(kinds::POD) { call.name() } else { "" };
@@ -53,12 +49,9 @@ pub(crate) fn plan(call: &RequestContext<'_>, _ids: &mut IdGenerator<'_>) -> Pla
     if call.options().dry_run {
         return Ok(RequestPlan::Respond(response));
     }
-    let compares = vec![Compare { key: key.clone(), expect: Condition::Revision(entry.mod_revision) }];
-    let ops = vec![Op::Put { key, value, expires_at_ms: None }];
-    Ok(RequestPlan::Commit(CommitPlan {
-        txn: Txn { compares, ops },
-        reply: ResponseTemplate::fixed(response),
-    }))
+    let ops = vec![Op::Put { key: key.clone(), value, expires_at_ms: None }];
+    let txn = Txn { compares: Vec::new(), ops }.with_condition(key, Condition::Revision(entry.mod_revision));
+    Ok(RequestPlan::Commit(CommitPlan { txn, reply: ResponseTemplate::fixed(response) }))
 }
 
 fn target(binding: &Value, name: &str) -> Result<String, ApiError> {

@@ -6,7 +6,6 @@
 use api::component::condition;
 use api::component::disruption::{self, DISRUPTION_ALLOWED, SURGE_UNTIL, SYNC_FAILED};
 use api::component::json::{condition, controller_of, is_ready, is_terminal};
-use api::schema;
 use api::selector::LabelSelector;
 use api::status::{GroupResource, Status};
 use bytes::Bytes;
@@ -41,9 +40,7 @@ struct Budget<'a> {
 
 /// Plans the creation of an Eviction.
 pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
-    let schema = schema::builtin().type_of("policy", "v1", "Eviction").unwrap_or_default();
-    let expected =
-        ExpectedKind { group: "policy", version: "v1", kind: "Eviction", schemas: schema::builtin(), schema };
+    let expected = ExpectedKind::builtin("policy", "v1", "Eviction");
     let mut eviction = body::read(call.request, expected)?.object;
     call.check_namespace(&mut eviction)?;
     if !meta(&eviction, "name").is_empty() && meta(&eviction, "name") != call.name() {

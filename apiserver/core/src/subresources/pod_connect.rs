@@ -16,6 +16,7 @@ use crate::plan_types::{PlanResult, RequestPlan};
 use crate::request::{ParsedRequest, RequestVerb};
 use crate::request_context::RequestContext;
 use crate::response::Response;
+use crate::verbs::create;
 
 pub(crate) mod connect_options;
 
@@ -77,11 +78,10 @@ fn plan_connect(call: &RequestContext<'_>) -> PlanResult {
 /// Checks the verb `create` for connections that are opened with GET, as WebSockets are. Otherwise users with read
 /// permission could run commands (KEP-4006, since Kubernetes 1.35).
 fn check_create_permission(call: &RequestContext<'_>) -> Result<(), ApiError> {
-    let info = &call.request.info;
-    if call.subresource() == "log" || info.verb == RequestVerb::Create {
+    if call.subresource() == "log" || call.request.info.verb == RequestVerb::Create {
         return Ok(());
     }
-    authz::check(&call.state, call.user, &AuthzAttributes { verb: "create", ..AuthzAttributes::of(info, "") })
+    create::authorize(call)
 }
 
 /// Allows a command with another user than its container only to those who could create the pod with that user.

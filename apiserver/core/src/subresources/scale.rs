@@ -1,10 +1,10 @@
 //! `scale` subresource: the number of replicas of a workload, as a `Scale` of `autoscaling/v1`.
 
 use api::selector::LabelSelector;
-use api::{crd, kinds, schema};
+use api::{crd, kinds};
 use http::StatusCode;
 use serde_json::{Value, json};
-use store_core::{Compare, Condition, Op, Txn};
+use store_core::{Condition, Op, Txn};
 
 use crate::admission::Admission;
 use crate::errors::{self, ApiError};
@@ -62,10 +62,7 @@ pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> Plan
         None => drop(object::object_field_mut(&mut new, "spec").insert("replicas".into(), replicas.into())),
     }
     let key = call.key(call.name());
-    let mut txn = Txn {
-        compares: vec![Compare { key: key.clone(), expect: Condition::Revision(entry.mod_revision) }],
-        ops: vec![],
-    };
+    let mut txn = Txn::default().with_condition(key.clone(), Condition::Revision(entry.mod_revision));
     let part = ObjectPart::Sub("scale");
     let changed = update::prepare_update(call, ids, (&mut new, &old), part, &mut txn, &mut warnings)?;
     warnings.extend(admission.validate(&scale_of(call, &new))?);
@@ -89,8 +86,7 @@ pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> Plan
 }
 
 fn expected() -> ExpectedKind<'static> {
-    let schema = schema::builtin().type_of("autoscaling", "v1", "Scale").unwrap_or_default();
-    ExpectedKind { group: "autoscaling", version: "v1", kind: "Scale", schemas: schema::builtin(), schema }
+    ExpectedKind::builtin("autoscaling", "v1", "Scale")
 }
 
 fn apply_patch(
@@ -99,7 +95,7 @@ fn apply_patch(
     warnings: &mut Vec<String>,
 ) -> Result<Value, ApiError> {
     let (kind, document) = patch::read(call, warnings)?;
-    resource_ops::patch_typed(expected().schema, kind, &mut scale, &document)?;
+    resource_ops::patch(expected().schema, kind, &mut scale, &document)?;
     body::decode(call.request, expected(), &mut scale, warnings)?;
     Ok(scale)
 }

@@ -3,7 +3,6 @@
 use api::field_error::FieldError;
 use api::json::fields::items;
 use api::kinds;
-use api::schema;
 use api::status::{GroupResource, Status};
 use http::StatusCode;
 use jiff::SignedDuration;
@@ -26,14 +25,7 @@ const MAX_SECONDS: i64 = 1 << 32;
 
 /// Plans the creation of a TokenRequest.
 pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> PlanResult {
-    let schema = schema::builtin().type_of("authentication.k8s.io", "v1", "TokenRequest").unwrap_or_default();
-    let expected = ExpectedKind {
-        group: "authentication.k8s.io",
-        version: "v1",
-        kind: "TokenRequest",
-        schemas: schema::builtin(),
-        schema,
-    };
+    let expected = ExpectedKind::builtin("authentication.k8s.io", "v1", "TokenRequest");
     let mut request = body::read(call.request, expected)?.object;
     object::object_field_mut(&mut request, "spec")
         .entry("expirationSeconds")
@@ -53,14 +45,9 @@ pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> Plan
     let reference = request["spec"]["boundObjectRef"].clone();
     bind(call, &reference, &mut private_claims)?;
     admission::check_token_request(call, &reference, &audiences, &private_claims)?;
-    let key = call
-        .state
-        .config
-        .signing_keys
-        .first()
-        .ok_or_else(|| errors::internal("no token signing key is configured"))?;
+
     let issued = call.now.as_second();
-    let token = key.sign(&json!({
+    let token = call.sign_token(&json!({
         "iss": call.state.config.issuer,
         "sub": format!("system:serviceaccount:{}:{}", call.namespace(), call.name()),
         "aud": request["spec"]["audiences"],
@@ -69,8 +56,7 @@ pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> Plan
         "nbf": issued,
         "jti": ids.uid(),
         "kubernetes.io": private_claims,
-    }));
-    let token = token.map_err(|error| errors::internal(&error.to_string()))?;
+    }))?;
     let end = call.now.saturating_add(SignedDuration::from_secs(seconds)).unwrap_or(call.now);
     request["status"] = json!({"token": token, "expirationTimestamp": api::time::format(end)});
     let headers = create::warnings_headers(&warnings);

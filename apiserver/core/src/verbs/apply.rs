@@ -4,7 +4,6 @@ use api::status::Status;
 use api::{conversion, crd};
 use serde_json::Value;
 
-use crate::authz::{self, AuthzAttributes};
 use crate::errors::{self, ApiError};
 use crate::id_generator::IdGenerator;
 use crate::object::{self, meta};
@@ -41,9 +40,7 @@ fn create(
     config: &Value,
     warnings: Vec<String>,
 ) -> PlanResult {
-    let info = &call.request.info;
-    let attributes = AuthzAttributes { verb: "create", ..AuthzAttributes::of(info, "") };
-    authz::check(&call.state, call.user, &attributes)?;
+    create::authorize(call)?;
     let uid = meta(config, "uid");
     if !uid.is_empty() {
         let why = format!(

@@ -35,6 +35,12 @@ pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> Plan
     create_object(call, ids, decoded.object, decoded.warnings)
 }
 
+/// Checks that the user has the verb `create`, for a request that was authorized with another verb.
+pub(crate) fn authorize(call: &RequestContext<'_>) -> Result<(), ApiError> {
+    let attributes = AuthzAttributes { verb: "create", ..AuthzAttributes::of(&call.request.info, "") };
+    authz::check(&call.state, call.user, &attributes)
+}
+
 /// Plans the creation of a decoded object.
 pub(crate) fn create_object(
     call: &RequestContext<'_>,
@@ -102,7 +108,7 @@ pub(crate) fn create_object(
     allocations::create(call, ids, &mut new, &mut txn.compares, &mut claims)?;
 
     // Validate the complete object, then run validating admission.
-    let errors = resource_ops::validate_create(resource, &new);
+    let errors = api::validation::create(resource, &new);
     if !errors.is_empty() {
         let name_or_base = if name.is_empty() { meta(&new, "generateName") } else { &name };
         return Err(Status::invalid(&call.resource.group, &call.resource.kind, name_or_base, &errors).into());
@@ -134,7 +140,7 @@ pub(crate) fn create_object(
     txn.ops.push(Op::Put { key, value: value.clone(), expires_at_ms: expiry(call) });
     txn.compares.append(&mut claims.compares);
     txn.ops.append(&mut claims.ops);
-    Ok(RequestPlan::Commit(CommitPlan { txn, reply: stored(call, 0, value, StatusCode::CREATED, headers)? }))
+    Ok(RequestPlan::Commit(CommitPlan { txn, reply: stored(call, value, StatusCode::CREATED, headers)? }))
 }
 
 /// Removes the annotation [`RESTORE`], and returns whether the object had it. It needs the verb `restore` on namespaces
@@ -166,22 +172,21 @@ fn track_fields(call: &RequestContext<'_>, new: &mut Value, warnings: &mut Vec<S
     field_manager::track(call, ObjectPart::Main, None, new)
 }
 
-/// Returns the response with the object that operation `op` stores, in the requested format.
+/// Returns the response with the object that the first operation stores, in the requested format.
 pub(crate) fn stored(
     call: &RequestContext<'_>,
-    op: usize,
     value: store_core::Value,
     status: StatusCode,
     headers: Vec<(HeaderName, HeaderValue)>,
 ) -> PlanResult<ResponseTemplate> {
     if call.is_plain() {
-        return Ok(ResponseTemplate::stored(op, value, status, headers));
+        return Ok(ResponseTemplate::stored(value, status, headers));
     }
 
     let value = to_response_version(call, value)?;
     let output = call.output();
     Ok(ResponseTemplate::from_revisions(move |revisions| {
-        let revision = revisions.get(op).copied().unwrap_or_default();
+        let revision = revisions.first().copied().unwrap_or_default();
         let response = output.object(status, &crate::object::stored_bytes(&value, revision));
         Response { headers, ..response }
     }))
@@ -245,25 +250,17 @@ fn set_requestor(call: &RequestContext<'_>, new: &mut Value) {
     }
 }
 
-/// Generates a name if the object has only `generateName`.
+/// Generates a free name if the object has only `generateName`.
 fn assign_name(
     call: &RequestContext<'_>,
     ids: &mut IdGenerator<'_>,
     new: &mut Value,
 ) -> Result<(), ApiError> {
-    if meta(new, "name").is_empty() && !meta(new, "generateName").is_empty() {
-        let name = generate_name(call, ids, meta(new, "generateName"))?;
-        meta_mut(new).insert("name".into(), name.into());
+    let base = meta(new, "generateName");
+    if base.is_empty() || !meta(new, "name").is_empty() {
+        return Ok(());
     }
-    Ok(())
-}
 
-/// Returns a free name that starts with `base`.
-fn generate_name(
-    call: &RequestContext<'_>,
-    ids: &mut IdGenerator<'_>,
-    base: &str,
-) -> Result<String, ApiError> {
     // Shorten the base at a character boundary, so that the suffix fits.
     let char_ends = base.char_indices().map(|(at, c)| at + c.len_utf8());
     let end = char_ends.take_while(|end| *end <= MAX_BASE_LENGTH).last();
@@ -273,7 +270,8 @@ fn generate_name(
     for _ in 0..NAME_ATTEMPTS {
         name = format!("{base}{}", ids.suffix(SUFFIX_LENGTH));
         if call.state.snapshot.get(&call.key(&name)).is_none() {
-            return Ok(name);
+            meta_mut(new).insert("name".into(), name.into());
+            return Ok(());
         }
     }
     Err(Status::no_unique_name(call.resource, &name).into())

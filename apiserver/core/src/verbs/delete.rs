@@ -7,7 +7,7 @@ use bytes::Bytes;
 use http::StatusCode;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
-use store_core::{Compare, Condition, KeyValue, Op, Txn, Value as Stored};
+use store_core::{Condition, KeyValue, Op, Txn, Value as Stored};
 
 use crate::admission::{self, Admission};
 use crate::errors::{self, ApiError};
@@ -87,10 +87,7 @@ pub(crate) fn delete_stored(
     old: Value,
 ) -> PlanResult {
     let key = call.key(call.name());
-    let mut txn = Txn {
-        compares: vec![Compare { key: key.clone(), expect: Condition::Revision(entry.mod_revision) }],
-        ops: vec![],
-    };
+    let mut txn = Txn::default().with_condition(key.clone(), Condition::Revision(entry.mod_revision));
     match deletion_step(call, options, &old) {
         DeletionStep::Nothing => create::respond(call, StatusCode::OK, entry.value(), Vec::new()),
         DeletionStep::Mark(marked) if options.dry_run => {
@@ -100,7 +97,7 @@ pub(crate) fn delete_stored(
             let value = object::encode(&mut marked);
             txn.ops.push(Op::Put { key, value: value.clone(), expires_at_ms: create::expiry(call) });
             allocations::begin_release(call, &old, &mut txn);
-            let reply = create::stored(call, 0, value, StatusCode::OK, Vec::new())?;
+            let reply = create::stored(call, value, StatusCode::OK, Vec::new())?;
             Ok(RequestPlan::Commit(CommitPlan { txn, reply }))
         }
         DeletionStep::Remove if options.dry_run => Ok(RequestPlan::Respond(removed(call, entry, &old))),
@@ -114,7 +111,7 @@ fn plan_removal(call: &RequestContext<'_>, entry: &KeyValue, last: &Value, mut t
     let reply = if call.resource.behavior.returns_deleted && call.subresource() != "eviction" {
         let mut document = last.clone();
         let value: Stored = object::encode(&mut document);
-        create::stored(call, 0, value, StatusCode::OK, Vec::new())?
+        create::stored(call, value, StatusCode::OK, Vec::new())?
     } else {
         ResponseTemplate::fixed(removed(call, entry, last))
     };

@@ -38,7 +38,7 @@ pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> Plan
         None => update::StoredObject::read(call, entry)?,
     };
     let mut new = stored.in_request_version(call);
-    resource_ops::patch(call.resource, kind, &mut new, &patch)?;
+    resource_ops::patch(call.resource.schema, kind, &mut new, &patch)?;
     call.check_name(&new)?;
     body::decode(call.request, ExpectedKind::of(call.resource), &mut new, &mut warnings)?;
     call.check_namespace(&mut new)?;
@@ -63,9 +63,7 @@ pub(crate) fn read(
         }
         _ => return Err(Status::unsupported_media_type(ACCEPTED).into()),
     };
-    let mut duplicates = Vec::new();
-    let patch = body::json(&call.request.body, &mut duplicates)?;
-    warnings.extend(duplicates);
+    let patch = body::json(&call.request.body, warnings)?;
     if kind != resource_ops::PatchType::Json && !patch.is_object() {
         let prefix = if kind == resource_ops::PatchType::Merge { "error decoding patch: " } else { "" };
         let found = match &patch {

@@ -5,11 +5,11 @@ use api::conversion;
 use api::status::Status;
 use http::StatusCode;
 use serde_json::Value;
-use store_core::{Compare, Condition, KeyValue, Op, Txn};
+use store_core::{Condition, KeyValue, Op, Txn};
 
 use crate::admission::{self, Admission};
 use crate::allocations;
-use crate::authz::{self, AuthzAttributes, escalation};
+use crate::authz::escalation;
 use crate::errors::{self, ApiError};
 use crate::id_generator::IdGenerator;
 use crate::object::{self, is_unchanged, meta, meta_mut};
@@ -93,14 +93,7 @@ pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> Plan
     if meta(new, "name").is_empty() {
         return Err(errors::bad_request("name must be provided").into());
     }
-    if meta(new, "name") != call.name() {
-        return Err(errors::bad_request(&format!(
-            "the name of the object ({}) does not match the name on the URL ({})",
-            meta(new, "name"),
-            call.name()
-        ))
-        .into());
-    }
+    call.check_name(new)?;
     conversion::to_storage_version(call.resource, new);
     let part = part(call);
     let Some(entry) = call.state.snapshot.get(&call.key(call.name())) else {
@@ -135,9 +128,7 @@ fn create_on_update(
     if part != ObjectPart::Main || !is_new || !call.resource.behavior.create_on_update {
         return Err(Status::not_found(call.resource, call.name()).into());
     }
-    let info = &call.request.info;
-    let attributes = AuthzAttributes { verb: "create", ..AuthzAttributes::of(info, "") };
-    authz::check(&call.state, call.user, &attributes)?;
+    create::authorize(call)?;
     meta_mut(&mut decoded.object).remove("resourceVersion");
     conversion::from_storage_version(call.resource, &mut decoded.object);
     create::create_object(call, ids, decoded.object, decoded.warnings)
@@ -153,13 +144,8 @@ pub(crate) fn replace(
     mut warnings: Vec<String>,
 ) -> PlanResult {
     let StoredObject { entry, document: old, unparsed, is_outdated } = stored;
-    let mut txn = Txn {
-        compares: vec![Compare {
-            key: call.key(call.name()),
-            expect: Condition::Revision(entry.mod_revision),
-        }],
-        ops: Vec::new(),
-    };
+    let unchanged = Condition::Revision(entry.mod_revision);
+    let mut txn = Txn::default().with_condition(call.key(call.name()), unchanged);
     let changed = prepare_update(call, ids, (&mut new, &old), part, &mut txn, &mut warnings)?;
     let headers = warnings_headers(&warnings);
     if !changed && !is_outdated {
@@ -175,7 +161,7 @@ pub(crate) fn replace(
     let value = unparsed.encode(&mut new);
     let key = call.key(call.name());
     txn.ops.insert(0, Op::Put { key, value: value.clone(), expires_at_ms: create::expiry(call) });
-    let reply: ResponseTemplate = create::stored(call, 0, value, StatusCode::OK, headers)?;
+    let reply: ResponseTemplate = create::stored(call, value, StatusCode::OK, headers)?;
     Ok(RequestPlan::Commit(CommitPlan { txn, reply }))
 }
 
