@@ -21,7 +21,7 @@ pub(crate) fn create(
 ) -> Result<(), ApiError> {
     crd_names::check_definition(call, compares)?;
     match call.resource.behavior.allocation {
-        Some(Allocation::ServiceAddresses) => service_allocator::create(call, ids, new, claims)?,
+        Some(Allocation::ServiceAddresses) => service_allocator::allocate(call, ids, new, None, claims)?,
         Some(Allocation::CustomResourceNames) => crd_names::assign_names(call, new, claims),
         // Admission assigns the name of a node when it joins.
         Some(Allocation::NodeName) | None => {}
@@ -38,7 +38,7 @@ pub(crate) fn update(
     txn: &mut Txn,
 ) -> Result<(), ApiError> {
     match call.resource.behavior.allocation {
-        Some(Allocation::ServiceAddresses) => service_allocator::update(call, ids, new, old, txn)?,
+        Some(Allocation::ServiceAddresses) => service_allocator::allocate(call, ids, new, Some(old), txn)?,
         Some(Allocation::CustomResourceNames) => crd_names::update(call, new, old, txn),
         Some(Allocation::NodeName) | None => {}
     }

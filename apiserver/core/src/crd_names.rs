@@ -38,12 +38,10 @@ pub(crate) fn check_definition(
 
 /// Assigns the names of a CRD again if an update changes them.
 pub(crate) fn update(call: &RequestContext<'_>, new: &mut Value, old: &Value, txn: &mut Txn) {
-    let names_changed = || {
-        new["spec"]["names"] != old["spec"]["names"]
-            || new["status"]["conditions"].is_null()
-            || Approval::of(new) != Approval::of(old)
-    };
-    if names_changed() {
+    let names_changed = new["spec"]["names"] != old["spec"]["names"]
+        || new["status"]["conditions"].is_null()
+        || Approval::of(new) != Approval::of(old);
+    if names_changed {
         assign_names(call, new, txn);
     }
 }
@@ -99,13 +97,10 @@ fn current_crds(call: &RequestContext<'_>) -> CrdIndex {
 /// Makes the transaction conflict with others that change names of the group.
 fn lock_group_names(call: &RequestContext<'_>, group: &str, txn: &mut Txn) {
     let key = storage_keys::crd_names_lock(group);
-    let expect = match call.state.snapshot.get(&key) {
-        Some(entry) => Condition::Revision(entry.mod_revision),
-        None => Condition::Absent,
-    };
+    let lock = call.state.snapshot.get(&key);
+    let expect = lock.map_or(Condition::Absent, |entry| Condition::Revision(entry.mod_revision));
     txn.compares.push(Compare { key: key.clone(), expect });
-    let value = Stored { bytes: group.to_owned().into(), revision_offset: None };
-    txn.ops.push(Op::Put { key, value, expires_at_ms: None });
+    txn.ops.push(Op::Put { key, value: Stored::plain(group.to_owned()), expires_at_ms: None });
 }
 
 /// Assigns free names to CRDs that wait for them. `taken` contains the names in use, `except` is the CRD that the
@@ -114,12 +109,12 @@ fn reassign_names(
     call: &RequestContext<'_>,
     crds: &CrdIndex,
     group: &str,
-    taken: CrdNames,
+    mut taken: CrdNames,
     except: &str,
     txn: &mut Txn,
 ) {
     let time = api::time::format(call.now);
-    let mut taken = taken;
+
     for (key, waiting) in crds.of_group(group).filter(|(_, one)| one.names_conflict && &*one.name != except) {
         let Some(entry) = call.state.snapshot.get(key) else { continue };
         let Some(mut object) = object::parse(&entry.value()) else { continue };

@@ -87,32 +87,6 @@ impl std::fmt::Display for ServiceRef<'_> {
     }
 }
 
-/// Allocates addresses and ports for a new service.
-pub(crate) fn create(
-    call: &RequestContext<'_>,
-    ids: &mut IdGenerator<'_>,
-    service: &mut Value,
-    txn: &mut Txn,
-) -> Result<(), ApiError> {
-    allocate(call, ids, service, None, txn)
-}
-
-/// Updates the allocated addresses and ports of a changed service.
-pub(crate) fn update(
-    call: &RequestContext<'_>,
-    ids: &mut IdGenerator<'_>,
-    new: &mut Value,
-    old: &Value,
-    txn: &mut Txn,
-) -> Result<(), ApiError> {
-    allocate(call, ids, new, Some(old), txn)?;
-    let mut before = claims_of(old);
-    let after = claims_of(new);
-    before.retain(|claim| !after.contains(claim));
-    release_claims(before, txn);
-    Ok(())
-}
-
 /// Releases all addresses and ports of a service.
 pub(crate) fn release(service: &Value, txn: &mut Txn) {
     release_claims(claims_of(service), txn);
@@ -165,7 +139,8 @@ fn needs_node_ports(service: &Value) -> bool {
     }
 }
 
-fn allocate(
+/// Allocates the addresses and ports of a new or changed service, and releases those that only `old` has.
+pub(crate) fn allocate(
     call: &RequestContext<'_>,
     ids: &mut IdGenerator<'_>,
     service: &mut Value,
@@ -191,16 +166,23 @@ fn allocate(
     }
     if needs_node_ports(service) {
         claims.ports(ids, service);
-    } else if old.is_some_and(needs_node_ports) {
+    } else if let Some(old) = old.filter(|old| needs_node_ports(old)) {
         remove_node_ports(object::object_field_mut(service, "spec"), old);
     }
     if kind(service) == "LoadBalancer" && service["spec"]["externalTrafficPolicy"] == "Local" {
         claims.health_check_port(ids, service);
     }
-    match claims.errors.is_empty() {
-        true => Ok(()),
-        false => Err(Status::invalid("", "Service", meta(service, "name"), &claims.errors).into()),
+    if !claims.errors.is_empty() {
+        return Err(Status::invalid("", "Service", meta(service, "name"), &claims.errors).into());
     }
+
+    let mut unused = claims.held;
+    if !unused.is_empty() {
+        let kept = claims_of(service);
+        unused.retain(|claim| !kept.contains(claim));
+    }
+    release_claims(unused, txn);
+    Ok(())
 }
 
 fn remove_addresses(spec: &mut Map<String, Value>) {
@@ -210,9 +192,8 @@ fn remove_addresses(spec: &mut Map<String, Value>) {
 }
 
 /// Removes the node ports of a service that needs none any more. Ports that the request sets itself stay.
-fn remove_node_ports(spec: &mut Map<String, Value>, old: Option<&Value>) {
-    let held: BTreeSet<u64> =
-        old.map(|old| node_ports(&old["spec"]).map(u64::from).collect()).unwrap_or_default();
+fn remove_node_ports(spec: &mut Map<String, Value>, old: &Value) {
+    let held: BTreeSet<u64> = node_ports(&old["spec"]).map(u64::from).collect();
     if let Some(Value::Array(ports)) = spec.get_mut("ports") {
         for port in ports.iter_mut().filter_map(Value::as_object_mut) {
             if port.get("nodePort").and_then(Value::as_u64).is_some_and(|p| held.contains(&p)) {
