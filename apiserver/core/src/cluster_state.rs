@@ -142,9 +142,13 @@ impl StateIndexes {
         }
         indexes.rules = Arc::new(rules);
         indexes.crds = Arc::new(CrdIndex::build(snapshot));
-        indexes.aggregated = AggregatedApis::build(snapshot);
-        indexes.webhooks = WebhookIndex::build(snapshot);
-        indexes.policies = AdmissionPolicies::build(snapshot);
+        for (key, entry) in snapshot.prefix(storage_keys::API_SERVICES) {
+            indexes.aggregated.put(key, &entry.value());
+        }
+        for (key, entry) in snapshot.prefix(storage_keys::ADMISSION) {
+            indexes.webhooks.put(key, &entry.value());
+            indexes.policies.put(key, &entry.value());
+        }
         indexes.flow_control = Arc::new(FlowConfig::build(snapshot));
         for (key, _) in snapshot.prefix(b"/") {
             indexes.count(key, true);

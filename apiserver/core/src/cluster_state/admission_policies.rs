@@ -10,7 +10,6 @@ use api::json::fields::items;
 use bytes::Bytes;
 use imbl::OrdMap;
 use serde_json::Value;
-use store_core::Snapshot;
 
 use super::match_constraints::MatchConstraints;
 use crate::object::{self, meta};
@@ -63,20 +62,11 @@ pub struct InvalidExpression {
 // === impl AdmissionPolicies ===
 
 impl AdmissionPolicies {
-    /// Builds the index from a snapshot.
-    pub fn build(snapshot: &Snapshot) -> AdmissionPolicies {
-        let mut policies = AdmissionPolicies::default();
-        for (key, entry) in snapshot.prefix(storage_keys::ADMISSION) {
-            policies.put(key, &entry.value());
-        }
-        policies
-    }
-
     /// Adds or replaces a policy or binding.
     pub fn put(&mut self, key: &Bytes, value: &[u8]) {
-        let Some(is_policy) = self.set_of_key(key).map(|(_, is_policy)| is_policy) else { return };
+        let Some((set, is_policy)) = self.set_of_key(key) else { return };
         let Some(object) = object::parse(value) else { return };
-        let Some((set, _)) = self.set_of_key(key) else { return };
+
         match is_policy {
             true => drop(set.policies.insert(key.clone(), Arc::new(AdmissionPolicy::read(&object)))),
             false => drop(set.bindings.insert(key.clone(), Arc::new(PolicyBinding::read(&object)))),

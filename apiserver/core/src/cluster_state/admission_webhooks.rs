@@ -8,7 +8,6 @@ use api::json::fields::items;
 use bytes::Bytes;
 use imbl::OrdMap;
 use serde_json::Value;
-use store_core::Snapshot;
 
 use super::match_constraints::MatchConstraints;
 use crate::object;
@@ -47,15 +46,6 @@ pub(crate) struct AdmissionWebhook {
 // === impl WebhookIndex ===
 
 impl WebhookIndex {
-    /// Builds the index from a snapshot.
-    pub(crate) fn build(snapshot: &Snapshot) -> WebhookIndex {
-        let mut hooks = WebhookIndex::default();
-        for (key, entry) in snapshot.prefix(storage_keys::ADMISSION) {
-            hooks.put(key, &entry.value());
-        }
-        hooks
-    }
-
     fn webhooks_of_key(&mut self, key: &[u8]) -> Option<&mut OrdMap<Bytes, Arc<[AdmissionWebhook]>>> {
         match key {
             _ if key.starts_with(storage_keys::MUTATING_WEBHOOKS) => Some(&mut self.mutating),

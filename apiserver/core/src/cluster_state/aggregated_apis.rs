@@ -10,10 +10,9 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use imbl::OrdMap;
 use serde_json::Value;
-use store_core::Snapshot;
 
 use super::metrics_registry;
-use crate::{object, storage_keys};
+use crate::object;
 
 /// Priorities of the groups of custom resources, and of their versions.
 pub(crate) const CRD_PRIORITIES: (u32, u32) = (1000, 100);
@@ -107,12 +106,6 @@ impl ServiceBackend {
 // === impl AggregatedApis ===
 
 impl AggregatedApis {
-    pub(super) fn build(snapshot: &Snapshot) -> AggregatedApis {
-        let mut index = AggregatedApis::default();
-        snapshot.prefix(storage_keys::API_SERVICES).for_each(|(key, entry)| index.put(key, &entry.value()));
-        index
-    }
-
     pub(super) fn put(&mut self, key: &Bytes, value: &[u8]) {
         match object::parse(value).as_ref().and_then(AggregatedApi::read) {
             Some(api) => drop(self.0.insert(key.clone(), Arc::new(api))),

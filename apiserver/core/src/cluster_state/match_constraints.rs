@@ -56,14 +56,8 @@ struct MatchRule {
     /// Includes subresources, such as `pods/exec`.
     resources: Vec<String>,
     names: Vec<String>,
-    scope: RuleScope,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum RuleScope {
-    Any,
-    Cluster,
-    Namespaced,
+    /// Whether only namespaced or only cluster-scoped resources match; `None` for both.
+    namespaced: Option<bool>,
 }
 
 /// Group of the admission configuration. Webhooks and policies never apply to it.
@@ -199,10 +193,10 @@ impl MatchRule {
             operations: texts("operations"),
             resources: texts("resources"),
             names: texts("resourceNames"),
-            scope: match rule["scope"].as_str() {
-                Some("Cluster") => RuleScope::Cluster,
-                Some("Namespaced") => RuleScope::Namespaced,
-                _ => RuleScope::Any,
+            namespaced: match rule["scope"].as_str() {
+                Some("Cluster") => Some(false),
+                Some("Namespaced") => Some(true),
+                _ => None,
             },
         }
     }
@@ -210,12 +204,7 @@ impl MatchRule {
     fn matches(&self, target: &AdmissionAttributes<'_>, resource: &Resource) -> bool {
         let among =
             |words: &[String], word: &str| words.iter().any(|pattern| pattern == "*" || pattern == word);
-        let scope = match self.scope {
-            RuleScope::Any => true,
-            RuleScope::Namespaced => resource.namespaced(),
-            RuleScope::Cluster => !resource.namespaced(),
-        };
-        scope
+        self.namespaced.is_none_or(|namespaced| namespaced == resource.namespaced())
             && among(&self.operations, target.operation.as_str())
             && among(&self.groups, &resource.group)
             && among(&self.versions, &resource.version)
