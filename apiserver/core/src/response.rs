@@ -14,7 +14,6 @@ use crate::object;
 pub mod encoder;
 pub mod errors;
 pub mod negotiation;
-pub mod table;
 
 /// Content type of JSON responses.
 pub const JSON: &str = "application/json";

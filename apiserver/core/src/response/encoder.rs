@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use store_core::StoredValue;
 
 use crate::response::negotiation::{Encoding, NegotiatedOutput, OutputForm};
-use crate::response::{BodyChunk, BodyChunks, JSON, Response, table};
+use crate::response::{BodyChunk, BodyChunks, JSON, Response};
 use crate::served_resource::{self, ServedResource};
 use crate::{json_scan, node_peer, object, pod_identity};
 
@@ -35,8 +35,16 @@ pub struct ResponseEncoder {
     /// Whether the served version differs from the storage version.
     converted: bool,
     resource: ServedResource,
-    include: table::IncludeObject,
+    include: IncludeObject,
     now: Timestamp,
+}
+
+/// Part of the objects that the rows of a table include: the parameter `includeObject`.
+#[derive(Clone, Copy)]
+enum IncludeObject {
+    None,
+    Metadata,
+    Object,
 }
 
 /// Encoding of events that is the same for all watchers.
@@ -94,7 +102,11 @@ impl ResponseEncoder {
             meta_version: if accepted.is_beta { "meta.k8s.io/v1beta1" } else { "meta.k8s.io/v1" },
             converted: resource.stored_as.is_some(),
             resource,
-            include: table::IncludeObject::parse(include),
+            include: match include {
+                Some("None") => IncludeObject::None,
+                Some("Object") => IncludeObject::Object,
+                _ => IncludeObject::Metadata,
+            },
             now,
         }
     }
@@ -130,13 +142,7 @@ impl ResponseEncoder {
 
     /// Returns a response with one object.
     pub fn object(&self, status: StatusCode, stored: &Bytes) -> Response {
-        let bytes = match self.form {
-            OutputForm::Table => {
-                self.table([stored.clone()], &self.meta_of(stored), self.now).to_string().into()
-            }
-            _ => self.item(stored),
-        };
-        self.finish(Response::json(status, bytes))
+        self.finish(Response::json(status, self.single(stored, self.now)))
     }
 
     /// Returns a response with a list.
@@ -177,11 +183,15 @@ impl ResponseEncoder {
 
     /// Encodes a watch event for a stored object. The ages in a table are those at `now`.
     pub fn event(&self, kind: &str, stored: &Bytes, now: Timestamp) -> Bytes {
-        let object = match self.form {
+        self.frame(kind, &self.single(stored, now))
+    }
+
+    /// Encodes an object that is not part of a list.
+    fn single(&self, stored: &Bytes, now: Timestamp) -> Bytes {
+        match self.form {
             OutputForm::Table => self.table([stored.clone()], &self.meta_of(stored), now).to_string().into(),
             _ => self.item(stored),
-        };
-        self.frame(kind, &object)
+        }
     }
 
     /// Encodes one of the existing objects with which a watch starts. Only the first table has the column definitions.
@@ -322,9 +332,26 @@ impl ResponseEncoder {
         json_scan::without_type_meta(&item).for_each(|part| write(&item, part));
     }
 
+    /// Renders stored objects as a table for `kubectl get`.
     fn table(&self, items: impl IntoIterator<Item = Bytes>, meta: &Value, now: Timestamp) -> Value {
-        let items = items.into_iter().map(|stored| self.current(&stored));
-        table::render(&self.resource, items, meta, self.include, self.meta_version, now)
+        let rows: Vec<Value> = items.into_iter().filter_map(|stored| self.row(&stored, now)).collect();
+        json!({"kind": "Table", "apiVersion": self.meta_version, "metadata": meta,
+            "columnDefinitions": api::printers::columns(&self.resource), "rows": rows})
+    }
+
+    fn row(&self, stored: &Bytes, now: Timestamp) -> Option<Value> {
+        let current = self.current(stored);
+        let document = object::parse(&current)?;
+        let mut row = api::printers::row(&self.resource, &document, now);
+        match self.include {
+            IncludeObject::None => {}
+            IncludeObject::Metadata => {
+                row["object"] =
+                    object::parse(&to_partial_metadata(&current, self.meta_version)).unwrap_or_default();
+            }
+            IncludeObject::Object => row["object"] = document,
+        }
+        Some(row)
     }
 
     fn meta_of(&self, stored: &[u8]) -> Value {
