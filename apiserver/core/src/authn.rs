@@ -105,10 +105,7 @@ pub(crate) fn check_claims(
 ) -> Result<(User, Vec<String>), TokenError> {
     if claims["iss"] == token_secret::ISSUER && claims["exp"].is_null() {
         // Such a token names no audience, and is for the API server.
-        let shared = shared_audiences(&config.audiences.as_slice().into(), audiences);
-        if shared.is_empty() {
-            return Err(TokenError::Audience);
-        }
+        let shared = shared_audiences(&config.audiences.as_slice().into(), audiences)?;
         return Ok((token_secret::user(snapshot, token, claims, now)?, shared));
     }
     if claims["iss"].as_str() != Some(&config.issuer) {
@@ -120,20 +117,19 @@ pub(crate) fn check_claims(
     if claims["nbf"].as_i64().is_some_and(|from| now.as_second() + LEEWAY < from) {
         return Err(TokenError::NotYetValid);
     }
-    let shared = shared_audiences(&claims["aud"], audiences);
-    if shared.is_empty() {
-        return Err(TokenError::Audience);
-    }
+    let shared = shared_audiences(&claims["aud"], audiences)?;
     Ok((bound_user(snapshot, claims, now)?, shared))
 }
 
-fn shared_audiences(claim: &Value, audiences: &[String]) -> Vec<String> {
+/// Returns those of `audiences` that a claim names. Fails if there is none.
+fn shared_audiences(claim: &Value, audiences: &[String]) -> Result<Vec<String>, TokenError> {
     let is_for = |audience: &str| match claim {
         Value::String(one) => one == audience,
         Value::Array(all) => all.iter().any(|a| a.as_str() == Some(audience)),
         _ => false,
     };
-    audiences.iter().filter(|audience| is_for(audience)).cloned().collect()
+    let shared: Vec<String> = audiences.iter().filter(|audience| is_for(audience)).cloned().collect();
+    if shared.is_empty() { Err(TokenError::Audience) } else { Ok(shared) }
 }
 
 fn bound_user(snapshot: &Snapshot, claims: &Value, now: Timestamp) -> Result<User, TokenError> {

@@ -38,11 +38,18 @@ fn mutate(admission: &mut Admission<'_>, object: &mut Value) -> PlanResult<()> {
     Ok(())
 }
 
+/// Rejects a pod or a claim that violates a LimitRange.
 fn validate(admission: &mut Admission<'_>, object: &Value) -> PlanResult<()> {
-    match admission.call.is(kinds::POD) {
-        true => Ok(check_pod(admission.call, object)?),
-        false => Ok(check_claim(admission.call, object)?),
+    let call = admission.call;
+    let check = if call.is(kinds::POD) { check_pod } else { check_claim };
+    for range in limit_ranges(call)? {
+        let mut errors = Vec::new();
+        for limit in items(&range["spec"]["limits"]) {
+            check(object, limit, &mut errors);
+        }
+        reject(call, object, errors)?;
     }
+    Ok(())
 }
 
 /// The LimitRanges of the request's namespace.
@@ -56,7 +63,8 @@ fn apply_defaults(call: &RequestContext<'_>, pod: &mut Value) -> Result<(), ApiE
     for range in limit_ranges(call)? {
         let defaults = |field: &str| -> Map<String, Value> {
             let limits = items(&range["spec"]["limits"]).iter().filter(|limit| limit["type"] == "Container");
-            limits.filter_map(|limit| limit[field].as_object()).flatten().map(entry).collect()
+            let amounts = limits.filter_map(|limit| limit[field].as_object()).flatten();
+            amounts.map(|(name, amount)| (name.clone(), amount.clone())).collect()
         };
         let requests = defaults("defaultRequest");
         let limits = defaults("default");
@@ -84,10 +92,6 @@ fn apply_defaults(call: &RequestContext<'_>, pod: &mut Value) -> Result<(), ApiE
     Ok(())
 }
 
-fn entry((name, value): (&String, &Value)) -> (String, Value) {
-    (name.clone(), value.clone())
-}
-
 /// Adds missing limits or requests to a container. Returns the names of the added resources.
 fn add_missing(container: &mut Value, field: &str, defaults: &Map<String, Value>) -> Vec<String> {
     let Some(container) = container.as_object_mut().filter(|_| !defaults.is_empty()) else {
@@ -102,61 +106,47 @@ fn add_missing(container: &mut Value, field: &str, defaults: &Map<String, Value>
     set
 }
 
-/// Rejects a pod whose requests or limits violate a LimitRange.
-fn check_pod(call: &RequestContext<'_>, pod: &Value) -> Result<(), ApiError> {
-    for range in limit_ranges(call)? {
-        let mut errors = Vec::new();
-        for limit in items(&range["spec"]["limits"]) {
-            match limit["type"].as_str() {
-                Some("Container") => {
-                    let spec = &pod["spec"];
-                    for container in items(&spec["containers"]).iter().chain(items(&spec["initContainers"])) {
-                        let sum = |list: &str| amounts(&container["resources"][list]);
-                        let usage =
-                            Usage { kind: "Container", requests: sum("requests"), limits: sum("limits") };
-                        usage.check(limit, &mut errors);
-                    }
-                }
-                Some("Pod") => {
-                    let total = |kind| pod_resources(pod, kind).desired();
-                    let requests = total(ResourceKind::Requests);
-                    let limits = total(ResourceKind::Limits);
-                    Usage { kind: "Pod", requests, limits }.check(limit, &mut errors);
-                }
-                _ => {}
+/// Checks the requests and limits of a pod against one entry of a LimitRange.
+fn check_pod(pod: &Value, limit: &Value, errors: &mut Vec<String>) {
+    match limit["type"].as_str() {
+        Some("Container") => {
+            let spec = &pod["spec"];
+            for container in items(&spec["containers"]).iter().chain(items(&spec["initContainers"])) {
+                let sum = |list: &str| amounts(&container["resources"][list]);
+                let usage = Usage { kind: "Container", requests: sum("requests"), limits: sum("limits") };
+                usage.check(limit, errors);
             }
         }
-        reject(call, pod, errors)?;
+        Some("Pod") => {
+            let total = |kind| pod_resources(pod, kind).desired();
+            let requests = total(ResourceKind::Requests);
+            let limits = total(ResourceKind::Limits);
+            Usage { kind: "Pod", requests, limits }.check(limit, errors);
+        }
+        _ => {}
     }
-    Ok(())
 }
 
-/// Rejects a claim whose storage request violates a LimitRange.
-fn check_claim(call: &RequestContext<'_>, claim: &Value) -> Result<(), ApiError> {
+/// Checks the storage request of a claim against one entry of a LimitRange.
+fn check_claim(claim: &Value, limit: &Value, errors: &mut Vec<String>) {
     const TYPE: &str = "PersistentVolumeClaim";
+    if limit["type"] != TYPE {
+        return;
+    }
+
     let requests = amounts(&claim["spec"]["resources"]["requests"]);
     let usage = Usage { kind: TYPE, requests, limits: ResourceList::new() };
-
-    for range in limit_ranges(call)? {
-        let mut errors = Vec::new();
-        for limit in items(&range["spec"]["limits"]).iter().filter(|limit| limit["type"] == TYPE) {
-            for (name, least) in amounts(&limit["min"]) {
-                errors.extend(usage.at_least(name, least));
-            }
-            for (name, most) in amounts(&limit["max"]) {
-                let about = format!("maximum {name} usage per {TYPE} is {most}");
-                match usage.requests.get(name) {
-                    None => errors.push(format!("{about}.  No request is specified")),
-                    Some(request) if *request > most => {
-                        errors.push(format!("{about}, but request is {request}"));
-                    }
-                    Some(_) => {}
-                }
-            }
-        }
-        reject(call, claim, errors)?;
+    for (name, least) in amounts(&limit["min"]) {
+        errors.extend(usage.at_least(name, least));
     }
-    Ok(())
+    for (name, most) in amounts(&limit["max"]) {
+        let about = format!("maximum {name} usage per {TYPE} is {most}");
+        match usage.requests.get(name) {
+            None => errors.push(format!("{about}.  No request is specified")),
+            Some(request) if *request > most => errors.push(format!("{about}, but request is {request}")),
+            Some(_) => {}
+        }
+    }
 }
 
 fn reject(call: &RequestContext<'_>, new: &Value, errors: Vec<String>) -> Result<(), ApiError> {

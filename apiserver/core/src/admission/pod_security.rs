@@ -32,7 +32,7 @@ fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
     let warnings = &mut admission.warnings;
     if call.is(kinds::NAMESPACE) {
         match old.is_null() {
-            true => create_namespace(call, new)?,
+            true => reject_invalid(call, new, &NamespacePolicy::of(new).1)?,
             false => update_namespace(call, new, old, warnings)?,
         }
     } else if !call.is(kinds::POD) {
@@ -133,12 +133,6 @@ fn template<'w>(call: &RequestContext<'_>, workload: &'w Value) -> Option<&'w Va
     let path = call.resource.behavior.pod_template;
     let template = path.iter().fold(workload, |value, field| &value[*field]);
     (!path.is_empty() && template.is_object()).then_some(template)
-}
-
-/// Checks the labels of a new namespace.
-fn create_namespace(call: &RequestContext<'_>, new: &Value) -> Result<(), ApiError> {
-    let (_, errors) = NamespacePolicy::of(new);
-    reject_invalid(call, new, &errors)
 }
 
 /// Checks the changed labels of a namespace. Warns about existing pods that violate a stricter level.

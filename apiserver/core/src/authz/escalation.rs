@@ -38,8 +38,7 @@ pub(crate) fn check(call: &RequestContext<'_>, new: &Value, old: Option<&Value>)
                 return Ok(());
             }
             if new["aggregationRule"].is_object() {
-                let all = everything();
-                return check_covered(call, new, &all);
+                return check_covered(call, new, &everything());
             }
             check_covered(call, new, &rules(&new["rules"]))
         }
@@ -81,7 +80,8 @@ pub(crate) fn check_binding_to(
     check_covered(call, binding, &rules(&role["rules"]))
 }
 
-fn everything() -> Vec<PolicyRule> {
+/// Returns rules that allow every request.
+pub(crate) fn everything() -> Vec<PolicyRule> {
     let all = || vec!["*".to_owned()];
     vec![
         PolicyRule { verbs: all(), api_groups: all(), resources: all(), ..PolicyRule::default() },

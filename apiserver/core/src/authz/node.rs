@@ -70,14 +70,15 @@ fn always(attributes: &AuthzAttributes<'_>) -> AuthzDecision {
     let allowed = ALWAYS.iter().any(|(verbs, group, name)| {
         *group == attributes.group && *name == resource && verbs.contains(&attributes.verb)
     });
-    match allowed {
-        true => AuthzDecision::Allow(String::new()),
-        false => AuthzDecision::NoOpinion(String::new()),
-    }
+    if allowed { allow() } else { no_opinion("") }
 }
 
 fn no_opinion(why: impl Into<String>) -> AuthzDecision {
     AuthzDecision::NoOpinion(why.into())
+}
+
+fn no_relationship(node: &str) -> AuthzDecision {
+    no_opinion(format!("no relationship found between node '{node}' and this object"))
 }
 
 fn allow() -> AuthzDecision {
@@ -158,7 +159,7 @@ fn check_reference(state: &ClusterState<'_>, node: &str, attributes: &AuthzAttri
     });
     match found {
         true => allow(),
-        false => no_opinion(format!("no relationship found between node '{node}' and this object")),
+        false => no_relationship(node),
     }
 }
 
@@ -175,7 +176,7 @@ fn authorize_pods(state: &ClusterState<'_>, node: &str, attributes: &AuthzAttrib
         ("", "create") | ("eviction", "create") => allow(),
         // The pod is deleted already. The agent gets a 404, which reveals nothing else.
         ("", "get" | "delete") | ("status", "update" | "patch") if !exists(state, attributes) => allow(),
-        _ => no_opinion(format!("no relationship found between node '{node}' and this object")),
+        _ => no_relationship(node),
     }
 }
 
@@ -192,7 +193,7 @@ fn authorize_certificate_request(
     match (attributes.subresource, attributes.verb) {
         ("", "create") => allow(),
         ("", "get") if names_node(state, node, attributes) => allow(),
-        ("", "get") => no_opinion(format!("no relationship found between node '{node}' and this object")),
+        ("", "get") => no_relationship(node),
         ("", "list" | "watch") if selects_node(attributes.field_selector, node) => allow(),
         ("", "list" | "watch") => {
             no_opinion("can only list/watch podcertificaterequests with nodeName field selector")
@@ -217,7 +218,7 @@ fn authorize_resource_slice(
         ("", "list" | "watch" | "deletecollection") => {
             no_opinion("can only list/watch/deletecollection resourceslices with nodeName field selector")
         }
-        _ => no_opinion(format!("no relationship found between node '{node}' and this object")),
+        _ => no_relationship(node),
     }
 }
 

@@ -6,7 +6,6 @@ use serde_json::{Value, json};
 
 use crate::authn;
 use crate::authz::{self, AuthzAttributes, AuthzDecision};
-use crate::cluster_state::rbac::PolicyRule;
 use crate::errors::{self, ApiError};
 use crate::object;
 use crate::plan_types::{PlanResult, RequestPlan};
@@ -90,17 +89,13 @@ fn access(call: &RequestContext<'_>, user: &User, spec: &Value) -> Result<Value,
         path: url,
         field_selector: "",
     };
-    Ok(match authz::authorize(&call.state, user, &attributes) {
-        AuthzDecision::Allow(reason) => with_reason(json!({"allowed": true}), reason),
-        AuthzDecision::NoOpinion(reason) => with_reason(json!({"allowed": false}), reason),
-    })
-}
-
-fn with_reason(mut status: Value, reason: String) -> Value {
+    let decision = authz::authorize(&call.state, user, &attributes);
+    let mut status = json!({"allowed": decision.allowed()});
+    let (AuthzDecision::Allow(reason) | AuthzDecision::NoOpinion(reason)) = decision;
     if !reason.is_empty() {
         status["reason"] = reason.into();
     }
-    status
+    Ok(status)
 }
 
 fn rules(call: &RequestContext<'_>, review: &Value) -> Result<Value, ApiError> {
@@ -110,9 +105,7 @@ fn rules(call: &RequestContext<'_>, review: &Value) -> Result<Value, ApiError> {
     }
     let mut found = call.state.derived.rules().rules_of(call.user, namespace);
     if call.user.in_group(MASTERS) {
-        let all = || vec!["*".to_owned()];
-        found.push(PolicyRule { verbs: all(), api_groups: all(), resources: all(), ..PolicyRule::default() });
-        found.push(PolicyRule { verbs: all(), non_resource_urls: all(), ..PolicyRule::default() });
+        found.extend(authz::escalation::everything());
     }
     let resource_rules: Vec<Value> = found
         .iter()

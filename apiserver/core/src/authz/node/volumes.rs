@@ -4,7 +4,7 @@
 use api::component::pod_references;
 use serde_json::Value;
 
-use super::{allow, authorize_referenced, check_reference, no_opinion};
+use super::{allow, authorize_referenced, check_reference, no_opinion, no_relationship};
 use crate::authz::{AuthzAttributes, AuthzDecision};
 use crate::cluster_state::ClusterState;
 use crate::object::{self, meta};
@@ -84,12 +84,8 @@ pub(super) fn authorize_attachment(
     if !reads_one_object(attributes) {
         return no_opinion("can only read individual resources of this type");
     }
-    match state.snapshot.get(&storage_keys::object(
-        attributes.group,
-        attributes.resource,
-        "",
-        attributes.name,
-    )) {
+    let key = storage_keys::object(attributes.group, attributes.resource, "", attributes.name);
+    match state.snapshot.get(&key) {
         Some(entry) if json_scan::text(&entry.value(), &["spec", "nodeName"]).as_deref() == Some(node) => {
             allow()
         }
@@ -116,10 +112,6 @@ fn reads_one_object(attributes: &AuthzAttributes<'_>) -> bool {
     matches!(attributes.verb, "get" | "list" | "watch")
         && attributes.subresource.is_empty()
         && !attributes.name.is_empty()
-}
-
-fn no_relationship(node: &str) -> AuthzDecision {
-    no_opinion(format!("no relationship found between node '{node}' and this object"))
 }
 
 /// Compares uids: anyone who may create claims can name any volume, or reuse the name of a deleted claim.
