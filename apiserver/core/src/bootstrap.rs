@@ -13,7 +13,7 @@ use bytes::Bytes;
 use cidr_core::IpFamily;
 use jiff::Timestamp;
 use serde_json::{Value, json};
-use store_core::{Compare, Condition, KeyValue, Op, Snapshot, Txn, Value as Stored};
+use store_core::{Compare, Condition, KeyValue, Op, Snapshot, Txn};
 
 use crate::config::ApiServerConfig;
 use crate::id_generator::IdGenerator;
@@ -159,11 +159,6 @@ impl BootstrapPlanner<'_, '_, '_> {
         self.flow_control();
     }
 
-    fn delete(&mut self, key: Bytes, entry: &KeyValue) {
-        let compares = vec![Compare { key: key.clone(), expect: Condition::Revision(entry.mod_revision) }];
-        self.txns.push(Txn { compares, ops: vec![Op::Delete { key }] });
-    }
-
     /// Creates an object if it does not exist.
     fn create(&mut self, api_version: &str, kind: &str, object: Value) {
         let Some(resource) = ResourceRegistry::builtin().by_type(api_version, kind) else { return };
@@ -240,12 +235,7 @@ impl BootstrapPlanner<'_, '_, '_> {
                     .cloned()
                     .collect();
                 if !missing.is_empty() {
-                    if !stored[list].is_array() {
-                        stored[list] = json!([]);
-                    }
-                    if let Value::Array(items) = &mut stored[list] {
-                        items.extend(missing);
-                    }
+                    stored[list] = [items(&stored[list]), missing.as_slice()].concat().into();
                 }
             }
         });
@@ -269,11 +259,7 @@ impl BootstrapPlanner<'_, '_, '_> {
                         "targetPort": config.advertise.first().map_or(6443, |(_, port)| *port)}]}}),
         );
         if let Some(txn) = self.txns.get_mut(index) {
-            txn.ops.push(Op::Put {
-                key: claim,
-                value: Stored::plain("default/kubernetes"),
-                expires_at_ms: None,
-            });
+            txn.ops.extend(Txn::put(claim, "default/kubernetes").ops);
         }
     }
 
@@ -369,7 +355,8 @@ impl BootstrapPlanner<'_, '_, '_> {
             let is_ours =
                 object::parse(&entry.value()).is_some_and(|object| label(&object) == api_services::DYNAMIC);
             if is_ours {
-                self.delete(key.clone(), entry);
+                let unchanged = Condition::Revision(entry.mod_revision);
+                self.txns.push(Txn::delete(key.clone()).with_condition(key.clone(), unchanged));
             }
         }
     }

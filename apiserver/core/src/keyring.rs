@@ -238,12 +238,11 @@ impl Keyring {
 
     /// Returns the status for users.
     pub fn status(&self, users: &KeyUsers) -> KeyringStatus {
-        let names = |users: &[&KeyUser]| users.iter().map(|user| user.name.clone()).collect();
         let all_users: Vec<&KeyUser> = users.servers.iter().chain(&users.nodes).collect();
-        let lagging = |lags: &dyn Fn(&KeyUser) -> bool, among: &[&KeyUser]| -> Vec<String> {
-            names(&among.iter().copied().filter(|user| lags(user)).collect::<Vec<_>>())
-        };
         let servers: Vec<&KeyUser> = users.servers.iter().collect();
+        let lagging = |lags: &dyn Fn(&KeyUser) -> bool, among: &[&KeyUser]| -> Vec<String> {
+            among.iter().filter(|user| lags(user)).map(|user| user.name.clone()).collect()
+        };
         let ca = match &self.ca.next {
             Some(next) => lagging(&|user| !user.accepts(&next.key.id), &all_users),
             None => lagging(&|user| !user.uses_ca(&self.ca.current.id), &all_users),

@@ -10,7 +10,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use jiff::Timestamp;
-use store_core::{Condition, Op, Snapshot, Txn};
+use store_core::{Condition, Snapshot, Txn};
 
 use super::TokenError;
 use crate::errors::ApiError;
@@ -62,7 +62,7 @@ pub fn consume(snapshot: &Snapshot, user: &User) -> Result<Option<Txn>, ApiError
     if data(&entry.value(), SINGLE_USE).as_deref() != Some("true") {
         return Ok(None);
     }
-    let txn = Txn { compares: Vec::new(), ops: vec![Op::Delete { key: key.clone() }] };
+    let txn = Txn::delete(key.clone());
     Ok(Some(txn.with_condition(key, Condition::Revision(entry.mod_revision))))
 }
 

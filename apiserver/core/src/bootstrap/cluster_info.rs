@@ -20,14 +20,14 @@ pub(super) fn authentication(authority: &str, front_proxy_authority: &str) -> Va
 /// advertises no address.
 pub(super) fn cluster_info(config: &ApiServerConfig, authority: &str) -> Option<Value> {
     let (ip, port) = config.advertise.first()?;
-    let host = if ip.is_ipv6() { format!("[{ip}]") } else { ip.to_string() };
+    let server = std::net::SocketAddr::new(*ip, *port);
     let authority = BASE64.encode(authority);
     let kubeconfig = format!(
         "apiVersion: v1\n\
          clusters:\n\
          - cluster:\n\
          \x20   certificate-authority-data: {authority}\n\
-         \x20   server: https://{host}:{port}\n\
+         \x20   server: https://{server}\n\
          \x20 name: \"\"\n\
          contexts: null\n\
          current-context: \"\"\n\

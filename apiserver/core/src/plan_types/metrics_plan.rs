@@ -37,26 +37,21 @@ pub(crate) struct MetricsTarget {
 
 /// Statistics of an agent: the used part of `/stats/summary` in its HTTP API.
 #[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase")]
+#[serde(default, rename_all = "camelCase")]
 pub struct StatsSummary {
     /// Usage of the whole node.
-    #[serde(default)]
     node: ResourceStats,
     /// Usage of its pods.
-    #[serde(default)]
     pods: Vec<PodStats>,
     /// Seconds over which rates were measured.
-    #[serde(default)]
     window_seconds: f64,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
 struct ResourceStats {
-    #[serde(default)]
     name: String,
-    #[serde(default)]
     cpu: Cpu,
-    #[serde(default)]
     memory: Memory,
 }
 

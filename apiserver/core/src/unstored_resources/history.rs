@@ -46,13 +46,12 @@ pub(super) fn visible_nodes(call: &RequestContext<'_>) -> Option<BTreeSet<String
 }
 
 fn parse_query(call: &RequestContext<'_>, scope: Scope) -> Result<Query, ApiError> {
-    let parameters = &call.request.info.query;
-    let parameter = |name: &str| parameters.iter().find(|it| it.0 == name).map(|it| it.1.as_str());
-    let seconds = parameter("sinceSeconds").map_or(Some(HOUR), |text| text.parse::<u64>().ok());
+    let info = &call.request.info;
+    let seconds = info.param("sinceSeconds").map_or(Some(HOUR), |text| text.parse::<u64>().ok());
     let seconds = seconds.filter(|seconds| (FINE_STEP..=DAY).contains(seconds)).ok_or_else(|| {
         errors::bad_request("sinceSeconds must be from 10 to 86400: history is kept for 24 hours")
     })?;
-    let containers = parameter("containers").map_or(Ok(false), str::parse::<bool>);
+    let containers = info.param("containers").map_or(Ok(false), str::parse::<bool>);
     let containers = containers.map_err(|_| errors::bad_request("containers must be true or false"))?;
     // This is the name for which the request was authorized, if it has one.
     let name = call.name();
@@ -67,7 +66,7 @@ fn parse_query(call: &RequestContext<'_>, scope: Scope) -> Result<Query, ApiErro
         scope: Some(scope),
         namespace: call.namespace().to_owned(),
         name: name.to_owned(),
-        owner: parameter("owner").unwrap_or_default().to_owned(),
+        owner: info.param("owner").unwrap_or_default().to_owned(),
         containers,
         coarse: seconds > HOUR,
         seconds,

@@ -13,13 +13,12 @@ use crate::request_context::RequestContext;
 
 /// Plans a list. Without the parameter `routes` it is empty, for clients that list every resource.
 pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
-    let parameters = &call.request.info.query;
-    let parameter = |name: &str| parameters.iter().find(|it| it.0 == name).map(|it| it.1.as_str());
+    let info = &call.request.info;
     let seconds = |name: &str| {
-        let seconds = parameter(name).map_or(Ok(60), str::parse::<u64>);
+        let seconds = info.param(name).map_or(Ok(60), str::parse::<u64>);
         seconds.map_err(|_| errors::bad_request("sinceSeconds and releaseSeconds must be numbers of seconds"))
     };
-    let routes: Vec<&str> = parameter("routes").map(|list| list.split(',').collect()).unwrap_or_default();
+    let routes: Vec<&str> = info.param("routes").map(|list| list.split(',').collect()).unwrap_or_default();
     // The gateway's name of a route is KIND/NAMESPACE/NAME.
     let is_valid = |route: &&str| route.matches('/').count() == 1;
     if routes.len() > MAX_ROUTES || !routes.iter().all(is_valid) {
