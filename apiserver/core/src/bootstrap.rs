@@ -17,10 +17,9 @@ use store_core::{Compare, Condition, KeyValue, Op, Snapshot, Txn};
 
 use crate::config::ApiServerConfig;
 use crate::id_generator::IdGenerator;
-use crate::resource_ops::{self, FieldWriter, ObjectPart};
+use crate::resource_ops::{self, ObjectPart};
 use crate::service_allocator::{self, ServiceRef};
-use crate::system_objects::{self, MANAGER};
-use crate::{StateIndexes, json_scan, object, storage_keys};
+use crate::{StateIndexes, json_scan, object, storage_keys, system_objects};
 
 mod api_services;
 mod cluster_info;
@@ -208,8 +207,7 @@ impl BootstrapPlanner<'_, '_, '_> {
     /// Plans the update of an object that is stored at `revision`.
     fn update(&mut self, resource: &Resource, part: ObjectPart, revision: u64, old: &Value, mut new: Value) {
         resource_ops::before_update(resource, part, &mut new, old, self.now);
-        let writer = FieldWriter { manager: MANAGER, part, now: self.now };
-        resource_ops::update_managed_fields(resource, Some(old), &mut new, &writer);
+        system_objects::update_managed_fields(resource, part, Some(old), &mut new, self.now);
         let key = system_objects::key(resource, old);
         let compares = vec![Compare { key: key.clone(), expect: Condition::Revision(revision) }];
         let ops = vec![Op::Put { key, value: object::encode(&mut new), expires_at_ms: None }];

@@ -2,7 +2,6 @@
 
 use api::field_error::FieldError;
 use api::kind::{Action, CreateContext, Subresource};
-use api::managed_fields;
 use api::registry::Resource;
 use api::schema::{self, TypeId};
 use api::status::Status;
@@ -79,31 +78,6 @@ pub(crate) fn validate_update(
 fn written_subresource(resource: &Resource, part: ObjectPart) -> Option<&'static Subresource> {
     let subresource = resource.subresource(part.name())?.behavior;
     (subresource.action != Action::Scale).then_some(subresource)
-}
-
-/// Field manager of a write, and the part that it writes.
-pub(crate) struct FieldWriter<'a> {
-    pub manager: &'a str,
-    pub part: ObjectPart,
-    pub now: Timestamp,
-}
-
-/// Updates `managedFields` of a built-in object that the server writes itself.
-pub(crate) fn update_managed_fields(
-    resource: &Resource,
-    old: Option<&Value>,
-    new: &mut Value,
-    writer: &FieldWriter<'_>,
-) {
-    let time = api::time::format(writer.now);
-    let writer = managed_fields::ManagerInfo {
-        manager: writer.manager,
-        operation: managed_fields::ManagerOperation::Update,
-        subresource: writer.part.name(),
-        api_version: &resource.api_version(),
-        time: &time,
-    };
-    managed_fields::update(&managed_fields::BuiltinVersions, resource, old, new, &writer);
 }
 
 /// Type of a patch.

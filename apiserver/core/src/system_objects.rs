@@ -1,5 +1,6 @@
 //! Objects that the server creates itself. They get defaults, a UID and managed fields like objects from clients.
 
+use api::managed_fields::{self, BuiltinVersions, ManagerInfo, ManagerOperation};
 use api::registry::Resource;
 use bytes::Bytes;
 use jiff::Timestamp;
@@ -7,11 +8,11 @@ use serde_json::Value;
 use store_core::Op;
 
 use crate::object::{self, meta};
-use crate::resource_ops::{self, FieldWriter, ObjectPart};
+use crate::resource_ops::{self, ObjectPart};
 use crate::storage_keys;
 
 /// Field manager of the server.
-pub(crate) const MANAGER: &str = "orlop-apiserver";
+const MANAGER: &str = "orlop-apiserver";
 
 /// Returns the key of an object of a built-in kind.
 pub(crate) fn key(resource: &Resource, object: &Value) -> Bytes {
@@ -29,11 +30,24 @@ pub(crate) fn put_object(resource: &Resource, mut object: Value, uid: &str, now:
     if let Some(status) = status {
         object["status"] = status;
     }
-    resource_ops::update_managed_fields(
-        resource,
-        None,
-        &mut object,
-        &FieldWriter { manager: MANAGER, part: ObjectPart::Main, now },
-    );
+    update_managed_fields(resource, ObjectPart::Main, None, &mut object, now);
     Op::Put { key: key(resource, &object), value: object::encode(&mut object), expires_at_ms: None }
+}
+
+/// Updates `managedFields` of a built-in object, of which the server writes `part`.
+pub(crate) fn update_managed_fields(
+    resource: &Resource,
+    part: ObjectPart,
+    old: Option<&Value>,
+    new: &mut Value,
+    now: Timestamp,
+) {
+    let writer = ManagerInfo {
+        manager: MANAGER,
+        operation: ManagerOperation::Update,
+        subresource: part.name(),
+        api_version: &resource.api_version(),
+        time: &api::time::format(now),
+    };
+    managed_fields::update(&BuiltinVersions, resource, old, new, &writer);
 }

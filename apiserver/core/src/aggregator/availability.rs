@@ -10,11 +10,10 @@ use store_core::{Compare, Condition, Op, Snapshot, Txn, Value as Stored};
 
 use super::discovered::DiscoveredApi;
 use super::{AggregatedApi, ServiceBackend, front_proxy};
-use crate::resource_ops::{self, FieldWriter, ObjectPart};
-use crate::system_objects::MANAGER;
+use crate::resource_ops::ObjectPart;
 use crate::user::{MASTERS, User};
 use crate::webhook_calls::WebhookRoute;
-use crate::{object, service_endpoints, storage_keys};
+use crate::{object, service_endpoints, storage_keys, system_objects};
 
 /// Why an aggregated API is not available.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -134,8 +133,7 @@ fn set_condition(old: &Value, [status, reason, message]: [&str; 3], now: Timesta
     }
     let mut new = old.clone();
     new["status"] = json!({"conditions": conditions});
-    let writer = FieldWriter { manager: MANAGER, part: ObjectPart::Sub("status"), now };
-    resource_ops::update_managed_fields(resource, Some(old), &mut new, &writer);
+    system_objects::update_managed_fields(resource, ObjectPart::Sub("status"), Some(old), &mut new, now);
     let key = storage_keys::api_service(object::meta(old, "name"));
     Some(Op::Put { key, value: object::encode(&mut new), expires_at_ms: None })
 }
