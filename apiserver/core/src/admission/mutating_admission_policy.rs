@@ -23,7 +23,7 @@ enum MutationError {
     #[error("failed to configure policy: {0}")]
     Policy(#[from] InvalidExpression),
     #[error("failed to configure binding: {0}")]
-    Binding(#[from] params::ParamsError),
+    Binding(String),
     #[error(transparent)]
     Conditions(#[from] ConditionErrors),
     #[error(transparent)]
@@ -76,7 +76,7 @@ fn apply(
     objects: VersionedObjects<'_>,
 ) -> Result<Value, MutationError> {
     let compiled = policy.compiled()?;
-    let parameters = params::collect(matcher.call, policy, binding)?;
+    let parameters = params::collect(matcher.call, policy, binding).map_err(MutationError::Binding)?;
     let request_kind = RequestKind::of(matcher.call, objects.resource);
     let mut input = CelInput::of_policy(matcher, objects);
     for params in &parameters {
