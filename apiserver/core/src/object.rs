@@ -6,9 +6,9 @@ use api::json::fields::items;
 use api::work;
 use bytes::{Bytes, BytesMut};
 use serde_json::{Map, Value, json};
-use store_core::Value as Stored;
+use store_core::{Snapshot, Value as Stored};
 
-use crate::{json_scan, json_write};
+use crate::{json_scan, json_write, storage_keys};
 
 /// Initial buffer size for an encoded object. Most objects are smaller.
 const INITIAL_CAPACITY: usize = 2048;
@@ -47,12 +47,27 @@ pub fn map_field_mut<'a>(map: &'a mut Map<String, Value>, field: &str) -> &'a mu
 /// Sets a field, or removes it if the value is null.
 pub fn set_or_remove(map: &mut Map<String, Value>, field: &str, value: Value) {
     match value {
-        Value::Null => {
-            map.remove(field);
-        }
-        value => {
-            map.insert(field.to_owned(), value);
-        }
+        Value::Null => map.remove(field),
+        value => map.insert(field.to_owned(), value),
+    };
+}
+
+/// Appends items to the list in `field`. Creates it if it is missing, and leaves a value of another type.
+pub fn append(map: &mut Map<String, Value>, field: &str, added: impl IntoIterator<Item = Value>) {
+    if let Value::Array(list) = map.entry(field).or_insert_with(|| json!([])) {
+        list.extend(added);
+    }
+}
+
+/// Returns the strings in a list.
+pub fn strings(list: &Value) -> Vec<String> {
+    items(list).iter().filter_map(Value::as_str).map(str::to_owned).collect()
+}
+
+/// Adds a finalizer, unless the object has it.
+pub fn add_finalizer(object: &mut Value, finalizer: &str) {
+    if !finalizers(object).iter().any(|each| each == finalizer) {
+        append(meta_mut(object), "finalizers", [finalizer.into()]);
     }
 }
 
@@ -86,6 +101,11 @@ pub fn parse(bytes: &[u8]) -> Option<Value> {
     work::charge(bytes.len());
     // Error ignored: stored objects are valid JSON, and for other bytes `None` says that they are not.
     serde_json::from_slice(bytes).ok()
+}
+
+/// Returns a stored object, parsed. `namespace` is empty for cluster-scoped objects.
+pub fn find(snapshot: &Snapshot, group: &str, plural: &str, namespace: &str, name: &str) -> Option<Value> {
+    parse(&snapshot.get(&storage_keys::object(group, plural, namespace, name))?.value())
 }
 
 /// Encodes an object for the store, with the offset at which the store inserts the revision.

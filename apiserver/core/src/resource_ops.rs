@@ -2,7 +2,6 @@
 
 use api::field_error::FieldError;
 use api::kind::{Action, CreateContext, Subresource};
-use api::managed_fields;
 use api::registry::Resource;
 use api::schema::{self, TypeId};
 use api::status::Status;
@@ -62,11 +61,6 @@ pub(crate) fn before_update(
     }
 }
 
-/// Validates a new object.
-pub(crate) fn validate_create(resource: &Resource, object: &Value) -> Vec<FieldError> {
-    api::validation::create(resource, object)
-}
-
 /// Validates a changed object.
 pub(crate) fn validate_update(
     resource: &Resource,
@@ -86,31 +80,6 @@ fn written_subresource(resource: &Resource, part: ObjectPart) -> Option<&'static
     (subresource.action != Action::Scale).then_some(subresource)
 }
 
-/// Field manager of a write, and the part that it writes.
-pub(crate) struct FieldWriter<'a> {
-    pub manager: &'a str,
-    pub part: ObjectPart,
-    pub now: Timestamp,
-}
-
-/// Updates `managedFields` of a built-in object that the server writes itself.
-pub(crate) fn update_managed_fields(
-    resource: &Resource,
-    old: Option<&Value>,
-    new: &mut Value,
-    writer: &FieldWriter<'_>,
-) {
-    let time = api::time::format(writer.now);
-    let writer = managed_fields::ManagerInfo {
-        manager: writer.manager,
-        operation: managed_fields::ManagerOperation::Update,
-        subresource: writer.part.name(),
-        api_version: &resource.api_version(),
-        time: &time,
-    };
-    managed_fields::update(&managed_fields::BuiltinVersions, resource, old, new, &writer);
-}
-
 /// Type of a patch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PatchType {
@@ -122,18 +91,8 @@ pub(crate) enum PatchType {
     Strategic,
 }
 
-/// Applies a patch to an object of a resource.
-pub(crate) fn patch(
-    resource: &Resource,
-    kind: PatchType,
-    object: &mut Value,
-    patch: &Value,
-) -> Result<(), ApiError> {
-    patch_typed(resource.schema, kind, object, patch)
-}
-
 /// Applies a patch to an object with this schema.
-pub(crate) fn patch_typed(
+pub(crate) fn patch(
     schema: TypeId,
     kind: PatchType,
     object: &mut Value,

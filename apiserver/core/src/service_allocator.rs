@@ -40,21 +40,6 @@ pub(crate) struct ServiceRef<'a> {
     pub name: &'a str,
 }
 
-/// Why a Service cannot have the address that it requests.
-#[derive(Debug, thiserror::Error)]
-enum AddressError {
-    #[error("failed to allocate IP: not an {0} address")]
-    WrongFamily(IpFamily),
-    #[error("failed to allocate a serviceIP: range is full")]
-    Full,
-    #[error(
-        "failed to allocate IP {address}: the provided IP is not in the valid range. The range of valid IPs is {ranges}"
-    )]
-    OutOfRange { address: IpAddr, ranges: String },
-    #[error("failed to allocate IP {address}: provided IP is already allocated")]
-    Allocated { address: IpAddr },
-}
-
 /// Range from which new addresses can be allocated.
 struct ServiceRange {
     cidr: IpNet,
@@ -100,32 +85,6 @@ impl std::fmt::Display for ServiceRef<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}/{}", self.namespace, self.name)
     }
-}
-
-/// Allocates addresses and ports for a new service.
-pub(crate) fn create(
-    call: &RequestContext<'_>,
-    ids: &mut IdGenerator<'_>,
-    service: &mut Value,
-    txn: &mut Txn,
-) -> Result<(), ApiError> {
-    allocate(call, ids, service, None, txn)
-}
-
-/// Updates the allocated addresses and ports of a changed service.
-pub(crate) fn update(
-    call: &RequestContext<'_>,
-    ids: &mut IdGenerator<'_>,
-    new: &mut Value,
-    old: &Value,
-    txn: &mut Txn,
-) -> Result<(), ApiError> {
-    allocate(call, ids, new, Some(old), txn)?;
-    let mut before = claims_of(old);
-    let after = claims_of(new);
-    before.retain(|claim| !after.contains(claim));
-    release_claims(before, txn);
-    Ok(())
 }
 
 /// Releases all addresses and ports of a service.
@@ -180,7 +139,8 @@ fn needs_node_ports(service: &Value) -> bool {
     }
 }
 
-fn allocate(
+/// Allocates the addresses and ports of a new or changed service, and releases those that only `old` has.
+pub(crate) fn allocate(
     call: &RequestContext<'_>,
     ids: &mut IdGenerator<'_>,
     service: &mut Value,
@@ -206,16 +166,23 @@ fn allocate(
     }
     if needs_node_ports(service) {
         claims.ports(ids, service);
-    } else if old.is_some_and(needs_node_ports) {
+    } else if let Some(old) = old.filter(|old| needs_node_ports(old)) {
         remove_node_ports(object::object_field_mut(service, "spec"), old);
     }
     if kind(service) == "LoadBalancer" && service["spec"]["externalTrafficPolicy"] == "Local" {
         claims.health_check_port(ids, service);
     }
-    match claims.errors.is_empty() {
-        true => Ok(()),
-        false => Err(Status::invalid("", "Service", meta(service, "name"), &claims.errors).into()),
+    if !claims.errors.is_empty() {
+        return Err(Status::invalid("", "Service", meta(service, "name"), &claims.errors).into());
     }
+
+    let mut unused = claims.held;
+    if !unused.is_empty() {
+        let kept = claims_of(service);
+        unused.retain(|claim| !kept.contains(claim));
+    }
+    release_claims(unused, txn);
+    Ok(())
 }
 
 fn remove_addresses(spec: &mut Map<String, Value>) {
@@ -225,9 +192,8 @@ fn remove_addresses(spec: &mut Map<String, Value>) {
 }
 
 /// Removes the node ports of a service that needs none any more. Ports that the request sets itself stay.
-fn remove_node_ports(spec: &mut Map<String, Value>, old: Option<&Value>) {
-    let held: BTreeSet<u64> =
-        old.map(|old| node_ports(&old["spec"]).map(u64::from).collect()).unwrap_or_default();
+fn remove_node_ports(spec: &mut Map<String, Value>, old: &Value) {
+    let held: BTreeSet<u64> = node_ports(&old["spec"]).map(u64::from).collect();
     if let Some(Value::Array(ports)) = spec.get_mut("ports") {
         for port in ports.iter_mut().filter_map(Value::as_object_mut) {
             if port.get("nodePort").and_then(Value::as_u64).is_some_and(|p| held.contains(&p)) {
@@ -282,8 +248,8 @@ impl ServiceAllocation<'_, '_> {
                 Some(text) => self.check_requested_address(text, family),
                 None => self.free_address(ids, family),
             };
-            let address = address
-                .map_err(|why| FieldError::invalid("spec.clusterIPs", json!(requested), why.to_string()))?;
+            let address =
+                address.map_err(|why| FieldError::invalid("spec.clusterIPs", json!(requested), why))?;
             if index >= requested.len() {
                 fields.cluster_ips.push(address.to_string());
             }
@@ -298,9 +264,9 @@ impl ServiceAllocation<'_, '_> {
         Ok(fields)
     }
 
-    fn check_requested_address(&mut self, text: &str, family: IpFamily) -> Result<IpAddr, AddressError> {
+    fn check_requested_address(&mut self, text: &str, family: IpFamily) -> Result<IpAddr, String> {
         let address = text.parse::<IpAddr>().ok().filter(|address| family.has(*address));
-        let address = address.ok_or(AddressError::WrongFamily(family))?;
+        let address = address.ok_or_else(|| format!("failed to allocate IP: not an {family} address"))?;
         let key = address_claim(address);
         // A Service keeps its address while the range is being deleted.
         if !self.held.contains(&*String::from_utf8_lossy(&key)) {
@@ -310,18 +276,24 @@ impl ServiceAllocation<'_, '_> {
             let Some(range) = ranges(self.call, family).find(|range| is_host(range.cidr)) else {
                 let valid: Vec<String> =
                     ranges(self.call, family).map(|range| range.cidr.to_string()).collect();
-                return Err(AddressError::OutOfRange { address, ranges: valid.join(", ") });
+                return Err(format!(
+                    "failed to allocate IP {address}: the provided IP is not in the valid range. The range of valid IPs is {}",
+                    valid.join(", ")
+                ));
             };
             self.txn.compares.extend(range.unchanged);
         }
-        if self.is_free(&key) { Ok(address) } else { Err(AddressError::Allocated { address }) }
+        if !self.is_free(&key) {
+            return Err(format!("failed to allocate IP {address}: provided IP is already allocated"));
+        }
+        Ok(address)
     }
 
     /// Returns a free address of the first range that has one.
-    fn free_address(&mut self, ids: &mut IdGenerator<'_>, family: IpFamily) -> Result<IpAddr, AddressError> {
+    fn free_address(&mut self, ids: &mut IdGenerator<'_>, family: IpFamily) -> Result<IpAddr, String> {
         let found =
             ranges(self.call, family).find_map(|range| Some((self.free_address_in(range.cidr, ids)?, range)));
-        let (address, range) = found.ok_or(AddressError::Full)?;
+        let (address, range) = found.ok_or("failed to allocate a serviceIP: range is full")?;
         self.txn.compares.extend(range.unchanged);
         Ok(address)
     }

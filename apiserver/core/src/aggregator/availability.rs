@@ -10,11 +10,10 @@ use store_core::{Compare, Condition, Op, Snapshot, Txn, Value as Stored};
 
 use super::discovered::DiscoveredApi;
 use super::{AggregatedApi, ServiceBackend, front_proxy};
-use crate::resource_ops::{self, FieldWriter, ObjectPart};
-use crate::system_objects::MANAGER;
+use crate::resource_ops::ObjectPart;
 use crate::user::{MASTERS, User};
 use crate::webhook_calls::WebhookRoute;
-use crate::{object, service_endpoints, storage_keys};
+use crate::{object, service_endpoints, storage_keys, system_objects};
 
 /// Why an aggregated API is not available.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,8 +36,7 @@ impl Unavailable {
 pub fn route(snapshot: &Snapshot, backend: &ServiceBackend) -> Result<WebhookRoute, Unavailable> {
     let ServiceBackend { namespace, name, port, .. } = backend;
     let subject = format!("service/{name} in {namespace:?}");
-    let entry = snapshot.get(&storage_keys::object("", "services", namespace, name));
-    let Some(service) = entry.and_then(|entry| object::parse(&entry.value())) else {
+    let Some(service) = object::find(snapshot, "", "services", namespace, name) else {
         return Err(Unavailable { reason: "ServiceNotFound", message: format!("{subject} is not present") });
     };
     if service["spec"]["type"] == "ExternalName"
@@ -135,8 +133,7 @@ fn set_condition(old: &Value, [status, reason, message]: [&str; 3], now: Timesta
     }
     let mut new = old.clone();
     new["status"] = json!({"conditions": conditions});
-    let writer = FieldWriter { manager: MANAGER, part: ObjectPart::Sub("status"), now };
-    resource_ops::update_managed_fields(resource, Some(old), &mut new, &writer);
+    system_objects::update_managed_fields(resource, ObjectPart::Sub("status"), Some(old), &mut new, now);
     let key = storage_keys::api_service(object::meta(old, "name"));
     Some(Op::Put { key, value: object::encode(&mut new), expires_at_ms: None })
 }

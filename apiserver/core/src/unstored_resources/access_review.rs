@@ -1,13 +1,11 @@
 //! Access and identity reviews, such as TokenReview and SubjectAccessReview: computed on request, never stored.
 
-use api::json::fields::items;
 use api::kind::Action;
 use http::StatusCode;
 use serde_json::{Value, json};
 
 use crate::authn;
 use crate::authz::{self, AuthzAttributes, AuthzDecision};
-use crate::cluster_state::rbac::PolicyRule;
 use crate::errors::{self, ApiError};
 use crate::object;
 use crate::plan_types::{PlanResult, RequestPlan};
@@ -47,8 +45,7 @@ pub(crate) fn plan(call: &RequestContext<'_>, action: Action) -> PlanResult {
 fn token(call: &RequestContext<'_>, review: &Value) -> Value {
     let config = call.state.config;
     let text = review["spec"]["token"].as_str().unwrap_or_default();
-    let requested: Vec<String> =
-        items(&review["spec"]["audiences"]).iter().filter_map(Value::as_str).map(str::to_owned).collect();
+    let requested = object::strings(&review["spec"]["audiences"]);
     let audiences = if requested.is_empty() { &config.audiences } else { &requested };
     match authn::verify(call.state.snapshot, config, text, audiences, call.now) {
         Ok((user, shared)) => json!({"authenticated": true, "user": user.to_json(), "audiences": shared}),
@@ -57,13 +54,12 @@ fn token(call: &RequestContext<'_>, review: &Value) -> Value {
 }
 
 fn subject(spec: &Value) -> User {
-    let mut user = User {
+    User {
         name: spec["user"].as_str().unwrap_or_default().to_owned(),
         uid: spec["uid"].as_str().unwrap_or_default().to_owned(),
+        groups: object::strings(&spec["groups"]),
         ..User::default()
-    };
-    user.groups = items(&spec["groups"]).iter().filter_map(Value::as_str).map(str::to_owned).collect();
-    user
+    }
 }
 
 fn access(call: &RequestContext<'_>, user: &User, spec: &Value) -> Result<Value, ApiError> {
@@ -93,17 +89,13 @@ fn access(call: &RequestContext<'_>, user: &User, spec: &Value) -> Result<Value,
         path: url,
         field_selector: "",
     };
-    Ok(match authz::authorize(&call.state, user, &attributes) {
-        AuthzDecision::Allow(reason) => with_reason(json!({"allowed": true}), reason),
-        AuthzDecision::NoOpinion(reason) => with_reason(json!({"allowed": false}), reason),
-    })
-}
-
-fn with_reason(mut status: Value, reason: String) -> Value {
+    let decision = authz::authorize(&call.state, user, &attributes);
+    let mut status = json!({"allowed": decision.allowed()});
+    let (AuthzDecision::Allow(reason) | AuthzDecision::NoOpinion(reason)) = decision;
     if !reason.is_empty() {
         status["reason"] = reason.into();
     }
-    status
+    Ok(status)
 }
 
 fn rules(call: &RequestContext<'_>, review: &Value) -> Result<Value, ApiError> {
@@ -113,9 +105,7 @@ fn rules(call: &RequestContext<'_>, review: &Value) -> Result<Value, ApiError> {
     }
     let mut found = call.state.derived.rules().rules_of(call.user, namespace);
     if call.user.in_group(MASTERS) {
-        let all = || vec!["*".to_owned()];
-        found.push(PolicyRule { verbs: all(), api_groups: all(), resources: all(), ..PolicyRule::default() });
-        found.push(PolicyRule { verbs: all(), non_resource_urls: all(), ..PolicyRule::default() });
+        found.extend(authz::escalation::everything());
     }
     let resource_rules: Vec<Value> = found
         .iter()
