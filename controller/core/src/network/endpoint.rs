@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api::rbac::{READ, Rule};
-use api_typed::endpoints::HEADLESS_LABEL;
 use api_typed::object::Object as _;
 use api_typed::pod::{is_ready, node_name};
 use k8s_openapi::api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset, Endpoints, Pod, Service};
@@ -16,8 +15,8 @@ use crate::framework::merge_patch::{diff, to_json};
 use crate::framework::plan::{EventInfo, InvolvedObject, Plan, create, delete, merge_patch_at_revision};
 use crate::framework::watches::Watches;
 use crate::network::service_endpoints::{
-    TargetPort, address_of_family, affects_endpoints, families, hostname, is_headless, is_published, ports,
-    publishes_not_ready, selected_pods, services_of, target_ref,
+    TargetPort, address_of_family, affects_endpoints, families, hostname, inherited_labels, is_headless,
+    is_published, ports, publishes_not_ready, selected_pods, services_of, target_ref,
 };
 
 /// Maximum number of addresses in one Endpoints object.
@@ -65,11 +64,7 @@ fn reconcile(service: &Service, pods: &[Arc<Pod>], endpoints: Option<&Arc<Endpoi
         return plan;
     }
     let (subsets, truncated) = truncate(subsets(service, pods));
-    let mut labels = service.metadata.labels.clone().unwrap_or_default();
-    labels.remove(HEADLESS_LABEL);
-    if is_headless(service) {
-        labels.insert(HEADLESS_LABEL.into(), String::new());
-    }
+    let mut labels = inherited_labels(service);
     labels.insert(MANAGED_BY.into(), EndpointController::NAME.into());
     let subsets = Some(subsets).filter(|subsets| !subsets.is_empty());
     let Some(current) = endpoints.map(|endpoints| &**endpoints) else {
@@ -119,8 +114,7 @@ fn subsets(service: &Service, pods: &[Arc<Pod>]) -> Vec<EndpointSubset> {
     let mut by_ports: BTreeMap<Vec<TargetPort>, (AddressMap, AddressMap)> = BTreeMap::new();
     for pod in pods.iter().filter(|pod| is_published(pod) && (publish_not_ready || !pod.is_terminating())) {
         let Some(ip) = address_of_family(pod, &family) else { continue };
-        let mut target_ports = ports(service, pod);
-        target_ports.sort();
+        let target_ports = ports(service, pod);
         if target_ports.is_empty() && !(is_headless(service) && has_no_ports(service)) {
             continue;
         }

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use api::generate_name;
 use api::rbac::{READ, Rule};
 use api_typed::condition::{Condition as _, HasConditions as _};
-use api_typed::endpoints::{HEADLESS_LABEL, STOPPED_LABEL};
+use api_typed::endpoints::STOPPED_LABEL;
 use api_typed::object::{Object as _, controller_reference};
 use api_typed::pod::{is_ready, node_name};
 use jiff::Timestamp;
@@ -31,7 +31,7 @@ use crate::framework::plan::{EventInfo, Plan, PlannedWrite, create, delete, merg
 use crate::framework::selector::{Labels, map_matches};
 use crate::framework::watches::{Change, Watches};
 use crate::network::service_endpoints::{
-    TRIGGER_TIME, TargetPort, address_of_family, affects_endpoints, families, hostname, is_headless,
+    TRIGGER_TIME, TargetPort, address_of_family, affects_endpoints, families, hostname, inherited_labels,
     is_published, managed_selector, ports, publishes_not_ready, selected_pods, services_of, target_ref,
 };
 
@@ -51,29 +51,6 @@ const ZONE: &str = "topology.kubernetes.io/zone";
 pub struct EndpointSliceController {
     /// Services with Topology Aware Routing, so that a change of a node need not look at all Services.
     topology_aware: ControllerState<BTreeSet<Key>>,
-}
-
-/// Input of [`reconcile`].
-struct EndpointSliceInput<'a> {
-    service: &'a Service,
-    /// Whether its slices get [`STOPPED_LABEL`].
-    is_stopped: bool,
-    /// Source of the endpoints.
-    source: EndpointSource<'a>,
-    /// EndpointSlices of the Service, whoever created them.
-    slices: Vec<Arc<EndpointSlice>>,
-    /// All nodes if the Service uses Topology Aware Routing, otherwise none.
-    nodes: Vec<Arc<Node>>,
-    /// Returns the zone of a node.
-    zone_of: &'a dyn Fn(&str) -> Option<String>,
-}
-
-/// Source of a Service's endpoints.
-enum EndpointSource<'a> {
-    /// Pods matched by the selector.
-    Pods(Vec<Arc<Pod>>),
-    /// Endpoints object, for a Service without a selector.
-    Endpoints(Option<&'a Arc<Endpoints>>),
 }
 
 /// Desired content of a Service's slices.
@@ -161,25 +138,32 @@ impl Controller for EndpointSliceController {
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
         let slices = cache.labeled::<EndpointSlice>(&key.namespace, SERVICE_NAME, &key.name);
         let Some(service) = cache.get::<Service>(key) else { return delete_mirrored(slices) };
-        let source = match selected_pods(cache, service) {
-            Some(pods) => EndpointSource::Pods(pods),
-            None => EndpointSource::Endpoints(cache.get(key)),
-        };
-        let zone_of = |node: &str| {
-            let node = cache.named::<Node>("", node)?;
-            node.label(ZONE).map(str::to_owned)
-        };
-        let nodes = if hints::is_topology_aware(service) {
-            cache.all::<Node>().cloned().collect()
+        let mut plan = Plan::default();
+        if service.is_terminating() {
+            return plan;
+        }
+
+        let slices: Vec<Arc<EndpointSlice>> = slices.cloned().collect();
+        let mut events = Vec::new();
+        let desired_slices = if let Some(pods) = selected_pods(cache, service) {
+            let mut nodes: Vec<Arc<Node>> = Vec::new();
+            if hints::is_topology_aware(service) {
+                nodes.extend(cache.all::<Node>().cloned());
+            }
+            let mut desired = desired(cache, service, &pods);
+            events = hints::set_hints(service, &nodes, &slices, &mut desired);
+            let labels = labels(service, stopped::is_stopped(cache, service));
+            DesiredSlices {
+                owner: controller_reference::<Service>(service),
+                labels,
+                annotations: None,
+                desired,
+            }
         } else {
-            Vec::new()
+            mirror::desired_slices(service, cache.get::<Endpoints>(key).map(AsRef::as_ref), &mut plan)
         };
-        let slices = slices.cloned().collect();
-        let is_stopped = stopped::is_stopped(cache, service);
-        reconcile(
-            &EndpointSliceInput { service, is_stopped, source, slices, nodes, zone_of: &zone_of },
-            cx.rng,
-        )
+        plan_writes(service, &slices, &desired_slices, events, &mut plan, cx.rng);
+        plan
     }
 }
 
@@ -205,36 +189,10 @@ fn delete_mirrored<'a>(slices: impl Iterator<Item = &'a Arc<EndpointSlice>>) -> 
     plan
 }
 
-/// Reconciles the slices of a Service.
-fn reconcile(input: &EndpointSliceInput, rng: &mut dyn RngCore) -> Plan {
-    let mut plan = Plan::default();
-    if input.service.is_terminating() {
-        return plan;
-    }
-    let mut events = Vec::new();
-    let desired_slices = match &input.source {
-        EndpointSource::Pods(pods) => {
-            let mut desired = desired(input, pods);
-            events = hints::set_hints(input.service, &input.nodes, &input.slices, &mut desired);
-            let owner = controller_reference(input.service);
-            DesiredSlices {
-                owner,
-                labels: labels(input.service, input.is_stopped),
-                annotations: None,
-                desired,
-            }
-        }
-        EndpointSource::Endpoints(endpoints) => {
-            mirror::desired_slices(input.service, endpoints.map(|endpoints| &**endpoints), &mut plan)
-        }
-    };
-    plan_writes(input, &desired_slices, events, &mut plan, rng);
-    plan
-}
-
 /// Plans the writes that give the slices their desired content. Each event is recorded after one of the writes.
 fn plan_writes(
-    input: &EndpointSliceInput,
+    service: &Service,
+    slices: &[Arc<EndpointSlice>],
     desired_slices: &DesiredSlices,
     events: Vec<EventInfo>,
     plan: &mut Plan,
@@ -244,7 +202,7 @@ fn plan_writes(
     let mut changes = Vec::<PlannedWrite>::new();
     let mut deletions = Vec::new();
     let mut groups: BTreeMap<(String, Vec<TargetPort>), Vec<PlannedSlice>> = BTreeMap::new();
-    for slice in input.slices.iter().filter(|slice| !slice.is_terminating()) {
+    for slice in slices.iter().filter(|slice| !slice.is_terminating()) {
         match slice.label(MANAGED_BY) {
             Some(manager) if desired_slices.labels.get(MANAGED_BY).is_some_and(|value| value == manager) => {
                 let group = (slice.address_type.clone(), slice_ports(slice));
@@ -262,10 +220,7 @@ fn plan_writes(
         for chunk in rest.chunks(MAX_ENDPOINTS) {
             let trigger = chunk.iter().filter_map(|desired| desired.changed_at).min();
             let endpoints: Vec<&Endpoint> = chunk.iter().map(|desired| &desired.endpoint).collect();
-            creations.push(create::<EndpointSlice>(
-                Some(input.service.namespace()),
-                document(input.service, group, desired_slices, &endpoints, trigger, rng),
-            ));
+            creations.push(create_slice(service, group, desired_slices, &endpoints, trigger, rng));
         }
         // Keep one empty slice as a placeholder if the Service has no endpoints.
         let keep_placeholder = desired.is_empty();
@@ -279,8 +234,7 @@ fn plan_writes(
             changes.extend(change(slice, desired_slices));
         }
         if keep_placeholder && remaining == 0 {
-            let document = document(input.service, group, desired_slices, &[], None, rng);
-            creations.push(create::<EndpointSlice>(Some(input.service.namespace()), document));
+            creations.push(create_slice(service, group, desired_slices, &[], None, rng));
         }
     }
     deletions
@@ -294,38 +248,28 @@ fn plan_writes(
     plan.push_parallel(deletions);
 }
 
-fn desired(input: &EndpointSliceInput, pods: &[Arc<Pod>]) -> DesiredEndpoints {
-    let service = input.service;
-    let publish_not_ready = publishes_not_ready(service);
+fn desired(cache: &Cache, service: &Service, pods: &[Arc<Pod>]) -> DesiredEndpoints {
     let mut desired = DesiredEndpoints::new();
     for family in families(service) {
-        let mut any = false;
         for pod in pods.iter().filter(|pod| is_published(pod)) {
             let Some(address) = address_of_family(pod, &family) else { continue };
-            let mut target_ports = ports(service, pod);
-            target_ports.sort();
-            any = true;
-            let desired_endpoint = DesiredEndpoint {
-                endpoint: endpoint(input, pod, address, publish_not_ready),
-                changed_at: pod.condition("Ready").and_then(|ready| ready.transition_time()),
-            };
-            desired
-                .entry((family.clone(), target_ports))
-                .or_default()
-                .insert(identity(&desired_endpoint.endpoint), desired_endpoint);
+            let endpoint = endpoint(cache, service, pod, address);
+            let changed_at = pod.condition("Ready").and_then(|ready| ready.transition_time());
+            let group = desired.entry((family.clone(), ports(service, pod))).or_default();
+            group.insert(identity(&endpoint), DesiredEndpoint { endpoint, changed_at });
         }
-        if !any {
+        if desired.keys().all(|(other, _)| *other != family) {
             desired.insert((family, Vec::new()), BTreeMap::new());
         }
     }
     desired
 }
 
-fn endpoint(input: &EndpointSliceInput, pod: &Pod, address: &str, publish_not_ready: bool) -> Endpoint {
+fn endpoint(cache: &Cache, service: &Service, pod: &Pod, address: &str) -> Endpoint {
     let serving = is_ready(pod);
     let terminating = pod.is_terminating();
-    let ready = publish_not_ready || (serving && !terminating);
-    let zone = node_name(pod).and_then(|node| (input.zone_of)(node));
+    let ready = publishes_not_ready(service) || (serving && !terminating);
+    let zone = node_name(pod).and_then(|node| cache.named::<Node>("", node)?.label(ZONE));
     Endpoint {
         addresses: vec![address.to_owned()],
         conditions: Some(EndpointConditions {
@@ -333,10 +277,10 @@ fn endpoint(input: &EndpointSliceInput, pod: &Pod, address: &str, publish_not_re
             serving: Some(serving),
             terminating: Some(terminating),
         }),
-        hostname: hostname(pod, input.service),
+        hostname: hostname(pod, service),
         node_name: node_name(pod).map(str::to_owned),
         target_ref: Some(target_ref(pod)),
-        zone,
+        zone: zone.map(str::to_owned),
         ..Endpoint::default()
     }
 }
@@ -405,11 +349,7 @@ fn change(slice: PlannedSlice, desired_slices: &DesiredSlices) -> Option<Planned
 }
 
 fn labels(service: &Service, is_stopped: bool) -> Labels {
-    let mut labels = service.metadata.labels.clone().unwrap_or_default();
-    labels.remove(HEADLESS_LABEL);
-    if is_headless(service) {
-        labels.insert(HEADLESS_LABEL.into(), String::new());
-    }
+    let mut labels = inherited_labels(service);
     if is_stopped {
         labels.insert(STOPPED_LABEL.into(), String::new());
     }
@@ -418,14 +358,14 @@ fn labels(service: &Service, is_stopped: bool) -> Labels {
     labels
 }
 
-fn document(
+fn create_slice(
     service: &Service,
     (family, target_ports): &(String, Vec<TargetPort>),
     desired_slices: &DesiredSlices,
     endpoints: &[&Endpoint],
     trigger: Option<Timestamp>,
     rng: &mut dyn RngCore,
-) -> Value {
+) -> PlannedWrite {
     let prefix = format!("{}-", service.name());
     let mut annotations = desired_slices.annotations.clone().unwrap_or_default();
     if let Some(trigger) = trigger {
@@ -440,7 +380,7 @@ fn document(
             app_protocol: port.app_protocol.clone(),
         })
         .collect();
-    json!({
+    let slice = json!({
         "metadata": {
             "name": generate_name(&prefix, rng),
             "generateName": prefix,
@@ -452,7 +392,8 @@ fn document(
         "addressType": family,
         "ports": to_json(&ports),
         "endpoints": to_json(&endpoints),
-    })
+    });
+    create::<EndpointSlice>(Some(service.namespace()), slice)
 }
 
 fn slice_ports(slice: &EndpointSlice) -> Vec<TargetPort> {

@@ -6,8 +6,9 @@ mod tests;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use api_typed::endpoints::HEADLESS_LABEL;
 use api_typed::object::Object as _;
-use api_typed::pod::{addresses, is_terminal};
+use api_typed::pod::{addresses, is_sidecar, is_terminal};
 use k8s_openapi::api::core::v1::{ObjectReference, Pod, Service, ServicePort};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
@@ -66,6 +67,16 @@ pub fn is_headless(service: &Service) -> bool {
     service.spec.as_ref().and_then(|spec| spec.cluster_ip.as_deref()) == Some("None")
 }
 
+/// Returns the labels that Endpoints and EndpointSlices get from their Service.
+pub fn inherited_labels(service: &Service) -> Labels {
+    let mut labels = service.metadata.labels.clone().unwrap_or_default();
+    labels.remove(HEADLESS_LABEL);
+    if is_headless(service) {
+        labels.insert(HEADLESS_LABEL.into(), String::new());
+    }
+    labels
+}
+
 /// Returns `publishNotReadyAddresses`.
 pub fn publishes_not_ready(service: &Service) -> bool {
     service.spec.as_ref().and_then(|spec| spec.publish_not_ready_addresses).unwrap_or(false)
@@ -100,7 +111,7 @@ pub fn is_published(pod: &Pod) -> bool {
     !is_terminal(pod) && !addresses(pod).is_empty()
 }
 
-/// Returns the Service's ports, resolved for this pod. Named ports that the pod does not have are omitted.
+/// Returns the Service's ports, resolved for this pod and sorted. Named ports that the pod does not have are omitted.
 pub fn ports(service: &Service, pod: &Pod) -> Vec<TargetPort> {
     let declared = service.spec.as_ref().and_then(|spec| spec.ports.as_deref()).unwrap_or_default();
     let resolve = |port: &ServicePort| {
@@ -111,7 +122,9 @@ pub fn ports(service: &Service, pod: &Pod) -> Vec<TargetPort> {
             app_protocol: port.app_protocol.clone(),
         })
     };
-    declared.iter().filter_map(resolve).collect()
+    let mut ports: Vec<TargetPort> = declared.iter().filter_map(resolve).collect();
+    ports.sort();
+    ports
 }
 
 fn protocol(port: &ServicePort) -> &str {
@@ -121,16 +134,11 @@ fn protocol(port: &ServicePort) -> &str {
 /// Returns the port of a pod to which a port of a Service leads. `None` if the pod has no port with that name.
 pub fn target_port(port: &ServicePort, pod: &Pod) -> Option<i32> {
     match port.target_port.as_ref() {
-        None => Some(port.port),
-        Some(IntOrString::Int(0)) => Some(port.port),
+        None | Some(IntOrString::Int(0)) => Some(port.port),
         Some(IntOrString::Int(target_port)) => Some(*target_port),
         Some(IntOrString::String(name)) => {
             let spec = pod.spec.as_ref()?;
-            let sidecars = spec
-                .init_containers
-                .iter()
-                .flatten()
-                .filter(|container| container.restart_policy.as_deref() == Some("Always"));
+            let sidecars = spec.init_containers.iter().flatten().filter(|container| is_sidecar(container));
             let containers = spec.containers.iter().chain(sidecars);
             containers
                 .flat_map(|container| container.ports.iter().flatten())
