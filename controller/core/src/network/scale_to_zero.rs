@@ -190,16 +190,18 @@ impl Reconciler<'_> {
         };
         let gateways =
             Gateways::read(self.cache, &self.service.key(), state.round, self.clock_steps, self.now);
-        gateways.requeue(&mut self.plan);
+        if let Some(gone_at) = gateways.silent_until {
+            self.plan.requeue_at(gone_at);
+        }
         let is_current = state.idle_millis == target.idle_millis;
-        let may_stop = is_current && is_available(deployment) && !gateways.has_silent_node();
+        let may_stop = is_current && is_available(deployment) && gateways.silent_until.is_none();
 
         match state.phase {
-            Phase::Zero if gateways.is_needed() => self.wake(deployment, running, "a request has arrived"),
+            Phase::Zero if gateways.is_needed => self.wake(deployment, running, "a request has arrived"),
             Phase::Zero if gateways.all(Usage::Unrouted) => {
                 self.wake(deployment, running, "no route uses its Service")
             }
-            Phase::Confirming if gateways.is_needed() || !may_stop || gateways.all(Usage::Unrouted) => {
+            Phase::Confirming if gateways.is_needed || !may_stop || gateways.all(Usage::Unrouted) => {
                 self.write_state(Some(running));
             }
             Phase::Confirming if gateways.all(Usage::Holding) => self.scale_down(deployment, state),

@@ -12,7 +12,6 @@ use serde_json::Value;
 
 use crate::cluster::node_lifecycle::NODE_LEASES;
 use crate::framework::cache::{Cache, Key};
-use crate::framework::plan::Plan;
 use crate::framework::time::{ClockSteps, after};
 use crate::framework::watches::Change;
 
@@ -25,9 +24,10 @@ const GONE_SECONDS: i64 = 300;
 pub struct Gateways {
     /// Report of each node that sends heartbeats.
     usages: Vec<Option<Usage>>,
-    is_needed: bool,
-    /// For each node without heartbeats, the time at which it counts as gone.
-    silent: Vec<Timestamp>,
+    /// Whether any gateway needs a pod.
+    pub is_needed: bool,
+    /// Earliest time at which a node that sends no heartbeats, and is not gone yet, is left out.
+    pub silent_until: Option<Timestamp>,
 }
 
 impl Gateways {
@@ -48,31 +48,15 @@ impl Gateways {
             };
             let gone_at =
                 after(ready.transition_time().map_or(now, |it| steps.adjust(it, now)), GONE_SECONDS);
-            gateways.silent.extend((now < gone_at).then_some(gone_at));
+            let pending = (now < gone_at).then_some(gone_at);
+            gateways.silent_until = gateways.silent_until.into_iter().chain(pending).min();
         }
         gateways
-    }
-
-    /// Returns whether any gateway needs a pod.
-    pub fn is_needed(&self) -> bool {
-        self.is_needed
     }
 
     /// Returns whether all nodes that send heartbeats report this usage, and there is one.
     pub fn all(&self, usage: Usage) -> bool {
         !self.usages.is_empty() && self.usages.iter().all(|it| *it == Some(usage))
-    }
-
-    /// Returns whether a node sends no heartbeats, and is not gone yet.
-    pub fn has_silent_node(&self) -> bool {
-        !self.silent.is_empty()
-    }
-
-    /// Requests a reconcile for the time at which a silent node is left out.
-    pub fn requeue(&self, plan: &mut Plan) {
-        for gone_at in &self.silent {
-            plan.requeue_at(*gone_at);
-        }
     }
 }
 
