@@ -15,5 +15,6 @@ pub mod volume_replication;
 pub mod volume_snapshot;
 
 // What they have in common.
+mod binding;
 mod in_use_protection;
 mod snapshot_state;

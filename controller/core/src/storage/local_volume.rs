@@ -28,6 +28,7 @@ use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::plan::{Plan, merge_patch_at_revision};
 use crate::framework::watches::Watches;
+use crate::storage::binding::claim_of;
 use crate::storage::snapshot_state::bound_content;
 
 /// Controller of local volumes. A key without a namespace is a node, whose requests are all decided together. A key
@@ -99,7 +100,7 @@ impl Controller for LocalVolumeController {
         // Expand its bound volumes, and reclaim those that neither a claim nor a snapshot needs.
         let snapshot_sources = snapshot::reconcile(cache, &mut work);
         for volume in cache.all::<PersistentVolume>().filter(|volume| node_of(volume) == Some(&key.name)) {
-            match bound_claim(cache, volume) {
+            match claim_of(cache, volume) {
                 Some(claim) => expand::expand(volume, claim, &mut work),
                 None if is_being_bound(cache, volume) || snapshot_sources.contains(volume.name()) => {}
                 None => delete::reclaim(volume, &mut work),
@@ -134,11 +135,6 @@ fn is_being_bound(cache: &Cache, volume: &PersistentVolume) -> bool {
     let claim = storage::claim_key(volume).and_then(|key| cache.get::<PersistentVolumeClaim>(&key));
     claim
         .is_some_and(|claim| storage::is_reserved_for(volume, claim) && storage::volume_name(claim).is_none())
-}
-
-fn bound_claim<'a>(cache: &Cache<'a>, volume: &PersistentVolume) -> Option<&'a PersistentVolumeClaim> {
-    let claim = cache.get::<PersistentVolumeClaim>(&storage::claim_key(volume)?)?;
-    storage::is_bound_to(volume, claim).then_some(claim)
 }
 
 /// Explains why a claim that has no node cannot be provisioned, and removes its [`Placement`] when that has expired.

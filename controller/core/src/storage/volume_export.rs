@@ -28,6 +28,7 @@ use crate::framework::plan::{
     EventInfo, InvolvedObject, Plan, create, delete, delete_with, merge_patch_at_revision,
 };
 use crate::framework::watches::{Change, Watches};
+use crate::storage::binding::claim_of;
 
 /// Namespace of the Services, where the users of a claim can neither change them nor lack quota for them.
 const SERVICE_NAMESPACE: &str = "kube-system";
@@ -115,9 +116,8 @@ fn metadata<K: TypedObject>(namespace: &str, name: &str, owner: &K) -> Value {
 impl<'a> Reconciler<'a> {
     fn new(cache: Cache<'a>, key: &Key) -> Option<Self> {
         let volume: &PersistentVolume = cache.get::<PersistentVolume>(key).filter(|it| is_shared(it))?;
-        let claim: &PersistentVolumeClaim =
-            cache.get::<PersistentVolumeClaim>(&storage::claim_key(volume)?)?;
-        let node = node_of(volume).filter(|_| storage::is_bound_to(volume, claim))?;
+        let claim = claim_of(&cache, volume)?;
+        let node = node_of(volume)?;
         let name = format!("{PREFIX}{}", volume.name());
         Some(Self { cache, volume, claim, node, name, plan: Plan::default() })
     }
@@ -130,12 +130,7 @@ impl<'a> Reconciler<'a> {
         set_node(&mut wanted, node);
 
         if wanted != current {
-            let body = json!({"spec": {"nodeAffinity": wanted["nodeAffinity"]}});
-            self.plan.push_sequential(merge_patch_at_revision::<PersistentVolume>(
-                &self.volume.metadata,
-                None,
-                body,
-            ));
+            self.patch_volume(json!({"spec": {"nodeAffinity": wanted["nodeAffinity"]}}));
         }
         wanted != current
     }
@@ -182,20 +177,16 @@ impl<'a> Reconciler<'a> {
         };
 
         if previous.as_ref() != Some(&export) {
-            self.annotate(&encode(&export));
+            self.patch_volume(json!({"metadata": {"annotations": {EXPORT: encode(&export)}}}));
         }
         self.admit(&export.clients);
         let server = self.server(users.iter().any(|pod| pod.is_terminating()));
         self.route(service, family, server);
     }
 
-    fn annotate(&mut self, export: &Value) {
-        let body = json!({"metadata": {"annotations": {EXPORT: export}}});
-        self.plan.push_sequential(merge_patch_at_revision::<PersistentVolume>(
-            &self.volume.metadata,
-            None,
-            body,
-        ));
+    fn patch_volume(&mut self, body: Value) {
+        let write = merge_patch_at_revision::<PersistentVolume>(&self.volume.metadata, None, body);
+        self.plan.push_sequential(write);
     }
 
     /// Deletes a server pod without its delay.
@@ -207,7 +198,7 @@ impl<'a> Reconciler<'a> {
 
     fn remove_export(&mut self, servers: &[&Pod]) {
         if self.volume.annotation(EXPORT).is_some() {
-            self.annotate(&Value::Null);
+            self.patch_volume(json!({"metadata": {"annotations": {EXPORT: null}}}));
         }
         servers.iter().for_each(|pod| self.stop_server(pod));
         self.remove::<Service>(SERVICE_NAMESPACE);

@@ -26,7 +26,7 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, 
 use k8s_openapi::api::storage::v1::StorageClass;
 
 use self::nodes::{Nodes, Timers};
-use self::volume::{Volume, is_relevant, volume_of};
+use self::volume::{Volume, is_relevant};
 use crate::cluster::pod_gc::mark_failed;
 use crate::cluster::taint_eviction::add_disruption_target;
 use crate::framework::cache::{Cache, Key};
@@ -36,6 +36,7 @@ use crate::framework::node::lifecycle_state;
 use crate::framework::plan::{Plan, delete_with};
 use crate::framework::time::after;
 use crate::framework::watches::{Change, Watches};
+use crate::storage::binding::volume_of;
 
 /// Message of the condition of a pod that must follow its volume.
 const POD_MESSAGE: &str = "Its volume moves to another node";

@@ -27,6 +27,7 @@ use crate::framework::plan::{
 use crate::framework::time::after;
 use crate::framework::watches::Watches;
 use crate::framework::write::RestMapping;
+use crate::storage::binding::volume_of;
 use crate::storage::snapshot_state::{
     bound_content, fail_content, is_listing, is_released, patch_content_status, restoring_claim, status_error,
 };
@@ -169,10 +170,9 @@ fn create_content(
 ) -> Result<Option<PlannedWrite>, SnapshotError> {
     let named = snapshot.spec.volume_snapshot_class_name.as_deref();
     let class = named.and_then(|name| cache.named::<VolumeSnapshotClass>("", name));
-    let bound = cache.named::<PersistentVolumeClaim>(snapshot.namespace(), claim).and_then(|claim| {
-        let volume = cache.named::<PersistentVolume>("", storage::volume_name(claim)?)?;
-        storage::is_bound_to(volume, claim).then_some(volume)
-    });
+    let bound = cache
+        .named::<PersistentVolumeClaim>(snapshot.namespace(), claim)
+        .and_then(|claim| volume_of(cache, claim));
     let Some(volume) = bound.filter(|volume| node_of(volume).is_some()) else {
         let is_local = |class: &&std::sync::Arc<VolumeSnapshotClass>| class.spec.driver == DRIVER;
         let may_be_local = match class {

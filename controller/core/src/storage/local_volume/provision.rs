@@ -17,6 +17,7 @@ use super::node_work::{FINALIZER, NodeWork, size_for, storage_list};
 use crate::framework::cache::{Cache, Key};
 use crate::framework::plan::{EventInfo, InvolvedObject, create, merge_patch_at_revision};
 use crate::framework::time::after;
+use crate::storage::binding::volume_of;
 use crate::storage::snapshot_state::bound_content;
 
 /// Time after the last failure at which all nodes are tried again.
@@ -159,8 +160,8 @@ fn data_source<'a>(
         return Err(ProvisionError::UnsupportedSource { kind: kind.clone(), name: name.clone() });
     }
     let bound = cache.named::<PersistentVolumeClaim>(claim.namespace(), name).and_then(|source| {
-        let volume = cache.get::<PersistentVolume>(&Key::cluster(storage::volume_name(source)?))?;
-        storage::is_bound_to(volume, source).then_some((source, volume, node_of(volume)?))
+        let volume = volume_of(cache, source)?;
+        Some((source, volume, node_of(volume)?))
     });
     let (source, volume, node) = bound.ok_or_else(|| ProvisionError::UnboundSource(name.clone()))?;
     check_source(

@@ -16,7 +16,8 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod};
 use super::group::Group;
 use super::nodes::{MAX_VOLUMES, Nodes};
 use super::transition::set_replica;
-use super::volume::{Volume, volume_of};
+use super::volume::Volume;
+use crate::storage::binding::volume_of;
 
 /// Time for which the node of a replica may be lost. A reboot must not cause a full copy.
 const LOST_TIMEOUT: Duration = Duration::from_secs(600);

@@ -9,7 +9,7 @@ use api_typed::replication::{
 };
 use api_typed::shared_volume::is_shared;
 use api_typed::storage;
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
 use serde_json::{Value, json};
 
@@ -17,6 +17,7 @@ use super::nodes::Nodes;
 use super::transition::{next_epoch, set_primary, set_replica};
 use crate::framework::cache::{Cache, Key};
 use crate::framework::plan::{EventInfo, InvolvedObject, PlannedWrite, merge_patch_at_revision};
+use crate::storage::binding::claim_of;
 
 /// Volume that is replicated, or should be.
 pub(super) struct Volume<'a> {
@@ -35,20 +36,6 @@ pub(super) struct Volume<'a> {
     refusal: Option<String>,
     /// Whether the record is removed.
     has_ended: bool,
-}
-
-/// Returns the volume that a claim is bound to.
-pub(super) fn volume_of<'a>(
-    cache: &Cache<'a>,
-    claim: &PersistentVolumeClaim,
-) -> Option<&'a PersistentVolume> {
-    let volume = cache.named::<PersistentVolume>("", storage::volume_name(claim)?)?;
-    storage::is_bound_to(volume, claim).then_some(volume.as_ref())
-}
-
-fn claim_of<'a>(cache: &Cache<'a>, volume: &PersistentVolume) -> Option<&'a PersistentVolumeClaim> {
-    let claim = cache.get::<PersistentVolumeClaim>(&storage::claim_key(volume)?)?;
-    storage::is_bound_to(volume, claim).then_some(claim.as_ref())
 }
 
 /// Returns the settings of a volume. `None` if the claim or class that had them is gone.
