@@ -38,7 +38,7 @@ pub(super) fn reclaim(volume: &PersistentVolume, work: &mut NodeWork) {
         None => return,
     };
     let message = format!("cannot delete the volume on node {}: {why}", work.name);
-    work.events.push(EventInfo::warning(&InvolvedObject::of(volume), "VolumeFailedDelete", message));
+    work.plan.events.push(EventInfo::warning(&InvolvedObject::of(volume), "VolumeFailedDelete", message));
 }
 
 /// Lets the deletion of a PersistentVolume finish, if it has begun.

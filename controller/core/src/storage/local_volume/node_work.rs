@@ -17,9 +17,7 @@ use serde_json::{Map, Value, json};
 
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::Context;
-use crate::framework::plan::{
-    EventInfo, LiveRead, LiveReadResult, Plan, PlannedWrite, merge_patch_at_revision,
-};
+use crate::framework::plan::{LiveRead, LiveReadResult, Plan, PlannedWrite, merge_patch_at_revision};
 use crate::framework::write::ObjectRef;
 
 /// Finalizer that keeps a PersistentVolume until its file is deleted.
@@ -41,8 +39,8 @@ pub(super) struct NodeWork<'a> {
     pub now: Timestamp,
     /// Independent writes to claims and volumes.
     pub writes: Vec<PlannedWrite>,
-    pub events: Vec<EventInfo>,
-    requeue_at: Option<Timestamp>,
+    /// Gets the events and the time of the next reconcile. The writes are added at the end.
+    pub plan: Plan,
     stored: NodeRequests,
     wanted: BTreeMap<String, Request>,
 }
@@ -69,8 +67,7 @@ impl<'a> NodeWork<'a> {
             node,
             now,
             writes: Vec::new(),
-            events: Vec::new(),
-            requeue_at: None,
+            plan: Plan::default(),
             stored,
             wanted: BTreeMap::new(),
         }
@@ -94,11 +91,6 @@ impl<'a> NodeWork<'a> {
     /// Returns the time in the response for a snapshot.
     pub fn response_time(&self, snapshot: &str) -> Timestamp {
         self.stored.responses.get(snapshot).and_then(|response| response.time).unwrap_or(self.now)
-    }
-
-    /// Requests the next reconcile at `at`, unless an earlier one is requested already.
-    pub fn requeue_at(&mut self, at: Timestamp) {
-        self.requeue_at = Some(self.requeue_at.map_or(at, |earlier| earlier.min(at)));
     }
 
     /// Returns the plan. It also removes the requests that were not made again.
@@ -131,12 +123,7 @@ impl<'a> NodeWork<'a> {
                 annotations.insert(format!("{RESPONSE_PREFIX}{volume}"), Value::Null);
             }
         }
-        let mut plan = Plan {
-            events: self.events,
-            has_next_stage: !self.writes.is_empty(),
-            requeue_at: self.requeue_at,
-            ..Plan::default()
-        };
+        let mut plan = Plan { has_next_stage: !self.writes.is_empty(), ..self.plan };
         plan.push_parallel(self.writes);
         // It does not depend on the other writes: a request is only removed after their results are in the cache.
         if let Some(node) = self.node.filter(|_| !annotations.is_empty()) {

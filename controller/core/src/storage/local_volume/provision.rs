@@ -87,7 +87,7 @@ pub(super) fn provision(cache: &Cache, claim: &PersistentVolumeClaim, work: &mut
     };
     let source = match source {
         DataSource::Empty => None,
-        DataSource::Pending(why) => return work.events.push(failure(claim, why)),
+        DataSource::Pending(why) => return work.plan.events.push(failure(claim, why)),
         DataSource::File { node: required, .. } if required != work.name => {
             let why = format!("a copy can only be made on node {required}, which has the data source");
             return reschedule(claim, work, Some(required), why);

@@ -36,7 +36,7 @@ pub(super) fn reconcile(cache: &Cache, work: &mut NodeWork) -> BTreeSet<String> 
     let mut sources: BTreeSet<String> =
         work.requested_snapshots().map(|request| request.source.clone()).collect();
     if is_listing(cache) {
-        work.requeue_at(after(work.now, 1));
+        work.plan.requeue_at(after(work.now, 1));
         return sources;
     }
 
@@ -66,8 +66,7 @@ pub(super) fn reconcile(cache: &Cache, work: &mut NodeWork) -> BTreeSet<String> 
     for (group, members) in groups {
         let newest = members.iter().map(|(content, _)| content.creation_timestamp()).max();
         let due = after(newest.unwrap_or(Timestamp::MIN), GROUP_DELAY_SECONDS);
-        if due > work.now {
-            work.requeue_at(due);
+        if !work.plan.is_due(due, work.now) {
             continue;
         }
         for (content, volume) in members {
@@ -155,7 +154,7 @@ fn reclaim(cache: &Cache, content: &VolumeSnapshotContent, work: &mut NodeWork) 
         Some(Err(why)) => {
             let message = format!("cannot delete the snapshot on node {}: {why}", work.name);
             let subject = InvolvedObject::of(content);
-            work.events.push(EventInfo::warning(&subject, "SnapshotDeleteError", message));
+            work.plan.events.push(EventInfo::warning(&subject, "SnapshotDeleteError", message));
         }
     }
 }
