@@ -7,10 +7,10 @@ pub use super::gateway::gateway_api::attachment::{
 };
 pub use super::gateway::gateway_api::resolver::allows_namespace;
 pub use super::gateway::gateway_api::rule::request_match;
-pub use super::gateway::hostname::contains as hostname_contains;
+pub use super::gateway::hostname::{contains as hostname_contains, covers as ingress_host_covers};
 pub use super::gateway::ingress::dry_run::IngressObjects;
 pub use super::gateway::ingress::paths::path_match_in;
-pub use super::gateway::ingress::served::{covers as ingress_host_covers, path_text};
+pub use super::gateway::ingress::served::path_text;
 pub use super::gateway::ingress::{SECRET_PREFIX as INGRESS_SECRET_PREFIX, dialect};
 pub use super::gateway::publisher::has_problems;
 pub use super::gateway::service_port::{BackendError, PortRef, find_in as find_backend_port};

@@ -9,6 +9,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::networking::v1::{Ingress, IngressTLS};
 use x509_parser::prelude::{GeneralName, parse_x509_pem};
 
+use super::hostname::covers;
 use super::tls_cache::{ContentError, TlsError, TlsReader, key_pair};
 use crate::framework::cache::Key;
 
@@ -159,14 +160,6 @@ fn listed<'a>(entry: &'a IngressTLS, hostnames: &BTreeSet<&'a str>) -> BTreeSet<
     if listed.is_empty() { hostnames.clone() } else { listed }
 }
 
-/// Returns whether a name in a certificate matches a hostname (RFC 9525, section 6.3).
-fn is_match(name: &str, hostname: &str) -> bool {
-    name == hostname
-        || name
-            .strip_prefix("*.")
-            .is_some_and(|domain| hostname.split_once('.').is_some_and(|it| it.1 == domain))
-}
-
 // === impl Secrets ===
 
 impl<'a> Secrets<'a> {
@@ -287,6 +280,6 @@ impl Leaf {
     /// Returns whether the certificate is for a hostname, or for any name that a wildcard or the empty one matches.
     fn is_for(&self, hostname: &str) -> bool {
         let is_within = |name: &str| hostname.strip_prefix('*').is_some_and(|domain| name.ends_with(domain));
-        hostname.is_empty() || self.names.iter().any(|name| is_match(name, hostname) || is_within(name))
+        hostname.is_empty() || self.names.iter().any(|name| covers(name, hostname) || is_within(name))
     }
 }

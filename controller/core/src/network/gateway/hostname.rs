@@ -5,6 +5,12 @@ pub fn intersect(a: &str, b: &str) -> bool {
     contains(a, b) || contains(b, a)
 }
 
+/// Whether a hostname or a wildcard for one label includes `name`, as in Ingresses and certificates (RFC 9525, section 6.3).
+pub fn covers(hostname: &str, name: &str) -> bool {
+    let parent = name.split_once('.').map(|(_, parent)| parent);
+    hostname == name || hostname.strip_prefix("*.").is_some_and(|suffix| Some(suffix) == parent)
+}
+
 /// Whether `outer` matches all names that `inner` matches.
 pub fn contains(outer: &str, inner: &str) -> bool {
     match outer.strip_prefix('*') {

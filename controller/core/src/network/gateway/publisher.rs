@@ -58,13 +58,6 @@ pub struct Publication<'a> {
     pub claims: Claims,
 }
 
-/// Fragment that is within the limits.
-struct Encoded {
-    json: Vec<u8>,
-    /// Value for [`Publication::used_bytes`] after it is published.
-    used_bytes: usize,
-}
-
 /// Returns the only key of a controller that publishes fragments.
 pub fn only_key() -> Vec<Key> {
     vec![Key::cluster("all")]
@@ -199,8 +192,9 @@ impl Publication<'_> {
         self.previous.contains_key(&*format!("{}{uid}", self.prefix))
     }
 
-    /// Encodes a fragment, or says which limit it exceeds. The fragments that are already published count too.
-    fn encode(&self, fragment: &Fragment) -> Result<Encoded, SizeError> {
+    /// Returns a fragment as JSON and the next value of its `used_bytes`, or the limit that it exceeds.
+    /// The fragments that are already published count too.
+    fn encode(&self, fragment: &Fragment) -> Result<(Vec<u8>, usize), SizeError> {
         // Cannot fail: all keys of its maps are strings.
         let json = serde_json::to_vec(fragment).unwrap_or_default();
         let size = json.len();
@@ -212,7 +206,7 @@ impl Publication<'_> {
         if used_bytes > MAX_BYTES_PER_NAMESPACE {
             return Err(SizeError::Namespace);
         }
-        Ok(Encoded { json, used_bytes })
+        Ok((json, used_bytes))
     }
 
     /// Publishes the fragment of an object, and reports `problems` in an event whenever they or the fragment change.
@@ -230,17 +224,15 @@ impl Publication<'_> {
         let record = self.claims.finish(&object.uid, &mut fragment, &mut problems);
         let admitted = self.expressions.admit(&mut fragment);
         problems.extend(admitted.as_ref().err().map(ToString::to_string));
-        let fragment = &fragment;
-        let record = record.as_str();
-        match self.encode(fragment) {
-            Ok(Encoded { json, used_bytes }) => {
-                self.used_bytes.insert(namespace_and_kind(fragment), used_bytes);
-                self.write_secret(object, "", json, record, &problems);
+        match self.encode(&fragment) {
+            Ok((json, used_bytes)) => {
+                self.used_bytes.insert(namespace_and_kind(&fragment), used_bytes);
+                self.write_secret(object, "", json, &record, &problems);
                 admitted.map_err(SizeError::from)
             }
             Err(problem) => {
                 problems.push(format!("nothing is served: {problem}"));
-                self.write_secret(object, "", b"{}".to_vec(), record, &problems);
+                self.write_secret(object, "", b"{}".to_vec(), &record, &problems);
                 Err(problem)
             }
         }

@@ -96,14 +96,8 @@ impl FilterBuilder<'_> {
     /// Returns the namespaces whose routes may serve the URL of an authentication server: that which names it, and those
     /// with [`SERVER_LABEL`].
     pub(super) fn server_namespaces(&self) -> Vec<String> {
-        let is_labelled = |it: &&Namespace| {
-            it.metadata
-                .labels
-                .as_ref()
-                .and_then(|labels| labels.get(SERVER_LABEL))
-                .is_some_and(|it| it == "true")
-        };
-        let labelled = self.references.cache.all::<Namespace>().map(AsRef::as_ref).filter(is_labelled);
+        let all = self.references.cache.all::<Namespace>();
+        let labelled = all.filter(|it| it.label(SERVER_LABEL) == Some("true"));
         labelled.map(|it| it.name()).chain([self.references.namespace]).map(str::to_owned).collect()
     }
 

@@ -236,9 +236,15 @@ impl<'a> GatewayState<'a> {
             let status = |each: &Listener<'_>| each.status(too_large.as_ref(), &mut update, previous);
             let listeners: Value = parent.listeners.iter().map(status).collect();
             update.set("listeners", listeners);
-            match index {
-                0 => self.set_gateway_status(parent, too_large.as_ref(), &mut update),
-                _ => self.set_listener_set_status(parent, too_large.as_ref(), &mut update),
+            if index == 0 {
+                self.set_gateway_status(parent, too_large.as_ref(), &mut update);
+            } else {
+                let rejection = parent.rejection.as_ref();
+                let pending = self.assignment.as_ref().err().map(|it| Problem::new("Pending", &it.message));
+                update.set_conditions(&[
+                    Condition::unless(ACCEPTED, rejection),
+                    Condition::unless(PROGRAMMED, rejection.or(pending.as_ref()).or(too_large.as_ref())),
+                ]);
             }
             publication.write(update.into_write());
         }
@@ -289,19 +295,6 @@ impl<'a> GatewayState<'a> {
         update.set("addresses", ips.map(|ip| json!({"type": "IPAddress", "value": ip})).collect());
         let sets = self.parents.iter().skip(1).filter(|set| set.rejection.is_none());
         update.set("attachedListenerSets", sets.count().into());
-    }
-
-    fn set_listener_set_status(
-        &self,
-        set: &Parent<'_>,
-        too_large: Option<&Problem>,
-        update: &mut StatusUpdate<'_>,
-    ) {
-        let pending = self.assignment.as_ref().err().map(|problem| Problem::new("Pending", &problem.message));
-        update.set_conditions(&[
-            Condition::unless(ACCEPTED, set.rejection.as_ref()),
-            Condition::unless(PROGRAMMED, set.rejection.as_ref().or(pending.as_ref()).or(too_large)),
-        ]);
     }
 }
 

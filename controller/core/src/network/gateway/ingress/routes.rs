@@ -17,11 +17,12 @@ use gateway_core::model::{
 use k8s_openapi::api::networking::v1::HTTPIngressPath;
 
 use super::paths;
-use super::served::{Host, Served, covers, path_text};
+use super::served::{Host, Served, path_text};
 use super::{HTTP_PORT, HTTPS_PORT, Translation, host_id, route_table};
 use crate::framework::cache::Key;
 use crate::network::gateway::annotations::auth::{SERVER_LABEL, authority};
 use crate::network::gateway::annotations::{self, FilterBuilder, blocked, ignored};
+use crate::network::gateway::hostname::covers;
 use crate::network::gateway::publisher::MAX_BYTES;
 use crate::network::gateway::solver::is_solver_path;
 

@@ -16,6 +16,7 @@ use crate::network::gateway::annotations::references::References;
 use crate::network::gateway::annotations::{middleware, pairs};
 use crate::network::gateway::certificates::{Fallback, Secrets};
 use crate::network::gateway::classes;
+use crate::network::gateway::hostname::covers;
 use crate::network::gateway::solver::is_solver_path;
 
 /// Ingress of one of Orlop's classes.
@@ -77,12 +78,6 @@ fn path_key(path: &HTTPIngressPath) -> (&str, bool) {
     (path_text(path), path.path_type == "Exact")
 }
 
-/// Returns whether a hostname or a wildcard for one label includes `name`.
-pub fn covers(hostname: &str, name: &str) -> bool {
-    let parent = name.split_once('.').map(|(_, parent)| parent);
-    hostname == name || hostname.strip_prefix("*.").is_some_and(|suffix| Some(suffix) == parent)
-}
-
 /// Returns the controller whose paths an Ingress with these annotations and this dialect has.
 pub fn path_dialect(reading: &Reading, dialect: Dialect) -> Dialect {
     let routing = &reading.settings.routing;
@@ -93,6 +88,11 @@ pub fn path_dialect(reading: &Reading, dialect: Dialect) -> Dialect {
         Dialect::Orlop if reading.is_for_nginx => Dialect::Nginx,
         dialect => dialect,
     }
+}
+
+/// Returns a finding that blocks all Ingresses of the same hostnames.
+fn blocks_hosts(subject: &str, reason: impl std::fmt::Display) -> Finding {
+    Finding::new(subject, reason, Consequence::BlocksHosts)
 }
 
 // === impl Served ===
@@ -109,11 +109,7 @@ impl<'a> Served<'a> {
         reading.findings.extend(classes::restriction(&references.cache, ingress));
         let policy = references.client_certificate(&reading.settings.access.client);
         let client_certificate = policy.unwrap_or_else(|problem| {
-            reading.findings.push(Finding::new(
-                "the CA of client certificates",
-                problem,
-                Consequence::BlocksHosts,
-            ));
+            reading.findings.push(blocks_hosts("the CA of client certificates", problem));
             None
         });
         let rules = spec.rules.as_deref().unwrap_or_default();
@@ -122,11 +118,7 @@ impl<'a> Served<'a> {
         {
             let reason =
                 "each rule needs a host, because all namespaces share the handshakes for other names";
-            reading.findings.push(Finding::new(
-                "the check of client certificates",
-                reason,
-                Consequence::BlocksHosts,
-            ));
+            reading.findings.push(blocks_hosts("the check of client certificates", reason));
         }
         let refuses_clients = middleware::refuse_clients(references, &reading);
         Self { ingress, spec, dialect, reading, client_certificate, fits, refuses_clients }
@@ -310,7 +302,7 @@ impl<'a> Host<'a> {
                 }
                 _ => return None,
             };
-            Some(Finding::new("a restriction of access", reason, Consequence::BlocksHosts))
+            Some(blocks_hosts("a restriction of access", reason))
         })
     }
 
