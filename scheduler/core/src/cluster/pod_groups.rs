@@ -1,23 +1,25 @@
 //! Placed pods, grouped by what selectors can see of them. The replicas of a workload are one group, so a new selector
 //! is compared with each workload instead of each pod.
 
-use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::pod::PodInfo;
+use crate::selector::Labels;
 
 /// Number of pods by node index, sorted by index. Nodes without pods are left out.
 #[derive(Debug, Default)]
 pub(crate) struct NodeCounts(Vec<(usize, i32)>);
 
-/// Groups by namespace.
+/// Groups by namespace. Each has one pod that stands for all of its pods.
 #[derive(Debug, Default)]
-pub(super) struct PodGroups(BTreeMap<Arc<str>, BTreeMap<Member, NodeCounts>>);
+pub(super) struct PodGroups(BTreeMap<Arc<str>, Groups>);
 
-/// Pod that stands for all pods with its labels that are terminating, or that are not.
-#[derive(Debug)]
-struct Member(Arc<PodInfo>);
+/// Groups of a namespace.
+type Groups = BTreeMap<GroupId, (Arc<PodInfo>, NodeCounts)>;
+
+/// Whether the pods of a group are terminating, and their labels.
+type GroupId = (bool, Arc<Labels>);
 
 // === impl NodeCounts ===
 
@@ -42,10 +44,12 @@ impl PodGroups {
     /// Counts a pod that was added to (`delta` 1) or removed from (-1) a node.
     pub(super) fn update(&mut self, pod: &Arc<PodInfo>, index: usize, delta: i32) {
         let groups = self.0.entry(Arc::clone(&pod.key.namespace)).or_default();
-        let counts = groups.entry(Member(Arc::clone(pod))).or_default();
+        let id = (pod.terminating, Arc::clone(&pod.labels));
+        let (_, counts) =
+            groups.entry(id.clone()).or_insert_with(|| (Arc::clone(pod), NodeCounts::default()));
         counts.add(index, delta);
         if counts.0.is_empty() {
-            groups.remove(&Member(Arc::clone(pod)));
+            groups.remove(&id);
         }
         if groups.is_empty() {
             self.0.remove(&pod.key.namespace);
@@ -58,31 +62,9 @@ impl PodGroups {
             Some(namespace) => self.0.get(namespace).into_iter().collect(),
             None => self.0.values().collect(),
         };
-        groups.into_iter().flatten().map(|(member, counts)| (member.0.as_ref(), counts))
+        groups.into_iter().flatten().map(|(_, (pod, counts))| (pod.as_ref(), counts))
     }
 }
-
-// === impl Member ===
-
-impl Ord for Member {
-    fn cmp(&self, other: &Self) -> Ordering {
-        (self.0.terminating, &self.0.labels).cmp(&(other.0.terminating, &other.0.labels))
-    }
-}
-
-impl PartialOrd for Member {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl PartialEq for Member {
-    fn eq(&self, other: &Self) -> bool {
-        self.cmp(other).is_eq()
-    }
-}
-
-impl Eq for Member {}
 
 #[cfg(test)]
 mod tests {
