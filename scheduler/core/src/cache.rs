@@ -99,12 +99,18 @@ impl SchedulerCache {
 
     /// Adds or updates a namespace. Affinity terms can select namespaces by label.
     pub fn set_namespace(&mut self, name: &str, labels: Labels) -> ClusterEvents {
-        self.cluster.set_namespace(name, labels)
+        if self.cluster.namespaces.get(name) == Some(&labels) {
+            return ClusterEvents::none();
+        }
+        self.cluster.namespaces.insert(name.to_owned(), labels);
+        self.cluster.counts.clear_namespace_selectors();
+        ClusterEvents::NAMESPACE_LABELS
     }
 
     /// Removes a namespace.
     pub fn remove_namespace(&mut self, name: &str) {
-        self.cluster.remove_namespace(name);
+        self.cluster.namespaces.remove(name);
+        self.cluster.counts.clear_namespace_selectors();
     }
 
     /// Converts a pod to its [`PodInfo`]. Pods of the same workload share most of its memory.

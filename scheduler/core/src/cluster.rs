@@ -100,6 +100,11 @@ pub struct NodeEvent {
 // === impl ClusterState ===
 
 impl ClusterState {
+    /// Returns the node with this name.
+    pub(crate) fn node(&self, name: &str) -> Option<&NodeState> {
+        self.slots.get(*self.names.get(name)?)
+    }
+
     /// Adds or updates a node from its [`NodeInfo`].
     pub(crate) fn set_node_info(&mut self, info: NodeInfo) -> NodeEvent {
         let name = Arc::clone(&info.name);
@@ -135,29 +140,11 @@ impl ClusterState {
             self.detach(key);
         }
         self.pods_without_node.entry(Arc::clone(&name)).or_default().extend(orphaned);
-        if let Some(slot) = self.slots.get_mut(index) {
-            let old = std::mem::take(slot);
-            self.images.change(index, &old.info.images, &BTreeMap::new());
-        }
+        let old = std::mem::take(&mut self.slots[index]);
+        self.images.change(index, &old.info.images, &BTreeMap::new());
         self.topologies.set(index, None);
         self.free.push(index);
         NodeEvent { node: name, changes: ClusterEvents::NODE_REMOVED }
-    }
-
-    /// Adds or updates a namespace. Affinity terms can select namespaces by label.
-    pub(crate) fn set_namespace(&mut self, name: &str, labels: Labels) -> ClusterEvents {
-        if self.namespaces.get(name) == Some(&labels) {
-            return ClusterEvents::none();
-        }
-        self.namespaces.insert(name.to_owned(), labels);
-        self.counts.clear_namespace_selectors();
-        ClusterEvents::NAMESPACE_LABELS
-    }
-
-    /// Removes a namespace.
-    pub(crate) fn remove_namespace(&mut self, name: &str) {
-        self.namespaces.remove(name);
-        self.counts.clear_namespace_selectors();
     }
 
     fn add_node(&mut self, info: NodeInfo) {
@@ -170,9 +157,7 @@ impl ClusterState {
         self.topologies.set(index, Some(&info.labels));
         let name = Arc::clone(&info.name);
         self.names.insert(Arc::clone(&name), index);
-        if let Some(slot) = self.slots.get_mut(index) {
-            *slot = NodeState { live: true, info, version: self.version, ..NodeState::default() };
-        }
+        self.slots[index] = NodeState { live: true, info, version: self.version, ..NodeState::default() };
         for key in self.pods_without_node.remove(&name).unwrap_or_default() {
             self.attach(&key, index);
         }

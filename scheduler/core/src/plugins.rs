@@ -173,6 +173,13 @@ macro_rules! plugins {
     };
 }
 
+impl<'a> SchedulingCycle<'a> {
+    /// Returns the node with this index, with its cached results.
+    pub(crate) fn candidate(&self, index: usize) -> Candidate<'a> {
+        Candidate { index, node: &self.nodes[index], cached: &self.node_fits[index].cached }
+    }
+}
+
 impl<'a> PluginStates<'a> {
     /// Returns the states for a check of one node, without the constraints relative to other pods.
     pub(crate) fn for_queueing_hint(cluster: &'a ClusterState) -> Self {

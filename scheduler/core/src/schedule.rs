@@ -165,9 +165,7 @@ impl SchedulerCache {
 
         let mut nodes = BTreeMap::new();
         for (name, &index) in &self.cluster.names {
-            let candidate =
-                Candidate { index, node: &cycle.nodes[index], cached: &cycle.node_fits[index].cached };
-            let mut reasons = plugins.all_reasons(&cycle, &candidate);
+            let mut reasons = plugins.all_reasons(&cycle, &cycle.candidate(index));
             if reasons.is_empty() {
                 reasons = reserved.remove(&index).unwrap_or_default();
             }
@@ -235,13 +233,8 @@ impl SchedulerCache {
         let cycle = self.cycle(pod);
         let plugins = PluginStates::pre_filter(&cycle);
         let fits = |index: &usize| cycle.nodes[*index].live && cycle.node_fits[*index].reason.is_none();
-        let candidate = |index: usize| Candidate {
-            index,
-            node: &cycle.nodes[index],
-            cached: &cycle.node_fits[index].cached,
-        };
 
-        let candidates = (0..cycle.nodes.len()).filter(fits).map(candidate);
+        let candidates = (0..cycle.nodes.len()).filter(fits).map(|index| cycle.candidate(index));
         let feasible: Vec<_> = candidates.filter(|node| plugins.filter(pod, node, |_| {})).collect();
 
         let scores = plugins.scores(&cycle, &feasible);
@@ -300,14 +293,14 @@ impl SchedulerCache {
 
     fn run_filters(&self, pod: &PodInfo, index: usize) -> Vec<Reason> {
         let cycle = self.cycle(pod);
-        let node = &cycle.nodes[index];
-        let fit = &cycle.node_fits[index];
-        let reason = fit.reason.as_deref().cloned().or_else(|| plugins::check_pod(&self.cluster, pod));
-        let mut reasons: Vec<Reason> = reason.into_iter().collect();
-        if reasons.is_empty() {
-            let candidate = Candidate { index, node, cached: &fit.cached };
-            PluginStates::pre_filter(&cycle).filter(pod, &candidate, |reason| reasons.push(reason.clone()));
+        let cached = cycle.node_fits[index].reason.as_deref().cloned();
+        if let Some(reason) = cached.or_else(|| plugins::check_pod(&self.cluster, pod)) {
+            return vec![reason];
         }
+
+        let mut reasons = Vec::new();
+        let plugins = PluginStates::pre_filter(&cycle);
+        plugins.filter(pod, &cycle.candidate(index), |reason| reasons.push(reason.clone()));
         reasons
     }
 
@@ -320,8 +313,7 @@ impl SchedulerCache {
             return true;
         }
 
-        let node = self.cluster.names.get(node).and_then(|index| self.cluster.slots.get(*index));
-        node.is_some_and(|node| {
+        self.cluster.node(node).is_some_and(|node| {
             let fit = NodeFit::of(&pod.equivalence_class, &node.info);
             let candidate = Candidate { index: 0, node, cached: &fit.cached };
             let has_victims =
@@ -369,9 +361,8 @@ fn find_feasible_nodes<'a>(
             break;
         }
 
-        let fit = &cycle.node_fits[index];
-        let candidate = Candidate { index, node: &cycle.nodes[index], cached: &fit.cached };
-        if let Some(reason) = &fit.reason {
+        let candidate = cycle.candidate(index);
+        if let Some(reason) = &cycle.node_fits[index].reason {
             diagnosis.count(reason);
         } else if plugins.filter(cycle.pod, &candidate, |reason| diagnosis.count(reason)) {
             match reserved.get(&index) {

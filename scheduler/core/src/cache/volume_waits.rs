@@ -93,7 +93,7 @@ impl SchedulerCache {
         if pod.claims.is_empty() {
             return None;
         }
-        let info = &self.cluster.slots.get(*self.cluster.names.get(node)?)?.info;
+        let info = &self.cluster.node(node)?.info;
         let assignments =
             PodVolumes::of(&self.cluster.storage, pod).assign(info).ok().filter(|all| !all.is_empty())?;
         let mut patches = Vec::new();

@@ -161,7 +161,7 @@ impl PodCounts {
     }
 
     /// Drops all counts that depend on namespace labels. They are counted again when needed.
-    pub(super) fn clear_namespace_selectors(&mut self) {
+    pub(crate) fn clear_namespace_selectors(&mut self) {
         self.remove_selectors(|count| count.pods.selects_namespaces());
     }
 

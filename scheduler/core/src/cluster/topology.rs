@@ -94,20 +94,10 @@ impl TopologyDomains {
         if self.by_slot.len() <= index {
             self.by_slot.resize(index + 1, NO_DOMAIN);
         }
-        let domain = match labels.and_then(|labels| labels.get(&*self.key)) {
-            None => NO_DOMAIN,
-            Some(value) => match self.values.get(value) {
-                Some(domain) => *domain,
-                None => {
-                    let next = u32::try_from(self.values.len()).unwrap_or(NO_DOMAIN);
-                    self.values.insert(value.clone(), next);
-                    next
-                }
-            },
-        };
-        if let Some(known) = self.by_slot.get_mut(index) {
-            *known = domain;
-        }
+        let next = u32::try_from(self.values.len()).unwrap_or(NO_DOMAIN);
+        let value = labels.and_then(|labels| labels.get(&*self.key));
+        self.by_slot[index] =
+            value.map_or(NO_DOMAIN, |value| *self.values.entry(value.clone()).or_insert(next));
     }
 }
 

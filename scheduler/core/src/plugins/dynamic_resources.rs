@@ -7,7 +7,7 @@ use super::{Candidate, Plugin, SchedulingCycle};
 use crate::cluster::ClusterState;
 use crate::diagnosis::Reason;
 use crate::pod::PodInfo;
-use crate::score::percent;
+use crate::score::add_relative_to_range;
 
 /// The plugin.
 pub(crate) struct DynamicResources;
@@ -57,10 +57,6 @@ impl Plugin for DynamicResources {
             Some(Ok(rank)) => i64::try_from(*rank).unwrap_or(0),
             _ => 0,
         };
-        let ranks: Vec<i64> = nodes.iter().map(rank).collect();
-        let (Some(best), Some(worst)) = (ranks.iter().min(), ranks.iter().max()) else { return };
-        for (total, rank) in totals.iter_mut().zip(&ranks) {
-            *total += Self::WEIGHT * percent(worst - rank, (worst - best).max(1));
-        }
+        add_relative_to_range(totals, nodes, Self::WEIGHT, |node| -rank(node));
     }
 }

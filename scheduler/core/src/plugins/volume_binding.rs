@@ -187,7 +187,7 @@ fn is_delayed(storage: &StorageCache, claim: &PersistentVolumeClaim) -> bool {
 /// Returns whether a local volume that other nodes can mount is being created. Further pods wait for it, because they
 /// would otherwise all go to its node.
 fn is_about_to_be_shared(cluster: &ClusterState, claim: &PersistentVolumeClaim) -> bool {
-    let slot = selected_node(claim).and_then(|node| cluster.slots.get(*cluster.names.get(node)?));
+    let slot = selected_node(claim).and_then(|node| cluster.node(node));
     bound_volume_name(claim).is_none()
         && requests_shared(claim)
         && cluster.storage.class_of(claim).is_some_and(|class| class.provisioner == DRIVER)

@@ -54,11 +54,6 @@ impl PodAffinity {
             preferred: preferred.chain(avoided.unwrap_or_default().iter().map(weigh(-1))).collect(),
         }
     }
-
-    /// Returns whether there are no terms.
-    pub fn is_empty(&self) -> bool {
-        self.affinity.is_empty() && self.anti_affinity.is_empty() && self.preferred.is_empty()
-    }
 }
 
 fn condition(term: &PodAffinityTerm, namespace: &str, labels: &Labels) -> (NamespaceSelector, LabelSelector) {

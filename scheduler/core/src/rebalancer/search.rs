@@ -16,7 +16,6 @@ use super::moves::Moves;
 use super::node_history::{NORMAL_UTILIZATION, NodeHistories};
 use super::workloads::{self, Workload, Workloads};
 use crate::cache::SchedulerCache;
-use crate::cluster::NodeState;
 
 /// Maximum number of pods for which a search asks the scheduler. They are a random sample.
 const MAX_CANDIDATES: usize = 256;
@@ -129,7 +128,7 @@ impl Search<'_> {
         candidates.truncate(MAX_CANDIDATES);
         candidates.retain(|it| workloads::is_within_budget(it.pod, self.input.budgets));
         candidates.sort_by_cached_key(|it| {
-            let overloaded = node(cache, it.source).filter(|_| it.is_overloaded);
+            let overloaded = cache.cluster.node(it.source).filter(|_| it.is_overloaded);
             let relief = overloaded.map(|source| source.utilization(it.usage).highest());
             Reverse((relief, self.pod_counts(cache, it.workload, it.source)))
         });
@@ -148,13 +147,13 @@ impl Search<'_> {
     fn pod_counts(&self, cache: &SchedulerCache, workload: &Workload, name: &str) -> (usize, usize) {
         let stays = |uid: &str| !self.moves.in_progress().any(|it| it.pod.uid() == uid);
         let replicas = workload.pods.iter().filter(|pod| node_name(pod) == Some(name) && stays(pod.uid()));
-        let pods = node(cache, name).into_iter().flat_map(|node| &node.pods);
+        let pods = cache.cluster.node(name).into_iter().flat_map(|node| &node.pods);
         (replicas.count(), pods.filter(|pod| !pod.terminating && stays(&pod.uid)).count())
     }
 
     /// Returns the higher of a node's CPU and memory utilization after the recent moves and with `added`, in percent.
     fn projected_utilization(&self, cache: &SchedulerCache, name: &str, added: NodeUsage) -> Option<i64> {
-        let state = node(cache, name)?;
+        let state = cache.cluster.node(name)?;
         let measured = state.measured?;
         let project = |amount: fn(&NodeUsage) -> u64| {
             self.moves.recent().iter().fold(amount(&measured).saturating_add(amount(&added)), |sum, it| {
@@ -173,8 +172,4 @@ impl Search<'_> {
         };
         Some(state.utilization(usage).highest())
     }
-}
-
-fn node<'a>(cache: &'a SchedulerCache, name: &str) -> Option<&'a NodeState> {
-    cache.cluster.slots.get(*cache.cluster.names.get(name)?)
 }
