@@ -11,8 +11,8 @@ use client::{Client, ClientError, InformerFactory, SharedInformer, clock};
 use k8s_openapi::api::core::v1::Pod;
 use scheduler_core::binding::{BindAttempt, BindOutcome};
 use scheduler_core::state_machine::{
-    BindRequest, ClaimsRequest, PodEvent, RequestResult, SchedulerAction, StatusUpdate, VictimDeletion,
-    VolumeRequest,
+    BindRequest, ClaimsRequest, DEFAULT_SCHEDULER_NAME, PodEvent, RequestResult, SchedulerAction,
+    StatusUpdate, VictimDeletion, VolumeRequest,
 };
 use scheduler_core::{ClaimPatch, PodInfo};
 use tokio::sync::{Semaphore, mpsc};
@@ -46,20 +46,14 @@ struct RequestSender {
 // === impl ActionExecutor ===
 
 impl ActionExecutor {
-    /// Creates the executor for the scheduler with this name.
-    pub(crate) fn new(
-        name: &str,
-        client: Client,
-        recorder: EventRecorder,
-        informers: &InformerFactory,
-    ) -> Self {
+    pub(crate) fn new(client: Client, recorder: EventRecorder, informers: &InformerFactory) -> Self {
         let (sender, results) = mpsc::unbounded_channel();
         let status_updates = Semaphore::new(MAX_CONCURRENT_STATUS_UPDATES);
 
         Self {
             results,
             devices: DeviceChanges::new(informers.clone()),
-            metrics: SchedulerMetrics::new(name),
+            metrics: SchedulerMetrics::new(DEFAULT_SCHEDULER_NAME),
             pods: informers.packed_pods(),
             requests: Arc::new(RequestSender { client, recorder, results: sender, status_updates }),
         }

@@ -7,14 +7,17 @@ use k8s_openapi::api::core::v1::{Namespace, Node};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
-use scheduler_core::state_machine::{Scheduler, SchedulerEvent};
+use scheduler_core::state_machine::{DEFAULT_SCHEDULER_NAME, Scheduler, SchedulerEvent};
 use tokio_util::sync::CancellationToken;
 
+use crate::Error;
 use crate::action_executor::ActionExecutor;
 use crate::rebalancing::Rebalancing;
 use crate::storage_changes::StorageChanges;
 use crate::usage_reader::UsageReader;
-use crate::{Config, Error};
+
+/// Maximum number of bindings in flight.
+const MAX_IN_FLIGHT: usize = 128;
 
 /// Number of decisions between two checks for new events.
 const MAX_BATCH: usize = 64;
@@ -45,17 +48,16 @@ pub(crate) struct EventLoop {
 
 impl EventLoop {
     pub(crate) fn new(
-        config: &Config,
         executor: ActionExecutor,
         usage: UsageReader,
         rebalancing: Option<Rebalancing>,
     ) -> Self {
         Self {
-            scheduler: Scheduler::new(&config.name, config.max_inflight_bindings),
+            scheduler: Scheduler::new(DEFAULT_SCHEDULER_NAME, MAX_IN_FLIGHT),
             executor,
             usage,
             rebalancing,
-            rng: config.seed.map_or_else(StdRng::from_os_rng, StdRng::seed_from_u64),
+            rng: StdRng::from_os_rng(),
         }
     }
 

@@ -26,14 +26,8 @@ use crate::storage_changes::StorageChanges;
 use crate::usage_reader::UsageReader;
 
 /// Configuration of the scheduler.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Config {
-    /// Scheduler name. Only pods with this `schedulerName` are scheduled.
-    pub name: String,
-    /// Maximum number of bindings in flight.
-    pub max_inflight_bindings: usize,
-    /// Seed for the choice between equal nodes; `None` for a random seed.
-    pub seed: Option<u64>,
     /// Whether to move pods off overloaded nodes, and onto nodes that have joined.
     pub rebalance: bool,
 }
@@ -44,19 +38,6 @@ pub enum Error {
     /// An informer cache stopped before the scheduler.
     #[error("the informer cache for {0} has stopped")]
     CacheEnded(&'static str),
-}
-
-// === impl Config ===
-
-impl Default for Config {
-    fn default() -> Self {
-        Self {
-            name: DEFAULT_SCHEDULER_NAME.to_owned(),
-            max_inflight_bindings: 128,
-            seed: None,
-            rebalance: false,
-        }
-    }
 }
 
 /// Runs the scheduler until `shutdown`, then waits briefly for the bindings in flight. If several processes can run a
@@ -83,7 +64,7 @@ async fn run_scheduler(
     let nodes = informers.get::<Node>(ListScope::all());
     let namespaces = informers.get::<Namespace>(ListScope::all());
     let budgets = informers.get::<PodDisruptionBudget>(ListScope::all());
-    let recorder = EventRecorder::new(&client, &config.name, None);
+    let recorder = EventRecorder::new(&client, DEFAULT_SCHEDULER_NAME, None);
     let storage = StorageChanges::subscribe(&informers);
 
     // The event loop waits for the pods, and processes them while they are listed.
@@ -101,12 +82,11 @@ async fn run_scheduler(
         pods,
     };
 
-    let rebalancing = config
-        .rebalance
-        .then(|| Rebalancing::new(&config.name, client.clone(), recorder.clone(), &informers));
+    let rebalancing =
+        config.rebalance.then(|| Rebalancing::new(client.clone(), recorder.clone(), &informers));
     let usage = UsageReader::new(client.clone());
-    let executor = ActionExecutor::new(&config.name, client, recorder.clone(), &informers);
-    let mut event_loop = EventLoop::new(&config, executor, usage, rebalancing);
+    let executor = ActionExecutor::new(client, recorder.clone(), &informers);
+    let mut event_loop = EventLoop::new(executor, usage, rebalancing);
     event_loop.run(sources, &shutdown).await?;
 
     // Events that cannot be written in this time are lost. Bindings are not affected.

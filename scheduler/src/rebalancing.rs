@@ -17,7 +17,7 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use rand::RngCore;
 use scheduler_core::rebalancer::{POD_METRICS_PATH, PodUpdate, RebalanceAction, Rebalancer, RebalancerInput};
-use scheduler_core::state_machine::Scheduler;
+use scheduler_core::state_machine::{DEFAULT_SCHEDULER_NAME, Scheduler};
 use serde_json::Value;
 use tokio::task::JoinSet;
 
@@ -41,14 +41,9 @@ pub(crate) struct Rebalancing {
 
 impl Rebalancing {
     /// Creates a rebalancer. It does not wait for the informer of ReplicaSets: without its ReplicaSet, a pod stays.
-    pub(crate) fn new(
-        name: &str,
-        client: Client,
-        recorder: EventRecorder,
-        informers: &InformerFactory,
-    ) -> Self {
+    pub(crate) fn new(client: Client, recorder: EventRecorder, informers: &InformerFactory) -> Self {
         Self {
-            core: Rebalancer::new(name),
+            core: Rebalancer::new(DEFAULT_SCHEDULER_NAME),
             client,
             recorder,
             pods: informers.packed_pods(),

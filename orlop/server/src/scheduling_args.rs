@@ -15,7 +15,7 @@ pub struct SchedulingArgs {
 impl SchedulingArgs {
     /// Returns the configuration of the scheduler.
     pub(crate) fn config(self) -> scheduler::Config {
-        scheduler::Config { rebalance: self.rebalance, ..scheduler::Config::default() }
+        scheduler::Config { rebalance: self.rebalance }
     }
 }
 
