@@ -7,12 +7,13 @@ use client::core::reflector::CacheChange;
 use client::core::writes::PatchType;
 use client::params::{DeleteOptions, Patch};
 use client::{Client, ClientError, InformerFactory, ListScope};
+use futures::stream::{BoxStream, SelectAll};
+use futures::{FutureExt as _, StreamExt as _};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::resource::v1::ResourceClaim;
 use scheduler_core::{ClaimPatch, DeviceChange, ExtendedClaim, PodInfo, Reservation, ReservationError};
 use serde_json::json;
-use tokio::sync::mpsc;
-use tokio::task::JoinSet;
+use tokio::task::coop::unconstrained;
 
 /// Maximum number of patches for one reservation. It needs two, unless they conflict with other writes.
 const MAX_PATCHES: usize = 10;
@@ -23,9 +24,7 @@ pub(crate) struct DeviceChanges {
     /// Has the informer of claims, once it is started. A shared one could lag behind the writes of the previous
     /// leader; the first list of this one contains them all.
     own: Option<InformerFactory>,
-    sender: mpsc::UnboundedSender<DeviceChange>,
-    receiver: mpsc::UnboundedReceiver<DeviceChange>,
-    tasks: JoinSet<()>,
+    changes: SelectAll<BoxStream<'static, DeviceChange>>,
 }
 
 /// Why a claim was not reserved.
@@ -45,8 +44,7 @@ pub(crate) enum ReserveError {
 
 impl DeviceChanges {
     pub(crate) fn new(shared: InformerFactory) -> Self {
-        let (sender, receiver) = mpsc::unbounded_channel();
-        Self { shared, own: None, sender, receiver, tasks: JoinSet::new() }
+        Self { shared, own: None, changes: SelectAll::new() }
     }
 
     /// Starts the watches, unless they are running.
@@ -55,39 +53,29 @@ impl DeviceChanges {
             return;
         }
         let own = InformerFactory::new(client.clone());
-        let shared = self.shared.clone();
-        self.forward(&own, DeviceChange::Claim);
-        self.forward(&shared, DeviceChange::Slice);
-        self.forward(&shared, DeviceChange::Class);
-        self.forward(&shared, DeviceChange::TaintRule);
+        self.changes.push(subscribe(&own, DeviceChange::Claim));
+        self.changes.push(subscribe(&self.shared, DeviceChange::Slice));
+        self.changes.push(subscribe(&self.shared, DeviceChange::Class));
+        self.changes.push(subscribe(&self.shared, DeviceChange::TaintRule));
         self.own = Some(own);
-    }
-
-    fn forward<K: TypedObject>(
-        &mut self,
-        informers: &InformerFactory,
-        variant: fn(CacheChange<K>) -> DeviceChange,
-    ) {
-        let mut changes = informers.get::<K>(ListScope::all()).subscribe();
-        let sender = self.sender.clone();
-        self.tasks.spawn(async move {
-            while let Some(change) = changes.next().await {
-                if sender.send(variant(change)).is_err() {
-                    return;
-                }
-            }
-        });
     }
 
     /// Returns the next change, if there is one.
     pub(crate) fn try_next(&mut self) -> Option<DeviceChange> {
-        self.receiver.try_recv().ok()
+        unconstrained(self.changes.next()).now_or_never().flatten()
     }
 
-    /// Waits for the next change. Cancelling it loses no change.
+    /// Waits for the next change; `None` before the start. Cancelling it loses no change.
     pub(crate) async fn next(&mut self) -> Option<DeviceChange> {
-        self.receiver.recv().await
+        self.changes.next().await
     }
+}
+
+fn subscribe<K: TypedObject>(
+    informers: &InformerFactory,
+    variant: fn(CacheChange<K>) -> DeviceChange,
+) -> BoxStream<'static, DeviceChange> {
+    informers.get::<K>(ListScope::all()).subscribe().map(variant).boxed()
 }
 
 /// Writes the claim for the extended resources of a pod, and its reservations. The error is the message of an event.
