@@ -142,7 +142,7 @@ fn reconcile_claim(cache: &Cache, claim: &PersistentVolumeClaim, cx: &Context) -
     let mut plan = Plan::default();
     if provision::is_waiting(claim) && storage::selected_node(claim).is_none() {
         let error = provision::check(cache, claim).err();
-        plan.events.extend(error.map(|error| provision::failure(claim, error.to_string())));
+        plan.events.extend(error.map(|why| provision::failure(claim, why)));
     }
 
     let Some(placement) = Placement::of(claim) else { return plan };

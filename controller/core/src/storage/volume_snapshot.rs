@@ -8,7 +8,7 @@ use api::rbac::{READ, Rule};
 use api_typed::local_volume::{DRIVER, node_of};
 use api_typed::object::{Object as _, Resource as _};
 use api_typed::snapshot::{
-    CONTENT_FINALIZER, ClassError, GROUP, Handle, VolumeSnapshot, VolumeSnapshotClass, VolumeSnapshotContent,
+    CONTENT_FINALIZER, GROUP, Handle, VolumeSnapshot, VolumeSnapshotClass, VolumeSnapshotContent,
     source_snapshot,
 };
 use api_typed::storage;
@@ -41,23 +41,6 @@ const CLASS: &str = "local";
 /// Controller of snapshots. A key with a namespace is a snapshot, and one without is a content. The key
 /// `VolumeSnapshotClass` creates the default class.
 pub struct VolumeSnapshotController;
-
-/// Reason why a snapshot cannot be taken now.
-#[derive(Clone, Debug, thiserror::Error)]
-enum SnapshotError {
-    #[error("VolumeSnapshotContent {0} was deleted")]
-    ContentDeleted(String),
-    #[error("volumeSnapshotRef of VolumeSnapshotContent {0} names another snapshot")]
-    ForeignContent(String),
-    #[error("claim {0:?} does not exist, or is not bound to a local volume")]
-    UnboundClaim(String),
-    #[error("there is no VolumeSnapshotClass {0:?} with the driver {DRIVER}")]
-    NoClass(String),
-    #[error("{DRIVER} needs exactly one default VolumeSnapshotClass; or set volumeSnapshotClassName")]
-    NoDefaultClass,
-    #[error(transparent)]
-    Class(#[from] ClassError),
-}
 
 impl Controller for VolumeSnapshotController {
     const NAME: &'static str = "volume-snapshot-controller";
@@ -108,8 +91,7 @@ impl Controller for VolumeSnapshotController {
             if snapshot.is_terminating() {
                 finalize(cache, snapshot, &mut plan)
             } else {
-                bind(cache, snapshot, cx.now)
-                    .unwrap_or_else(|error| fail(snapshot, &error.to_string(), cx.now))
+                bind(cache, snapshot, cx.now).unwrap_or_else(|why| fail(snapshot, &why, cx.now))
             }
         } else if let Some(content) = cache.get::<VolumeSnapshotContent>(key).filter(|it| it.is_local()) {
             reconcile_content(cache, content, cx.now)
@@ -126,11 +108,7 @@ impl Controller for VolumeSnapshotController {
 }
 
 /// Returns the next write for a snapshot, or why it cannot be taken now. Ignores the snapshots of other drivers.
-fn bind(
-    cache: &Cache,
-    snapshot: &VolumeSnapshot,
-    now: Timestamp,
-) -> Result<Option<PlannedWrite>, SnapshotError> {
+fn bind(cache: &Cache, snapshot: &VolumeSnapshot, now: Timestamp) -> Result<Option<PlannedWrite>, String> {
     let key = snapshot.content_key();
     let Some(content) = cache.get::<VolumeSnapshotContent>(&key) else {
         return match &snapshot.spec.source.persistent_volume_claim_name {
@@ -138,7 +116,7 @@ fn bind(
                 create_content(cache, snapshot, claim)
             }
             _ if snapshot.has_finalizer(FINALIZER) => {
-                Err(SnapshotError::ContentDeleted(key.name.to_string()))
+                Err(format!("VolumeSnapshotContent {} was deleted", key.name))
             }
             _ => Ok(None),
         };
@@ -150,7 +128,10 @@ fn bind(
     let is_unbound = content.spec.volume_snapshot_ref.uid.as_deref().is_none_or(str::is_empty);
     let is_reserved = is_unbound && content.snapshot_key() == snapshot.key();
     if !is_reserved && !content.is_bound_to(snapshot) {
-        return Err(SnapshotError::ForeignContent(key.name.to_string()));
+        return Err(format!(
+            "volumeSnapshotRef of VolumeSnapshotContent {} names another snapshot",
+            key.name
+        ));
     }
 
     // One write per reconcile: the finalizer, then the binding, and from then on the status.
@@ -167,7 +148,7 @@ fn create_content(
     cache: &Cache,
     snapshot: &VolumeSnapshot,
     claim: &str,
-) -> Result<Option<PlannedWrite>, SnapshotError> {
+) -> Result<Option<PlannedWrite>, String> {
     let named = snapshot.spec.volume_snapshot_class_name.as_deref();
     let class = named.and_then(|name| cache.named::<VolumeSnapshotClass>("", name));
     let bound = cache
@@ -181,11 +162,12 @@ fn create_content(
             None => bound.is_none() && cache.all::<VolumeSnapshotClass>().all(|class| is_local(&class)),
         };
 
-        return if may_be_local { Err(SnapshotError::UnboundClaim(claim.to_owned())) } else { Ok(None) };
+        let why = format!("claim {claim:?} does not exist, or is not bound to a local volume");
+        return if may_be_local { Err(why) } else { Ok(None) };
     };
 
     let class = find_class(cache, named)?;
-    class.freeze_timeout()?;
+    class.freeze_timeout().map_err(|error| error.to_string())?;
     let mode = volume.spec.as_ref().and_then(|spec| spec.volume_mode.as_deref());
     let content = json!({
         "metadata": {"name": &*snapshot.content_key().name, "finalizers": [CONTENT_FINALIZER]},
@@ -210,15 +192,19 @@ fn create_content(
 }
 
 /// Returns the class with this name, or else the default class of the driver.
-fn find_class<'a>(cache: &Cache<'a>, name: Option<&str>) -> Result<&'a VolumeSnapshotClass, SnapshotError> {
+fn find_class<'a>(cache: &Cache<'a>, name: Option<&str>) -> Result<&'a VolumeSnapshotClass, String> {
     let mut classes =
         cache.all::<VolumeSnapshotClass>().filter(|class| class.spec.driver == DRIVER).filter(|class| {
             name.map_or(class.annotation(IS_DEFAULT_CLASS) == Some("true"), |name| class.name() == name)
         });
     match (classes.next(), classes.next(), name) {
         (Some(class), None, _) => Ok(class),
-        (_, _, Some(name)) => Err(SnapshotError::NoClass(name.to_owned())),
-        _ => Err(SnapshotError::NoDefaultClass),
+        (_, _, Some(name)) => {
+            Err(format!("there is no VolumeSnapshotClass {name:?} with the driver {DRIVER}"))
+        }
+        _ => Err(format!(
+            "{DRIVER} needs exactly one default VolumeSnapshotClass; or set volumeSnapshotClassName"
+        )),
     }
 }
 

@@ -2,8 +2,8 @@
 
 use api::component::storage::{PROVISIONED_BY, SELECTED_NODE, STORAGE_PROVISIONER};
 use api_typed::local_volume::{
-    ALLOCATION, ALLOCATION_FULL, DRIVER, PLACEMENT, Placement, Request, Unsupported, check_claim,
-    check_class, encode, has_full_allocation, node_of, set_node,
+    ALLOCATION, ALLOCATION_FULL, DRIVER, PLACEMENT, Placement, Request, check_claim, check_class, encode,
+    has_full_allocation, node_of, set_node,
 };
 use api_typed::object::Object as _;
 use api_typed::snapshot::{VolumeSnapshot, source_snapshot};
@@ -41,25 +41,6 @@ enum DataSource<'a> {
     Pending(String),
 }
 
-/// Reason why local volumes cannot satisfy a claim.
-#[derive(Clone, Debug, thiserror::Error)]
-pub(super) enum ProvisionError {
-    #[error("there is no StorageClass {0:?} with the provisioner {DRIVER}")]
-    NoClass(String),
-    #[error(transparent)]
-    Unsupported(#[from] Unsupported),
-    #[error(
-        "cannot copy {kind} {name:?}: the data source must be a claim or a VolumeSnapshot in the same namespace"
-    )]
-    UnsupportedSource { kind: String, name: String },
-    #[error("data source {0:?} is not bound to a local volume")]
-    UnboundSource(String),
-    #[error("data source {0:?} has another volumeMode")]
-    SourceMode(String),
-    #[error("data source {0:?} is larger than the request")]
-    SourceTooLarge(String),
-}
-
 /// Returns whether the binder has passed a claim to this provisioner, and it has no volume yet.
 pub(super) fn is_waiting(claim: &PersistentVolumeClaim) -> bool {
     claim.annotation(STORAGE_PROVISIONER) == Some(DRIVER)
@@ -80,7 +61,7 @@ pub(super) fn provision(cache: &Cache, claim: &PersistentVolumeClaim, work: &mut
     }
     let Inputs { class, source } = match check(cache, claim) {
         Ok(inputs) => inputs,
-        Err(error) => return reschedule(claim, work, None, error.to_string()),
+        Err(why) => return reschedule(claim, work, None, why),
     };
     let Some(node) = work.node else {
         return reschedule(claim, work, None, format!("node {} does not exist", work.name));
@@ -125,25 +106,19 @@ fn reschedule(claim: &PersistentVolumeClaim, work: &mut NodeWork, required: Opti
     work.writes.push(write.on_success(failure(claim, why)));
 }
 
-/// Checks that a claim and its class ask only for what local volumes can do.
-pub(super) fn check<'a>(
-    cache: &Cache<'a>,
-    claim: &PersistentVolumeClaim,
-) -> Result<Inputs<'a>, ProvisionError> {
+/// Checks that a claim and its class ask only for what local volumes can do. The error is the message of an event.
+pub(super) fn check<'a>(cache: &Cache<'a>, claim: &PersistentVolumeClaim) -> Result<Inputs<'a>, String> {
     let name = storage::claim_class(claim).unwrap_or_default();
     let class = storage::find_class(name, cache.all::<StorageClass>().map(AsRef::as_ref))
         .filter(|class| class.provisioner == DRIVER);
-    let class = class.ok_or_else(|| ProvisionError::NoClass(name.to_owned()))?;
-    check_class(class)?;
-    check_claim(claim)?;
+    let class =
+        class.ok_or_else(|| format!("there is no StorageClass {name:?} with the provisioner {DRIVER}"))?;
+    check_class(class).and_then(|()| check_claim(claim)).map_err(|error| error.to_string())?;
     Ok(Inputs { class, source: data_source(cache, claim)? })
 }
 
 /// Returns what a claim wants a copy of.
-fn data_source<'a>(
-    cache: &Cache<'a>,
-    claim: &PersistentVolumeClaim,
-) -> Result<DataSource<'a>, ProvisionError> {
+fn data_source<'a>(cache: &Cache<'a>, claim: &PersistentVolumeClaim) -> Result<DataSource<'a>, String> {
     let Some(spec) = &claim.spec else { return Ok(DataSource::Empty) };
     if let Some(snapshot) = source_snapshot(claim) {
         return snapshot_source(cache, claim, &snapshot);
@@ -157,13 +132,16 @@ fn data_source<'a>(
         || group.as_deref().is_some_and(|group| !group.is_empty())
         || namespace.is_some_and(|namespace| namespace != claim.namespace())
     {
-        return Err(ProvisionError::UnsupportedSource { kind: kind.clone(), name: name.clone() });
+        return Err(format!(
+            "cannot copy {kind} {name:?}: the data source must be a claim or a VolumeSnapshot in the same namespace"
+        ));
     }
     let bound = cache.named::<PersistentVolumeClaim>(claim.namespace(), name).and_then(|source| {
         let volume = volume_of(cache, source)?;
         Some((source, volume, node_of(volume)?))
     });
-    let (source, volume, node) = bound.ok_or_else(|| ProvisionError::UnboundSource(name.clone()))?;
+    let (source, volume, node) =
+        bound.ok_or_else(|| format!("data source {name:?} is not bound to a local volume"))?;
     check_source(
         claim,
         name,
@@ -177,7 +155,7 @@ fn snapshot_source<'a>(
     cache: &Cache<'a>,
     claim: &PersistentVolumeClaim,
     key: &Key,
-) -> Result<DataSource<'a>, ProvisionError> {
+) -> Result<DataSource<'a>, String> {
     let name = &*key.name;
     let pending = |why: &str| Ok(DataSource::Pending(format!("VolumeSnapshot {name:?} {why}")));
     let Some(snapshot) = cache.get::<VolumeSnapshot>(key) else { return pending("does not exist") };
@@ -199,17 +177,12 @@ fn snapshot_source<'a>(
     Ok(DataSource::File { node: handle.node, name: handle.file })
 }
 
-fn check_source(
-    claim: &PersistentVolumeClaim,
-    name: &str,
-    block: bool,
-    bytes: u64,
-) -> Result<(), ProvisionError> {
+fn check_source(claim: &PersistentVolumeClaim, name: &str, block: bool, bytes: u64) -> Result<(), String> {
     if block != storage::requests_block(claim) {
-        return Err(ProvisionError::SourceMode(name.to_owned()));
+        return Err(format!("data source {name:?} has another volumeMode"));
     }
     if bytes > size_for(claim) {
-        return Err(ProvisionError::SourceTooLarge(name.to_owned()));
+        return Err(format!("data source {name:?} is larger than the request"));
     }
     Ok(())
 }

@@ -2,22 +2,8 @@
 
 use api_typed::gateway_api::ExternalAuthFilter;
 use gateway_core::model::{AuthDialect, Filter, ForwardAuth, Template};
-use gateway_core::route_error::RouteError;
 
 use super::{Problem, RuleTranslator};
-
-/// Reason why the filter cannot be enforced.
-#[derive(Debug, thiserror::Error)]
-enum AuthError {
-    #[error("the protocol {0} is not supported; use HTTP")]
-    Protocol(String),
-    #[error("forwardBody is not supported")]
-    ForwardBody,
-    #[error("its backendRef cannot be used")]
-    Backend,
-    #[error(transparent)]
-    Value(#[from] RouteError),
-}
 
 impl RuleTranslator<'_, '_> {
     /// Returns the filter, or one that responds with status 503 if it cannot be enforced.
@@ -29,12 +15,12 @@ impl RuleTranslator<'_, '_> {
         })
     }
 
-    fn forward_auth(&mut self, spec: &ExternalAuthFilter) -> Result<Filter, AuthError> {
+    fn forward_auth(&mut self, spec: &ExternalAuthFilter) -> Result<Filter, String> {
         if spec.protocol != "HTTP" {
-            return Err(AuthError::Protocol(spec.protocol.clone()));
+            return Err(format!("the protocol {} is not supported; use HTTP", spec.protocol));
         }
         if spec.forward_body.max_size > 0 {
-            return Err(AuthError::ForwardBody);
+            return Err("forwardBody is not supported".to_owned());
         }
         let prefix = spec.http.path.trim_matches('/');
         let Template(prefix) =
@@ -42,13 +28,13 @@ impl RuleTranslator<'_, '_> {
         let copied = &spec.http.allowed_response_headers;
         let filter = Filter::ForwardAuth(Box::new(ForwardAuth {
             dialect: AuthDialect::GatewayApi,
-            service: Some(self.service(&spec.backend_ref).ok_or(AuthError::Backend)?),
+            service: Some(self.service(&spec.backend_ref).ok_or("its backendRef cannot be used")?),
             url: Template(format!("http://${{http_host}}{prefix}$request_uri")),
             request_headers: Some(spec.http.allowed_headers.clone()),
             response_headers: if copied.is_empty() { vec!["*".to_owned()] } else { copied.clone() },
             ..ForwardAuth::default()
         }));
-        filter.validate()?;
+        filter.validate().map_err(|error| error.to_string())?;
         Ok(filter)
     }
 }
